@@ -73,6 +73,8 @@ async fn a_refused_redis_command_changes_nothing() {
     secured.create("reader", &["*=read"], None).await;
     let answers = lines(&address, &format!("AUTH {}\r\nSET a 1\r\n", token("reader")), 2).await;
     assert!(answers[1].starts_with("-NOPERM"), "{answers:?}");
+    let empty = json!({ "conditions": [], "calls": [] });
+    assert_eq!(secured.ask("reader", "POST", "/v1/quorate-keyspace/multi", empty).await.0, 403);
     let log = secured.get("admin", "/v1/log").await.1;
     assert!(
         !log["deltas"].as_array().unwrap().iter().any(|delta| delta["service"] == "quorate-keyspace"),
@@ -175,6 +177,54 @@ async fn long_transactions_count_against_the_share_of_their_token() {
     assert_eq!(codes(&address, "ada", &transaction(2)).await, "+OK +QUEUED +QUEUED *2 +OK +OK");
     let replies = talk(&address, "admin", &transaction(9)).await;
     assert!(replies[9].starts_with("-ERR a transaction has at most 8388608 bytes"), "{replies:?}");
+}
+
+/// A request with the keys `a0` to `a10000`, and then `last`.
+fn bulk(command: &str, last: &str) -> String {
+    let keys = (0..=10_000).map(|number| format!("a{number}"));
+    let words = Vec::from_iter([command.to_owned()].into_iter().chain(keys).chain([last.to_owned()]));
+    let encoded = Vec::from_iter(words.iter().map(|word| format!("${}\r\n{word}", word.len())));
+    format!("*{}\r\n{}", words.len(), encoded.join("\r\n"))
+}
+
+#[tokio::test]
+async fn a_command_with_very_many_keys_runs_in_steps_or_not_at_all() {
+    let (secured, address) = secured().await;
+    secured.create("ada", &["redis:a*=write"], None).await;
+    let session = codes(&address, "ada", "QUORATE OPEN").await.replace(':', "");
+    let delete = bulk("DEL", "a0");
+    let long_key = format!("\r\n$1000000\r\n{}", "a".repeat(1_000_000));
+    for (requests, wanted) in [
+        (format!("MSET a0 x a10000 y a z; {}", bulk("DEL", "b")), "+OK -NOPERM"),
+        (format!("QUORATE SESSION {session} 1; {delete}"), "+OK -ERR"),
+        (format!("MULTI; {delete}; QUORATE SESSION {session} 1 EXEC"), "+OK +QUEUED -EXECABORT"),
+        (format!("WATCH a; MULTI; {delete}; EXEC"), "+OK +OK +QUEUED *1 -ERR"),
+        (bulk("EXISTS", "a"), ":3"),
+        (bulk("MGET", "a"), format!("*10002 $1 x {}$1 y $1 z", "$-1 ".repeat(9_999)).as_str()),
+        (format!("SET a5000 x; {delete}; KEYS a*"), "+OK :3 *1 $1 a"),
+        (format!("MSET a0 x a9999 y; MULTI; {delete}; DEL a; EXEC"), "+OK +OK +QUEUED +QUEUED *2 :2 :1"),
+        (format!("SET a x; *7\r\n$3\r\nDEL{}\r\n$1\r\na", long_key.repeat(5)), "+OK :1"),
+    ] {
+        assert_eq!(codes(&address, "ada", &requests).await, wanted);
+    }
+}
+
+#[tokio::test]
+async fn a_long_transaction_runs_in_steps_only_if_it_just_deletes() {
+    let (_secured, address) = secured().await;
+    let deletes = format!("MULTI; DEL a; {}UNLINK a b c", "DEL x; ".repeat(16_384));
+    let mixed = format!("SELECT 2; MSET a 1 b 2 c 3 d 4; {deletes}; INCR d; EXEC");
+    assert!(codes(&address, "admin", &mixed).await.ends_with("+QUEUED -ERR -EXECABORT"));
+    let replies = codes(&address, "admin", &format!("SELECT 2; {deletes}; EXEC; KEYS *")).await;
+    assert!(replies.ends_with(&format!("*16386 :1 {}:2 *1 $1 d", ":0 ".repeat(16_384))));
+}
+
+#[tokio::test]
+async fn a_sweep_that_ends_after_its_first_step_has_an_unknown_outcome() {
+    let (address, audit) = (free_address(), Arc::new(Audit::default()));
+    let _server = Secured::plain(|builder| coordinating(builder).hooks(audit).redis(&address)).await;
+    let requests = format!("MSET a0 x a10000 y; {}; KEYS *", bulk("DEL", "locked"));
+    assert_eq!(codes(&address, "", &requests).await, "+OK -UNKNOWN *1 $6 a10000");
 }
 
 #[tokio::test]

@@ -92,6 +92,29 @@ fn a_request_above_a_limit_is_skipped() {
 }
 
 #[test]
+fn only_commands_that_run_in_steps_exceed_the_ordinary_limits() {
+    for (name, keys, length, expected) in [
+        ("unlink", MAX_WORDS + 1, 1, Ok(MAX_WORDS + 2)),
+        ("DEL", 31, LIMITS.word, Ok(32)),
+        ("DEL", 32, LIMITS.word, Err(TooLarge::Bulk)),
+        ("MGET", MAX_BULK_KEYS + 1, 0, Err(TooLarge::Bulk)),
+        ("MSET", MAX_WORDS, 1, Err(TooLarge::Words)),
+    ] {
+        let key = format!("${length}\r\n{}\r\n", "k".repeat(length));
+        let request = format!("*{}\r\n${}\r\n{name}\r\n{}", keys + 1, name.len(), key.repeat(keys));
+        let mut reader = RequestReader::new();
+        reader.input().extend_from_slice(&request.as_bytes()[..request.len() - 1]);
+        assert_eq!(reader.next(), Ok(None));
+        reader.reclaim();
+        assert_eq!(reader.is_bulk(), expected.is_ok(), "{name}");
+        reader.input().push(b'\n');
+        assert_eq!(reader.next().unwrap().unwrap().map(|words| words.len()), expected);
+        reader.reclaim();
+        assert!(!reader.is_bulk() && reader.words.capacity() <= MAX_WORDS);
+    }
+}
+
+#[test]
 fn malformed_input_is_an_error() {
     use ProtocolError::*;
     let long = [b'x'; MAX_LINE + 1];

@@ -1,6 +1,7 @@
 //! Scripts on a cluster in this process. All tests but the last run on simulated time.
 
 mod cluster;
+mod listings;
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -77,6 +78,26 @@ impl Member {
         let DeltaResult::Reply(reply) = result else { panic!("{line}: {result:?}") };
         let Applied::Reply(reply) = codec::decode(&reply).unwrap() else { panic!("{line} is a flush") };
         reply
+    }
+
+    async fn access(&self, command: AccessCommand) {
+        let command = Command::sessionless(ACCESS_SERVICE, codec::encode(&command));
+        let result = self.node().propose(command, deadline()).await.unwrap().result;
+        assert!(matches!(result, DeltaResult::Reply(_)), "{result:?}");
+        sleep(100 * SYNC).await;
+    }
+
+    /// Secures the cluster, and returns the token `ada` with these permissions.
+    async fn secure(&self, allow: &[&str]) -> Caller {
+        let authority = Authority { certificates: vec![vec![1]], sealed_key: vec![2] };
+        self.access(AccessCommand::SetAuthority(authority)).await;
+        for (name, allow) in [("root", &["*=admin"][..]), ("ada", allow)] {
+            let allow = allow.iter().map(|grant| grant.parse().unwrap()).collect();
+            let hash = [name.as_bytes()[0]; 32];
+            self.access(AccessCommand::CreateToken { name: name.to_owned(), hash, allow, ttl_ms: None })
+                .await;
+        }
+        Caller::Token([b'a'; 32])
     }
 
     async fn open_session(&self) -> u64 {
@@ -280,25 +301,7 @@ async fn a_script_that_was_loaded_through_one_server_runs_through_all() {
 #[tokio::test(start_paused = true)]
 async fn each_call_of_a_script_needs_the_permission_of_its_token() {
     let [primary, follower, _third] = start().await;
-    let access = async |command: AccessCommand| {
-        let command = Command::sessionless(ACCESS_SERVICE, codec::encode(&command));
-        let result = primary.node().propose(command, deadline()).await.unwrap().result;
-        assert!(matches!(result, DeltaResult::Reply(_)), "{result:?}");
-        sleep(100 * SYNC).await;
-    };
-    let token = |name: &str, allow: &[&str]| {
-        let allow = allow.iter().map(|grant| grant.parse().unwrap()).collect();
-        AccessCommand::CreateToken {
-            name: name.to_owned(),
-            hash: [name.as_bytes()[0]; 32],
-            allow,
-            ttl_ms: None,
-        }
-    };
-    access(AccessCommand::SetAuthority(Authority { certificates: vec![vec![1]], sealed_key: vec![2] })).await;
-    access(token("root", &["*=admin"])).await;
-    access(token("ada", &["redis:own/*=write", "redis:shared/*=read"])).await;
-    let ada = Caller::Token([b'a'; 32]);
+    let ada = primary.secure(&["redis:own/*=write", "redis:shared/*=read"]).await;
     let run = |source, key| follower.scripts.eval(&ada, Stamp::default(), 0, script(source, key));
     assert_eq!(run(ADD, "own/n").await.unwrap(), Reply::Integer(1));
     assert_eq!(run(GET, "shared/n").await.unwrap(), Reply::Null);
@@ -309,8 +312,59 @@ async fn each_call_of_a_script_needs_the_permission_of_its_token() {
     }
     let flushed = follower.scripts.manage(&ada, words(&["SCRIPT", "FLUSH"])).await;
     assert_eq!(flushed.unwrap_err().kind(), &ErrorKind::Forbidden);
-    access(AccessCommand::RevokeToken { name: "ada".to_owned() }).await;
+    primary.access(AccessCommand::RevokeToken { name: "ada".to_owned() }).await;
     assert_eq!(run(GET, "own/n").await.unwrap_err().kind(), &ErrorKind::Unauthenticated);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reader_logs_nothing_and_does_not_starve() {
+    let members = start().await;
+    let ada = members[0].secure(&["redis=read"]).await;
+    let before = members[0].position().1;
+    let reads = async {
+        let session = Stamp { session: 7, sequence: 1, acked: 0 };
+        let list = "return #redis.call('KEYS', '*') * redis.call('GET', 'n')";
+        for (stamp, source) in [(Stamp::default(), GET), (Stamp::default(), list), (session, GET)] {
+            let reply = members[1].scripts.eval(&ada, stamp, 0, script(source, "n")).await;
+            assert!(number(reply.unwrap()) > 0);
+        }
+    };
+    let ((), increments) = beside_increments(&members, reads).await;
+    assert_eq!(members[0].position().1 - before, increments.cast_unsigned());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reader_sees_no_pending_effects_and_lists_after_the_writes_in_flight() {
+    let members = start().await;
+    let (primary, root) = (&members[0], Caller::Token([b'r'; 32]));
+    let ada = primary.secure(&["redis=read"]).await;
+    let run = |caller, source, key| primary.scripts.eval(caller, Stamp::default(), 0, script(source, key));
+    run(&root, ADD, "other").await.unwrap();
+    let hang = |is_hung| members.iter().for_each(|member| member.disk.set_hung(Part::Log, is_hung));
+    hang(true);
+    let mut write = Box::pin(run(&root, ADD, "n"));
+    assert!(timeout(20 * SYNC, &mut write).await.is_err());
+    assert_eq!(run(&ada, GET, "n").await.unwrap(), Reply::Null);
+    let mut list = Box::pin(run(&ada, "return redis.call('DBSIZE')", ""));
+    assert!(timeout(40 * SYNC, &mut list).await.is_err());
+    hang(false);
+    assert_eq!((number(write.await.unwrap()), number(list.await.unwrap())), (1, 2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_script_that_compiles_enters_the_cache() {
+    let members = start().await;
+    let sha = |source: &'static str| quorate_lua::Script::new(source.into()).unwrap().sha().to_owned();
+    for member in &members {
+        for (source, exists) in [("return (", 0), ("error('at run time')", 1)] {
+            assert_error(&member.eval(source, "n").await, "ERR");
+            let reply = member.manage(&["EXISTS", &sha(source)]).await;
+            assert_eq!(reply, Reply::Array(vec![Reply::Integer(exists)]), "{source}");
+        }
+    }
+    let again = Eval::parse(words(&["EVALSHA", &sha(ADD), "1", "n"])).unwrap();
+    let mut pipelined = members[1].scripts.eval_each(ANYBODY, 0, vec![script(ADD, "n"), again]).await;
+    assert_eq!(pipelined.remove(1).unwrap(), Reply::Integer(2));
 }
 
 #[tokio::test(start_paused = true)]

@@ -33,6 +33,11 @@ fn command(program: &str, words: &[&str]) -> Command {
 async fn passes_on_a_follower(mut tests: Command) {
     let cluster = Cluster::with(setup().steady()).await;
     tests.env("REDIS_PORT", port(&cluster, &cluster.backup().await));
+    passes(&cluster, tests).await;
+}
+
+/// Returns what the tests have printed.
+async fn passes(cluster: &Cluster, tests: Command) -> String {
     let tests = Process::spawn("the tests", tests);
     // The time limit is for each test, not for all together: each one prints something.
     let mut printed = String::new();
@@ -50,6 +55,7 @@ async fn passes_on_a_follower(mut tests: Command) {
     };
     assert!(status.success(), "{printed}");
     cluster.equal_hashes().await;
+    printed
 }
 
 #[tokio::test]
@@ -62,6 +68,23 @@ async fn python_libraries_run_unchanged() {
 #[ignore = "needs the npm packages"]
 async fn npm_packages_run_unchanged() {
     passes_on_a_follower(command("node", &["libraries.js"])).await;
+}
+
+/// A smoke test, unless `scripts/soak/redis-clear.sh` sets `QUORATE_TEST_KEYS`.
+#[tokio::test]
+#[ignore = "needs the Python libraries and the npm packages"]
+#[expect(clippy::print_stdout, reason = "the result of a long run")]
+async fn libraries_clear_their_keys_without_an_election() {
+    let keys = std::env::var("QUORATE_TEST_KEYS").ok();
+    let cluster = Cluster::with(if keys.is_some() { setup() } else { setup().steady() }).await;
+    let follower = cluster.backup().await;
+    let term =
+        async || cluster.status(&follower).await.expect("its status")["term"].as_u64().expect("a term");
+    let before = term().await;
+    let clear =
+        command("python3", &["clear.py", &port(&cluster, &follower), keys.as_deref().unwrap_or("200")]);
+    println!("{}", passes(&cluster, clear).await);
+    assert_eq!(term().await, before, "there was an election");
 }
 
 /// A program that increments a key, and prints each count.
