@@ -353,6 +353,20 @@ fn the_bytes_of_atomic_batches_offers_and_orphaned_leases_never_change() {
 }
 
 #[test]
+fn the_bytes_of_a_grace_period_never_change() {
+    let mut all = built_in_commands()[..5].to_vec();
+    all.extend([
+        finalize(4, &[(ACCESS_SERVICE, 11), (SYSTEM_SERVICE, 9)]),
+        access(AccessCommand::RotateWithGrace {
+            name: "old".to_owned(),
+            hash: [b'g'; 32],
+            grace_ms: 600_000,
+        }),
+    ]);
+    check("grace", &applied_and_restored(all));
+}
+
+#[test]
 fn the_bytes_of_the_reserve_for_locks_never_change() {
     let finalize = finalize(4, &[(SYSTEM_SERVICE, 9), ("quorate-locks", 1)]);
     let lease = parse(r#"1 locks/create_lease {"ttl_ms":600000}"#).remove(0);
