@@ -7,10 +7,11 @@
 //! driver. A driver never retries by itself.
 
 use std::ffi::OsStr;
+use std::fs::File;
 use std::path::PathBuf;
 use std::process::Stdio;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
@@ -32,12 +33,21 @@ pub const GET: Request = Request::Get { timeout_ms: ENDLESS_MS };
 #[derive(Debug, Clone, Serialize)]
 pub struct Settings {
     pub servers: Vec<String>,
-    /// The name of the counter and of the lock. [`Driver::start`] appends that of the client.
+    /// The name of the counter, the lock and the queue. [`Driver::start`] appends that of the client.
     pub name: String,
-    pub timeout_ms: u64,
+    /// `None` keeps the client's default.
+    pub timeout_ms: Option<u64>,
     pub session_ttl_ms: u64,
     pub ca: Option<PathBuf>,
     pub token: Option<String>,
+    pub token_file: Option<PathBuf>,
+    pub discover: bool,
+    /// A library for `LD_PRELOAD`.
+    #[serde(skip)]
+    pub preload: Option<PathBuf>,
+    /// The directory in which stderr becomes `NAME.log`.
+    #[serde(skip)]
+    pub logs: Option<PathBuf>,
 }
 
 impl Settings {
@@ -46,10 +56,14 @@ impl Settings {
         Self {
             servers: vec![url],
             name: String::new(),
-            timeout_ms: ENDLESS_MS,
+            timeout_ms: Some(ENDLESS_MS),
             session_ttl_ms: 60_000,
             ca: None,
             token: None,
+            token_file: None,
+            discover: true,
+            preload: None,
+            logs: None,
         }
     }
 }
@@ -79,6 +93,60 @@ pub enum Request {
     UntilLost,
     /// Releases the lock.
     Release,
+    /// Like `Add`, with a fence that the client gets as text, as from `QUORATE_FENCE`.
+    AddWithFence { token: u64 },
+    /// Keeps a lease alive, sets the counter `NAME-leased` to 1 with it, and returns its id.
+    Lease { ttl_ms: u64 },
+    /// Revokes the lease.
+    Revoke,
+    /// Returns the name and the value of each counter that begins with `many/`.
+    List,
+    /// Returns the values of the counters `many/0`, `many/1`, …
+    GetMany { count: usize },
+    /// Returns whether a token is held, with a long poll.
+    PollHeld { token: u64, wait_ms: u64 },
+    /// Returns `writable` of the cluster's health.
+    IsWritable,
+    /// Takes a token from a generous rate limit, and waits up to a minute.
+    Take,
+    /// Starts a worker, whose handler returns the payload. With `hold`, it first waits for `Finish`.
+    /// With `fail` and `final`, it fails with "out of paper", for this attempt or for good.
+    Work { lease_ms: u64 },
+    /// Lets held jobs end, and returns how often the handler was called.
+    Finish,
+    /// Waits for the end of a job, and returns its state, its attempts and its result.
+    WaitForJob { job: u64 },
+    /// Starts each [`Wait`] with a client of its own, so that none learns of a fault from another.
+    BeginWaits { job: u64 },
+    /// Returns the waits that have got what they waited for.
+    EndedWaits,
+    /// Lets a new client add, watch and take the lock. Closes it, but keeps it from being collected.
+    UseAndClose,
+    /// Starts reads, and cancels each within milliseconds. A blocking client gets Ctrl-C.
+    CancelReads { count: u64 },
+    /// Waits for the lock, for a leader and for an event, and cancels each wait after this time.
+    CancelWaits { after_ms: u64 },
+}
+
+/// A wait at a server. Its counter, lock or queue is `NAME-awaited`, and leases last ten minutes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Wait {
+    /// For the counter's first event.
+    Watch,
+    Lock,
+    /// For a leader of the election `NAME-awaited-leader`.
+    Leader,
+    /// The same, with the caller's own long polls.
+    Poll,
+    /// For the end of the job.
+    Job,
+    /// An idle worker waits for its first job.
+    Worker,
+}
+
+impl Wait {
+    pub const ALL: &[Self] = &[Self::Watch, Self::Lock, Self::Leader, Self::Poll, Self::Job, Self::Worker];
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -97,9 +165,17 @@ pub fn refused(code: &str) -> Outcome {
     Outcome::Refused(code.to_owned())
 }
 
+/// The checkout whose clients are tested, unless it is this one.
+fn other_checkout() -> Option<PathBuf> {
+    std::env::var_os("QUORATE_TEST_CHECKOUT").map(|dir| std::fs::canonicalize(dir).expect("a checkout"))
+}
+
 fn command(client: &str) -> Command {
     let (interpreter, file) = match client {
-        "rust" => return tool(example("driver")),
+        "rust" => {
+            let other = other_checkout().map(|dir| dir.join("target/debug/examples/driver"));
+            return tool(other.unwrap_or_else(|| example("driver")));
+        }
         "python" => ("python3", "driver.py"),
         "python-asyncio" => ("python3", "driver_asyncio.py"),
         "typescript" => ("node", "driver.js"),
@@ -110,10 +186,12 @@ fn command(client: &str) -> Command {
     command
 }
 
-/// A program that finds the checkout's Python packages, but not the tester's saved login.
+/// A program that finds the checkout's packages, but not the tester's saved login.
 fn tool(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::from(cli::command(program));
-    let own = ["sdk/python/src", "target/tools/modules"].map(|dir| root().join(dir).into_os_string());
+    let checkout = other_checkout().unwrap_or_else(|| root().to_owned());
+    command.env("TYPESCRIPT_CLIENT", checkout.join("sdk/typescript/dist/node/index.js"));
+    let own = ["sdk/python/src", "target/tools/modules"].map(|dir| checkout.join(dir).into_os_string());
     let paths = Vec::from_iter(own.into_iter().chain(std::env::var_os("PYTHONPATH")));
     command.env("PYTHONPATH", paths.join(OsStr::new(":")));
     command.env("XDG_CONFIG_HOME", root().join("target/no-config"));
@@ -123,7 +201,7 @@ fn tool(program: impl AsRef<OsStr>) -> Command {
 /// Returns what a client's driver needs, if this machine lacks it.
 pub async fn missing(client: &str) -> Option<&'static str> {
     let (program, words, need) = match client {
-        "python" | "python-asyncio" => ("python3", ["-c", "import anyio, httpx"], "Python and httpx"),
+        "python" | "python-asyncio" => ("python3", ["-c", "import quorate"], "Python and pip"),
         "typescript" => ("node", ["--check", "sdk/typescript/dist/node/index.js"], "Node and npm"),
         _ => return None,
     };
@@ -141,7 +219,7 @@ pub struct Driver {
     pub acknowledged: Vec<i64>,
     stdin: ChildStdin,
     stdout: Lines<BufReader<ChildStdout>>,
-    _child: Child,
+    child: Child,
 }
 
 impl Driver {
@@ -149,6 +227,10 @@ impl Driver {
         let settings = Settings { name: format!("{}{client}", settings.name), ..settings.clone() };
         let mut command = command(client);
         command.arg(serde_json::to_string(&settings).expect("JSON"));
+        command.envs(settings.preload.iter().map(|library| ("LD_PRELOAD", library)));
+        if let Some(dir) = &settings.logs {
+            command.stderr(File::create(dir.join(format!("{}.log", settings.name))).expect("a log"));
+        }
         // Ctrl-C must not reach it. It ends with its input.
         command.process_group(0);
         let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn();
@@ -159,8 +241,12 @@ impl Driver {
             acknowledged: Vec::new(),
             stdin: child.stdin.take().expect("a pipe"),
             stdout: BufReader::new(child.stdout.take().expect("a pipe")).lines(),
-            _child: child,
+            child,
         }
+    }
+
+    pub fn pid(&self) -> u32 {
+        self.child.id().expect("the driver runs")
     }
 
     pub async fn send(&mut self, request: Request) {

@@ -21,6 +21,7 @@ mod paths;
 pub mod port;
 pub mod process;
 pub mod proxy;
+pub mod relay;
 mod server;
 pub mod sink;
 pub mod story;

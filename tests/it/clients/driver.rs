@@ -1,8 +1,10 @@
 //! Sends the same requests to the drivers of all clients.
 
+use futures_util::future::join_all;
 use quorate_harness::Cluster;
 pub(super) use quorate_harness::driver::{ADD, BRIEF_MS, GET, Outcome, Request, Settings, ok, refused};
 use quorate_harness::driver::{CLIENTS, Driver};
+use serde_json::Value;
 
 use super::state::read;
 
@@ -56,6 +58,11 @@ impl Drivers {
     pub(super) async fn check(&mut self, request: Request, expected: Outcome) {
         self.send(request).await;
         self.expect(&format!("{request:?}"), expected).await;
+    }
+
+    /// Returns each driver's result of a request that must succeed.
+    pub(super) async fn values(&mut self, request: Request) -> Vec<Value> {
+        join_all(self.all.iter_mut().map(|driver| driver.value(request))).await
     }
 
     /// Asserts that each counter has this value in the cluster.

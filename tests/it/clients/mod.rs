@@ -6,10 +6,20 @@
 //!
 //! The cases need `python3` with httpx, `node`, and the build of `sdk/typescript`, so they are ignored
 //! by default. `QUORATE_TEST_CLIENTS=rust,python` selects some of the clients.
+//! `QUORATE_TEST_CHECKOUT=DIR` takes them from another checkout, to see a case fail without a fix. Build
+//! the TypeScript client there, and the example `driver` from this tree's `drivers/driver.rs`.
 
+mod addresses;
+mod credentials;
 mod driver;
+mod features;
+mod hung;
 mod network;
+mod ongoing;
 mod refusals;
+mod relayed;
+mod resources;
 mod servers;
 mod soak;
 mod state;
+mod timing;

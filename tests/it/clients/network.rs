@@ -134,7 +134,7 @@ async fn a_holder_that_is_cut_off_knows_first_that_its_lock_is_lost_and_is_fence
     let proxy = cluster.proxy("S1");
     let mut drivers = Drivers::start(&Settings::at(proxy.url()));
     let lock = Request::Lock { ttl_ms: TTL_MS };
-    let tokens = join_all(drivers.all.iter_mut().map(|driver| driver.value(lock))).await;
+    let tokens = drivers.values(lock).await;
     drivers.check(Request::FencedAdd, ok(1)).await;
     drivers.check(Request::IsLost, ok(false)).await;
 
@@ -161,7 +161,7 @@ async fn a_holder_that_is_cut_off_knows_first_that_its_lock_is_lost_and_is_fence
     }
 
     // The old lease has ended, so this needs a new one.
-    join_all(drivers.all.iter_mut().map(|driver| driver.value(lock))).await;
+    drivers.values(lock).await;
     drivers.check(Request::FencedAdd, ok(2)).await;
 }
 

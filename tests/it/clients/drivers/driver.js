@@ -2,9 +2,50 @@
 const { once } = require("node:events");
 const { createInterface } = require("node:readline");
 
-function operations(client, name) {
+// The TTL of what must not end by itself.
+const LONG_MS = 600_000;
+
+const waits = {
+  watch: ({ client, name, signal }) => client.counter(name).watch({ from: 0, signal }).next(),
+  lock: ({ client, name, signal }) => client.lock(name, { ttlMs: LONG_MS, signal }),
+  async leader({ client, name, signal }) {
+    for await (const leader of client.election(`${name}-leader`).observe({ signal })) if (leader) return;
+  },
+  async poll({ client, name }) {
+    while (!(await client.longPoll("locks", "leader", { name: `${name}-leader` }, { waitMs: 60_000 })).leader);
+  },
+  job: ({ client, job }) => client.queue("unserved").wait(job),
+  worker({ client, name }) {
+    const stop = new AbortController();
+    return client.queue(name).work(() => stop.abort(), { leaseMs: LONG_MS, signal: stop.signal });
+  },
+};
+
+async function cancel(afterMs, call) {
+  const signal = AbortSignal.timeout(afterMs);
+  await call(signal).catch((error) => {
+    if (!signal.aborted) throw error;
+  });
+}
+
+function operations(quorate, settings) {
+  const connect = () =>
+    new quorate.Client(settings.servers, {
+      ca: settings.ca ?? undefined,
+      token: settings.token ?? undefined,
+      tokenFile: settings.token_file ?? undefined,
+      discover: settings.discover,
+      timeoutMs: settings.timeout_ms ?? undefined,
+      sessionTtlMs: settings.session_ttl_ms,
+    });
+  const { name } = settings;
+  const client = connect();
   const counter = client.counter(name);
-  let events, lock;
+  const ended = [];
+  const closed = [];
+  let events, lock, lease, finish;
+  let calls = 0;
+  const finished = new Promise((resolve) => (finish = resolve));
   return {
     add: ({ timeout_ms }) => counter.add(1, { timeoutMs: timeout_ms }),
     get: ({ timeout_ms }) => counter.get({ timeoutMs: timeout_ms }),
@@ -37,24 +78,76 @@ function operations(client, name) {
     async release() {
       await lock.release();
     },
+    add_with_fence: ({ token }) => client.fenced(String(token)).counter(name).add(1),
+    async lease({ ttl_ms }) {
+      lease = await client.lease({ ttlMs: ttl_ms });
+      await client.counter(`${name}-leased`).set(1, { lease: lease.id });
+      return lease.id;
+    },
+    revoke: () => lease.revoke(),
+    async list() {
+      const rows = [];
+      for await (const row of client.counters({ prefix: "many/" })) rows.push(row);
+      return rows;
+    },
+    get_many: ({ count }) => client.getCounters(Array.from({ length: count }, (_, n) => `many/${n}`)),
+    poll_held: async ({ token, wait_ms }) =>
+      (await client.longPoll("locks", "held", { token }, { waitMs: wait_ms })).held,
+    is_writable: async () => (await client.health()).writable,
+    async take() {
+      await client.limit(name, { rate: 100, perMs: 60_000 }).take(1, { waitMs: 60_000 });
+    },
+    work({ lease_ms }) {
+      const handle = async ({ payload }) => {
+        calls++;
+        if (payload === "hold") await finished;
+        if (payload === "fail") throw new Error("out of paper");
+        if (payload === "final") throw new quorate.FinalError("out of paper");
+        return payload;
+      };
+      client.queue(name).work(handle, { leaseMs: lease_ms });
+    },
+    finish() {
+      finish();
+      return calls;
+    },
+    async wait_for_job({ job }) {
+      const { state, attempts, result } = await client.queue(name).wait(job);
+      return [state, attempts, result];
+    },
+    begin_waits({ job }) {
+      for (const [kind, wait] of Object.entries(waits)) {
+        wait({ client: connect(), name: `${name}-awaited`, job }).then(() => ended.push(kind));
+      }
+    },
+    ended_waits: () => ended,
+    async use_and_close() {
+      const client = connect();
+      await client.counter(name).add(1);
+      await waits.watch({ client, name });
+      await waits.lock({ client, name });
+      await client.close();
+      closed.push(client);
+    },
+    async cancel_reads({ count }) {
+      await Promise.all(Array.from({ length: count }, (_, n) => cancel(n % 20, (signal) => counter.get({ signal }))));
+    },
+    async cancel_waits({ after_ms }) {
+      for (const wait of [waits.lock, waits.leader, waits.watch]) {
+        await cancel(after_ms, (signal) => wait({ client, name, signal }));
+      }
+    },
   };
 }
 
 async function main() {
-  const quorate = await import("../../../../sdk/typescript/dist/node/index.js");
+  const quorate = await import(process.env.TYPESCRIPT_CLIENT);
   const kinds = new Map([
     [quorate.RefusedError, "refused"],
     [quorate.NotAppliedError, "not_applied"],
     [quorate.OutcomeUnknownError, "unknown"],
   ]);
-  const settings = JSON.parse(process.argv[2]);
-  const client = new quorate.Client(settings.servers, {
-    ca: settings.ca ?? undefined,
-    token: settings.token ?? undefined,
-    timeoutMs: settings.timeout_ms,
-    sessionTtlMs: settings.session_ttl_ms,
-  });
-  const run = operations(client, settings.name);
+  const run = operations(quorate, JSON.parse(process.argv[2]));
   for await (const line of createInterface({ input: process.stdin })) {
     const request = JSON.parse(line);
     let reply;

@@ -1,7 +1,10 @@
 """Python's `Client`, as a driver for the fault cases. `quorate_harness::driver` has the protocol."""
 
+import contextlib
 import json
+import signal
 import sys
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -12,6 +15,9 @@ KINDS = {
     quorate.NotAppliedError: "not_applied",
     quorate.OutcomeUnknownError: "unknown",
 }
+WAITS = ("watch", "lock", "leader", "poll", "job", "worker")
+# The TTL of what must not end by itself.
+LONG = 600
 
 
 def connect(client_type):
@@ -21,8 +27,10 @@ def connect(client_type):
         settings["servers"],
         ca=settings.get("ca"),
         token=settings.get("token"),
-        timeout=settings["timeout_ms"] / 1000,
+        token_file=settings.get("token_file"),
+        discover=settings["discover"],
         session_ttl=settings["session_ttl_ms"] / 1000,
+        **({"timeout": settings["timeout_ms"] / 1000} if settings["timeout_ms"] else {}),
     )
     return client, settings["name"]
 
@@ -31,9 +39,35 @@ def describe(error):
     return {"kind": KINDS[type(error)], "code": error.refusal or error.code, "message": str(error)}
 
 
+def result_of(job):
+    if job.payload == "fail":
+        raise RuntimeError("out of paper")
+    if job.payload == "final":
+        raise quorate.FinalError("out of paper")
+    return job.payload
+
+
+def spawn(function, *arguments):
+    threading.Thread(target=function, args=arguments, daemon=True).start()
+
+
+def cancel(after_ms, function, *arguments):
+    """Interrupts a call as Ctrl-C does. The signal repeats, because a finalizer can swallow it."""
+    signal.signal(signal.SIGALRM, signal.default_int_handler)
+    with contextlib.suppress(KeyboardInterrupt):
+        try:
+            signal.setitimer(signal.ITIMER_REAL, after_ms / 1000, 10)
+            function(*arguments)
+        finally:
+            signal.setitimer(signal.ITIMER_REAL, 0)
+    # The signal may have come just before that call.
+    signal.setitimer(signal.ITIMER_REAL, 0)
+
+
 class Driver:
     def __init__(self):
         self.client, self.name = connect(quorate.Client)
+        self.calls, self.may_finish, self.ended, self.closed = 0, threading.Event(), [], []
 
     def add(self, timeout_ms):
         return self.client.with_timeout(timeout_ms / 1000).counter(self.name).add(1)
@@ -74,6 +108,104 @@ class Driver:
 
     def release(self):
         self.held.release()
+
+    def add_with_fence(self, token):
+        return self.client.fenced(str(token)).counter(self.name).add(1)
+
+    def lease(self, ttl_ms):
+        self.leased = self.client.lease(ttl=ttl_ms / 1000)
+        self.leased.grant()
+        self.client.counter(f"{self.name}-leased").set(1, lease=self.leased)
+        return self.leased.id
+
+    def revoke(self):
+        self.leased.revoke()
+
+    def list(self):
+        return [*self.client.counters("many/")]
+
+    def get_many(self, count):
+        return self.client.get_counters([f"many/{n}" for n in range(count)])
+
+    def poll_held(self, token, wait_ms):
+        answer = self.client.long_poll("locks", "held", {"token": token}, wait=wait_ms / 1000)
+        return answer["held"]
+
+    def is_writable(self):
+        health = self.client.health()
+        return health["writable"]
+
+    def take(self):
+        self.client.limit(self.name, rate=100, per=60).take(wait=60)
+
+    def work(self, lease_ms):
+        def handle(job):
+            self.calls += 1
+            if job.payload == "hold":
+                self.may_finish.wait()
+            return result_of(job)
+
+        spawn(self.client.queue(self.name).worker(handle, lease=lease_ms / 1000).run)
+
+    def finish(self):
+        self.may_finish.set()
+        return self.calls
+
+    def wait_for_job(self, job):
+        ended = self.client.queue(self.name).wait(job)
+        return [ended["state"], ended["attempts"], ended.get("result")]
+
+    def begin_waits(self, job):
+        def run(kind):
+            client, name = connect(quorate.Client)
+            wait(kind, client, f"{name}-awaited", job)
+            self.ended.append(kind)
+
+        for kind in WAITS:
+            spawn(run, kind)
+
+    def ended_waits(self):
+        return self.ended
+
+    def use_and_close(self):
+        client, name = connect(quorate.Client)
+        client.counter(name).add(1)
+        events, lock = client.counter(name).watch(after=0), client.lock(name, ttl=LONG)
+        next(events)
+        lock.acquire()
+        client.close()
+        self.closed.append((client, events, lock))
+
+    def cancel_reads(self, count):
+        for n in range(count):
+            cancel((1 + n % 20) / 10, self.client.counter(self.name).get)
+
+    def cancel_waits(self, after_ms):
+        for kind in ("lock", "leader", "watch"):
+            cancel(after_ms, wait, kind, self.client, self.name)
+
+
+def wait(kind, client, name, job=None):
+    if kind == "watch":
+        with client.counter(name).watch(after=0) as events:
+            next(events)
+    elif kind == "lock":
+        client.lock(name, ttl=LONG).acquire()
+    elif kind == "leader":
+        client.election(f"{name}-leader").next_leader()
+    elif kind == "poll":
+        answer = {}
+        while not answer.get("leader"):
+            answer = client.long_poll("locks", "leader", {"name": f"{name}-leader"}, wait=60)
+    elif kind == "job":
+        client.queue("unserved").wait(job)
+    else:
+
+        def handle(_):
+            worker.stop()
+
+        worker = client.queue(name).worker(handle, lease=LONG)
+        worker.run()
 
 
 def main():

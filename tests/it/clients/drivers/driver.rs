@@ -3,23 +3,57 @@
 use std::error::Error;
 use std::io::Write as _;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use quorate_client::{
-    self as client, BatchCommand, Client, LockGuard, LockOptions, Position, ReadLevel, Watch,
+    self as client, Attempt, BatchCommand, Client, Failed, Lease, ListQuery, LockGuard, LockOptions,
+    Position, ReadLevel, Stop, Task, Watch,
 };
+use quorate_services::keys::{Expiry, Key, Operation};
+use quorate_services::limits::Take;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+const MINUTE: Duration = Duration::from_secs(60);
+/// The TTL of what must not end by itself.
+const LONG: Duration = Duration::from_secs(600);
 
 #[derive(Deserialize)]
 struct Settings {
     servers: Vec<String>,
     name: String,
-    timeout_ms: u64,
+    timeout_ms: Option<u64>,
     session_ttl_ms: u64,
     ca: Option<String>,
     token: Option<String>,
+    token_file: Option<String>,
+    discover: bool,
+}
+
+impl Settings {
+    fn connect(&self) -> Client {
+        let mut builder = Client::builder()
+            .servers(&self.servers)
+            .discover(self.discover)
+            .session_ttl(Duration::from_millis(self.session_ttl_ms));
+        if let Some(ms) = self.timeout_ms {
+            builder = builder.timeout(Duration::from_millis(ms));
+        }
+        if let Some(file) = &self.ca {
+            builder = builder.ca_file(file).expect("the CA's file");
+        }
+        if let Some(token) = &self.token {
+            builder = builder.token(token);
+        }
+        if let Some(file) = &self.token_file {
+            builder = builder.token_file(file).expect("the token's file");
+        }
+        builder.build().expect("valid settings")
+    }
 }
 
 #[derive(Deserialize)]
@@ -36,6 +70,42 @@ enum Request {
     IsLost,
     UntilLost,
     Release,
+    AddWithFence { token: u64 },
+    Lease { ttl_ms: u64 },
+    Revoke,
+    List,
+    GetMany { count: usize },
+    PollHeld { token: u64, wait_ms: u64 },
+    IsWritable,
+    Take,
+    Work { lease_ms: u64 },
+    Finish,
+    WaitForJob { job: u64 },
+    BeginWaits { job: u64 },
+    EndedWaits,
+    UseAndClose,
+    CancelReads { count: u64 },
+    CancelWaits { after_ms: u64 },
+}
+
+#[derive(Default)]
+struct Handler {
+    calls: AtomicU64,
+    may_finish: watch::Sender<bool>,
+}
+
+impl Handler {
+    async fn handle(self: Arc<Self>, task: Task) -> Attempt {
+        self.calls.fetch_add(1, Ordering::Relaxed);
+        let payload = task.claim.payload;
+        if payload == "hold" {
+            self.may_finish.subscribe().wait_for(|may| *may).await.expect("the sender lives");
+        }
+        if payload == "fail" || payload == "final" {
+            return Err(Failed { cause: "out of paper".to_owned(), last: payload == "final" });
+        }
+        Ok(payload)
+    }
 }
 
 struct Driver {
@@ -43,18 +113,18 @@ struct Driver {
     name: String,
     watch: Option<Watch>,
     lock: Option<LockGuard>,
+    lease: Option<Lease>,
+    handler: Arc<Handler>,
+    ended: Arc<Mutex<Vec<&'static str>>>,
+    closed: Vec<Client>,
+    settings: Settings,
 }
 
 impl Driver {
-    fn new(settings: Settings) -> Result<Self, Box<dyn Error>> {
-        let mut builder = Client::builder()
-            .servers(settings.servers)
-            .timeout(Duration::from_millis(settings.timeout_ms))
-            .session_ttl(Duration::from_millis(settings.session_ttl_ms));
-        if let (Some(ca), Some(token)) = (settings.ca, settings.token) {
-            builder = builder.ca_pem(std::fs::read_to_string(ca)?).token(token);
-        }
-        Ok(Self { client: builder.build()?, name: settings.name, watch: None, lock: None })
+    fn new(settings: Settings) -> Self {
+        let (client, name) = (settings.connect(), settings.name.clone());
+        let (watch, lock, lease, handler, ended, closed) = Default::default();
+        Self { client, name, watch, lock, lease, handler, ended, closed, settings }
     }
 
     async fn run(&mut self, request: Request) -> client::Result<Value> {
@@ -92,7 +162,101 @@ impl Driver {
                 self.lock.take().expect("a lock").release().await?;
                 Value::Null
             }
+            Request::AddWithFence { token } => {
+                json!(self.client.fenced(token).counter(&self.name).add(1).await?.value)
+            }
+            Request::Lease { ttl_ms } => {
+                let id = self.lease.insert(self.client.lease(Duration::from_millis(ttl_ms)).await?).id();
+                let key = Key::counter(format!("{}-leased", self.name));
+                self.client.change_key(Operation::set(key, 1_i64, Expiry::lease(id))).await?;
+                json!(id)
+            }
+            Request::Revoke => json!(self.lease.take().expect("a lease").revoke().await?),
+            Request::List => self.list().await?,
+            Request::GetMany { count } => {
+                let names = Vec::from_iter((0..count).map(|n| format!("many/{n}")));
+                json!(self.client.get_counters(&names).await?)
+            }
+            Request::PollHeld { token, wait_ms } => {
+                let (token, wait) = (token.to_string(), Duration::from_millis(wait_ms));
+                self.client.long_poll::<Value>("locks", "held", &[("token", &token)], wait).await?.data["held"].take()
+            }
+            Request::IsWritable => json!(self.client.health().await?.writable),
+            Request::Take => {
+                self.client.take_within(&Take::new(&self.name, 100, MINUTE), MINUTE).await?;
+                Value::Null
+            }
+            Request::Work { lease_ms } => json!(self.work(Duration::from_millis(lease_ms))),
+            Request::Finish => {
+                self.handler.may_finish.send_replace(true);
+                json!(self.handler.calls.load(Ordering::Relaxed))
+            }
+            Request::WaitForJob { job } => {
+                let ended = self.client.jobs().wait(job).await?.data;
+                json!([ended.job.state, ended.job.attempts, ended.result])
+            }
+            Request::BeginWaits { job } => json!(self.begin_waits(job)),
+            Request::EndedWaits => json!(*self.ended.lock().expect("the list")),
+            Request::UseAndClose => json!(self.use_and_close().await?),
+            Request::CancelReads { count } => {
+                let counter = self.client.counter(&self.name);
+                let read = |n| timeout(Duration::from_millis(n % 20), counter.get(ReadLevel::Linearizable));
+                join_all((0..count).map(read)).await;
+                Value::Null
+            }
+            Request::CancelWaits { after_ms } => {
+                let waits = ["lock", "leader", "watch"].map(|kind| wait(kind, &self.client, &self.name, 0));
+                timeout(Duration::from_millis(after_ms), try_join_all(waits))
+                    .await
+                    .expect_err("endless waits");
+                Value::Null
+            }
         })
+    }
+
+    async fn list(&self) -> client::Result<Value> {
+        let (mut query, mut rows) =
+            (ListQuery { prefix: "many/".to_owned(), ..ListQuery::default() }, Vec::new());
+        loop {
+            let page = self.client.counters(&query, ReadLevel::Linearizable).await?.data;
+            rows.extend(page.counters.into_iter().map(|row| (row.name, row.value)));
+            query.after = page.next;
+            if query.after.is_none() {
+                return Ok(json!(rows));
+            }
+        }
+    }
+
+    fn work(&self, lease: Duration) {
+        let (worker, handler) = (self.client.worker(&self.name, "W").lease(lease), Arc::clone(&self.handler));
+        tokio::spawn(async move {
+            let (_running, stop) = watch::channel(Stop::No);
+            worker.run(|task| Arc::clone(&handler).handle(task), stop, drop).await.expect("a worker");
+        });
+    }
+
+    fn begin_waits(&self, job: u64) {
+        for kind in ["watch", "lock", "leader", "poll", "job", "worker"] {
+            let (client, name) = (self.settings.connect(), format!("{}-awaited", self.name));
+            let ended = Arc::clone(&self.ended);
+            tokio::spawn(async move {
+                wait(kind, &client, &name, job).await.expect(kind);
+                ended.lock().expect("the list").push(kind);
+            });
+        }
+    }
+
+    async fn use_and_close(&mut self) -> client::Result<()> {
+        let client = self.settings.connect();
+        client.counter(&self.name).add(1).await?;
+        // In Rust, watches, locks and leases end with their own values.
+        wait("watch", &client, &self.name, 0).await?;
+        let lease = client.lease(LONG).await?;
+        client.lock_with(&self.name, &LockOptions::default().lease(&lease)).await?;
+        lease.revoke().await?;
+        client.close().await?;
+        self.closed.push(client);
+        Ok(())
     }
 
     fn lock(&self) -> &LockGuard {
@@ -113,6 +277,33 @@ impl Driver {
     }
 }
 
+async fn wait(kind: &str, client: &Client, name: &str, job: u64) -> client::Result<()> {
+    let election = format!("{name}-leader");
+    match kind {
+        "watch" => client.watch("counter", &[name], Some(Position::after(0))).next().await.map(drop),
+        "lock" => {
+            client.lock_with(name, &LockOptions::default().ttl(LONG)).await?.expect("a lock").release().await
+        }
+        "leader" => client.election(election).next_leader(None).await.map(drop),
+        "poll" => {
+            let params = [("name", election.as_str())];
+            while client.long_poll::<Value>("locks", "leader", &params, MINUTE).await?.data["leader"]
+                .is_null()
+            {}
+            Ok(())
+        }
+        "job" => client.jobs().wait(job).await.map(drop),
+        _ => {
+            let (stopper, stop) = watch::channel(Stop::No);
+            let handle = |_| {
+                stopper.send_replace(Stop::AfterJob);
+                std::future::ready(Ok(String::new()))
+            };
+            client.worker(name, "W").lease(LONG).run(handle, stop, drop).await.map(drop)
+        }
+    }
+}
+
 fn describe(error: &client::Error) -> Value {
     let kind = match error {
         client::Error::Refused(_) => "refused",
@@ -124,11 +315,12 @@ fn describe(error: &client::Error) -> Value {
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
+    tracing_subscriber::fmt().with_writer(std::io::stderr).init();
     // Its thread renews sessions and leases while this one waits for a line.
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let _entered = runtime.enter();
     let settings = std::env::args().nth(1).ok_or("usage: driver SETTINGS")?;
-    let mut driver = Driver::new(serde_json::from_str(&settings)?)?;
+    let mut driver = Driver::new(serde_json::from_str(&settings)?);
     for line in std::io::stdin().lines() {
         let reply = match runtime.block_on(driver.run(serde_json::from_str(&line?)?)) {
             Ok(value) => json!({"ok": value}),

@@ -1,17 +1,32 @@
 """Python's `AsyncClient`, as a driver for the fault cases. `quorate_harness::driver` has the protocol."""
 
 import asyncio
+import contextlib
 import json
 import sys
 import time
 
 import quorate
-from driver import connect, describe
+from driver import LONG, WAITS, connect, describe, result_of
+
+TASKS = set()
+
+
+def spawn(function, *arguments):
+    task = asyncio.create_task(function(*arguments))
+    TASKS.add(task)
+    task.add_done_callback(TASKS.discard)
+
+
+async def cancel(after_ms, function, *arguments):
+    with contextlib.suppress(asyncio.TimeoutError):
+        await asyncio.wait_for(function(*arguments), after_ms / 1000)
 
 
 class Driver:
     def __init__(self):
         self.client, self.name = connect(quorate.AsyncClient)
+        self.calls, self.may_finish, self.ended, self.closed = 0, asyncio.Event(), [], []
 
     async def add(self, timeout_ms):
         return await self.client.with_timeout(timeout_ms / 1000).counter(self.name).add(1)
@@ -54,6 +69,103 @@ class Driver:
 
     async def release(self):
         await self.held.release()
+
+    async def add_with_fence(self, token):
+        return await self.client.fenced(str(token)).counter(self.name).add(1)
+
+    async def lease(self, ttl_ms):
+        self.leased = self.client.lease(ttl=ttl_ms / 1000)
+        await self.leased.grant()
+        await self.client.counter(f"{self.name}-leased").set(1, lease=self.leased)
+        return self.leased.id
+
+    async def revoke(self):
+        await self.leased.revoke()
+
+    async def list(self):
+        return [row async for row in self.client.counters("many/")]
+
+    async def get_many(self, count):
+        return await self.client.get_counters([f"many/{n}" for n in range(count)])
+
+    async def poll_held(self, token, wait_ms):
+        answer = await self.client.long_poll("locks", "held", {"token": token}, wait=wait_ms / 1000)
+        return answer["held"]
+
+    async def is_writable(self):
+        health = await self.client.health()
+        return health["writable"]
+
+    async def take(self):
+        await self.client.limit(self.name, rate=100, per=60).take(wait=60)
+
+    async def work(self, lease_ms):
+        async def handle(job):
+            self.calls += 1
+            if job.payload == "hold":
+                await self.may_finish.wait()
+            return result_of(job)
+
+        spawn(self.client.queue(self.name).worker(handle, lease=lease_ms / 1000).run)
+
+    async def finish(self):
+        self.may_finish.set()
+        return self.calls
+
+    async def wait_for_job(self, job):
+        ended = await self.client.queue(self.name).wait(job)
+        return [ended["state"], ended["attempts"], ended.get("result")]
+
+    async def begin_waits(self, job):
+        async def run(kind):
+            client, name = connect(quorate.AsyncClient)
+            await wait(kind, client, f"{name}-awaited", job)
+            self.ended.append(kind)
+
+        for kind in WAITS:
+            spawn(run, kind)
+
+    async def ended_waits(self):
+        return self.ended
+
+    async def use_and_close(self):
+        client, name = connect(quorate.AsyncClient)
+        await client.counter(name).add(1)
+        events, lock = client.counter(name).watch(after=0), client.lock(name, ttl=LONG)
+        await events.__anext__()
+        await lock.acquire()
+        await client.close()
+        self.closed.append((client, events, lock))
+
+    async def cancel_reads(self, count):
+        await asyncio.gather(*(cancel(1 + n % 20, self.client.counter(self.name).get) for n in range(count)))
+
+    async def cancel_waits(self, after_ms):
+        for kind in ("lock", "leader", "watch"):
+            await cancel(after_ms, wait, kind, self.client, self.name)
+
+
+async def wait(kind, client, name, job=None):
+    if kind == "watch":
+        async with client.counter(name).watch(after=0) as events:
+            await events.__anext__()
+    elif kind == "lock":
+        await client.lock(name, ttl=LONG).acquire()
+    elif kind == "leader":
+        await client.election(f"{name}-leader").next_leader()
+    elif kind == "poll":
+        answer = {}
+        while not answer.get("leader"):
+            answer = await client.long_poll("locks", "leader", {"name": f"{name}-leader"}, wait=60)
+    elif kind == "job":
+        await client.queue("unserved").wait(job)
+    else:
+
+        async def handle(_):
+            worker.stop()
+
+        worker = client.queue(name).worker(handle, lease=LONG)
+        await worker.run()
 
 
 async def main():
