@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use crate::operator::Operator;
 use crate::schedule::{Fault, Kind, Round, Severity};
-use crate::site::Site;
+use crate::site::{HOLDER_TTL, Site};
 use crate::timeline::{OPEN, Span, Trouble};
 
 /// The manager has then acted on a dead voter, and each server has looked up all names.
@@ -71,7 +71,9 @@ impl<'a> Nemesis<'a> {
             self.inject(&span).await;
             spans.push(span);
         }
-        tokio::join!(check, sleep(round.hold));
+        // A lease that is no longer renewed must end before the next fault can explain that.
+        let strikes_clients = spans.iter().any(|span| span.kind.strikes_clients());
+        tokio::join!(check, sleep(if strikes_clients { HOLDER_TTL } else { round.hold }));
         // Machines return while the other fault still holds, but a join needs a working cluster.
         spans.sort_by_key(|span| span.kind != Kind::Wipe);
         while let Some(span) = spans.pop() {
@@ -88,6 +90,7 @@ impl<'a> Nemesis<'a> {
             Kind::RotateCa if self.rotation.get().is_some() => " --finish",
             Kind::Mode if self.is_passive.get() => " active",
             Kind::Mode => " passive",
+            Kind::RestartProxy => span.severity.of([", 0.3 s", ", 0.6 s", ", 1 s"]),
             Kind::DnsLate => span.severity.of([", new address", ", new address", ", swapped addresses"]),
             Kind::Partition => span.severity.of([", one link", ", one direction", ", both directions"]),
             Kind::SlowLink => span.severity.of([", 12 Mbit/s", ", 6 Mbit/s", ", 2 Mbit/s"]),
@@ -116,6 +119,17 @@ impl<'a> Nemesis<'a> {
             Kind::Mode => {
                 site.must(&format!("cluster set mode{}", self.form(span))).await;
                 self.is_passive.update(|is_passive| !is_passive);
+            }
+            Kind::RotateToken => {
+                site.issue_token("rotate holder --grace 1s").await;
+                sleep(HOLDER_TTL / 2).await;
+                site.issue_token("rotate holder").await;
+            }
+            Kind::RestartProxy => {
+                for (runs, millis) in [(false, severity.of([300, 600, 1_000])), (true, 1_500)].repeat(3) {
+                    site.proxy_runs.send_replace(runs);
+                    sleep(Duration::from_millis(millis)).await;
+                }
             }
             Kind::DnsSlow => self.dns().answer(Answers::Slowly),
             Kind::DnsDown => self.dns().answer(Answers::Never),

@@ -22,6 +22,10 @@ pub(crate) enum Kind {
     RotateCa,
     /// Change between active and passive mode
     Mode,
+    /// Rotate the token of programs that hold locks and jobs, with a grace and without
+    RotateToken,
+    /// The proxy restarts three times, for 0.3 to 1 s
+    RestartProxy,
     /// Each look-up takes 5 s
     DnsSlow,
     /// The name server does not answer
@@ -65,6 +69,11 @@ impl Kind {
         matches!(self, Self::FullDisk | Self::PowerCut)
     }
 
+    /// Whether the servers notice nothing, so that no client may lose a lock or a job.
+    pub(crate) fn strikes_clients(self) -> bool {
+        matches!(self, Self::RotateToken | Self::RestartProxy)
+    }
+
     fn stops_servers(self) -> bool {
         self >= Self::Kill
     }
@@ -78,6 +87,8 @@ impl Kind {
         match (self.min(other), self.max(other)) {
             (Self::DnsSlow | Self::DnsDown, Self::DnsDown | Self::DnsLate)
             | (Self::DnsLate, Self::Partition) => false,
+            // Any other fault would explain a lost lock.
+            (first, second) if first.strikes_clients() != second.strikes_clients() => false,
             (first, Self::StaggeredShutdown) => !first.stops_servers(),
             (first, second) => first != second && first != Self::StaggeredShutdown,
         }
@@ -137,6 +148,7 @@ impl Schedule {
         let count = match kind {
             Kind::Upgrade | Kind::StaggeredShutdown => self.nodes,
             Kind::RotateCa | Kind::Mode | Kind::DnsSlow | Kind::DnsDown => 0,
+            _ if kind.strikes_clients() => 0,
             Kind::DnsLate if severity == Severity::Harsh => 2,
             Kind::FullDisk | Kind::SlowDisk | Kind::Kill | Kind::Reboot | Kind::PowerCut if strikes_all => {
                 self.nodes

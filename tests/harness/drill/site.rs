@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use quorate_client::ClientBuilder;
 use quorate_harness::cli::Run;
@@ -17,6 +18,10 @@ use crate::timeline::{Timeline, Trouble};
 
 /// Enough for the longest log, and for the free space below which the doctor warns.
 const DISK: u64 = 2 << 30;
+/// The file with the token that rotates. The programs that hold locks and jobs share it.
+pub(crate) const HOLDER_TOKEN_FILE: &str = "holder.token";
+/// The TTL of their locks, and the lease of their workers.
+pub(crate) const HOLDER_TTL: Duration = Duration::from_secs(8);
 
 pub(crate) struct Site {
     /// Its own clients keep the first CA. Use [`Site::http`] and [`Site::client`] instead.
@@ -25,8 +30,8 @@ pub(crate) struct Site {
     pub(crate) timeline: Timeline,
     /// All machines share this directory.
     pub(crate) backups: PathBuf,
-    /// Fires when the file [`Site::ca`] has a new certificate.
-    pub(crate) ca_changed: watch::Sender<()>,
+    /// The clients' proxy stops and starts with this.
+    pub(crate) proxy_runs: watch::Sender<bool>,
     upgrading: AtomicBool,
 }
 
@@ -34,9 +39,9 @@ impl Site {
     pub(crate) async fn new(plan: &Plan) -> Self {
         let cluster = Cluster::new(Setup { redis: true, ..Setup::nodes(plan.nodes) }).await;
         let (backups, upgrading) = (cluster.dir().join("backups"), plan.release.is_some().into());
-        let (timeline, ca_changed) = (Timeline::start(), watch::Sender::new(()));
+        let (timeline, proxy_runs) = (Timeline::start(), watch::Sender::new(true));
         timeline.record().left_out.clone_from(&plan.left_out);
-        Self { cluster, dns: None, timeline, backups, ca_changed, upgrading }
+        Self { cluster, dns: None, timeline, backups, proxy_runs, upgrading }
     }
 
     pub(crate) async fn launch(&mut self, plan: &Plan) {
@@ -54,6 +59,14 @@ impl Site {
         self.cluster.launch().await;
         self.cluster.settled().await;
         self.must(&format!("backup schedule --every 15s --keep 3 --to {}", self.backups.display())).await;
+        self.issue_token("create holder --allow locks:holder*=write --allow jobs:holder*=write").await;
+    }
+
+    /// Runs `quorate token WORDS > FILE` for the holders. As in a shell, the file is empty meanwhile.
+    pub(crate) async fn issue_token(&self, words: &str) {
+        let file = self.cluster.dir().join(HOLDER_TOKEN_FILE);
+        quorate_tls::write_private(&file, b"").expect("a file");
+        fs::write(file, self.must(&format!("token {words}")).await.stdout).expect("a file");
     }
 
     /// The machine's next commands use `program`.
@@ -83,7 +96,6 @@ impl Site {
         let copy = self.ca().with_extension("new");
         fs::copy(self.cluster.server("S1").data.join("ca.pem"), &copy).expect("the new certificate");
         fs::rename(copy, self.ca()).expect("the clients' file");
-        self.ca_changed.send_replace(());
     }
 
     pub(crate) fn http(&self) -> Http {

@@ -95,7 +95,8 @@ impl Access {
     }
 
     pub(super) fn client(&self) -> Client {
-        let builder = Client::builder().servers(&self.urls).ca_pem(self.ca_pem()).token(&self.token);
+        let builder =
+            Client::builder().servers(&self.urls).ca_file(&self.ca).expect("the CA").token(&self.token);
         builder.timeout(TIMEOUT).attempt_timeout(self.first_attempt).build().expect("a client")
     }
 }
@@ -106,7 +107,6 @@ pub(super) struct Actor {
     pub(super) access: Access,
     pub(super) client: Client,
     pub(super) round: u64,
-    ca_changed: watch::Receiver<()>,
 }
 
 impl Actor {
@@ -130,14 +130,14 @@ impl Actor {
         // Each retry costs a TLS handshake. If all loads hurried, they could overload a small machine.
         let first_attempt = if name == PROBE { BRIEF } else { TIMEOUT / 2 };
         let access = Access { urls, ca: shared.dir.join(ca), token, first_attempt };
-        let (client, ca_changed) = (access.client(), site.ca_changed.subscribe());
-        Self { name, shared: Arc::clone(shared), access, client, round: 0, ca_changed }
+        let client = access.client();
+        Self { name, shared: Arc::clone(shared), access, client, round: 0 }
     }
 
     pub(super) async fn repeat(mut self, round: Round) {
         let (stop, mut violations) = (self.shared.stop.subscribe(), 0);
         while !*stop.borrow() {
-            self.next_round();
+            self.round += 1;
             let verdict = AssertUnwindSafe(round(&self)).catch_unwind().await;
             if let Err(evidence) = verdict.unwrap_or_else(|_| Err("it has panicked".to_owned())) {
                 self.log(&evidence);
@@ -150,17 +150,9 @@ impl Actor {
         }
     }
 
-    /// A client reads the CA only once, so a rotation needs a new one.
-    pub(super) fn next_round(&mut self) {
-        self.round += 1;
-        if self.ca_changed.borrow_and_update().has_changed() {
-            self.client = self.access.client();
-        }
-    }
-
-    /// Whether the round may continue: the drill runs, and the CA is the same.
+    /// Whether the drill still runs.
     pub(super) fn goes_on(&self) -> bool {
-        !*self.shared.stop.borrow() && !self.ca_changed.borrow().has_changed()
+        !*self.shared.stop.borrow()
     }
 
     /// A name for this round alone, so that no late write of an earlier round disturbs it.

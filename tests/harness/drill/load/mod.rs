@@ -6,6 +6,7 @@
 mod actor;
 mod adds;
 mod completions;
+mod holders;
 mod keys;
 mod probe;
 mod proxy;
@@ -69,10 +70,14 @@ const LOADS: &[Load] = &[
     ("jobs", &["jobs"], Direct, |actor| Box::pin(work::jobs(actor))),
 ];
 
-/// These need cluster version 4, so they begin after an upgrade.
+/// These need cluster version 4 or its command line, so they begin after an upgrade.
 const NEWER_LOADS: &[Load] = &[
     (completions::NAME, &["jobs", "counter"], Direct, |actor| Box::pin(completions::run(actor))),
     ("unique", &["jobs"], Direct, |actor| Box::pin(unique::run(actor))),
+    ("holder-cli", &["locks", "jobs"], Proxied, |actor| Box::pin(holders::commands(actor))),
+    ("holder-python", &["locks", "jobs"], Proxied, |actor| Box::pin(holders::driven(actor))),
+    ("holder-python-asyncio", &["locks", "jobs"], Proxied, |actor| Box::pin(holders::driven(actor))),
+    ("holder-typescript", &["locks", "jobs"], Proxied, |actor| Box::pin(holders::driven(actor))),
 ];
 
 pub(crate) struct Loads {
@@ -88,7 +93,8 @@ impl Loads {
     pub(crate) async fn start(site: &Site, jobs: Option<u64>) -> Self {
         let (shared, mut tasks) = (Arc::new(Shared::new(site, jobs)), JoinSet::new());
         registers::fill(&site.client().build().expect("a client")).await;
-        tasks.spawn(proxy::bind(Actor::new(site, &shared, "proxy", &[], Direct).await).await);
+        let proxy = Actor::new(site, &shared, "proxy", &[], Direct).await;
+        tasks.spawn(proxy::prepare(proxy, site.proxy_runs.subscribe()));
         let mut loads = Self { shared, names: BTreeSet::new(), postponed: Some(NEWER_LOADS), tasks };
         for load in LOADS {
             loads.add(site, load, driver::missing(load.0).await).await;
@@ -121,7 +127,8 @@ impl Loads {
         let is_old = until("the cluster reports its version", read).await.version < 4;
         assert!(!is_old || self.shared.jobs.wanted.is_none(), "--jobs needs cluster version 4");
         for load in loads {
-            self.add(site, load, is_old.then_some("cluster version 4")).await;
+            let missing = driver::missing(load.0.trim_start_matches(holders::PREFIX)).await;
+            self.add(site, load, missing.or(is_old.then_some("cluster version 4"))).await;
         }
     }
 

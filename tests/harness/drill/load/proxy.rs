@@ -9,16 +9,17 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use quorate_tls::rustls::ServerConfig;
 use quorate_tls::rustls::pki_types::PrivateKeyDer;
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use super::actor::{Actor, PROXY_CA, pause};
+use super::actor::{Actor, Endpoint, PROXY_CA, pause};
 use super::probe::read_probe;
 
 pub(super) type Tls = tokio_rustls::client::TlsStream<TcpStream>;
 
-/// Writes [`PROXY_CA`], opens the port, and returns the proxy's task.
-pub(super) async fn bind(actor: Actor) -> impl Future<Output = ()> {
+/// Writes [`PROXY_CA`], and returns the proxy's task. Its port is open while `runs` is true.
+pub(super) fn prepare(actor: Actor, mut runs: watch::Receiver<bool>) -> impl Future<Output = ()> {
     let own = rcgen::generate_simple_self_signed([actor.shared.proxy.host.clone()]).expect("a certificate");
     let encoded = BASE64_STANDARD.encode(own.cert.der());
     let pem = format!("-----BEGIN CERTIFICATE-----\n{encoded}\n-----END CERTIFICATE-----\n");
@@ -27,17 +28,24 @@ pub(super) async fn bind(actor: Actor) -> impl Future<Output = ()> {
     let builder = ServerConfig::builder_with_provider(quorate_tls::provider());
     let builder = builder.with_safe_default_protocol_versions().expect("TLS 1.3");
     let config = builder.with_no_client_auth().with_single_cert(vec![own.cert.into()], key);
-    let listener = TcpListener::bind(actor.shared.proxy.address()).await.expect("a free port");
-    serve(actor, listener, Arc::new(config.expect("a key that fits")).into())
+    let acceptor = TlsAcceptor::from(Arc::new(config.expect("a key that fits")));
+    async move {
+        let mut server = actor.any_server();
+        while runs.wait_for(|runs| *runs).await.is_ok() {
+            tokio::select! {
+                () = serve(&actor, &mut server, &acceptor) => {}
+                _ = runs.wait_for(|runs| !runs) => {}
+            }
+        }
+    }
 }
 
 /// Uses one server while it answers reads, as the book advises for passive mode. Then it closes all
 /// connections, and tries another one.
-async fn serve(mut actor: Actor, listener: TcpListener, acceptor: TlsAcceptor) {
+async fn serve<'a>(actor: &'a Actor, server: &mut &'a Endpoint, acceptor: &TlsAcceptor) {
+    let listener = TcpListener::bind(actor.shared.proxy.address()).await.expect("a free port");
     loop {
-        pause(100).await;
-        actor.next_round();
-        let (server, mut connections) = (actor.any_server(), JoinSet::new());
+        let mut connections = JoinSet::new();
         let client = actor.client.node(&server.name);
         let check_health = async {
             while read_probe(&client).await.is_ok() {
@@ -60,6 +68,9 @@ async fn serve(mut actor: Actor, listener: TcpListener, acceptor: TlsAcceptor) {
             () = check_health => {}
             () = accept => {}
         }
+        drop(connections);
+        pause(100).await;
+        *server = actor.any_server();
     }
 }
 
