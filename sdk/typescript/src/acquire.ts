@@ -7,8 +7,9 @@
 import type { Connection } from "./connection.js";
 import { isRefusal, OutcomeUnknownError, refused, RefusedError, withoutEffect } from "./errors.js";
 import { Lease } from "./lease.js";
+import { checkOptions } from "./options.js";
 import type { Replies } from "./schema.js";
-import { checkUnits, duration, follow, msUntil, Stopwatch } from "./time.js";
+import { checkUnits, duration, msUntil, Stopwatch } from "./time.js";
 
 const SHARED_PERMITS = 4_096;
 const WAIT_MAX_MS = 365 * 24 * 3_600_000;
@@ -44,19 +45,18 @@ interface Wait extends LockOptions {
 /** Waits for a lock, through every temporary error. */
 export async function acquire(connection: Connection, name: string, options: LockOptions): Promise<Grant> {
     checkUnits(options);
+    checkOptions(options, ["ttlMs", "waitMs", "permits", "shared", "value", "signal"]);
     if (options.shared && options.permits !== undefined)
         throw new TypeError("set shared or permits, not both");
     const deadline = performance.now() + duration("waitMs", options.waitMs ?? Infinity);
-    const stop = new AbortController();
-    const wait = { ...options, connection, name, deadline, signal: stop.signal };
-    const unfollow = follow(stop, options.signal, connection.closing);
-    try {
+    return connection.untilClosed(options.signal, async (signal) => {
+        const wait = { ...options, connection, name, deadline, signal };
         for (;;) {
-            const create = () => Lease.create(connection, { ttlMs: options.ttlMs, signal: stop.signal });
+            const create = () => Lease.create(connection, { ttlMs: options.ttlMs, signal });
             const lease = await connection.persist(wait, create);
             try {
                 const token = await connection.persist(wait, () => claim(wait, lease));
-                stop.signal.throwIfAborted();
+                signal.throwIfAborted();
                 return { name, token, lease };
             } catch (error) {
                 await lease.abandon();
@@ -66,9 +66,7 @@ export async function acquire(connection: Connection, name: string, options: Loc
                 // After a pause of this program, it joins the queue again with a new lease.
             }
         }
-    } finally {
-        unfollow();
-    }
+    });
 }
 
 /** Makes the claim of a lease, and waits for its turn. Returns the fencing token. */
@@ -109,13 +107,8 @@ async function awaitTurn(wait: Wait, lease: Lease): Promise<number | null> {
     // A lease read saves a round to the followers. A grant can end right after any answer.
     const params = { ...own, read: "lease" };
     for (;;) {
-        const waitMs = Math.min(msUntil(deadline), lease.ttlMs);
-        const { state, token } = await connection.longPoll<Replies["locks_claim"]>(
-            "claim",
-            params,
-            waitMs,
-            signal,
-        );
+        const poll = { waitMs: Math.min(msUntil(deadline), lease.ttlMs), signal };
+        const { state, token } = await connection.pollLocks<Replies["locks_claim"]>("claim", params, poll);
         if (token !== null) return token;
         if (state === "offered") {
             const began = new Stopwatch();

@@ -35,6 +35,9 @@ interface Waiting {
     isAlone: boolean;
     finish(attempt: Attempt<unknown>): void;
     isFinished: boolean;
+    canAbort: boolean;
+    /** Tells the request in flight that this caller has gone. */
+    onAbort?: (() => void) | undefined;
 }
 
 export function servicePath(service: string, name: string): string {
@@ -78,6 +81,18 @@ function outcome(item: { revision?: number; refused?: Problem } | null): Attempt
     return judge(item.refused.status ?? 409, item.refused);
 }
 
+/** Aborts when all callers of a request have aborted. It then frees its socket, and its place in the lane. */
+function whenAbandoned(batch: Waiting[]): AbortSignal | undefined {
+    if (!batch.every(({ canAbort }) => canAbort)) return undefined;
+    const controller = new AbortController();
+    let callers = batch.length;
+    const leave = () => {
+        if (--callers === 0) controller.abort();
+    };
+    for (const each of batch) each.onAbort = leave;
+    return controller.signal;
+}
+
 /** The commands on their way to one server. */
 export class Lane {
     readonly #http: Http;
@@ -100,16 +115,23 @@ export class Lane {
             };
             const giveUp = () =>
                 finish(silence("hung", this.#server, "timed out", !this.#waiting.delete(waiting)));
-            const waiting = {
+            const waiting: Waiting = {
                 command,
                 deadline: performance.now() + ms,
                 isAlone: false,
                 finish,
                 isFinished: false,
+                canAbort: signal !== undefined,
             };
             const cancels = [after(ms, giveUp)];
             this.#waiting.add(waiting);
-            cancels.push(onAbort(signal, giveUp));
+            if (signal)
+                cancels.push(
+                    onAbort(signal, () => {
+                        giveUp();
+                        waiting.onAbort?.();
+                    }),
+                );
             this.#schedule();
         });
     }
@@ -147,7 +169,7 @@ export class Lane {
             batch.length === 1 ? single(first.command) : combined(first.command.session, commands);
         const ms = msUntil(Math.max(...batch.map(({ deadline }) => deadline)));
         this.#requests++;
-        const attempt = await this.#http.json(this.#server, request, { ms });
+        const attempt = await this.#http.json(this.#server, request, { ms, signal: whenAbandoned(batch) });
         this.#requests--;
         if (batch.length === 1) first.finish(attempt);
         else this.#distribute(batch, attempt);

@@ -2,17 +2,30 @@
 
 import { acquire, type LockOptions } from "./acquire.js";
 import { type BatchCommand, toItem } from "./atomic.js";
-import { type CallOptions, Connection, type ReadOptions } from "./connection.js";
+import { getMany, type KeyListOptions, listCounters, listRegisters } from "./bulk.js";
+import { type CallOptions, Connection, type PollOptions, type ReadOptions } from "./connection.js";
 import { LockElection } from "./election.js";
+import { Endings } from "./endings.js";
+import { redact } from "./errors.js";
 import { Http, type Params, withParams } from "./http.js";
 import { type Fields, type Json, toJson } from "./json.js";
-import { Counter, exact, Register, type Transaction, type TransactionReply } from "./keys.js";
+import {
+    Counter,
+    counterValue,
+    exact,
+    Register,
+    registerValue,
+    type Transaction,
+    type TransactionReply,
+} from "./keys.js";
 import { Lease, type LeaseOptions } from "./lease.js";
 import { Leases } from "./leases.js";
 import { Limit, type Rate } from "./limit.js";
 import { HeldLock } from "./lock.js";
+import { CALL, checkOptions, READ } from "./options.js";
 import { type Fetch, platform } from "./platform.js";
 import { Queue } from "./queue.js";
+import type { components } from "./schema.js";
 import { parseServer, Servers } from "./servers.js";
 import { Sessions } from "./session.js";
 import { checkUnits, duration } from "./time.js";
@@ -25,6 +38,8 @@ import { work } from "./worker.js";
 const DEFAULT_SERVERS = ["127.0.0.1:8001", "127.0.0.1:8002", "127.0.0.1:8003"];
 /** After this silence, `request` probes whether its server is slow or hangs. */
 const PROBE_AFTER_MS = 500;
+/** For its overview, a server waits this long for members that hang. */
+const OVERVIEW_MS = 500;
 const FENCES_MAX = 16;
 
 export interface ClientOptions {
@@ -34,12 +49,14 @@ export interface ClientOptions {
     tokenFile?: string | undefined;
     /** On Node: the certificate authority (CA) to trust, as PEM or as the path of a file. */
     ca?: string | undefined;
-    /** The time limit of a call, with all its retries. By default, 5 s. */
+    /** The time limit of a call, with all its retries. By default, 5 s from when a host name is resolved. */
     timeoutMs?: number | undefined;
     /** How long the session outlives this client: 1 s to 24 h, by default 60 s. */
     sessionTtlMs?: number | undefined;
     /** The id of the only cluster to use. By default, the first one that answers. */
     cluster?: string | undefined;
+    /** With false, the client contacts only your addresses, and none that the cluster reports. */
+    discover?: boolean | undefined;
     /** Your own `fetch`, as for a proxy. It decides which certificates to trust. */
     fetch?: Fetch | undefined;
 }
@@ -55,12 +72,15 @@ export interface RequestOptions extends CallOptions {
 
 /** A service's reply or answer. */
 export type Reply = { [field: string]: Json | undefined; revision: number };
+/** The state of the cluster, as one server sees it. The fields are the HTTP API's. */
+export type Health = components["schemas"]["Overview"];
 export type Lock = HeldLock<Client>;
 export type Election = LockElection<Lock>;
 
 /** A client of one cluster. It retries each call on all servers, and each command counts once. */
 export class Client {
     readonly #connection: Connection;
+    readonly #endings: Endings;
     #fences: readonly number[] = [];
 
     /**
@@ -69,9 +89,10 @@ export class Client {
      */
     constructor(servers?: string | readonly string[], options?: ClientOptions);
     /** @internal */
-    constructor(shared: Connection);
-    constructor(servers?: string | readonly string[] | Connection, options: ClientOptions = {}) {
-        this.#connection = servers instanceof Connection ? servers : connect(servers, options);
+    constructor(parent: Client);
+    constructor(servers?: string | readonly string[] | Client, options: ClientOptions = {}) {
+        this.#connection = servers instanceof Client ? servers.#connection : connect(servers, options);
+        this.#endings = servers instanceof Client ? servers.#endings : new Endings(this.#connection);
     }
 
     /** The id of the client's cluster, once it is known. */
@@ -104,6 +125,31 @@ export class Client {
         return new Register(this, "register", name);
     }
 
+    /** Yields counters in the order of their names. It reads page after page, so it is no snapshot. */
+    counters(options: KeyListOptions = {}): AsyncGenerator<[name: string, value: bigint], void> {
+        return listCounters(this.#connection, options);
+    }
+
+    /** Like `counters`. A value that is not UTF-8 comes as bytes. */
+    registers(
+        options: KeyListOptions = {},
+    ): AsyncGenerator<[name: string, value: string | Uint8Array], void> {
+        return listRegisters(this.#connection, options);
+    }
+
+    /** Returns the values in the order of `names`. Up to 128 are one snapshot, and share a time limit. */
+    async getCounters(names: Iterable<string>, options?: CallOptions): Promise<bigint[]> {
+        return (await getMany(this.#connection, "counter", names, options)).map(counterValue);
+    }
+
+    /** Like `getCounters`, but a snapshot has at most 32 KiB. A value that is not UTF-8 comes as bytes. */
+    async getRegisters(
+        names: Iterable<string>,
+        options?: CallOptions,
+    ): Promise<(string | Uint8Array | null)[]> {
+        return (await getMany(this.#connection, "register", names, options)).map(registerValue);
+    }
+
     /** A condition that does not hold is no error: see `succeeded`. */
     async transaction(transaction: Transaction, options?: CallOptions): Promise<TransactionReply> {
         return this.call("quorate-keys", "transaction", exact(transaction), options);
@@ -114,10 +160,12 @@ export class Client {
         commands: readonly BatchCommand[],
         options?: CallOptions,
     ): Promise<T> {
+        checkOptions(options, CALL);
         return this.#connection.atomic(commands.map(toItem), { ...options, fences: this.#fences });
     }
 
     limit(name: string, rate: Rate): Limit {
+        checkOptions(rate, ["rate", "perMs", "burst"]);
         return new Limit(this, this.#connection, name, rate);
     }
 
@@ -133,6 +181,7 @@ export class Client {
 
     /** Creates a lease, and renews it until you revoke it. */
     lease(options: LeaseOptions = {}): Promise<Lease> {
+        checkOptions(options, [...CALL, "ttlMs"]);
         return Lease.create(this.#connection, options);
     }
 
@@ -142,23 +191,22 @@ export class Client {
 
     /**
      * Returns a handle on this client whose commands are applied only while all these locks or jobs are held.
-     * They replace the fences of this handle.
+     * They replace the fences of this handle. A token may be a text, such as that of `QUORATE_FENCE`.
      */
-    fenced(token: number, ...more: number[]): Client {
-        const fences = [...new Set([token, ...more])];
-        for (const fence of fences)
-            if (!Number.isSafeInteger(fence) || fence < 0)
-                throw new RangeError(`${fence} is not a fencing token`);
+    fenced(token: number | string, ...more: (number | string)[]): Client {
+        const fences = [...new Set([token, ...more].map(parseFence))];
         if (fences.length > FENCES_MAX)
             throw new RangeError(`a client can have at most ${FENCES_MAX} fences`);
-        const client = new Client(this.#connection);
+        const client = new Client(this);
         client.#fences = fences;
         return client;
     }
 
     queue(name: string): Queue {
         const worker = { connection: this.#connection, fences: this.#fences, queue: name };
-        return new Queue(this, name, (handler, options) => work({ ...worker, handler }, options));
+        return new Queue(this, name, this.#endings, (handler, options) =>
+            work({ ...worker, handler }, options),
+        );
     }
 
     /** Sends a command to any service. `T` is your claim about the reply; nothing checks it. */
@@ -168,16 +216,38 @@ export class Client {
         fields: Fields = {},
         options?: CallOptions,
     ): Promise<T> {
+        checkOptions(options, CALL);
         return this.#connection.command(service, command, fields, { ...options, fences: this.#fences });
     }
 
     /** Sends a query to any service. */
     query<T = Reply>(service: string, query: string, params: Params = {}, options?: ReadOptions): Promise<T> {
+        checkOptions(options, READ);
         return this.#connection.query(service, query, params, options);
+    }
+
+    /** Sends a query that has the field `wait_ms`. Returns its final answer, or the current one after the wait. */
+    longPoll<T = Reply>(
+        service: string,
+        query: string,
+        params: Params = {},
+        options: PollOptions = {},
+    ): Promise<T> {
+        checkOptions(options, [...READ, "waitMs"]);
+        return this.#connection.longPoll(service, query, params, options);
+    }
+
+    /** Returns whether the cluster can write, and what is wrong with it. It needs no quorum. */
+    async health(options?: CallOptions): Promise<Health> {
+        checkOptions(options, CALL);
+        const request = { method: "GET", path: "/v1/cluster/overview" };
+        const slowUntil = performance.now() + OVERVIEW_MS;
+        return this.#connection.request(request, { effect: "none", slowUntil }, options);
     }
 
     /** Yields the events of any service, each once. Once it has connected, it outlasts any outage. */
     watch<T = Json>(service: string, options: TopicOptions = {}): AsyncGenerator<WatchEvent<T>, void> {
+        checkOptions(options, ["topics", "prefix", "from", "signal"]);
         return watch(this.#connection, service, options);
     }
 
@@ -191,6 +261,7 @@ export class Client {
         options: RequestOptions = {},
     ): Promise<T> {
         const { transport } = this.#connection;
+        checkOptions(options, [...CALL, "params", "body", "server", "retry"]);
         // Anything else would become part of the host, which gets the token.
         if (!path.startsWith("/")) throw new TypeError("the path of a request must begin with /");
         if (method === "GET" && options.body !== undefined)
@@ -199,18 +270,18 @@ export class Client {
             throw new TypeError("a request cannot be fenced; use call(), or a client without a fence");
         const body = options.body === undefined ? undefined : toJson(options.body);
         const request = { method, path: withParams(path, options.params), body, probeMs: PROBE_AFTER_MS };
-        return transport.json<T>(request, {
-            ...this.#connection.begin(options),
+        const call = {
             effect: method === "GET" ? "none" : "each",
             slowUntil: Infinity,
             server: options.server === undefined ? undefined : transport.servers.check(options.server),
             retry: options.retry,
-        });
+        } as const;
+        return this.#connection.request<T>(request, call, options);
     }
 
     /**
-     * Ends the client's locks, leases, watches and workers, waits for its commands, and ends its session.
-     * It does not fail. A program that has finished exits without it.
+     * Ends the client's locks, leases, waits, watches and workers, lets its other calls finish, and closes its
+     * session and sockets. It does not fail. A program that has finished exits without it.
      */
     close(): Promise<void> {
         return this.#connection.close();
@@ -221,34 +292,63 @@ export class Client {
     }
 }
 
+function parseFence(token: number | string): number {
+    const fence = typeof token === "string" && /^\d+$/.test(token) ? Number(token) : token;
+    if (typeof fence === "number" && Number.isSafeInteger(fence) && fence >= 0) return fence;
+    throw new RangeError(`"${redact(String(token))}" is not a fencing token; expected a whole number`);
+}
+
 function connect(servers: string | readonly string[] | undefined, options: ClientOptions): Connection {
     checkUnits(options);
+    checkOptions(options, [
+        "token",
+        "tokenFile",
+        "ca",
+        "timeoutMs",
+        "sessionTtlMs",
+        "cluster",
+        "discover",
+        "fetch",
+    ]);
     const given: unknown = typeof servers === "string" ? servers.split(",") : servers;
     if (given !== undefined && !(Array.isArray(given) && given.length > 0))
         throw new TypeError(
             "expected new Client(servers, options), with an address, a list of them, or undefined",
         );
     const addresses = (given ?? []) as string[];
-    const { token, tokenFile, ca } = options;
+    const { token, tokenFile, ca, discover, fetch: own } = options;
+    if (discover !== undefined && typeof discover !== "boolean")
+        throw new TypeError("discover must be true or false");
     if (token !== undefined && tokenFile !== undefined)
         throw new TypeError("set token or tokenFile, not both");
-    const settings = platform.connect({ servers: addresses, token: token?.trim(), tokenFile, ca });
+    const settings = platform.connect({
+        servers: addresses,
+        token: token?.trim(),
+        tokenFile,
+        ca,
+        discover,
+        hasOwnFetch: own !== undefined,
+    });
     const origins = (settings.servers.length > 0 ? settings.servers : DEFAULT_SERVERS).map((address) =>
         // With a CA, every address uses TLS.
         settings.ca === undefined
             ? parseServer(address)
             : parseServer(address.replace(/^\s*http:\/\//i, "https://"), "https"),
     );
-    const own = options.fetch;
     const http = new Http(
         own ? (url, init) => own(url, init) : settings.fetch,
         new Token(settings.token, settings.rereadToken),
         options.cluster,
     );
-    const transport = new Transport(http, new Servers(origins, settings.token !== undefined));
+    const policy = { hasToken: settings.token !== undefined, discover: settings.discover ?? true };
+    const transport = new Transport(http, new Servers(origins, policy, http.probes));
     const sessions = new Sessions(
         transport,
         Math.ceil(duration("sessionTtlMs", options.sessionTtlMs ?? 60_000)),
     );
-    return new Connection(transport, sessions, duration("timeoutMs", options.timeoutMs ?? 5_000));
+    return new Connection(transport, sessions, {
+        timeoutMs: duration("timeoutMs", options.timeoutMs ?? 5_000),
+        lookUp: own || options.timeoutMs !== undefined ? undefined : () => platform.lookUp?.(origins),
+        closeSockets: settings.close,
+    });
 }

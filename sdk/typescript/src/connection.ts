@@ -3,25 +3,25 @@
 import { atomicRequest } from "./atomic.js";
 import type { Attempt } from "./attempt.js";
 import { Lane, numbers, servicePath, single } from "./batch.js";
-import { notApplied, QuorateError, RefusedError } from "./errors.js";
-import { type Limit, type Params, withParams } from "./http.js";
+import { closed, notApplied, QuorateError, RefusedError } from "./errors.js";
+import { type HttpRequest, type Limit, type Params, withParams } from "./http.js";
 import { type Fields, toJson } from "./json.js";
 import { platform } from "./platform.js";
+import { Polls } from "./polls.js";
+import type { Call } from "./retry.js";
 import { Semaphore } from "./semaphore.js";
 import type { Numbered, Sessions } from "./session.js";
-import { checkUnits, duration, type Patience, sleep } from "./time.js";
+import { checkUnits, duration, follow, msUntil, type Patience, sleep, within } from "./time.js";
 import type { Transport } from "./transport.js";
 
-/** How often the server of a watch or a long poll is probed. */
-export const PROBE_EVERY_MS = 2_000;
-/** The longest time for which a server holds a long poll. */
-const LONG_POLL_MAX_MS = 60_000;
-/** The interval of the plain queries that replace a long poll if there is no connection for it. */
-const SHORT_POLL_MS = 250;
+/** How long the default time limit waits for a name server. One that is down costs 5 s for each try. */
+const LOOKUP_MAX_MS = 30_000;
+/** How long `close` lets the calls outside the session finish. */
+const CLOSE_GRACE_MS = 5_000;
 /** The pause after a request has failed for now. Most have taken their time limit already. */
 export const RETRY_PAUSE_MS = 50;
 /** The pause after a refusal that may pass, which comes at once. */
-const REFUSAL_PAUSE_MS = 250;
+export const REFUSAL_PAUSE_MS = 250;
 
 export interface CallOptions {
     /** Ends the call. A command that may have been applied then fails with `OutcomeUnknownError`. */
@@ -37,6 +37,12 @@ export interface ReadOptions extends CallOptions {
     maxAgeMs?: number | undefined;
 }
 
+/** The time limit begins after the wait. */
+export interface PollOptions extends ReadOptions {
+    /** How long to wait for the final answer. By default and at most, 60 s. */
+    waitMs?: number | undefined;
+}
+
 interface CommandOptions extends CallOptions {
     /** The tokens of the grants that must all be held. */
     fences?: readonly number[];
@@ -50,21 +56,38 @@ export interface Caller {
     query<T>(service: string, query: string, params: Params, options?: ReadOptions): Promise<T>;
 }
 
+interface Setup {
+    timeoutMs: number;
+    /** If set, the client's time limit begins only after this lookup of its servers. */
+    lookUp: (() => Promise<unknown> | undefined) | undefined;
+    closeSockets: () => void;
+}
+
 export class Connection {
+    readonly timeoutMs: number;
     readonly #sessions: Sessions;
+    readonly #polls: Polls;
+    readonly #closeSockets: () => void;
     readonly #lanes = new Map<string, Lane>();
     readonly #queries = new Semaphore(platform.maxQueries);
     readonly #commands = new Set<Promise<unknown>>();
+    /** The calls in flight that are outside the session. */
+    readonly #requests = new Set<Promise<unknown>>();
     readonly #cleanups = new Set<() => Promise<unknown>>();
     readonly #closing = new AbortController();
+    #lookUp: Setup["lookUp"];
     #closed: Promise<void> | undefined;
 
     constructor(
         readonly transport: Transport,
         sessions: Sessions,
-        readonly timeoutMs: number,
+        { timeoutMs, lookUp, closeSockets }: Setup,
     ) {
+        this.timeoutMs = timeoutMs;
+        this.#lookUp = lookUp;
         this.#sessions = sessions;
+        this.#polls = new Polls(transport);
+        this.#closeSockets = closeSockets;
     }
 
     /** Aborts when the client begins to close. */
@@ -72,13 +95,21 @@ export class Connection {
         return this.#closing.signal;
     }
 
-    /** Begins the time limit of a call. Throws if the call must not begin. */
-    begin(options: CallOptions = {}): Patience {
+    /** Runs `call` with its time limit. Throws if the call must not begin. */
+    begin<T>(options: CallOptions = {}, call: (patience: Patience) => Promise<T>): Promise<T> {
         const { signal, timeoutMs = this.timeoutMs } = options;
         checkUnits(options);
         signal?.throwIfAborted();
         if (this.transport.isClosed) this.closing.throwIfAborted();
-        return { signal, deadline: performance.now() + duration("timeoutMs", timeoutMs) };
+        duration("timeoutMs", timeoutMs);
+        const run = () => call({ signal, deadline: performance.now() + timeoutMs });
+        const lookup = options.timeoutMs === undefined ? this.#lookUp?.() : undefined;
+        if (!lookup) return run();
+        return within(lookup, { deadline: performance.now() + LOOKUP_MAX_MS, signal }).then(() => {
+            signal?.throwIfAborted();
+            this.#lookUp = undefined;
+            return run();
+        });
     }
 
     /** Sends a command in the session. An `urgent` one goes alone, and so passes an overload. */
@@ -101,7 +132,7 @@ export class Connection {
     }
 
     /** Sends an atomic batch of commands in JSON. It has one number in the session, and its own request. */
-    atomic<T>(items: readonly string[], options: CommandOptions): Promise<T> {
+    async atomic<T>(items: readonly string[], options: CommandOptions): Promise<T> {
         const request = atomicRequest(items, options.fences ?? []);
         return this.#track(options, ({ session, sequence }, server, limit) => {
             const headers = { ...request.headers, ...numbers(session, String(sequence)) };
@@ -112,43 +143,67 @@ export class Connection {
     /** Sends an idempotent command of `locks`, such as a renewal. It waits behind no other request. */
     async urgent<T>(name: string, fields: Fields, options?: CallOptions): Promise<T> {
         const request = { method: "POST", path: servicePath("quorate-locks", name), body: toJson(fields) };
-        return this.transport.json<T>(request, { ...this.begin(options), effect: "once" });
+        return this.request<T>(request, { effect: "once" }, options);
+    }
+
+    /** Sends a request outside the session. */
+    request<T>(
+        request: HttpRequest,
+        call: Omit<Call<T>, "attempt" | keyof Patience>,
+        options?: CallOptions,
+    ): Promise<T> {
+        return track(
+            this.#requests,
+            this.begin(options, (patience) => this.transport.json<T>(request, { ...call, ...patience })),
+        );
     }
 
     async query<T>(service: string, name: string, params: Params, options: ReadOptions = {}): Promise<T> {
-        checkNames(service, name);
-        const level = { ...(options.read && { read: options.read }), max_age_ms: options.maxAgeMs };
-        const path = withParams(withParams(servicePath(service, name), params), level);
-        const patience = this.begin(options);
-        if (!(await this.#queries.acquire(patience))) {
-            patience.signal?.throwIfAborted();
-            throw notApplied(
-                "overloaded",
-                `${platform.maxQueries} earlier queries still wait for their answers`,
-            );
-        }
-        try {
-            return await this.transport.json<T>({ method: "GET", path }, { ...patience, effect: "none" });
-        } finally {
-            this.#queries.release();
-        }
+        const waitMs = Number(params["wait_ms"]);
+        if (waitMs > 0) return this.longPoll(service, name, params, { ...options, waitMs });
+        return this.read({ method: "GET", path: queryPath(service, name, params, options) }, options);
     }
 
-    /** Sends a query of `locks` that waits up to `waitMs` for a change. It may return without one. */
-    async longPoll<T>(name: string, params: Params, waitMs: number, signal: AbortSignal): Promise<T> {
-        if (!platform.longPolls.tryAcquire()) {
-            await sleep(Math.min(waitMs, SHORT_POLL_MS), signal);
-            return this.query("quorate-locks", name, params, { signal });
-        }
+    /** Sends a request that changes nothing, and counts as a query. */
+    read<T>(request: HttpRequest, options?: CallOptions): Promise<T> {
+        return track(
+            this.#requests,
+            this.begin(options, (patience) => this.#read<T>(request, patience)),
+        );
+    }
+
+    /** Sends a query that has the field `wait_ms`, until its answer is final or the wait is over. */
+    async longPoll<T>(service: string, name: string, params: Params, options: PollOptions): Promise<T> {
+        const path = queryPath(service, name, { ...params, wait_ms: undefined }, options);
+        const waitMs = duration("waitMs", options.waitMs ?? Infinity);
+        return this.begin(options, ({ deadline }) =>
+            this.untilClosed(options.signal, (signal) =>
+                this.#polls.untilFinal<T>({ path, waitMs, timeoutMs: msUntil(deadline), signal }),
+            ),
+        );
+    }
+
+    /** Sends a query of `locks` that waits up to `waitMs` for a change. It may return sooner, without one. */
+    pollLocks<T>(
+        name: string,
+        params: Params,
+        wait: { waitMs: number; sliceMs?: number; signal: AbortSignal },
+    ): Promise<T> {
+        const path = queryPath("quorate-locks", name, params, {});
+        return this.#polls.once({ ...wait, path, timeoutMs: this.timeoutMs }, wait.sliceMs);
+    }
+
+    /** Runs `wait` with a signal that follows the caller's, and also aborts when the client closes. */
+    async untilClosed<T>(
+        signal: AbortSignal | undefined,
+        wait: (signal: AbortSignal) => Promise<T>,
+    ): Promise<T> {
+        const stop = new AbortController();
+        const unfollow = follow(stop, signal, this.closing);
         try {
-            const wait_ms = Math.ceil(Math.min(waitMs, LONG_POLL_MAX_MS));
-            const path = withParams(servicePath("quorate-locks", name), { ...params, wait_ms });
-            const { deadline } = this.begin({ signal });
-            const call = { signal, deadline: deadline + wait_ms, slowUntil: performance.now() + wait_ms };
-            const request = { method: "GET", path, probeMs: PROBE_EVERY_MS };
-            return await this.transport.json<T>(request, { ...call, effect: "none" });
+            return await wait(stop.signal);
         } finally {
-            platform.longPolls.release();
+            unfollow();
         }
     }
 
@@ -157,8 +212,9 @@ export class Connection {
         const { http, isClosed } = this.transport;
         if (isClosed || !(error instanceof QuorateError)) return false;
         if (error.code === "unauthenticated") return http.token.mayChange;
-        // If TLS has never worked, the CA or the address is wrong.
-        if (error.code === "untrusted") return http.hasConnected;
+        // If no server has ever answered, the CA or the address is wrong.
+        const isStranger = error instanceof RefusedError && error.code === "not_a_server";
+        if (error.code === "untrusted" || isStranger) return http.hasConnected;
         if (error instanceof RefusedError) return error.refusal === "too_many_sessions";
         return error.code !== "wrong_cluster";
     }
@@ -188,23 +244,39 @@ export class Connection {
 
     async #close(): Promise<void> {
         const cleanups = [...this.#cleanups];
-        this.#closing.abort(notApplied("closed", "the client is closed; create a new one"));
+        this.#closing.abort(closed());
         await Promise.allSettled(cleanups.map((cleanup) => cleanup()));
         this.transport.isClosed = true;
         // The end of the session would make their outcome unknown.
         await Promise.allSettled(this.#commands);
-        await this.#sessions.close(performance.now() + this.timeoutMs);
+        const deadline = performance.now() + CLOSE_GRACE_MS;
+        await Promise.all([
+            this.#sessions.close(performance.now() + this.timeoutMs),
+            within(Promise.allSettled(this.#requests), { deadline }),
+        ]);
+        this.transport.http.close();
+        this.#closeSockets();
+    }
+
+    async #read<T>(request: HttpRequest, patience: Patience): Promise<T> {
+        if (!(await this.#queries.acquire(patience))) {
+            patience.signal?.throwIfAborted();
+            throw notApplied(
+                "overloaded",
+                `${platform.maxQueries} earlier queries still wait for their answers`,
+            );
+        }
+        try {
+            return await this.transport.json<T>(request, { ...patience, effect: "none" });
+        } finally {
+            this.#queries.release();
+        }
     }
 
     /** Runs a command for which `close` waits. */
-    async #track<T>(options: CallOptions, send: Send): Promise<T> {
-        const reply = this.#inSession(this.begin(options), send);
-        this.#commands.add(reply);
-        try {
-            return (await reply) as T;
-        } finally {
-            this.#commands.delete(reply);
-        }
+    #track<T>(options: CallOptions, send: Send): Promise<T> {
+        const reply = this.begin(options, (patience) => this.#inSession(patience, send));
+        return track(this.#commands, reply) as Promise<T>;
     }
 
     async #inSession(patience: Patience, send: Send): Promise<unknown> {
@@ -243,6 +315,21 @@ export class Connection {
 /** How long to wait before a call is repeated after a temporary error. */
 export function pauseAfter(error: unknown): number {
     return error instanceof RefusedError ? REFUSAL_PAUSE_MS : RETRY_PAUSE_MS;
+}
+
+/** Keeps `call` in `calls` until it has ended. */
+async function track<T>(calls: Set<Promise<unknown>>, call: Promise<T>): Promise<T> {
+    calls.add(call);
+    try {
+        return await call;
+    } finally {
+        calls.delete(call);
+    }
+}
+
+function queryPath(service: string, name: string, params: Params, { read, maxAgeMs }: ReadOptions): string {
+    checkNames(service, name);
+    return withParams(withParams(servicePath(service, name), params), { read, max_age_ms: maxAgeMs });
 }
 
 /** Rejects the names that would lead to another route, where a session does not make retries safe. */

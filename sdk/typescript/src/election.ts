@@ -1,5 +1,6 @@
 import type { LockOptions } from "./acquire.js";
 import type { CallOptions, Connection } from "./connection.js";
+import { CALL, checkOptions } from "./options.js";
 import type { Replies } from "./schema.js";
 import { follow } from "./time.js";
 
@@ -35,6 +36,7 @@ export class LockElection<Lock> {
     }
 
     async leader(options?: CallOptions): Promise<Leader | null> {
+        checkOptions(options, CALL);
         return leaderOf(
             await this.#connection.query("quorate-locks", "leader", { name: this.name }, options),
         );
@@ -42,6 +44,7 @@ export class LockElection<Lock> {
 
     /** Yields the leader, and then each change, also through an outage. It may skip a short term. */
     async *observe(options: Pick<CallOptions, "signal"> = {}): AsyncGenerator<Leader | null, void> {
+        checkOptions(options, ["signal"]);
         const [connection, stop] = [this.#connection, new AbortController()];
         const { signal } = stop;
         const unfollow = follow(stop, options.signal, connection.closing);
@@ -50,11 +53,10 @@ export class LockElection<Lock> {
             let known = await connection.persist(patience, () => this.leader({ signal }));
             yield known;
             const poll = () =>
-                connection.longPoll<Answer>(
+                connection.pollLocks<Answer>(
                     "leader",
                     { name: this.name, known: known?.token },
-                    POLL_MS,
-                    signal,
+                    { waitMs: POLL_MS, signal },
                 );
             for (;;) {
                 const leader = leaderOf(await connection.persist(patience, poll));

@@ -4,17 +4,19 @@
 // reply, each request names the cluster's id, and responses of other clusters are rejected.
 
 import { type Attempt, type Failure, judge, silence, stranger } from "./attempt.js";
-import type { Problem } from "./errors.js";
+import { closed, type Problem } from "./errors.js";
 import { type Int, parseJson } from "./json.js";
-import { ConnectError, type Fetch } from "./platform.js";
+import { type Answer, type Body, ConnectError, type Network } from "./platform.js";
+import { Probes } from "./probes.js";
 import { after, follow, msUntil } from "./time.js";
 import type { Token } from "./token.js";
 
 /** The maximum length of a reply. Those of servers are much shorter. */
 const REPLY_MAX = 64 << 20;
-/** The time limit of a probe. It grows while probes fail, because the network may be slow. */
-const PROBE_MS = { min: 1_000, max: 8_000 };
+const PROBE = { method: "GET", path: "/healthz" };
 const CLUSTER_ID = /^[0-9a-f]{32}$/i;
+/** The preference for a sign of life each second. Servers up to 0.3.0 ignore it. */
+export const KEEP_ALIVE = "keep-alive=1";
 
 export type Params = Readonly<
     Record<string, string | Int | boolean | null | undefined | readonly (string | Int)[]>
@@ -37,12 +39,14 @@ export interface Limit {
 
 export interface Stream {
     server: string;
-    body: ReadableStream<Uint8Array>;
+    body: Body;
+    /** Whether the server sends a sign of life each second. */
+    hasKeepAlive: boolean;
     /** Closes the connection. */
     controller: AbortController;
 }
 
-type Read<T> = (response: Response, controller: AbortController) => Attempt<T> | Promise<Attempt<T>>;
+type Read<T> = (response: Answer, controller: AbortController) => Attempt<T> | Promise<Attempt<T>>;
 
 export function withParams(path: string, params: Params = {}): string {
     const pairs = Object.entries(params).flatMap(([name, value]) =>
@@ -56,11 +60,12 @@ export class Http {
     /** Whether a server of the cluster has ever replied. */
     hasConnected = false;
     readonly token: Token;
-    readonly #fetch: Fetch;
-    readonly #probes = new Map<string, Promise<boolean>>();
-    #probeMs = PROBE_MS.min;
+    readonly probes = new Probes((server, ms) => this.#probe(server, ms));
+    readonly #fetch: Network["fetch"];
+    readonly #inFlight = new Set<AbortController>();
+    #isClosed = false;
 
-    constructor(fetch: Fetch, token: Token, clusterId: string | undefined) {
+    constructor(fetch: Network["fetch"], token: Token, clusterId: string | undefined) {
         if (clusterId !== undefined && !CLUSTER_ID.test(clusterId))
             throw new TypeError("cluster must be 32 hexadecimal digits, as `quorate cluster status` shows");
         this.#fetch = fetch;
@@ -81,47 +86,26 @@ export class Http {
     /** Opens a stream of server-sent events. The limit ends when the stream begins. */
     stream(server: string, request: HttpRequest, limit: Limit): Promise<Attempt<Stream>> {
         return this.#attempt<Stream>(server, request, limit, ({ headers, body, status }, controller) => {
+            const hasKeepAlive = headers.get("preference-applied")?.includes(KEEP_ALIVE) ?? false;
             if (body && headers.get("content-type")?.startsWith("text/event-stream"))
-                return { kind: "reply", value: { server, body, controller } };
+                return { kind: "reply", value: { server, body, hasKeepAlive, controller } };
             controller.abort();
             return stranger(server, status);
         });
     }
 
-    /** Whether a server of this cluster answers at this address. Callers share a probe. */
-    probe(server: string): Promise<boolean> {
-        const probe = this.#probes.get(server) ?? this.#probe(server);
-        this.#probes.set(server, probe);
-        return probe;
+    /** Ends the attempts in flight, and refuses further ones. */
+    close(): void {
+        this.#isClosed = true;
+        this.#inFlight.forEach((controller) => controller.abort());
     }
 
-    /**
-     * Probes a server at an interval, and aborts `controller` if it hangs. A paused server accepts
-     * connections, and never answers. Returns a function that ends the probes.
-     */
-    guard(server: string, intervalMs: number, controller: AbortController): () => void {
-        let isOver = false;
-        const check = async () => {
-            if (!(await this.probe(server)) && !isOver) controller.abort();
-        };
-        const timer = setInterval(() => void check(), intervalMs);
-        return () => {
-            isOver = true;
-            clearInterval(timer);
-        };
-    }
-
-    async #probe(server: string): Promise<boolean> {
-        const [ms, began] = [this.#probeMs, performance.now()];
-        const request = { method: "GET", path: "/healthz" };
-        const { kind } = await this.#send(server, request, { ms }, async (response) => ({
-            kind: "reply",
-            value: await readJson(response),
-        }));
-        this.#probes.delete(server);
-        if (kind === "hung") this.#probeMs = Math.min(2 * ms, PROBE_MS.max);
-        else if (performance.now() - began < PROBE_MS.min) this.#probeMs = PROBE_MS.min;
-        return kind === "reply" || kind === "busy" || kind === "refused";
+    #probe(server: string, ms: number): Promise<Attempt<unknown>> {
+        return this.#send(server, PROBE, { ms }, async (response) => {
+            const value = await readJson(response);
+            const isServer = !this.clusterId || response.headers.get("quorate-cluster") !== null;
+            return isServer ? { kind: "reply", value } : stranger(server, response.status);
+        });
     }
 
     /** Sends a request, and once more if its token is refused and there is a newer one. */
@@ -142,20 +126,18 @@ export class Http {
         }
     }
 
-    async #send<T>(
-        server: string,
-        { method, path, body, headers: extra, probeMs }: HttpRequest,
-        limit: Limit,
-        read: Read<T>,
-    ): Promise<Attempt<T>> {
-        const headers = { ...extra };
+    async #send<T>(server: string, request: HttpRequest, limit: Limit, read: Read<T>): Promise<Attempt<T>> {
+        if (this.#isClosed) return judge(0, closed().problem);
+        const { method, path, body, probeMs } = request;
+        const headers = { ...request.headers };
         if (body !== undefined) headers["content-type"] = "application/json";
         if (this.token.value) headers["authorization"] = `Bearer ${this.token.value}`;
         if (this.clusterId) headers["quorate-cluster"] = this.clusterId;
         const controller = new AbortController();
-        const cancels = [after(limit.ms, () => controller.abort()), follow(controller, limit.signal)];
-        if (probeMs) cancels.push(this.guard(server, probeMs, controller));
-        const began = performance.now();
+        const timeOut = () => controller.abort("timeout");
+        const cancels = [after(limit.ms, timeOut), follow(controller, limit.signal)];
+        if (probeMs) cancels.push(this.probes.guard(server, probeMs, timeOut));
+        this.#inFlight.add(controller);
         try {
             const response = await this.#fetch(server + path, {
                 method,
@@ -168,26 +150,35 @@ export class Http {
                 // Otherwise, a browser makes a request wait for an earlier one with the same URL.
                 cache: "no-store",
             });
-            if (performance.now() - began < PROBE_MS.min / 2) this.#probeMs = PROBE_MS.min;
-            const foreign = this.#checkCluster(server, response, "quorate-cluster" in headers);
+            const foreign = this.#checkCluster(
+                server,
+                response,
+                "quorate-cluster" in headers,
+                request === PROBE,
+            );
             if (foreign) controller.abort();
             return (
                 foreign ?? (await (response.ok ? read(response, controller) : readProblem(server, response)))
             );
         } catch (error) {
-            return controller.signal.aborted
-                ? silence("hung", server, "timed out", true)
-                : broken(server, error);
+            if (this.#isClosed) return judge(0, { ...closed().problem, outcome: "unknown" });
+            return unanswered(server, error, controller.signal.aborted);
         } finally {
+            this.#inFlight.delete(controller);
             cancels.forEach((cancel) => cancel());
         }
     }
 
-    #checkCluster(server: string, response: Response, wasNamed: boolean): Failure | undefined {
+    #checkCluster(
+        server: string,
+        response: Answer,
+        wasNamed: boolean,
+        isProbe: boolean,
+    ): Failure | undefined {
         const id = response.headers.get("quorate-cluster")?.toLowerCase();
         if (!id || !CLUSTER_ID.test(id)) return undefined;
-        // An error may come from a detector or a peer port at a wrong address.
-        if (response.ok) this.clusterId ??= id;
+        // An error, or the answer to a probe, may come from a detector or a peer port at a wrong address.
+        if (response.ok && !isProbe) this.clusterId ??= id;
         this.hasConnected ||= id === this.clusterId;
         if (!this.clusterId || id === this.clusterId) return undefined;
         const detail =
@@ -198,7 +189,7 @@ export class Http {
 }
 
 /** Returns `undefined` if the body is not JSON. */
-async function readJson(response: Response): Promise<unknown> {
+async function readJson(response: Answer): Promise<unknown> {
     const reader = response.body?.getReader();
     const decoder = new TextDecoder();
     let text = "";
@@ -215,17 +206,19 @@ async function readJson(response: Response): Promise<unknown> {
     }
 }
 
-async function readProblem(server: string, response: Response): Promise<Failure> {
+async function readProblem(server: string, response: Answer): Promise<Failure> {
     const problem = (await readJson(response)) as Partial<Problem> | null | undefined;
     const isProblem = typeof problem?.code === "string" && typeof problem.detail === "string";
     return isProblem ? judge(response.status, problem as Problem) : stranger(server, response.status);
 }
 
-function broken(server: string, error: unknown): Failure {
-    const cause = error instanceof Error && error.cause instanceof Error ? error.cause : error;
-    const text = cause instanceof Error ? cause.message : String(cause);
-    if (!(cause instanceof ConnectError && cause.isUntrusted))
-        return silence("broken", server, text, !(cause instanceof ConnectError));
+/** The failure of a `fetch`. In Jest, Node's errors are no instances of our `Error`. */
+function unanswered(server: string, error: unknown, wasAborted: boolean): Failure {
+    const cause = (error as Partial<Error> | null)?.cause ?? error;
+    const wasSent = !(cause instanceof ConnectError);
+    if (wasAborted) return silence("hung", server, wasSent ? "timed out" : cause.message, wasSent);
+    const text = (cause as Partial<Error> | null)?.message ?? String(cause);
+    if (wasSent || !cause.isUntrusted) return silence("broken", server, text, wasSent);
     const detail = `cannot use TLS with ${server} (${text}); check the address, and the option ca or QUORATE_CA`;
     return { kind: "untrusted", status: 0, problem: { code: "untrusted", detail }, mayBeApplied: false };
 }

@@ -2,12 +2,15 @@
 
 export { Client } from "./client.js";
 export { NotAppliedError, OutcomeUnknownError, QuorateError, RefusedError } from "./errors.js";
+export { FinalError } from "./job.js";
 
 export type { LockOptions } from "./acquire.js";
 export type { BatchCommand } from "./atomic.js";
-export type { ClientOptions, Election, Lock, Reply, RequestOptions } from "./client.js";
-export type { CallOptions, ReadOptions } from "./connection.js";
+export type { KeyListOptions } from "./bulk.js";
+export type { ClientOptions, Election, Health, Lock, Reply, RequestOptions } from "./client.js";
+export type { CallOptions, PollOptions, ReadOptions } from "./connection.js";
 export type { CampaignOptions, Leader } from "./election.js";
+export type { JobRecord, WaitOptions } from "./endings.js";
 export type { Problem } from "./errors.js";
 export type { Params } from "./http.js";
 export type { Job, JobHandler } from "./job.js";
@@ -25,6 +28,6 @@ export type {
 export type { Lease, LeaseOptions } from "./lease.js";
 export type { LeasePage, LeaseRecord, Leases, ListOptions, ShowOptions } from "./leases.js";
 export type { Limit, Rate, TakeOptions } from "./limit.js";
-export type { JobRecord, Queue, SubmitOptions } from "./queue.js";
+export type { Queue, SubmitOptions } from "./queue.js";
 export type { TopicOptions, WatchEvent, WatchOptions } from "./watch.js";
 export type { WorkOptions } from "./worker.js";

@@ -1,6 +1,7 @@
 // One attempt at a job: the run of the user's handler.
 
 import { type BatchCommand, toItem } from "./atomic.js";
+import { shareAcrossCopies } from "./errors.js";
 import { toJson } from "./json.js";
 import type { components } from "./schema.js";
 
@@ -37,22 +38,35 @@ export interface Job {
 /** Executes a job. It returns the job's result, which is cut to 64 KiB, or throws to fail this attempt. */
 export type JobHandler = (job: Job) => string | void | Promise<string | void>;
 
+/** A handler throws this if another attempt cannot succeed. The job becomes a dead letter at once. */
+export class FinalError extends Error {
+    override readonly name: string = "FinalError";
+}
+
+shareAcrossCopies({ FinalError });
+
+export type OnFailure = (error: unknown, job: Job) => void;
+
 export class JobRun {
     /** Resolves when the handler has ended. */
     readonly ended: Promise<void>;
-    outcome: { result: string } | { error: string } | undefined;
+    outcome: { result: string } | { error: string; last: true | undefined } | undefined;
     /** The progress that the cluster has not recorded yet. */
     progress = "";
     /** The commands that the handler has attached to the completion, as JSON. */
     readonly attached: string[] = [];
+    readonly #job: Job;
+    readonly #onFailure: OnFailure;
     readonly #lost = new AbortController();
 
     constructor(
         readonly claim: components["schemas"]["jobs.Claim"],
         status: { progress: string; fence?: boolean },
         handler: JobHandler,
+        onFailure: OnFailure,
     ) {
-        this.ended = this.#run(handler, {
+        this.#onFailure = onFailure;
+        this.#job = {
             ...claim,
             fence: status.fence ? claim.token : null,
             lastProgress: status.progress || null,
@@ -63,7 +77,8 @@ export class JobRun {
                     throw new Error(`cannot attach commands to job ${claim.id}: its handler has ended`);
                 this.attached.push(...commands.map(toItem));
             },
-        });
+        };
+        this.ended = this.#run(handler);
     }
 
     get isLost(): boolean {
@@ -76,16 +91,21 @@ export class JobRun {
     }
 
     fail(error: unknown): void {
+        const message = (error as Partial<Error> | null)?.message;
         this.outcome = {
-            error: cut(error instanceof Error ? error.message : String(error), ERROR_MAX_BYTES),
+            error: cut(typeof message === "string" ? message : toText(error), ERROR_MAX_BYTES),
+            last: error instanceof FinalError || undefined,
         };
+        // An exception of the callback is the program's own, and must not disturb this run.
+        if (!this.isLost || error !== this.#lost.signal.reason)
+            queueMicrotask(() => this.#onFailure(error, this.#job));
     }
 
-    async #run(handler: JobHandler, job: Job): Promise<void> {
+    async #run(handler: JobHandler): Promise<void> {
         // The handler may close the client at once, so its worker must know this run first.
         await Promise.resolve();
         try {
-            this.outcome = { result: fit(toText(await handler(job))) };
+            this.outcome = { result: fit(toText(await handler(this.#job))) };
         } catch (error) {
             this.fail(error);
         }

@@ -8,6 +8,8 @@ import type { TopicOptions, WatchEvent, WatchOptions } from "./watch.js";
 
 type Schemas = components["schemas"];
 type Outcome = Replies["keys_set"];
+/** The value of a key, as the API writes it. */
+export type Value = Outcome["value"];
 
 interface Watcher extends Caller {
     watch<T>(service: string, options: TopicOptions): AsyncGenerator<WatchEvent<T>, void>;
@@ -68,6 +70,15 @@ export function exact<T extends object>(fields: T): Fields {
     return fields as Fields;
 }
 
+export function counterValue(value: Value): bigint {
+    return BigInt((value ?? 0) as Int);
+}
+
+export function registerValue(value: Value): string | Uint8Array | null {
+    if (typeof value !== "object" || value === null) return (value ?? null) as string | null;
+    return Uint8Array.from(atob(value.base64), (byte) => byte.charCodeAt(0));
+}
+
 /** What counters and registers have in common. */
 abstract class Key {
     readonly #client: Watcher;
@@ -118,10 +129,7 @@ abstract class Key {
     }
 
     /** @internal */
-    protected async reading<T>(
-        convert: (value: Outcome["value"]) => T,
-        options?: ReadOptions,
-    ): Promise<Reading<T>> {
+    protected async reading<T>(convert: (value: Value) => T, options?: ReadOptions): Promise<Reading<T>> {
         const key = await this.#client.query<Outcome>(
             "quorate-keys",
             "get",
@@ -164,7 +172,7 @@ export class Counter extends Key {
 
     /** Like `get`, with the TTL and the revision. */
     read(options?: ReadOptions): Promise<Reading<bigint>> {
-        return this.reading((value) => BigInt((value ?? 0) as Int), options);
+        return this.reading(counterValue, options);
     }
 
     /** Returns the new value. */
@@ -193,10 +201,10 @@ export class Counter extends Key {
     }
 
     async #write(command: string, fields: Fields, options: AddOptions): Promise<bigint> {
-        const { min, max, ttlMs: ttl_ms, lease } = options;
+        const { min, max, ttlMs: ttl_ms, lease, ...call } = options;
         const reply = await ((min ?? max ?? ttl_ms ?? lease) === undefined
-            ? this.call<Replies["counter_add"]>(command, fields, options)
-            : this.callKeys(command, { ...fields, min, max, ttl_ms, lease }, options));
+            ? this.call<Replies["counter_add"]>(command, fields, call)
+            : this.callKeys(command, { ...fields, min, max, ttl_ms, lease }, call));
         return BigInt(reply.value as Int);
     }
 }
@@ -210,17 +218,14 @@ export class Register extends Key {
 
     /** Like `get`, with the TTL and the revision. A value that is not UTF-8 comes as bytes. */
     read(options?: ReadOptions): Promise<Reading<string | Uint8Array | null>> {
-        return this.reading((value) => {
-            if (typeof value !== "object" || value === null) return (value ?? null) as string | null;
-            return Uint8Array.from(atob(value.base64), (byte) => byte.charCodeAt(0));
-        }, options);
+        return this.reading(registerValue, options);
     }
 
     /** Replaces the text, and the TTL or lease. */
     async set(text: string, options: WriteOptions = {}): Promise<void> {
-        const { ttlMs: ttl_ms, lease } = options;
-        if ((ttl_ms ?? lease) === undefined) await this.call("set", { text }, options);
-        else await this.callKeys("set", { value: text, ttl_ms, lease }, options);
+        const { ttlMs: ttl_ms, lease, ...call } = options;
+        if ((ttl_ms ?? lease) === undefined) await this.call("set", { text }, call);
+        else await this.callKeys("set", { value: text, ttl_ms, lease }, call);
     }
 
     async append(text: string, options?: CallOptions): Promise<void> {

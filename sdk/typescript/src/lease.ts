@@ -7,8 +7,9 @@
 
 import { type CallOptions, type Connection, pauseAfter } from "./connection.js";
 import { OutcomeUnknownError, withoutEffect } from "./errors.js";
+import { CALL, checkOptions } from "./options.js";
 import type { Replies } from "./schema.js";
-import { countDown, sleep, Stopwatch, unref } from "./time.js";
+import { after, countDown, sleep, Stopwatch, unref, within } from "./time.js";
 
 /** The timer runs for this part of the TTL, in case the primary's clock is faster. */
 const TRUSTED_PART = 0.99;
@@ -38,18 +39,49 @@ export class Lease {
 
     /** @internal */
     static async create(connection: Connection, options: LeaseOptions): Promise<Lease> {
+        connection.closing.throwIfAborted();
+        options.signal?.throwIfAborted();
+        // The command outlasts its caller for a moment, because only its reply names the lease to revoke.
+        const stop = new AbortController();
+        const granting = Lease.#grant(connection, { ...options, signal: stop.signal });
+        let undone: Promise<void> | undefined;
+        const undo = async () => {
+            const cancel = after(ABANDON_MS, () => stop.abort());
+            await granting.finally(cancel).then(
+                (lease) => lease.abandon(),
+                () => {},
+            );
+            forget();
+        };
+        const forget = connection.onClose(() => (undone ??= undo()));
+        return connection.untilClosed(options.signal, async (signal) => {
+            try {
+                await within(granting, { deadline: Infinity, signal });
+                signal.throwIfAborted();
+                forget();
+                return granting;
+            } catch (error) {
+                undone ??= undo();
+                throw error;
+            }
+        });
+    }
+
+    static async #grant(connection: Connection, options: LeaseOptions): Promise<Lease> {
         const [began, fields] = [new Stopwatch(), { ttl_ms: options.ttlMs }];
         type Created = Replies["locks_create_lease"];
-        const created = await connection
-            .command<Created>("quorate-locks", "create_lease", fields, options)
-            .catch((error: unknown) => {
-                if (!(error instanceof OutcomeUnknownError)) throw error;
-                // A lease that nobody knows has no effect, and expires.
-                options.signal?.throwIfAborted();
-                throw withoutEffect(error);
-            });
-        connection.closing.throwIfAborted();
-        return new Lease(connection, created.lease, created.ttl_ms, began);
+        try {
+            const created = await connection.command<Created>(
+                "quorate-locks",
+                "create_lease",
+                fields,
+                options,
+            );
+            return new Lease(connection, created.lease, created.ttl_ms, began);
+        } catch (error) {
+            // A lease that nobody knows has no effect, and expires.
+            throw error instanceof OutcomeUnknownError ? withoutEffect(error) : error;
+        }
     }
 
     private constructor(connection: Connection, id: number, ttlMs: number, began: Stopwatch) {
@@ -78,6 +110,7 @@ export class Lease {
     /** Ends the lease, with its keys. If this fails, the lease expires by itself. */
     async revoke(options?: CallOptions): Promise<void> {
         this.stop();
+        checkOptions(options, CALL);
         await this.#connection.urgent("revoke_lease", { lease: this.id }, options);
     }
 

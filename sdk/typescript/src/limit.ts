@@ -3,6 +3,11 @@ import { isRefusal } from "./errors.js";
 import type { Replies } from "./schema.js";
 import { duration, msUntil, sleep } from "./time.js";
 
+/** How long one command of a wait is retried. Its repetitions count once, so they waste no tokens. */
+const TAKE_MAX_MS = 60_000;
+/** The longest pause of a wait, because a reset may fill the bucket sooner. */
+const PAUSE_MAX_MS = 5_000;
+
 /** A bucket gains `rate` tokens in `perMs`. All its callers should state the same numbers. */
 export interface Rate {
     rate: number;
@@ -33,29 +38,35 @@ export class Limit {
 
     /** Takes tokens, and returns how many are left. Too few tokens are refused with `rate_limited`. */
     async take(amount = 1, options: TakeOptions = {}): Promise<number> {
-        const { rate, perMs, burst } = this.#rate;
-        const fields = { name: this.name, rate, per_ms: perMs, burst, amount };
-        const deadline = performance.now() + duration("waitMs", options.waitMs ?? 0);
-        for (;;) {
-            try {
-                const taken = await this.#client.call<Replies["limits_take"]>(
-                    "quorate-limits",
-                    "take",
-                    fields,
-                    options,
-                );
-                return taken.remaining;
-            } catch (error) {
-                const pauseMs = this.#pauseAfter(error);
-                if (pauseMs === undefined || pauseMs > msUntil(deadline)) throw error;
-                await sleep(pauseMs, options.signal);
+        const { waitMs: given, ...call } = options;
+        const waitMs = duration("waitMs", given ?? 0);
+        if (waitMs === 0) return this.#take(amount, call);
+        const deadline = performance.now() + waitMs;
+        const leastMs = duration("timeoutMs", options.timeoutMs ?? this.#connection.timeoutMs);
+        return this.#connection.untilClosed(options.signal, async (signal) => {
+            for (;;) {
+                try {
+                    const timeoutMs = Math.max(leastMs, Math.min(msUntil(deadline), TAKE_MAX_MS));
+                    return await this.#take(amount, { ...call, timeoutMs, signal });
+                } catch (error) {
+                    const pauseMs = this.#pauseAfter(error);
+                    if (pauseMs === undefined || pauseMs > msUntil(deadline) || signal.aborted) throw error;
+                    await sleep(Math.min(pauseMs, PAUSE_MAX_MS), signal);
+                }
             }
-        }
+        });
     }
 
     /** Fills the bucket. */
     async reset(options?: CallOptions): Promise<void> {
         await this.#client.call("quorate-limits", "reset", { name: this.name }, options);
+    }
+
+    async #take(amount: number, options: CallOptions): Promise<number> {
+        const { rate, perMs, burst } = this.#rate;
+        const fields = { name: this.name, rate, per_ms: perMs, burst, amount };
+        type Taken = Replies["limits_take"];
+        return (await this.#client.call<Taken>("quorate-limits", "take", fields, options)).remaining;
     }
 
     /** The time until another take may succeed. One with an unknown outcome can only have wasted tokens. */

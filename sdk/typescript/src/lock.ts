@@ -6,6 +6,7 @@ import type { Grant } from "./acquire.js";
 import type { CallOptions, Connection } from "./connection.js";
 import { ignoreFailure, QuorateError } from "./errors.js";
 import type { Lease } from "./lease.js";
+import { CALL, checkOptions } from "./options.js";
 import type { Replies } from "./schema.js";
 import { countDown, onAbort, sleep } from "./time.js";
 
@@ -65,6 +66,7 @@ export class HeldLock<Client> {
     /** Passes the lock on. If this fails, the client keeps trying in the background. */
     release(options?: CallOptions): Promise<void> {
         this.#checkTimer();
+        checkOptions(options, CALL);
         return (this.#released ??= this.#release(options));
     }
 
@@ -98,11 +100,13 @@ export class HeldLock<Client> {
 
     async #watchGrant(): Promise<void> {
         const { signal } = this.#over;
+        // A forced release is rare, so it is not worth a request each second for each lock.
+        const poll = { waitMs: this.#lease.ttlMs, sliceMs: Infinity, signal };
         for (;;) {
             await sleep(WATCH_DELAY_MS, signal);
             if (signal.aborted) return;
             const answer = await this.#connection
-                .longPoll<Replies["locks_held"]>("held", { token: this.token }, this.#lease.ttlMs, signal)
+                .pollLocks<Replies["locks_held"]>("held", { token: this.token }, poll)
                 .catch((error: unknown) => this.#checkAccess(error));
             if (answer?.held === false) this.#lose("the cluster has ended its grant");
         }

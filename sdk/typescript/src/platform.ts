@@ -46,6 +46,8 @@ export interface Settings {
 export interface Platform {
     /** Completes the caller's settings, and returns a `fetch` that trusts the CA. */
     connect(settings: Settings): Settings & Network;
+    /** Waits until the host of one server has an address, or all lookups have failed. */
+    lookUp?(servers: string[]): Promise<unknown>;
     /** Reports a mistake that does not stop the program. */
     warn(message: string): void;
     /** Runs `task` after the code that is ready to run, so that its calls can share a request. */

@@ -1,5 +1,7 @@
 import type { Caller, CallOptions, ReadOptions } from "./connection.js";
+import type { Endings, JobRecord, WaitOptions } from "./endings.js";
 import type { JobHandler } from "./job.js";
+import { checkOptions } from "./options.js";
 import type { Replies } from "./schema.js";
 import type { WorkOptions } from "./worker.js";
 
@@ -19,42 +21,36 @@ export interface SubmitOptions extends CallOptions {
     uniqueForMs?: number | undefined;
 }
 
-/** A job with its payload and result. The fields are the HTTP API's. */
-export type JobRecord = Replies["jobs_result"];
-
 type Work = (handler: JobHandler, options: WorkOptions) => Promise<void>;
 
 /** A queue of jobs. A job may run more than once, but only one completion counts. */
 export class Queue {
     readonly name: string;
     readonly #client: Caller;
+    readonly #endings: Endings;
     readonly #work: Work;
 
     /** @internal */
-    constructor(client: Caller, name: string, work: Work) {
+    constructor(client: Caller, name: string, endings: Endings, work: Work) {
         // Without a name, the cluster would use the queue `default`.
         if (typeof name !== "string") throw new TypeError("the name of a queue must be a string");
         this.name = name;
         this.#client = client;
+        this.#endings = endings;
         this.#work = work;
     }
 
     /** Adds a job, and returns its id. */
     async submit(payload: string, options: SubmitOptions = {}): Promise<number> {
-        const { key, priority, attempts, delayMs: delay_ms, backoffMs: backoff_ms } = options;
-        const { unique, uniqueForMs: unique_for_ms } = options;
+        const { key, priority, attempts, delayMs: delay_ms, backoffMs: backoff_ms, ...others } = options;
+        const { unique, uniqueForMs: unique_for_ms, ...call } = others;
         if (unique === undefined && unique_for_ms !== undefined)
             throw new TypeError("uniqueForMs needs unique");
         const job = { queue: this.name, payload, key, priority, attempts, delay_ms, backoff_ms };
         const service = unique === undefined ? "jobs" : "quorate-queues";
         const fields = { ...job, unique, unique_for_ms };
         return (
-            await this.#client.call<Replies["jobs_submit" | "queues_submit"]>(
-                service,
-                "submit",
-                fields,
-                options,
-            )
+            await this.#client.call<Replies["jobs_submit" | "queues_submit"]>(service, "submit", fields, call)
         ).id;
     }
 
@@ -71,6 +67,12 @@ export class Queue {
         return this.#client.query("jobs", "result", { id }, options);
     }
 
+    /** Waits until a job is done, cancelled or a dead letter, also through an outage. See its `state`. */
+    wait(id: number, options: WaitOptions = {}): Promise<JobRecord> {
+        checkOptions(options, ["waitMs", "signal"]);
+        return this.#endings.wait(id, options);
+    }
+
     /** Cancels a job that has not ended, or a dead letter. */
     async cancel(id: number, options?: CallOptions): Promise<void> {
         await this.#client.call("jobs", "cancel", { id }, options);
@@ -85,6 +87,7 @@ export class Queue {
     async work(handler: JobHandler, options: WorkOptions = {}): Promise<void> {
         // Otherwise, the worker would fail every job of the queue.
         if (typeof handler !== "function") throw new TypeError("the handler must be a function");
+        checkOptions(options, ["name", "leaseMs", "untilEmpty", "signal", "onError", "onFailure"]);
         await this.#work(handler, options);
     }
 }

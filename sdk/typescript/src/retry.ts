@@ -6,14 +6,14 @@ import type { Attempt, Failure } from "./attempt.js";
 import { notApplied, NotAppliedError, OutcomeUnknownError, RefusedError } from "./errors.js";
 import type { Limit } from "./http.js";
 import { type Servers, SERVERS_MAX } from "./servers.js";
-import { msUntil, type Patience, sleep } from "./time.js";
+import { after, follow, msUntil, type Patience, sleep } from "./time.js";
 
 /** The time limit of the first attempt. It doubles whenever a server does not answer in time. */
 const ATTEMPT_MS = 1_000;
 /** An attempt that had less time says nothing about its server. */
 const FAIR_MS = 100;
-/** The pause after each server has been tried. It doubles with each round. */
-const BACKOFF_MS = { min: 15, max: 250 };
+/** The pause after each server has been tried. It doubles with each round, and varies by a quarter. */
+const BACKOFF_MS = { min: 15, max: 200 };
 
 export interface Call<T> extends Patience {
     /** `none`: it changes nothing. `once`: a repetition counts once. `each`: each repetition counts. */
@@ -23,8 +23,10 @@ export interface Call<T> extends Patience {
     slowUntil?: number;
     /** The only server to ask. It gets one attempt. */
     server?: string | undefined;
-    /** With false, each server gets one attempt. */
+    /** With false, each known server gets one attempt, also one that has never answered. */
     retry?: boolean | undefined;
+    /** How often to try the usable servers. By default, until the deadline. */
+    rounds?: number;
 }
 
 /** How much a failure explains. A server's own words say more than another one's silence. */
@@ -39,7 +41,14 @@ export class Retries<T> {
     hasMoved = false;
     readonly #servers: Servers;
     readonly #call: Call<T>;
-    #attemptMs = ATTEMPT_MS;
+    /** The servers that this round has tried. */
+    #tried: string[] = [];
+    #round = 0;
+    #timeouts = 0;
+    /** The primary that the last answer has named. */
+    #hint: string | undefined;
+    /** The last answer of another cluster or program. */
+    #foreign: Failure | undefined;
     #mayBeApplied = false;
     #failure: Failure | undefined;
 
@@ -49,56 +58,59 @@ export class Retries<T> {
     }
 
     async run(): Promise<T> {
-        const { deadline, signal, server, retry = server === undefined } = this.#call;
-        if (msUntil(deadline) === 0)
+        const call = this.#call;
+        if (msUntil(call.deadline) === 0)
             throw notApplied("timeout", "the time limit ended before the call was sent");
-        for (let backoffMs = BACKOFF_MS.min; ; backoffMs = Math.min(2 * backoffMs, BACKOFF_MS.max)) {
-            const last = await this.#round();
-            if (last.kind === "reply") return last.value;
-            const failure = this.#failure ?? last;
-            if (!retry) throw this.#error(failure);
-            const pauseMs =
-                Math.max(backoffMs, last.problem.retry_after_ms ?? 0) * (0.75 + Math.random() / 2);
-            const leftMs = msUntil(deadline);
-            await sleep(Math.min(pauseMs, leftMs), signal);
-            this.#checkSignal();
-            if (pauseMs >= leftMs) throw this.#error(failure);
+        for (let server = call.server ?? this.#servers.first; ;) {
+            const attempt = await this.#attempt(server);
+            if (attempt.kind === "reply") return attempt.value;
+            this.#tried.push(server);
+            // Another server would pass the request to the same primary. It may have room for a long poll.
+            const stays = attempt.problem.code === "overloaded" && call.slowUntil === undefined;
+            if (stays || !this.#untried() || msUntil(call.deadline) === 0) await this.#pause(attempt);
+            // A probe may have found another server during the pause.
+            if (stays || !this.#untried()) this.#tried = [];
+            server = this.#untried() ?? server;
         }
     }
 
-    /** Tries each server once. Returns the last attempt, or throws if another round cannot help. */
-    async #round(): Promise<Attempt<T>> {
-        const [servers, call] = [this.#servers, this.#call];
-        const tried: string[] = [];
-        let [hasAnswer, hasHope] = [false, false];
-        let foreign: Failure | undefined;
-        for (let server = call.server ?? servers.first; ;) {
-            const attempt = await this.#attempt(server);
-            if (attempt.kind === "reply") return attempt;
-            tried.push(server);
-            if (attempt.kind === "foreign") foreign = attempt;
-            hasAnswer ||= attempt.kind === "busy";
-            hasHope ||=
-                attempt.kind !== "foreign" && attempt.kind !== "untrusted" && !servers.isWitness(server);
-            // Another server would pass the request to the same primary. It may have room for a long poll.
-            const stays = attempt.problem.code === "overloaded" && call.slowUntil === undefined;
-            if (stays || msUntil(call.deadline) === 0 || tried.length === SERVERS_MAX) return attempt;
-            const others = call.server ? [] : [servers.admit(attempt.problem.primary), ...servers.order];
-            const next = others.find(
-                (other) => other && !tried.includes(other) && !(hasAnswer && servers.isAvoided(other)),
-            );
-            if (next) server = next;
-            else if (hasHope || hasAnswer) return attempt;
-            else throw this.#error(foreign ?? attempt, foreign !== undefined);
-        }
+    /** The next server of this round. */
+    #untried(): string | undefined {
+        if (this.#call.server || this.#tried.length === SERVERS_MAX) return undefined;
+        const all = this.#call.retry === false ? this.#servers.order : this.#servers.usable;
+        const left = all.filter((server) => !this.#tried.includes(server));
+        return left.find((server) => server === this.#hint) ?? left[0];
+    }
+
+    /** Waits before the next round, or until another server answers. Throws if there is no next round. */
+    async #pause(last: Failure): Promise<void> {
+        const { deadline, signal, server, retry = server === undefined, rounds } = this.#call;
+        const isWrong = last.kind === "foreign" || last.kind === "untrusted";
+        if (server ? isWrong : last.kind !== "busy" && this.#servers.areAllWrong)
+            throw this.#error(this.#foreign ?? last, this.#foreign !== undefined);
+        const backoffMs = Math.min(BACKOFF_MS.min * 2 ** this.#round++, BACKOFF_MS.max);
+        if (!retry || this.#round === rounds) throw this.#error(this.#failure ?? last);
+        const pauseMs = Math.max(backoffMs, last.problem.retry_after_ms ?? 0) * (0.75 + Math.random() / 2);
+        const [leftMs, woken] = [msUntil(deadline), new AbortController()];
+        const cancels = [follow(woken, signal), this.#servers.onResponsive(() => woken.abort())];
+        await sleep(Math.min(pauseMs, leftMs), woken.signal);
+        cancels.forEach((cancel) => cancel());
+        this.#checkSignal();
+        if (pauseMs >= leftMs && !woken.signal.aborted) throw this.#error(this.#failure ?? last);
     }
 
     /** Makes one attempt. Throws if its failure is final. */
     async #attempt(server: string): Promise<Attempt<T>> {
         const [servers, call, first] = [this.#servers, this.#call, this.#servers.first];
         this.#checkSignal();
-        const ms = Math.min(msUntil(call.slowUntil ?? 0) + this.#attemptMs, msUntil(call.deadline));
-        const attempt = await call.attempt(server, { ms, signal: call.signal });
+        // A wait must move soon, and a proxy may pass it to the same hung server again.
+        const doublings = call.slowUntil === undefined ? this.#timeouts : Math.max(0, this.#timeouts - 1);
+        const limitMs = msUntil(call.slowUntil ?? 0) + ATTEMPT_MS * 2 ** doublings;
+        const ms = Math.min(limitMs, msUntil(call.deadline));
+        const mustStay = call.server || call.retry === false || call.effect === "each";
+        const attempt = await (mustStay || servers.isResponsive(server)
+            ? call.attempt(server, { ms, signal: call.signal })
+            : this.#attemptUntilBetter(server, ms));
         if (attempt.kind === "reply" || (attempt.kind === "refused" && attempt.problem.refusal)) {
             servers.noteAnswer(server);
             // A late reply must not undo a move that the client has made since.
@@ -109,14 +121,35 @@ export class Retries<T> {
         }
         this.#mayBeApplied ||= call.effect !== "none" && (attempt.mayBeApplied || attempt.kind === "session");
         this.#checkSignal();
-        if (attempt.kind === "refused" || attempt.kind === "session") throw this.#error(attempt, true);
+        if (attempt.kind === "refused" || attempt.kind === "session")
+            throw this.#error(attempt, attempt.problem.code !== "closed");
         this.hasMoved = true;
-        const isAtFault = attempt.kind === "hung" ? ms >= FAIR_MS : attempt.kind !== "busy";
-        if (isAtFault) servers.noteFailure(server, attempt.kind === "hung");
-        if (attempt.kind === "hung") this.#attemptMs *= 2;
+        this.#hint = servers.addHint(attempt.problem.primary);
+        if (attempt.kind !== "hung" || ms >= FAIR_MS) servers.noteFailure(server, attempt);
+        if (attempt.kind === "hung") this.#timeouts++;
+        if (attempt.kind === "foreign") this.#foreign = attempt;
         if (this.#mayBeApplied && call.effect === "each") throw this.#error(attempt);
         if (!this.#failure || weight(attempt) >= weight(this.#failure)) this.#failure = attempt;
         return attempt;
+    }
+
+    /** Tries a server that may not answer, and leaves it when another one does. */
+    async #attemptUntilBetter(server: string, ms: number): Promise<Attempt<T>> {
+        const [servers, left] = [this.#servers, new AbortController()];
+        const leave = () => {
+            if (!servers.isResponsive(server) && servers.isResponsive(servers.first)) left.abort();
+        };
+        // This server's own probe may be answered a moment later.
+        const cancels: (() => void)[] = [
+            follow(left, this.#call.signal),
+            servers.onResponsive(() => cancels.push(after(FAIR_MS, leave))),
+        ];
+        try {
+            const attempt = await this.#call.attempt(server, { ms, signal: left.signal });
+            return attempt.kind === "hung" && left.signal.aborted ? { ...attempt, kind: "broken" } : attempt;
+        } finally {
+            cancels.forEach((cancel) => cancel());
+        }
     }
 
     #checkSignal(): void {

@@ -2425,6 +2425,40 @@ export interface components {
                  */
                 revision: number;
             };
+            counter_list: {
+                /** @description One page of counters. */
+                counters: components["schemas"]["counter.Row"][];
+                /** @description The name to pass as `after` for the next page; null on the last page. */
+                next: string | null;
+                /**
+                 * Format: uint64
+                 * @description The revision of the state that was read.
+                 */
+                revision: number;
+                /**
+                 * Format: uint64
+                 * @description With `read=stale`: how old the state is at most, if the server knows it.
+                 */
+                age_ms?: number;
+            };
+            register_list: {
+                /** @description One page of registers, without those that have binary values. */
+                registers: components["schemas"]["register.Row"][];
+                /** @description The name to pass as `after` for the next page; null on the last page. */
+                next: string | null;
+                /** @description The registers of the page that have binary values, if there are any. */
+                binary?: components["schemas"]["register.BinaryRow"][];
+                /**
+                 * Format: uint64
+                 * @description The revision of the state that was read.
+                 */
+                revision: number;
+                /**
+                 * Format: uint64
+                 * @description With `read=stale`: how old the state is at most, if the server knows it.
+                 */
+                age_ms?: number;
+            };
             locks_create_lease: {
                 /**
                  * Format: uint64

@@ -16,6 +16,8 @@ const WINDOW = 1_000;
 const OPEN_MS = 5_000;
 /** Deadlines that are closer than this count as the same. */
 const SLACK_MS = 50;
+/** These rounds outlast a short interruption, and hardly delay the end of a program in an outage. */
+const FEW_ROUNDS = 6;
 
 type Opened = components["schemas"]["Session"];
 
@@ -35,6 +37,7 @@ export class Session {
     /** The settled numbers above `acked`. */
     readonly #settled = new Set<number>();
     readonly #tokenGeneration: number;
+    readonly #stopRenewals: () => void;
     #next = 1;
     #sinceRenewal = new Stopwatch();
 
@@ -43,7 +46,7 @@ export class Session {
         this.id = id;
         this.#ttlMs = ttlMs;
         this.#tokenGeneration = transport.http.token.generation;
-        keepAlive(new WeakRef(this), ttlMs / 3);
+        this.#stopRenewals = keepAlive(new WeakRef(this), ttlMs / 3);
     }
 
     /** Whether an earlier token has opened the session. Unless that was rotated, the new one cannot use it. */
@@ -71,32 +74,43 @@ export class Session {
     }
 
     /** Extends the session, or finds that it is lost. */
-    async renew(deadline: number, retry: boolean): Promise<void> {
+    async renew(deadline: number, rounds = Infinity): Promise<void> {
         const request = { method: "POST", path: `/v1/sessions/${this.id}/keepalive` };
         try {
-            await this.#transport.json(request, {
-                effect: "none",
-                deadline,
-                retry,
-                slowUntil: retry ? 0 : deadline,
-            });
+            await this.#transport.json(request, { effect: "none", deadline, rounds });
             this.#sinceRenewal = new Stopwatch();
         } catch (error) {
-            if (!(error instanceof RefusedError)) throw error;
+            // A session outlasts the rotation of its token, and the restart of a proxy.
+            if (!(error instanceof RefusedError) || ["unauthenticated", "not_a_server"].includes(error.code))
+                throw error;
             this.isLost = true;
         }
+    }
+
+    /** Ends the session. If that fails, it expires by itself. */
+    async close(deadline: number): Promise<void> {
+        this.#stopRenewals();
+        if (this.isLost) return;
+        this.isLost = true;
+        const request = { method: "DELETE", path: `/v1/sessions/${this.id}` };
+        await this.#transport
+            .json(request, { effect: "none", deadline, rounds: FEW_ROUNDS })
+            .catch(ignoreFailure);
     }
 }
 
 /** Renews a session while its client exists. This keeps neither the client nor the process alive. */
-function keepAlive(weak: WeakRef<Session>, intervalMs: number): void {
+function keepAlive(weak: WeakRef<Session>, intervalMs: number): () => void {
     const timer = setInterval(() => {
         const session = weak.deref();
         if (!session || session.isLost) return clearInterval(timer);
         // After a failure, two more intervals are left.
-        void session.renew(performance.now() + Math.min(intervalMs, OPEN_MS), false).catch(ignoreFailure);
+        void session
+            .renew(performance.now() + Math.min(intervalMs, OPEN_MS), FEW_ROUNDS)
+            .catch(ignoreFailure);
     }, intervalMs);
     unref(timer);
+    return () => clearInterval(timer);
 }
 
 /** Opens a session when it is first needed, and replaces it when it is lost. */
@@ -126,14 +140,9 @@ export class Sessions {
         }
     }
 
-    /** Ends the session. If that fails, it expires by itself. */
     async close(deadline: number): Promise<void> {
         await this.#opening?.session.catch(ignoreFailure);
-        const session = this.#current;
-        if (!session || session.isLost) return;
-        session.isLost = true;
-        const request = { method: "DELETE", path: `/v1/sessions/${session.id}` };
-        await this.#transport.json(request, { effect: "none", deadline, retry: false }).catch(ignoreFailure);
+        await this.#current?.close(deadline);
     }
 
     async #awaitSession({ deadline, signal }: Patience): Promise<Session> {
@@ -161,7 +170,7 @@ export class Sessions {
     }
 
     async #open(deadline: number): Promise<Session> {
-        if (this.#current?.isLost === false) await this.#current.renew(deadline, true);
+        if (this.#current?.isLost === false) await this.#current.renew(deadline);
         if (this.#current?.isLost === false) return this.#current;
         // A retry may leave an unused session, which expires by itself.
         const request = {

@@ -63,9 +63,9 @@ export class Transport {
             });
     }
 
-    /** Waits a moment for a look that is under way. */
+    /** Waits a moment for the first look, if that is under way. */
     async awaitMembers({ deadline, signal }: Patience): Promise<void> {
-        if (!this.#look) return;
+        if (!this.#look || this.#lookedAt > -Infinity) return;
         await within(this.#look, { deadline: Math.min(deadline, performance.now() + FIRST_LOOK_MS), signal });
     }
 
@@ -76,7 +76,7 @@ export class Transport {
             effect: "none",
             deadline,
             slowUntil: deadline,
-            retry: false,
+            server: this.servers.first,
         });
         const [term = 0, index = 0] = status?.membership?.log_id?.split("-").map(Number) ?? [];
         // A server that lags behind reports an older membership.
@@ -88,7 +88,10 @@ export class Transport {
         const serving = all.filter(({ role }) => role !== "witness");
         this.servers.setMembers(urls(serving), urls(all.filter(({ role }) => role === "witness")));
         const [primary] = urls(serving.filter(({ name }) => name === status.primary));
-        if (!this.seeksPrimary || !primary || primary === this.servers.first) return;
-        if ((await this.http.probe(primary)) && this.seeksPrimary) this.servers.prefer(primary);
+        if (this.seeksPrimary && primary && primary !== this.servers.first) void this.#moveTo(primary);
+    }
+
+    async #moveTo(primary: string): Promise<void> {
+        if ((await this.servers.probe(primary)) && this.seeksPrimary) this.servers.prefer(primary);
     }
 }

@@ -3,18 +3,21 @@
 // An event has the same position on all servers. If a server fails, the watch continues on another one
 // after the last position that it has passed on.
 
-import { type Connection, PROBE_EVERY_MS, RETRY_PAUSE_MS } from "./connection.js";
+import { type Connection, pauseAfter, RETRY_PAUSE_MS } from "./connection.js";
 import { notApplied, RefusedError } from "./errors.js";
-import { type Params, type Stream, withParams } from "./http.js";
+import { KEEP_ALIVE, type Params, type Stream, withParams } from "./http.js";
 import { type Json, parseJson } from "./json.js";
 import { BROWSER_WATCHES, platform } from "./platform.js";
+import { PROBE_EVERY_MS } from "./probes.js";
 import type { Replies } from "./schema.js";
 import { EventParser, type ServerSent } from "./sse.js";
-import { after, follow, sleep } from "./time.js";
+import { after, follow, onAbort, sleep } from "./time.js";
 import type { ClusterStatus } from "./transport.js";
 
-/** Servers send a sign of life several times within this period. */
-const SILENCE_MAX_MS = 20_000;
+/** The silence that ends a stream. The longest is for servers that send no sign of life each second. */
+const SILENCE_MS = { min: 1_500, max: 20_000 };
+/** After a stall of this program, timers run before sockets are read. This leaves time for that. */
+const CATCH_UP_MS = 20;
 
 export interface WatchOptions {
     /** Begin after this revision, or this position of an event. By default, when the iteration does. */
@@ -56,22 +59,27 @@ export async function* watch<T>(
     const stop = new AbortController();
     const { signal } = stop;
     const unfollow = follow(stop, callers, connection.closing);
+    // The caller may never resume an iteration that it has aborted.
+    onAbort(signal, () => platform.watches.release());
+    const silence = { limitMs: SILENCE_MS.min };
     const filter = { service, topic: topics, prefix };
     try {
         // Without a position, a second connection would begin later than the first, and miss events.
-        let position = String(from ?? (await currentRevision(connection, signal)));
+        const now = () => currentRevision(connection, signal);
+        let position = String(from ?? (await outlastRotation(connection, signal, now)));
         let isFromServer = false;
         const connect = () => open(connection, filter, position, isFromServer, signal);
-        let stream = await connect();
+        let stream = await outlastRotation(connection, signal, connect);
         for (;;) {
-            for await (const { id, event = "", data } of read(connection, stream, signal)) {
+            for await (const { id, event = "", data } of read(connection, stream, silence, signal)) {
                 signal.throwIfAborted();
                 if (id === undefined || !isAfter(id, position)) continue;
                 [position, isFromServer] = [id, true];
                 if (data !== undefined) yield { topic: event, data: parseJson(data) as T, position };
             }
             signal.throwIfAborted();
-            connection.transport.servers.noteFailure(stream.server, stream.controller.signal.aborted);
+            const kind = stream.controller.signal.aborted ? "hung" : "broken";
+            connection.transport.servers.noteFailure(stream.server, { kind, status: 0 });
             await sleep(RETRY_PAUSE_MS, signal);
             stream = await connection.persist({ deadline: Infinity, signal }, connect);
         }
@@ -80,7 +88,23 @@ export async function* watch<T>(
         if (!signal.aborted || signal.reason !== connection.closing.reason) throw error;
     } finally {
         unfollow();
-        platform.watches.release();
+        stop.abort();
+    }
+}
+
+/** Repeats `call` while its token is refused, and may be replaced. */
+async function outlastRotation<T>(
+    connection: Connection,
+    signal: AbortSignal,
+    call: () => Promise<T>,
+): Promise<T> {
+    for (;;) {
+        try {
+            return await call();
+        } catch (error) {
+            if (!connection.isTemporary(error) || error.code !== "unauthenticated") throw error;
+            await sleep(pauseAfter(error), signal);
+        }
     }
 }
 
@@ -91,11 +115,8 @@ async function currentRevision(connection: Connection, signal: AbortSignal): Pro
         if (!(error instanceof RefusedError && ["unknown_service", "forbidden"].includes(error.code)))
             throw error;
         // This is the second choice, because it waits for servers that are down.
-        const call = { ...connection.begin({ signal }), effect: "none" } as const;
-        const status = await connection.transport.json<ClusterStatus>(
-            { method: "GET", path: "/v1/cluster" },
-            call,
-        );
+        const request = { method: "GET", path: "/v1/cluster" };
+        const status = await connection.request<ClusterStatus>(request, { effect: "none" }, { signal });
         return Math.max(0, ...status.servers.map(({ revision }) => revision ?? 0));
     }
 }
@@ -109,37 +130,43 @@ function open(
 ) {
     const { transport } = connection;
     const path = withParams("/v1/watch", isFromServer ? filter : { ...filter, from: position });
-    const headers: Record<string, string> = isFromServer ? { "last-event-id": position } : {};
+    const headers = { prefer: KEEP_ALIVE, ...(isFromServer && { "last-event-id": position }) };
     const request = { method: "GET", path, headers };
-    return transport.send({
-        ...connection.begin({ signal }),
-        effect: "none",
-        slowUntil: 0,
-        attempt: (server, limit) => transport.http.stream(server, request, limit),
-    });
+    return connection.begin({ signal }, (patience) =>
+        transport.send({
+            ...patience,
+            effect: "none",
+            slowUntil: 0,
+            attempt: (server, limit) => transport.http.stream(server, request, limit),
+        }),
+    );
 }
 
-/** Returns the events of a stream, until it ends, fails or falls silent. */
+/** Returns the events of a stream, until it ends, fails or falls silent. Sets the next stream's limit. */
 async function* read(
     { transport }: Connection,
     stream: Stream,
+    silence: { limitMs: number },
     signal: AbortSignal,
 ): AsyncGenerator<ServerSent> {
-    const { server, body, controller } = stream;
+    const { server, body, hasKeepAlive, controller } = stream;
+    const limitMs = hasKeepAlive ? silence.limitMs : SILENCE_MS.max;
+    const timeOut = () => controller.abort("timeout");
     const [reader, parser] = [body.getReader(), new EventParser()];
     const unfollow = follow(controller, signal);
     try {
         // The watch may be the client's only request, and must survive the failure of this server.
         await transport.awaitMembers({ deadline: Infinity, signal });
-        for (;;) {
-            const cancels = [
-                after(SILENCE_MAX_MS, () => controller.abort()),
-                transport.http.guard(server, PROBE_EVERY_MS, controller),
-            ];
+        for (let isFirst = true; ; isFirst = false) {
+            const cancels: (() => void)[] = [after(limitMs, () => cancels.push(after(CATCH_UP_MS, timeOut)))];
+            if (!hasKeepAlive) cancels.push(transport.http.probes.guard(server, PROBE_EVERY_MS, timeOut));
             // Whatever has broken the stream, the next server has the same events.
             const chunk = await reader.read().catch(() => undefined);
             cancels.forEach((cancel) => cancel());
+            // The link may be too slow to bring a first byte in time.
+            if (isFirst && controller.signal.aborted) silence.limitMs = Math.min(2 * limitMs, SILENCE_MS.max);
             if (!chunk?.value) return;
+            silence.limitMs = SILENCE_MS.min;
             transport.refresh();
             yield* parser.push(chunk.value);
         }

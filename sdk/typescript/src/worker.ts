@@ -6,8 +6,8 @@
 
 import { toItem } from "./atomic.js";
 import type { Connection } from "./connection.js";
-import { ignoreFailure, isRefusal, type QuorateError, RefusedError } from "./errors.js";
-import { type JobHandler, JobRun, TRUNCATED } from "./job.js";
+import { ignoreFailure, isRefusal, QuorateError, RefusedError } from "./errors.js";
+import { type JobHandler, JobRun, type OnFailure, TRUNCATED } from "./job.js";
 import type { Fields } from "./json.js";
 import type { components, Replies } from "./schema.js";
 import { countDown, duration, follow, msUntil, onAbort, sleep, Stopwatch, within } from "./time.js";
@@ -35,6 +35,8 @@ export interface WorkOptions {
     signal?: AbortSignal | undefined;
     /** Gets each failure after which the worker tries again. */
     onError?: ((error: QuorateError) => void) | undefined;
+    /** Gets the exception of each attempt that fails. By default, it goes to `console.error`. */
+    onFailure?: OnFailure | undefined;
 }
 
 interface Worker extends WorkOptions {
@@ -68,21 +70,29 @@ async function run(worker: Worker): Promise<void> {
     const [number = 0] = crypto.getRandomValues(new Uint32Array(1));
     const name = worker.name ?? `worker-${number.toString(16)}`;
     const join = { queue: worker.queue, worker: name, lease_ms: worker.leaseMs, run: number };
-    while (!worker.signal.aborted) {
+    for (let isFirst = true; !worker.signal.aborted; isFirst = false) {
         try {
             const began = new Stopwatch();
             const joined = await command<Replies["jobs_join"]>(worker, "join", join);
             return await new Member(worker, joined, began).serve();
         } catch (error) {
-            if (error === worker.connection.closing.reason) return;
+            if (worker.connection.closing.aborted && error instanceof QuorateError) return;
             const mayJoin = isRefusal(error, "unknown_member") || isRefusal(error, "worker_exists");
             if (!mayJoin && !worker.connection.isTemporary(error)) throw error;
-            // If no server has ever replied, the addresses are probably wrong.
-            if (error.status === 0 && !worker.connection.transport.http.hasConnected) throw error;
+            // The addresses may be wrong, and nothing else would show that.
+            if (isFirst && !worker.onError && error.status === 0)
+                console.warn(
+                    `quorate: a worker of the queue ${worker.queue} cannot join, retrying: ${error.message}`,
+                );
             worker.onError?.(error);
             await sleep(PAUSE_MS, worker.signal);
         }
     }
+}
+
+function logFailure(queue: string): OnFailure {
+    return (error, { id, attempt }) =>
+        console.error("quorate: job %d of the queue %s failed in attempt %d:", id, queue, attempt, error);
 }
 
 /** Half of the lease leaves time for a second try. */
@@ -219,7 +229,7 @@ class Member {
     }
 
     async #begin(claim: JobRun["claim"]): Promise<void> {
-        const { connection, handler, signal } = this.#worker;
+        const { connection, handler, signal, queue, onFailure = logFailure(queue) } = this.#worker;
         // Without the recorded progress, the attempt would repeat work, and overwrite the record.
         const status = await connection
             .query<Replies["jobs_status"]>("jobs", "status", { id: claim.id })
@@ -232,7 +242,7 @@ class Member {
         this.#mayHaveJobs = true;
         if (status?.state !== "running" || status.token !== claim.token) return;
         if (signal.aborted || remainingMs() <= 0) return;
-        const [job, ended] = [new JobRun(claim, status, handler), new AbortController()];
+        const [job, ended] = [new JobRun(claim, status, handler, onFailure), new AbortController()];
         this.#job = job;
         void countDown(remainingMs, ended.signal).then(() => job.lose("its lease could not be renewed"));
         void job.ended.then(() => {

@@ -165,6 +165,7 @@ test("a lock's timer counts from before the request that renewed it", async () =
     expect(signal.aborted).toBe(true);
     await vi.advanceTimersByTimeAsync(60_000);
     isCutOff = false;
+    await end(client.close());
 });
 
 test("a watch resumes after its last position, through an outage, and repeats nothing", async () => {

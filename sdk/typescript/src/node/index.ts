@@ -3,6 +3,7 @@
 import { type Platform, platform, type Settings } from "../platform.js";
 import { Semaphore } from "../semaphore.js";
 import { Pool } from "./fetch.js";
+import { lookUp } from "./lookup.js";
 import { completeSettings } from "./settings.js";
 
 // Commands must leave even if a test fakes the timers later.
@@ -15,6 +16,7 @@ Object.assign(platform, {
         const { fetch, close } = new Pool(settings);
         return { ...settings, fetch, close };
     },
+    lookUp,
     warn: (message) => process.emitWarning(message, "QuorateWarning"),
     defer: (task) => void realSetImmediate(task),
     maxQueries: 128,

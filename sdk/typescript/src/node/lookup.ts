@@ -2,7 +2,7 @@
 // connection that began it, and all clients of the process share its answer.
 
 import dns, { type LookupAddress } from "node:dns";
-import type { LookupFunction } from "node:net";
+import { isIP, type LookupFunction } from "node:net";
 import { within } from "../time.js";
 
 /** How long a lookup may take before connections use the name's previous addresses. */
@@ -22,6 +22,13 @@ export const lookup: LookupFunction = (name, { all, hints }, callback) => {
         (error: Error) => callback(error, []),
     );
 };
+
+export async function lookUp(servers: string[]): Promise<void> {
+    const names = servers.map((server) => new URL(server).hostname);
+    if (names.some((name) => isIP(name) || name.startsWith("[") || known.has(name))) return;
+    // The attempt to connect reports a failure.
+    await Promise.any(names.map((name) => resolve(name, undefined))).catch(() => {});
+}
 
 async function resolve(name: string, hints: number | undefined): Promise<Addresses> {
     const current = pending.get(name) ?? { answer: ask(name, hints), began: performance.now() };

@@ -1,0 +1,111 @@
+// Waits for the ends of jobs. All waits for the jobs of one queue share a watch.
+//
+// Invariant: a wait reads its job after it has joined the watch, which began at an earlier revision.
+// So it sees the end in that read, or gets its event.
+
+import { type Connection, REFUSAL_PAUSE_MS } from "./connection.js";
+import { RefusedError } from "./errors.js";
+import type { Replies } from "./schema.js";
+import { after, duration, follow, onAbort, sleep } from "./time.js";
+import { watch } from "./watch.js";
+
+const ENDED = ["done", "dead", "cancelled"];
+
+/** A job with its payload and result. The fields are the HTTP API's. */
+export type JobRecord = Replies["jobs_result"];
+
+export interface WaitOptions {
+    /** How long to wait before a `TimeoutError`. By default, for ever. */
+    waitMs?: number | undefined;
+    /** Ends the wait. It has no effect on the job. */
+    signal?: AbortSignal | undefined;
+}
+
+interface Waiter {
+    id: number;
+    /** Aborts when the job may have ended. */
+    woken: AbortController;
+}
+
+/** The watch of a queue. */
+interface Feed {
+    waiters: Set<Waiter>;
+    /** Aborts when the last waiter has left, or with the error of the watch. */
+    over: AbortController;
+}
+
+export class Endings {
+    readonly #connection: Connection;
+    readonly #feeds = new Map<string, Feed>();
+
+    constructor(connection: Connection) {
+        this.#connection = connection;
+    }
+
+    async wait(id: number, options: WaitOptions): Promise<JobRecord> {
+        const waitMs = duration("waitMs", options.waitMs ?? Infinity);
+        const [connection, stop] = [this.#connection, new AbortController()];
+        const timeout = () => new DOMException(`job ${id} has not ended within waitMs`, "TimeoutError");
+        const cancels = [follow(stop, options.signal, connection.closing)];
+        // With 0, there is one read, which has the client's time limit.
+        if (waitMs > 0 && waitMs < Infinity) cancels.push(after(waitMs, () => stop.abort(timeout())));
+        try {
+            for (;;) {
+                try {
+                    let job = await this.#read(id, stop.signal);
+                    if (!hasEnded(job) && waitMs > 0) job = await this.#awaitEvent(job, stop.signal);
+                    if (hasEnded(job)) return job;
+                } catch (error) {
+                    stop.signal.throwIfAborted();
+                    const isBehind = error instanceof RefusedError && error.code === "compacted";
+                    if (!isBehind && !connection.isTemporary(error)) throw error;
+                    await sleep(REFUSAL_PAUSE_MS, stop.signal);
+                }
+                if (waitMs === 0) throw timeout();
+            }
+        } finally {
+            cancels.forEach((cancel) => cancel());
+        }
+    }
+
+    #read(id: number, signal: AbortSignal): Promise<JobRecord> {
+        return this.#connection.query("jobs", "result", { id }, { signal });
+    }
+
+    /** Returns when the job has ended. The record may be from before that. */
+    async #awaitEvent({ id, queue, revision }: JobRecord, signal: AbortSignal): Promise<JobRecord> {
+        const { waiters, over } = this.#feeds.get(queue) ?? this.#open(queue, revision);
+        const waiter = { id, woken: new AbortController() };
+        const unfollow = follow(waiter.woken, signal, over.signal);
+        waiters.add(waiter);
+        try {
+            const job = await this.#read(id, signal);
+            if (hasEnded(job)) return job;
+            await sleep(Infinity, waiter.woken.signal);
+            over.signal.throwIfAborted();
+            return job;
+        } finally {
+            unfollow();
+            waiters.delete(waiter);
+            if (waiters.size === 0) over.abort();
+        }
+    }
+
+    #open(queue: string, from: number): Feed {
+        const feed: Feed = { waiters: new Set(), over: new AbortController() };
+        this.#feeds.set(queue, feed);
+        onAbort(feed.over.signal, () => this.#feeds.delete(queue));
+        this.#dispatch(queue, from, feed).catch((error: unknown) => feed.over.abort(error));
+        return feed;
+    }
+
+    async #dispatch(queue: string, from: number, { waiters, over }: Feed): Promise<void> {
+        const options = { topics: [queue], from, signal: over.signal };
+        for await (const { data } of watch<{ job: number; state: string }>(this.#connection, "jobs", options))
+            if (hasEnded(data)) for (const { id, woken } of waiters) if (id === data.job) woken.abort();
+    }
+}
+
+function hasEnded({ state }: { state: string }): boolean {
+    return ENDED.includes(state);
+}
