@@ -1,8 +1,6 @@
-// Real `quorate dev` clusters in temporary directories.
+// The programs that tests run.
 
 import { execFile } from "node:child_process";
-import { mkdtempSync, rmSync } from "node:fs";
-import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
 import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
@@ -22,26 +20,4 @@ export async function run(program, args, env = {}, cwd = "/") {
 
 export function tsc(...args) {
     return run(process.execPath, [join(PACKAGE, "node_modules/typescript/bin/tsc"), ...args]);
-}
-
-/** Runs `quorate dev up --bare ARGS…` on the first free ports from `firstPort`. */
-export async function startCluster(firstPort, ...args) {
-    const dir = mkdtempSync(join(tmpdir(), "quorate-typescript-"));
-    // A busy machine must not cause an election.
-    const env = { HOME: dir, QUORATE_DIR: join(dir, "cluster"), QUORATE_ELECTION_TIMEOUT: "1s" };
-    const stop = async () => {
-        await run(BINARY, ["dev", "down", "--clean"], env);
-        rmSync(dir, { recursive: true, force: true });
-    };
-    for (let port = firstPort; ; port += 10) {
-        try {
-            await run(BINARY, ["dev", "up", ...args, "--bare", "--base-port", String(port)], env);
-            const url = `${args.includes("--tls") ? "https" : "http"}://127.0.0.1:${port + 1}`;
-            return { url, keys: join(dir, "cluster/keys"), stop };
-        } catch (error) {
-            if (port < firstPort + 90 && String(error).includes("is in use")) continue;
-            await stop();
-            throw error;
-        }
-    }
 }

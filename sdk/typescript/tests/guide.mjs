@@ -6,9 +6,10 @@
 
 import assert from "node:assert/strict";
 import { mkdtempSync, readFileSync, realpathSync, rmSync, writeFileSync } from "node:fs";
-import { join } from "node:path";
+import { createRequire } from "node:module";
+import { join, resolve } from "node:path";
 import { fileURLToPath } from "node:url";
-import { run, startCluster, tsc } from "./cluster.mjs";
+import { BINARY, run, tsc } from "./cluster.mjs";
 
 /** Returns the number of examples. */
 export async function checkGuide(guide, project, server) {
@@ -32,6 +33,7 @@ export async function checkGuide(guide, project, server) {
         for (const [number, code] of examples.entries()) {
             const printed = await run(process.execPath, [join(dir, `${number}.mjs`)], {
                 QUORATE_SERVERS: server,
+                QUORATE_BIN: BINARY,
             });
             const expected = [...code.matchAll(/console\.log\(.*\); \/\/ (.*\n)/g)].map(([, line]) => line);
             assert.deepEqual({ code, ...printed }, { code, stdout: expected.join(""), stderr: "" });
@@ -44,9 +46,10 @@ export async function checkGuide(guide, project, server) {
 
 if (realpathSync(process.argv[1]) === fileURLToPath(import.meta.url)) {
     assert.equal(process.argv.length, 3, "usage: node guide.mjs GUIDE");
-    const cluster = await startCluster(27_600, "1");
+    process.env.QUORATE_BIN = BINARY;
+    const cluster = await createRequire(resolve("package.json"))("quorate/testing").DevCluster.start();
     try {
-        console.log(`${await checkGuide(process.argv[2], process.cwd(), cluster.url)} examples passed`);
+        console.log(`${await checkGuide(process.argv[2], process.cwd(), cluster.servers[0])} examples passed`);
     } finally {
         await cluster.stop();
     }

@@ -2,17 +2,20 @@
 
 import { cpSync, mkdtempSync, rmSync, symlinkSync } from "node:fs";
 import { tmpdir } from "node:os";
-import { join } from "node:path";
-import { PACKAGE, run, startCluster } from "./cluster.mjs";
+import { dirname, join } from "node:path";
+import { DevCluster } from "../src/node/testing.ts";
+import { BINARY, PACKAGE, run } from "./cluster.mjs";
 
 export default async function setup({ provide }) {
     const project = mkdtempSync(join(tmpdir(), "quorate-project-"));
     const installed = join(project, "node_modules/quorate");
     cpSync(join(PACKAGE, "package.json"), join(installed, "package.json"));
     symlinkSync(join(PACKAGE, "node_modules/smol-toml"), join(project, "node_modules/smol-toml"));
+    // A busy machine must not cause an election.
+    Object.assign(process.env, { QUORATE_BIN: BINARY, QUORATE_ELECTION_TIMEOUT: "1s" });
     const results = await Promise.allSettled([
-        startCluster(27_000),
-        startCluster(27_300, "1", "--tls"),
+        DevCluster.start({ size: 3 }),
+        DevCluster.start({ tls: true }),
         run(process.execPath, [join(PACKAGE, "scripts/build.mjs"), join(installed, "dist")]),
     ]);
     const [plain, secured] = results.map(({ value }) => value);
@@ -25,6 +28,7 @@ export default async function setup({ provide }) {
         await stop();
         throw failure.reason;
     }
-    provide("shared", { project, plain: plain.url, secured: secured.url, keys: secured.keys });
+    const keys = dirname(secured.environment.QUORATE_CA);
+    provide("shared", { project, plain: plain.servers[0], secured: secured.servers[0], keys });
     return stop;
 }
