@@ -7,7 +7,7 @@ import { closed, notApplied, QuorateError, RefusedError } from "./errors.js";
 import { type HttpRequest, type Limit, type Params, withParams } from "./http.js";
 import { type Fields, toJson } from "./json.js";
 import { platform } from "./platform.js";
-import { Polls } from "./polls.js";
+import { Polls, WAIT_MAX_MS } from "./polls.js";
 import type { Call } from "./retry.js";
 import { Semaphore } from "./semaphore.js";
 import type { Numbered, Sessions } from "./session.js";
@@ -175,12 +175,17 @@ export class Connection {
     /** Sends a query that has the field `wait_ms`, until its answer is final or the wait is over. */
     async longPoll<T>(service: string, name: string, params: Params, options: PollOptions): Promise<T> {
         const path = queryPath(service, name, { ...params, wait_ms: undefined }, options);
-        const waitMs = duration("waitMs", options.waitMs ?? Infinity);
-        return this.begin(options, ({ deadline }) =>
-            this.untilClosed(options.signal, (signal) =>
-                this.#polls.untilFinal<T>({ path, waitMs, timeoutMs: msUntil(deadline), signal }),
-            ),
-        );
+        const end = performance.now() + Math.min(duration("waitMs", options.waitMs ?? Infinity), WAIT_MAX_MS);
+        return this.untilClosed(options.signal, (signal) => {
+            const poll = ({ deadline }: Patience) =>
+                this.#polls.untilFinal<T>({
+                    path,
+                    waitMs: msUntil(end),
+                    timeoutMs: msUntil(deadline),
+                    signal,
+                });
+            return this.outlastRotation({ deadline: end, signal }, () => this.begin(options, poll));
+        });
     }
 
     /** Sends a query of `locks` that waits up to `waitMs` for a change. It may return sooner, without one. */
@@ -219,14 +224,20 @@ export class Connection {
         return error.code !== "wrong_cluster";
     }
 
-    /** Repeats `call` through an outage, until the deadline. */
-    async persist<T>({ deadline, signal }: Patience, call: () => Promise<T>): Promise<T> {
+    /** Repeats `call` while its token is refused and may be replaced, until the deadline. */
+    outlastRotation<T>(patience: Patience, call: () => Promise<T>): Promise<T> {
+        return this.persist(patience, call, "unauthenticated");
+    }
+
+    /** Repeats `call` through an outage, until the deadline. With `code`, only after that error. */
+    async persist<T>({ deadline, signal }: Patience, call: () => Promise<T>, code?: string): Promise<T> {
         for (;;) {
             try {
                 return await call();
             } catch (error) {
                 signal?.throwIfAborted();
                 if (!this.isTemporary(error) || performance.now() >= deadline) throw error;
+                if (code !== undefined && error.code !== code) throw error;
                 await sleep(pauseAfter(error), signal);
             }
         }

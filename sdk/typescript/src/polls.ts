@@ -10,7 +10,7 @@ import { msUntil, type Patience, sleep } from "./time.js";
 import type { Transport } from "./transport.js";
 
 /** The longest time for which a server holds a long poll. */
-const WAIT_MAX_MS = 60_000;
+export const WAIT_MAX_MS = 60_000;
 const SLICE_MS = 1_000;
 /** With many open polls, each lengthens the slices by this much. That bounds the requests per second. */
 const SLICE_PER_POLL_MS = 20;
@@ -58,7 +58,7 @@ export class Polls {
 
     /** Returns the final answer, or the current one at the end of the wait. */
     async untilFinal<T>({ path, waitMs, timeoutMs, signal }: Poll): Promise<T> {
-        const end = performance.now() + Math.min(waitMs, WAIT_MAX_MS);
+        const end = performance.now() + waitMs;
         const patience = { deadline: end + timeoutMs, signal };
         for (let lateMs = 0; ;) {
             // A plain query cannot show that its answer is final. So in a browser, this counts as a watch.

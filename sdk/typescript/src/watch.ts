@@ -3,7 +3,7 @@
 // An event has the same position on all servers. If a server fails, the watch continues on another one
 // after the last position that it has passed on.
 
-import { type Connection, pauseAfter, RETRY_PAUSE_MS } from "./connection.js";
+import { type Connection, RETRY_PAUSE_MS } from "./connection.js";
 import { notApplied, RefusedError } from "./errors.js";
 import { KEEP_ALIVE, type Params, type Stream, withParams } from "./http.js";
 import { type Json, parseJson } from "./json.js";
@@ -62,14 +62,15 @@ export async function* watch<T>(
     // The caller may never resume an iteration that it has aborted.
     onAbort(signal, () => platform.watches.release());
     const silence = { limitMs: SILENCE_MS.min };
+    const patience = { deadline: Infinity, signal };
     const filter = { service, topic: topics, prefix };
     try {
         // Without a position, a second connection would begin later than the first, and miss events.
         const now = () => currentRevision(connection, signal);
-        let position = String(from ?? (await outlastRotation(connection, signal, now)));
+        let position = String(from ?? (await connection.outlastRotation(patience, now)));
         let isFromServer = false;
         const connect = () => open(connection, filter, position, isFromServer, signal);
-        let stream = await outlastRotation(connection, signal, connect);
+        let stream = await connection.outlastRotation(patience, connect);
         for (;;) {
             for await (const { id, event = "", data } of read(connection, stream, silence, signal)) {
                 signal.throwIfAborted();
@@ -81,7 +82,7 @@ export async function* watch<T>(
             const kind = stream.controller.signal.aborted ? "hung" : "broken";
             connection.transport.servers.noteFailure(stream.server, { kind, status: 0 });
             await sleep(RETRY_PAUSE_MS, signal);
-            stream = await connection.persist({ deadline: Infinity, signal }, connect);
+            stream = await connection.persist(patience, connect);
         }
     } catch (error) {
         // The end of the client ends its watches without an error.
@@ -89,22 +90,6 @@ export async function* watch<T>(
     } finally {
         unfollow();
         stop.abort();
-    }
-}
-
-/** Repeats `call` while its token is refused, and may be replaced. */
-async function outlastRotation<T>(
-    connection: Connection,
-    signal: AbortSignal,
-    call: () => Promise<T>,
-): Promise<T> {
-    for (;;) {
-        try {
-            return await call();
-        } catch (error) {
-            if (!connection.isTemporary(error) || error.code !== "unauthenticated") throw error;
-            await sleep(pauseAfter(error), signal);
-        }
     }
 }
 

@@ -19,7 +19,12 @@ const WAITS: Record<string, (client: Client) => Promise<unknown>> = {
     observer: (client) => client.election("a").observe().next(),
     take: (client) => client.limit("a", { rate: 1, perMs: 1 }).take(1, { waitMs: 60_000 }),
 };
-const WORK = Object.entries({ ...WAITS, worker: (client: Client) => client.queue("a").work(() => {}) });
+const WORK = Object.entries({
+    ...WAITS,
+    "long poll": (client: Client) => client.longPoll("locks", "leader"),
+    "wait for a job": (client: Client) => client.queue("a").wait(1),
+    worker: (client: Client) => client.queue("a").work(() => {}),
+});
 
 test.each(Object.entries(WAITS))("a %s waits for the first answer, and for a session", async (_, wait) => {
     const began = performance.now();
