@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use crate::request::{Path, Request};
-use crate::{Client, Reply, Result, decode};
+use crate::{Client, Reply, Result, decode, waiting};
 
 /// The length of a slice, if the client has few polls.
 const SLICE: Duration = Duration::from_secs(1);
@@ -70,7 +70,13 @@ impl Client {
             // Only a slice that is longer than a round trip can end early.
             let end = until.min(Instant::now() + slice(Arc::strong_count(&polls) - 1) + 2 * round_trip);
             request.wait_until = Some(end);
-            let answer = self.call(&request, until + self.timeout).await?;
+            let answer = match self.call(&request, until + self.timeout).await {
+                Err(error) if error.awaits_token() && Instant::now() < until => {
+                    waiting::pause(&error).await;
+                    continue;
+                }
+                answer => answer?,
+            };
             let now = Instant::now();
             round_trip = (now + EARLY).saturating_duration_since(end.max(answer.asked));
             let reply: Reply<T> = decode(answer, false)?;
