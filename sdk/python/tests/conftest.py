@@ -11,7 +11,7 @@ from support import Proxy
 @pytest.fixture(autouse=True)
 def no_settings(monkeypatch, tmp_path):
     """Hides the settings and the login of the user who runs the tests."""
-    for variable in ("QUORATE_SERVERS", "QUORATE_CA", "QUORATE_TOKEN_FILE"):
+    for variable in ("QUORATE_SERVERS", "QUORATE_CA", "QUORATE_TOKEN_FILE", "QUORATE_DISCOVER"):
         monkeypatch.delenv(variable, raising=False)
     monkeypatch.setenv("XDG_CONFIG_HOME", os.fspath(tmp_path))
 

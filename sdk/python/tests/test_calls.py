@@ -2,11 +2,13 @@
 
 import asyncio
 import socket
+import time
 from contextlib import suppress
 
 import pytest
 
 import quorate
+from quorate._runtime.base import SilenceError
 from support import PATIENCE, Forward, patient, problem, until
 
 
@@ -135,14 +137,14 @@ def test_without_a_server_nothing_is_applied():
 
 
 def test_a_timeout_during_a_connection_attempt_is_no_unknown_outcome(proxy, name, monkeypatch):
-    async def never_connect(*_, **__):
-        await asyncio.Event().wait()
+    async def never_connect(_, endpoint, timeout):
+        time.sleep(max(timeout, 0))
+        raise SilenceError
 
     with patient(quorate.Client, proxy) as client:
         client.counter(name).add()
         with monkeypatch.context() as patch:
-            patch.setattr("quorate._engine.commands._GRACE", PATIENCE)
-            patch.setattr("anyio.connect_tcp", never_connect)
+            patch.setattr("quorate._runtime.blocking.BlockingSocket.connect", never_connect)
             with pytest.raises(quorate.NotAppliedError, match="before the timeout"):
                 client.with_timeout(0.05).counter(name).add()
 

@@ -7,6 +7,8 @@ from quorate import NotAppliedError, OutcomeUnknownError, RefusedError
 from quorate._core import session as sessions
 from quorate._core import timer
 from quorate._core.events import Cursor, Event
+from quorate._core.poll import Poll
+from quorate._core.request import query
 from quorate._core.retry import Failure, Kind, Retries, foreign, judge
 from quorate._core.servers import Servers, keeps_secret, parse
 from quorate._core.session import WINDOW, Command, Session
@@ -14,12 +16,25 @@ from support import problem
 
 A, B, C = (f"http://10.0.0.{n}:8001" for n in (1, 2, 3))
 REFUSED = Failure(Kind.BROKEN, "connection refused")
+SLOW = Failure(Kind.SLOW, "no answer")
 
 
 def command():
-    made = Command("counter", "add", {"amount": 1}, 5)
-    made.wake = lambda: None
-    return made
+    return Command("counter", "add", {"amount": 1}, 5)
+
+
+def knowing(*proven, **options):
+    """A is given, and B and C are members."""
+    servers = Servers([A], None, **options)
+    servers.learn({"servers": [{"url": B}, {"url": C}]})
+    for url in proven:
+        servers.answered(url, "a" * 32, success=True)
+    return servers
+
+
+def fail(retries, failure):
+    """Returns the pause, and the next server."""
+    return retries.after(failure), retries.choose()
 
 
 @pytest.mark.parametrize(
@@ -59,31 +74,80 @@ def test_members_are_learned_without_witnesses_and_never_from_an_older_membershi
 
 def test_the_first_success_pins_the_cluster():
     servers = Servers([A], None)
-    assert servers.is_ours("b" * 32, success=False) and servers.is_ours("a" * 32, success=True)
-    assert not servers.is_ours("b" * 32, success=True)
+    assert servers.answered(A, "b" * 32, success=False) and servers.answered(A, "a" * 32, success=True)
+    assert not servers.answered(A, "b" * 32, success=True)
     assert servers.cluster == "a" * 32
 
 
 def test_a_hint_is_followed_at_once_unless_its_server_was_unreachable():
-    retries, hint = Retries(Servers([A, B], None), 1), judge(*problem(421, "not_primary", primary=C))
-    assert (retries.after(hint), retries.server) == (0, C)
-    retries.after(REFUSED)
-    assert retries.server == A
-    assert retries.after(hint) > 0 and retries.server == B
+    retries, hint = Retries(knowing(A, B, C), 1), judge(*problem(421, "not_primary", primary=C))
+    assert fail(retries, hint) == (0, C)
+    assert fail(retries, REFUSED) == (0, B)
+    assert retries.after(hint) > 0 and retries.choose() == A
+
+
+@pytest.mark.parametrize("failure", [REFUSED, SLOW, judge(502, None), judge(*problem(421, "not_primary", primary=C))])
+def test_a_request_stays_with_the_proven_address_until_a_probe_finds_another(failure):
+    servers = knowing(A)
+    retries = Retries(servers, 1)
+    for _ in range(20):
+        pause, server = fail(retries, failure)
+        assert 0 < pause <= 0.25 and server == A
+    assert servers.doubtful() == [B, C]
+    servers.answered(C, "a" * 32, success=True)
+    assert retries.choose() == C
+
+
+def test_a_silent_address_is_only_probed_until_it_answers():
+    servers = knowing(A, B)
+    retries = Retries(servers, 1)
+    assert [fail(retries, failure)[1] for failure in (SLOW, REFUSED, REFUSED)] == [B, B, B]
+    assert A in servers.doubtful()
+    servers.answered(A, "", success=False)
+    assert retries.choose() == A
+
+
+def test_without_discovery_neither_members_nor_hints_are_used():
+    servers = knowing(A, discovers=False)
+    assert fail(Retries(servers, 1), judge(*problem(421, "not_primary", primary=C)))[1] == A
+    assert (servers.order, servers.doubtful()) == ((A,), [])
+
+
+def test_a_long_poll_waits_a_second_at_a_time_and_not_at_all_after_a_failure():
+    poll = Poll(query("own", "get", {"wait_ms": 60_000}), 0, 1)
+    assert poll.next(0, 1).target.endswith("wait_ms=1000") and not poll.is_final(1)
+    poll.failed()
+    assert poll.next(3, 1).target.endswith("wait_ms=0") and not poll.is_final(3)
+    assert 1 < poll.next(3, 500).wait <= 10 and poll.is_final(3.5)
+    poll = Poll(query("own", "get", {"wait_ms": 60_000}), 0, 1)
+    assert poll.next(59.5, 1).wait == 0.5 and poll.is_final(60)
+
+
+def test_a_slow_link_does_not_starve_a_long_poll():
+    poll = Poll(query("own", "get", {"wait_ms": 60_000}), 0, 1)
+    assert [poll.next(now, 1) and poll.is_final(now + 3) for now in (0, 3)] == [False, True]
+
+
+def test_a_command_that_was_given_up_is_not_sent_and_frees_its_number():
+    session = Session(1, 60)
+    gone, late, kept = batch = session.take(deque(command() for _ in range(3)))
+    gone.done, late.deadline = True, 0
+    assert session.launch(batch, None) == [kept] and not gone.is_in_doubt and not late.is_in_doubt
+    assert session.request([kept]).headers["Quorate-Acked"] == "2"
 
 
 def test_servers_that_point_to_each_other_cause_pauses():
     retries = Retries(Servers([A, B], None), 1)
-    pauses = [retries.after(judge(*problem(421, "not_primary", primary=url))) for url in (B, A, B, A)]
+    pauses = [fail(retries, judge(*problem(421, "not_primary", primary=url)))[0] for url in (B, A, B, A)]
     assert pauses[:3] == [0, 0, 0] and pauses[3] > 0
 
 
 def test_a_slow_attempt_gets_more_time_and_overload_keeps_its_server():
     servers = Servers([A, B], None)
     retries = Retries(servers, 1)
-    assert retries.after(judge(*problem(429, "overloaded", retry_after_ms=2000))) >= 2 and retries.server == A
-    retries.after(Failure(Kind.SLOW, "no answer"))
-    assert (retries.server, retries.attempt_timeout, servers.order) == (B, 2, (B, A))
+    assert retries.after(judge(*problem(429, "overloaded", retry_after_ms=2000))) >= 2 and retries.choose() == A
+    retries.after(SLOW)
+    assert (retries.choose(), retries.attempt_timeout, servers.order) == (B, 2, (B, A))
 
 
 @pytest.mark.parametrize(

@@ -15,10 +15,13 @@ def test_the_generated_modules_are_current():
         assert path.read_text(encoding="utf-8") == text, "run generate.py"
 
 
-def test_the_core_does_no_io():
-    for path in ROOT.glob("src/quorate/_core/*.py"):
+@pytest.mark.parametrize(
+    ("layer", "banned"), [("_core", {"asyncio", "os", "socket", "ssl", "threading"}), ("_engine", {"asyncio"})]
+)
+def test_the_core_does_no_io_and_the_engine_needs_no_event_loop(layer, banned):
+    for path in ROOT.glob(f"src/quorate/{layer}/*.py"):
         imports = {line.split()[1] for line in path.read_text().splitlines() if line.startswith(("import ", "from "))}
-        assert not imports & {"anyio", "asyncio", "httpx", "os", "socket", "ssl", "threading"}, path
+        assert not imports & banned, path
 
 
 def test_the_examples_of_the_guide_run(quorate_cluster):

@@ -5,8 +5,6 @@ import gc
 import signal
 import threading
 
-import pytest
-
 from support import claims, python, until
 
 STORM = """
@@ -91,33 +89,20 @@ def test_close_with_an_open_watch_is_silent(quorate_cluster, name):
         assert child.communicate(timeout=120)[0] == ""
 
 
-def test_code_on_the_clients_own_thread_cannot_stop_it(client, name):
-    def finalizer():
-        lock.release()
-        with pytest.raises(RuntimeError, match="own thread"):
-            client.counter(name).add()
-        done.set()
-
-    lock, done = client.lock(name, ttl=3600), threading.Event()
-    lock.acquire()
-    client._caller.bridges.here().soon(finalizer)
-    until(lambda: done.is_set() and claims(client, name) == (0, 0))
-
-
 def test_a_program_that_exits_releases_its_locks(quorate_cluster, client, name):
     with python(f"client.lock({name!r}, ttl=3600).acquire(); print('held')", quorate_cluster) as child:
         assert child.communicate(timeout=120)[0] == "held\n"
     until(lambda: claims(client, name) == (0, 0))
 
 
-def test_a_dropped_client_ends_its_thread(quorate_cluster, name):
+def test_a_dropped_client_ends_its_threads(quorate_cluster, name):
     before = set(threading.enumerate())
     client = quorate_cluster.client()
     client.counter(name).add()
-    (thread,) = set(threading.enumerate()) - before
+    threads = set(threading.enumerate()) - before
     del client
     gc.collect()
-    until(lambda: not thread.is_alive())
+    until(lambda: not any(thread.is_alive() for thread in threads))
 
 
 def test_an_async_client_serves_one_event_loop_after_another(quorate_cluster, name):

@@ -1,4 +1,5 @@
 import os
+import re
 import subprocess
 import traceback
 from pathlib import Path
@@ -6,7 +7,7 @@ from pathlib import Path
 import pytest
 
 import quorate
-from quorate._settings import find_access
+from quorate._settings import find_access, find_discovery
 from quorate.testing import DevCluster
 
 
@@ -14,6 +15,12 @@ from quorate.testing import DevCluster
 def secured():
     with DevCluster(tls=True) as cluster:
         yield cluster
+
+
+@pytest.fixture(scope="module")
+def other_ca():
+    with DevCluster(tls=True) as cluster:
+        return Path(cluster.environment["QUORATE_CA"]).read_text()
 
 
 @pytest.fixture
@@ -85,13 +92,36 @@ def test_a_lock_survives_the_rotation_of_its_token(login, files, secured, tmp_pa
         assert (shown["counters"], shown["registers"]) == ([], None)
 
 
-def test_a_later_login_replaces_the_token_only_with_the_same_ca(login, tmp_path):
+def test_a_later_login_replaces_the_credentials_only_for_the_same_cluster(login, other_ca, tmp_path):
     access, profile = find_access(None, None, None), tmp_path / "quorate/profile.toml"
-    profile.write_text(profile.read_text().replace(access.token, "new"))
-    assert access.reread() == "new"
-    profile.write_text(profile.read_text().replace("-----BEGIN", "other\n-----BEGIN"))
-    with pytest.raises(ValueError, match="login"):
-        access.reread()
+    profile.write_text(profile.read_text().replace(access.token, "new").replace("-----BEGIN", "later\n-----BEGIN"))
+    assert access.reread() == "new" and access.reread_ca() is not access.tls
+    profile.write_text(re.sub("(?s)-----BEGIN.*-----", other_ca, profile.read_text()))
+    for reread in (access.reread, access.reread_ca):
+        with pytest.raises(ValueError, match="another cluster"):
+            reread()
+
+
+def test_the_ca_file_is_read_again_when_a_certificate_is_refused(secured, files, other_ca, tmp_path, name):
+    ca, right = tmp_path / "ca.pem", files[0].read_text()
+    ca.write_text(other_ca)
+    with quorate.Client(secured.servers, ca=ca, token_file=files[1], timeout=30) as client:
+        for text in (other_ca, "", right[:100]):
+            ca.write_text(text)
+            with pytest.raises(quorate.NotAppliedError, match="not trusted"):
+                client.counter(name).add()
+        ca.write_text(right)
+        client.register(name).set("x" * 260_000)
+        assert len(client.register(name).get()) == 260_000
+
+
+def test_the_argument_for_discovery_overrides_the_environment(monkeypatch):
+    assert find_discovery(None)
+    monkeypatch.setenv("QUORATE_DISCOVER", "False")
+    assert not find_discovery(None) and find_discovery(True)
+    monkeypatch.setenv("QUORATE_DISCOVER", "never")
+    with pytest.raises(ValueError, match="QUORATE_DISCOVER"):
+        quorate.Client()
 
 
 def test_an_error_says_what_is_wrong_with_tls(secured, files, quorate_cluster):

@@ -1,8 +1,4 @@
-"""Connects callers to an engine. This is all that differs between `Client` and `AsyncClient`.
-
-`AsyncClient` runs its engine on the caller's event loop. `Client` runs it on a thread of its own, where
-Python raises no KeyboardInterrupt, so Ctrl-C never stops the engine in the middle of a change.
-"""
+"""Connects callers to an engine: `AsyncClient` awaits it, and `Client` runs it on the caller's thread."""
 
 from __future__ import annotations
 
@@ -12,7 +8,6 @@ import inspect
 import os
 import threading
 import weakref
-from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Hashable
 from contextlib import suppress
 from functools import partial
@@ -23,51 +18,39 @@ from typing_extensions import TypeVarTuple, Unpack
 from ._core.errors import NotAppliedError, closed
 from ._core.job import Job
 from ._core.session import Command
-from ._engine.engine import Cluster, Engine
+from ._engine.cluster import Cluster
+from ._engine.engine import Engine
+from ._runtime.base import Runtime, Stopped
+from ._runtime.blocking import drive, is_green
+from ._runtime.loop import LoopRuntime
+from ._runtime.threads import ThreadRuntime
 
 T = TypeVar("T")
 Args = TypeVarTuple("Args")
 Handler = Callable[[Job], object]
 AsyncHandler = Callable[[Job], Awaitable[object]]
 
-# The longest uninterrupted wait, in seconds. On Windows, Ctrl-C does not end a wait.
+# The seconds between two looks at whether a handler's job is lost.
 _TICK = 0.1
 
 
 class _Base:
-    """An engine and its event loop. After a fork, the child leaves both alone: they are the parent's."""
+    """An engine. After a fork, the child leaves it alone, because it is the parent's."""
 
-    def __init__(self, cluster: Cluster, loop: asyncio.AbstractEventLoop) -> None:
-        self.engine = Engine(cluster)
-        self._loop = loop
+    def __init__(self, cluster: Cluster, runtime: Runtime) -> None:
+        self.engine = Engine(runtime, cluster)
         self._pid = os.getpid()
-
-    @staticmethod
-    def place() -> Hashable:
-        """Callers in the same place share a bridge."""
-        return os.getpid()
 
     @property
     def is_alive(self) -> bool:
-        return self._pid == os.getpid() and not self.engine.closed.is_set() and not self._loop.is_closed()
-
-    def soon(self, callback: Callable[[], object]) -> None:
-        """Calls `callback` on the engine's loop, if that still runs. It is safe in a signal handler."""
-        if self._pid == os.getpid():
-            with suppress(RuntimeError):
-                self._loop.call_soon_threadsafe(callback)
+        return self._pid == os.getpid() and not self.engine.runtime.is_closed
 
     def _check(self) -> None:
+        if self.is_alive:
+            return
         if self._pid != os.getpid():
             raise NotAppliedError("not applied: this belongs to the parent process; create it after the fork")
-        if not self.is_alive:
-            raise closed()
-
-
-def _result(task: asyncio.Task[T]) -> T:
-    if task.cancelled():
         raise closed()
-    return task.result()
 
 
 def _abandon(task: asyncio.Task[Any]) -> None:
@@ -76,45 +59,54 @@ def _abandon(task: asyncio.Task[Any]) -> None:
     task.add_done_callback(lambda task: task.cancelled() or task.exception())
 
 
-async def _finish_generators() -> None:
-    """A response that was not read to its end leaves generators of httpx, which asyncio closes in tasks."""
-    await asyncio.get_running_loop().shutdown_asyncgens()
-    while True:
-        await asyncio.sleep(0)
-        if not (others := asyncio.all_tasks() - {asyncio.current_task()}):
-            return
-        await asyncio.wait(others)
-
-
 class AsyncBridge(_Base):
     """For the tasks of one event loop."""
 
     AWAITS = True
 
     def __init__(self, cluster: Cluster) -> None:
-        super().__init__(cluster, asyncio.get_running_loop())
+        self._runtime = LoopRuntime()
+        self._loop = self._runtime.loop
+        self._closing: asyncio.Task[None] | None = None
+        super().__init__(cluster, self._runtime)
+        self.command = self.engine.command
 
     @staticmethod
     def place() -> Hashable:
+        """Callers in the same place share a bridge."""
         return os.getpid(), asyncio.get_running_loop()
 
-    async def command(self, command: Command) -> Any:
-        return await self.engine.command(command)
+    @property
+    def is_alive(self) -> bool:
+        return super().is_alive and not self._loop.is_closed()
+
+    @property
+    def is_disposable(self) -> bool:
+        """Not a parent's, because the destructors of its transports would act on the parent's loop."""
+        return self._loop.is_closed()
+
+    def soon(self, callback: Callable[[], object]) -> None:
+        """Calls `callback` on the engine's loop, if that still runs. It is safe in a signal handler."""
+        if self.is_alive:
+            with suppress(RuntimeError):
+                self._loop.call_soon_threadsafe(callback)
 
     async def run(self, work: Callable[[Unpack[Args]], Coroutine[Any, Any, T]], *args: Unpack[Args]) -> T:
         self._check()
-        task = self.engine.tasks.spawn(work(*args))
         try:
-            await asyncio.wait([task])
-        except BaseException:
-            _abandon(task)
-            raise
-        return _result(task)
+            return await work(*args)
+        except Stopped:
+            raise closed() from None
 
     async def tidy(self, work: Callable[[Unpack[Args]], Coroutine[Any, Any, None]], *args: Unpack[Args]) -> None:
         """Like `run`, but the work continues without its caller, and is needless without the engine."""
+
+        async def alone() -> None:
+            with suppress(Stopped):
+                await work(*args)
+
         if self.is_alive:
-            await asyncio.wait([self.engine.tasks.spawn(work(*args))])
+            await asyncio.wait([self._runtime.start(alone())])
 
     async def attend(self, handler: AsyncHandler, job: Job) -> object:
         """Runs a handler, and cancels it if its job is lost."""
@@ -136,146 +128,100 @@ class AsyncBridge(_Base):
             raise RuntimeError("the handler was cancelled")
         return None if task.cancelled() else task.result()
 
+    def close_soon(self) -> None:
+        self.soon(self._begin_to_close)
+
+    def _begin_to_close(self) -> asyncio.Task[None]:
+        if self._closing is None or self._closing.cancelled():
+            self._closing = asyncio.create_task(self.engine.close())
+        return self._closing
+
     async def close(self) -> None:
-        self.soon(self.engine.close)
-        if self.is_alive and self._loop is asyncio.get_running_loop():
-            await self.engine.closed.wait()
+        if self._pid == os.getpid() and self._loop is asyncio.get_running_loop():
+            await asyncio.wait([self._begin_to_close()])
+        else:
+            self.close_soon()
 
 
 class Bridge(_Base):
-    """For the threads of one process."""
+    """For the threads of one process, or the greenlets of one thread."""
 
     AWAITS = False
+    # The thread that has closed all bridges at exit. Exit handlers that run later get new ones.
+    exiting: int | None = None
 
     def __init__(self, cluster: Cluster) -> None:
-        super().__init__(cluster, asyncio.new_event_loop())
-        self._inbox: deque[tuple[Command, threading.Lock]] = deque()
-        # The callers that have their outcome, and are not woken yet.
-        self._answered: deque[threading.Lock] = deque()
-        self._is_rung = False
-        self._thread = threading.Thread(target=self._serve, name="quorate", daemon=True)
-        self._thread.start()
+        self._runtime = ThreadRuntime()
+        super().__init__(cluster, self._runtime)
+        _OPEN.add(self)
 
-    def _serve(self) -> None:
-        _RUNNING.add(self)
-        try:
-            self._loop.run_until_complete(self.engine.closed.wait())
-            self._loop.run_until_complete(_finish_generators())
-        finally:
-            self._loop.close()
-            _RUNNING.discard(self)
+    @staticmethod
+    def place() -> Hashable:
+        """A socket of gevent or eventlet works only on the thread that has made it."""
+        is_late = Bridge.exiting is not None and Bridge.exiting == threading.get_ident()
+        return os.getpid(), is_green() and threading.get_native_id(), is_late
+
+    @property
+    def is_disposable(self) -> bool:
+        return self._pid != os.getpid()
+
+    def soon(self, callback: Callable[[], object]) -> None:
+        """Calls `callback`, if the engine still runs. It is safe in a signal handler."""
+        if self.is_alive:
+            callback()
 
     def command(self, command: Command) -> Any:
-        """Hands a command over in the inbox. This is the hot path, so it needs no task and no future."""
-        self._check_thread()
-        woken = threading.Lock()
-        woken.acquire()
-        try:
-            self._inbox.append((command, woken))
-            self._ring()
-            while not woken.acquire(timeout=_TICK) and not command.done:
-                if not self.is_alive and not command.done:
-                    self._check()
-                self._recover()
-            self._wake_next()
-        except BaseException:
-            command.done = True
-            self._recover()
-            raise
-        return command.result()
-
-    def _ring(self) -> None:
-        """Wakes the loop for the inbox, unless more callers are about to resume, and to call again."""
-        if self._inbox and not self._answered and not self._is_rung:
-            self._is_rung = True
-            self.soon(self._drain)
-
-    def _drain(self) -> None:
-        self._is_rung = False
-        while self._inbox:
-            command, woken = self._inbox.popleft()
-            self.engine.commands.submit(command, partial(self._answer, woken))
-
-    def _answer(self, woken: threading.Lock) -> None:
-        if not self._answered:
-            self._loop.call_soon(self._wake_next)
-        self._answered.append(woken)
-
-    def _wake_next(self) -> None:
-        """Each caller wakes the next one. If all woke at once, they would only fight for the GIL."""
-        try:
-            self._answered.popleft().release()
-        except IndexError:
-            self._ring()
-
-    def _recover(self) -> None:
-        """Does what a caller may have left undone, because Ctrl-C can stop it at any point."""
-        while self._answered:
-            self._wake_next()
-        if self._inbox or self._is_rung:
-            self.soon(self._drain)
+        return drive(self.engine.command(command))
 
     def run(self, work: Callable[[Unpack[Args]], Coroutine[Any, Any, T]], *args: Unpack[Args]) -> T:
         self._check()
-        self._check_thread()
-        started: list[asyncio.Task[T]] = []
         try:
-            self._wait(self._start(lambda: work(*args), started))
-        except BaseException:
-            self.soon(lambda: _abandon(started[0]) if started else None)
-            raise
-        return _result(started[0])
+            return drive(work(*args))
+        except Stopped:
+            raise closed() from None
 
     def tidy(self, work: Callable[[Unpack[Args]], Coroutine[Any, Any, None]], *args: Unpack[Args]) -> None:
-        """Like `run`, but the work continues without its caller, and is needless without the engine."""
-        with suppress(NotAppliedError):
-            self._check()
-            woken = self._start(lambda: work(*args), [])
-            if not self._is_own_thread():
-                self._wait(woken)
-
-    def _start(self, work: Callable[[], Coroutine[Any, Any, T]], started: list[asyncio.Task[T]]) -> threading.Lock:
-        woken = threading.Lock()
-        woken.acquire()
-
-        def start() -> None:
-            started.append(self.engine.tasks.spawn(work()))
-            started[0].add_done_callback(lambda _: woken.release())
-
-        self.soon(start)
-        return woken
-
-    def _is_own_thread(self) -> bool:
-        """Log handlers and the garbage collector run the user's code there, where a wait would never end."""
-        return threading.get_ident() == self._thread.ident
-
-    def _check_thread(self) -> None:
-        if self._is_own_thread():
-            raise RuntimeError("a client cannot be called on its own thread, as in a handler of the logger `quorate`")
-
-    def _wait(self, woken: threading.Lock) -> None:
-        while not woken.acquire(timeout=_TICK):
-            # The outcome may have come just before the engine ended.
-            if not self.is_alive and woken.locked():
-                self._check()
+        """Like `run`, for work that is needless without the engine."""
+        if self.is_alive:
+            with suppress(Stopped):
+                drive(work(*args))
 
     def attend(self, handler: Handler, job: Job) -> object:
         """Runs a handler. A thread cannot be cancelled, so the handler has to look at `job.lost`."""
         return handler(job)
 
+    def close_soon(self) -> None:
+        """For a finalizer, which must not wait."""
+        self.soon(partial(self._runtime.spawn, self._close))
+
     def close(self) -> None:
-        self.soon(self.engine.close)
-        while self._pid == os.getpid() and self._thread.is_alive() and not self._is_own_thread():
-            self._thread.join(_TICK)
+        self.tidy(self._close)
+
+    async def _close(self) -> None:
+        try:
+            await self.engine.close()
+        finally:
+            _OPEN.discard(self)
 
 
-_RUNNING: set[Bridge] = set()
+_OPEN: set[Bridge] = set()
 
 
 @atexit.register
-def _close_running() -> None:
-    for bridge in list(_RUNNING):
+def _close_at_exit() -> None:
+    Bridge.exiting = threading.get_ident()
+    for bridge in _OPEN.copy():
         bridge.close()
+
+
+def _forget_after_fork() -> None:
+    """Greenlets survive a fork. Those of the child must not read what the servers send to the parent."""
+    while _OPEN:
+        _OPEN.pop()._runtime.root.close_sockets()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_forget_after_fork)
 
 
 B = TypeVar("B", Bridge, AsyncBridge)
@@ -283,7 +229,7 @@ B = TypeVar("B", Bridge, AsyncBridge)
 
 def _close_soon(bridges: dict[Hashable, B]) -> None:
     for bridge in list(bridges.values()):
-        bridge.soon(bridge.engine.close)
+        bridge.close_soon()
 
 
 class Bridges(Generic[B]):
@@ -305,13 +251,13 @@ class Bridges(Generic[B]):
             raise closed()
         place = self._kind.place()
         if (bridge := self._bridges.get(place)) is None:
-            for old, other in list(self._bridges.items()):
-                if other._loop.is_closed():
+            for old, other in self._bridges.copy().items():
+                if other.is_disposable:
                     self._bridges.pop(old, None)
             new = self._kind(self.cluster)
             bridge = self._bridges.setdefault(place, new)
             if bridge is not new or self._is_closed:
-                new.soon(new.engine.close)
+                new.close_soon()
         return bridge
 
     def shut(self) -> list[B]:

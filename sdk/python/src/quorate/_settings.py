@@ -7,9 +7,9 @@ import ssl
 import sys
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from functools import partial
+from functools import lru_cache, partial
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from ._core.errors import redacted
 from ._core.servers import is_tls, keeps_secret, parse
@@ -36,6 +36,20 @@ class Access:
     token: str | None = field(default=None, repr=False)
     # Reads the token again, if it has a file. Raises ValueError if that fails.
     reread: Callable[[], str] | None = field(default=None, repr=False)
+    # The same for the CA. While its text is the same, so is the context.
+    reread_ca: Callable[[], ssl.SSLContext] | None = field(default=None, repr=False)
+
+
+def find_discovery(discover: bool | None) -> bool:
+    """Whether the client may use addresses that it learns from the servers."""
+    if discover is not None:
+        if not isinstance(discover, bool):
+            raise TypeError(f"discover must be a bool, not {type(discover).__name__}")
+        return discover
+    text = (_variable("QUORATE_DISCOVER") or "true").lower()
+    if text not in ("true", "1", "yes", "on", "false", "0", "no", "off"):
+        raise ValueError(f"QUORATE_DISCOVER must be true or false, not {redacted(text)!r}")
+    return text in ("true", "1", "yes", "on")
 
 
 def find_access(
@@ -58,7 +72,7 @@ def find_access(
         token = _token_in(path)
         # A pipe can be read only once, and opening it again would block.
         reread = partial(_token_in, path) if path.is_file() else None
-    tls = None if ca is None else _trust(ca)
+    tls, reread_ca = _authority(ca)
     urls = [parse(text) for text in texts]
     if tls:
         # A CA means TLS at every address.
@@ -68,7 +82,7 @@ def find_access(
         # A cluster's own CA vouches only for its servers, but a proxy's CA also for strangers.
         is_own = login.tls is not None and not login.tls.check_hostname
         if all(parse(url) in login.servers or (is_own and url in texts) for url in saved):
-            urls, tls = [parse(url) for url in saved] or login.servers, login.tls
+            urls, tls, reread_ca = [parse(url) for url in saved] or login.servers, login.tls, login.reread_ca
             if token is None:
                 token, reread = login.token, login.reread
     urls = urls or _DEFAULT_SERVERS
@@ -79,7 +93,7 @@ def find_access(
             raise ValueError(f"{url} does not use TLS, unlike the other settings; use https://")
         if token is not None and not keeps_secret(url):
             raise ValueError(f"others could read a token that is sent to {url}; use https://")
-    return Access(urls, tls, None if token is None else _checked(token), reread)
+    return Access(urls, tls, None if token is None else _checked(token), reread, reread_ca)
 
 
 def _addresses(servers: str | Iterable[str] | None) -> list[str]:
@@ -108,10 +122,21 @@ def _checked(token: str) -> str:
     return token
 
 
-def _trust(ca: Authority) -> ssl.SSLContext:
-    if isinstance(ca, ssl.SSLContext):
-        return ca
-    pem = ca if isinstance(ca, str) and "-----BEGIN" in ca else _read(ca, "the CA's certificate")
+def _authority(ca: Authority | None) -> tuple[ssl.SSLContext | None, Callable[[], ssl.SSLContext] | None]:
+    if ca is None or isinstance(ca, ssl.SSLContext):
+        return ca, None
+    if isinstance(ca, str) and "-----BEGIN" in ca:
+        return _trust(ca), None
+    path = Path(os.path.expanduser(ca)).absolute()
+
+    def read() -> ssl.SSLContext:
+        return _trust(_read(path, "the CA's certificate"))
+
+    return read(), read if path.is_file() else None
+
+
+@lru_cache(maxsize=16)
+def _trust(pem: str) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     try:
         context.load_verify_locations(cadata=_tidy(pem).encode("ascii", "ignore").decode())
@@ -119,32 +144,49 @@ def _trust(ca: Authority) -> ssl.SSLContext:
         raise ValueError("ca is not a certificate in PEM format; use a server's file ca.pem") from None
     # A cluster's own CA signs only its servers, so they are accepted at any address.
     authorities = context.get_ca_certs()
-    is_own = len(authorities) == context.cert_store_stats()["x509"] and all(map(_is_of_cluster, authorities))
+    is_own = len(authorities) == context.cert_store_stats()["x509"] and all(map(_clusters, authorities))
     context.check_hostname = not is_own
     return context
 
 
-def _is_of_cluster(authority: dict[str, Any]) -> bool:
-    names = authority.get("subjectAltName", ())
-    return any(kind == "DNS" and re.fullmatch(r"[0-9a-f]{32}\.quorate\.internal", name) for kind, name in names)
+def _clusters(*authorities: dict[str, Any]) -> set[str]:
+    """The clusters whose own CAs these are."""
+    names = (name for each in authorities for kind, name in each.get("subjectAltName", ()) if kind == "DNS")
+    return {name for name in names if re.fullmatch(r"[0-9a-f]{32}\.quorate\.internal", name)}
+
+
+class _Login(NamedTuple):
+    servers: list[str]
+    tls: ssl.SSLContext
+    token: str
+
+    @property
+    def cluster(self) -> set[str]:
+        """What a rotation of the CA does not change. A proxy's CA may serve several clusters."""
+        return set(self.servers) if self.tls.check_hostname else _clusters(*self.tls.get_ca_certs())
 
 
 def _login() -> Access | None:
     """Reads what `quorate login` has saved."""
     path = Path(_variable("XDG_CONFIG_HOME") or "~/.config", "quorate", "profile.toml")
-    return _login_in(path) if os.path.exists(os.path.expanduser(path)) else None
+    if not os.path.exists(os.path.expanduser(path)):
+        return None
+    first = _login_in(path)
+
+    def again() -> _Login:
+        # The token of a later login to another cluster must not reach this one, nor the reverse.
+        if (later := _login_in(path)).cluster != first.cluster:
+            raise ValueError(f"{path} is now the login to another cluster")
+        return later
+
+    return Access(first.servers, first.tls, first.token, lambda: again().token, lambda: again().tls)
 
 
-def _login_in(path: Path, only: object = None) -> Access:
+def _login_in(path: Path) -> _Login:
     text = _read(path, "the saved login")
     try:
         profile = tomllib.loads(text)
-        urls, ca = [parse(url) for url in profile["servers"]], profile["ca"]
-        tls = _trust(ca)
-        # The token of a later login to another cluster must not reach this one. A proxy's CA may serve both.
-        cluster = (ca, set(urls)) if tls.check_hostname else ca
-        if only in (None, cluster):
-            return Access(urls, tls, _checked(profile["token"]), lambda: str(_login_in(path, cluster).token))
+        return _Login([parse(url) for url in profile["servers"]], _trust(profile["ca"]), _checked(profile["token"]))
     except (AttributeError, KeyError, TypeError, ValueError):
         pass  # Raised below, because the parser's error holds the text, with the token.
     raise ValueError(f"{path} is not a saved login; run `quorate login` again, or delete the file")

@@ -16,13 +16,26 @@ class AsyncCaller:
     bridges: Bridges[AsyncBridge]
     timeout: float
     fences: Fences = ()
+    # The default timeout begins after the first DNS lookup, because one dead name server would use it up.
+    is_timeout_default: bool = False
+
+    async def bridge(self) -> AsyncBridge:
+        """Returns the bridge for a call whose timeout is about to begin."""
+        bridge = self.bridges.here()
+        await self.resolve(bridge)
+        return bridge
+
+    async def resolve(self, bridge: AsyncBridge) -> None:
+        if self.is_timeout_default and not self.bridges.cluster.has_resolved:
+            await bridge.run(self.bridges.cluster.resolve, bridge.engine.runtime)
 
     async def call(self, service: str, name: str, fields: Mapping[str, object]) -> Any:
-        return await self.bridges.here().command(Command(service, name, fields, self.timeout, self.fences))
+        bridge = await self.bridge()
+        return await bridge.command(Command(service, name, fields, self.timeout, self.fences))
 
     async def query(self, service: str, name: str, params: Mapping[str, object]) -> Any:
         return await self.get(request.query(service, name, params))
 
     async def get(self, query: request.Request) -> Any:
-        bridge = self.bridges.here()
+        bridge = await self.bridge()
         return await bridge.run(bridge.engine.transport.query, query, self.timeout)

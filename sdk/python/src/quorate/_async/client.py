@@ -15,9 +15,9 @@ from .._core.request import Item, Read, Request, encode_item
 from .._core.servers import CLUSTER_ID, Servers
 from .._core.session import FENCES_MAX, AtomicBatch
 from .._core.timer import Duration, either, millis, positive
-from .._engine.engine import Cluster
+from .._engine.cluster import Cluster
 from .._engine.hold import Claim
-from .._settings import Authority, File, find_access
+from .._settings import Authority, File, find_access, find_discovery
 from ..types import KeysCondition, KeysOnError, KeysOperation, KeysTransaction
 from .bulk import get_many, scan
 from .caller import AsyncCaller
@@ -27,6 +27,7 @@ from .leases import AsyncLease, AsyncLeases
 from .locks import AsyncElection, AsyncLock
 from .watch import AsyncWatch
 
+_TIMEOUT = 5
 _OVERVIEW = Request("GET", "/v1/cluster/overview")
 
 
@@ -52,10 +53,11 @@ class AsyncClient:
         token_file: A file with the token. The client reads it again if the token is refused.
         ca: The CA's certificate as a path or PEM text, or an `ssl.SSLContext`. By default the file
             `QUORATE_CA`, the login's CA, or the system's roots.
-        timeout: The time for one call, with all its attempts.
+        timeout: The time for one call, with all its attempts. By default 5 s, after the first DNS lookup.
         attempt_timeout: The time after which the client leaves a server that hangs. It doubles each time.
         session_ttl: How long the cluster keeps the session of a client that it does not hear from.
         cluster: The id of the only cluster to accept. By default, that of the first one that answers.
+        discover: With False, the client contacts only `servers`. By default `QUORATE_DISCOVER`, or True.
     """
 
     def __init__(
@@ -65,21 +67,23 @@ class AsyncClient:
         token: str | None = None,
         token_file: File | None = None,
         ca: Authority | None = None,
-        timeout: Duration = 5,
+        timeout: Duration | None = None,
         attempt_timeout: Duration = 1,
         session_ttl: Duration = 60,
         cluster: str | None = None,
+        discover: bool | None = None,
     ) -> None:
         if cluster is not None and not CLUSTER_ID.fullmatch(cluster := cluster.lower()):
             raise ValueError(f"cluster must be an id of 32 hexadecimal digits, not {cluster!r}")
         access = find_access(servers, token, ca, token_file)
         shared = Cluster(
             access,
-            Servers(access.servers, cluster),
+            Servers(access.servers, cluster, discovers=find_discovery(discover)),
             positive("attempt_timeout", attempt_timeout),
             millis("session_ttl", session_ttl),
         )
-        self._caller = AsyncCaller(Bridges(AsyncBridge, shared), positive("timeout", timeout))
+        limit = _TIMEOUT if timeout is None else positive("timeout", timeout)
+        self._caller = AsyncCaller(Bridges(AsyncBridge, shared), limit, is_timeout_default=timeout is None)
         self._is_original = True
 
     def __repr__(self) -> str:
@@ -110,7 +114,7 @@ class AsyncClient:
 
     def with_timeout(self, timeout: Duration) -> Self:
         """Returns a handle on the same client whose calls have another time limit."""
-        return self._with(replace(self._caller, timeout=positive("timeout", timeout)))
+        return self._with(replace(self._caller, timeout=positive("timeout", timeout), is_timeout_default=False))
 
     def fenced(self, token: int | str, *more: int | str) -> Self:
         """Returns a handle on the same client whose commands are applied only while these locks or jobs are held.
@@ -218,7 +222,8 @@ class AsyncClient:
         if not (items := [encode_item(command) for command in commands]):
             return []
         caller = self._caller
-        replies: list[Any] = await caller.bridges.here().command(AtomicBatch(items, caller.timeout, caller.fences))
+        bridge = await caller.bridge()
+        replies: list[Any] = await bridge.command(AtomicBatch(items, caller.timeout, caller.fences))
         return replies
 
     async def transaction(

@@ -13,7 +13,7 @@ from .._core.request import check_name, encode, present
 from .._core.timer import Duration, millis, time_left
 from .._engine.member import Member, Post
 from .._engine.outcome import wait_job
-from .._engine.tasks import log
+from .._runtime.base import log
 from ..types import JobsResult, JobsSubmit
 from .caller import AsyncCaller
 
@@ -136,7 +136,7 @@ class AsyncQueue:
 
         Raises `TimeoutError` after `timeout`. That does not cancel the job.
         """
-        bridge = self._caller.bridges.here()
+        bridge = await self._caller.bridge()
         return await bridge.run(wait_job, bridge.engine, id, time_left(timeout), self._caller.timeout)
 
     async def wait_json(self, id: int, timeout: Duration | None = None) -> Any:

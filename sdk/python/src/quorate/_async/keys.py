@@ -1,6 +1,5 @@
 """Counters, registers and rate limits."""
 
-import asyncio
 import json
 import time
 from collections.abc import Mapping
@@ -172,7 +171,8 @@ class AsyncLimit:
         again, which can waste tokens, but never exceeds the rate.
         """
         until = time.monotonic() + seconds("wait", wait)
-        bridge, patience = self._caller.bridges.here(), Patience("limit", self._bucket["name"])
+        bridge = self._caller.bridges.here()
+        patience = Patience(bridge.engine.runtime, "limit", self._bucket["name"])
         while True:
             caller = replace(self._caller, timeout=max(self._caller.timeout, min(until - time.monotonic(), _TAKE_MAX)))
             try:
@@ -181,7 +181,7 @@ class AsyncLimit:
             except Error as error:
                 pause, left = error.retry_after, until - time.monotonic()
                 if pause is not None and pause <= left:
-                    await bridge.run(asyncio.sleep, min(pause, _SLEEP_MAX))
+                    await bridge.run(bridge.engine.runtime.sleep, min(pause, _SLEEP_MAX))
                 elif error._may_pass and left > 0:
                     await bridge.run(patience.pause, error)
                 else:

@@ -14,7 +14,8 @@ from .._bridge import AsyncBridge
 from .._core.errors import Error
 from .._core.timer import Duration, either, millis, time_left
 from .._engine.engine import FAREWELL
-from .._engine.hold import LOCKS, Claim, Hold, next_leader
+from .._engine.hold import Claim, Hold, next_leader
+from .._engine.renewals import LOCKS
 from ..types import LocksHolder, LocksLeader
 from .caller import AsyncCaller
 
@@ -113,7 +114,7 @@ class AsyncLock:
         return await self._acquire(self._claim.wait, raises=self._raises)
 
     async def _acquire(self, wait: float | None, *, raises: bool) -> bool:
-        bridge = self._caller.bridges.here()
+        bridge = await self._caller.bridge()
         if (raises or wait is None) and (own := self._own()) and len(own) >= self._claim.permits:
             raise RuntimeError(f"{self} is in use by this thread or task, and is not reentrant; release it first")
         hold = Hold(bridge.engine, replace(self._claim, wait=wait), self._caller.timeout)

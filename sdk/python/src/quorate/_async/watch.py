@@ -67,6 +67,7 @@ class AsyncWatch(Generic[E]):
 
     async def _fill(self) -> None:
         try:
+            await self._caller.resolve(self._bridge)
             await self._bridge.run(self._feed.fill)
         except NotAppliedError:
             if not self._bridge.engine.is_closing:
@@ -75,4 +76,5 @@ class AsyncWatch(Generic[E]):
 
     async def _begin(self) -> None:
         if self._position is None:
+            await self._caller.resolve(self._bridge)
             self._position = await self._bridge.run(self._feed.begin)

@@ -66,6 +66,7 @@ class Cursor:
         if not all(isinstance(topic, str) for topic in topics):
             raise TypeError("each topic must be a str; pass several as separate arguments")
         params = [("service", service), *(("topic", topic) for topic in topics)]
+        self.service = service
         self._target = "/v1/watch?" + urlencode([*params, ("prefix", prefix)] if prefix else params)
         self._event = Change if service in ("counter", "register") else Event
         self.position = None if after is None else str(after)

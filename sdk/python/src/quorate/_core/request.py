@@ -1,16 +1,18 @@
 """Requests of the HTTP API, as data."""
 
 import json
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Literal
-from urllib.parse import quote, urlencode
+from urllib.parse import quote
 
 Read = Literal["linearizable", "lease", "stale"]
 # A command as a batch has it: `{"counter": {"add": {"name": "hits", "amount": 1}}}`.
 Item = Mapping[str, Mapping[str, object]]
 # The longest time for which a server holds a long poll, in seconds.
 _WAIT_MAX = 60
+_PLAIN = re.compile(r"[A-Za-z0-9_.-]+")
 
 _to_json = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
 
@@ -42,7 +44,7 @@ def present(**fields: object) -> dict[str, Any]:
     return {name: value for name, value in fields.items() if value is not None}
 
 
-@dataclass(frozen=True)
+@dataclass(slots=True)
 class Request:
     """A request that is safe to repeat."""
 
@@ -64,8 +66,14 @@ def query(service: str, name: str, params: Mapping[str, object]) -> Request:
         if segment in ("", ".", ".."):
             raise ValueError(f"{segment!r} is not the name of a service or a query")
     texts = {key: _text(key, value) for key, value in params.items() if value is not None}
-    wait = min(max(int(texts.pop("wait_ms", 0)), 0) / 1000, _WAIT_MAX)
-    return Request("GET", f"/v1/{quote(service, safe='')}/{quote(name, safe='')}?{urlencode(texts)}", wait=wait)
+    wait = min(max(int(texts.pop("wait_ms")), 0) / 1000, _WAIT_MAX) if "wait_ms" in texts else 0
+    pairs = "&".join([f"{_quote(str(key))}={_quote(text)}" for key, text in texts.items()])
+    return Request("GET", f"/v1/{_quote(service)}/{_quote(name)}?{pairs}", wait=wait)
+
+
+def _quote(text: str) -> str:
+    """Most texts need no quoting, and `quote` takes long to find that out."""
+    return plain[0] if (plain := _PLAIN.fullmatch(text)) else quote(text, safe="")
 
 
 def _text(key: str, value: object) -> str:

@@ -2,7 +2,6 @@
 
 import enum
 import random
-from collections import deque
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -13,6 +12,8 @@ _BACKOFF_FIRST = 0.015
 _BACKOFF_MAX = 0.25
 # So that two servers that point to each other cannot keep a client busy.
 _HINTS_WITHOUT_PAUSE = 3
+# Behind a proxy, a poll can meet the same hung server again. It must leave as quickly then.
+_POLL_TIMEOUTS_WITHOUT_GROWTH = 2
 _SESSION_CODES = ("sequence_acked", "sequence_reused", "session_expired")
 _ADDRESS_CODES = ("peer_port", "wrong_host", "not_a_server", "tls_required")
 _LASTING_CODES = ("wrong_cluster", "forbidden", "unauthenticated")
@@ -25,7 +26,7 @@ class Kind(enum.Enum):
     SESSION_LOST = "the session cannot tell whether it was applied"
     BUSY = "the server cannot carry it out now"
     BROKEN = "there was no answer"
-    SLOW = "it was sent, and there was no answer in time"
+    SLOW = "there was no connection or no answer in time"
     STRANGER = "the address is useless for every request"
     FOREIGN = "the server belongs to another cluster"
 
@@ -48,6 +49,10 @@ class Failure:
     @property
     def is_final(self) -> bool:
         return self.kind in (Kind.FINAL, Kind.SESSION_LOST)
+
+    @property
+    def is_useless(self) -> bool:
+        return self.kind in (Kind.STRANGER, Kind.FOREIGN)
 
     def error(self, maybe_applied: bool) -> Error:
         """The error of a request that ends with this answer, after attempts that may have been applied."""
@@ -102,21 +107,33 @@ class Retries:
 
     def __init__(self, servers: Servers, attempt_timeout: float, *, is_poll: bool = False) -> None:
         self._servers = servers
-        self._route = deque(servers.order)
-        self._is_poll = is_poll
+        self.is_poll = is_poll
+        self.attempt_timeout = attempt_timeout
+        # Where the last attempt went.
+        self.server = servers.order[0]
+        self.restart(None)
+
+    def restart(self, wanted: str | None) -> None:
+        """Forgets the failures. The next attempt goes to `wanted`, if that is usable."""
+        self._wanted = wanted
         self._backoff = _BACKOFF_FIRST
-        self._hints = 0
+        self._hints = self._timeouts = self.failed = 0
         self._unreachable: set[str] = set()
         # The last failure of each server, the newest last.
         self._failures: dict[str, Failure] = {}
         self._ending: Failure | None = None
-        self.attempt_timeout = attempt_timeout
-        self.failed = 0
 
-    @property
-    def server(self) -> str:
-        """Where the next attempt goes."""
-        return self._route[0]
+    def choose(self) -> str:
+        """Picks the server for the next attempt. During the pause, a probe may have found a better one."""
+        usable = self._servers.usable()
+        if self._wanted and self._wanted in usable:
+            self.server = self._wanted
+        elif self._failures:
+            tried = {url: turn for turn, url in enumerate(self._failures)}
+            self.server = min(usable, key=lambda url: tried.get(url, -1))
+        else:
+            self.server = usable[0]
+        return self.server
 
     @property
     def is_hopeless(self) -> bool:
@@ -124,43 +141,43 @@ class Retries:
 
     def after(self, failure: Failure) -> float | None:
         """Records a failure. Returns the pause before the next attempt, or None to give up."""
-        server = self.server
+        server, self._wanted = self.server, None
         self.failed += 1
         self._failures.pop(server, None)
         self._failures[server] = failure
-        self._route.extend([url for url in self._servers.order if url not in self._route])
-        if failure.is_final or all(map(self._is_useless, self._route)):
+        if failure.is_final or all(map(self._is_useless, self._servers.order)):
             self._ending = failure
             return None
         if failure.kind is Kind.BUSY:
             return self._after_busy(failure)
         if failure.kind is Kind.SLOW:
-            # More requests do not help a slow cluster, so give the next attempt more time.
-            self.attempt_timeout *= 2
-        self._servers.avoid(server)
+            self._timeouts += 1
+            if not self.is_poll or self._timeouts > _POLL_TIMEOUTS_WITHOUT_GROWTH:
+                # More requests do not help a slow cluster, so give the next attempt more time.
+                self.attempt_timeout *= 2
+        self._servers.avoid(server, is_silent=failure.kind is Kind.SLOW)
         self._unreachable.add(server)
-        self._route.rotate(-1)
-        return 0 if self.failed < len(self._route) else self._pause(0)
+        return 0 if any(url not in self._failures for url in self._servers.usable()) else self._pause(0)
 
     def _is_useless(self, url: str) -> bool:
-        return url in self._failures and self._failures[url].kind in (Kind.STRANGER, Kind.FOREIGN)
+        if url in self._servers.disproven and url not in self._servers.usable():
+            return True
+        return url in self._failures and self._failures[url].is_useless
 
     def _after_busy(self, failure: Failure) -> float:
         primary = advertised(failure.problem.get("primary"))
         if primary in self._unreachable:
             # Ignore this hint once, because another address of the same server may work.
             self._unreachable.remove(primary)
-            self._route.rotate(-1)
         elif primary and primary != self.server:
-            if primary not in self._route:
-                self._route.append(primary)
-            self._route.rotate(-self._route.index(primary))
+            self._servers.hint(primary)
+            self._wanted = primary
             self._hints += 1
-            if self._hints <= _HINTS_WITHOUT_PAUSE:
+            if self._hints <= _HINTS_WITHOUT_PAUSE and primary in self._servers.usable():
                 return 0
         # Under overload, another server would not do better. But it may have room for a long poll.
-        elif failure.code != "overloaded" or self._is_poll:
-            self._route.rotate(-1)
+        elif failure.code == "overloaded" and not self.is_poll:
+            self._wanted = self.server
         return self._pause((failure.problem.get("retry_after_ms") or 0) / 1000)
 
     def _pause(self, asked: float) -> float:
@@ -188,8 +205,10 @@ class Retries:
         return self._summary("no reply before the timeout", maybe_applied)
 
     def _summary(self, cause: str, maybe_applied: bool) -> Error:
-        cause += "".join(f"\n  {url}: {failure.cause}" for url, failure in self._failures.items())
-        codes = [failure.code for failure in reversed(self._failures.values()) if failure.code]
+        # The caller of a command reads them while another thread retries its batch.
+        failures = self._failures.copy()
+        cause += "".join(f"\n  {url}: {failure.cause}" for url, failure in failures.items())
+        codes = [failure.code for failure in reversed(failures.values()) if failure.code]
         # The cluster is only the wrong one if no server of the right one has answered.
         code = min(codes, key=lambda code: code == "wrong_cluster", default=None)
         kind, outcome = (OutcomeUnknownError, "outcome unknown") if maybe_applied else (NotAppliedError, "not applied")

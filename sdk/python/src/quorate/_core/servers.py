@@ -1,8 +1,11 @@
 """The addresses that a client can use, their order, and the cluster that they must belong to."""
 
 import ipaddress
+import math
 import re
+import time
 from collections.abc import Iterable
+from functools import lru_cache
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -31,11 +34,11 @@ def parse(text: str) -> str:
 
 def _is_host(host: str) -> bool:
     if host.startswith("[") or host.replace(".", "").isdigit():
-        return _ip(host.strip("[]")) is not None
+        return ip_address(host.strip("[]")) is not None
     return all(0 < len(label) < 64 for label in host.removesuffix(".").split("."))
 
 
-def _ip(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
+def ip_address(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
     try:
         return ipaddress.ip_address(host)
     except ValueError:
@@ -54,49 +57,86 @@ def is_tls(url: str) -> bool:
     return url.startswith("https://")
 
 
+@lru_cache(maxsize=128)
 def keeps_secret(url: str) -> bool:
     """Whether nobody on the network can read what is sent to this address."""
     if is_tls(url):
         return True
     host = urlsplit(url).hostname or ""
-    address = _ip(host)
+    address = ip_address(host)
     return address.is_loopback if address else host == "localhost"
 
 
 class Servers:
     """The configured addresses and those of the members, in the order in which a request tries them.
 
-    The configured ones always stay, because the advertised ones may be unreachable from here. Each
-    change replaces `order` as a whole, so the engines of several threads can share this.
+    The configured ones always stay, because the advertised ones may be unreachable from here. An address
+    is *proven* once it has answered as this cluster. Requests use those, and probes test the others.
     """
 
-    def __init__(self, given: Iterable[str], cluster: str | None) -> None:
+    def __init__(self, given: Iterable[str], cluster: str | None, *, discovers: bool = True) -> None:
         self._given = self.order = tuple(dict.fromkeys(given))
         self._membership: tuple[int, ...] = ()
+        # With the time of their last answer.
+        self._proven: dict[str, float] = {}
+        # The addresses whose last attempt timed out, and those at which something else has answered.
+        self.silent: set[str] = set()
+        self.disproven: set[str] = set()
+        self.discovers = discovers
+        self.primary: str | None = None
         self.cluster = cluster
         self.have_answered = False
 
+    def usable(self) -> list[str]:
+        """Where a request may go, the best first. It is never empty."""
+        order = self.order
+        return (
+            [url for url in order if url in self._proven and url not in self.silent]
+            or [url for url in order if url in self._proven]
+            or [url for url in order if url in self._given]
+        )
+
+    def doubtful(self) -> list[str]:
+        """What to probe after a failure: the addresses that are not usable, and silent ones among several."""
+        usable = self.usable()
+        return [url for url in self.order if url not in usable or (url in self.silent and len(usable) > 1)]
+
+    def unheard_for(self, url: str) -> float:
+        return time.monotonic() - self._proven.get(url, -math.inf)
+
     def prefer(self, url: str) -> None:
-        self.order = (url, *self._without(url)[: len(self._given) + _LEARNED_MAX])
+        self.order = tuple(sorted(self.order, key=lambda other: other != url))
 
-    def avoid(self, url: str) -> None:
-        if url in self.order:
-            self.order = (*self._without(url), url)
+    def avoid(self, url: str, *, is_silent: bool = False) -> None:
+        self.order = tuple(sorted(self.order, key=lambda other: other == url))
+        if is_silent:
+            self.silent.add(url)
 
-    def _without(self, url: str) -> list[str]:
-        return [other for other in self.order if other != url]
+    def disprove(self, url: str) -> None:
+        self._proven.pop(url, None)
+        self.disproven.add(url)
 
-    def is_ours(self, cluster: str, *, success: bool) -> bool:
-        """Checks the cluster id of a response. The first success pins it.
+    def hint(self, url: str) -> None:
+        """Records the address that a server has named as the primary's."""
+        self.primary, order = url, self.order
+        if self.discovers and url not in order and len(order) < len(self._given) + _LEARNED_MAX:
+            self.order = (*order, url)
 
-        An error does not, because it may come from another role at a wrong address.
+    def answered(self, url: str, cluster: str, *, success: bool) -> bool:
+        """Records a response. Returns False if it has the id of another cluster.
+
+        The first success pins the id. An error does not, because it may come from another role.
         """
-        if not CLUSTER_ID.fullmatch(cluster):
+        self.silent.discard(url)
+        if cluster != self.cluster and not CLUSTER_ID.fullmatch(cluster):
             return True
         if success and self.cluster is None:
             self.cluster = cluster
         if self.cluster not in (None, cluster):
+            self.disprove(url)
             return False
+        self._proven[url] = time.monotonic()
+        self.disproven.discard(url)
         self.have_answered = True
         return True
 
@@ -113,6 +153,7 @@ class Servers:
         if not members or membership < self._membership:
             return None
         self._membership = membership
-        known = [*self._given, *members]
+        known = [*self._given, *members] if self.discovers else self._given
         self.order = tuple(dict.fromkeys([*(url for url in self.order if url in known), *known]))
-        return next((url for url, name in members.items() if name == status.get("primary")), None)
+        self.primary = next((url for url in known if url in members and members[url] == status.get("primary")), None)
+        return self.primary

@@ -3,10 +3,11 @@
 - Each command gets the next number when it is first sent, and keeps it for all retries.
 - `acked` is the largest number up to which the client waits for no reply. That includes commands
   that it has given up: it never sends them again, and the servers refuse a delayed copy.
-- At most `WINDOW` numbers are above `acked`, because the servers keep 1,024 replies.
+- `WINDOW` numbers may be above `acked`, and a few more if threads race. The servers keep 1,024 replies.
 - An atomic batch counts as one command, and has a request of its own.
 """
 
+import itertools
 import json
 import time
 from collections import deque
@@ -15,7 +16,7 @@ from typing import Any
 
 from .errors import Error
 from .request import Request, encode
-from .retry import Failure, Kind, judge
+from .retry import Failure, Kind, Retries, judge
 from .timer import clock
 
 WINDOW = 1000
@@ -37,14 +38,10 @@ def _add_fences(item: dict[str, object], fences: Fences) -> None:
 class Command:
     """A command, from its call until its outcome."""
 
-    __slots__ = ("body", "deadline", "done", "in_flight", "maybe_applied", "outcome", "sequence", "wake")
+    __slots__ = ("body", "deadline", "done", "in_flight", "maybe_applied", "outcome", "retries", "sequence", "wake")
 
     is_atomic = False
-    # The reply, or an `Error`.
-    outcome: Any
     sequence: int
-    # Tells the caller that `outcome` is set.
-    wake: Callable[[], None]
 
     def __init__(
         self, service: str, name: str, fields: Mapping[str, object], timeout: float, fences: Fences = ()
@@ -63,17 +60,27 @@ class Command:
         self.done = False
         self.in_flight = False
         self.maybe_applied = False
+        # The reply, or an `Error`. It stays None if the command is given up.
+        self.outcome: Any = None
+        self.retries: Retries | None = None
+        # Tells a caller who waits that the command is done.
+        self.wake: Callable[[], None] | None = None
 
     @property
     def is_in_doubt(self) -> bool:
         """Whether the outcome is unknown if the client gives up now."""
-        return self.maybe_applied or self.in_flight
+        # In this order, because the sender's thread sets the second before it clears the first.
+        return self.in_flight or self.maybe_applied
 
     def finish(self, outcome: object) -> None:
         if not self.done:
             self.outcome = outcome
             self.done = True
-            self.wake()
+            if self.wake:
+                self.wake()
+
+    def give_up(self) -> None:
+        self.finish(None)
 
     def result(self) -> Any:
         if isinstance(self.outcome, Error):
@@ -100,16 +107,18 @@ class AtomicBatch(Command):
 
 
 class Session:
-    """The client's state of a session."""
+    """The client's state of a session. Threads share it without a lock, but each command has one sender."""
 
     def __init__(self, id: int, ttl: float) -> None:
         self.id = id
         self.ttl = ttl
         self.is_lost = False
         self._renewed = clock()
-        self._next = 1
-        self._acked = 0
-        self._settled: set[int] = set()
+        self._numbers = itertools.count(1)
+        # A number that was given out. It is the largest one, unless threads have raced.
+        self._last = 0
+        # For each command that is not settled, a number below its own.
+        self._floors: dict[Command, int] = {}
 
     @property
     def is_usable(self) -> bool:
@@ -120,20 +129,29 @@ class Session:
         self._renewed = clock()
 
     @property
+    def _acked(self) -> int:
+        last = self._last
+        return min(floors.values()) if (floors := self._floors.copy()) else last
+
+    @property
     def room(self) -> int:
-        return WINDOW - (self._next - 1 - self._acked)
+        return WINDOW - (self._last - self._acked)
+
+    def number(self, command: Command) -> None:
+        # The floor comes first, so that no other thread can acknowledge the number in between.
+        self._floors[command] = self._last
+        self._last = command.sequence = next(self._numbers)
 
     def take(self, waiting: deque[Command]) -> list[Command]:
         """Removes the commands for one batch from `waiting`, and numbers them."""
         batch: list[Command] = []
-        size, room = 0, self.room
-        while waiting and len(batch) < room and (not batch or size + len(waiting[0].body) <= _BATCH_BYTES):
+        size, end = 0, self._acked + WINDOW
+        while waiting and self._last < end and (not batch or size + len(waiting[0].body) <= _BATCH_BYTES):
             if batch and (batch[0].is_atomic or waiting[0].is_atomic):
                 break
             command = waiting.popleft()
             if not command.done:
-                command.sequence = self._next
-                self._next += 1
+                self.number(command)
                 size += len(command.body)
                 batch.append(command)
         return batch
@@ -142,20 +160,31 @@ class Session:
         """Frees the numbers of the commands that are done, and returns the others."""
         rest = []
         for command in commands:
-            if not command.done:
+            if command.done:
+                self._floors.pop(command, None)
+            else:
                 rest.append(command)
-            elif command.sequence > self._acked:
-                self._settled.add(command.sequence)
-        while self._acked + 1 in self._settled:
-            self._acked += 1
-            self._settled.remove(self._acked)
         return rest
+
+    def launch(self, commands: Sequence[Command], retries: Retries) -> list[Command]:
+        """Returns the commands for the next attempt.
+
+        This sets `in_flight` and then reads `done`. A caller who gives up does the reverse. So a command
+        whose caller reports "not applied" is never sent.
+        """
+        now = time.monotonic()
+        for command in commands:
+            command.retries = retries
+            if command.deadline <= now:
+                command.give_up()
+            elif not command.done:
+                command.in_flight = True
+        return self.settle(commands)
 
     def request(self, batch: Sequence[Command]) -> Request:
         """The request for one attempt. Because it lists the numbers, the commands are independent."""
         runs: list[list[int]] = []
         for command in batch:
-            command.in_flight = True
             if runs and runs[-1][1] + 1 == command.sequence:
                 runs[-1][1] += 1
             else:
@@ -197,9 +226,10 @@ class Session:
         return left
 
     def _note(self, command: Command, failure: Failure) -> None:
-        command.in_flight = False
         command.maybe_applied |= failure.maybe_applied
-        self.is_lost |= failure.kind is Kind.SESSION_LOST
+        command.in_flight = False
+        if failure.kind is Kind.SESSION_LOST:
+            self.is_lost = True
 
 
 def _has_replies(answer: Any, batch: Sequence[Command]) -> bool:

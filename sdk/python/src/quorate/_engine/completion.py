@@ -4,8 +4,8 @@ from .._core.errors import RefusedError
 from .._core.job import TRUNCATED, Job
 from .._core.request import encode
 from .._core.session import AtomicBatch, Command, Fences
+from .._runtime.base import log
 from .engine import Engine
-from .tasks import log
 
 # The refusals that say that the worker no longer has its job.
 JOB_LOST = ("stale_token", "unknown_job")

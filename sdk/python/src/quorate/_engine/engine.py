@@ -1,63 +1,72 @@
-"""What a client has on one event loop: connections, a session, and background tasks."""
+"""What a client has in one process, or on one event loop: connections, a session, and background tasks."""
 
-import asyncio
+import time
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
-from typing import Any
+from contextlib import suppress
+from functools import partial
 
-from .._core.servers import Servers
-from .._core.session import Command
-from .._settings import Access
+from .._runtime.base import Runtime, Step, Stopped, Task, log
+from .._runtime.waits import Flag
+from .cluster import Cluster
 from .commands import Commands
-from .http import Http
-from .tasks import Tasks
+from .sessions import Sessions
 from .transport import Transport
 
 # How long a program that gives up or exits waits to end a lease or session, which also expires by itself.
 FAREWELL = 2.0
+# The number of tasks that help `close` to end them.
+_FAREWELL_TASKS = 16
 
-
-@dataclass(frozen=True)
-class Cluster:
-    """What all engines of a client share."""
-
-    access: Access
-    servers: Servers
-    attempt_timeout: float
-    session_ttl_ms: int
+# Takes a time limit.
+Release = Callable[[float], Awaitable[None]]
 
 
 class Engine:
-    def __init__(self, cluster: Cluster) -> None:
-        self.tasks = Tasks()
-        http = Http(cluster.access, cluster.servers, self.tasks, cluster.attempt_timeout)
-        self.transport = Transport(http, cluster.servers, self.tasks, cluster.attempt_timeout)
-        self.commands = Commands(self.transport, self.tasks, cluster.session_ttl_ms)
-        # What `close` calls to give back the locks. Each takes a time limit.
-        self.releases: set[Callable[[float], Awaitable[None]]] = set()
-        self.closed = asyncio.Event()
-        self._closing: asyncio.Task[None] | None = None
+    def __init__(self, runtime: Runtime, cluster: Cluster) -> None:
+        self.runtime = runtime
+        self.transport = Transport(runtime, cluster)
+        self._sessions = Sessions(runtime, self.transport, cluster.session_ttl_ms)
+        self.command = Commands(runtime, self.transport, self._sessions).run
+        # What `close` calls to give back the locks and leases.
+        self.releases: set[Release] = set()
 
-    async def command(self, command: Command) -> Any:
-        woken = asyncio.get_running_loop().create_future()
-        self.commands.submit(command, lambda: None if woken.done() else woken.set_result(None))
-        try:
-            await woken
-        finally:
-            command.done = True
-        return command.result()
+    def renew(self, step: Step, after: float) -> Task:
+        """Starts the task that keeps a lease."""
+        task = self.runtime.spawn(step, after=after)
+        if not self.runtime.runs_tasks:
+            log.warning("lease will not be renewed: Python cannot start a thread; call the client before main returns")
+        return task
 
     @property
     def is_closing(self) -> bool:
-        return self._closing is not None
+        return self._sessions.is_closed
 
-    def close(self) -> None:
-        """Begins to close. `closed` is set at the end."""
-        self._closing = self._closing or asyncio.create_task(self._close())
-
-    async def _close(self) -> None:
+    async def close(self) -> None:
+        """Ends the leases and the session, and then all calls, tasks and sockets."""
+        was_closing, self._sessions.is_closed = self._sessions.is_closed, True
         try:
-            await asyncio.gather(*(release(FAREWELL) for release in self.releases), self.commands.close(FAREWELL))
+            with suppress(Stopped):
+                # The end of the first `close` ends this sleep.
+                await (self.runtime.sleep(FAREWELL) if was_closing else self._release_all())
         finally:
-            await self.tasks.close()
-            self.closed.set()
+            await self.runtime.close()
+
+    async def _release_all(self) -> None:
+        deadline = time.monotonic() + FAREWELL
+        queue = [(release, Flag(self.runtime)) for release in (self._sessions.end, *self.releases.copy())]
+        flags = [done for _, done in queue]
+        for _ in range(min(len(queue) - 1, _FAREWELL_TASKS)):
+            self.runtime.spawn(partial(_release_each, queue, deadline))
+        await _release_each(queue, deadline)
+        for done in flags:
+            await done.wait(deadline - time.monotonic())
+
+
+async def _release_each(queue: list[tuple[Release, Flag]], deadline: float) -> None:
+    while True:
+        try:
+            release, done = queue.pop()
+        except IndexError:
+            return
+        await release(deadline - time.monotonic())
+        done.set()

@@ -5,34 +5,29 @@ still in flight. A repeated acquire finds the earlier claim, so a waiter keeps i
 A waiter has to collect its grant, so the lock soon passes over one that is gone.
 """
 
-import asyncio
 import math
 import time
-from collections.abc import Coroutine
+from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
-import anyio
-
-from .._core.errors import Error, NotAppliedError, RefusedError
+from .._core.errors import Error, NotAppliedError, RefusedError, closed
 from .._core.request import query, urgent
 from .._core.session import Command
 from .._core.timer import Timer, clock
+from .._runtime.base import Stopped, Task, log
+from .._runtime.waits import Flag
 from ..types import LocksHolder
 from .engine import Engine
 from .patience import Patience
-from .tasks import log
+from .renewals import CLOCK_CHECK, LOCKS, Renewals
 
-# The full name, because a user's service may be called `locks`.
-LOCKS = "quorate-locks"
-# The pause after a failed renewal or release. It is short, because the lease is running.
-_RETRY_PAUSE = 0.05
-# The longest sleeps before a look at the clock, because a sleep does not count a suspend.
+# The longest time for which a caller who waits for the loss of a lock can miss a suspend.
 _TIMER_CHECK = 0.25
-_RENEWAL_CHECK = 1
 # How long a lock is held before the client begins to watch for a forced release.
 _WATCH_DELAY = 1
-# How long one poll of an observer waits, and so how long a server that hangs can delay it.
+# How long one poll of an observer waits.
 _LEADER_POLL_MS = 10_000
 _WAIT_MAX = 365 * 24 * 3600
 # How servers reject a command that is newer than the cluster's version.
@@ -56,16 +51,17 @@ class Hold:
     def __init__(self, engine: Engine, claim: Claim, timeout: float) -> None:
         self._engine = engine
         self._claim = claim
-        self._timeout = timeout
-        self._ttl = claim.ttl_ms / 1000
-        self._lease: int | None = None
+        self.timeout = timeout
+        self.ttl = claim.ttl_ms / 1000
+        self._renewals: Renewals | None = None
         # The time before the first attempt of the last command that renewed the lease.
         self._renewed = -math.inf
-        self._tasks: list[asyncio.Task[Any]] = []
-        self._revoking: asyncio.Task[None] | None = None
-        self._ended = asyncio.Event()
+        self.renewal_due = -math.inf
+        self._tasks: list[Task] = []
+        self._ended = Flag(engine.runtime)
+        self._is_ending = False
         self._was_queued = False
-        self._patience = Patience("lock", claim.name)
+        self._patience = Patience(engine.runtime, "lock", claim.name)
         # The lasting error that has ended the hold.
         self.error: Error | None = None
         # It runs from the grant.
@@ -73,27 +69,26 @@ class Hold:
 
     async def acquire(self) -> int:
         """Returns the fencing token. If it fails or is cancelled, call `release`."""
-        self._engine.releases.add(self.release)
-        token: int = await self._spawn(self._pursue())
-        self._spawn(self._watch_timer())
-        self._spawn(self._watch_grant(token))
+        token = await self._pursue()
+        if self._engine.is_closing:
+            raise closed()
+        runtime = self._engine.runtime
+        self._tasks = [
+            runtime.spawn(self._watch_timer, after=min(self.timer.remaining, CLOCK_CHECK)),
+            runtime.spawn(partial(self._watch_grant, token), after=_WATCH_DELAY, is_long=True),
+        ]
         return token
 
     async def release(self, timeout: float) -> None:
         """Waits up to `timeout` for the cluster. The client keeps trying after that."""
-        self._end()
-        if self._revoking:
-            await asyncio.wait([self._revoking], timeout=timeout)
+        if self._renewals:
+            await self._renewals.release(timeout)
 
     async def wait_ended(self, timeout: float | None) -> None:
-        with anyio.move_on_after(timeout):
-            await self._ended.wait()
-
-    def _spawn(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
-        self._tasks.append(self._engine.tasks.spawn(work))
-        if self._ended.is_set():
-            self._tasks[-1].cancel()
-        return self._tasks[-1]
+        until = math.inf if timeout is None else time.monotonic() + timeout
+        with suppress(Stopped):
+            while (held := await self._watch_timer()) and (left := until - time.monotonic()) > 0:
+                await self._ended.wait(min(held, left, _TIMER_CHECK))
 
     async def _pursue(self) -> int:
         name, wait = self._claim.name, self._claim.wait
@@ -102,10 +97,14 @@ class Hold:
             try:
                 token = await self._await_turn(until)
             except Error as error:
+                if self._engine.is_closing:
+                    raise closed() from None
                 # After a change of the token file, the lease may belong to another token.
                 if error.refusal in ("lease_ended", "not_owner"):
-                    self._lease = None
-                    if time.monotonic() >= until + self._timeout:
+                    if self._renewals:
+                        self._renewals.end()
+                    self._renewals = None
+                    if time.monotonic() >= until + self.timeout:
                         raise self._too_late(error) from error
                 elif not error._may_pass:
                     raise
@@ -116,14 +115,14 @@ class Hold:
                 else:
                     raise self._too_late(error) from error
                 continue
-            timer = Timer(self._renewed, self._ttl)
+            timer = Timer(self._renewed, self.ttl)
             # After a pause or an outage, the lease may have ended since. The next acquire renews it.
-            if token is not None and timer.remaining >= self._ttl / 2:
+            if token is not None and timer.remaining >= self.ttl / 2:
                 self.timer = timer
                 return token
             if token is None and time.monotonic() >= until:
                 raise self._too_late()
-            if time.monotonic() >= until + self._timeout:
+            if time.monotonic() >= until + self.timeout:
                 raise NotAppliedError(f"not applied: the cluster was too slow to grant {name!r}; use a longer ttl")
 
     def _too_late(self, cause: Error | None = None) -> Error:
@@ -135,116 +134,89 @@ class Hold:
 
     async def _await_turn(self, until: float) -> int | None:
         """Makes the claim. Returns its token, or None if the claim has ended or the wait is over."""
-        claim, lease = self._claim, self._lease or await self._create_lease()
+        claim, lease = self._claim, (self._renewals or await self._create_lease()).lease
         key = {"name": claim.name, "lease": lease}
         fields = {**key, "permits": claim.permits, "value": claim.value, "wait_ms": _left_ms(until, _WAIT_MAX)}
         started = clock()
         turn = await self._ask(fields)
-        self._note_renewal(started)
+        self.note_renewal(started)
         self._was_queued = turn["token"] is None
         self._patience.recovered()
-        # A server that hangs delays a hand-over no longer than a holder that has died.
-        while _is_waiting(turn) and (wait_ms := _left_ms(until, self._ttl)):
+        while _is_waiting(turn) and (wait_ms := _left_ms(until, self.ttl)):
             # A lease read saves a round. A grant can end right after any answer, so an old one does no harm.
             poll = query(LOCKS, "claim", {**key, "read": "lease", "wait_ms": wait_ms})
-            turn = await self._engine.transport.call(poll, self._timeout)
+            turn = await self._engine.transport.call(poll, self.timeout)
         if turn.get("state") == "offered":
             started = clock()
-            turn = await self._engine.transport.call(urgent(LOCKS, "collect", key), self._timeout)
-            self._note_renewal(started)
+            turn = await self._engine.transport.call(urgent(LOCKS, "collect", key), self.timeout)
+            self.note_renewal(started)
         token: int | None = turn["token"]
         return token
 
     async def _ask(self, fields: dict[str, object]) -> Any:
         if fields["wait_ms"]:
             try:
-                return await self._engine.command(Command(LOCKS, "enqueue", fields, self._timeout))
+                return await self._engine.command(Command(LOCKS, "enqueue", fields, self.timeout))
             except RefusedError as error:
                 if error.refusal is not None or error.code not in _TOO_NEW:
                     raise
-        return await self._engine.command(Command(LOCKS, "acquire", fields, self._timeout))
+        return await self._engine.command(Command(LOCKS, "acquire", fields, self.timeout))
 
-    async def _create_lease(self) -> int:
+    async def _create_lease(self) -> Renewals:
         started = clock()
         created = await self._engine.command(
-            Command(LOCKS, "create_lease", {"ttl_ms": self._claim.ttl_ms}, self._timeout)
+            Command(LOCKS, "create_lease", {"ttl_ms": self._claim.ttl_ms}, self.timeout)
         )
-        lease: int = created["lease"]
-        self._lease, self._renewed = lease, started
-        self._spawn(self._keep(lease))
-        return lease
+        self.note_renewal(started)
+        self._renewals = Renewals(self._engine, created["lease"], self)
+        return self._renewals
 
-    def _note_renewal(self, started: float) -> None:
+    def note_renewal(self, started: float) -> None:
         self._renewed = max(self._renewed, started)
-        self.timer.extend(started, self._ttl)
+        self.renewal_due = self._renewed + self.ttl / 3
+        self.timer.extend(started, self.ttl)
 
-    async def _keep(self, lease: int) -> None:
-        """Renews the lease whenever a third of its TTL has passed."""
-        request = urgent(LOCKS, "renew_lease", {"lease": lease})
-        while self._lease == lease:
-            started = clock()
-            if (due_in := self._renewed + self._ttl / 3 - started) > 0:
-                await asyncio.sleep(min(due_in, _RENEWAL_CHECK))
-                continue
-            try:
-                # The short limit leaves time for another server, if one hangs.
-                await self._engine.transport.call(request, min(self._timeout, self._ttl / 3))
-            except Error as error:
-                if error._may_pass:
-                    await asyncio.sleep(_RETRY_PAUSE)
-                    continue
-                # A waiter learns of it from its own requests.
-                if self._lease == lease and self.timer.remaining:
-                    self._lose(error)
-                return
-            if self._lease == lease:
-                self._note_renewal(started)
+    def note_end(self, error: Error | None) -> None:
+        if error is None:
+            self._end()
+        # A waiter learns of it from its own requests.
+        elif self.timer.remaining:
+            self._lose(error)
 
-    async def _watch_timer(self) -> None:
-        while left := self.timer.remaining:
-            await asyncio.sleep(min(left, _TIMER_CHECK))
+    async def _watch_timer(self) -> float | None:
+        if left := self.timer.remaining:
+            return min(left, CLOCK_CHECK)
         self._lose("its lease could not be renewed in time")
+        return None
 
-    async def _watch_grant(self, token: int) -> None:
+    async def _watch_grant(self, token: int) -> float | None:
         poll = query(LOCKS, "held", {"token": token, "wait_ms": self._claim.ttl_ms})
-        while self.timer.remaining:
-            await asyncio.sleep(_WATCH_DELAY)
-            try:
-                if not (await self._engine.transport.call(poll, self._timeout))["held"]:
-                    self._lose("its grant has ended")
-            except Error as error:
-                # The client may be allowed to renew, although this query is forbidden.
-                if error.is_lasting and error.code != "forbidden":
-                    self._lose(error)
-                # Any other error says nothing about the grant. If the failure lasts, the timer ends.
-                log.debug("cannot watch the lock %r: %s", self._claim.name, error)
+        try:
+            # In one piece, because nobody waits for this answer.
+            if not (await self._engine.transport.poll(poll, self.timeout, slice=poll.wait))["held"]:
+                self._lose("its grant has ended")
+        except Error as error:
+            # The client may be allowed to renew, although this query is forbidden.
+            if error.is_lasting and error.code != "forbidden":
+                self._lose(error)
+            # Any other error says nothing about the grant. If the failure lasts, the timer ends.
+            log.debug("cannot watch the lock %r: %s", self._claim.name, error)
+        return _WATCH_DELAY if self.timer.remaining else None
 
     def _lose(self, cause: str | Error) -> None:
-        if not self._ended.is_set():
+        if self._renewals and not self._is_ending:
             self.error = cause if isinstance(cause, Error) and cause.is_lasting else None
             self._end()
+            self._renewals.end()
             log.warning("lock lost: %r: %s", self._claim.name, cause)
 
     def _end(self) -> None:
+        # First, so that no other thread takes the end of the timer for a loss.
+        self._is_ending = True
         self.timer.end()
         self._ended.set()
         for task in self._tasks:
             task.cancel()
-        lease, self._lease = self._lease, None
-        self._revoking = self._revoking or self._engine.tasks.spawn(self._revoke(lease))
-
-    async def _revoke(self, lease: int | None) -> None:
-        """Insists, because an outage does not count towards the TTL."""
-        while lease is not None:
-            try:
-                await self._engine.transport.call(urgent(LOCKS, "revoke_lease", {"lease": lease}), self._timeout)
-                break
-            except Error as error:
-                log.debug("cannot release the lock %r: %s", self._claim.name, error)
-                if not error._may_pass:
-                    break
-            await asyncio.sleep(_RETRY_PAUSE)
-        self._engine.releases.discard(self.release)
 
 
 def _is_waiting(turn: dict[str, object]) -> bool:
@@ -258,7 +230,7 @@ def _left_ms(until: float, most: float) -> int:
 async def next_leader(engine: Engine, name: str, known: int | None, timeout: float) -> LocksHolder | None:
     """Waits until the token of an election's leader is not `known`, also through an outage."""
     poll = query(LOCKS, "leader", {"name": name, "known": known, "wait_ms": _LEADER_POLL_MS})
-    patience = Patience("leader", name)
+    patience = Patience(engine.runtime, "leader", name)
     while True:
         try:
             leader: LocksHolder | None = (await engine.transport.call(poll, timeout))["leader"]

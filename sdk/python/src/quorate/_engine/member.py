@@ -1,12 +1,10 @@
 """A worker's membership in a queue: its claims, its heartbeats, and its part in resizes of the ring."""
 
-import asyncio
 import secrets
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
-
-import anyio
 
 from .._core.errors import Error, RefusedError
 from .._core.events import Cursor, Event
@@ -14,12 +12,13 @@ from .._core.job import Job
 from .._core.request import query, urgent
 from .._core.session import Command, Fences
 from .._core.timer import Timer, clock
+from .._runtime.base import Task, log
+from .._runtime.waits import Flag, Slots
 from ..types import JobsStanding
 from .completion import JOB_LOST, complete
 from .engine import FAREWELL, Engine
-from .feed import Feed
 from .patience import Patience
-from .tasks import log
+from .stream import Stream
 
 _PAUSE = 0.2
 # With a long lease, heartbeats are more frequent than needed, because they also reveal missed events.
@@ -51,12 +50,13 @@ class Member:
         # The epoch and phase of the ring that the cluster has announced, and that this has acknowledged.
         self._asked = self._acknowledged = (0, 0)
         # Commands take turns, because each states which job the worker has.
-        self._turn = asyncio.Lock()
-        self._may_claim = asyncio.Event()
-        self._must_report = asyncio.Event()
-        self._tasks: list[asyncio.Task[None]] = []
+        self._turn = Slots(engine.runtime)
+        self._may_claim = Flag(engine.runtime)
+        self._interval = min(post.lease_ms / 3000, _HEARTBEAT_MAX)
+        self._heartbeats: Task | None = None
+        self._events: Task | None = None
         self._is_stopping = False
-        self._patience = Patience("worker", post.name)
+        self._patience = Patience(engine.runtime, "worker", post.name)
         # The error that has ended the heartbeats, and so ends the worker.
         self._error: Error | None = None
 
@@ -66,12 +66,12 @@ class Member:
 
     async def next(self) -> Job | None:
         """Waits for a job, also through an outage. Returns None when the worker has to stop."""
-        while not self._is_stopping:
+        while True:
             self._may_claim.clear()
+            if self._is_stopping:
+                return None
             try:
-                async with self._turn:
-                    self._check()
-                    self._job = await self._claim(self._id or await self._join())
+                await self._turn.run(self._take_job)
                 if self._job or (self._post.until_empty and await self._is_empty()):
                     return self._job
             except Error as error:
@@ -81,8 +81,12 @@ class Member:
                     raise
                 await self._patience.pause(error)
                 continue
-            await self._may_claim.wait()
-        return None
+            # Each heartbeat ends this wait. The limit serves a process that cannot start a thread for them.
+            await self._may_claim.wait(2 * self._interval)
+
+    async def _take_job(self) -> None:
+        self._check()
+        self._job = await self._claim(self._id or await self._join())
 
     async def finish(self, job: Job, result: str, error: str | None) -> None:
         """Reports how the handler has ended, unless the job was lost before."""
@@ -101,8 +105,7 @@ class Member:
                     if error is None:
                         return True
                     log.warning("job failed: %d: %s", job.id, error)
-                async with self._turn:
-                    await self._fail(job, error)
+                await self._turn.run(self._fail, job, error)
                 return True
             except Error as failure:
                 if failure.refusal in (*JOB_LOST, "unknown_member"):
@@ -121,10 +124,10 @@ class Member:
         member = self._id
         self._drop()
         if member is not None:
-            with suppress(Error), anyio.move_on_after(FAREWELL):
-                if self._job and self._job._progress:
-                    with suppress(RefusedError):
-                        await self._heartbeat(member)
+            if self._job and self._job._progress:
+                with suppress(Error):
+                    await self._heartbeat(member, FAREWELL)
+            with suppress(Error):
                 await self._engine.transport.call(urgent("jobs", "leave", {"member": member}), FAREWELL)
 
     async def _command(self, name: str, **fields: object) -> Any:
@@ -138,10 +141,9 @@ class Member:
         member: int = joined["member"]
         self._id = member
         self._asked = self._acknowledged = (0, 0)
+        self._heartbeats = self._engine.renew(partial(self._keep, member), self._interval)
+        self._events = self._engine.runtime.spawn(partial(self._follow, member, joined["revision"]), is_long=True)
         self._note(joined, sent)
-        self._tasks = [
-            self._engine.tasks.spawn(work) for work in (self._keep(member), self._follow(joined["revision"]))
-        ]
         return member
 
     def _drop(self) -> None:
@@ -150,9 +152,9 @@ class Member:
         self._halt()
 
     def _halt(self) -> None:
-        if self._job:
-            self._job._timer.end()
-        for task in self._tasks:
+        if job := self._job:
+            job._timer.end()
+        for task in filter(None, (self._heartbeats, self._events)):
             task.cancel()
         self._may_claim.set()
 
@@ -188,42 +190,47 @@ class Member:
         return not any(row["jobs"][state] for row in rows for state in ("waiting", "delayed", "ready", "running"))
 
     async def _fail(self, job: Job, error: str) -> None:
-        if job._progress and self._id is not None:
-            await self._heartbeat(self._id)
+        if job._progress and (member := self._id) is not None:
+            await self._heartbeat(member, self._timeout)
         cause = error[:1024].encode(errors="replace").decode()
         await self._command("fail", id=job.id, token=job.token, error=cause, last=job._is_final)
 
-    async def _keep(self, member: int) -> None:
-        while self._id == member:
-            with anyio.move_on_after(min(self._post.lease_ms / 3000, _HEARTBEAT_MAX)):
-                await self._must_report.wait()
-            self._must_report.clear()
-            try:
-                async with self._turn:
-                    await self._heartbeat(member)
-                    await self._acknowledge(member)
-                # The event of a new job may have been missed.
-                self._may_claim.set()
-            except Error as error:
-                if error.refusal == "unknown_member":
-                    self._drop()
-                    return
-                if not error._may_pass:
-                    self._error = error
-                    self._halt()
-                    return
+    async def _keep(self, member: int) -> float | None:
+        if self._id != member:
+            return None
+        try:
+            await self._turn.run(self._report, member)
+        except Error as error:
+            if error._may_pass:
                 await self._patience.pause(error)
-                self._must_report.set()
+                return 0
+            if error.refusal != "unknown_member":
+                self._error = error
+                self._halt()
+            elif self._id == member:
+                self._drop()
+            return None
+        # The event of a new job may have been missed.
+        self._may_claim.set()
+        return self._interval
 
-    async def _heartbeat(self, member: int) -> None:
+    async def _report(self, member: int) -> None:
+        await self._heartbeat(member, self._timeout)
+        await self._acknowledge(member)
+
+    def _report_now(self) -> None:
+        if self._heartbeats:
+            self._heartbeats.wake()
+
+    async def _heartbeat(self, member: int, timeout: float) -> None:
         job, sent = self._job, clock()
         fields = {"member": member, "token": job.token if job else 0, "progress": job._progress if job else ""}
         request = urgent("jobs", "heartbeat", fields, self._fences)
-        self._note(await self._engine.transport.call(request, self._timeout), sent)
+        self._note(await self._engine.transport.call(request, timeout), sent)
 
     async def _acknowledge(self, member: int) -> None:
         while (asked := self._asked) > self._acknowledged:
-            token, sent = self._job.token if self._job else 0, clock()
+            token, sent = job.token if (job := self._job) else 0, clock()
             try:
                 self._note(
                     await self._command("acknowledge", member=member, epoch=asked[0], phase=asked[1], token=token), sent
@@ -234,34 +241,36 @@ class Member:
             self._acknowledged = asked
 
     def _note(self, standing: JobsStanding, sent: float) -> None:
-        if self._job and self._job.token == standing["token"]:
-            self._job._timer.extend(sent, standing["left_ms"] / 1000)
-        elif self._job:
-            self._job._timer.end()
+        job = self._job
+        if job and job.token == standing["token"]:
+            job._timer.extend(sent, standing["left_ms"] / 1000)
+        elif job:
+            job._timer.end()
         if standing["asked"] and (standing["epoch"], standing["phase"]) > self._asked:
             self._asked = (standing["epoch"], standing["phase"])
-            self._must_report.set()
+            self._report_now()
 
-    async def _follow(self, revision: int | None) -> None:
+    async def _follow(self, member: int, position: int | str | None) -> None:
         """Reacts to the queue's events. They only save waiting for the next heartbeat."""
         topics = [f"{kind}:{self._post.queue}" for kind in ("ready", "cancelled", "ring")]
-        while True:
-            feed = Feed(self._engine, Cursor("jobs", topics, "", revision), self._timeout)
+        while self._id == member:
+            cursor = Cursor("jobs", topics, "", position)
+            stream = Stream(self._engine, cursor, self._timeout)
             try:
-                await feed.begin()
-                while True:
-                    await feed.fill()
-                    if isinstance(event := feed.items.popleft(), Event):
-                        self._react(event)
+                await stream.begin()
+                while self._id == member:
+                    for event in await stream.read():
+                        if isinstance(event, Event):
+                            self._react(event)
             except Error as error:
                 log.debug("cannot watch the queue %r: %s", self._post.queue, error)
+                position = cursor.position if error._may_pass else None
             finally:
-                feed.stop()
-            revision = None
-            await asyncio.sleep(_PAUSE)
+                stream.close()
+            await self._engine.runtime.sleep(_PAUSE)
 
     def _react(self, event: Event) -> None:
         if event.topic.startswith("ready:"):
             self._may_claim.set()
-        elif event.data.get("what") == "phase" or (self._job and event.data.get("job") == self._job.id):
-            self._must_report.set()
+        elif event.data.get("what") == "phase" or ((job := self._job) and event.data.get("job") == job.id):
+            self._report_now()

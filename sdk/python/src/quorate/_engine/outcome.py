@@ -3,8 +3,6 @@
 import math
 import time
 
-import anyio
-
 from .._core.errors import Error
 from .._core.events import Cursor, Event
 from .._core.request import query
@@ -19,7 +17,7 @@ _ENDS = ("done", "dead", "cancelled")
 async def wait_job(engine: Engine, id: int, wait: float | None, timeout: float) -> JobsResult:
     """Returns the job when it has ended, also after an outage. Each read may exceed `wait` by `timeout`."""
     until = math.inf if wait is None else time.monotonic() + wait
-    patience = Patience("job", str(id))
+    patience = Patience(engine.runtime, "job", str(id))
     while True:
         cause = None
         try:
@@ -41,9 +39,9 @@ async def wait_job(engine: Engine, id: int, wait: float | None, timeout: float) 
 async def _sees_end(engine: Engine, job: JobsResult, until: float, timeout: float) -> bool:
     feed = Feed(engine, Cursor("jobs", [job["queue"]], "", job["revision"]), timeout)
     try:
-        with anyio.move_on_after(until - time.monotonic()):
-            while True:
-                await feed.fill()
+        while (left := until - time.monotonic()) > 0:
+            await feed.fill(left)
+            while feed.items:
                 event = feed.items.popleft()
                 if isinstance(event, Event) and event.data.get("job") == job["id"] and event.data["state"] in _ENDS:
                     return True

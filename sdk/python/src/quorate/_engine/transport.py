@@ -1,24 +1,24 @@
 """Runs a request from its first attempt to its reply or error, and keeps the list of servers current."""
 
-import asyncio
+import math
 import random
 import time
-from dataclasses import replace
 from typing import Any
 
-import anyio
-
 from .._core.errors import Error, NotAppliedError
+from .._core.poll import SLICE, Poll
 from .._core.request import Request
-from .._core.retry import Failure, Retries
-from .._core.servers import Servers
+from .._core.retry import Failure, Kind, Retries
+from .._runtime.base import Runtime, log
+from .._runtime.waits import Flag, NoSlotError, Slots
+from .cluster import Cluster
+from .connection import Connection
 from .http import Http
-from .tasks import Tasks, log
+from .probes import Probes
 
 STATUS = Request("GET", "/v1/cluster")
-_PROBE = Request("GET", "/v1/cluster/whoami")
 # The number of queries in flight. Others wait, so that they delay no command or renewal.
-_QUERIES_MAX = 16
+_QUERIES_MAX = 32
 # Seconds between two looks at the membership: usually, and after a request had to change its server.
 _REFRESH = 20
 _REFRESH_AFTER_MOVE = 0.5
@@ -26,18 +26,25 @@ _REFRESH_AFTER_MOVE = 0.5
 _LOOK_LIMIT = 2
 # How long the first command or watch waits for the membership.
 _FIRST_LOOK = 0.3
+# How often a poll whose token was refused reads its file again.
+_TOKEN_PAUSE = 0.2
 
 
 class Transport:
-    def __init__(self, http: Http, servers: Servers, tasks: Tasks, attempt_timeout: float) -> None:
-        self.http = http
-        self.servers = servers
-        self._tasks = tasks
-        self._attempt_timeout = attempt_timeout
-        self._queries = asyncio.Semaphore(_QUERIES_MAX)
-        self._follower: asyncio.Task[None] | None = None
-        self._looked = asyncio.Event()
-        self._moved = asyncio.Event()
+    def __init__(self, runtime: Runtime, cluster: Cluster) -> None:
+        self.http = Http(runtime, cluster)
+        self.servers = cluster.servers
+        self._runtime = runtime
+        self._attempt_timeout = cluster.attempt_timeout
+        self._probes = Probes(runtime, self.http, self.servers, cluster.attempt_timeout)
+        self._queries = Slots(runtime, _QUERIES_MAX)
+        self._polls: set[Poll] = set()
+        # The addresses at which a caller has given up since their last answer.
+        self._suspects: set[str] = set()
+        self._follower = runtime.spawn(self._look, after=math.inf)
+        self._is_following = False
+        self._looked = Flag(runtime)
+        self._looked_at = -math.inf
 
     def retries(self, *, is_poll: bool = False) -> Retries:
         return Retries(self.servers, self._attempt_timeout, is_poll=is_poll)
@@ -45,82 +52,120 @@ class Transport:
     async def query(self, request: Request, timeout: float) -> Any:
         """Like `call`, but waits for a connection slot first. A long poll needs none."""
         if request.wait:
-            return await self.call(request, timeout)
-        deadline = time.monotonic() + timeout
+            return await self.poll(request, timeout)
         try:
-            with anyio.fail_after(timeout):
-                await self._queries.acquire()
-        except TimeoutError:
+            return await self._queries.run(self._call, request, time.monotonic() + timeout, timeout=timeout)
+        except NoSlotError:
             raise NotAppliedError("not applied: earlier queries got no reply before the timeout") from None
-        try:
-            return await self.call(request, deadline - time.monotonic())
-        finally:
-            self._queries.release()
 
     async def call(self, request: Request, timeout: float, retries: Retries | None = None) -> Any:
-        """Retries a request until it is answered or refused. The timeout begins after a poll's wait."""
-        is_poll = bool(request.wait) or request.is_stream
-        retries = retries or self.retries(is_poll=is_poll)
-        wait_until = time.monotonic() + request.wait
-        deadline = wait_until + timeout
+        """Retries a request until it is answered or refused."""
+        if request.wait:
+            return await self.poll(request, timeout)
+        return await self._call(request, time.monotonic() + timeout, retries)
+
+    async def _call(self, request: Request, deadline: float, retries: Retries | None = None) -> Any:
+        retries = retries or self.retries()
         maybe_applied = False
-        while (now := time.monotonic()) < deadline:
-            if request.wait:
-                request = replace(request, wait=max(wait_until - now, 0))
-            limit = min(request.wait + retries.attempt_timeout, deadline - now)
-            answer = await self.http.attempt(request, retries.server, limit)
+        while time.monotonic() < deadline:
+            answer = await self.attempt(request, retries, deadline)
             if not isinstance(answer, Failure):
-                # A poll may have gone to any server with room for it.
-                self.answered(retries, prefer=not is_poll)
                 return answer
             maybe_applied |= request.is_change and answer.maybe_applied
             if not await self.pause(retries, answer, deadline):
                 break
         raise retries.error(maybe_applied)
 
+    async def poll(self, request: Request, timeout: float, *, slice: float = SLICE) -> Any:
+        """Runs a long poll. The timeout begins after its wait."""
+        poll, retries = Poll(request, time.monotonic(), slice), self.retries(is_poll=True)
+        deadline = poll.until + timeout
+        try:
+            if slice <= SLICE:
+                self._polls.add(poll)
+            while (now := time.monotonic()) < deadline:
+                answer = await self.attempt(poll.next(now, len(self._polls)), retries, deadline)
+                if isinstance(answer, Failure):
+                    poll.failed()
+                    if answer.awaits_token and time.monotonic() < poll.until:
+                        await self._runtime.sleep(min(_TOKEN_PAUSE, timeout / 2))
+                    elif not await self.pause(retries, answer, deadline):
+                        break
+                elif poll.is_final(time.monotonic()):
+                    return answer
+                else:
+                    retries.restart(retries.server)
+        finally:
+            self._polls.discard(poll)
+        raise retries.error(maybe_applied=False)
+
+    async def attempt(self, request: Request, retries: Retries, deadline: float) -> Any:
+        """Makes the next attempt of a request. Returns what `Http.attempt` does."""
+        server = retries.choose()
+        if server in self._suspects:
+            # Callers who always cancel before an attempt's limit would never leave a server that hangs.
+            self._probes.start(server)
+        try:
+            answer = await self.http.attempt(request, server, request.wait + retries.attempt_timeout, deadline)
+        except BaseException:
+            if not request.wait:
+                self._suspects.add(server)
+            raise
+        self._suspects.discard(server)
+        if not isinstance(answer, Failure) and (retries.failed or not self._is_following):
+            # A poll may have gone to any server with room for it.
+            if retries.failed and not retries.is_poll:
+                self.servers.prefer(server)
+            self._follower.wake()
+            self._is_following = True
+        return answer
+
     async def pause(self, retries: Retries, failure: Failure, deadline: float) -> bool:
         """Waits until the next attempt is due. Returns False at once if it would be useless."""
         log.debug("attempt failed: %s: %s", retries.server, failure.cause)
+        if failure.kind is Kind.SLOW and retries.is_poll:
+            self._went_silent(retries.server)
         pause = retries.after(failure)
-        if pause is not None:
-            await asyncio.sleep(min(pause, deadline - time.monotonic()))
-        return pause is not None
+        if pause is None:
+            return False
+        self._probes.start_all()
+        if pause:
+            await self._probes.found.wait(min(pause, deadline - time.monotonic()))
+        return True
 
-    def answered(self, retries: Retries, *, prefer: bool = True) -> None:
-        if retries.failed:
-            self._moved.set()
-            if prefer:
-                self.servers.prefer(retries.server)
-        if self._follower is None:
-            self._follower = self._tasks.spawn(self._follow_members())
+    def _went_silent(self, server: str) -> None:
+        """Restarts the other polls at an address, unless it still answers some, as a proxy may."""
+        is_news = server not in self.servers.silent
+        self.servers.avoid(server, is_silent=True)
+        if is_news and self.servers.unheard_for(server) >= SLICE:
+            self.http.pool(server).move_attempts()
 
-    def broke(self, server: str) -> None:
-        """Records that a server has ended a stream."""
+    def broke(self, server: str, connection: Connection, *, is_silent: bool) -> None:
+        """Records that a stream has ended, or gone silent."""
+        if is_silent:
+            self.http.pool(server).avoid(connection)
+            self._went_silent(server)
         self.servers.avoid(server)
-        self._moved.set()
+        self._probes.start_all()
+        self._follower.wake()
 
-    async def know_members(self) -> None:
+    async def know_members(self, deadline: float = math.inf) -> None:
         """After the first answer, waits a moment, so that the client does not depend on one server."""
-        with anyio.move_on_after(_FIRST_LOOK):
-            await self._looked.wait()
+        if self.servers.discovers and not self._runtime.lacks_threads:
+            await self._looked.wait(min(_FIRST_LOOK, (deadline - time.monotonic()) / 2))
 
-    async def _follow_members(self) -> None:
-        while True:
-            self._moved.clear()
-            try:
-                await self._look()
-            except Error as error:
-                log.debug("cannot fetch the members: %s", error)
-            self._looked.set()
-            with anyio.move_on_after(_REFRESH * random.uniform(0.75, 1.25)):
-                await self._moved.wait()
-            await asyncio.sleep(_REFRESH_AFTER_MOVE if self._moved.is_set() else 0)
-
-    async def _look(self) -> None:
-        primary = self.servers.learn(await self.call(STATUS, _LOOK_LIMIT))
-        # Commands to the primary need no forwarding, but its address may be unreachable from here.
-        if primary and primary != self.servers.order[0]:
-            if isinstance(await self.http.attempt(_PROBE, primary, self._attempt_timeout), Failure):
-                self.servers.avoid(primary)
-            else:
-                self.servers.prefer(primary)
+    async def _look(self) -> float:
+        if (early := self._looked_at + _REFRESH_AFTER_MOVE - time.monotonic()) > 0:
+            return early
+        self.http.trim()
+        try:
+            if self.servers.discovers or len(self.servers.order) > 1:
+                primary = self.servers.learn(await self.call(STATUS, _LOOK_LIMIT))
+                # Commands to the primary need no forwarding, but its address may be unreachable from here.
+                if primary and primary != self.servers.usable()[0]:
+                    self._probes.start(primary)
+        except Error as error:
+            log.debug("cannot fetch the members: %s", error)
+        self._looked_at = time.monotonic()
+        self._looked.set()
+        return _REFRESH * random.uniform(0.75, 1.25)

@@ -17,13 +17,26 @@ class Caller:
     bridges: Bridges[Bridge]
     timeout: float
     fences: Fences = ()
+    # The default timeout begins after the first DNS lookup, because one dead name server would use it up.
+    is_timeout_default: bool = False
+
+    def bridge(self) -> Bridge:
+        """Returns the bridge for a call whose timeout is about to begin."""
+        bridge = self.bridges.here()
+        self.resolve(bridge)
+        return bridge
+
+    def resolve(self, bridge: Bridge) -> None:
+        if self.is_timeout_default and not self.bridges.cluster.has_resolved:
+            bridge.run(self.bridges.cluster.resolve, bridge.engine.runtime)
 
     def call(self, service: str, name: str, fields: Mapping[str, object]) -> Any:
-        return self.bridges.here().command(Command(service, name, fields, self.timeout, self.fences))
+        bridge = self.bridge()
+        return bridge.command(Command(service, name, fields, self.timeout, self.fences))
 
     def query(self, service: str, name: str, params: Mapping[str, object]) -> Any:
         return self.get(request.query(service, name, params))
 
     def get(self, query: request.Request) -> Any:
-        bridge = self.bridges.here()
+        bridge = self.bridge()
         return bridge.run(bridge.engine.transport.query, query, self.timeout)

@@ -11,8 +11,8 @@ from .._core.errors import Error, RefusedError
 from .._core.lease import LeaseDetails
 from .._core.timer import Duration, time_left
 from .._engine.engine import FAREWELL
-from .._engine.hold import LOCKS
 from .._engine.lease import Keeper
+from .._engine.renewals import LOCKS
 from ..types import LocksLease, LocksLeases
 from .caller import Caller
 
@@ -47,7 +47,7 @@ class Lease:
         """Creates the lease in the cluster. After its end, this creates one with another id."""
         if self._grant and not self.ended:
             raise RuntimeError(f"{self} is in use; call `lease` on the client for another one")
-        bridge = self._caller.bridges.here()
+        bridge = self._caller.bridge()
         keeper = Keeper(bridge.engine, self._ttl_ms, self._caller.timeout)
         try:
             self._grant = _Grant(bridge, keeper, bridge.run(keeper.grant))

@@ -68,6 +68,7 @@ class Watch(Generic[E]):
 
     def _fill(self) -> None:
         try:
+            self._caller.resolve(self._bridge)
             self._bridge.run(self._feed.fill)
         except NotAppliedError:
             if not self._bridge.engine.is_closing:
@@ -76,4 +77,5 @@ class Watch(Generic[E]):
 
     def _begin(self) -> None:
         if self._position is None:
+            self._caller.resolve(self._bridge)
             self._position = self._bridge.run(self._feed.begin)

@@ -1,0 +1,1 @@
+"""Sockets, waits and background tasks: all that differs between the engines of the two clients."""
