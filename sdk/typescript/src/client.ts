@@ -287,6 +287,16 @@ export class Client {
         return this.#connection.close();
     }
 
+    /**
+     * Closes the client without another request, because its cluster is gone.
+     * @internal
+     */
+    abandon(): Promise<void> {
+        const closed = this.close();
+        this.#connection.transport.http.close();
+        return closed;
+    }
+
     [Symbol.asyncDispose](): Promise<void> {
         return this.close();
     }

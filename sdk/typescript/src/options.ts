@@ -1,6 +1,7 @@
 // Finds misspelt options, which plain JavaScript would ignore in silence.
 
 import { platform } from "./platform.js";
+import { WITHOUT_UNIT } from "./time.js";
 
 /** A program that passes its data as options could have any number of names. */
 const WARNINGS_MAX = 100;
@@ -17,8 +18,7 @@ export function checkOptions<T extends object>(options: T | undefined, known: re
         if (known.includes(name) || options[name] === undefined) continue;
         if (reported.has(name) || reported.size >= WARNINGS_MAX) continue;
         reported.add(name);
-        platform.warn(
-            `the option ${JSON.stringify(name)} is unknown to this call, and has no effect; check its name`,
-        );
+        const remedy = WITHOUT_UNIT.includes(name) ? `use ${name}Ms, in milliseconds` : "check its name";
+        platform.warn(`the option ${JSON.stringify(name)} is unknown to this call; ${remedy}`);
     }
 }

@@ -4,7 +4,16 @@
 const TIMER_MAX_MS = 2 ** 31 - 1;
 /** How often a countdown is read, because timers do not count a suspend. */
 const COUNTDOWN_CHECK_MS = 250;
-const WITHOUT_UNIT = ["ttl", "wait", "timeout", "delay", "backoff", "maxAge", "sessionTtl", "uniqueFor"];
+export const WITHOUT_UNIT = [
+    "ttl",
+    "wait",
+    "timeout",
+    "delay",
+    "backoff",
+    "maxAge",
+    "sessionTtl",
+    "uniqueFor",
+];
 
 /** When a caller stops waiting. */
 export interface Patience {

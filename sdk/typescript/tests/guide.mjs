@@ -49,7 +49,9 @@ if (realpathSync(process.argv[1]) === fileURLToPath(import.meta.url)) {
     process.env.QUORATE_BIN = BINARY;
     const cluster = await createRequire(resolve("package.json"))("quorate/testing").DevCluster.start();
     try {
-        console.log(`${await checkGuide(process.argv[2], process.cwd(), cluster.servers[0])} examples passed`);
+        console.log(
+            `${await checkGuide(process.argv[2], process.cwd(), cluster.servers[0])} examples passed`,
+        );
     } finally {
         await cluster.stop();
     }

@@ -59,7 +59,7 @@ test("a result that a proxy refuses leaves only its mark", async () => {
     const proxy = intercept(({ body }) =>
         body?.length > 1_000 ? new Response("", { status: 413 }) : undefined,
     );
-    const queue = connect(proxy).queue("proxied");
+    const queue = connect({ fetch: proxy.fetch }).queue("proxied");
     const id = await queue.submit("", { attempts: 1 });
     await queue.work(() => "x".repeat(2_000), { ...LONG, untilEmpty: true });
     expect(await queue.job(id)).toMatchObject({ state: "done", result: "\n[truncated]" });

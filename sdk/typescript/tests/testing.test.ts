@@ -27,13 +27,20 @@ async function remains(): Promise<string[]> {
     return [...readdirSync(directory), ...commands.filter((command) => command.includes(directory))];
 }
 
-test("a cluster ignores the user's credentials, and ends with its clients", async () => {
+test("a cluster ignores the user's credentials, and ends with its clients even if its server is dead", async () => {
     vi.stubEnv("QUORATE_CA", join(shared.keys, "ca.pem"));
     const cluster = await DevCluster.start();
-    const counter = cluster.client().counter("hits");
+    const client = cluster.client({ timeoutMs: 600_000 });
+    const counter = (await client.lock("held", { ttlMs: 600_000 })).client.counter("hits");
     expect(await counter.add()).toBe(1n);
     expect(await remains()).toHaveLength(2);
-    await Promise.all([cluster.stop(), cluster.stop()]);
+    const working = client.queue("idle").work(() => "");
+    const watching = counter.watch().next();
+    await expect
+        .poll(() => client.query("jobs", "workers", { queue: "idle" }))
+        .toMatchObject({ workers: [{}] });
+    await cluster.dev("kill", "S1");
+    await Promise.all([cluster.stop(), cluster.stop(), working, watching]);
     expect(await remains()).toEqual([]);
     await expect(counter.add()).rejects.toMatchObject({ code: "closed" });
     await expect(cluster.dev("up")).rejects.toThrow("has stopped");

@@ -12,11 +12,13 @@ import { lookup } from "./lookup.js";
 
 /** Servers keep an idle connection longer, so no request uses one that is being closed. */
 const IDLE_MS = 30_000;
+/** Without `proxyEnv`, an agent on Deno follows `NODE_USE_ENV_PROXY`. */
+const AGENT = { keepAlive: true, timeout: IDLE_MS, lookup, proxyEnv: {} };
 const TLS_FAILURE = /CERT|SSL|ISSUER|SIGNATURE|EPROTO/;
 
 export class Pool implements Network {
-    readonly #plain = new http.Agent({ keepAlive: true, timeout: IDLE_MS, lookup });
-    readonly #secure = new https.Agent({ keepAlive: true, timeout: IDLE_MS, lookup });
+    readonly #plain = new http.Agent(AGENT);
+    readonly #secure = new https.Agent(AGENT);
     readonly #origins = new WeakMap<Socket, string>();
     readonly #authority: Authority;
     #isClosed = false;

@@ -9,14 +9,11 @@ import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
 import { text } from "node:stream/consumers";
 import { checkOptions } from "../options.js";
-import { within } from "../time.js";
 import { Client, type ClientOptions } from "./index.js";
 
 /** Below the ports that Linux gives to outgoing connections. The peers listen 1,000 higher. */
 const BASE_PORTS = { first: 20_000, step: 10, count: 100 };
 const STARTS_MAX = 10;
-/** How long `stop` waits for its clients, whose servers a test may have killed. */
-const CLOSE_MS = 2_000;
 /** Deletes the cluster when its input ends, as that does if the test's process is killed. */
 const GUARD = 'trap "" HUP INT TERM; read -r _; "$0" dev down --clean && rm -rf "$QUORATE_DIR"';
 
@@ -116,8 +113,8 @@ export class DevCluster {
     }
 
     async #stop(): Promise<void> {
-        const closed = Promise.all(this.#clients.map((client) => client.close()));
-        await within(closed, { deadline: performance.now() + CLOSE_MS });
+        // `close` would wait for servers that a test has killed.
+        await Promise.all(this.#clients.map((client) => client.abandon()));
         await this.#run(["down", "--clean"]);
         rmSync(this.#directory, { recursive: true, force: true });
         this.#guard.kill("SIGKILL");
