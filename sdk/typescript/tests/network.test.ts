@@ -132,13 +132,14 @@ const POLLS = Object.entries<(client: Client) => Promise<unknown>>({
 
 test.each(POLLS)("a %s leaves a server that hangs behind a balancer", async (_, wait) => {
     let isHung = false;
-    const { client } = stub((seen) =>
+    const { client, to } = stub((seen) =>
         isHung
             ? reply({ token: 7, leader: { token: 7 } })
             : later(seen, waitOf(seen), () => (isHung ? hang(seen) : reply(QUEUED))),
     );
     const ended = vi.fn();
     const waiting = wait(client).then(ended);
+    while (!to("").some(waitOf)) await vi.advanceTimersByTimeAsync(10);
     await vi.advanceTimersByTimeAsync(3_100);
     expect(ended).not.toHaveBeenCalled();
     isHung = true;
