@@ -6,7 +6,7 @@
 # be acknowledged with a value of its own, and the counter must end at 20,000.
 #
 # QUORATE_TEST_ROUNDS (10) sets the number of faults; each adds 2,000 adds. QUORATE_BIN sets the
-# server, by default the debug build. Needs python3 with httpx, and node after
+# server, by default the debug build. Needs python3 with httptools, and node after
 # `npm ci --prefix sdk/typescript && npm run build --prefix sdk/typescript`.
 #
 # Exit code 0: all clients passed.

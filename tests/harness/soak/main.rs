@@ -25,7 +25,7 @@ enum Soak {
     ///
     /// The clients take turns on three servers. A turn is a new process that makes 5,000 adds to warm
     /// up, and then ADDS that count. The Rust client runs in `quorate bench --one-client` for 2 s.
-    /// Needs python3 with httpx, and node after `npm ci && npm run build` in sdk/typescript.
+    /// Needs python3 with httptools, and node after `npm ci && npm run build` in sdk/typescript.
     /// The servers listen on the ports after BASE_PORT, or else on free ones.
     ClientSpeed {
         #[arg(default_value = "5")]

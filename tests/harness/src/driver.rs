@@ -44,7 +44,7 @@ pub struct Settings {
     pub discover: bool,
     /// A library for `LD_PRELOAD`.
     #[serde(skip)]
-    pub preload: Option<PathBuf>,
+    pub preload: Option<String>,
     /// The directory in which stderr becomes `NAME.log`.
     #[serde(skip)]
     pub logs: Option<PathBuf>,
@@ -217,6 +217,7 @@ pub struct Driver {
     pub said: String,
     /// The replies to all its [`Request::Adds`].
     pub acknowledged: Vec<i64>,
+    asked: Option<Request>,
     stdin: ChildStdin,
     stdout: Lines<BufReader<ChildStdout>>,
     child: Child,
@@ -239,6 +240,7 @@ impl Driver {
             name: settings.name,
             said: String::new(),
             acknowledged: Vec::new(),
+            asked: None,
             stdin: child.stdin.take().expect("a pipe"),
             stdout: BufReader::new(child.stdout.take().expect("a pipe")).lines(),
             child,
@@ -250,6 +252,7 @@ impl Driver {
     }
 
     pub async fn send(&mut self, request: Request) {
+        self.asked = Some(request);
         let line = serde_json::to_string(&request).expect("JSON") + "\n";
         let written = self.stdin.write_all(line.as_bytes()).await;
         written.unwrap_or_else(|error| panic!("the driver of {} has exited: {error}", self.name));
@@ -259,7 +262,7 @@ impl Driver {
         self.said = match timeout(PATIENCE, self.stdout.next_line()).await {
             Ok(Ok(Some(line))) => line,
             Ok(_) => panic!("the driver of {} has exited; see its stderr", self.name),
-            Err(_) => panic!("{} has not answered within {PATIENCE:?}", self.name),
+            Err(_) => panic!("{} has not answered {:?} within {PATIENCE:?}", self.name, self.asked),
         };
         let reply: Value = serde_json::from_str(&self.said).unwrap_or_default();
         match (reply.get("ok"), reply["error"]["kind"].as_str()) {

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::{join, join_all};
 use quorate_harness::relay::{Mode, Relay};
-use quorate_harness::{Cluster, Setup, cli, ensure, root};
+use quorate_harness::{Cluster, Setup, ensure};
 use serde_json::json;
 use tokio::time::sleep;
 
@@ -18,6 +18,7 @@ const HICCUP: Duration = Duration::from_millis(300);
 const STALL: Duration = Duration::from_millis(500);
 /// The delay in `slow_lookup.c`.
 const LOOKUP: Duration = Duration::from_secs(5);
+const PROBES: [&str; 2] = ["GET /healthz ", "GET /v1/cluster/whoami "];
 const BRIEF_GET: Request = Request::Get { timeout_ms: BRIEF_MS };
 
 /// Restarts the proxy again and again, for longer than a lease lasts without a renewal.
@@ -48,7 +49,7 @@ async fn hiccups(firewall: Mode) {
 
     stalls.judge(&format!("the stall after a hiccup ({firewall:?} members)"), STALL);
     let mut strayed = Vec::from_iter(members.values().flat_map(|relay| relay.traffic().unanswered));
-    strayed.retain(|line| !line.starts_with("GET /healthz "));
+    strayed.retain(|line| !PROBES.iter().any(|probe| line.starts_with(probe)));
     assert!(strayed.is_empty(), "an address that has never answered got more than probes: {strayed:#?}");
     holdings.assert_kept(&cluster, &mut drivers).await;
 }
@@ -96,9 +97,7 @@ async fn without_discovery_neither_a_redirect_nor_an_outage_leads_to_a_member() 
 #[ignore = "needs the Python and TypeScript clients, and a C compiler"]
 async fn a_slow_name_server_delays_only_the_first_connection() {
     let cluster = Cluster::start(1).await;
-    let (mut cc, library) = (cli::command("cc"), cluster.dir().join("slow_lookup.so"));
-    cc.args(["-shared", "-fPIC", "-o"]).arg(&library).arg(root().join("tests/it/clients/slow_lookup.c"));
-    cli::run(cc).await.expect(0);
+    let library = cluster.compile_preload("tests/it/clients/slow_lookup.c");
     let mut proxy = Relay::start(&cluster.server("S1").listen, Mode::Connections).await;
     let settings =
         Settings { preload: Some(library), ..Settings::at(proxy.url().replace("127.0.0.1", "localhost")) };

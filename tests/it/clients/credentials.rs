@@ -87,19 +87,25 @@ async fn with_a_grace_the_new_token_may_arrive_late() {
 }
 
 #[tokio::test]
-#[ignore = "needs the Python and TypeScript clients"]
+#[ignore = "needs the Python and TypeScript clients, and a C compiler"]
 async fn a_refused_certificate_makes_a_client_read_the_ca_file_again() {
     let (mut cluster, mut drivers) = secured().await;
     let waits = Waits::open(&cluster, &mut drivers).await;
     drivers.values(Request::Lock { ttl_ms: 600_000 }).await;
-    for value in 1..=2 {
+    let faults = cluster.compile_preload("tests/harness/scenarios/faults.c");
+    cluster.server_mut("S1").env.push(("LD_PRELOAD".to_owned(), faults));
+    for round in 1..=2 {
         cluster.soon("cluster ca rotate").await;
         cluster.use_keys_of("S1");
+        // The server demands two minutes between the steps.
+        cluster.server_mut("S1").env.push(("AHEAD_SECS".to_owned(), (120 * round).to_string()));
+        cluster.kill9("S1");
+        cluster.restart("S1").await;
         cluster.soon("cluster ca rotate --finish").await;
         // Neither an open connection nor a resumed TLS session needs the CA.
         cluster.kill9("S1");
         cluster.restart("S1").await;
-        drivers.check(Request::FencedAdd, ok(value)).await;
+        drivers.check(Request::FencedAdd, ok(round)).await;
     }
     drivers.check(Request::IsLost, ok(false)).await;
     waits.end(&cluster, "S1", &mut drivers, Instant::now()).await;

@@ -4,7 +4,7 @@
 //! so one cluster and one fault serve all of them. Each client works on a counter and a lock of its
 //! own, which the case reads directly from the cluster.
 //!
-//! The cases need `python3` with httpx, `node`, and the build of `sdk/typescript`, so they are ignored
+//! The cases need `python3` with httptools, `node`, and the build of `sdk/typescript`, so they are ignored
 //! by default. `QUORATE_TEST_CLIENTS=rust,python` selects some of the clients.
 //! `QUORATE_TEST_CHECKOUT=DIR` takes them from another checkout, to see a case fail without a fix. Build
 //! the TypeScript client there, and the example `driver` from this tree's `drivers/driver.rs`.

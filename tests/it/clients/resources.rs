@@ -68,7 +68,10 @@ async fn cancelled_reads_keep_no_connection_and_no_slot() {
     let before = Vec::from_iter(drivers.all.iter().map(Usage::of));
     for mode in [Mode::Connections, Mode::Dropping, Mode::Silent] {
         relayed::switch(&mut members, mode).await;
-        drivers.values(Request::CancelReads { count: 600 }).await;
+        // Most reads of a large burst are cancelled before they get a connection.
+        for count in [20; 15].into_iter().chain([300]) {
+            drivers.values(Request::CancelReads { count }).await;
+        }
     }
     // A probe and the session's renewal may be under way.
     until_released(&cluster, &drivers, &before, 2).await;

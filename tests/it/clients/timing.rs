@@ -7,8 +7,8 @@ use quorate_harness::{Cluster, POLL};
 
 use super::state::read;
 
-/// About 10 s on an idle machine.
-const TICKS: u32 = 100;
+/// About 8 s on an idle machine.
+const TICKS: u32 = 70;
 
 /// Polls for something that a client must do well before an idle connection times out. Time counts
 /// in linearizable reads, so the limit grows with the machine's load.

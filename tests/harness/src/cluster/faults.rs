@@ -41,14 +41,19 @@ impl Cluster {
         }
     }
 
+    /// Compiles a C file of the checkout, and returns the value for `LD_PRELOAD`.
+    pub fn compile_preload(&self, source: &str) -> String {
+        let library = format!("{}/{}.so", self.dir().display(), source.replace('/', "-"));
+        system(Command::new("cc").args(["-shared", "-fPIC", "-o", &library]).arg(crate::root().join(source)))
+            .expect("a C compiler");
+        library
+    }
+
     /// Prepares [`Cluster::delay_syncs`]. Needs a C compiler, but not root. A frozen file system
     /// would be more realistic, but would outlast a killed test.
     pub fn use_slow_syncs(&mut self) {
         let dir = self.dir().display().to_string();
-        let (source, library) =
-            (crate::root().join("tests/harness/src/cluster/slow_sync.c"), format!("{dir}/slow_sync.so"));
-        system(Command::new("cc").args(["-shared", "-fPIC", "-o", &library]).arg(source))
-            .expect("a C compiler");
+        let library = self.compile_preload("tests/harness/src/cluster/slow_sync.c");
         for (name, server) in &mut self.servers {
             server.env.push(("LD_PRELOAD".to_owned(), library.clone()));
             server.env.push(("SYNC_DELAY".to_owned(), format!("{dir}/{name}.delay")));
