@@ -78,8 +78,12 @@ async fn without_discovery_neither_a_redirect_nor_an_outage_leads_to_a_member() 
     proxy.switch(Mode::Closed).await;
     confined.check(BRIEF_GET, Outcome::NotApplied).await;
     cluster.set("mode", "passive").await;
-    cluster.equal_hashes().await;
-    proxy.retarget(&cluster.server(&cluster.backup().await).listen);
+    let follower = cluster.server(&cluster.backup().await);
+    let read = format!("{}/v1/counter/get", follower.url());
+    cluster
+        .until("the follower redirects", async || ensure(cluster.http.get(&read).await?.status == 421, &read))
+        .await;
+    proxy.retarget(&follower.listen);
     proxy.switch(Mode::Connections).await;
     confined.check(BRIEF_GET, Outcome::NotApplied).await;
     for (name, relay) in &members {

@@ -61,7 +61,7 @@ async fn close_releases_sockets_threads_locks_and_the_session() {
 
 #[tokio::test]
 #[ignore = "needs the Python and TypeScript clients"]
-async fn cancelled_reads_keep_no_connection_and_no_slot() {
+async fn cancelled_reads_leave_the_pool_of_connections_intact() {
     let (cluster, mut members) = relayed::launch(Setup::bare(1)).await;
     let mut drivers = Drivers::start(&Settings::at(members["S1"].url()));
     drivers.check(ADD, ok(1)).await;
@@ -76,7 +76,18 @@ async fn cancelled_reads_keep_no_connection_and_no_slot() {
     // A probe and the session's renewal may be under way.
     until_released(&cluster, &drivers, &before, 2).await;
     relayed::switch(&mut members, Mode::Connections).await;
-    drivers.check(GET, ok(1)).await;
+    for driver in &mut drivers.all {
+        cluster
+            .until(&format!("{} reuses its connection", driver.name), async || {
+                let before = members["S1"].traffic().connections;
+                for _ in 0..5 {
+                    assert_eq!(driver.value(GET).await, 1);
+                }
+                let opened = members["S1"].traffic().connections - before;
+                ensure(opened == 0, opened)
+            })
+            .await;
+    }
     drivers.check(ADD, ok(2)).await;
 }
 
