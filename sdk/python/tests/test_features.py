@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 import quorate
+from quorate._engine import outcome
 from support import PATIENCE, patient, problem, until
 
 
@@ -104,6 +105,24 @@ def test_a_wait_reads_its_job_again_if_the_watch_fails(proxy, client, name, pool
         until(lambda: any(path.startswith("/v1/watch") for _, path in proxy.requests))
         client.queue(name).cancel(number)
         assert wait.result(PATIENCE)["state"] == "cancelled"
+
+
+def test_waits_share_a_watch_that_outlives_the_first(quorate_cluster, name, monkeypatch):
+    def waits_per_watch():
+        return [len(watch._waits) for watch in outcome._WATCHES.copy().values() if watch.key[1] == name]
+
+    async def main():
+        async with quorate_cluster.async_client() as client:
+            queue = client.queue(name)
+            numbers = await asyncio.gather(*map(queue.submit, range(10)))
+            first, *others = (asyncio.create_task(queue.wait_json(number, PATIENCE)) for number in numbers)
+            await asyncio.to_thread(until, lambda: waits_per_watch() == [10])
+            first.cancel()
+            await queue.worker(quorate.Job.json, lease=60, until_empty=True).run()
+            assert (await asyncio.gather(*others), waits_per_watch()) == (list(range(1, 10)), [])
+
+    monkeypatch.setattr(outcome, "_REREAD", 3600)
+    asyncio.run(main())
 
 
 def test_closing_the_client_ends_a_wait(client, name, pool):
