@@ -143,6 +143,7 @@ queue_scenarios() {
     for name in idle jitter jobs replacements; do check others git short_form "soak/$name" 1; done
     check others '' short_form soak/repair 1 kill
     check heavy git short_form soak/recovery
+    check clients pip-packages short_form soak/gunicorn 4
     check clients 'pip-packages npm-packages' short_form soak/client-speed 1 64
     check clients npm-packages short_form soak/express
 }
