@@ -117,7 +117,7 @@ queue_clients() {
     export QUORATE_TEST_CLIENTS=rust
     if has pip-packages; then QUORATE_TEST_CLIENTS+=,python,python-asyncio; else skip 1 "it::clients:: for Python"; fi
     if has npm-packages; then QUORATE_TEST_CLIENTS+=,typescript; else skip 1 "it::clients:: for TypeScript"; fi
-    ignored clients '' it::clients::
+    ignored clients cc it::clients::
 }
 
 # short_form SCRIPT [ARGUMENT…]: runs a scenario or a soak with the programs of the test build.
@@ -148,10 +148,11 @@ queue_scenarios() {
     check clients npm-packages short_form soak/express
 }
 
-# The drill judges pauses and elections, so nothing may run beside it.
+# The drill judges pauses and elections, so nothing may run beside it. With this seed, its first
+# round rotates a token and restarts the proxy.
 queue_drill() {
-    LIMIT=900 check heavy '' short_form drill --minutes 2 --seed 7 \
-        --only rotate-ca,mode,dns-down,partition,full-disk,kill,pause,reboot,power-cut,wipe
+    LIMIT=900 check heavy '' short_form drill --minutes 2.5 --seed 341 \
+        --only rotate-ca,mode,rotate-token,restart-proxy,dns-down,partition,full-disk,kill,pause,reboot,power-cut,wipe
 }
 
 queue_ignored_tests() {
