@@ -66,12 +66,13 @@ async fn cancelled_reads_leave_the_pool_of_connections_intact() {
     let mut drivers = Drivers::start(&Settings::at(members["S1"].url()));
     drivers.check(ADD, ok(1)).await;
     let before = Vec::from_iter(drivers.all.iter().map(Usage::of));
-    for mode in [Mode::Connections, Mode::Dropping, Mode::Silent] {
+    // In one burst, most would be cancelled before they get a connection.
+    for _ in 0..30 {
+        drivers.values(Request::CancelReads { count: 20 }).await;
+    }
+    for mode in [Mode::Dropping, Mode::Silent] {
         relayed::switch(&mut members, mode).await;
-        // Most reads of a large burst are cancelled before they get a connection.
-        for count in [20; 15].into_iter().chain([300]) {
-            drivers.values(Request::CancelReads { count }).await;
-        }
+        drivers.values(Request::CancelReads { count: 100 }).await;
     }
     // A probe and the session's renewal may be under way.
     until_released(&cluster, &drivers, &before, 2).await;

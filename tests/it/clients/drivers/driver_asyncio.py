@@ -138,7 +138,7 @@ class Driver:
         self.closed.append((client, events, lock))
 
     async def cancel_reads(self, count):
-        await asyncio.gather(*(cancel(1 + n % 20, self.client.counter(self.name).get) for n in range(count)))
+        await asyncio.gather(*(cancel(1.3 ** (n % 20), self.client.counter(self.name).get) for n in range(count)))
 
     async def cancel_waits(self, after_ms):
         for kind in ("lock", "leader", "watch"):
