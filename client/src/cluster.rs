@@ -265,9 +265,10 @@ impl Client {
     /// Replaces the authority of a secured cluster. This takes two steps. Between them, all callers
     /// need the new certificate.
     pub async fn replace_authority(&self, replace: Step) -> Result<Reply<AuthorityChanged>> {
-        // Each step has the same effect if it is repeated.
+        // The cluster refuses to finish twice.
+        let repeat = if matches!(replace, Step::Finish) { Repeat::Harmful } else { Repeat::Harmless };
         let request = body(&AuthorityChange { replace });
-        let request = Request::post(paths::cluster::AUTHORITY, request, Repeat::Harmless);
+        let request = Request::post(paths::cluster::AUTHORITY, request, repeat);
         self.administer(&request).await
     }
 

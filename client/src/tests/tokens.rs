@@ -83,3 +83,11 @@ fn a_token_file_must_have_a_token_and_only_a_regular_one_is_read_again() {
         assert!(CredentialSource::file(path.into()).is_none());
     }
 }
+
+#[tokio::test]
+async fn the_last_step_of_a_ca_rotation_is_not_repeated() {
+    let server = once_on("/v1/cluster/authority", || Act::Lose).await;
+    let client = client(&[server.url()]).build().unwrap();
+    client.replace_authority(quorate_api::authority::Step::Finish).await.unwrap_err();
+    assert_eq!(server.seen("/authority").len(), 1);
+}
