@@ -104,8 +104,10 @@ export class Retries<T> {
         const [servers, call, first] = [this.#servers, this.#call, this.#servers.first];
         this.#checkSignal();
         // A wait must move soon, and a proxy may pass it to the same hung server again.
-        const doublings = call.slowUntil === undefined ? this.#timeouts : Math.max(0, this.#timeouts - 1);
-        const limitMs = msUntil(call.slowUntil ?? 0) + ATTEMPT_MS * 2 ** doublings;
+        const limitMs =
+            call.slowUntil === undefined
+                ? Math.max(ATTEMPT_MS * 2 ** this.#timeouts, servers.connectMs(server))
+                : msUntil(call.slowUntil) + ATTEMPT_MS * 2 ** Math.max(0, this.#timeouts - 1);
         const ms = Math.min(limitMs, msUntil(call.deadline));
         const mustStay = call.server || call.retry === false || call.effect === "each";
         const attempt = await (mustStay || servers.isResponsive(server)
@@ -127,6 +129,7 @@ export class Retries<T> {
         this.#hint = servers.addHint(attempt.problem.primary);
         if (attempt.kind !== "hung" || ms >= FAIR_MS) servers.noteFailure(server, attempt);
         if (attempt.kind === "hung") this.#timeouts++;
+        if (attempt.kind === "hung" && !attempt.mayBeApplied) servers.noteSlowConnect(server, ms);
         if (attempt.kind === "foreign") this.#foreign = attempt;
         if (this.#mayBeApplied && call.effect === "each") throw this.#error(attempt);
         if (!this.#failure || weight(attempt) >= weight(this.#failure)) this.#failure = attempt;

@@ -11,6 +11,7 @@ import type { Probes } from "./probes.js";
 export const SERVERS_MAX = 64;
 /** How many addresses from redirects the client remembers. */
 const HINTS_MAX = 8;
+const CONNECT_MAX_MS = 8_000;
 const LOOPBACK = /^(localhost|127\.\d+\.\d+\.\d+|\[::1\])$/;
 
 /** Returns the origin of `http://HOST:PORT`, `https://HOST:PORT` or `HOST:PORT`. */
@@ -39,6 +40,8 @@ interface Standing {
     /** Whether its last answer was that of a stranger. */
     isWrong: boolean;
     isProbed: boolean;
+    /** Twice the last time limit that ended before a request was sent. It is 0 while the server responds. */
+    connectMs: number;
     /** Orders the addresses whose last attempt has failed. It is 0 for the others. */
     failure: number;
 }
@@ -140,6 +143,15 @@ export class Servers {
         return isProven && !isSilent;
     }
 
+    /** The least time that an attempt needs. Otherwise, each new call would cut a slow handshake short. */
+    connectMs(server: string): number {
+        return this.#of(server).connectMs;
+    }
+
+    noteSlowConnect(server: string, limitMs: number): void {
+        this.#update(server, { connectMs: Math.min(2 * limitMs, CONNECT_MAX_MS) });
+    }
+
     /** Calls `listener` whenever a server becomes responsive. Returns a function that cancels this. */
     onResponsive(listener: () => void): () => void {
         this.#listeners.add(listener);
@@ -197,7 +209,9 @@ export class Servers {
         const wasResponsive = this.isResponsive(server);
         Object.assign(this.#of(server), changes);
         this.#order = undefined;
-        if (!wasResponsive && this.isResponsive(server)) this.#listeners.forEach((listener) => listener());
+        if (!this.isResponsive(server)) return;
+        this.#of(server).connectMs = 0;
+        if (!wasResponsive) this.#listeners.forEach((listener) => listener());
     }
 
     /** From the best: responsive; proven but silent; configured; only reported. */
@@ -210,7 +224,14 @@ export class Servers {
     #of(server: string): Standing {
         const known = this.#standings.get(server);
         if (known) return known;
-        const standing = { isProven: false, isSilent: false, isWrong: false, isProbed: false, failure: 0 };
+        const standing = {
+            isProven: false,
+            isSilent: false,
+            isWrong: false,
+            isProbed: false,
+            connectMs: 0,
+            failure: 0,
+        };
         this.#standings.set(server, standing);
         return standing;
     }

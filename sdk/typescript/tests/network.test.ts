@@ -5,6 +5,7 @@ import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { expect, test, vi } from "vitest";
 import type { Client } from "../src/index.js";
+import { ConnectError } from "../src/platform.js";
 import {
     A,
     B,
@@ -290,4 +291,14 @@ test.each(["an abort", "close"])("%s leaves no request, timer or lease behind", 
     await end(client.close());
     expect(to("/v1/quorate-locks/revoke_lease")).toHaveLength(1);
     expect(vi.getTimerCount()).toBe(0);
+});
+
+test("the time to connect grows across calls that are as short as renewals", async () => {
+    const cause = new ConnectError("timed out", false);
+    const { client } = stub((seen) =>
+        later(seen, 2_000, () => reply({})).catch(() => Promise.reject(new Error("aborted", { cause }))),
+    );
+    const get = () => client.query("counter", "get", {}, { timeoutMs: 2_500 });
+    expect(await end(get())).toMatchObject({ code: "unreachable" });
+    expect(await end(get())).toEqual({});
 });
