@@ -5,8 +5,8 @@
 
 use std::ops::{Bound, ControlFlow};
 
+use quorate_service::Millis;
 use quorate_service::tables::{Table, Tables};
-use quorate_service::{Millis, Readable as _};
 
 use super::{DEADLINES, Hash, Row, forget};
 
