@@ -9,6 +9,7 @@ use eventsource_stream::Eventsource as _;
 use futures_util::{Stream, StreamExt as _};
 use quorate::client::{Position, Watch};
 use quorate_harness::load::Acknowledged;
+use quorate_harness::relay::{Mode, Relay};
 use quorate_harness::{Cluster, Load, PATIENCE};
 use serde_json::json;
 use tokio::time::timeout;
@@ -175,5 +176,16 @@ async fn a_watch_of_a_quiet_topic_keeps_its_place() {
         let sent = String::from_utf8(sent.expect("an open watch").to_vec()).expect("text");
         let id = sent.strip_prefix("id: ").and_then(|rest| rest.trim_end().parse::<u64>().ok());
         assert!(id.is_some_and(|id| id >= revision + 18_000), "{sent:?}");
+    }
+}
+
+#[tokio::test]
+async fn without_discovery_a_watch_stays_at_the_given_address() {
+    let cluster = Cluster::start(1).await;
+    cluster.cli("client add 1").await.expect(0);
+    let alias = Relay::start(&cluster.server("S1").listen, Mode::Connections).await;
+    let watch = format!("client watch --from 0 --count 1 --servers {}", alias.url());
+    for (flags, code) in [("--no-discover", 0), ("--to S1", 0), ("--to S1 --no-discover", 1)] {
+        cluster.cli(&format!("{watch} {flags}")).await.expect(code);
     }
 }

@@ -239,6 +239,12 @@ fn an_authority_is_replaced_without_a_gap() {
     let keys = ours.cluster_keys().replaced(clock.now()).unwrap();
     assert_eq!(keys.replaced(clock.now()).unwrap(), keys, "it continues with the same authority");
     assert!(ours.adopt(keys.clone()).unwrap() && !ours.adopt(keys.clone()).unwrap());
+    let (earlier, foreign) = (other.authority_pem(), found(&"e".repeat(32), &clock).0.authority_pem());
+    let pems = [earlier.clone(), earlier + &foreign, foreign, String::new()];
+    assert_eq!(
+        pems.map(|pem| crate::is_same_cluster(&ours.authority_pem(), &pem)),
+        [true, false, false, false]
+    );
     let both_ways = |what: &str| {
         for (client, server) in [(&ours, &other), (&other, &ours)] {
             let connected = connect(client.peer_client_config(), server.peer_server_config());
