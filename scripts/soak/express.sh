@@ -26,9 +26,9 @@ trap 'rm -rf "$dir"' EXIT
 cp -r "$ROOT/sdk/typescript/tests/app" "$dir"
 cd "$dir/app"
 PATH=$PWD/node_modules/.bin:$PATH
-export TMPDIR=$dir
 
 step() { say "== $*" && "$@"; }
+jest() { command jest --cacheDirectory "$dir/cache" "$@"; }
 add() { npm install --prefer-offline --no-audit --no-fund --loglevel error "$@"; }
 
 if [[ -n ${QUORATE_TEST_QUICK:-} ]]; then

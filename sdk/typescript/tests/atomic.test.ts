@@ -32,7 +32,8 @@ test("a batch whose reply is lost counts once", async () => {
 });
 
 test("without its header, nothing of a batch is applied", async () => {
-    const client = connect(intercept(({ headers }) => void delete headers["quorate-atomic"]));
+    const { fetch } = intercept(({ headers }) => void delete headers["quorate-atomic"]);
+    const client = connect({ fetch });
     await expect(client.atomic([add("atomic/proxy")])).rejects.toMatchObject({ code: "bad_request" });
     expect(await client.counter("atomic/proxy").get()).toBe(0n);
 });

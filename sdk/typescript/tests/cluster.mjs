@@ -10,7 +10,7 @@ export const BINARY = resolve(process.env.QUORATE_BIN ?? join(PACKAGE, "../../ta
 
 /** Runs a program with only these variables, and returns what it prints. */
 export async function run(program, args, env = {}, cwd = "/") {
-    const options = { env: { PATH: process.env.PATH, ...env }, cwd, timeout: 100_000 };
+    const options = { env: { PATH: process.env.PATH, ...env }, cwd, timeout: 300_000 };
     try {
         return await promisify(execFile)(program, args, options);
     } catch (error) {

@@ -36,9 +36,7 @@ test("a cluster ignores the user's credentials, and ends with its clients even i
     expect(await remains()).toHaveLength(2);
     const working = client.queue("idle").work(() => "");
     const watching = counter.watch().next();
-    await expect
-        .poll(() => client.query("jobs", "workers", { queue: "idle" }))
-        .toMatchObject({ workers: [{}] });
+    await expect.poll(() => client.query("jobs", "ring", { queue: "idle" })).toMatchObject({ workers: [{}] });
     await cluster.dev("kill", "S1");
     await Promise.all([cluster.stop(), cluster.stop(), working, watching]);
     expect(await remains()).toEqual([]);

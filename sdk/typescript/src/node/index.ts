@@ -1,6 +1,6 @@
 // The entry point on Node. It adds the environment, the saved login and private CAs.
 
-import { type Platform, platform, type Settings } from "../platform.js";
+import { type Network, type Platform, platform, type Settings } from "../platform.js";
 import { Semaphore } from "../semaphore.js";
 import { Pool } from "./fetch.js";
 import { lookUp } from "./lookup.js";
@@ -12,8 +12,7 @@ const realSetImmediate = setImmediate;
 Object.assign(platform, {
     connect(given) {
         const settings = completeSettings(given, process.env);
-        checkRuntime(settings);
-        const { fetch, close } = new Pool(settings);
+        const { fetch, close } = createNetwork(settings);
         return { ...settings, fetch, close };
     },
     lookUp,
@@ -24,10 +23,12 @@ Object.assign(platform, {
     longPolls: new Semaphore(Infinity),
 } satisfies Platform);
 
-function checkRuntime({ token, ca, hasOwnFetch }: Settings): void {
+function createNetwork(settings: Settings): Network {
     const { bun = "" } = process.versions;
     // These versions ignore the agent of a request.
-    if (!/^(0|1\.[0-3])\./.test(bun) || hasOwnFetch || (token ?? ca) === undefined) return;
+    if (!/^(0|1\.[0-3])\./.test(bun)) return new Pool(settings);
+    if (settings.hasOwnFetch || (settings.token ?? settings.ca) === undefined)
+        return { fetch, close: () => {} };
     throw new Error(
         `Bun ${bun} cannot use a token or a CA safely, because it sends requests to HTTP_PROXY; ` +
             "use Bun 1.4 or later, or pass your own fetch",

@@ -1,21 +1,30 @@
 // The entry point `quorate/testing`: temporary clusters for tests.
 
-import { spawn } from "node:child_process";
+import { type ChildProcessByStdio, execFile, spawn } from "node:child_process";
 import { randomInt } from "node:crypto";
-import { once } from "node:events";
 import { existsSync, mkdtempSync, rmSync, statSync } from "node:fs";
-import type { Socket } from "node:net";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
+import type { Readable, Writable } from "node:stream";
 import { text } from "node:stream/consumers";
+import { promisify } from "node:util";
 import { checkOptions } from "../options.js";
 import { Client, type ClientOptions } from "./index.js";
 
 /** Below the ports that Linux gives to outgoing connections. The peers listen 1,000 higher. */
 const BASE_PORTS = { first: 20_000, step: 10, count: 100 };
 const STARTS_MAX = 10;
-/** Deletes the cluster when its input ends, as that does if the test's process is killed. */
-const GUARD = 'trap "" HUP INT TERM; read -r _; "$0" dev down --clean && rm -rf "$QUORATE_DIR"';
+/**
+ * Starts the cluster, and prints `up` or the error. Deletes the cluster when its input ends, as that does
+ * if the test's process is killed. One process does both, so no server can start after the deletion.
+ */
+const GUARD = `trap : HUP INT TERM PIPE
+    output=$("$0" dev up "$@" 2>&1 </dev/null) && output=up
+    printf %s "$output"
+    exec >/dev/null
+    read -r _
+    trap "" HUP INT TERM
+    "$0" dev down --clean && rm -rf "$QUORATE_DIR"`;
 
 export interface DevClusterOptions {
     /** The number of servers, from 1 to 9. By default, 1. */
@@ -34,23 +43,21 @@ export class DevCluster {
     readonly #program = findProgram();
     readonly #directory = mkdtempSync(resolve(tmpdir(), "quorate-"));
     readonly #env = { ...process.env, QUORATE_DIR: this.#directory, QUORATE_BIN: this.#program };
-    // In a session of its own, the guard outlives a signal to the test's process group.
-    readonly #guard = spawn("/bin/sh", ["-c", GUARD, this.#program], {
-        env: this.#env,
-        cwd: "/",
-        detached: true,
-        stdio: ["pipe", "ignore", "ignore"],
-    });
+    readonly #guard: ChildProcessByStdio<Writable, Readable, null>;
     readonly #clients: Client[] = [];
     readonly #credentials: { ca?: string; tokenFile?: string };
     #servers: readonly string[] = [];
     #stopped: Promise<void> | undefined;
 
-    private constructor(tls: boolean) {
+    private constructor(tls: boolean, args: string[]) {
         const keys = join(this.#directory, "keys");
         this.#credentials = tls ? { ca: join(keys, "ca.pem"), tokenFile: join(keys, "admin.token") } : {};
-        this.#guard.unref();
-        (this.#guard.stdin as Partial<Socket>).unref?.();
+        // In a session of its own, the guard outlives a signal to the test's process group.
+        this.#guard = spawn("/bin/sh", ["-c", GUARD, this.#program, ...args], {
+            env: this.#env,
+            detached: true,
+            stdio: ["pipe", "pipe", "ignore"],
+        });
     }
 
     /** Returns a new cluster when it accepts commands. */
@@ -59,21 +66,19 @@ export class DevCluster {
         const { size = 1, tls = false, bare = true } = options;
         const flags = [...(tls ? ["--tls"] : []), ...(bare ? ["--bare"] : [])];
         for (let starts = 1; ; starts++) {
-            const cluster = new DevCluster(tls);
             // Not `Math.random`, which tests may seed alike in all their processes.
             const base = BASE_PORTS.first + BASE_PORTS.step * randomInt(BASE_PORTS.count);
-            try {
-                await cluster.dev("up", String(size), "--base-port", String(base), ...flags);
-                const scheme = tls ? "https" : "http";
-                cluster.#servers = Array.from(
-                    { length: size },
-                    (_, n) => `${scheme}://127.0.0.1:${base + n + 1}`,
-                );
+            const cluster = new DevCluster(tls, [String(size), "--base-port", String(base), ...flags]);
+            const output = await text(cluster.#guard.stdout);
+            cluster.#guard.unref();
+            if (output === "up") {
+                const url = (port: number) => `${tls ? "https" : "http"}://127.0.0.1:${port}`;
+                cluster.#servers = Array.from({ length: size }, (_, n) => url(base + n + 1));
                 return cluster;
-            } catch (error) {
-                await cluster.stop();
-                if (starts === STARTS_MAX || !String(error).includes("in use")) throw error;
             }
+            await cluster.stop();
+            if (starts === STARTS_MAX || !output.includes("in use"))
+                throw new Error(`\`quorate dev up ${size}\` failed: ${output}`);
         }
     }
 
@@ -121,19 +126,7 @@ export class DevCluster {
     }
 
     async #run(args: string[]): Promise<string> {
-        // The command keeps the guard's input open, so it cannot start a server after the guard's work.
-        const child = spawn(this.#program, ["dev", ...args], {
-            env: this.#env,
-            stdio: [this.#guard.stdin, "pipe", "pipe"],
-        });
-        const [output, errors] = await Promise.all([
-            text(child.stdout),
-            text(child.stderr),
-            once(child, "close"),
-        ]);
-        if (child.exitCode !== 0)
-            throw new Error(`\`quorate dev ${args.join(" ")}\` failed: ${errors.trim()}`);
-        return output;
+        return (await promisify(execFile)(this.#program, ["dev", ...args], { env: this.#env })).stdout;
     }
 }
 

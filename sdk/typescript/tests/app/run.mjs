@@ -8,7 +8,8 @@ import { createServer } from "node:net";
 import { promisify } from "node:util";
 import { DevCluster } from "quorate/testing";
 
-const proxy = createServer(() => assert.fail("the client has used the proxy")).unref();
+const used = new AbortController();
+const proxy = createServer(() => used.abort("the client has used the proxy")).unref();
 await once(proxy.listen(0, "127.0.0.1"), "listening");
 const url = `http://127.0.0.1:${proxy.address().port}`;
 const proxies = {
@@ -28,6 +29,7 @@ for (const tls of [false, true]) {
     env.QUORATE_SERVERS = env.QUORATE_SERVERS.replace("127.0.0.1", "localhost");
     const { stdout } = await promisify(execFile)(process.argv[2], process.argv.slice(3), {
         env,
+        signal: used.signal,
         timeout: 120_000,
     });
     assert.equal(stdout, "1n\n");
