@@ -5,6 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from quorate.testing import DevCluster
 from support import Proxy
 
 
@@ -14,6 +15,12 @@ def no_settings(monkeypatch, tmp_path):
     for variable in ("QUORATE_SERVERS", "QUORATE_CA", "QUORATE_TOKEN_FILE", "QUORATE_DISCOVER"):
         monkeypatch.delenv(variable, raising=False)
     monkeypatch.setenv("XDG_CONFIG_HOME", os.fspath(tmp_path))
+
+
+@pytest.fixture(scope="session")
+def secured():
+    with DevCluster(tls=True) as cluster:
+        yield cluster
 
 
 @pytest.fixture

@@ -48,6 +48,20 @@ def python(code, cluster):
             child.kill()
 
 
+def output(code, cluster):
+    """Runs a program that has to succeed. Returns its output, with that on stderr."""
+    done = subprocess.run(
+        [sys.executable, "-W", "ignore", "-c", code],
+        env={**os.environ, **IMPORTS, **cluster.environment},
+        capture_output=True,
+        text=True,
+        timeout=3 * PATIENCE,
+        check=False,
+    )
+    assert done.returncode == 0, done.stderr
+    return done.stdout + done.stderr
+
+
 def problem(status, code, **fields):
     return status, {"code": code, "detail": "from the test", "outcome": "not_applied", **fields}
 

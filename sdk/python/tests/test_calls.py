@@ -2,7 +2,6 @@
 
 import asyncio
 import socket
-import time
 from contextlib import suppress
 
 import pytest
@@ -137,8 +136,7 @@ def test_without_a_server_nothing_is_applied():
 
 
 def test_a_timeout_during_a_connection_attempt_is_no_unknown_outcome(proxy, name, monkeypatch):
-    async def never_connect(_, endpoint, timeout):
-        time.sleep(max(timeout, 0))
+    async def never_connect(*_):
         raise SilenceError
 
     with patient(quorate.Client, proxy) as client:

@@ -116,7 +116,7 @@ def test_without_discovery_neither_members_nor_hints_are_used():
 def test_a_long_poll_waits_a_second_at_a_time_and_not_at_all_after_a_failure():
     poll = Poll(query("own", "get", {"wait_ms": 60_000}), 0, 1)
     assert poll.next(0, 1).target.endswith("wait_ms=1000") and not poll.is_final(1)
-    poll.failed()
+    poll.hurry()
     assert poll.next(3, 1).target.endswith("wait_ms=0") and not poll.is_final(3)
     assert 1 < poll.next(3, 500).wait <= 10 and poll.is_final(3.5)
     poll = Poll(query("own", "get", {"wait_ms": 60_000}), 0, 1)

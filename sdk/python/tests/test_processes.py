@@ -5,7 +5,9 @@ import gc
 import signal
 import threading
 
-from support import claims, python, until
+import pytest
+
+from support import claims, output, python, until
 
 STORM = """
 import random, threading
@@ -57,6 +59,65 @@ with client.lock(NAME, ttl=60) as lock:
     os.wait()
     print(lock.lost, lock.client.counter(NAME).add(), [next(watch).value for _ in range(4)])
 """
+
+LATE = """
+import atexit, os, threading
+def use():
+    counter = client.counter(NAME)
+    with counter.watch() as watch, client.lock(NAME, ttl=3600):
+        print(counter.add() == next(watch).value)
+def refuse(_):
+    raise RuntimeError("can't create new thread at interpreter shutdown")
+def outlive():
+    threading.main_thread().join()
+    if LACKS_THREADS:
+        threading.Thread.start = refuse
+    use()
+atexit.register(use)
+import logging, quorate
+logging.disable()
+atexit.register(use)
+client = quorate.Client(os.environ["QUORATE_SERVERS"].replace("127.0.0.1", "localhost"), timeout=60)
+threading.Thread(target=outlive).start()
+"""
+
+HANDLERS = """
+import random
+counter, values = client.counter(NAME), []
+values.append(counter.add())
+signal.signal(signal.SIGALRM, lambda *_: values.append(counter.add()))
+for n in range(100):
+    signal.setitimer(signal.ITIMER_REAL, random.uniform(0.00001, 0.0005))
+    values.append(counter.add())
+    while len(values) < 2 * n + 3:
+        counter.get()
+print(sorted(values) == list(range(1, 202)))
+def late(*_):
+    raise TimeoutError("timed out")
+for handler in (late, lambda *_: client.close()):
+    signal.signal(signal.SIGALRM, handler)
+    try:
+        signal.setitimer(signal.ITIMER_REAL, 0.05)
+        client.election(NAME).next_leader()
+    except Exception as error:
+        print(type(error).__name__)
+"""
+
+
+@pytest.mark.parametrize("lacks_threads", [False, True])
+def test_calls_work_after_the_main_thread_and_in_exit_handlers(quorate_cluster, name, lacks_threads):
+    assert output(f"NAME, LACKS_THREADS = {name!r}, {lacks_threads}{LATE}", quorate_cluster) == "True\n" * 3
+
+
+def test_a_signal_handler_may_call_raise_or_close_in_the_middle_of_a_call(quorate_cluster, name):
+    with python(f"NAME = {name!r}{HANDLERS}", quorate_cluster) as child:
+        assert child.communicate(timeout=120)[0] == "True\nTimeoutError\nNotAppliedError\n"
+
+
+def test_the_end_of_an_event_loop_releases_its_locks(quorate_cluster, client, name):
+    other = quorate_cluster.async_client()
+    asyncio.run(other.lock(name, ttl=3600).acquire())
+    until(lambda: claims(client, name) == (0, 0))
 
 
 def test_interrupts_at_any_moment_wedge_nothing(quorate_cluster, name):

@@ -12,12 +12,6 @@ from quorate.testing import DevCluster
 
 
 @pytest.fixture(scope="module")
-def secured():
-    with DevCluster(tls=True) as cluster:
-        yield cluster
-
-
-@pytest.fixture(scope="module")
 def other_ca():
     with DevCluster(tls=True) as cluster:
         return Path(cluster.environment["QUORATE_CA"]).read_text()

@@ -21,7 +21,7 @@ from ._core.session import Command
 from ._engine.cluster import Cluster
 from ._engine.engine import Engine
 from ._runtime.base import Runtime, Stopped
-from ._runtime.blocking import drive, is_green
+from ._runtime.blocking import drive, green_thread
 from ._runtime.loop import LoopRuntime
 from ._runtime.threads import ThreadRuntime
 
@@ -65,7 +65,7 @@ class AsyncBridge(_Base):
     AWAITS = True
 
     def __init__(self, cluster: Cluster) -> None:
-        self._runtime = LoopRuntime()
+        self._runtime = LoopRuntime(self.close)
         self._loop = self._runtime.loop
         self._closing: asyncio.Task[None] | None = None
         super().__init__(cluster, self._runtime)
@@ -157,9 +157,9 @@ class Bridge(_Base):
 
     @staticmethod
     def place() -> Hashable:
-        """A socket of gevent or eventlet works only on the thread that has made it."""
+        """Under gevent or eventlet, tasks are greenlets, which run only while their own thread waits."""
         is_late = Bridge.exiting is not None and Bridge.exiting == threading.get_ident()
-        return os.getpid(), is_green() and threading.get_native_id(), is_late
+        return os.getpid(), green_thread(), is_late
 
     @property
     def is_disposable(self) -> bool:

@@ -29,8 +29,8 @@ class Poll:
         self._slice_end = now + wait
         return replace(self._request, target=f"{self._request.target}&wait_ms={math.ceil(wait * 1000)}", wait=wait)
 
-    def failed(self) -> None:
-        """The next attempt does not wait, because its server may hang too."""
+    def hurry(self) -> None:
+        """Makes the next attempt ask without waiting, because its server may hang."""
         self._slice = 0
 
     def is_final(self, now: float) -> bool:

@@ -1,9 +1,9 @@
 """Requests of the HTTP API, as data."""
 
 import json
-import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import lru_cache
 from typing import Any, Literal
 from urllib.parse import quote
 
@@ -12,7 +12,6 @@ Read = Literal["linearizable", "lease", "stale"]
 Item = Mapping[str, Mapping[str, object]]
 # The longest time for which a server holds a long poll, in seconds.
 _WAIT_MAX = 60
-_PLAIN = re.compile(r"[A-Za-z0-9_.-]+")
 
 _to_json = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
 
@@ -71,15 +70,17 @@ def query(service: str, name: str, params: Mapping[str, object]) -> Request:
     return Request("GET", f"/v1/{_quote(service)}/{_quote(name)}?{pairs}", wait=wait)
 
 
+@lru_cache(maxsize=256)
 def _quote(text: str) -> str:
-    """Most texts need no quoting, and `quote` takes long to find that out."""
-    return plain[0] if (plain := _PLAIN.fullmatch(text)) else quote(text, safe="")
+    return quote(text, safe="")
 
 
 def _text(key: str, value: object) -> str:
-    if not isinstance(value, str | int | float):
+    if isinstance(value, str):
+        return value
+    if not isinstance(value, int | float):
         raise TypeError(f"the parameter {key} must be a str, a number or a bool, not {type(value).__name__}")
-    return value if isinstance(value, str) else _to_json(value)
+    return _to_json(value)
 
 
 def urgent(service: str, name: str, fields: Mapping[str, object], fences: Sequence[int] = ()) -> Request:

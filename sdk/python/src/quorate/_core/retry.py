@@ -110,7 +110,7 @@ class Retries:
         self.is_poll = is_poll
         self.attempt_timeout = attempt_timeout
         # Where the last attempt went.
-        self.server = servers.order[0]
+        self.server = servers.given[0]
         self.restart(None)
 
     def restart(self, wanted: str | None) -> None:
@@ -125,14 +125,13 @@ class Retries:
 
     def choose(self) -> str:
         """Picks the server for the next attempt. During the pause, a probe may have found a better one."""
-        usable = self._servers.usable()
-        if self._wanted and self._wanted in usable:
+        if self._wanted and self._wanted in self._servers.usable():
             self.server = self._wanted
         elif self._failures:
             tried = {url: turn for turn, url in enumerate(self._failures)}
-            self.server = min(usable, key=lambda url: tried.get(url, -1))
+            self.server = min(self._servers.usable(), key=lambda url: tried.get(url, -1))
         else:
-            self.server = usable[0]
+            self.server = self._servers.best()
         return self.server
 
     @property

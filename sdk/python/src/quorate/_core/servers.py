@@ -1,6 +1,7 @@
 """The addresses that a client can use, their order, and the cluster that they must belong to."""
 
 import ipaddress
+import itertools
 import math
 import re
 import time
@@ -75,7 +76,10 @@ class Servers:
     """
 
     def __init__(self, given: Iterable[str], cluster: str | None, *, discovers: bool = True) -> None:
-        self._given = self.order = tuple(dict.fromkeys(given))
+        self.given = tuple(given)
+        # All known addresses. The lowest rank comes first.
+        self._ranks = dict.fromkeys(self.given, 0)
+        self._moves = itertools.count(1)
         self._membership: tuple[int, ...] = ()
         # With the time of their last answer.
         self._proven: dict[str, float] = {}
@@ -87,14 +91,25 @@ class Servers:
         self.cluster = cluster
         self.have_answered = False
 
+    @property
+    def order(self) -> tuple[str, ...]:
+        ranks = self._ranks.copy()
+        return tuple(sorted(ranks, key=ranks.__getitem__))
+
     def usable(self) -> list[str]:
         """Where a request may go, the best first. It is never empty."""
         order = self.order
         return (
             [url for url in order if url in self._proven and url not in self.silent]
             or [url for url in order if url in self._proven]
-            or [url for url in order if url in self._given]
+            or [url for url in order if url in self.given]
         )
+
+    def best(self) -> str:
+        """The first usable address. Each request asks, so the usual case builds no list."""
+        ranks = self._ranks.copy()
+        first = min(ranks, key=ranks.__getitem__)
+        return first if first in self._proven and first not in self.silent else self.usable()[0]
 
     def doubtful(self) -> list[str]:
         """What to probe after a failure: the addresses that are not usable, and silent ones among several."""
@@ -105,10 +120,12 @@ class Servers:
         return time.monotonic() - self._proven.get(url, -math.inf)
 
     def prefer(self, url: str) -> None:
-        self.order = tuple(sorted(self.order, key=lambda other: other != url))
+        if url in self._ranks:
+            self._ranks[url] = -next(self._moves)
 
     def avoid(self, url: str, *, is_silent: bool = False) -> None:
-        self.order = tuple(sorted(self.order, key=lambda other: other == url))
+        if url in self._ranks:
+            self._ranks[url] = next(self._moves)
         if is_silent:
             self.silent.add(url)
 
@@ -118,9 +135,9 @@ class Servers:
 
     def hint(self, url: str) -> None:
         """Records the address that a server has named as the primary's."""
-        self.primary, order = url, self.order
-        if self.discovers and url not in order and len(order) < len(self._given) + _LEARNED_MAX:
-            self.order = (*order, url)
+        self.primary = url
+        if self.discovers and len(self._ranks) < len(self.given) + _LEARNED_MAX:
+            self._ranks.setdefault(url, 0)
 
     def answered(self, url: str, cluster: str, *, success: bool) -> bool:
         """Records a response. Returns False if it has the id of another cluster.
@@ -153,7 +170,7 @@ class Servers:
         if not members or membership < self._membership:
             return None
         self._membership = membership
-        known = [*self._given, *members] if self.discovers else self._given
-        self.order = tuple(dict.fromkeys([*(url for url in self.order if url in known), *known]))
+        known = [*self.given, *members] if self.discovers else self.given
+        self._ranks = {url: self._ranks.get(url, 0) for url in known}
         self.primary = next((url for url in known if url in members and members[url] == status.get("primary")), None)
         return self.primary

@@ -16,8 +16,9 @@ from typing import Any
 from .._core.errors import Error, closed
 from .._core.retry import Failure, Kind, Retries
 from .._core.session import Command, Session
-from .._runtime.base import Runtime, Stopped
+from .._runtime.base import Runtime, Stopped, Waiter
 from .._runtime.waits import NoSlotError, Slots
+from .relay import Relay
 from .sessions import Sessions
 from .transport import Transport
 
@@ -53,9 +54,11 @@ class Commands:
         self._alone: set[Command] = set()
         self._waiting: deque[Command] = deque()
         self._lanes = [runtime.spawn(partial(self._serve, lane), after=math.inf) for lane in range(_LANES)]
-        self._busy: set[int] = set()
+        # The attempts in progress, by lane.
+        self._busy: dict[int, Retries] = {}
         # One lane at a time takes from `_waiting`.
         self._taking = Slots(runtime)
+        self._relay = Relay(runtime)
         self._opening = Slots(runtime)
         self._retried: set[_Flight] = set()
         # The request behind which commands wait. Their errors quote its failures.
@@ -106,15 +109,26 @@ class Commands:
 
     async def _enqueue(self, command: Command) -> None:
         waiter = self._runtime.waiter()
-        command.wake = waiter.wake
+        command.wake = partial(self._wake_thread, command, waiter) if self._runtime.blocks else waiter.wake
         self._waiting.append(command)
-        self._ring()
+        # Otherwise more callers are about to resume, and to call again.
+        if not self._relay.turns:
+            self._ring()
         await waiter.wait(command.deadline - time.monotonic())
+        if self._runtime.blocks:
+            self._relay.pass_on()
         if command.in_flight and not command.done:
             waiter = self._runtime.waiter()
             command.wake = waiter.wake
             if not command.done:
                 await waiter.wait(_GRACE)
+
+    def _wake_thread(self, command: Command, waiter: Waiter) -> None:
+        # Only a reply to a first attempt, because a lane runs the relay right after that.
+        if command.outcome is not None and command.retries in self._busy.copy().values():
+            self._relay.turns.append(waiter)
+        else:
+            waiter.wake()
 
     def _ring(self) -> None:
         """Wakes a free lane if commands wait. A busy one looks for them when it is done."""
@@ -130,11 +144,14 @@ class Commands:
             return math.inf
         failure = None
         try:
-            self._busy.add(lane)
+            self._busy[lane] = flight.retries
             self._ring()
             failure = await self._attempt(flight)
+            # Now, so that the callers' next batch acknowledges these replies.
+            flight.session.settle(flight.commands)
+            await self._relay.run()
         finally:
-            self._busy.discard(lane)
+            del self._busy[lane]
             if not failure:
                 flight.land()
         if failure:
@@ -155,7 +172,7 @@ class Commands:
                 return _Flight(session, commands, retries)
             else:
                 try:
-                    await self._open(self._waiting[-1].deadline)
+                    await self._open(max(command.deadline for command in self._waiting.copy()))
                 except Error as error:
                     while self._waiting:
                         self._waiting.popleft().finish(copy(error))

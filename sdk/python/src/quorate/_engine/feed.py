@@ -1,7 +1,6 @@
 """Hands the events of a stream to callers who may stop waiting at any time."""
 
 import math
-import time
 from collections import deque
 
 from .._core.errors import Error
@@ -18,7 +17,6 @@ class Feed:
     """A task reads the stream, and only on demand. So a caller who is interrupted loses nothing."""
 
     def __init__(self, engine: Engine, cursor: Cursor, timeout: float) -> None:
-        self._runtime = engine.runtime
         self._stream = Stream(engine, cursor, timeout)
         self._reader = engine.runtime.spawn(self._read, after=math.inf, is_long=True)
         self._changed = Flag(engine.runtime)
@@ -28,18 +26,17 @@ class Feed:
         self.items: deque[Event | str] = deque()
         self.is_closed = False
 
-    async def fill(self, timeout: float = math.inf) -> None:
-        """Waits until there are items, the watch is closed, or the time is over. It survives an error."""
-        deadline = time.monotonic() + timeout
+    async def fill(self) -> None:
+        """Waits until there are items, or the watch is closed. After an error, it can be called again."""
         while True:
             self._changed.clear()
-            if self.items or self.is_closed or (left := deadline - time.monotonic()) <= 0:
+            if self.items or self.is_closed:
                 return
             if error := self._error:
                 self._error = None
                 raise error
             self._reader.demand()
-            await self._changed.wait(min(left, _PATIENCE))
+            await self._changed.wait(_PATIENCE)
 
     async def close(self) -> None:
         self.stop()
@@ -54,8 +51,6 @@ class Feed:
         try:
             while not self.items and not self._error and not self.is_closed:
                 self.items.extend(await self._stream.read())
-                if self._runtime.lacks_threads:
-                    break  # This may be the caller's thread, which has a time limit.
         except Error as error:
             self._error = error
         if self.is_closed:

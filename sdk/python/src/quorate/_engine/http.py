@@ -122,7 +122,7 @@ class Http:
             return foreign(self._servers.cluster, theirs, maybe_applied=cluster is None)
         if not is_success:
             return judge(status, body)
-        if not theirs or request.is_stream or not isinstance(body, dict | list):
+        if not theirs or request.is_stream or not isinstance(body, (dict, list)):
             return Failure(Kind.STRANGER, "its answer is not that of a Quorate server", maybe_applied=True)
         return body
 

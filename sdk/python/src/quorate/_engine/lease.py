@@ -3,7 +3,7 @@
 import math
 from contextlib import suppress
 
-from .._core.errors import Error, NotAppliedError, OutcomeUnknownError
+from .._core.errors import Error, NotAppliedError, OutcomeUnknownError, closed
 from .._core.session import Command
 from .._core.timer import Timer, clock
 from .._runtime.base import Stopped, log
@@ -48,6 +48,8 @@ class Keeper:
             raise NotAppliedError("not applied: no lease was granted in time; call again", code=error.code) from error
         self.note_renewal(started)
         self._renewals = Renewals(self._engine, reply["lease"], self)
+        if self._engine.is_closing:
+            raise closed()
         return self._renewals.lease
 
     async def release(self, timeout: float) -> None:

@@ -76,7 +76,7 @@ class Member:
                     return self._job
             except Error as error:
                 if error.refusal == "unknown_member":
-                    self._drop()
+                    self._halt(forget=True)
                 elif error.refusal != "worker_exists" and not error._may_pass:
                     raise
                 await self._patience.pause(error)
@@ -122,7 +122,7 @@ class Member:
     async def leave(self) -> None:
         """Returns the current job to the queue. If this fails, the lease expires by itself."""
         member = self._id
-        self._drop()
+        self._halt(forget=True)
         if member is not None:
             if self._job and self._job._progress:
                 with suppress(Error):
@@ -146,16 +146,14 @@ class Member:
         self._note(joined, sent)
         return member
 
-    def _drop(self) -> None:
-        """Forgets the membership. `next` joins again."""
-        self._id = None
-        self._halt()
-
-    def _halt(self) -> None:
+    def _halt(self, *, forget: bool) -> None:
+        """Ends the job and the tasks. With `forget`, `next` joins again, on another thread perhaps at once."""
         if job := self._job:
             job._timer.end()
         for task in filter(None, (self._heartbeats, self._events)):
             task.cancel()
+        if forget:
+            self._id = None
         self._may_claim.set()
 
     async def _claim(self, member: int) -> Job | None:
@@ -206,9 +204,9 @@ class Member:
                 return 0
             if error.refusal != "unknown_member":
                 self._error = error
-                self._halt()
+                self._halt(forget=False)
             elif self._id == member:
-                self._drop()
+                self._halt(forget=True)
             return None
         # The event of a new job may have been missed.
         self._may_claim.set()

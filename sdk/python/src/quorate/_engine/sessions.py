@@ -35,6 +35,9 @@ class Sessions:
         # A retry may leave an unused session behind, which expires by itself.
         opened = await self._transport.call(self._open_request, deadline - time.monotonic(), retries)
         self._session = session = Session(opened["session"], opened["ttl_ms"] / 1000)
+        if self.is_closed:
+            await self.end(deadline - time.monotonic())
+            raise closed()
         self._runtime.spawn(partial(self._keep_alive, session), after=session.ttl / 3)
         await self._transport.know_members(deadline)
         return session

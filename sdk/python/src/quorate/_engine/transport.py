@@ -81,12 +81,15 @@ class Transport:
         poll, retries = Poll(request, time.monotonic(), slice), self.retries(is_poll=True)
         deadline = poll.until + timeout
         try:
+            if not self._is_following:
+                # The client learns the members after its first answer, and needs them if this server hangs.
+                poll.hurry()
             if slice <= SLICE:
                 self._polls.add(poll)
             while (now := time.monotonic()) < deadline:
                 answer = await self.attempt(poll.next(now, len(self._polls)), retries, deadline)
                 if isinstance(answer, Failure):
-                    poll.failed()
+                    poll.hurry()
                     if answer.awaits_token and time.monotonic() < poll.until:
                         await self._runtime.sleep(min(_TOKEN_PAUSE, timeout / 2))
                     elif not await self.pause(retries, answer, deadline):
@@ -162,7 +165,7 @@ class Transport:
             if self.servers.discovers or len(self.servers.order) > 1:
                 primary = self.servers.learn(await self.call(STATUS, _LOOK_LIMIT))
                 # Commands to the primary need no forwarding, but its address may be unreachable from here.
-                if primary and primary != self.servers.usable()[0]:
+                if primary and primary != self.servers.best():
                     self._probes.start(primary)
         except Error as error:
             log.debug("cannot fetch the members: %s", error)

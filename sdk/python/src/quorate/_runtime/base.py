@@ -1,6 +1,7 @@
 """What the engine needs from a runtime."""
 
 import logging
+import select
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine
 from typing import Any, Protocol
@@ -27,6 +28,15 @@ class SilenceError(WireError):
 
 def wire_error(error: OSError) -> WireError:
     return WireError("connection refused" if isinstance(error, ConnectionRefusedError) else str(error))
+
+
+def is_readable(descriptor: int) -> bool:
+    if not hasattr(select, "poll"):
+        return bool(select.select([descriptor], [], [], 0)[0])
+    # `select` fails for descriptors from 1,024.
+    poll = select.poll()
+    poll.register(descriptor, select.POLLIN)
+    return bool(poll.poll(0))
 
 
 class Waiter(Protocol):

@@ -8,25 +8,33 @@ from __future__ import annotations
 
 import os
 import socket
-import sys
 import threading
 import time
+import warnings
 import weakref
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from contextvars import ContextVar
 from typing import Any, TypeVar
 
-from .base import Endpoint, SilenceError, Stopped, WireError, wire_error
+from .base import Endpoint, SilenceError, Stopped, WireError, is_readable, wire_error
 
 T = TypeVar("T")
 
-# The longest uninterrupted wait for a lock, in seconds. On Windows, Ctrl-C does not end such a wait.
-_TICK = 0.1 if sys.platform == "win32" else 1
+# The longest uninterrupted wait of the main thread, in seconds. A signal does not end a wait on Windows, nor
+# anywhere if it arrives just before the wait.
+_SIGNAL_TICK = 0.1
+# The same for a greenlet's lock, which a fork or another thread cannot release.
+_TICK = 1
 _GREEN_POLL = 0.005
 # Sockets reject a timeout of many days.
 _TIMEOUT_MAX = 24 * 3600
 _READ_BYTES = 1 << 16
+
+# Ctrl-C can arrive between the call of a coroutine and its `await`. mypy finds the awaits that are missing.
+warnings.filterwarnings(
+    "ignore", "coroutine .* was never awaited", RuntimeWarning, r"quorate\._(engine|runtime|bridge)"
+)
 
 
 def drive(work: Coroutine[Any, Any, T]) -> T:
@@ -42,9 +50,13 @@ def drive(work: Coroutine[Any, Any, T]) -> T:
     raise AssertionError("the engine has awaited something other than its runtime")
 
 
-def is_green() -> bool:
-    """Whether gevent or eventlet has patched the sockets."""
-    return socket.socket.__module__.startswith(("gevent", "eventlet"))
+def green_thread() -> int | None:
+    """If gevent or eventlet has patched the sockets, the id of the real thread. Theirs work only on that."""
+    return threading.get_native_id() if socket.socket.__module__.startswith(("gevent", "eventlet")) else None
+
+
+def _handles_signals() -> bool:
+    return threading.get_ident() == threading.main_thread().ident
 
 
 class Scope:
@@ -103,14 +115,19 @@ class RootScope(Scope):
 
 
 class BlockingWaiter:
-    __slots__ = ("_lock", "_root")
+    __slots__ = ("_home", "_is_woken", "_lock", "_root")
 
     def __init__(self, root: RootScope) -> None:
         self._root = root
+        self._home = green_thread()
+        self._is_woken = False
         self._lock = threading.Lock()
         self._lock.acquire()
 
     def wake(self) -> None:
+        self._is_woken = True
+        if self._home and self._home != green_thread() and type(self._lock).__module__.startswith("eventlet"):
+            return  # Its locks do not work across threads.
         try:
             self._lock.release()
         except RuntimeError:
@@ -120,14 +137,13 @@ class BlockingWaiter:
         self._root.block(self.wake, self._wait, time.monotonic() + timeout)
 
     def _wait(self, deadline: float) -> None:
-        is_woken = False
-        while not is_woken and (left := deadline - time.monotonic()) > 0:
-            if is_green() and type(self._lock).__module__ == "_thread":
+        tick = _SIGNAL_TICK
+        while not self._is_woken and (left := deadline - time.monotonic()) > 0:
+            if self._home and type(self._lock).__module__ == "_thread":
                 # After `patch_all(thread=False)`, a wait for the lock would stop all greenlets.
                 time.sleep(min(left, _GREEN_POLL))
-                is_woken = self._lock.acquire(blocking=False)
-            else:
-                is_woken = self._lock.acquire(timeout=min(left, _TICK))
+            elif not self._lock.acquire(timeout=min(left, tick)) and not _handles_signals():
+                tick = _TICK
             self._root.check(task_scope.get() or self._root)
 
 
@@ -140,6 +156,7 @@ class BlockingSocket:
     def __init__(self, root: RootScope) -> None:
         self._root = root
         self._socket: socket.socket | None = None
+        self._home = green_thread()
         self._closing = threading.RLock()
         self._is_busy = False
         self._is_closed = False
@@ -153,31 +170,59 @@ class BlockingSocket:
             if error.errno is None:
                 raise
             raise wire_error(error) from None
-        self._root.block(self.close, self._do, "connect", endpoint[1], timeout)
+        first = timeout if self._home or not _handles_signals() else min(timeout, _SIGNAL_TICK)
+        try:
+            self._root.block(self.close, self._do, "connect", endpoint[1], first)
+        except SilenceError:
+            if first == timeout:
+                raise
+            # The connect goes on, and a write waits for it.
+            self._root.block(self.close, self._repeat, "send", b"", timeout - first)
 
     async def send(self, data: bytes, timeout: float) -> None:
-        self._root.block(self.close, self._do, "sendall", data, timeout)
+        self._root.check(task_scope.get() or self._root)
+        try:
+            # Nearly every request fits into the kernel's buffer, and a timeout costs two system calls.
+            sent = self._do("send", data, 0)
+        except SilenceError:
+            sent = 0
+        if sent < len(data):
+            self._root.block(self.close, self._do, "sendall", memoryview(data)[sent:], timeout)
 
     async def receive(self, timeout: float) -> bytes:
-        try:
-            data: bytes = self._root.block(self.close, self._do, "recv", _READ_BYTES, timeout)
-        except SilenceError:
-            # The process itself may have been stalled.
-            data = self._do("recv", _READ_BYTES, 0)
+        data: bytes = self._root.block(self.close, self._repeat, "recv", _READ_BYTES, timeout)
         return data
 
     def is_quiet(self) -> bool:
+        if self._home != green_thread():
+            return False
+        if self._home is None and self._socket:
+            return (descriptor := self._socket.fileno()) >= 0 and not is_readable(descriptor)
+        # eventlet removes `poll`, and that of gevent is slow.
         try:
             self._do("recv", 1, 0)
         except WireError as error:
             return isinstance(error, SilenceError)
         return False
 
+    def _repeat(self, method: str, argument: object, timeout: float) -> Any:
+        """Waits in ticks. The last try comes after the timeout, because the process may have been stalled."""
+        deadline, tick = time.monotonic() + timeout, _SIGNAL_TICK
+        while True:
+            try:
+                return self._do(method, argument, min(timeout, tick))
+            except SilenceError:
+                if timeout <= 0:
+                    raise
+            timeout = deadline - time.monotonic()
+            tick = _SIGNAL_TICK if _handles_signals() else timeout
+
     def _do(self, method: str, argument: object, timeout: float) -> Any:
         try:
             self._is_busy = True
             if self._socket and not self._is_closed:
-                self._socket.settimeout(min(timeout, _TIMEOUT_MAX) if timeout > 0 else 0)
+                if timeout != self._socket.gettimeout():
+                    self._socket.settimeout(min(timeout, _TIMEOUT_MAX) if timeout > 0 else 0)
                 result = getattr(self._socket, method)(argument)
                 if not self._is_closed:
                     return result
@@ -213,4 +258,4 @@ class BlockingSocket:
 def _is_from_socket(error: OSError) -> bool:
     """Tells a socket's timeout from the TimeoutError that a program raises in its handler of SIGALRM."""
     has_no_deeper_frame = error.__traceback__ is not None and error.__traceback__.tb_next is None
-    return error.args == ("timed out",) and (has_no_deeper_frame or is_green())
+    return error.args == ("timed out",) and (has_no_deeper_frame or green_thread() is not None)

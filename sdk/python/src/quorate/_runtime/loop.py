@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import math
-import select
 import socket
-from collections.abc import AsyncGenerator, Coroutine
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine
 from typing import Any, cast
 
-from .base import Endpoint, Runtime, SilenceError, Step, Stopped, Task, WireError, wire_error
+from .base import Endpoint, Runtime, SilenceError, Step, Stopped, Task, WireError, is_readable, wire_error
 
 # Waits that end in the same tick share a timer, because one for each would cost as much as a command.
 _TICK = 0.01
@@ -18,7 +17,10 @@ _BUFFER_BYTES = 1 << 18
 
 
 class LoopRuntime(Runtime):
-    def __init__(self) -> None:
+    def __init__(self, at_end: Callable[[], Awaitable[None]]) -> None:
+        """`at_end` runs when the loop is about to end, and has to close this runtime."""
+        self._at_end = at_end
+        self._is_guarded = False
         self.loop = asyncio.get_running_loop()
         self._tasks: set[asyncio.Task[None]] = set()
         self.sockets: set[_Socket] = set()
@@ -48,10 +50,12 @@ class LoopRuntime(Runtime):
     def woken_after(self, timeout: float) -> set[_Waiter]:
         if timeout == math.inf:
             return self._waiters[timeout]
-        tick = (self.loop.time() + timeout) // _TICK + 1
+        # Long waits have longer ticks, or a busy client would pile up timers.
+        length = _TICK * (1 << int(max(timeout, 0) / 10).bit_length())
+        tick = ((self.loop.time() + timeout) // length + 1) * length
         if tick not in self._waiters:
             self._waiters[tick] = set()
-            self.loop.call_at(tick * _TICK, _wake, self._waiters, tick)
+            self.loop.call_at(tick, _wake, self._waiters, tick)
         return self._waiters[tick]
 
     async def close_with_loop(self) -> None:
@@ -62,17 +66,17 @@ class LoopRuntime(Runtime):
                 yield
             finally:
                 self._guard = None
-                await self.close()
+                if not self.is_closed:
+                    await self._at_end()
 
-        if self._guard is None:
-            self._guard = guard()
+        if not self._is_guarded:
+            self._is_guarded, self._guard = True, guard()
             await anext(self._guard)
 
     async def close(self) -> None:
+        self.is_closed = True
         if self._guard:
             await self._guard.aclose()
-            return
-        self.is_closed = True
         for tick in list(self._waiters):
             _wake(self._waiters, tick)
         for each in list(self.sockets):
@@ -227,19 +231,10 @@ class _Socket(asyncio.Protocol):
         if self._received or self._has_ended or not self._transport or self._transport.get_write_buffer_size():
             return False
         # The loop may not have run since the server closed the connection.
-        return not _is_readable(self._transport.get_extra_info("socket").fileno())
+        return not is_readable(self._transport.get_extra_info("socket").fileno())
 
     def close(self) -> None:
         self._runtime.sockets.discard(self)
         self._end(WireError("the client has left this connection"))
         if self._transport:
             self._transport.abort()
-
-
-def _is_readable(descriptor: int) -> bool:
-    if not hasattr(select, "poll"):
-        return bool(select.select([descriptor], [], [], 0)[0])
-    # `select` fails for descriptors from 1,024.
-    poll = select.poll()
-    poll.register(descriptor, select.POLLIN)
-    return bool(poll.poll(0))

@@ -9,6 +9,7 @@ from __future__ import annotations
 import heapq
 import itertools
 import math
+import os
 import threading
 import time
 from collections import deque
@@ -18,7 +19,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from .base import Runtime, Step, Stopped, Task, log
-from .blocking import BlockingSocket, BlockingWaiter, RootScope, Scope, drive, task_scope
+from .blocking import BlockingSocket, BlockingWaiter, RootScope, Scope, drive, green_thread, task_scope
 from .waits import Flag
 
 # The seconds after which a pooled thread without work ends.
@@ -42,6 +43,7 @@ class ThreadRuntime(Runtime):
 
     def __init__(self) -> None:
         self.root = RootScope()
+        self._home = green_thread()
         self._threads: set[threading.Thread] = set()
         self._scheduler: dict[None, threading.Thread] = {}
         self._inbox: deque[_Entry] = deque()
@@ -64,6 +66,8 @@ class ThreadRuntime(Runtime):
     async def close(self) -> None:
         self.is_closed = True
         self.root.stop()
+        if self._home != green_thread():
+            return  # Greenlets of another thread may not run for a long time.
         deadline = time.monotonic() + _JOIN_LIMIT
         for thread in self._threads.copy():
             # It may be this thread, or one that has not started yet.
@@ -88,6 +92,9 @@ class ThreadRuntime(Runtime):
             with suppress(Stopped):
                 drive(work())
                 self._threads.discard(thread)
+            if self.root.pid != os.getpid():
+                # A greenlet that has survived a fork. `threading` has forgotten it, and would fail at its end.
+                threading.Event().wait()
 
         thread = threading.Thread(target=run, name="quorate", daemon=True)
         self._threads.add(thread)
