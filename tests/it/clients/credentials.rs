@@ -101,13 +101,7 @@ async fn a_refused_certificate_makes_a_client_read_the_ca_file_again() {
         cluster.server_mut("S1").env.push(("AHEAD_SECS".to_owned(), (120 * round).to_string()));
         cluster.kill9("S1");
         cluster.restart("S1").await;
-        cluster
-            .until("the rotation is finished", async || {
-                // An attempt that has timed out may have finished it.
-                let run = cluster.cli("cluster ca rotate --finish").await;
-                ensure(run.code == 0 || run.stderr.contains("not being replaced"), run)
-            })
-            .await;
+        cluster.soon("cluster ca rotate --finish").await;
         // Neither an open connection nor a resumed TLS session needs the CA.
         cluster.kill9("S1");
         cluster.restart("S1").await;
