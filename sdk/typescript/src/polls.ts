@@ -80,7 +80,8 @@ export class Polls {
     }
 
     async #slice<T>(path: string, sliceMs: number, patience: Patience): Promise<Slice<T>> {
-        const end = performance.now() + sliceMs;
+        // A new client must learn of other servers before it waits at this one.
+        const end = performance.now() + (this.#transport.hasReply ? sliceMs : 0);
         // Probes find a hung server before a long slice does.
         const probeMs = sliceMs > 1.5 * SLICE_MS ? PROBE_EVERY_MS : 0;
         let due = end;

@@ -22,6 +22,7 @@ export class Transport {
     /** Whether the client moves to the primary, whose commands need no forwarding. */
     seeksPrimary = true;
     isClosed = false;
+    #hasReply = false;
     #look: Promise<void> | undefined;
     #lookedAt = -Infinity;
     #lookEveryMs = LOOK_EVERY_MS.usual;
@@ -33,6 +34,11 @@ export class Transport {
         readonly servers: Servers,
     ) {}
 
+    /** Whether a request has had its reply. That starts the first look at the members. */
+    get hasReply(): boolean {
+        return this.#hasReply;
+    }
+
     /** Sends a request that is the same for each attempt, and returns its JSON. */
     json<T>(request: HttpRequest, call: Omit<Call<T>, "attempt">): Promise<T> {
         return this.send({ ...call, attempt: (server, limit) => this.http.json<T>(server, request, limit) });
@@ -41,7 +47,9 @@ export class Transport {
     async send<T>(call: Call<T>): Promise<T> {
         const retries = new Retries(this.servers, call);
         try {
-            return await retries.run();
+            const reply = await retries.run();
+            this.#hasReply = true;
+            return reply;
         } finally {
             if (retries.hasMoved) this.#lookEveryMs = LOOK_EVERY_MS.urgent;
             if (this.http.hasConnected) this.refresh();

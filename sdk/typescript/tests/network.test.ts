@@ -149,13 +149,22 @@ test.each(POLLS)("a %s leaves a server that hangs behind a balancer", async (_, 
 
 test("a long poll gets its final answer over a slow link", async () => {
     const { client } = stub((seen) => later(seen, 1_500, () => reply({})));
-    expect(await timed(client.longPoll("locks", "leader"))).toBeLessThan(4_000);
+    expect(await timed(client.longPoll("locks", "leader"))).toBeLessThan(6_000);
+});
+
+test("a long poll that is the first call learns the members before it waits", async () => {
+    const hangsAt = performance.now() + 500;
+    const { client } = stub((seen) =>
+        seen.server === A && performance.now() + waitOf(seen) > hangsAt ? hang(seen) : reply(MEMBERS),
+    );
+    expect(await timed(client.longPoll("locks", "leader"))).toBeLessThan(3_000);
 });
 
 test("many long polls have longer slices, and still leave a server that hangs", async () => {
     using random = vi.spyOn(Math, "random");
     random.mockReturnValue(1);
     const { client, to } = stub((seen) => (seen.server === A ? hang(seen) : undefined), [A, B]);
+    await end(client.request("GET", "/", { server: B }));
     client.prefer(A);
     const polls = Promise.all(Array.from({ length: 120 }, () => client.longPoll("locks", "leader")));
     expect(await timed(polls)).toBeLessThan(3_000);
