@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import json
+import random
 import sys
 import time
 
@@ -138,7 +139,7 @@ class Driver:
         self.closed.append((client, events, lock))
 
     async def cancel_reads(self, count):
-        await asyncio.gather(*(cancel(1.3 ** (n % 20), self.client.counter(self.name).get) for n in range(count)))
+        await asyncio.gather(*(cancel(random.uniform(0, 100), self.client.counter(self.name).get) for _ in range(count)))
 
     async def cancel_waits(self, after_ms):
         for kind in ("lock", "leader", "watch"):
