@@ -32,6 +32,8 @@ pub const NODE: &str = "quorate-node";
 /// `Quorate-Standing`: whether a server is still a member, as a
 /// [`Standing`](crate::view::Standing).
 pub const STANDING: &str = "quorate-standing";
+/// `Quorate-Leads`: the Raft term in which a server is the primary. Other servers omit it.
+pub const LEADS: &str = "quorate-leads";
 /// `Quorate-Text`: the `HOST:PORT` of a server's text port, if it has one.
 pub const TEXT: &str = "quorate-text";
 /// `Quorate-Redis`: in the answer to `GET /readyz`, the `IP:PORT` on which a server's Redis port

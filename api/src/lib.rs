@@ -30,6 +30,7 @@ pub mod batch;
 pub mod checkup;
 pub mod cluster;
 pub mod copies;
+pub mod deaths;
 pub mod dev;
 pub mod doctor;
 pub mod events;

@@ -54,6 +54,8 @@ pub mod cluster {
     pub const BACKUPS: &str = "/v1/cluster/backups";
     /// Measures a server's disk and connections.
     pub const CHECKUP: &str = "/v1/cluster/checkup";
+    /// Reports that the process of a primary has ended.
+    pub const DEATHS: &str = "/v1/cluster/deaths";
     /// Kills, pauses, resumes or starts a process of a `quorate dev` cluster.
     pub const DEV: &str = "/v1/cluster/dev";
     /// The findings of `quorate doctor`.

@@ -14,6 +14,7 @@ use crate::backup::{BackupStatus, CreateBackup, Created};
 use crate::batch::Outcome;
 use crate::checkup;
 use crate::cluster::{ClusterStatus, Snapshot};
+use crate::deaths::{DeathNotice, Succession};
 use crate::dev::DevRequest;
 use crate::events::ClusterEvents;
 use crate::headers::PROBLEM_JSON;
@@ -149,6 +150,7 @@ fn check_response(exchange: &Exchange<'_>) {
         (JSON, _, ["cluster"]) => unchanged::<ClusterStatus>(body),
         (JSON, _, ["cluster", "settings"]) => unchanged::<Settings>(body),
         (JSON, _, ["cluster", "nodes"]) => unchanged::<Nodes>(body),
+        (JSON, _, ["cluster", "deaths"]) => unchanged::<Succession>(body),
         (JSON, _, ["cluster", "snapshot"]) => unchanged::<Snapshot>(body),
         (JSON, _, ["cluster", "members" | "transfer"]) => unchanged::<Members>(body),
         (JSON, _, ["cluster", "tokens"]) if exchange.request.starts_with("GET") => unchanged::<Tokens>(body),
@@ -193,6 +195,7 @@ fn check_request(exchange: &Exchange<'_>) {
         ["cluster", "settings"] => unchanged::<SettingsChange>(body),
         ["cluster", "members"] => unchanged::<MembersChange>(body),
         ["cluster", "nodes"] => unchanged::<Publish>(body),
+        ["cluster", "deaths"] => unchanged::<DeathNotice>(body),
         ["cluster", "transfer"] => unchanged::<Transfer>(body),
         ["cluster", "tokens"] => unchanged::<TokenChange>(body),
         ["cluster", "sessions"] => unchanged::<CloseSessions>(body),

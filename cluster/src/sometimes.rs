@@ -23,6 +23,8 @@ quorate_machine::marks! {
     // Leadership.
     TRANSFER: "a primary begins to transfer leadership",
     TRANSFER_FAILS: "a primary steps down because its successor did not take over",
+    SUCCESSION: "a voter stands for election because a detector reports the primary's death",
+    LATE_NOTICE: "a server ignores the notice of a death in another term",
     HUNG_SYNC_PROBED: "a primary with a hung sync probes the other disks",
     HUNG_SYNC_LEFT: "a primary hands over because its sync hangs",
     HUNG_FLUSH_LEFT: "a primary hands over because its flush hangs",

@@ -163,6 +163,8 @@ pub enum Request {
     Events(Option<Cursor>),
     /// Asks for the room on the receiver's disk. An older build rejects this as malformed.
     Room,
+    /// Asks how well the receiver could succeed a dead primary. An older build rejects this as malformed.
+    Candidacy,
 }
 
 /// The reply to a [`Request`].
@@ -246,6 +248,17 @@ pub enum Reply {
     Events(EventPage),
     /// The reply to `Room`.
     Room(Room),
+    /// The reply to `Candidacy`.
+    Candidacy(Candidacy),
+}
+
+/// What decides which voter succeeds a dead primary.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Candidacy {
+    /// The last entry of its log.
+    pub last_log_id: Option<LogId>,
+    /// False if its disk hangs or is full, if it is stuck or stopping, or if its state differs.
+    pub is_fit: bool,
 }
 
 /// The room on a server's disk.

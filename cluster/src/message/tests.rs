@@ -129,6 +129,7 @@ fn requests() -> Vec<Request> {
         Request::Script { stamp: Stamp::default(), unused: "counter".to_owned(), body: vec![1, 2].into() },
         Request::Events(Some(cursor())),
         Request::Room,
+        Request::Candidacy,
     ]
 }
 
@@ -214,6 +215,7 @@ fn replies() -> Vec<Reply> {
         Reply::ReadIndexAt { log_id: Some(log_id(2, 7)), uptime: 9 },
         Reply::Events(EventPage { events: vec![event()], cursor: cursor() }),
         Reply::Room(Room { free: 2, reserve: 1, volume: Some("a".to_owned()) }),
+        Reply::Candidacy(Candidacy { last_log_id: Some(log_id(2, 7)), is_fit: true }),
     ]
 }
 

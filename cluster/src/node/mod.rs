@@ -56,12 +56,13 @@ use tokio::time::Instant;
 use self::consensus::fencing::Fencing;
 use self::consensus::follower::Follower;
 use self::consensus::leadership::Leadership;
+use self::consensus::succession::Succession;
 use self::directory::file_watch::FileWatch;
 pub use self::directory::join::{JoinError, parse_cluster_id};
 pub use self::directory::open::StartError;
 use self::events::file::EventFile;
 use self::events::journal::Journal;
-use self::events::primary::Elections;
+use self::events::primary::{Elections, Handover};
 use self::maintenance::checkpoints::Checkpoints;
 use self::membership::joins::Joins;
 use self::membership::operations::Membership;
@@ -126,6 +127,7 @@ struct Parts {
     follower: Follower,
     mode: Arc<Mode>,
     leadership: Arc<Leadership>,
+    succession: Succession,
     joins: Arc<Joins>,
     membership: Membership,
     checkpoints: Arc<Checkpoints>,
@@ -432,6 +434,22 @@ impl Node {
     /// Returns whether this server is the primary and has a majority.
     pub fn is_primary(&self) -> bool {
         self.parts.core.working_leader() == Some(self.node_id())
+    }
+
+    /// The term in which this server leads, even if it has lost its majority.
+    pub fn leading_term(&self) -> Option<u64> {
+        self.parts.core.leading_term()
+    }
+
+    /// Handles the notice that the process of `dead`, the primary of `term`, has ended. Returns whether
+    /// this server stands for election. If that process still runs, its lease reads can be stale.
+    ///
+    /// # Errors
+    /// If this server has failed.
+    pub async fn succeed(&self, dead: NodeId, term: u64) -> Result<bool> {
+        let Some(transfer) = self.parts.succession.claim(dead, term).await else { return Ok(false) };
+        self.parts.elections.note_transfer(Handover::Death(dead), &transfer);
+        Ok(self.parts.follower.take_over(transfer.into()).await?.is_ok())
     }
 
     /// Waits until this server leads in a term after `term`, and returns that term. The simulator

@@ -10,6 +10,7 @@ use quorate_storage::standby;
 use tokio::time::Instant;
 
 use super::Node;
+use super::events::primary::Handover;
 use crate::error::{Code, NodeError};
 use crate::message::raft::{Append, AppendReply};
 use crate::message::{Hello, Reply, Request};
@@ -61,13 +62,14 @@ impl PeerHandler {
             }
             Request::TransferLeader(request) => {
                 parts.senders.check(from, &request.from)?;
-                parts.elections.note_transfer(from, &request);
+                parts.elections.note_transfer(Handover::By(from), &request);
                 parts
                     .follower
                     .take_over(request.into())
                     .await
                     .map(|reply| Reply::TransferLeader(reply.into()))
             }
+            Request::Candidacy => parts.succession.candidacy().await.map(Reply::Candidacy),
             Request::Offer(bytes) => parts.follower.check_offer(bytes).map(|()| Reply::Offer),
             Request::Snapshot(chunk) => {
                 parts.senders.check_snapshot(from, &chunk.vote)?;
@@ -216,6 +218,7 @@ fn is_urgent(request: &Request) -> bool {
             | Request::Vote(_)
             | Request::PreVote(_)
             | Request::TransferLeader(_)
+            | Request::Candidacy
             | Request::Hello(_)
             | Request::Clock
     )

@@ -17,6 +17,7 @@ use super::consensus::follower::Follower;
 use super::consensus::hung_disk::HungDisk;
 use super::consensus::leadership::{self, Leadership};
 use super::consensus::low_disk::LowDisk;
+use super::consensus::succession::Succession;
 use super::consensus::{closed_port, watchdog};
 use super::directory::file_watch::{self, FileWatch};
 use super::directory::join::parse_cluster_id;
@@ -154,6 +155,12 @@ impl Node {
         ));
         let follower =
             Follower::new(core.clone(), lifecycle.clone(), state.clone(), admission.clone(), fencing.clone());
+        let succession = Succession {
+            core: core.clone(),
+            lifecycle: lifecycle.clone(),
+            lanes: lanes.clone(),
+            admission: admission.clone(),
+        };
         // The mode must be known before the node serves clients.
         let mode = Mode::new(core.clone(), lifecycle.clone(), state.clone());
         let mode = Arc::new(mode.map_err(StartError::Settings)?);
@@ -220,6 +227,7 @@ impl Node {
                 follower,
                 mode,
                 leadership,
+                succession,
                 joins,
                 membership,
                 checkpoints,

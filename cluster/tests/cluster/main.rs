@@ -10,6 +10,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
+mod succession;
 mod support;
 
 mod absences;

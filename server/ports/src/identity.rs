@@ -96,6 +96,8 @@ pub struct ServerIdentity {
     pub incarnation: u64,
     /// The replica that it holds. `None` while the server starts, and from older builds.
     pub replica: Option<Replica>,
+    /// The Raft term in which it is the primary. `None` for a follower, and from older builds.
+    pub leads: Option<u64>,
 }
 
 impl ServerIdentity {
@@ -114,10 +116,8 @@ impl ServerIdentity {
                 (headers::STANDING, replica.standing.as_str().to_owned()),
             ])
         });
-        match replica {
-            Some(replica) => (AppendHeaders(process), replica, "ok\n").into_response(),
-            None => (AppendHeaders(process), "ok\n").into_response(),
-        }
+        let leads = AppendHeaders(self.leads.map(|term| (headers::LEADS, term)));
+        (AppendHeaders(process), replica, leads, "ok\n").into_response()
     }
 
     /// Reads the headers of a response. Returns `None` if it does not come from a server.
@@ -135,6 +135,7 @@ impl ServerIdentity {
             pid: text(headers::PID)?.parse().ok()?,
             incarnation: text(headers::INCARNATION)?.parse().ok()?,
             replica: replica(),
+            leads: text(headers::LEADS).and_then(|term| term.parse().ok()),
         })
     }
 }

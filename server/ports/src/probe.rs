@@ -128,8 +128,8 @@ mod tests {
     #[test]
     fn the_headers_of_a_server_identify_it() {
         let replica = Some(Replica { node_id: 4, cluster_id: "c0".to_owned(), standing: Standing::Removed });
-        for replica in [None, replica] {
-            let says = ServerIdentity { name: "S1".to_owned(), pid: 7, incarnation: 9, replica };
+        for (replica, leads) in [(None, None), (replica, Some(3))] {
+            let says = ServerIdentity { name: "S1".to_owned(), pid: 7, incarnation: 9, replica, leads };
             let answer = says.clone().alive();
             assert_eq!(ServerIdentity::read(answer.headers()), Some(says));
             let responder = Responder::read(answer.headers());

@@ -395,7 +395,7 @@ pub(super) async fn snapshot(State(app): Shared, body: Body) -> Answer {
 pub(super) async fn healthz(State(app): Shared, uri: Uri) -> Response {
     let standing = if app.node.is_removed() { Standing::Removed } else { Standing::Member };
     let (node_id, cluster_id) = (app.node.node_id(), app.node.cluster_id().to_owned());
-    app.options.alive(&uri, Some(Replica { node_id, cluster_id, standing }))
+    app.options.alive(&uri, Some(Replica { node_id, cluster_id, standing }), app.node.leading_term())
 }
 
 /// `GET /readyz`: the server has caught up and knows a primary. The other servers learn its Redis

@@ -126,7 +126,7 @@ impl HttpOptions {
     /// Answers `GET /healthz`. The response identifies the process, and its replica once that is
     /// known. Detectors add their name and the heartbeat's number to the URL, for the transcript.
     /// Other parameters are ignored: a probe must not take a running server for dead.
-    fn alive(&self, uri: &Uri, replica: Option<Replica>) -> Response {
+    fn alive(&self, uri: &Uri, replica: Option<Replica>, leads: Option<u64>) -> Response {
         if self.transcript.on
             && let Ok(Heartbeat { from, number }) = input::params(uri)
             && valid_name(&from)
@@ -135,7 +135,7 @@ impl HttpOptions {
         }
         let (name, pid, incarnation) = (self.name.clone(), self.pid, self.incarnation);
         let text = AppendHeaders(self.text.clone().map(|address| (headers::TEXT, address)));
-        (text, ServerIdentity { name, pid, incarnation, replica }.alive()).into_response()
+        (text, ServerIdentity { name, pid, incarnation, replica, leads }.alive()).into_response()
     }
 }
 

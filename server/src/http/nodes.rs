@@ -1,16 +1,18 @@
-//! Lists the members with the addresses of their detectors, and stores those of this server's node.
+//! Answers the detectors: lists and stores their addresses, and takes their notices of deaths.
 
 use std::collections::BTreeMap;
 
 use axum::body::Body;
-use axum::extract::State;
+use axum::extract::{Extension, State};
+use quorate_api::deaths::{DeathNotice, Succession};
 use quorate_api::nodes::{Detectors, Node, Nodes, Publish};
 use quorate_api::problem::code;
 use quorate_machine::delta::SYSTEM_SERVICE;
 use quorate_machine::detectors::{Addresses, MAX_URL_BYTES, Update};
 use quorate_machine::{SystemCommand, secrets};
-use quorate_ports::ErrorResponse;
+use quorate_ports::{Caller, ErrorResponse};
 use quorate_service::codec;
+use quorate_tls::Role;
 use reqwest::Url;
 
 use super::cluster::parse;
@@ -66,6 +68,20 @@ pub(super) async fn publish(State(app): Shared, body: Body) -> Answer {
         let _ = catch_up(&app.pipeline).await;
     }
     to_json(&nodes(&app)?)
+}
+
+/// `POST /v1/cluster/deaths`
+pub(super) async fn death(State(app): Shared, Extension(caller): Extension<Caller>, body: Body) -> Answer {
+    let DeathNotice { node_id, term, .. } = parse(&app, body).await?;
+    let is_its_detector = matches!(&caller, Caller::Member(sender) if sender.node_id == node_id && sender.role != Role::Administrator);
+    if app.pipeline.is_secured() && !is_its_detector {
+        let text = "only a server's own detector may report its death, with its certificate: nothing was done. \
+                    To choose another primary, run `quorate cluster transfer`";
+        return Err(ErrorResponse::new(403, code::FORBIDDEN, text));
+    }
+    let mut succession = Succession::default();
+    succession.stands = app.node.succeed(node_id, term).await?;
+    to_json(&succession)
 }
 
 /// Checks the URL in a field. Other nodes send requests to it, and write it to their logs.

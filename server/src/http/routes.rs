@@ -13,6 +13,7 @@ use quorate_api::authority::{AuthorityChange, AuthorityChanged};
 use quorate_api::backup::{BackupStatus, CreateBackup, Created};
 use quorate_api::checkup::Report;
 use quorate_api::cluster::{DetailedStatus, Snapshot};
+use quorate_api::deaths::{DeathNotice, Succession};
 use quorate_api::dev::{DevDone, DevRequest};
 use quorate_api::doctor::Findings;
 use quorate_api::events::{ClusterEvents, EventsQuery};
@@ -120,7 +121,7 @@ fn status_routes() -> Vec<Route> {
         route(GET, paths::HEALTH, Needs::Nothing, Refuses::Nothing, cluster::healthz).about(
             "checkHealth",
             "Answers 200 while the process is alive. A server with a text port names its address in the header \
-             `Quorate-Text`.",
+             `Quorate-Text`, and the primary its Raft term in `Quorate-Leads`.",
         ),
         route(GET, paths::READY, Needs::Nothing, Refuses::Nothing, cluster::readyz).about(
             "checkReadiness",
@@ -237,6 +238,15 @@ fn admin_routes() -> Vec<Route> {
             )
             .body::<Publish>()
             .returns::<Nodes>(),
+        route(POST, paths::cluster::DEATHS, ADMIN, Refuses::Both, nodes::death)
+            .about(
+                "reportDeath",
+                "Starts a failover, because the primary's process has ended. Its local fault detector sends this \
+                 to all servers. In a secured cluster, it needs that server's certificate, and any token gets 403.",
+            )
+            .guide("operations/detectors.md#failover")
+            .body::<DeathNotice>()
+            .returns::<Succession>(),
         route(POST, paths::cluster::SETTINGS, ADMIN, Refuses::Params, cluster::settings)
             .about(
                 "changeSettings",

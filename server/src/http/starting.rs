@@ -89,7 +89,7 @@ pub(crate) fn open_keyring(medium: &Medium, dir: &Path) -> Result<Option<Keyring
 
 fn respond(request: &Request<Body>, doing: &str, options: &HttpOptions) -> Response {
     if request.uri().path() == paths::HEALTH {
-        return options.alive(request.uri(), None);
+        return options.alive(request.uri(), None, None);
     }
     if let Some(file) = page::respond(request, &options.dashboard.origins) {
         // The members are not known yet, so this page's policy would not let it follow a failover.

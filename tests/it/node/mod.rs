@@ -2,6 +2,7 @@
 
 mod admin;
 mod diagnosis;
+mod failover;
 mod migration;
 mod repair;
 mod start;

@@ -6,6 +6,7 @@
 //! | `snapshot_receiver` | receives a snapshot in chunks | – |
 //! | `fencing` | stops servers that lost entries which they had acknowledged | the fence file |
 //! | `leadership` | transfers leadership | – |
+//! | `succession` | replaces a primary whose detector reports its death | – |
 //! | `low_disk` | learns which voters are short of disk space; moves leadership to one with room | – |
 //! | `hung_disk` | moves leadership away from a primary that cannot write | – |
 //! | `closed_port` | moves leadership away from a primary to which the others cannot connect | – |
@@ -20,4 +21,5 @@ pub(super) mod hung_disk;
 pub(super) mod leadership;
 pub(super) mod low_disk;
 pub(super) mod snapshot_receiver;
+pub(super) mod succession;
 pub(super) mod watchdog;

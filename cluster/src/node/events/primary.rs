@@ -24,6 +24,15 @@ struct Primary {
     term: u64,
 }
 
+/// Why an election takes the path of a transfer.
+#[derive(Clone, Copy)]
+pub(crate) enum Handover {
+    /// This primary has asked for it.
+    By(NodeId),
+    /// The detector of this primary has reported its death.
+    Death(NodeId),
+}
+
 /// An election that this server has noticed.
 struct Election {
     time: Millis,
@@ -36,8 +45,8 @@ struct Election {
 /// The part that records what happens to the leadership.
 pub(crate) struct Elections {
     journal: Arc<Journal>,
-    /// The last transfer that a primary has announced: who hands over, and who is to lead then.
-    transfer: Mutex<Option<(NodeId, Primary)>>,
+    /// The reason for the last transfer, and who is to lead then.
+    transfer: Mutex<Option<(Handover, Primary)>>,
 }
 
 fn term_subject(term: u64) -> String {
@@ -50,12 +59,12 @@ impl Elections {
     }
 
     /// Remembers a transfer as the possible cause of the next election.
-    pub(crate) fn note_transfer(&self, from: NodeId, transfer: &Transfer) {
+    pub(crate) fn note_transfer(&self, handover: Handover, transfer: &Transfer) {
         let term = transfer.from.leader_id.term.saturating_add(1);
-        *self.transfer() = Some((from, Primary { id: transfer.to, term }));
+        *self.transfer() = Some((handover, Primary { id: transfer.to, term }));
     }
 
-    fn transfer(&self) -> MutexGuard<'_, Option<(NodeId, Primary)>> {
+    fn transfer(&self) -> MutexGuard<'_, Option<(Handover, Primary)>> {
         self.transfer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -68,9 +77,15 @@ impl Elections {
     /// Describes the election of `new`. Returns `None` if it may have been long before this server's start.
     fn election(&self, last: Option<Primary>, new: Primary) -> Option<Election> {
         let (core, term) = (&self.journal.core, new.term);
-        let handed_over = self.transfer().filter(|(_, to)| *to == new).map(|(from, _)| from);
-        let cause = match (handed_over, last) {
-            (Some(from), _) => {
+        let handover = self.transfer().filter(|(_, to)| *to == new).map(|(handover, _)| handover);
+        let cause = match (handover, last) {
+            (Some(Handover::Death(dead)), _) => {
+                format!(
+                    "the detector of {} reported its death, and it took over for term {term}",
+                    core.name_of(dead)
+                )
+            }
+            (Some(Handover::By(from)), _) => {
                 format!("{} transferred the leadership to it, for term {term}", core.name_of(from))
             }
             (None, None) if new.id != core.id => return None,

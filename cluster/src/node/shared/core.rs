@@ -112,6 +112,11 @@ impl Core {
         self.leader() == Some(self.id)
     }
 
+    pub(crate) fn leading_term(&self) -> Option<u64> {
+        let metrics = self.metrics.borrow_watched();
+        (metrics.current_leader == Some(self.id)).then_some(metrics.vote.leader_id.term)
+    }
+
     /// The primary, if there was recent contact with it. A primary without recent answers from a
     /// majority does not count.
     pub(crate) fn working_leader(&self) -> Option<NodeId> {

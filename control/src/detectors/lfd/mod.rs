@@ -1,5 +1,5 @@
 //! The local fault detector. It launches its server, sends it heartbeats, notices at once when it
-//! exits, and reports its state to the global fault detector.
+//! exits, and reports its state to the global fault detector. The exit of a primary starts a failover.
 //!
 //! With `--adopt-only`, a service manager runs the server. The detector then launches no process,
 //! sends no signal, and writes nothing to the server's directory.
@@ -9,6 +9,7 @@ mod http;
 pub(crate) mod in_node;
 mod metrics;
 mod monitor;
+mod notice;
 mod process;
 mod reports;
 mod requests;
@@ -39,6 +40,7 @@ use tokio::sync::{mpsc, watch};
 use self::http::{Published, Shared, router};
 use self::in_node::{InNode, NodeError};
 use self::metrics::Metrics;
+use self::notice::Notice;
 use super::guard::{Guard, Servers};
 use super::lasting::LastingProblem;
 use super::{DetectorError, keys, listen, over_tls, terminated, web};
@@ -97,6 +99,8 @@ struct Lfd<L: Launcher> {
     accrual: Option<Accrual>,
     /// The server's replica, as it reported it.
     replica: Option<Replica>,
+    /// Set while the running process is the primary.
+    notice: Option<Notice>,
     heartbeats: u64,
     answers: mpsc::Sender<Answered>,
     published: watch::Sender<Published>,
@@ -226,6 +230,7 @@ pub(crate) async fn serve(
         adoption_failure: LastingProblem::default(),
         accrual: None,
         replica: None,
+        notice: None,
         heartbeats: 0,
         answers,
         published,
@@ -239,7 +244,7 @@ pub(crate) async fn serve(
     }
 }
 
-/// Returns the servers that can check a token: this detector's own one, and those in the view.
+/// Returns the URLs of the servers: this detector's own one, and those in the view.
 fn servers(client: &Client, args: &LfdArgs) -> Servers {
     let (client, own, limit) = (client.clone(), args.heartbeat_url.to_string(), args.timeout);
     let view = paths::url(&args.gfd, paths::gfd::VIEW);

@@ -38,6 +38,7 @@ impl<L: Launcher> Lfd<L> {
         loop {
             tokio::select! {
                 Ended { how, code } = ended(&mut self.process) => {
+                    self.send_notice();
                     self.print(format_args!("{} has died ({how})", self.args.server));
                     let (fs, data) = (&*self.medium.fs, &self.args.data);
                     let gave_up = self.in_node.as_ref().and_then(|node| node.gives_up(code, fs, data));
@@ -122,6 +123,7 @@ impl<L: Launcher> Lfd<L> {
         let (heartbeat, timeout) = (self.args.heartbeat, self.args.timeout);
         let now = Instant::now();
         self.accrual.get_or_insert_with(|| Accrual::new(heartbeat, timeout, now)).answered(now);
+        says.iter().for_each(|says| self.prepare_notice(says));
         self.replica = says.and_then(|says| says.replica);
         if let Some(node) = &mut self.in_node {
             node.answered();

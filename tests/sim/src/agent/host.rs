@@ -15,7 +15,7 @@ use quorate_ports::socket::Listener;
 use quorate_storage::medium::Medium;
 
 use super::args::{self, GFD_PORT};
-use crate::checkers::live_majority;
+use crate::checkers::{live_majority, notices};
 use crate::cluster::{Cluster, DATA, Machine};
 use crate::http;
 use crate::server::{self, Launch};
@@ -47,7 +47,10 @@ impl Host for SimHost {
     }
 
     fn client(&self, _: Keys) -> reqwest::Result<Client> {
-        Client::simulated(live_majority::checked(self.cluster, http::execute()))
+        Client::simulated(live_majority::checked(
+            self.cluster,
+            notices::checked(self.cluster, http::execute()),
+        ))
     }
 
     fn medium(&self) -> Medium {

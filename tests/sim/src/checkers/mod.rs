@@ -1,8 +1,8 @@
 //! The rules that a run must keep, one in each file.
 //!
 //! `copies`, `hashes`, `primaries` and `uptime` get reports from the servers while they run, through
-//! [`Observer`]. `live_majority` and `settled` judge the detectors and the manager, and `leftovers` the
-//! final rows. The others read the [`History`], the [`Ledger`], the
+//! [`Observer`]. `live_majority`, `notices` and `settled` judge the detectors and the manager, and
+//! `leftovers` the final rows. The others read the [`History`], the [`Ledger`], the
 //! [`Worklog`](crate::worklog::Worklog) or the [`Appends`](crate::appends::Appends) at the end.
 
 mod atomic;
@@ -19,6 +19,7 @@ pub(crate) mod leftovers;
 mod linearizable;
 pub(crate) mod live_majority;
 mod not_applied;
+pub(crate) mod notices;
 mod observer;
 mod primaries;
 mod rate_limit;
