@@ -7,6 +7,9 @@ use serde::{Deserialize, Serialize};
 use crate::lenient::or_absent;
 use crate::words::words;
 
+/// With `confirm=true`, `GET /v1/status` first waits up to 1 s until a primary has confirmed that it leads.
+pub const CONFIRM: &str = "confirm";
+
 words! {
     /// The role of a server in its cluster.
     Role {

@@ -7,6 +7,7 @@
 mod attempt;
 mod combine;
 mod http2;
+mod lookout;
 mod names;
 mod simulated;
 
@@ -29,6 +30,7 @@ pub(crate) use self::attempt::Attempt;
 use self::attempt::{has_type, read_answer, read_body, unconfirmed};
 use self::combine::{Combiner, Turn};
 use self::http2::Http2;
+use self::lookout::Lookout;
 pub use self::simulated::Execute;
 use self::simulated::Simulated;
 use super::access::{self, Access};
@@ -78,6 +80,7 @@ pub(crate) struct Transport {
     probes: Mutex<JoinSet<()>>,
     /// The last server that was found to hang. Long polls leave it.
     hung: watch::Sender<Option<Url>>,
+    lookout: Lookout,
 }
 
 impl Transport {
@@ -111,6 +114,7 @@ impl Transport {
             looked: watch::Sender::default(),
             probes: Mutex::default(),
             hung: watch::Sender::default(),
+            lookout: Lookout::default(),
         }))
     }
 
@@ -213,13 +217,15 @@ impl Transport {
                 self.call_hooks(ticket, &servers::name(&server), |hooks, call| hooks.before_call(call));
             }
             let asked = Instant::now();
-            let attempt = match self.attempt_in_turn(request, &server, &retries, asked, &mut connection).await
-            {
-                Some(attempt) => attempt,
-                None => {
-                    let cause = "no connection was free before the deadline".to_owned();
-                    return Err(retries.give_up(cause));
+            let attempt = tokio::select! {
+                biased;
+                attempt = self.attempt_in_turn(request, &server, &retries, asked, &mut connection) => attempt,
+                left = self.until_replaced(&retries.route, asked), if lookout::may_leave(request, &retries.route) => {
+                    Some(left)
                 }
+            };
+            let Some(attempt) = attempt else {
+                return Err(retries.give_up("no connection was free before the deadline".to_owned()));
             };
             let attempt = match attempt {
                 Attempt::Reply(_) => attempt,

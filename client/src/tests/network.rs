@@ -80,6 +80,7 @@ impl Network {
             "/v1/cluster" => {
                 json!({"servers": [{"name": "S1", "url": "s1:1"}, {"name": "S2", "url": "s2:1"}]})
             }
+            "/v1/status" => json!({ "primary": if has_news { "S2" } else { "S1" } }),
             "/v1/sessions" => json!({"session": 17, "next_sequence": 1}),
             "/v1/news/poll" => json!({ "news": has_news }),
             _ => counter_reply(5),
@@ -143,6 +144,25 @@ async fn a_request_uses_a_member_as_soon_as_it_answers_a_probe() {
     sleep(network.until_fault()).await;
     assert_eq!(hits.add(1).await.unwrap().server, "http://s2:1");
     assert!(network.since_fault() < 1000 * MS, "{:?}", network.since_fault());
+}
+
+#[tokio::test(start_paused = true)]
+async fn commands_leave_a_replaced_primary_early_but_not_a_slow_one() {
+    let hangs = first_hangs as fn(&str, Duration) -> Host;
+    let is_slow = |name: &str, _| if name == "s1" { Host::Slow(700 * MS) } else { Host::Up };
+    for (hosts, start, server) in [(hangs, FAULT, "http://s2:1"), (is_slow, FAULT / 2, "http://s1:1")] {
+        let network = Network::new(hosts);
+        let hits = network.client("s1", true).counter("hits");
+        hits.add(1).await.unwrap();
+        tokio::time::sleep_until(network.began + start).await;
+        network.contacted.lock().unwrap().clear();
+        for add in join_all((0..5).map(|_| hits.add(1))).await {
+            assert_eq!(add.unwrap().server, server);
+        }
+        assert!(network.began.elapsed() - start < 800 * MS);
+        let questions = network.contacted.lock().unwrap().iter().filter(|name| *name == "s2").count();
+        assert!(start == FAULT || questions == 1, "{questions}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::{Extension, State};
@@ -15,7 +16,7 @@ use quorate_api::log::{DetailedDelta, DetailedPage, LogQuery, LoggedDelta};
 use quorate_api::membership::{self, Members, MembersChange, Transfer};
 use quorate_api::problem::code;
 use quorate_api::settings::SettingsChange;
-use quorate_api::status::{ServerState, ServerStatus};
+use quorate_api::status::{CONFIRM, ServerState, ServerStatus};
 use quorate_api::view::Health;
 use quorate_cluster::error::{Code, NodeError};
 use quorate_cluster::message::{MemberOp, MembersReply, MembersRequest, OptionalPorts};
@@ -43,6 +44,8 @@ use crate::status::{describe, hash_difference, hex, own_status, role, seeking};
 /// The number of deltas on a page of the log, unless the request sets a limit.
 const LOG_LIMIT: u64 = 100;
 const MAX_LOG_LIMIT: u64 = 1000;
+/// How long a status waits for the confirmation of a primary.
+const CONFIRMATION: Duration = Duration::from_secs(1);
 
 /// `GET /v1/log`
 pub(super) async fn log(State(app): Shared, Extension(caller): Extension<Caller>, uri: Uri) -> Answer {
@@ -79,7 +82,12 @@ pub(super) async fn log(State(app): Shared, Extension(caller): Extension<Caller>
 }
 
 /// `GET /v1/status`
-pub(super) async fn status(State(app): Shared) -> Answer {
+pub(super) async fn status(State(app): Shared, uri: Uri) -> Answer {
+    if uri.query().unwrap_or_default().split('&').any(|pair| pair.split_once('=') == Some((CONFIRM, "true")))
+    {
+        // The status needs no quorum.
+        let _ = app.pipeline.confirm_primary(Instant::now() + CONFIRMATION).await;
+    }
     to_json(&own_status(&app.node, app.options.pid, app.options.incarnation, app.options.insecure)?)
 }
 

@@ -135,7 +135,8 @@ fn status_routes() -> Vec<Route> {
         // Clients find the other servers with these three.
         route(GET, paths::STATUS, Token, Refuses::Nothing, cluster::status)
             .diagnostic()
-            .about("getStatus", "Returns the state of this server.")
+            .about("getStatus", "Returns the state of this server. With `confirm=true`, it first waits up to 1 s until a primary has \
+                 confirmed that it leads.")
             .returns::<OwnStatus>(),
         route(GET, paths::CLUSTER, Token, Refuses::Nothing, cluster::cluster)
             .for_diagnosis_tokens()
