@@ -19,11 +19,18 @@ use super::values::{self, Pointer, ValueFile};
 use super::writer::Writer;
 use super::{Change, Db, FlushMeta, LazyRow, META_ROW, Store, journal};
 use crate::files;
+use crate::ram::{Ram, WARN_PERCENT};
 use crate::task::panic_text;
 
-/// Size of the cache of a store, in bytes. sled's default is 512 MiB. It only limits the pages that
-/// were not written since the store was opened: sled never evicts the others.
-const CACHE_BYTES: usize = 64 << 20;
+/// The size of the cache, in bytes, if the memory of the machine is unknown.
+const FALLBACK_CACHE_BYTES: usize = 64 << 20;
+
+/// The size of sled's cache. sled never evicts a page that it has written, and each miss decodes a whole
+/// page. So the pages that were only read stay too, as far as the memory allows.
+fn cache_bytes() -> usize {
+    let share = Ram::read().and_then(|ram| usize::try_from(ram.limit / 100 * WARN_PERCENT).ok());
+    share.unwrap_or(FALLBACK_CACHE_BYTES)
+}
 
 /// Rows in a sled tree. sled's handles are `Send` but not `Sync`, so each thread needs its own.
 #[derive(Clone)]
@@ -75,7 +82,7 @@ impl SledStore {
     fn open_once(dir: &Path) -> io::Result<Self> {
         let config = sled::Config::new()
             .path(dir)
-            .cache_capacity_bytes(CACHE_BYTES)
+            .cache_capacity_bytes(cache_bytes())
             // Never flush automatically, because only our flushes decide what is durable. Not
             // `None`: sled would then flush whenever a handle or an iterator is dropped, so each
             // scan would wait for the disk.
