@@ -13,7 +13,6 @@ quorate_machine::marks! {
 
     // The tables.
     FLUSH: "a flush has written the tables",
-    APPLY_WAITS: "apply waits for a flush",
     INSTALL: "a snapshot is installed",
     INSTALL_INTERRUPTED: "recovery removes the tables that an interrupted install has left",
     RETRY_FROM_SNAPSHOT: "a retry gets a reply that came with a snapshot",

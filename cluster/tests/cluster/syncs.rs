@@ -91,25 +91,20 @@ async fn a_primary_that_cannot_flush_transfers_leadership() {
     cluster.finish().await;
 }
 
-/// Apply waits for the running flush at a checkpoint, long before many rows are dirty.
+/// The first checkpoint starts the flush.
 #[tokio::test(start_paused = true)]
-async fn a_primary_that_waits_for_its_flush_at_a_checkpoint_transfers_leadership() {
+async fn checkpoints_do_not_make_writes_wait_for_a_flush() {
     let (cluster, [hung, ..]) = Cluster::three_by_role().await;
     let node = cluster.node(&hung);
     let hang = cluster.disk(&hung).hang(Part::Tables);
-    block_apply(&node).await;
-    await_writes_at_successor(&cluster, &hung).await;
+    for _ in 0..3 {
+        node.run_system(&SystemCommand::Checkpoint, within(100)).await.unwrap();
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        node.propose(tally::add("hits"), within(100)).await.unwrap();
+    }
+    assert!(node.state().write_time().is_some() && node.is_primary());
     drop(hang);
     cluster.finish().await;
-}
-
-/// Logs checkpoints until apply waits on `node`, whose tables hang. The first one starts the flush.
-async fn block_apply(node: &Node) {
-    eventually("apply waits for the flush", async || {
-        let _ = node.run_system(&SystemCommand::Checkpoint, within(5000)).await;
-        node.state().waits_for_flush().unwrap()
-    })
-    .await;
 }
 
 /// Among voters with equal logs, the primary prefers the highest node id.
@@ -118,9 +113,9 @@ async fn two_servers_whose_tables_hang_do_not_pass_leadership_to_each_other() {
     let cluster = Cluster::start_with(Options { servers: 5, ..Options::default() }).await;
     cluster.change(MemberOp::Transfer, "S5").await;
     let hangs = ["S4", "S5"].map(|name| cluster.disk(name).hang(Part::Tables));
-    block_apply(&cluster.node("S5")).await;
     let term = cluster.status("S5").term;
-    tally::await_commit(&cluster.node("S1"), tally::add("hits")).await;
+    tally::overload(&cluster.node("S5")).await;
+    await_writes_at_successor(&cluster, "S5").await;
     assert_eq!(cluster.status("S1").term, term + 1, "the first successor works");
     drop(hangs);
     cluster.finish().await;

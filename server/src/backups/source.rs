@@ -84,7 +84,6 @@ async fn flush_needed(node: &Node, max_log_bytes: u64) -> io::Error {
         && !node.draining()
         && state.log().disk_bytes() <= max_log_bytes
         && state.dirty_bytes().is_ok_and(|dirty| dirty < 2 * FLUSH_BYTES)
-        && state.waits_for_flush().is_ok_and(|waits| !waits)
     {
         sleep(POLL).await;
     }

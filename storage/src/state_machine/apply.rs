@@ -8,7 +8,6 @@ use tokio::time::Instant;
 
 use super::{Applied, FULL_BYTES, State, damaged};
 use crate::raft_types::{Entry, LogId, Payload};
-use crate::sometimes;
 
 impl State {
     /// Applies one entry. Waits for a flush while too many bytes are dirty.
@@ -28,9 +27,8 @@ impl State {
         loop {
             let room = self.shared.room.notified();
             let (has_room, wants_flush) = {
-                let mut replica = self.replica()?;
-                let has_room = replica.freeze_checkpoint()? && replica.rows().dirty_bytes() < FULL_BYTES;
-                (has_room, replica.wants_flush())
+                let replica = self.replica()?;
+                (replica.rows().dirty_bytes() < FULL_BYTES, replica.wants_flush())
             };
             if wants_flush {
                 self.shared.flush_wanted.notify_one();
@@ -38,7 +36,6 @@ impl State {
             if has_room {
                 break;
             }
-            sometimes::APPLY_WAITS.reach();
             room.await;
         }
         let (begun, sink) = (Instant::now(), self.shared.events.get());
@@ -49,9 +46,7 @@ impl State {
             }
             let outcomes = replica.apply(log_id, payload, &|| self.step())?;
             let events = replica.take_events();
-            let at_checkpoint = replica.at_checkpoint();
-            replica.freeze_checkpoint()?;
-            let checkpoints = at_checkpoint.then(|| replica.checkpoints()).transpose()?;
+            let checkpoints = replica.take_checkpoint()?.then(|| replica.checkpoints()).transpose()?;
             // Before the lock is released: nobody may read the new state with old permissions.
             self.shared.permissions.store(replica.reader().permissions(), Ordering::Release);
             (outcomes, replica.reader().revision(), checkpoints, events)

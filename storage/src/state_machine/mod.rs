@@ -411,14 +411,6 @@ impl State {
         Ok(self.replica()?.rows().dirty_bytes())
     }
 
-    /// Whether apply waits for a flush: the last entry set a checkpoint while one was running.
-    ///
-    /// # Errors
-    /// As [`Self::read`].
-    pub fn waits_for_flush(&self) -> io::Result<bool> {
-        Ok(self.replica()?.at_checkpoint())
-    }
-
     /// Waits until a flush should run.
     pub async fn flush_wanted(&self) {
         // A notification may be older than the last flush.

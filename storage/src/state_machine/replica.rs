@@ -20,7 +20,7 @@ pub(super) struct Replica {
     rows: OverlaidRows,
     applied: Option<LogId>,
     membership: StoredMembership,
-    /// The last entry set a checkpoint, and its rows are not frozen yet.
+    /// The last entry set a checkpoint, which [`Self::take_checkpoint`] has not seen yet.
     at_checkpoint: bool,
     /// The position of a checkpoint whose rows are frozen, and wait for their flush.
     held: Option<FlushMeta>,
@@ -127,35 +127,21 @@ impl Replica {
         Ok(self.rows.hash())
     }
 
-    /// Freezes the rows after a checkpoint was applied, so that the next flush is exactly of its
-    /// revision. Returns false while an earlier flush is running: no entry may be applied before it
-    /// ends.
-    pub(super) fn freeze_checkpoint(&mut self) -> io::Result<bool> {
-        if !self.at_checkpoint {
-            return Ok(true);
-        }
-        if self.held.is_some() {
-            // An earlier checkpoint still waits for its flush, for example while a snapshot file is
-            // written. Apply must not wait for that, so this checkpoint gets no flush of its own:
-            // the next flush is of a later revision.
-            self.at_checkpoint = false;
-        } else if self.rows.is_frozen() {
-            return Ok(false);
-        } else {
+    /// Returns whether the last entry set a checkpoint. If so, freezes the rows, so that the next flush
+    /// is exactly of its revision. If a flush is running or due, the checkpoint gets none of its own:
+    /// to wait for that would stop all writes.
+    pub(super) fn take_checkpoint(&mut self) -> io::Result<bool> {
+        let at_checkpoint = std::mem::take(&mut self.at_checkpoint);
+        if at_checkpoint && !self.rows.is_frozen() {
             self.held = Some(self.freeze()?);
         }
-        Ok(true)
-    }
-
-    /// Whether the last entry set a checkpoint, and its rows are not frozen yet.
-    pub(super) fn at_checkpoint(&self) -> bool {
-        self.at_checkpoint
+        Ok(at_checkpoint)
     }
 
     /// Whether a checkpoint is waiting for its flush, or many bytes are dirty and no flush is running.
     pub(super) fn wants_flush(&self) -> bool {
         let is_large = !self.rows.is_frozen() && self.rows.dirty_bytes() >= FLUSH_BYTES;
-        self.at_checkpoint || self.held.is_some() || is_large
+        self.held.is_some() || is_large
     }
 
     /// Takes the position of the checkpoint that is waiting for its flush.
@@ -173,7 +159,6 @@ impl Replica {
             time: self.machine.time(),
             mark: LogMark::default(),
         };
-        self.at_checkpoint = false;
         self.rows.freeze();
         Ok(meta)
     }

@@ -135,10 +135,6 @@ impl HungDisk {
         if !self.core.is_leader() {
             return None;
         }
-        if self.state.waits_for_flush().ok()? {
-            // All servers flush at a checkpoint.
-            return Some(self.state.applied().borrow().revision);
-        }
         (self.state.dirty_bytes().ok()? >= OVERLOADED_BYTES).then(|| self.state.last_flush().revision + 1)
     }
 
