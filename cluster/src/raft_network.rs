@@ -57,6 +57,8 @@ pub(crate) struct PeerNetwork {
     votes_due: Arc<Mutex<Option<Instant>>>,
     /// Each new value ends the current replication streams to these members.
     pub(crate) laggards: watch::Sender<BTreeSet<NodeId>>,
+    /// Has a receiver for each snapshot that is being sent.
+    pub(crate) snapshots: watch::Sender<()>,
     pub(crate) cluster: ClusterId,
     pub(crate) node: NodeId,
     /// Covers the tasks of lanes.
@@ -90,6 +92,7 @@ impl PeerNetwork {
             silent,
             votes_due,
             laggards: watch::Sender::default(),
+            snapshots: watch::Sender::default(),
             cluster,
             node,
             standby,

@@ -63,6 +63,7 @@ impl Link {
         if !self.offer(&lane, 0).await? {
             return Err(no_room().into());
         }
+        let _keeps_log = self.network.snapshots.subscribe();
         let written = state.snapshot_file().await;
         if let Err(e) = &written
             && e.kind() == io::ErrorKind::StorageFull

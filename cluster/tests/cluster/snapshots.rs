@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_cluster::message::{Request, SnapshotChunk};
 use quorate_storage::raft_types::Vote;
+use quorate_storage::simulated::Part;
 
 use crate::support::client::Client;
 use crate::support::disk::Disk;
@@ -35,6 +36,36 @@ fn incoming(disk: &Disk) -> Vec<u64> {
     let files = disk.list("snapshots").into_iter();
     let files = files.filter(|file| file.file_name().unwrap().to_string_lossy().starts_with("incoming-"));
     files.map(|file| disk.fs().metadata(&file).unwrap().len).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_primary_keeps_its_log_while_a_server_installs_its_snapshot() {
+    let cluster = Cluster::start_with(Options { log_keep: KEEP, ..Options::default() }).await;
+    let mut client = Client::open(&cluster.nodes, "hits").await;
+    let behind = leave_a_backup_behind(&cluster, async || client.add_times(100).await).await;
+    let primary = cluster.primary_node().await;
+    cluster.net.isolate(&behind);
+    cluster.start(&behind).await;
+    let hang = cluster.disk(&behind).hang(Part::Tables);
+    cluster.net.heal();
+    eventually("it builds the tables", async || cluster.node(&behind).state().write_time().is_some()).await;
+    let (state, first) = (primary.state(), || primary.state().log().range().unwrap().0);
+    let sent = state.last_flush().applied.unwrap().index;
+    eventually("the primary has flushed many more entries", async || {
+        primary.propose(tally::add("more"), within(5000)).await.unwrap();
+        state.last_flush().applied.unwrap().index > sent + 20 * KEEP
+    })
+    .await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert!(first() <= sent + 1, "the log begins at {}, and the snapshot ends at {sent}", first());
+    drop(hang);
+    cluster.await_ready(&behind).await;
+    eventually("it purges again", async || {
+        primary.propose(tally::add("more"), within(5000)).await.unwrap();
+        first() > sent + KEEP
+    })
+    .await;
+    cluster.finish().await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -50,6 +50,10 @@ impl LogLimit {
         let room = disk.free().saturating_add(bytes).saturating_sub(disk.reserve());
         let limit = (room / 2).clamp(MIN_BYTES, MAX_BYTES);
         log.limit_files(limit / FILES);
+        if bytes <= limit && self.core.is_sending_snapshot() {
+            // The flush below would make openraft purge by the number of entries.
+            return Ok(());
+        }
         // A purge keeps half of the limit, so that it is rare.
         let Some(wanted) = log.purge_point(limit / 2) else { return Ok(()) };
         let flushed = self.core.metrics.borrow_watched().snapshot.map_or(0, |id| id.index);

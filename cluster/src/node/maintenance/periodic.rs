@@ -34,6 +34,8 @@ const FLUSH_ENTRIES: u64 = 20_000;
 /// Time limit for one attempt to catch up. The next attempt asks the primary for its new commit
 /// index.
 const CATCH_UP: Duration = Duration::from_secs(30);
+/// After an attempt that took longer, the server may still lack the entries that came meanwhile.
+const CAUGHT_UP: Duration = Duration::from_secs(1);
 
 /// The part that maintains the tables and the log.
 pub(crate) struct Periodic {
@@ -82,6 +84,14 @@ pub(crate) async fn flush(periodic: Arc<Periodic>) {
             if let Err(e) = state.compact().await {
                 return lifecycle.fail(e);
             }
+            continue;
+        }
+        if core.is_sending_snapshot() {
+            // openraft would purge the entries that the receiver needs next.
+            if let Err(e) = state.flush().await {
+                return lifecycle.fail(format!("cannot flush the tables: {e}"));
+            }
+            last = Instant::now();
             continue;
         }
         if forced {
@@ -155,9 +165,19 @@ pub(crate) async fn recover(
     }
     // A server that was down lacks entries that are not in its own log. It is not ready until it
     // has them. Otherwise an operator might already stop the next server for an upgrade.
-    while let Err(error) = reader.catch_up(false, Instant::now() + CATCH_UP).await {
-        tracing::debug!(%error, "not caught up yet, retrying");
-        core.pace(POLL).await;
+    let mut previous = Duration::MAX;
+    loop {
+        let begun = Instant::now();
+        if let Err(error) = reader.catch_up(false, begun + CATCH_UP).await {
+            tracing::debug!(%error, "not caught up yet, retrying");
+            core.pace(POLL).await;
+            continue;
+        }
+        // With a slow disk or link, the attempts never become that short.
+        let took = begun.elapsed();
+        if took <= CAUGHT_UP || took >= std::mem::replace(&mut previous, took) {
+            break;
+        }
     }
     checkpoints.compare_at_start().await;
     lifecycle.recover();

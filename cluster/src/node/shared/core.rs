@@ -63,6 +63,7 @@ pub(crate) struct Core {
     pub(crate) quorum_lost: Arc<AtomicBool>,
     /// Whether it pauses its heartbeats for that reason.
     pub(crate) silent: Arc<AtomicBool>,
+    snapshots: watch::Sender<()>,
     /// The last term in which a leader was observed, and since when. It may be this server.
     reign: Mutex<(u64, Instant)>,
 }
@@ -94,6 +95,7 @@ impl Core {
             confirmations: network.confirmations.clone(),
             quorum_lost: Arc::clone(&network.quorum_lost),
             silent: Arc::clone(&network.silent),
+            snapshots: network.snapshots.clone(),
             reign: Mutex::new((0, started)),
         }
     }
@@ -234,6 +236,11 @@ impl Core {
     pub(crate) fn silence_of(&self, id: NodeId) -> Option<Duration> {
         let metrics = self.metrics.borrow_watched();
         metrics.heartbeat.as_ref()?.get(&id).copied().flatten().map(|at| at.elapsed())
+    }
+
+    /// Whether a member is receiving a snapshot from this server. It will need the entries after that.
+    pub(crate) fn is_sending_snapshot(&self) -> bool {
+        self.snapshots.receiver_count() > 0
     }
 
     /// Waits until the leader changes, for at most `limit`.
