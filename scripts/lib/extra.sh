@@ -142,6 +142,8 @@ queue_scenarios() {
     scenario others 'cc openssl' certificate
     for name in idle jitter jobs replacements; do check others git short_form "soak/$name" 1; done
     check others '' short_form soak/repair 1 kill
+    check others '' short_form soak/failover 1
+    for name in keys counters; do check others 'redis-server redis-benchmark' short_form soak/large-tables "$name" 2000; done
     check heavy git short_form soak/recovery
     check clients pip-packages short_form soak/gunicorn 4
     check clients 'pip-packages npm-packages' short_form soak/client-speed 1 64

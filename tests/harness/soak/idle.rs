@@ -25,7 +25,7 @@ pub(crate) async fn run(seconds: u32) {
 }
 
 /// The user and system time, in hundredths of a second.
-fn cpu_ticks(pid: u32) -> f64 {
+pub(crate) fn cpu_ticks(pid: u32) -> f64 {
     let stat = read_proc(pid, "stat");
     let (_name, fields) = stat.rsplit_once(") ").expect("the process runs");
     fields.split(' ').skip(11).take(2).map(|ticks| ticks.parse::<f64>().expect("a number")).sum()

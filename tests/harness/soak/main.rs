@@ -4,6 +4,7 @@
 
 mod client_speed;
 mod endurance;
+mod failover;
 mod idle;
 mod jobs;
 mod managed;
@@ -11,6 +12,7 @@ mod power_cuts;
 mod recovery;
 mod repair;
 mod report;
+mod tables;
 
 use std::num::NonZeroU32;
 use std::process::ExitCode;
@@ -33,6 +35,11 @@ enum Soak {
         #[arg(default_value = "30000")]
         adds: NonZeroU32,
     },
+    /// Measures the longest pause of a client when the primary of three secured nodes is killed or paused
+    Failover {
+        #[arg(default_value = "11")]
+        rounds: NonZeroU32,
+    },
     /// Measures the CPU time of each process in an idle cluster with a witness, detectors and a manager
     Idle {
         #[arg(default_value = "60")]
@@ -51,6 +58,11 @@ enum Soak {
     Jobs {
         #[arg(default_value = "20")]
         rounds: NonZeroU32,
+    },
+    /// Measures three servers with a large table, beside Redis. Needs redis-server and redis-benchmark
+    LargeTables {
+        #[command(subcommand)]
+        table: tables::Table,
     },
     /// Tests that power cuts lose no data; records in target/soak/power-cuts.md
     ///
@@ -86,9 +98,11 @@ fn main() -> ExitCode {
         Soak::ClientSpeed { rounds, adds } => {
             story::run(client_speed::run(rounds.get(), adds.get(), story::number("BASE_PORT", 64_000)))
         }
+        Soak::Failover { rounds } => story::run(failover::run(rounds.get())),
         Soak::Idle { seconds } => story::run(idle::run(seconds.get())),
         Soak::Jitter { minutes } => story::run(endurance::jitter(minutes.get())),
         Soak::Jobs { rounds } => story::run(jobs::run(rounds.get())),
+        Soak::LargeTables { table } => story::run(tables::run(table)),
         Soak::PowerCuts { .. } if !rustix::process::geteuid().is_root() => {
             story::usage("power-cuts must run as root, because it mounts a file system")
         }
