@@ -21,7 +21,7 @@ impl DeathNotice {
     }
 }
 
-/// The answer to a [`DeathNotice`].
+/// The answer to the notice of a death.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[non_exhaustive]

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_cluster::error::{Attempt, Code};
 use quorate_cluster::message::{MemberOp, Reply, Request, SnapshotChunk};
-use quorate_cluster::node::{Node, ReadLevel};
+use quorate_cluster::node::ReadLevel;
 use quorate_machine::SystemCommand;
 use quorate_storage::raft_types::Vote;
 use quorate_storage::simulated::Part;
