@@ -367,6 +367,19 @@ export interface components {
             /** @description An absolute path on the server's machine, a `file://` URL or an `s3://` URL. */
             to: string;
         };
+        /** @description States that the process of a primary has ended. If it has not, lease reads can be stale. */
+        DeathNotice: {
+            /**
+             * Format: uint64
+             * @description The Raft node id of its replica.
+             */
+            node_id: number;
+            /**
+             * Format: uint64
+             * @description The Raft term in which it led. A server that is in another term ignores the notice.
+             */
+            term: number;
+        };
         /** @description The cluster as the server that answers sees it, with the machines that it misses. */
         DetailedStatus: {
             /** @description The cluster's id: 32 hexadecimal digits. */
@@ -423,6 +436,14 @@ export interface components {
             joint_voters?: number[][];
             /** @description The members whose host names this server cannot look up in DNS, or not within a second. */
             unresolved?: string[];
+            /** @description The `HOST:PORT` of each Redis port, by server. Only servers that answer are listed. */
+            redis?: {
+                [key: string]: string;
+            };
+            /** @description The `HOST:PORT` of each Sentinel port, by server. Only servers that answer are listed. */
+            sentinel?: {
+                [key: string]: string;
+            };
         };
         /** @description The URLs of a node's detectors and manager, such as `https://10.0.0.1:8201`. */
         Detectors: {
@@ -1261,6 +1282,19 @@ export interface components {
          * @enum {string}
          */
         Role: "primary" | "backup" | "learner" | "witness" | "removed";
+        /** @description The body of `POST /v1/cluster/rotations`. */
+        Rotation: {
+            /** @description The name of the token. */
+            name: string;
+            /** @description The hash of the new secret. */
+            hash: components["schemas"]["Hash"];
+            /**
+             * Format: uint64
+             * @description How long the old secret still works, in milliseconds; at most 90 days. No earlier secret of the
+             *     token works for longer.
+             */
+            grace_ms: number;
+        };
         /** @description The answer to `GET /v1/cluster/memory`. A value is absent if it is not known. */
         ServerMemory: {
             /**
@@ -1450,6 +1484,11 @@ export interface components {
          * @enum {string}
          */
         Standing: "member" | "removed";
+        /** @description The answer to a [`DeathNotice`]. */
+        Succession: {
+            /** @description Whether this server stands for election because of the notice. */
+            stands: boolean;
+        };
         /** @description A token of callers. */
         Token: {
             /** @description Its name. */

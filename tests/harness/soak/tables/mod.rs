@@ -104,7 +104,7 @@ async fn counters(cluster: &Cluster, redis: Redis, count: u64) {
     let load = PacedLoad::start(&redis_address(cluster).await, count, &add);
     sleep(flush_cycle()).await;
     let backups = cluster.dir().join("backups");
-    cluster.run(&["backup", "create", "--to", backups.to_str().expect("a plain path")]).await.expect(0);
+    cluster.run(&["backup", "create", backups.to_str().expect("a plain path")]).await.expect(0);
     sleep(flush_cycle()).await;
     let [p99, longest] = load.finish();
     ok!("p99 {p99:.0?}, longest pause {longest:.0?}");
