@@ -49,7 +49,9 @@ async fn keys(cluster: &Cluster, redis: &Redis, count: u64) {
         format!("SET key:{key:012} {a:033x}{b:033x}{c:034x}\r\n")
     });
     let addresses = [redis_address(cluster).await, redis.port.address()];
-    addresses.iter().for_each(|address| fill(address, count, &set));
+    for address in &addresses {
+        fill(address, count, &set).await;
+    }
     let cpu_per_read = async || {
         sleep(flush_cycle()).await;
         let (address, before, reads) = (redis_address(cluster).await, cpu_time(cluster), count.div_ceil(2));
@@ -92,10 +94,10 @@ async fn counters(cluster: &Cluster, redis: Redis, count: u64) {
     // The names are those of `quorate bench`.
     let width = (count - 1).to_string().len();
     let add: Write = Arc::new(move |key| format!("INCR bench-{key:0width$}\r\n"));
-    fill(&redis.port.address(), count, &add);
+    fill(&redis.port.address(), count, &add).await;
     let theirs = resident_mib(redis.process.pid());
     redis.process.kill9();
-    fill(&redis_address(cluster).await, count, &add);
+    fill(&redis_address(cluster).await, count, &add).await;
     let many = cpu_per_add(count).await;
     ok!("CPU per add: {many:.1?}, {:.2}x of that with 1,000 ({few:.1?})", many.div_duration_f64(few));
 

@@ -9,8 +9,10 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use quorate_harness::{Port, Process, cli, ensure, until};
+use tokio::task::spawn_blocking;
 
-/// The commands in a pipeline that fills a table.
+/// The commands in a pipeline that fills a table, and the most that a late load sends at once.
+const FILL: u64 = 4_000;
 const PIPELINE: u64 = 1_000;
 /// Together, these connections send 5,000 commands a second.
 const CONNECTIONS: usize = 5;
@@ -46,11 +48,14 @@ impl Connection {
 }
 
 /// Writes each of the first `keys` keys.
-pub(super) fn fill(address: &str, keys: u64, write: &Write) {
-    let mut connection = Connection::open(address);
-    for first in (0..keys).step_by(PIPELINE as usize) {
-        connection.send((first..keys.min(first + PIPELINE)).map(&**write).collect());
-    }
+pub(super) async fn fill(address: &str, keys: u64, write: &Write) {
+    let (mut connection, write) = (Connection::open(address), Arc::clone(write));
+    let filling = spawn_blocking(move || {
+        for first in (0..keys).step_by(FILL as usize) {
+            connection.send((first..keys.min(first + FILL)).map(&*write).collect());
+        }
+    });
+    filling.await.expect("a full table");
 }
 
 /// 5,000 writes a second to random keys, whether or not the server keeps up.
