@@ -29,7 +29,7 @@ use crate::service::Stamped;
 use crate::session::{CloseSessions, Open, Session, SessionPage, SessionsClosed};
 use crate::settings::{Settings, SettingsChange};
 use crate::status::OwnStatus;
-use crate::tokens::{Audit, JoinTokens, TokenChange, TokenChanged, Tokens};
+use crate::tokens::{Audit, JoinTokens, Rotation, TokenChange, TokenChanged, Tokens};
 use crate::version::ClusterVersion;
 use crate::view::{Managers, Report, View};
 use crate::watch::Position;
@@ -154,7 +154,7 @@ fn check_response(exchange: &Exchange<'_>) {
         (JSON, _, ["cluster", "snapshot"]) => unchanged::<Snapshot>(body),
         (JSON, _, ["cluster", "members" | "transfer"]) => unchanged::<Members>(body),
         (JSON, _, ["cluster", "tokens"]) if exchange.request.starts_with("GET") => unchanged::<Tokens>(body),
-        (JSON, _, ["cluster", "tokens"]) => unchanged::<TokenChanged>(body),
+        (JSON, _, ["cluster", "tokens" | "rotations"]) => unchanged::<TokenChanged>(body),
         (JSON, _, ["cluster", "join-tokens"]) => unchanged::<JoinTokens>(body),
         (JSON, _, ["cluster", "sessions"]) if exchange.request.starts_with("GET") => {
             unchanged::<SessionPage>(body)
@@ -198,6 +198,7 @@ fn check_request(exchange: &Exchange<'_>) {
         ["cluster", "deaths"] => unchanged::<DeathNotice>(body),
         ["cluster", "transfer"] => unchanged::<Transfer>(body),
         ["cluster", "tokens"] => unchanged::<TokenChange>(body),
+        ["cluster", "rotations"] => unchanged::<Rotation>(body),
         ["cluster", "sessions"] => unchanged::<CloseSessions>(body),
         ["cluster", "authority"] => unchanged::<AuthorityChange>(body),
         ["cluster", "backups"] => unchanged::<CreateBackup>(body),

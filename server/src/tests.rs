@@ -95,11 +95,14 @@ type Answer = (u16, Value);
 impl Secured {
     /// Starts a server with the token `admin`, which may do everything.
     async fn start(configure: impl FnOnce(crate::Builder) -> crate::Builder) -> Self {
-        let secured = Self::plain(configure).await;
+        Self::plain(configure).await.with_admin().await
+    }
+
+    async fn with_admin(self) -> Self {
         let authority = Authority { certificates: vec![vec![1]], sealed_key: vec![2] };
-        secured.propose(AccessCommand::SetAuthority(authority)).await;
-        secured.create("admin", &["*=admin"], None).await;
-        secured
+        self.propose(AccessCommand::SetAuthority(authority)).await;
+        self.create("admin", &["*=admin"], None).await;
+        self
     }
 
     /// Starts a server, and adds no authority.

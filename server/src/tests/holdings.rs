@@ -266,7 +266,8 @@ async fn an_old_secret_works_until_its_grace_period_ends() {
 
 #[tokio::test]
 async fn a_grace_period_changes_nothing_before_cluster_version_4() {
-    let old = Secured::first_release(|versions| versions.cluster = 3, |builder| builder).await;
+    let old =
+        Secured::first_release(|versions| versions.cluster = 3, |builder| builder).await.with_admin().await;
     old.create("ada", &["counter=write"], None).await;
     let (status, problem) = rotate(&old, "admin", "second", 1_000).await;
     assert!(status == 409 && detail(&problem).contains("upgrade finalize"), "{problem}");
