@@ -1,6 +1,7 @@
 """Calls that are in flight at the same time, and callers that give up."""
 
 import asyncio
+import signal
 import socket
 from contextlib import suppress
 
@@ -123,6 +124,32 @@ def test_an_idle_session_is_kept_alive_and_closed_at_the_end(proxy, name):
     with patient(quorate.Client, proxy) as client:
         client.counter(name).add()
     until(lambda: ("DELETE", f"/v1/sessions/{proxy.batches[-1][0]['Quorate-Session']}") in proxy.requests)
+
+
+def test_a_signal_handler_can_call_while_its_thread_opens_the_session(proxy, name, monkeypatch):
+    forward, signals, replies = Forward.forward, [signal.SIGUSR1], []
+
+    def interrupt(self, body):
+        if self.path == "/v1/sessions" and signals:
+            signal.raise_signal(signals.pop())
+            until(lambda: replies)
+        return forward(self, body)
+
+    def handle(*_):
+        try:
+            replies.append(client.with_timeout(10).counter(name).add())
+        except quorate.Error as error:
+            replies.append(error)
+
+    monkeypatch.setattr(Forward, "forward", interrupt)
+    previous = signal.signal(signal.SIGUSR1, handle)
+    try:
+        with patient(quorate.Client, proxy) as client:
+            replies.append(client.counter(name).add())
+    finally:
+        signal.signal(signal.SIGUSR1, previous)
+    assert replies == [1, 2]
+    assert len({headers["Quorate-Session"] for headers, _ in proxy.batches}) == 1
 
 
 def test_without_a_server_nothing_is_applied():

@@ -6,9 +6,9 @@ one that is interrupted disturbs nobody. No timer delays a command: the batches 
 """
 
 import math
+import threading
 import time
 from collections import deque
-from contextlib import suppress
 from copy import copy
 from functools import partial
 from typing import Any
@@ -60,6 +60,8 @@ class Commands:
         self._taking = Slots(runtime)
         self._relay = Relay(runtime)
         self._opening = Slots(runtime)
+        # The threads that have or await its slot.
+        self._openers: set[int] = set()
         self._retried: set[_Flight] = set()
         # The request behind which commands wait. Their errors quote its failures.
         self._ahead = transport.retries()
@@ -180,9 +182,16 @@ class Commands:
 
     async def _open(self, deadline: float) -> Session | None:
         """Returns None at the deadline. Raises the error if further attempts are useless."""
-        with suppress(NoSlotError):
+        if (thread := threading.get_ident()) in self._openers:
+            # A signal handler or finalizer would wait for the call that it has interrupted.
+            return await self._open_now(deadline)
+        try:
+            self._openers.add(thread)
             return await self._opening.run(self._open_now, deadline, timeout=deadline - time.monotonic())
-        return None
+        except NoSlotError:
+            return None
+        finally:
+            self._openers.discard(thread)
 
     async def _open_now(self, deadline: float) -> Session | None:
         if (session := self._sessions.current()) or deadline <= time.monotonic():

@@ -27,13 +27,15 @@ class Sessions:
         return session if session and session.is_usable and not self.is_closed else None
 
     async def open(self, retries: Retries, deadline: float) -> Session:
-        """Replaces the session. Only one call may run at a time."""
+        """Replaces the session. Only a call that has interrupted another one may overlap with it."""
         if self.is_closed:
             raise closed()
         if self._session:
             self._session.is_lost = True
         # A retry may leave an unused session behind, which expires by itself.
         opened = await self._transport.call(self._open_request, deadline - time.monotonic(), retries)
+        if session := self.current():
+            return session
         self._session = session = Session(opened["session"], opened["ttl_ms"] / 1000)
         if self.is_closed:
             await self.end(deadline - time.monotonic())
