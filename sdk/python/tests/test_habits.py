@@ -171,3 +171,10 @@ def test_values_payloads_and_results_may_be_json(client, name):
     numbers = [queue.submit(value) for value in values]
     queue.worker(quorate.Job.json, lease=60, until_empty=True).run()
     assert [queue.wait_json(number) for number in numbers] == values
+
+
+def test_a_lock_accepts_the_options_of_redis_py_that_it_does_not_need(client, name, pool):
+    lock = client.lock(name, timeout=60, sleep=0.1, thread_local=False)
+    assert lock.acquire()
+    pool.submit(lock.release).result()
+    assert not lock.locked()

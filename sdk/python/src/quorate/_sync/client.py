@@ -175,6 +175,8 @@ class Client:
         blocking_timeout: Duration | None = None,
         permits: int = 1,
         value: str = "",
+        sleep: Duration | None = None,
+        thread_local: bool = True,
     ) -> Lock:
         """Returns a lock that is not held yet. A `with` statement acquires and releases it.
 
@@ -187,6 +189,8 @@ class Client:
             blocking_timeout: Like `wait`, but `acquire()` returns False, as in redis-py.
             permits: How many may hold the lock together, up to 4,096, if all state the same number.
             value: A text that others can read, such as the holder's address.
+            sleep: redis-py's interval between polls. It has no effect, because the cluster wakes a waiter.
+            thread_local: Also redis-py's, and without effect: any thread can release the lock.
         """
         if not blocking:
             blocking_timeout = 0
