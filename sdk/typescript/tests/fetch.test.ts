@@ -2,14 +2,18 @@
 
 import dns from "node:dns";
 import { once } from "node:events";
+import { readFileSync } from "node:fs";
 import { createServer, type RequestListener } from "node:http";
-import { type AddressInfo, Socket } from "node:net";
+import { type AddressInfo, createServer as createTcpServer, Socket } from "node:net";
+import { join } from "node:path";
+import tls from "node:tls";
 import { promisify } from "node:util";
 import { afterEach, expect, onTestFinished, test, vi } from "vitest";
 import { Pool } from "../src/node/fetch.js";
 import { lookup } from "../src/node/lookup.js";
+import { HANDSHAKES_MIN, Ramp } from "../src/node/ramp.js";
 import { ConnectError } from "../src/platform.js";
-import { connect } from "./support.js";
+import { connect, shared } from "./support.js";
 
 afterEach(() => void vi.restoreAllMocks());
 
@@ -83,6 +87,48 @@ test("after a timeout, the idle connections to that address are not used", async
     await expect(get({ signal: AbortSignal.abort("timeout") })).rejects.toThrow();
     await get();
     expect(sockets.size).toBe(4);
+});
+
+test("a burst begins only a few TLS handshakes, and the waiting requests are not sent", async () => {
+    const sockets: Socket[] = [];
+    const silent = createTcpServer((socket) => sockets.push(socket.on("error", () => {}).resume()));
+    onTestFinished(() => void silent.close());
+    await once(silent.listen(0, "127.0.0.1"), "listening");
+    const url = `https://127.0.0.1:${(silent.address() as AddressInfo).port}`;
+    const [pool, handshakes] = [new Pool({ servers: [] }), vi.spyOn(tls, "connect")];
+    // The second burst shows that the first has left nothing behind.
+    for (const bursts of [1, 2]) {
+        const stop = new AbortController();
+        const causes = Array.from({ length: 100 }, () =>
+            pool.fetch(url, { signal: stop.signal }).catch((error) => error.cause),
+        );
+        await expect.poll(() => sockets.length).toBeGreaterThanOrEqual(bursts * HANDSHAKES_MIN);
+        stop.abort();
+        expect(await Promise.all(causes)).toEqual(Array(100).fill(expect.any(ConnectError)));
+        expect(handshakes).toHaveBeenCalledTimes(bursts * HANDSHAKES_MIN);
+    }
+});
+
+test("a long wait for a connection ends as busy once the server answers another request", async () => {
+    const [ramp, now] = [new Ramp(), vi.spyOn(performance, "now").mockReturnValue(0)];
+    for (let count = 0; count < HANDSHAKES_MIN; count++) await ramp.enter(undefined);
+    const early = ramp.enter(undefined);
+    now.mockReturnValue(900);
+    const late = ramp.enter(undefined);
+    ramp.noteAnswer();
+    ramp.leave();
+    expect([await early, await late]).toEqual(["busy", "admitted"]);
+});
+
+test("requests that keep their TLS connections do not hold up further ones", async () => {
+    const ca = readFileSync(join(shared.keys, "ca.pem"), "utf8");
+    const client = connect({ ca, tokenFile: join(shared.keys, "admin.token") }, shared.secured);
+    const counter = client.counter("ramp");
+    const { revision } = await counter.read();
+    const watches = Array.from({ length: 5 * HANDSHAKES_MIN }, () => counter.watch({ from: revision }));
+    const changes = Promise.all(watches.map((watch) => watch.next()));
+    await counter.add();
+    expect((await changes).map(({ value }) => value?.value)).toEqual(watches.map(() => 1n));
 });
 
 test("a slow lookup outlives its call, and its answer serves until there is a new one", async () => {

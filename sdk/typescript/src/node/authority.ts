@@ -2,13 +2,13 @@
 // check of the host name, and are trusted at any address. Another CA may also vouch for strangers.
 
 import { X509Certificate } from "node:crypto";
-import { checkServerIdentity, type ConnectionOptions } from "node:tls";
+import { checkServerIdentity, type ConnectionOptions, createSecureContext } from "node:tls";
 import type { Reread } from "../token.js";
 
 const CERTIFICATE = /-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----/g;
 const CLUSTER_NAME = /(?:^|, )DNS:([0-9a-f]{32}\.quorate\.internal)(?:,|$)/;
 
-export type Trust = Pick<ConnectionOptions, "ca" | "checkServerIdentity">;
+export type Trust = Pick<ConnectionOptions, "ca" | "secureContext" | "checkServerIdentity">;
 
 /** The CAs that a client trusts. After a rotation, their file has others. */
 export class Authority {
@@ -33,7 +33,12 @@ export class Authority {
 
 function trustOnly(ca: string): Trust {
     const name = clusterName(ca);
-    return { ca, checkServerIdentity: (host, certificate) => checkServerIdentity(name ?? host, certificate) };
+    return {
+        ca,
+        // Otherwise, Node builds one for each connection, which takes a third of its CPU time.
+        secureContext: createSecureContext({ ca }),
+        checkServerIdentity: (host, certificate) => checkServerIdentity(name ?? host, certificate),
+    };
 }
 
 /** If all CAs in `pem` are a cluster's: the name that its servers' certificates contain. */

@@ -9,6 +9,7 @@ import { isTls } from "../servers.js";
 import { onAbort } from "../time.js";
 import { Authority, type Trust } from "./authority.js";
 import { lookup } from "./lookup.js";
+import { Ramp } from "./ramp.js";
 
 /** Servers keep an idle connection longer, so no request uses one that is being closed. */
 const IDLE_MS = 30_000;
@@ -20,6 +21,7 @@ export class Pool implements Network {
     readonly #plain = new http.Agent(AGENT);
     readonly #secure = new https.Agent(AGENT);
     readonly #origins = new WeakMap<Socket, string>();
+    readonly #ramps = new Map<string, Ramp>();
     readonly #authority: Authority;
     #isClosed = false;
 
@@ -48,15 +50,38 @@ export class Pool implements Network {
         this.#secure.destroy();
     };
 
-    #send(url: string, { method, headers: given, body, signal }: RequestInit, trust: Trust): Promise<Answer> {
+    async #send(url: string, init: RequestInit, trust: Trust): Promise<Answer> {
+        if (!isTls(url)) return this.#exchange(url, init, this.#open(url, init, { agent: this.#plain }));
+        const { origin } = new URL(url);
+        const ramp = this.#ramps.get(origin) ?? new Ramp();
+        this.#ramps.set(origin, ramp);
+        const turn = await ramp.enter(init.signal ?? undefined);
+        if (turn === "aborted") throw notSent(new Error("no connection was ready"));
+        if (turn === "busy") return overloaded(origin);
+        let request;
+        try {
+            request = this.#open(url, init, { agent: this.#secure, ...trust });
+        } catch (error) {
+            ramp.leave();
+            throw error;
+        }
+        request.once("response", () => ramp.noteAnswer()).once("close", () => ramp.leave());
+        request.once("socket", (socket) => {
+            if (socket.connecting) socket.once("secureConnect", () => ramp.add(socket));
+        });
+        return this.#exchange(url, init, request);
+    }
+
+    #open(url: string, { method, headers: given, body }: RequestInit, options: https.RequestOptions) {
+        if (this.#isClosed) throw notSent(new Error("the client is closed"));
+        // Some firewalls reject a request without a user agent.
+        const headers: http.OutgoingHttpHeaders = { "user-agent": "quorate", ...(given as object) };
+        if (typeof body === "string") headers["content-length"] = Buffer.byteLength(body);
+        return (isTls(url) ? https : http).request(url, { method, headers, ...options });
+    }
+
+    #exchange(url: string, { body, signal }: RequestInit, request: http.ClientRequest): Promise<Answer> {
         return new Promise((resolve, reject) => {
-            if (this.#isClosed) throw notSent(new Error("the client is closed"));
-            // Some firewalls reject a request without a user agent.
-            const headers: http.OutgoingHttpHeaders = { "user-agent": "quorate", ...(given as object) };
-            if (typeof body === "string") headers["content-length"] = Buffer.byteLength(body);
-            const request = isTls(url)
-                ? https.request(url, { method, headers, agent: this.#secure, ...trust })
-                : http.request(url, { method, headers, agent: this.#plain });
             let mayBeSent = false;
             const fail = (error: NodeJS.ErrnoException) =>
                 reject(mayBeSent && error.syscall !== "connect" ? error : notSent(error));
@@ -92,6 +117,16 @@ export class Pool implements Network {
 function notSent({ code = "", message }: NodeJS.ErrnoException): Error {
     const reason = /wrong.version.number/i.test(message) ? "it speaks plain HTTP" : message.trim() || code;
     return new Error("cannot connect", { cause: new ConnectError(reason, TLS_FAILURE.test(code)) });
+}
+
+/** The answer after which a call pauses, and tries the same server again. */
+function overloaded(origin: string): Answer {
+    const detail = `earlier requests use all connections to ${origin}; send fewer at once`;
+    const chunks = [
+        Buffer.from(JSON.stringify({ code: "overloaded", detail, outcome: "not_applied" })),
+    ].values();
+    const reader = { read: () => Promise.resolve(chunks.next()), cancel: () => Promise.resolve() };
+    return { ok: false, status: 503, headers: { get: () => null }, body: { getReader: () => reader } };
 }
 
 function toAnswer(response: IncomingMessage): Answer {
