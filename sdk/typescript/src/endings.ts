@@ -6,10 +6,13 @@
 import { type Connection, REFUSAL_PAUSE_MS } from "./connection.js";
 import { RefusedError } from "./errors.js";
 import type { Replies } from "./schema.js";
+import { Semaphore } from "./semaphore.js";
 import { after, duration, follow, onAbort, sleep } from "./time.js";
 import { watch } from "./watch.js";
 
 const ENDED = ["done", "dead", "cancelled"];
+/** Each read in flight needs a connection. Opening many at once would starve the client's other calls. */
+const READS_MAX = 8;
 
 /** A job with its payload and result. The fields are the HTTP API's. */
 export type JobRecord = Replies["jobs_result"];
@@ -37,6 +40,7 @@ interface Feed {
 export class Endings {
     readonly #connection: Connection;
     readonly #feeds = new Map<string, Feed>();
+    readonly #reads = new Semaphore(READS_MAX);
 
     constructor(connection: Connection) {
         this.#connection = connection;
@@ -52,7 +56,9 @@ export class Endings {
         try {
             for (;;) {
                 try {
-                    let job = await this.#read(id, stop.signal);
+                    let job = await (waitMs > 0
+                        ? this.#readInTurn(id, stop.signal)
+                        : this.#read(id, stop.signal));
                     if (!hasEnded(job) && waitMs > 0) job = await this.#awaitEvent(job, stop.signal);
                     if (hasEnded(job)) return job;
                 } catch (error) {
@@ -72,6 +78,15 @@ export class Endings {
         return this.#connection.query("jobs", "result", { id }, { signal });
     }
 
+    async #readInTurn(id: number, signal: AbortSignal): Promise<JobRecord> {
+        while (!(await this.#reads.acquire({ deadline: Infinity, signal }))) signal.throwIfAborted();
+        try {
+            return await this.#read(id, signal);
+        } finally {
+            this.#reads.release();
+        }
+    }
+
     /** Returns when the job has ended. The record may be from before that. */
     async #awaitEvent({ id, queue, revision }: JobRecord, signal: AbortSignal): Promise<JobRecord> {
         const { waiters, over } = this.#feeds.get(queue) ?? this.#open(queue, revision);
@@ -79,7 +94,7 @@ export class Endings {
         const unfollow = follow(waiter.woken, signal, over.signal);
         waiters.add(waiter);
         try {
-            const job = await this.#read(id, signal);
+            const job = await this.#readInTurn(id, signal);
             if (hasEnded(job)) return job;
             await sleep(Infinity, waiter.woken.signal);
             over.signal.throwIfAborted();

@@ -4,7 +4,19 @@ import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { expect, test, vi } from "vitest";
 import type { Client } from "../src/index.js";
-import { A, aborted, add, end, problem, reply, type Seen, shared, stub, useFakeClock } from "./support.js";
+import {
+    A,
+    aborted,
+    add,
+    end,
+    hang,
+    problem,
+    reply,
+    type Seen,
+    shared,
+    stub,
+    useFakeClock,
+} from "./support.js";
 
 useFakeClock();
 
@@ -140,4 +152,18 @@ test.each([400, 404])("a cluster that answers `enqueue` with %d gets `acquire`",
         path.endsWith("/enqueue") ? problem(status, "bad_request") : reply(GRANTED),
     );
     expect(await end(client.lock("a"))).toMatchObject({ token: 7 });
+});
+
+test("many waits for jobs leave room for other reads", async () => {
+    const { client, to } = stub((request) =>
+        request.path.startsWith("/v1/jobs/") ? hang(request) : undefined,
+    );
+    const stop = new AbortController();
+    const waits = Array.from({ length: 1_000 }, (_, id) =>
+        client.queue("a").wait(id, { signal: stop.signal }),
+    );
+    expect(await end(client.query("counter", "get", {}, BRIEF))).toEqual({});
+    expect(to("/v1/jobs/").length).toBeLessThan(20);
+    stop.abort();
+    await end(Promise.allSettled(waits));
 });
