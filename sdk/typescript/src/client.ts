@@ -329,6 +329,9 @@ function connect(servers: string | readonly string[] | undefined, options: Clien
     const { token, tokenFile, ca, discover, fetch: own } = options;
     if (discover !== undefined && typeof discover !== "boolean")
         throw new TypeError("discover must be true or false");
+    for (const [name, value] of Object.entries({ token, tokenFile, ca }))
+        if (typeof (value ?? "") !== "string")
+            throw new TypeError(`${name} must be a string; for a Buffer, pass its toString()`);
     if (token !== undefined && tokenFile !== undefined)
         throw new TypeError("set token or tokenFile, not both");
     const settings = platform.connect({

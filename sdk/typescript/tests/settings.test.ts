@@ -90,6 +90,10 @@ test("QUORATE_DISCOVER applies unless the option is set", () => {
     expect(() => discovers("never")).toThrow("expected true or false");
 });
 
+test.each(["token", "tokenFile", "ca"])("the error for a Buffer as %s names the option", (name) => {
+    expect(() => new Client(shared.secured, { [name]: Buffer.from(ca) })).toThrow(`${name} must be a string`);
+});
+
 test("a Bun that ignores agents gets no token and no CA", () => {
     onTestFinished(() => void delete process.versions.bun);
     process.versions.bun = "1.3.14";
