@@ -8,7 +8,7 @@ import { createServer } from "node:net";
 import { promisify } from "node:util";
 import { DevCluster } from "quorate/testing";
 
-const used = new AbortController();
+const used = new globalThis.AbortController();
 const proxy = createServer(() => used.abort("the client has used the proxy")).unref();
 await once(proxy.listen(0, "127.0.0.1"), "listening");
 const url = `http://127.0.0.1:${proxy.address().port}`;
