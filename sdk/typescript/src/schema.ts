@@ -1484,7 +1484,7 @@ export interface components {
          * @enum {string}
          */
         Standing: "member" | "removed";
-        /** @description The answer to a [`DeathNotice`]. */
+        /** @description The answer to the notice of a death. */
         Succession: {
             /** @description Whether this server stands for election because of the notice. */
             stands: boolean;
