@@ -29,7 +29,8 @@ struct Held {
 
 pub(super) async fn commands(actor: &Actor) -> Verdict {
     let (key, ttl) = (actor.key(), format!("{}s", TTL.as_secs()));
-    let lines = [format!("lock run {key} --ttl {ttl}"), format!("jobs work --queue {key} --lease {ttl}")];
+    let work = format!("jobs work --name {key} --queue {key} --lease {ttl}");
+    let lines = [format!("lock run {key} --ttl {ttl}"), work];
     let _running = lines.map(|line| {
         let words = Vec::from_iter(line.split(' '));
         let process = Process::new(&format!("{PREFIX}{}", words[0]), &actor.shared.dir);
