@@ -24,7 +24,7 @@ copy_tree() {
     mkdir -p "$work/tree"
     git ls-files -z --cached --others --exclude-standard | while IFS= read -rd '' file; do
         if [[ -e $file ]] && ! cmp --silent "$file" "$work/tree/$file"; then
-            cp --parents --remove-destination "$file" "$work/tree"
+            cp --parents --no-dereference --remove-destination "$file" "$work/tree"
         fi
     done
     find "$work/tree" -type f -printf '%P\0' | while IFS= read -rd '' file; do
