@@ -42,10 +42,13 @@ def pool():
     pool.shutdown(wait=False)
 
 
-@pytest.fixture
-def proxy(quorate_cluster):
+def run_proxy(quorate_cluster):
     with Proxy(quorate_cluster.servers[0]) as proxy:
         threading.Thread(target=proxy.serve_forever, args=[0.01]).start()
         yield proxy
         proxy.gate.set()
         proxy.shutdown()
+
+
+proxy = pytest.fixture(run_proxy, name="proxy")
+second_proxy = pytest.fixture(run_proxy, name="second_proxy")

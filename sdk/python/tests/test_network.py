@@ -88,6 +88,31 @@ def test_a_long_poll_leaves_a_request_that_hangs(kind, done, proxy, client, name
     done(other.close())
 
 
+def test_a_call_leaves_a_replaced_primary_but_not_a_slow_one(kind, done, proxy, second_proxy, name, monkeypatch):
+    members, primary = [{"name": "S1", "url": proxy.url}, {"name": "S2", "url": second_proxy.url}], "S1"
+
+    def intercept(request):
+        if request.path == "/v1/cluster" or request.path.startswith("/v1/status"):
+            return 200, {"primary": primary, "servers": members}
+        if request.server is proxy:
+            proxy.gate.wait(PATIENCE)
+
+    proxy.intercept = second_proxy.intercept = intercept
+    client = patient(kind, proxy)
+    assert done(client.counter(name).add()) == 1
+    second_proxy.cluster = proxy.cluster
+    monkeypatch.setattr("quorate._engine.http._PATIENCE", 0)
+    until(lambda: done(client.counter(name).get()) and len(second_proxy.requests) > 2)
+    assert set(second_proxy.requests) == {("GET", "/v1/status?confirm=true")}
+
+    primary = "S2"
+    proxy.gate.clear()
+    assert done(client.counter(name).add()) == 2
+    assert "POST" in dict(second_proxy.requests)
+    proxy.gate.set()
+    done(client.close())
+
+
 def test_callers_who_always_cancel_early_leave_a_hung_server(quorate_cluster, name):
     async def main(hung):
         async with quorate.AsyncClient([hung, *quorate_cluster.servers], attempt_timeout=1) as client:

@@ -169,7 +169,8 @@ export class Lane {
             batch.length === 1 ? single(first.command) : combined(first.command.session, commands);
         const ms = msUntil(Math.max(...batch.map(({ deadline }) => deadline)));
         this.#requests++;
-        const attempt = await this.#http.json(this.#server, request, { ms, signal: whenAbandoned(batch) });
+        const limit = { ms, signal: whenAbandoned(batch), mayLeave: true };
+        const attempt = await this.#http.json(this.#server, request, limit);
         this.#requests--;
         if (batch.length === 1) first.finish(attempt);
         else this.#distribute(batch, attempt);

@@ -90,8 +90,8 @@ export class Client {
     constructor(servers?: string | readonly string[], options?: ClientOptions);
     /** @internal */
     constructor(parent: Client);
-    constructor(servers?: string | readonly string[] | Client, options: ClientOptions = {}) {
-        this.#connection = servers instanceof Client ? servers.#connection : connect(servers, options);
+    constructor(servers?: string | readonly string[] | Client, options?: ClientOptions) {
+        this.#connection = servers instanceof Client ? servers.#connection : connect(servers, options ?? {});
         this.#endings = servers instanceof Client ? servers.#endings : new Endings(this.#connection);
     }
 

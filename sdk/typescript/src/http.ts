@@ -13,6 +13,8 @@ import type { Token } from "./token.js";
 
 /** The maximum length of a reply. Those of servers are much shorter. */
 const REPLY_MAX = 64 << 20;
+/** A request that may leave its server asks after this time whether it should. An election takes longer. */
+const PATIENCE_MS = 250;
 const PROBE = { method: "GET", path: "/healthz" };
 const CLUSTER_ID = /^[0-9a-f]{32}$/i;
 /** The preference for a sign of life each second. Servers up to 0.3.0 ignore it. */
@@ -35,6 +37,8 @@ export interface HttpRequest {
 export interface Limit {
     ms: number;
     signal?: AbortSignal | undefined;
+    /** Whether the attempt ends early if another server has become the primary. */
+    mayLeave?: boolean;
 }
 
 export interface Stream {
@@ -59,6 +63,8 @@ export class Http {
     clusterId: string | undefined;
     /** Whether a server of the cluster has ever replied. */
     hasConnected = false;
+    /** Says whether an attempt that waits at this server should leave it. */
+    isReplaced: ((server: string) => Promise<boolean>) | undefined;
     readonly token: Token;
     readonly probes = new Probes((server, ms) => this.#probe(server, ms));
     readonly #fetch: Network["fetch"];
@@ -137,6 +143,10 @@ export class Http {
         const timeOut = () => controller.abort("timeout");
         const cancels = [after(limit.ms, timeOut), follow(controller, limit.signal)];
         if (probeMs) cancels.push(this.probes.guard(server, probeMs, timeOut));
+        const leaveIfReplaced = async () => {
+            if ((await this.isReplaced?.(server)) && this.#inFlight.has(controller)) timeOut();
+        };
+        if (limit.mayLeave) cancels.push(after(PATIENCE_MS, () => void leaveIfReplaced()));
         this.#inFlight.add(controller);
         try {
             const response = await this.#fetch(server + path, {

@@ -110,8 +110,9 @@ export class Retries<T> {
                 : msUntil(call.slowUntil) + ATTEMPT_MS * 2 ** Math.max(0, this.#timeouts - 1);
         const ms = Math.min(limitMs, msUntil(call.deadline));
         const mustStay = call.server || call.retry === false || call.effect === "each";
+        const mayLeave = !mustStay && call.slowUntil === undefined;
         const attempt = await (mustStay || servers.isResponsive(server)
-            ? call.attempt(server, { ms, signal: call.signal })
+            ? call.attempt(server, { ms, signal: call.signal, mayLeave })
             : this.#attemptUntilBetter(server, ms));
         if (attempt.kind === "reply" || (attempt.kind === "refused" && attempt.problem.refusal)) {
             servers.noteAnswer(server);

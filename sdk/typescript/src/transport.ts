@@ -4,6 +4,7 @@
 
 import { ignoreFailure, RefusedError } from "./errors.js";
 import type { Http, HttpRequest } from "./http.js";
+import { Lookout } from "./lookout.js";
 import { type Call, Retries } from "./retry.js";
 import type { components } from "./schema.js";
 import type { Servers } from "./servers.js";
@@ -22,6 +23,7 @@ export class Transport {
     /** Whether the client moves to the primary, whose commands need no forwarding. */
     seeksPrimary = true;
     isClosed = false;
+    readonly #lookout: Lookout;
     #hasReply = false;
     #look: Promise<void> | undefined;
     #lookedAt = -Infinity;
@@ -32,7 +34,10 @@ export class Transport {
     constructor(
         readonly http: Http,
         readonly servers: Servers,
-    ) {}
+    ) {
+        this.#lookout = new Lookout(http, servers);
+        http.isReplaced = (server) => this.#lookout.isReplaced(server);
+    }
 
     /** Whether a request has had its reply. That starts the first look at the members. */
     get hasReply(): boolean {
@@ -95,7 +100,9 @@ export class Transport {
         const urls = (members: typeof all) => members.flatMap(({ url }) => this.servers.admit(url) ?? []);
         const serving = all.filter(({ role }) => role !== "witness");
         this.servers.setMembers(urls(serving), urls(all.filter(({ role }) => role === "witness")));
-        const [primary] = urls(serving.filter(({ name }) => name === status.primary));
+        const named = serving.flatMap((member) => urls([member]).map((url) => [member.name, url] as const));
+        this.#lookout.addresses = new Map(named);
+        const primary = this.#lookout.addresses.get(status.primary ?? "");
         if (this.seeksPrimary && primary && primary !== this.servers.first) void this.#moveTo(primary);
     }
 

@@ -100,6 +100,26 @@ test("a call leaves its silent server for the first member that answers a probe"
     expect(client.server).toBe(C);
 });
 
+test.each([
+    ["a command", (client: Client) => client.call("counter", "add")],
+    ["a query", (client: Client) => client.query("counter", "get")],
+])("%s leaves a primary when another server has replaced it, but not a slow one", async (_, call) => {
+    let [primary, delayMs] = ["S1", 0];
+    const { client, to } = stub(
+        (seen) =>
+            later(seen, seen.server === B ? delayMs : 0, () => reply({ ...MEMBERS, primary, session: 1 })),
+        [B],
+    );
+    await timed(call(client));
+    const servers = () => to("/v1/counter").map(({ server }) => server);
+    delayMs = 900;
+    await timed(call(client));
+    expect([servers(), to("/v1/status").length]).toEqual([[B, B], 1]);
+    primary = "S2";
+    await timed(call(client));
+    expect(servers()).toEqual([B, B, B, C]);
+});
+
 test("any answer to a probe counts at a given address, but only the cluster's at a reported one", async () => {
     const { client, to } = stub(
         ({ server, path }) => {

@@ -88,6 +88,8 @@ class Servers:
         self.disproven: set[str] = set()
         self.discovers = discovers
         self.primary: str | None = None
+        # The usable addresses of the members, by their names.
+        self.addresses: dict[str, str] = {}
         self.cluster = cluster
         self.have_answered = False
 
@@ -172,5 +174,6 @@ class Servers:
         self._membership = membership
         known = [*self.given, *members] if self.discovers else self.given
         self._ranks = {url: self._ranks.get(url, 0) for url in known}
-        self.primary = next((url for url in known if url in members and members[url] == status.get("primary")), None)
+        self.addresses = {str(members[url]): url for url in known if url in members}
+        self.primary = self.addresses.get(status.get("primary") or "")
         return self.primary

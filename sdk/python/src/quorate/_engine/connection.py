@@ -61,7 +61,7 @@ class Response:
 
 
 class Connection:
-    """Carries one request at a time. After an error or an interruption, it can only be closed."""
+    """Carries one request at a time. After a failure or an interruption, it can only be closed."""
 
     def __init__(self, socket: Socket, endpoint: Endpoint) -> None:
         self.socket = socket
@@ -85,8 +85,7 @@ class Connection:
                 raise WireError("the connection was closed during the TLS handshake")
             self._incoming.write(data)
 
-    async def request(self, message: bytes, deadline: float) -> Response:
-        """Sends a request, and waits for the head of its response."""
+    async def send(self, message: bytes, deadline: float) -> None:
         if self._tls:
             self._tls.write(message)
             message = self._outgoing.read()
@@ -96,6 +95,9 @@ class Connection:
             raise
         except WireError:
             pass  # A proxy may have refused a large body, and closed. Its answer can still be read.
+
+    async def head(self, deadline: float) -> Response:
+        """Waits for the head of the response. After a `SilenceError`, the wait can be repeated."""
         size = 0
         while not self.response.status:
             if size > _HEAD_BYTES:

@@ -6,6 +6,7 @@ There are no redirects, cookies, or proxies from the environment.
 import json
 import ssl
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from functools import lru_cache
@@ -21,6 +22,11 @@ from .connection import Connection, Response
 from .pool import Pool
 
 _TARGET_BYTES = 65_000
+# An attempt is slow after this part of the first attempt's limit. An election takes longer.
+_PATIENCE = 0.25
+
+# Gets the address of a slow attempt, which `Pool.move_attempts` can end from then on.
+OnSlow = Callable[[str], None] | None
 
 
 class Http:
@@ -45,7 +51,9 @@ class Http:
         for pool in self._pools.copy().values():
             pool.trim()
 
-    async def attempt(self, request: Request, server: str, limit: float, deadline: float) -> Any:
+    async def attempt(
+        self, request: Request, server: str, limit: float, deadline: float, on_slow: OnSlow = None
+    ) -> Any:
         """Returns the JSON of the reply, the `Connection` of a stream, or a `Failure`.
 
         The `limit` begins once there is a connection. A refused token is replaced once, from its file.
@@ -61,7 +69,7 @@ class Http:
             if isinstance(connection, Failure):
                 return connection
             sent = self._credential.token
-            answer = await self._exchange(connection, request, server, min(time.monotonic() + limit, deadline))
+            answer = await self._exchange(connection, request, server, min(time.monotonic() + limit, deadline), on_slow)
             if not isinstance(answer, Failure):
                 self._credential.accepted()
             elif answer.code == "unauthenticated":
@@ -93,12 +101,21 @@ class Http:
                     return Failure(Kind.STRANGER, "the server does not use TLS; use http://")
                 return Failure(Kind.BROKEN, str(error))
 
-    async def _exchange(self, connection: Connection, request: Request, server: str, deadline: float) -> Any:
+    async def _exchange(
+        self, connection: Connection, request: Request, server: str, deadline: float, on_slow: OnSlow
+    ) -> Any:
         pool, cluster = self._pools[server], self._servers.cluster
         try:
             if request.wait or server in self._servers.silent:
                 pool.movable.add(connection.socket)
-            response = await connection.request(self._message(request, server, cluster), deadline)
+            await connection.send(self._message(request, server, cluster), deadline)
+            if on_slow and (slow_at := time.monotonic() + self._cluster.attempt_timeout * _PATIENCE) < deadline:
+                try:
+                    await connection.head(slow_at)
+                except SilenceError:
+                    pool.movable.add(connection.socket)
+                    on_slow(server)
+            response = await connection.head(deadline)
             theirs, is_success = response.header(b"quorate-cluster"), response.status < 300
             is_ours = self._servers.answered(server, theirs, success=is_success)
             if request.is_stream and is_ours and is_success and _has_events(response):

@@ -14,6 +14,7 @@ from .._runtime.waits import Flag, NoSlotError, Slots
 from .cluster import Cluster
 from .connection import Connection
 from .http import Http
+from .lookout import Lookout
 from .probes import Probes
 
 STATUS = Request("GET", "/v1/cluster")
@@ -37,6 +38,7 @@ class Transport:
         self._runtime = runtime
         self._attempt_timeout = cluster.attempt_timeout
         self._probes = Probes(runtime, self.http, self.servers, cluster.attempt_timeout)
+        self._lookout = Lookout(runtime, self.http, self.servers, cluster.attempt_timeout)
         self._queries = Slots(runtime, _QUERIES_MAX)
         self._polls: set[Poll] = set()
         # The addresses at which a caller has given up since their last answer.
@@ -108,8 +110,10 @@ class Transport:
         if server in self._suspects:
             # Callers who always cancel before an attempt's limit would never leave a server that hangs.
             self._probes.start(server)
+        # The routes of the cluster wait for members that are down.
+        on_slow = None if request.wait or request.target.startswith(STATUS.target) else self._lookout.start
         try:
-            answer = await self.http.attempt(request, server, request.wait + retries.attempt_timeout, deadline)
+            answer = await self.http.attempt(request, server, request.wait + retries.attempt_timeout, deadline, on_slow)
         except BaseException:
             if not request.wait:
                 self._suspects.add(server)
