@@ -534,9 +534,13 @@ async fn the_bodies_of_unauthenticated_callers_are_not_read() {
     assert!(metrics.as_str().unwrap().contains("\nquorate_unauthenticated_requests_total 2\n"), "{metrics}");
 }
 
-/// A free address. Another process could take it, but that is unlikely.
+/// An address for a server of this test. A socket stays bound to it without listening, so the kernel
+/// gives the port to nobody else, but a listener that names it can still bind it.
 fn free_address() -> String {
-    std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string()
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.set_reuseaddr(true).unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    Box::leak(Box::new(socket)).local_addr().unwrap().to_string()
 }
 
 #[tokio::test]
