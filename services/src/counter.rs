@@ -13,7 +13,7 @@ use quorate_service::codec::{self, CodecError};
 use quorate_service::{Context, Names, QueryContext, Refusal, Service, Table, Tables, View};
 use serde::{Deserialize, Serialize};
 
-use super::expiry::{self, Content, End, Slot};
+use super::expiry::{self, Content, Ending, Slot};
 use super::names::{self, Listing, default_name};
 
 /// The name of the table.
@@ -188,7 +188,7 @@ impl Content for i64 {
         codec::encode_into(self, record);
     }
 
-    fn decode(record: &[u8]) -> Result<(Self, Option<End>), CodecError> {
+    fn decode(record: &[u8]) -> Result<(Self, Option<Ending>), CodecError> {
         expiry::decode(record)
     }
 

@@ -8,6 +8,8 @@
 //! - The [`End`] of a key is an extension of its own row, so a read takes one lookup. Other rows have
 //!   the same bytes as before cluster version 3.
 //! - A row has an entry in [`DEADLINES`] or [`LEASED`] if and only if it has that kind of end.
+//! - An entry in [`DEADLINES`] is at or before the deadline. A write that postpones the deadline leaves
+//!   the entry where it is, and the tick that reaches it moves it.
 
 use quorate_service::codec::{self, CodecError};
 use quorate_service::{Context, Extended, Millis, Refusal, Table, Tables, Timed, View};
@@ -23,6 +25,11 @@ pub(super) const DEADLINES: Deadlines = Deadlines::of(SERVICE);
 
 /// The tag of the extension that contains the [`End`].
 const END: u32 = 1;
+/// The tag of the extension that contains [`Ending::early_entry`]. Registers use the tag 2.
+const EARLY_ENTRY: u32 = 3;
+
+/// Before this cluster version, each change of a deadline moves its entry.
+const EARLY_ENTRIES_SINCE: u32 = 4;
 
 /// When a key expires. Stored by position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,11 +56,57 @@ impl End {
     pub(super) fn has_come(self, tables: &impl Timed) -> bool {
         self.deadline(tables).is_none()
     }
+
+    /// The deadline of a key without a lease.
+    fn uptime(self) -> Option<Millis> {
+        match self {
+            Self::At(deadline) | Self::Dated { deadline, .. } => Some(deadline),
+            Self::Lease(_) => None,
+        }
+    }
+}
+
+/// The end of a row, and where an index has it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Ending {
+    pub(super) end: End,
+    /// The uptime of the entry in [`DEADLINES`], if that is before the deadline.
+    early_entry: Option<Millis>,
+}
+
+/// A number in one of the two indexes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum IndexEntry {
+    Deadline(Millis),
+    Lease(u64),
+}
+
+impl Ending {
+    fn entry(self) -> IndexEntry {
+        match self.end {
+            End::At(deadline) | End::Dated { deadline, .. } => {
+                IndexEntry::Deadline(self.early_entry.unwrap_or(deadline))
+            }
+            End::Lease(lease) => IndexEntry::Lease(lease),
+        }
+    }
+
+    /// The ending of a row that had `previous`, and gets `end`.
+    fn after(previous: Option<Self>, end: End, context: &Context<'_>) -> Self {
+        let early_entry = match (previous.map(Self::entry), end.uptime()) {
+            (Some(IndexEntry::Deadline(entry)), Some(deadline)) if entry < deadline => Some(entry),
+            _ => None,
+        };
+        Self { end, early_entry: early_entry.filter(|_| context.cluster_version() >= EARLY_ENTRIES_SINCE) }
+    }
 }
 
 /// Decodes the value of a record, which may borrow from it, and the end.
-pub(super) fn decode<'a, T: Deserialize<'a>>(record: &'a [u8]) -> Result<(T, Option<End>), CodecError> {
-    codec::decode_extended(record, END)
+pub(super) fn decode<'a, T: Deserialize<'a>>(record: &'a [u8]) -> Result<(T, Option<Ending>), CodecError> {
+    let (value, end) = codec::decode_extended::<T, End>(record, END)?;
+    let Some(end) = end else { return Ok((value, None)) };
+    let (_, early_entry) = codec::decode_extended::<T, _>(record, EARLY_ENTRY)?;
+    Ok((value, Some(Ending { end, early_entry })))
 }
 
 /// What a row contains, such as the number of a counter.
@@ -65,7 +118,7 @@ pub(super) trait Content: PartialEq + Sized {
     /// Appends the record, without the end.
     fn encode(&self, record: &mut Vec<u8>);
 
-    fn decode(record: &[u8]) -> Result<(Self, Option<End>), CodecError>;
+    fn decode(record: &[u8]) -> Result<(Self, Option<Ending>), CodecError>;
 
     /// The size in bytes.
     fn size(&self) -> usize;
@@ -81,16 +134,16 @@ pub(super) struct Slot<'a, V> {
     name: &'a String,
     /// The row, which may have expired.
     stored: Option<V>,
-    end: Option<End>,
+    ending: Option<Ending>,
     has_expired: bool,
 }
 
 impl<'a, V: Content> Slot<'a, V> {
     #[inline]
     pub(super) fn read(tables: &impl Extended, name: &'a String) -> Self {
-        let (stored, end) = tables.get_record(&V::TABLE, name, V::decode).unzip();
-        let end = end.flatten();
-        Self { name, stored, end, has_expired: end.is_some_and(|end| end.has_come(tables)) }
+        let (stored, ending) = tables.get_record(&V::TABLE, name, V::decode).unzip();
+        let ending = ending.flatten();
+        Self { name, stored, ending, has_expired: ending.is_some_and(|it| it.end.has_come(tables)) }
     }
 
     /// The value; `None` if the key is absent.
@@ -104,7 +157,7 @@ impl<'a, V: Content> Slot<'a, V> {
 
     /// The end of the key; `None` if it is absent, or never expires.
     pub(super) fn end(&self) -> Option<End> {
-        self.end.filter(|_| !self.has_expired)
+        self.ending.filter(|_| !self.has_expired).map(|ending| ending.end)
     }
 
     /// How many bytes were read.
@@ -121,20 +174,7 @@ impl<'a, V: Content> Slot<'a, V> {
         value: Option<&V>,
         end: Option<End>,
     ) {
-        let end = value.and(end);
-        match value {
-            _ if value == self.stored.as_ref() && end == self.end => {}
-            Some(value) => tables.put_record(&V::TABLE, self.name, |record| {
-                value.encode(record);
-                if let Some(end) = &end {
-                    codec::extend(record, END, end);
-                }
-            }),
-            None => tables.remove(&V::TABLE, self.name),
-        }
-        if end != self.end {
-            self.move_in_indexes(tables, end);
-        }
+        self.store(tables, value, value.and(end).map(|end| Ending::after(self.ending, end, context)));
         if self.has_expired {
             V::emit_expiry(context, self.name);
         }
@@ -145,36 +185,58 @@ impl<'a, V: Content> Slot<'a, V> {
         self.write(tables, context, None, None);
     }
 
-    fn move_in_indexes(&self, tables: &mut Tables<'_>, end: Option<End>) {
+    #[inline]
+    fn store(&self, tables: &mut Tables<'_>, value: Option<&V>, ending: Option<Ending>) {
+        match value {
+            _ if value == self.stored.as_ref() && ending == self.ending => return,
+            Some(value) => tables.put_record(&V::TABLE, self.name, |record| {
+                value.encode(record);
+                if let Some(Ending { end, early_entry }) = &ending {
+                    codec::extend(record, END, end);
+                    if let Some(entry) = early_entry {
+                        codec::extend(record, EARLY_ENTRY, entry);
+                    }
+                }
+            }),
+            None => tables.remove(&V::TABLE, self.name),
+        }
+        let [from, to] = [self.ending, ending].map(|ending| ending.map(Ending::entry));
+        if from != to {
+            self.move_in_indexes(tables, from, to);
+        }
+    }
+
+    fn move_in_indexes(&self, tables: &mut Tables<'_>, from: Option<IndexEntry>, to: Option<IndexEntry>) {
         let tagged = || format!("{}{}", V::TAG, self.name);
-        match self.end {
-            Some(End::At(deadline) | End::Dated { deadline, .. }) => {
-                DEADLINES.remove(tables, deadline, tagged());
-            }
-            Some(End::Lease(lease)) => LEASED.remove(tables, lease, tagged()),
+        match from {
+            Some(IndexEntry::Deadline(uptime)) => DEADLINES.remove(tables, uptime, tagged()),
+            Some(IndexEntry::Lease(lease)) => LEASED.remove(tables, lease, tagged()),
             None => {}
         }
-        match end {
-            Some(End::At(deadline) | End::Dated { deadline, .. }) => {
-                DEADLINES.insert(tables, deadline, tagged());
-            }
-            Some(End::Lease(lease)) => LEASED.insert(tables, lease, tagged()),
+        match to {
+            Some(IndexEntry::Deadline(uptime)) => DEADLINES.insert(tables, uptime, tagged()),
+            Some(IndexEntry::Lease(lease)) => LEASED.insert(tables, lease, tagged()),
             None => {}
         }
     }
 }
 
-/// Removes the row of a key that has expired. Returns how many bytes it has read.
-pub(super) fn remove_expired<V: Content>(
+/// Removes a key whose entry in an index is due, or moves that entry to the key's later deadline.
+/// Returns how many bytes it has read.
+pub(super) fn settle_due<V: Content>(
     tables: &mut Tables<'_>,
     context: &mut Context<'_>,
     name: &str,
 ) -> usize {
     let name = name.to_owned();
     let slot = Slot::<V>::read(tables, &name);
-    tables.check(slot.has_expired, "a key that is due in an index has expired");
     let size = slot.size();
-    slot.remove(tables, context);
+    if let Some(Ending { end, early_entry: Some(_) }) = slot.ending.filter(|_| !slot.has_expired) {
+        slot.store(tables, slot.value(), Some(Ending { end, early_entry: None }));
+    } else {
+        tables.check(slot.has_expired, "a key that is due in an index has expired");
+        slot.remove(tables, context);
+    }
     size
 }
 
@@ -186,8 +248,9 @@ pub(super) fn get<V: Content>(view: &View<'_>, name: &String) -> Option<V> {
 /// Like [`names::page`], without the keys that have expired.
 pub(super) fn page<V: Content>(view: &View<'_>, listing: &Listing) -> Result<Page<V>, Refusal> {
     names::page_of_records(view, &V::TABLE, listing, |record| {
-        let (value, end) = V::decode(record)?;
-        Ok(Listed { bytes: value.size(), value: end.is_none_or(|end| !end.has_come(view)).then_some(value) })
+        let (value, ending) = V::decode(record)?;
+        let is_live = ending.is_none_or(|ending| !ending.end.has_come(view));
+        Ok(Listed { bytes: value.size(), value: is_live.then_some(value) })
     })
 }
 

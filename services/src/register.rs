@@ -21,7 +21,7 @@ use quorate_service::codec::{self, CodecError, Raw};
 use quorate_service::{Context, Names, QueryContext, Refusal, Service, Table, Tables, View};
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::expiry::{self, Content, End, Slot};
+use super::expiry::{self, Content, Ending, Slot};
 use super::names::{self, Listing, default_name};
 
 /// The name of the table.
@@ -255,7 +255,7 @@ impl Content for Data {
         }
     }
 
-    fn decode(record: &[u8]) -> Result<(Self, Option<End>), CodecError> {
+    fn decode(record: &[u8]) -> Result<(Self, Option<Ending>), CodecError> {
         let (text, end): (&[u8], _) = expiry::decode(record)?;
         let binary =
             if text.is_empty() { codec::decode_extended::<&[u8], _>(record, BINARY)?.1 } else { None };

@@ -13,7 +13,7 @@ use crate::strings::Other;
 const CURSORS: Table<u64, String> = Table::new("lease_cursors");
 
 pub(super) fn past_deadlines(tables: &mut Tables<'_>, context: &mut Context<'_>) {
-    DEADLINES.sweep(tables, |tables, (_, tagged)| remove(tables, context, tagged));
+    DEADLINES.sweep(tables, |tables, (_, tagged)| settle(tables, context, tagged));
 }
 
 pub(super) fn ended_leases(tables: &mut Tables<'_>, context: &mut Context<'_>) {
@@ -28,7 +28,7 @@ fn in_turns(tables: &mut Tables<'_>, context: &mut Context<'_>, leases: Vec<u64>
         let Some(left) = SWEEP_BUDGET.checked_sub(spent) else { return };
         let is_done =
             LEASED.sweep_in_turns(tables, &CURSORS, lease, &mut (left / sharers), |tables, (_, tagged)| {
-                let read = remove(tables, context, tagged);
+                let read = settle(tables, context, tagged);
                 spent += ROW_COST + read;
                 read
             });
@@ -42,7 +42,7 @@ fn in_order(tables: &mut Tables<'_>, context: &mut Context<'_>, leases: Vec<u64>
     let mut budget = SWEEP_BUDGET;
     for lease in leases {
         let is_done = LEASED.sweep(tables, lease..lease + 1, &mut budget, |tables, (_, tagged)| {
-            remove(tables, context, tagged)
+            settle(tables, context, tagged)
         });
         if !is_done {
             return;
@@ -51,11 +51,11 @@ fn in_order(tables: &mut Tables<'_>, context: &mut Context<'_>, leases: Vec<u64>
     }
 }
 
-fn remove(tables: &mut Tables<'_>, context: &mut Context<'_>, tagged: &str) -> usize {
+fn settle(tables: &mut Tables<'_>, context: &mut Context<'_>, tagged: &str) -> usize {
     let mut name = tagged.chars();
     match name.next() {
-        Some(<i64 as Content>::TAG) => expiry::remove_expired::<i64>(tables, context, name.as_str()),
-        Some(Data::TAG) => expiry::remove_expired::<Data>(tables, context, name.as_str()),
-        _ => expiry::remove_expired::<Other>(tables, context, name.as_str()),
+        Some(<i64 as Content>::TAG) => expiry::settle_due::<i64>(tables, context, name.as_str()),
+        Some(Data::TAG) => expiry::settle_due::<Data>(tables, context, name.as_str()),
+        _ => expiry::settle_due::<Other>(tables, context, name.as_str()),
     }
 }

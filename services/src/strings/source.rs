@@ -22,9 +22,9 @@ pub(super) const OTHERS: Source =
     Source { table: Table::of(other::OWNER, other::TABLE), end_of: end_of_bytes };
 
 fn end_of_number(record: &[u8]) -> Result<Option<End>, CodecError> {
-    expiry::decode::<i64>(record).map(|(_, end)| end)
+    expiry::decode::<i64>(record).map(|(_, ending)| Some(ending?.end))
 }
 
 fn end_of_bytes(record: &[u8]) -> Result<Option<End>, CodecError> {
-    expiry::decode::<&[u8]>(record).map(|(_, end)| end)
+    expiry::decode::<&[u8]>(record).map(|(_, ending)| Some(ending?.end))
 }

@@ -130,6 +130,52 @@ fn a_tick_for_an_old_deadline_spares_a_key_with_a_new_one() {
     assert_eq!(cluster.next_deadline(), Some(199));
 }
 
+impl Cluster {
+    /// Sets the counter `k` at the uptime `now`. Returns the uptime of its entry in the index.
+    fn set_with_ttl(&mut self, now: Millis, ttl_ms: Millis) -> Option<Millis> {
+        self.now = now;
+        self.post("keys/set", json!({"counter": "k", "value": 1, "ttl_ms": ttl_ms})).unwrap();
+        self.index_entry()
+    }
+
+    fn index_entry(&self) -> Option<Millis> {
+        let entries = self.rows("quorate-keys", "deadlines");
+        assert!(entries.len() <= 1, "{entries:?}");
+        entries.first().map(|(key, _)| Millis::from_be_bytes(*key.first_chunk().unwrap()))
+    }
+}
+
+#[test]
+fn a_later_deadline_leaves_the_index_to_the_tick() {
+    let mut cluster = Cluster::new();
+    for (now, ttl_ms, entry) in [(0, 100, 100), (50, 100, 100), (60, 10, 70), (65, 100, 70)] {
+        assert_eq!(cluster.set_with_ttl(now, ttl_ms), Some(entry), "at {now}");
+    }
+    assert_eq!(cluster.rows("counter", "counters")[0].1, b"\x01\x02+\x01\x02\x00\xa5+\x03\x01\x46");
+    cluster.post("counter/add", json!({"name": "k", "amount": 1})).unwrap();
+    cluster.now = 70;
+    assert_eq!(cluster.drain("counter", "counters"), [1]);
+    assert_eq!(cluster.index_entry(), Some(165));
+    assert_eq!(cluster.rows("counter", "counters")[0].1, b"\x01\x04+\x01\x02\x00\xa5");
+
+    assert_eq!(cluster.set_with_ttl(80, 100), Some(165));
+    cluster.post("keys/persist", json!({"counter": "k"})).unwrap();
+    assert_eq!(cluster.index_entry(), None);
+
+    // The tick comes after both the entry and the deadline.
+    assert_eq!([90, 95].map(|now| cluster.set_with_ttl(now, 10)), [Some(100); 2]);
+    cluster.now = 105;
+    assert_eq!(cluster.drain("counter", "counters"), [0]);
+    assert_eq!(cluster.index_entry(), None);
+}
+
+#[test]
+fn before_version_4_each_new_deadline_moves_in_the_index() {
+    let versions = Versions { cluster: 3, ..registry().versions().clone() };
+    let mut cluster = Cluster { replicas: Replicas::with_versions(registry(), &versions), now: 0 };
+    assert_eq!([0, 50].map(|now| cluster.set_with_ttl(now, 100)), [Some(100), Some(150)]);
+}
+
 /// etcd#9888, etcd#17132: each election renewed the TTLs. nats-server#3653, redis#1525: replicas
 /// disagreed on what had expired.
 #[test]
