@@ -25,6 +25,8 @@ use crate::store::{FlushMeta, Store};
 const MAGIC: &[u8; 8] = b"QRSNAP\x00\x01";
 /// Approximate size of a frame of rows, in bytes.
 const FRAME_BYTES: usize = 256 << 10;
+/// Approximate number of bytes between two syncs of a new file.
+const SYNC_BYTES: usize = 4 << 20;
 /// Maximum size of a frame, in bytes. The largest row fits into it.
 const MAX_FRAME_BYTES: usize = 80 << 20;
 /// The table of the service `system` whose only row has the finalized versions.
@@ -72,9 +74,29 @@ pub fn size(store: &dyn Store) -> io::Result<u64> {
 }
 
 fn write_rows(fs: &dyn FileSystem, path: &Path, store: &dyn Store, meta: &FlushMeta) -> io::Result<()> {
-    let mut file = fs.open(path, Open::REPLACE)?;
-    write_to(&mut file, store, meta)?;
-    file.sync_all()
+    let mut out = SyncedInSteps { file: fs.open(path, Open::REPLACE)?, unsynced: 0 };
+    write_to(&mut out, store, meta)?;
+    out.file.sync_all()
+}
+
+/// One sync of a large file would keep the disk from the log for as long as it takes.
+struct SyncedInSteps {
+    file: Box<dyn crate::fs::File>,
+    unsynced: usize,
+}
+
+impl Write for SyncedInSteps {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.unsynced >= SYNC_BYTES {
+            self.file.sync_all()?;
+            self.unsynced = 0;
+        }
+        self.file.write(bytes).inspect(|written| self.unsynced += written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
+    }
 }
 
 /// Writes the contents of a snapshot file to `out`.
@@ -289,6 +311,18 @@ fn damaged(text: &str) -> io::Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::simulated::SimDisk;
+
+    #[test]
+    fn a_large_file_reaches_the_disk_in_steps() {
+        let (disk, path, step) = (SimDisk::new(1), Path::new("/file"), vec![7; SYNC_BYTES]);
+        let fs = disk.boot().fs;
+        let mut out = SyncedInSteps { file: fs.open(path, Open::REPLACE).unwrap(), unsynced: 0 };
+        files::sync_parent(&*fs, path).unwrap();
+        (0..3).for_each(|_| out.write_all(&step).unwrap());
+        disk.power_cut();
+        assert!(disk.boot().fs.read(path).unwrap().starts_with(&step.repeat(2)));
+    }
 
     #[test]
     fn the_header_may_have_an_extension_of_a_later_build() {

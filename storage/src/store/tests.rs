@@ -158,6 +158,23 @@ fn a_scan_continues_while_flushes_replace_its_values() {
     assert!(scan.map(Result::unwrap).collect::<Rows>() == rows.split_off(&key(1)));
 }
 
+/// A page takes the same memory, however few rows it has.
+#[test]
+fn a_run_of_new_keys_fills_its_pages() {
+    const PAGES: u64 = 40;
+    let dir = tempfile::tempdir().unwrap();
+    let store = SledStore::open(dir.path()).unwrap();
+    // sled itself fills only the last page of a tree.
+    let later_table = Rows::from_iter((0..2 * PAGE_ROWS).map(|n| (format!("z{n:04}").into_bytes(), vec![1])));
+    put(&store, &later_table);
+    let pages = || store.tree.storage_stats().cache.heap.allocator.objects_allocated;
+    let (before, mut rows) = (pages(), rows_of(PAGES * PAGE_ROWS as u64, 1, 1));
+    put(&store, &rows);
+    assert!(pages() - before <= PAGES * 5 / 4, "{} pages", pages() - before);
+    rows.extend(later_table);
+    assert!(all(&store) == rows);
+}
+
 /// As events and jobs do: the number of rows stays the same, but their keys grow.
 #[test]
 fn a_moving_window_of_keys_leaves_no_pages_behind() {

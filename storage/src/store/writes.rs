@@ -4,12 +4,19 @@ use std::io;
 use std::path::Path;
 
 use super::values::{Pointer, Survey, ValueFile, ValueWriter, is_large};
-use super::{Change, Db, META_ROW};
+use super::{Change, Db, META_ROW, PAGE_ROWS};
 use crate::fs::free_bytes;
 
 /// Number of changes that are written at once. sled reads and locks all pages of a batch before it
 /// writes any, and a read of such a page waits.
 pub(super) const SLICE: usize = 16;
+
+/// sled splits a full page in the middle, so a run of new keys in their order would leave all pages half
+/// empty. Therefore `EARLY` of each `GROUP` short rows go first, and the others then fill those pages.
+const EARLY: usize = 8;
+const GROUP: usize = 15;
+/// Maximum number of rows that wait for that second pass.
+const MAX_LATE: usize = 16 * PAGE_ROWS;
 
 /// Old values move to the file only while the disk has this many bytes free. All servers move them
 /// at the same time, and a full disk would stop them all.
@@ -21,7 +28,7 @@ pub(super) fn write(
     mut values: Option<&mut ValueWriter>,
     changes: &mut dyn Iterator<Item = Change<'_>>,
 ) -> io::Result<()> {
-    let (mut slice, mut rows) = (sled::Batch::default(), 0);
+    let mut short = ShortRows::default();
     for (key, value) in changes {
         match (value, values.as_deref_mut()) {
             // Never in a batch: sled would keep the pages that become empty, also in memory. Keys
@@ -33,16 +40,46 @@ pub(super) fn write(
             (Some(value), Some(values)) if is_large(value) || values.knows(&key) => {
                 replace(db, values, &key, value)?;
             }
-            (Some(value), _) => {
-                slice.insert(key, value);
-                rows += 1;
-                if rows % SLICE == 0 {
-                    db.apply_batch(std::mem::take(&mut slice))?;
-                }
-            }
+            (Some(value), _) => short.push(db, key, value)?,
         }
     }
-    db.apply_batch(slice)
+    short.finish(db)
+}
+
+/// Writes the rows that stay in their pages.
+#[derive(Default)]
+struct ShortRows<'a> {
+    count: usize,
+    early: Vec<(Vec<u8>, &'a [u8])>,
+    late: Vec<(Vec<u8>, &'a [u8])>,
+}
+
+impl<'a> ShortRows<'a> {
+    fn push(&mut self, db: &Db, key: Vec<u8>, value: &'a [u8]) -> io::Result<()> {
+        let pass = if self.count % GROUP < EARLY { &mut self.early } else { &mut self.late };
+        pass.push((key, value));
+        self.count += 1;
+        if self.early.len() == SLICE {
+            insert(db, &mut self.early)?;
+        }
+        if self.late.len() == MAX_LATE { self.finish(db) } else { Ok(()) }
+    }
+
+    fn finish(&mut self, db: &Db) -> io::Result<()> {
+        insert(db, &mut self.early)?;
+        insert(db, &mut self.late)
+    }
+}
+
+/// Moves `rows` into the tree.
+fn insert(db: &Db, rows: &mut Vec<(Vec<u8>, &[u8])>) -> io::Result<()> {
+    for slice in rows.chunks(SLICE) {
+        let mut batch = sled::Batch::default();
+        slice.iter().for_each(|(key, value)| batch.insert(&key[..], *value));
+        db.apply_batch(batch)?;
+    }
+    rows.clear();
+    Ok(())
 }
 
 /// Writes a row that has a pointer, or gets one.
