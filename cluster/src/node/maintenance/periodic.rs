@@ -24,7 +24,7 @@ use crate::node::shared::lifecycle::Lifecycle;
 /// Time before dirty rows are flushed, if flushes are short.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum time before dirty rows are flushed.
-const MAX_FLUSH_INTERVAL: Duration = Duration::from_secs(20);
+const MAX_FLUSH_INTERVAL: Duration = Duration::from_secs(60);
 /// The interval is at least this many times as long as a flush takes. A flush of a large table
 /// writes nearly all of its pages, even if only one row in a thousand has changed.
 const FLUSH_PAUSES: u32 = 40;

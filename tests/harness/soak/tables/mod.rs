@@ -82,13 +82,13 @@ async fn keys(cluster: &Cluster, redis: &Redis, count: u64) {
 }
 
 async fn counters(cluster: &Cluster, redis: Redis, count: u64) {
-    let cpu_per_add = async |keys: u64| {
-        let (before, secs) = (cpu_time(cluster), flush_cycle().as_secs());
+    let cpu_per_add = async |keys: u64, cycles: u64| {
+        let (before, secs) = (cpu_time(cluster), cycles * flush_cycle().as_secs());
         let run =
             cluster.cli(&format!("bench --json --warmup 0 --secs {secs} --keys {keys}")).await.expect(0);
         (cpu_time(cluster) - before).div_f64(run.json()["ops"].as_f64().expect("a number of adds"))
     };
-    let few = cpu_per_add(1_000).await;
+    let few = cpu_per_add(1_000, 1).await;
 
     step!("Write {count} counters");
     // The names are those of `quorate bench`.
@@ -98,7 +98,8 @@ async fn counters(cluster: &Cluster, redis: Redis, count: u64) {
     let theirs = resident_mib(redis.process.pid());
     redis.process.kill9();
     fill(&redis_address(cluster).await, count, &add).await;
-    let many = cpu_per_add(count).await;
+    // The longest pause between two flushes.
+    let many = cpu_per_add(count, 3).await;
     ok!("CPU per add: {many:.1?}, {:.2}x of that with 1,000 ({few:.1?})", many.div_duration_f64(few));
 
     step!("Write at 5,000 a second, with checkpoints and a backup");
@@ -129,7 +130,7 @@ async fn counters(cluster: &Cluster, redis: Redis, count: u64) {
     load.finish();
 }
 
-/// The longest time between two flushes.
+/// A time that includes a flush, under 5,000 writes a second.
 fn flush_cycle() -> Duration {
     Duration::from_secs(if story::quick() { 1 } else { 20 })
 }
