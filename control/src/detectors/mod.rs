@@ -29,7 +29,7 @@ use reqwest::Url;
 use crate::host::Host;
 use crate::process::runtime::Runtime;
 
-/// Number of times per heartbeat interval that a detector checks whether its peer is dead.
+/// Number of times per heartbeat interval that a detector checks whether a late peer is dead.
 const LOOKS: u32 = 5;
 
 /// The reason why a detector or manager stopped or did not start.

@@ -37,8 +37,8 @@ pub struct NodeArgs {
     pub members_file: PathBuf,
 }
 
-/// Runs a node until SIGTERM, SIGINT or SIGQUIT, and then stops its server. Sets `stage` several times
-/// in each heartbeat interval.
+/// Runs a node until SIGTERM, SIGINT or SIGQUIT, and then stops its server. Sets `stage` in each
+/// heartbeat interval.
 ///
 /// # Errors
 /// [`NodeError`].

@@ -48,7 +48,7 @@ use reqwest::Url;
 use serde::Deserialize;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{MissedTickBehavior, interval, sleep};
 
 pub(crate) use self::in_node::InNode;
 use self::metrics::Metrics;
@@ -375,29 +375,26 @@ enum Heard {
 impl Watching {
     async fn run(mut self, lfd: String) {
         let mut beats = interval(self.gfd.args.heartbeat);
-        let mut looks = interval(self.gfd.args.heartbeat / LOOKS);
         beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (heard, mut answers) = mpsc::channel(8);
         let mut silent = false;
         loop {
             tokio::select! {
                 _ = beats.tick() => self.beat(&lfd, &heard),
                 Some(heard) = answers.recv() => self.heard(heard),
-                _ = looks.tick() => {
-                    let dead = self.look();
-                    if dead != silent && self.lfd.is_some() {
-                        silent = dead;
-                        if dead {
-                            tracing::warn!(
-                                lfd,
-                                server = self.name,
-                                "local fault detector unreachable, sending heartbeats to its server"
-                            );
-                        } else {
-                            tracing::info!(lfd, server = self.name, "local fault detector reachable again");
-                        }
-                    }
+                () = sleep(self.gfd.args.heartbeat / LOOKS), if self.health.is_late() => {}
+            }
+            let dead = self.look();
+            if dead != silent && self.lfd.is_some() {
+                silent = dead;
+                if dead {
+                    tracing::warn!(
+                        lfd,
+                        server = self.name,
+                        "local fault detector unreachable, sending heartbeats to its server"
+                    );
+                } else {
+                    tracing::info!(lfd, server = self.name, "local fault detector reachable again");
                 }
             }
         }

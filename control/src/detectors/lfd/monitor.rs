@@ -10,7 +10,7 @@ use quorate_control::detect::accrual::{Accrual, Health};
 use quorate_ports::ClusterHeader;
 use quorate_ports::identity::{Kind, ServerIdentity};
 use tokio::sync::mpsc;
-use tokio::time::{MissedTickBehavior, interval, sleep_until};
+use tokio::time::{MissedTickBehavior, interval, sleep, sleep_until};
 
 use super::http::Call;
 use super::in_node::NodeError;
@@ -26,9 +26,7 @@ impl<L: Launcher> Lfd<L> {
         terminated: impl Future<Output = ()>,
     ) -> Option<NodeError> {
         let mut beats = interval(self.args.heartbeat);
-        let mut looks = interval(self.args.heartbeat / LOOKS);
         beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut terminated = std::pin::pin!(terminated);
         self.print_members(false);
         if self.supervisor.held() || self.args.adopt_only {
@@ -36,6 +34,7 @@ impl<L: Launcher> Lfd<L> {
             self.launch().await;
         }
         loop {
+            let is_late = self.accrual.as_ref().is_some_and(Accrual::is_late);
             tokio::select! {
                 Ended { how, code } = ended(&mut self.process) => {
                     self.send_notice();
@@ -55,7 +54,7 @@ impl<L: Launcher> Lfd<L> {
                     let _ = reply.send(answer);
                 }
                 _ = beats.tick() => self.beat(),
-                _ = looks.tick() => {}
+                () = sleep(self.args.heartbeat / LOOKS), if is_late => {}
                 () = &mut terminated => break,
             }
             self.show();

@@ -87,8 +87,8 @@ impl Accrual {
         self.silence = Duration::ZERO;
     }
 
-    /// Returns the peer's health at `now`. Call this several times in each interval, because a call
-    /// adds at most one interval to the silence.
+    /// Returns the peer's health at `now`. Call this in each interval, because a call adds at most one
+    /// interval to the silence, and more often while the peer [is late](Self::is_late).
     pub fn look(&mut self, now: Instant) -> Health {
         self.listen(now);
         match self.silence {
@@ -96,6 +96,12 @@ impl Accrual {
             silence if silence >= self.suspect_after() => Health::Suspect,
             _ => Health::Alive,
         }
+    }
+
+    /// Whether the peer had been silent for an interval at the last look. If not, it stays alive for
+    /// one more interval, provided that the timeout is at least two.
+    pub fn is_late(&self) -> bool {
+        self.silence >= self.interval
     }
 
     /// The silence after which the peer is suspect: at least two intervals, at most the timeout.
@@ -142,6 +148,7 @@ mod tests {
     const TIMEOUT: Duration = Duration::from_secs(1);
     const LOOK: Duration = Duration::from_millis(50);
 
+    #[derive(Clone)]
     struct Watched {
         accrual: Accrual,
         now: Instant,
@@ -169,6 +176,16 @@ mod tests {
             self.accrual.answered(self.now);
             worst
         }
+    }
+
+    #[test]
+    fn a_peer_is_late_an_interval_before_it_is_suspect() {
+        let mut peer = Watched::new();
+        assert_eq!((peer.silent(INTERVAL - LOOK), peer.accrual.is_late()), (Health::Alive, false));
+        assert_eq!((peer.clone().silent(INTERVAL), peer.silent(LOOK)), (Health::Alive, Health::Alive));
+        assert!(peer.accrual.is_late());
+        peer.answers_after(0);
+        assert!(!peer.accrual.is_late());
     }
 
     #[test]
