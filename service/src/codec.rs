@@ -104,7 +104,8 @@ pub fn extensions(rest: &[u8]) -> Result<Vec<(u32, &[u8])>, CodecError> {
     each_extension(rest).collect()
 }
 
-fn each_extension(rest: &[u8]) -> impl Iterator<Item = Result<(u32, &[u8]), CodecError>> {
+/// Like [`extensions`], without an allocation.
+pub fn each_extension(rest: &[u8]) -> impl Iterator<Item = Result<(u32, &[u8]), CodecError>> {
     items(rest).enumerate().map(|(place, item)| match item {
         Ok((EXTENSION, tag, content)) if place < MAX_EXTENSIONS => Ok((tag, content)),
         _ => Err(CodecError::Malformed(format!("{} bytes after the value", rest.len()))),

@@ -103,10 +103,19 @@ impl Ending {
 
 /// Decodes the value of a record, which may borrow from it, and the end.
 pub(super) fn decode<'a, T: Deserialize<'a>>(record: &'a [u8]) -> Result<(T, Option<Ending>), CodecError> {
-    let (value, end) = codec::decode_extended::<T, End>(record, END)?;
-    let Some(end) = end else { return Ok((value, None)) };
-    let (_, early_entry) = codec::decode_extended::<T, _>(record, EARLY_ENTRY)?;
-    Ok((value, Some(Ending { end, early_entry })))
+    let mut rest = codec::body(record)?;
+    let (value, mut end, mut early_entry) = (codec::take(&mut rest)?, None, None);
+    if rest.is_empty() {
+        return Ok((value, None));
+    }
+    for extension in codec::each_extension(rest) {
+        match extension? {
+            (END, mut content) => end = Some(codec::take(&mut content)?),
+            (EARLY_ENTRY, mut content) => early_entry = Some(codec::take(&mut content)?),
+            _ => {}
+        }
+    }
+    Ok((value, end.map(|end| Ending { end, early_entry })))
 }
 
 /// What a row contains, such as the number of a counter.
