@@ -1,27 +1,50 @@
-//! The CPU time of an idle cluster.
+//! The CPU time of idle nodes, beside idle members of etcd.
 
+use std::path::Path;
 use std::time::Duration;
 
 use quorate_harness::family::read_proc;
-use quorate_harness::{step, story};
+use quorate_harness::{Cluster, Port, Process, Setup, cli, ok, step, story};
 use tokio::time::sleep;
 
-use crate::managed::{self, CONTROL, SERVERS, pid_of};
-
 pub(crate) async fn run(seconds: u32) {
-    let cluster = managed::start(3).await;
-    let names = [&CONTROL[..], &SERVERS].concat();
-    let ticks = || Vec::from_iter(names.iter().map(|name| cpu_ticks(pid_of(&cluster, name))));
-    step!("Measure for {seconds} s");
+    let cluster = Cluster::with(Setup::nodes(3)).await;
+    cluster.settled().await;
+    let servers = Vec::from_iter(cluster.names().iter().map(|name| cluster.server(name)));
+    let ours = Vec::from_iter(servers.iter().flat_map(|it| [it.pid(), it.server_pid().expect("a server")]));
+    let ports = [(); 3].map(|()| [Port::reserve(), Port::reserve()]);
+    let has_etcd = cli::command("etcd").arg("--version").output().is_ok();
+    let members = if has_etcd { start_etcd(cluster.dir(), &ports) } else { Vec::new() };
+    let theirs = Vec::from_iter(members.iter().map(Process::pid));
     sleep(Duration::from_secs(if story::quick() { 0 } else { 5 })).await;
-    let (before, mut largest) = (ticks(), 0.0);
+
+    step!("Measure for {seconds} s");
+    let ticks = || [&ours, &theirs].map(|pids| pids.iter().copied().map(cpu_ticks).sum::<f64>());
+    let before = ticks();
     sleep(Duration::from_secs(seconds.into())).await;
-    for ((name, before), after) in names.iter().zip(before).zip(ticks()) {
-        let percent = (after - before) / f64::from(seconds);
-        println!("  {name:5} {percent:.2} % of a core");
-        largest = percent.max(largest);
+    let after = ticks();
+    let [node, member] = [0, 1].map(|system| (after[system] - before[system]) / 3.0 / f64::from(seconds));
+    ok!("a node with its server: {node:.2} % of a core");
+    if has_etcd {
+        assert!(members.iter().all(Process::runs), "etcd has stopped");
+        ok!("that is {:.2}x of a member of etcd ({member:.2} %)", node / member);
     }
-    println!("  largest: {largest:.2} %");
+}
+
+/// Starts a member for each pair of ports: one for clients, and one for peers.
+fn start_etcd(dir: &Path, ports: &[[Port; 2]]) -> Vec<Process> {
+    let url = |port: &Port| format!("http://{}", port.address());
+    let name = |peer: &Port| format!("etcd-{}", peer.number);
+    let peers = Vec::from_iter(ports.iter().map(|[_, peer]| format!("{}={}", name(peer), url(peer))));
+    let start = |[client, peer]: &[Port; 2]| {
+        let (member, mut command) = (Process::new(&name(peer), dir), cli::command("etcd"));
+        command.current_dir(dir).args(["--name", &name(peer), "--initial-cluster", &peers.join(",")]);
+        command.args(["--listen-client-urls", &url(client), "--advertise-client-urls", &url(client)]);
+        command.args(["--listen-peer-urls", &url(peer), "--initial-advertise-peer-urls", &url(peer)]);
+        member.start(command);
+        member
+    };
+    ports.iter().map(start).collect()
 }
 
 /// The user and system time, in hundredths of a second.

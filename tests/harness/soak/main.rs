@@ -40,7 +40,7 @@ enum Soak {
         #[arg(default_value = "11")]
         rounds: NonZeroU32,
     },
-    /// Measures the CPU time of each process in an idle cluster with a witness, detectors and a manager
+    /// Measures the CPU time of three idle secured nodes, beside three members of the `etcd` in the PATH, if any
     Idle {
         #[arg(default_value = "60")]
         seconds: NonZeroU32,
