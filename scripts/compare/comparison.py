@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
 import report
+from links import Links
 from rows import Row
 from systems import (
     BASELINE_PORT,
@@ -61,7 +62,7 @@ class Window(NamedTuple):
 
 # One turn of systems that alternate.
 TURN = Window(warmup=0.2, secs=0.5)
-# Servers flush a large table only every 20 s. That is a large part of their work, so a measurement must cover it.
+# Servers flush a million counters rarely. That is a large part of their work, so a measurement must cover it.
 FLUSH_CYCLE = Window(warmup=0.5, secs=20)
 
 
@@ -91,6 +92,7 @@ class Comparison:
         self.round = 0
         self.runs: list[dict[str, object]] = []
         self.window = Window(WARMUP, flags.secs)
+        self.links = Links()
         # What earlier runs have shown: the best number of connections to etcd, and the rate of redis-benchmark.
         self.etcd_connections: dict[Row, int] = {}
         self.rates: dict[tuple[object, ...], float] = {}
@@ -224,7 +226,7 @@ class Comparison:
     def redis_benchmark(self, system: Quorate | Redis, key: Sequence[object], command: list[str], clients: int,
                         pipeline: int = 1, keys: int = KEYS, secs: float | None = None) -> None:
         """Measures with `redis-benchmark`, in which each client sends `pipeline` commands at once. Each
-        command but GET must add 1 to the key that ends with RANDOM."""
+        command but GET and SET must add 1 to the key that ends with RANDOM."""
         name, counter = key[0], next(word for word in command if word.endswith(RANDOM))
 
         def run(requests: int) -> list[object]:
@@ -246,10 +248,11 @@ class Comparison:
             requests = clients * pipeline * 100
             self.rates[tuple(key)] = read(run_program(*run(requests)))["ops_per_sec"]
         requests = int(self.rates[tuple(key)] * (secs or self.flags.secs))
-        before = redis_total(system, counter)
+        adds = command[0] not in ("GET", "SET")
+        before = redis_total(system, counter) if adds else 0
         self.rates[tuple(key)] = self.measure(system, key, run(requests), read)["ops_per_sec"]
         # It may send a few more requests than it counts.
-        if command[0] != "GET" and redis_total(system, counter) - before < requests:
+        if adds and redis_total(system, counter) - before < requests:
             raise Failed(f"{name} has answered {requests} commands, but its counters have grown by less")
 
 

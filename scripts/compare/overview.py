@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from contextlib import ExitStack
 
-from comparison import CONNECTIONS, COUNTER, FLUSH_CYCLE, KEYS, MANY, TURN, Comparison, Window
+from comparison import CONNECTIONS, COUNTER, FLUSH_CYCLE, KEYS, MANY, RANDOM, TURN, Comparison, Window
 from rows import MILLION, MOMENTS, OURS, PEERS, ROWS, SERIAL_THREADS, Row
 from systems import Etcd, Quorate, Redis
 
@@ -18,6 +18,7 @@ from systems import Etcd, Quorate, Redis
 VALUES = Window(warmup=0.5, secs=3)
 # For a thousand counters, as the reference for a million.
 REFERENCE = Window(warmup=0.3, secs=1.5)
+REDIS_COMMANDS = {"incr": ["INCR", COUNTER], "ttl": ["SET", f"session:{RANDOM}", "x" * 100, "EX", "60"]}
 
 
 class Overview:
@@ -42,9 +43,12 @@ class Overview:
         self.measure_serial_thread()
 
     def measure_beside_peers(self) -> None:
-        for groups in (("add", "get"), ("incr",), ("wait",)):
+        for groups in (("add", "get"), ("distant",), ("incr", "ttl"), ("wait",)):
             if rows := self.rows(*groups):
-                self.alternate(rows, {name: self.system(name) for name in (PEERS[groups[0]], *self.ours)})
+                systems = {name: self.system(name) for name in (PEERS[groups[0]], *self.ours)}
+                for system in systems.values():
+                    system.links = self.comparison.links if "distant" in groups else None
+                self.alternate(rows, systems)
 
     def measure_serial_thread(self) -> None:
         if rows := self.rows("serial"):
@@ -95,8 +99,8 @@ class Overview:
             flags["op"] = "get" if row.op == "get" else "put"
             connections = self.etcd_connections(row, system, flags)
             comparison.measure(system, key, comparison.etcd_command(system, window, conns=connections, **flags))
-        elif row.group == "incr":
-            comparison.redis_benchmark(system, key, ["INCR", COUNTER], row.clients, row.size, secs=window.secs)
+        elif row.group in REDIS_COMMANDS:
+            comparison.redis_benchmark(system, key, REDIS_COMMANDS[row.group], row.clients, row.size, secs=window.secs)
         elif isinstance(system, Redis) or row.group == "wait":
             comparison.measure(system, key, comparison.incr_command(system, window, row.clients))
         else:

@@ -2,6 +2,8 @@
 
 from typing import NamedTuple
 
+from links import ROUND_TRIP_MS
+
 # The systems that are Quorate: the current binary, and that of --baseline.
 OURS = ("quorate", "baseline")
 MILLION = 1_000_000
@@ -30,12 +32,16 @@ ROWS = (
     Row("add", "add, 1 client, p50", "add", 1, column="p50_us"),
     Row("add", "add, 64 clients", "add", 64),
     Row("add", "add, 256 clients", "add", 256),
+    Row("distant", f"add, 1 client, p50, {ROUND_TRIP_MS} ms between servers", "add", 1, column="p50_us"),
+    Row("distant", f"add, 256 clients, {ROUND_TRIP_MS} ms between servers", "add", 256),
     Row("get", "linearizable get, 64 clients", "get", 64),
     Row("get", "linearizable get, 256 clients", "get", 256),
     Row("set", "set of 4 KiB, 64 clients", "set", 64, 4 << 10),
     Row("set", "set of 64 KiB, 64 clients", "set", 64, 64 << 10),
     Row("incr", "`INCR`, 64 clients", "INCR", 64),
     Row("incr", "`INCR`, 64 clients, 16 pipelined", "INCR", 64, 16),
+    Row("ttl", "`SET … EX`, 64 clients", "SET", 64),
+    Row("ttl", "`SET … EX`, 64 clients, 16 pipelined", "SET", 64, 16),
     Row("wait", "`INCR`, 1 client", "INCR", 1),
     Row("wait", "`INCR`, 64 clients", "INCR", 64),
     Row("million", "a million counters, CPU per add", "add", 64, column="cpu_us"),
@@ -45,6 +51,7 @@ ROWS = (
 )
 GROUPS = tuple(dict.fromkeys(row.group for row in ROWS))
 # For each group that has a peer, the name of that system.
-PEERS = {"add": "etcd", "get": "etcd", "set": "etcd", "incr": "redis", "wait": "replicated"}
+PEERS = {**dict.fromkeys(("add", "distant", "get", "set"), "etcd"), "incr": "redis", "ttl": "redis",
+         "wait": "replicated"}
 # When a thousand counters are measured as the reference for a million.
 MOMENTS = ("before", "after")

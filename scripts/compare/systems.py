@@ -65,6 +65,8 @@ class System:
         # What this script and the load generator need to connect. `start` completes them for TLS.
         self.context, self.headers, self.client_flags = None, {"content-type": "application/json"}, []
         self.processes = {}
+        # If set before the start, the servers reach each other through these.
+        self.links = None
 
     def __enter__(self):
         shutil.rmtree(self.directory, ignore_errors=True)
@@ -78,6 +80,9 @@ class System:
 
     def __exit__(self, *_):
         self.stop()
+
+    def advertised(self, peer_port):
+        return self.links.to(peer_port) if self.links else peer_port
 
     def connect(self, port, timeout):
         if self.tls:
@@ -177,7 +182,8 @@ class Quorate(System):
         for number in range(1, self.count + 1):
             name, peer = f"S{number}", self.port + 100 + number
             identity = ["--name", name, "--data", self.directory / name,
-                        "--listen", f"127.0.0.1:{self.http(number)}", "--peer-listen", f"127.0.0.1:{peer}"]
+                        "--listen", f"127.0.0.1:{self.http(number)}", "--peer-listen", f"127.0.0.1:{peer}",
+                        "--peer-advertise", f"127.0.0.1:{self.advertised(peer)}"]
             if number == 1:
                 self.create(identity)
             join = [] if number == 1 else self.join_flags()
@@ -347,13 +353,14 @@ class Etcd(System):
 
     def start(self):
         flags = self.secure() if self.tls else []
-        peers = ",".join(f"e{number}={self.scheme}://127.0.0.1:{ETCD_PORT + 100 + number}" for number in (1, 2, 3))
+        urls = {number: f"{self.scheme}://127.0.0.1:{self.advertised(ETCD_PORT + 100 + number)}" for number in (1, 2, 3)}
+        peers = ",".join(f"e{number}={url}" for number, url in urls.items())
         for number in (1, 2, 3):
             client, peer = (f"{self.scheme}://127.0.0.1:{port + number}" for port in (ETCD_PORT, ETCD_PORT + 100))
             self.launch(f"e{number}", self.binary, "--name", f"e{number}", "--data-dir", self.directory / f"e{number}",
                         "--initial-cluster", peers, "--initial-cluster-state", "new",
                         "--listen-client-urls", client, "--advertise-client-urls", client,
-                        "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer, *flags)
+                        "--listen-peer-urls", peer, "--initial-advertise-peer-urls", urls[number], *flags)
         for number in (1, 2, 3):
             self.wait_until(f"e{number} is not healthy",
                             lambda port=ETCD_PORT + number: b"true" in self.get(port, "/health")[1])

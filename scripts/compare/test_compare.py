@@ -1,6 +1,7 @@
 """Tests of this folder. Run: python3 -B -m unittest discover scripts/compare"""
 
 import os
+import socket
 import tempfile
 import unittest
 import xml.etree.ElementTree as xml
@@ -11,6 +12,7 @@ from unittest import mock
 import environment
 import report
 from comparison import Comparison
+from links import Links
 from rows import ROWS
 from systems import Failed, cpu_rate
 
@@ -24,6 +26,18 @@ def run(system, part, op, point, rate, variant="", **more):
 
 def sync(us=120.0):
     return {**dict(zip(report.KEY, report.SYNC)), "p50_us": us}
+
+
+class SlowLinks(unittest.TestCase):
+    def test_bytes_and_the_end_arrive_in_order(self):
+        with socket.create_server(("127.0.0.1", 0)) as listener, mock.patch("links.DISTANCE", -listener.getsockname()[1]):
+            links, port = Links(), listener.getsockname()[1]
+            links.to(port)
+            with socket.create_connection(links.relays[port].sockets[0].getsockname()) as client:
+                for number in range(200):
+                    client.sendall(bytes([number]))
+            with listener.accept()[0] as server, server.makefile("rb") as received:
+                self.assertEqual(received.read(), bytes(range(200)))
 
 
 class Tables(unittest.TestCase):
