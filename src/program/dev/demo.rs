@@ -42,7 +42,9 @@ pub(crate) async fn demo(
         cluster.set("stabilization", "1s").await?;
         let client = Client::builder().servers(cluster.urls()).timeout(PATIENCE).build();
         let client = client.or_else(|error| fail(error.to_string()))?;
-        Demo { cluster: &cluster, client, say, tally: RefCell::default() }.run().await
+        Demo { cluster: &cluster, client, say, tally: RefCell::default(), longest_write: Cell::default() }
+            .run()
+            .await
     })
     .await;
     cluster.kill_all(|_| true).await?;
@@ -87,6 +89,7 @@ struct Demo<'a> {
     say: &'a dyn Fn(&str) -> Result,
     /// `None` if the program has no counters, so that there are no workers.
     tally: RefCell<Option<Tally>>,
+    longest_write: Cell<Duration>,
 }
 
 impl Demo<'_> {
@@ -140,9 +143,16 @@ impl Demo<'_> {
         Ok(Some(value))
     }
 
+    async fn timed<T>(&self, write: impl Future<Output = T>) -> T {
+        let begun = Instant::now();
+        let outcome = write.await;
+        self.longest_write.update(|longest| longest.max(begun.elapsed()));
+        outcome
+    }
+
     async fn work(&self, is_over: &Cell<bool>) {
         while !is_over.get() {
-            let outcome = self.client.counter(COUNTER).add(1).await;
+            let outcome = self.timed(async { self.client.counter(COUNTER).add(1).await }).await;
             if let Some(tally) = &mut *self.tally.borrow_mut() {
                 match outcome {
                     Ok(reply) => tally.acknowledged.push(reply.value),
@@ -160,16 +170,14 @@ impl Demo<'_> {
 
         let victim = self.primary().await?;
         self.step(&format!("3. Kill the primary, {victim}, under load (kill -9)"))?;
-        let killed = Instant::now();
+        self.longest_write.take();
         self.cluster.kill(victim, false).await?;
         self.progress().await?;
-        self.ok(&format!(
-            "writes are acknowledged again {} ms after the kill",
-            killed.elapsed().as_millis()
-        ))?;
         self.cluster
             .until(&format!("{victim} is back"), async || self.cluster.all_vote(&SERVERS).await)
             .await?;
+        let longest = self.longest_write.get().as_millis();
+        self.ok(&format!("no write waited longer than {longest} ms"))?;
         self.ok(&format!("{victim} was restarted: {}", self.repaired(&SERVERS).await?))?;
 
         self.step("4. Kill two servers, and keep them down; the second one after the repair of the first")?;
@@ -198,7 +206,7 @@ impl Demo<'_> {
     async fn progress(&self) -> Result<String> {
         let adds = || self.tally.borrow().as_ref().map(|tally| tally.acknowledged.len());
         let Some(before) = adds() else {
-            self.cluster.admin(&["cluster", "set", "target-size", "3"]).await?;
+            self.timed(self.cluster.admin(&["cluster", "set", "target-size", "3"])).await?;
             return Ok("the cluster accepts writes".to_owned());
         };
         // Each worker may still get an earlier reply.
