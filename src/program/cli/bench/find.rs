@@ -116,6 +116,10 @@ impl Finder {
         found.members.iter().chain(given).cloned().collect()
     }
 
+    fn may_use(&self, address: &String) -> bool {
+        self.network.discovers || self.given.contains(address)
+    }
+
     /// Records that another cluster has replaced the measured one.
     pub(super) fn note_replaced(&self, cause: String) {
         self.replaced.get_or_init(|| cause);
@@ -125,7 +129,8 @@ impl Finder {
         self.replaced.get()
     }
 
-    /// Returns the address of the primary, from a search after the one with the number `turn`.
+    /// Returns the address of the primary, from a search after the one with the number `turn`. If that
+    /// address may not be used, returns that of a server which knows the primary.
     pub(super) async fn primary(&self, turn: u64) -> Result<(u64, String), String> {
         let mut found = self.found.lock().await;
         if found.turn > turn {
@@ -152,7 +157,7 @@ impl Finder {
             match answer.primary {
                 Ok(address) => {
                     found.turn += 1;
-                    found.address = address;
+                    found.address = if self.may_use(&address) { address } else { server.clone() };
                     return Ok((found.turn, found.address.clone()));
                 }
                 Err(error) => causes.push(format!("{server} ({error})")),
@@ -232,7 +237,8 @@ impl Finder {
         }
         let servers = || status.servers.iter().map(|member| &member.server);
         let serving = servers().filter(|server| server.role != Some(Role::Witness));
-        let members = serving.filter_map(|server| address(server.url.as_deref()?).ok()).collect();
+        let members = serving.filter_map(|server| address(server.url.as_deref()?).ok());
+        let members = members.filter(|member| self.may_use(member)).collect();
         let primary = status.primary.as_ref().ok_or("no primary at present".to_owned()).and_then(|primary| {
             let known = servers().find(|server| server.name == *primary);
             let url = known.and_then(|server| server.url.as_ref());

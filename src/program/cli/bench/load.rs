@@ -73,7 +73,7 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    pub(super) fn new(target: Target, connections: Option<u32>) -> Result<Self, CliError> {
+    pub(super) fn new(target: Target, discovers: bool, connections: Option<u32>) -> Result<Self, CliError> {
         // 1 us to 5 minutes, with three significant digits.
         let latencies = Histogram::new_with_bounds(1, 300_000_000, 3).map_err(CliError::failed)?;
         Ok(Self {
@@ -83,7 +83,8 @@ impl Shared {
             waiting_for: Mutex::new(None),
             latencies: Mutex::new(latencies),
             created: Mutex::default(),
-            finder: Finder::new(&target.servers, Network::new(target.access)?).map_err(CliError::usage)?,
+            finder: Finder::new(&target.servers, Network::new(target.access, discovers)?)
+                .map_err(CliError::usage)?,
             connections: connections.map(Connections::new),
         })
     }

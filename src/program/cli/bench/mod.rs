@@ -37,7 +37,7 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use super::common::ReadName;
-use super::connect::{TargetFlags, runtime};
+use super::connect::{CONNECTION, TargetFlags, runtime};
 use super::output::{CliError, Exit, Output};
 use crate::config::{self, Config};
 use quorate_agent::process::signals;
@@ -77,6 +77,9 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 pub(crate) struct BenchArgs {
     #[command(flatten)]
     target: TargetFlags,
+    /// Contact only --servers, and no address that they name; for use behind a proxy
+    #[arg(long, help_heading = CONNECTION)]
+    no_discover: bool,
     /// Number of clients, 1 to 10000, each with one request in flight
     #[arg(long, value_name = "N", default_value_t = 64, value_parser = config::whole(1_u32..=10_000), help_heading = LOAD)]
     clients: u32,
@@ -218,7 +221,8 @@ pub(crate) fn run(arguments: BenchArgs, config: &Config) -> Result<Exit, CliErro
     let target = arguments.target.clone().resolve(config)?;
     target.wait_for_names();
     target.warn_if_mixed();
-    let shared = Arc::new(Shared::new(target, arguments.connections)?);
+    let discovers = config.pick("discover", arguments.no_discover.then_some(false), config::truth)?;
+    let shared = Arc::new(Shared::new(target, discovers.unwrap_or(true), arguments.connections)?);
     runtime()?.block_on(async {
         let shown = match arguments.secs > 0.0 {
             true => show(&arguments, &shared, measure(&arguments, &shared, PATIENCE).await),

@@ -38,10 +38,12 @@ pub(super) enum Version {
 pub(super) struct Network {
     access: Access,
     tls: Option<Arc<ClientConfig>>,
+    /// Whether addresses that the servers name may be used.
+    pub(super) discovers: bool,
 }
 
 impl Network {
-    pub(super) fn new(access: Access) -> Result<Self, CliError> {
+    pub(super) fn new(access: Access, discovers: bool) -> Result<Self, CliError> {
         let tls = access.ca.as_deref().map(client_config).transpose();
         let tls = tls.map_err(|error| CliError::usage(format!("--ca: {error}")))?;
         if access.token.is_some() && tls.is_none() {
@@ -49,7 +51,7 @@ impl Network {
                 "--token-file requires --ca; otherwise, others could read the token",
             ));
         }
-        Ok(Self { access, tls })
+        Ok(Self { access, tls, discovers })
     }
 
     /// Returns the header line with the token, or an empty text.
@@ -60,7 +62,7 @@ impl Network {
 
     /// Configures a Rust client of these servers.
     pub(super) fn client(&self, servers: Vec<String>) -> ClientBuilder {
-        Target { servers, access: self.access.clone(), is_saved: false }.builder()
+        Target { servers, access: self.access.clone(), is_saved: false }.builder().discover(self.discovers)
     }
 
     pub(super) async fn connect(&self, address: &str, version: Version) -> io::Result<Box<dyn Stream>> {

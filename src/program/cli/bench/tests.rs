@@ -44,7 +44,7 @@ async fn primary(command: impl Fn(&Seen) -> Act + Send + Sync + 'static) -> Stub
 fn prepare(line: &str) -> (BenchArgs, Arc<Shared>) {
     let arguments = Cli::try_parse_from(line.split_whitespace()).unwrap().arguments;
     let target = arguments.target.clone().resolve(&Config::default()).unwrap();
-    let shared = Arc::new(Shared::new(target, arguments.connections).unwrap());
+    let shared = Arc::new(Shared::new(target, !arguments.no_discover, arguments.connections).unwrap());
     (arguments, shared)
 }
 
@@ -103,6 +103,21 @@ async fn a_batch_counts_each_add() {
     assert_eq!(report["ops"].as_u64().unwrap() % 20, 0);
     assert!(batches.len() > 1 && batches[0].body.as_array().unwrap().len() == 20);
     assert_eq!((batches[0].sequence, batches[1].sequence), (Some(1), Some(21)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_discovery_the_load_goes_to_the_given_server() {
+    steady_clock();
+    let hidden = primary(usual).await;
+    let cluster = json!({"primary": "S1", "servers": [{"name": "S1", "url": hidden.url()}]});
+    let follower = Stub::start(move |seen| match seen.path.as_str() {
+        "/v1/cluster" => Act::Reply(200, cluster.clone()),
+        _ => Act::After(Duration::from_millis(5), Box::new(usual(seen))),
+    })
+    .await;
+    let (report, error) = bench("--clients 1 --no-discover --json", &follower.url()).await;
+    assert!(error.is_none() && report["ops"].as_u64() > Some(0), "{report} {error:?}");
+    assert!(hidden.seen("/v1/counter/add").is_empty() && hidden.seen("/v1/cluster").is_empty());
 }
 
 #[tokio::test(start_paused = true)]
