@@ -177,7 +177,7 @@ class Comparison:
 
     def bench_command(self, cluster: Quorate, window: Window, **flags: object) -> list[str]:
         """The current binary also generates the load of the baseline, so that only the servers differ."""
-        command = words("bench", json=True, servers=cluster.urls, **window._asdict(), **flags)
+        command = words("bench", json=True, **{"servers": cluster.urls, **window._asdict(), **flags})
         return [str(word) for word in (self.programs["quorate"], *command, *cluster.client_flags)]
 
     def etcd_command(self, cluster: Etcd, window: Window, **flags: object) -> list[str]:

@@ -59,11 +59,14 @@ def measure_clients(comparison: Comparison) -> None:
 def measure_tls(comparison: Comparison) -> None:
     with comparison.etcd(tls=True) as etcd, comparison.quorate(tls=True) as secured, comparison.quorate() as plain:
         for clients in (1, 64):
-            for name, cluster in comparison.turns({"etcd": etcd, "secured": secured, "plain": plain}.items()):
+            for name in comparison.turns(("etcd", "follower", "secured", "plain")):
+                key = ("tls", "add", clients, name)
                 if name == "etcd":
-                    comparison.etcd_load(cluster, "tls", "put", clients, window=TURN)
+                    comparison.etcd_load(etcd, "tls", "put", clients, window=TURN)
+                elif name == "follower":
+                    comparison.bench(secured, key, TURN, clients=clients, servers=secured.follower_url(), no_discover=True)
                 else:
-                    comparison.bench(cluster, ("tls", "add", clients, name), TURN, clients=clients)
+                    comparison.bench(plain if name == "plain" else secured, key, TURN, clients=clients)
 
 
 def measure_coordination(comparison: Comparison, part: str) -> None:

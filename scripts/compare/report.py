@@ -186,12 +186,13 @@ def clients_section(results):
 def tls_section(results):
     rows = []
     for clients, theirs in best(results, "etcd", "put", "tls").items():
-        secured, plain = (("quorate", "tls", "add", clients, variant) for variant in ("secured", "plain"))
+        secured, follower, plain = (("quorate", "tls", "add", clients, name) for name in ("secured", "follower", "plain"))
         rows.append([number(clients), ratio(results, secured, plain), ratio(results, secured, plain, "cpu_us"),
-                     ratio(results, secured, theirs)])
+                     ratio(results, secured, theirs), ratio(results, follower, theirs)])
     text = ("The table compares the adds of a secured cluster with those of a cluster without TLS, and with the "
-            "puts of etcd with TLS and client certificates. Each client of Quorate keeps its own HTTP/1.1 connection.")
-    head = ["clients", "ratio to no TLS", "CPU time, to no TLS", "ratio to etcd with TLS"]
+            "puts of etcd with TLS and client certificates. Each client of Quorate keeps its own HTTP/1.1 connection. "
+            "In the last column, they connect to a follower, while those of etcd stay at its leader.")
+    head = ["clients", "ratio to no TLS", "CPU time, to no TLS", "ratio to etcd with TLS", "the same at a follower"]
     return "Writes with TLS", text, table(head, rows), {}
 
 

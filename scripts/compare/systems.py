@@ -236,6 +236,9 @@ class Quorate(System):
         """The number of the primary."""
         return int(self.wait_until("the cluster has no primary", lambda: self.cluster().get("primary"))[1:])
 
+    def follower_url(self):
+        return self.urls.split(",")[self.primary() % self.count]
+
     @property
     def redis_port(self):
         return self.redis(self.primary())
