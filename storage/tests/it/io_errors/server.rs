@@ -62,12 +62,13 @@ impl Scenario {
             (Self::Compaction, 1) => (0..40).map(|number| bulk(number, Some(80 << 10))).collect(),
             (Self::Compaction, LOGGED) => (0..40).filter(|n| n % 10 != 9).map(|n| bulk(n, None)).collect(),
             // sled logs the lowest key of each page that it writes. These rows make it split a page
-            // between two long keys, so that two flushes fill a log.
+            // in the middle, between two long keys, so that two flushes fill a log.
             (Self::Journal, 1) => {
                 let mut rng = Rng(1);
                 let long: String = (0..10_000).map(|_| format!("{:x}", rng.next())).collect();
                 let long = (0..8).map(|number| (format!("c{long}{number}"), Some(String::new())));
-                (0..1_021).map(|number| bulk(number, Some(8))).chain(long).collect()
+                let later = (0..600).map(|number| (format!("d{number:04}"), Some(String::new())));
+                (0..508).map(|number| bulk(number, Some(8))).chain(long).chain(later).collect()
             }
             // Values that stay, grow, shrink, and change between short and large.
             _ if index % 5 == 2 => {
