@@ -79,7 +79,7 @@ fn write_rows(fs: &dyn FileSystem, path: &Path, store: &dyn Store, meta: &FlushM
     out.file.sync_all()
 }
 
-/// One sync of a large file would keep the disk from the log for as long as it takes.
+/// One sync of a whole large file would delay the writes to the log.
 struct SyncedInSteps {
     file: Box<dyn crate::fs::File>,
     unsynced: usize,
