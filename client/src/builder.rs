@@ -295,6 +295,7 @@ impl ClientBuilder {
                 sessions: Sessions::new(self.session, self.session_ttl),
                 duplicates: Duplicates::default(),
                 leases: SharedLeases::default(),
+                renewals: crate::locks::Renewals::default(),
                 polls: Arc::default(),
                 inherited: self.inherited,
             }),

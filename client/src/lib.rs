@@ -186,6 +186,7 @@ struct Inner {
     sessions: Sessions,
     duplicates: Duplicates,
     leases: SharedLeases,
+    renewals: locks::Renewals,
     /// Each open long poll holds a clone.
     polls: Arc<()>,
     /// Outermost first.

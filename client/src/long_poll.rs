@@ -64,11 +64,11 @@ impl Client {
         let params = params.iter().filter(|(key, _)| *key != WAIT_MS);
         let params = params.map(|(key, value)| (*key, (*value).to_owned())).collect();
         let mut request = Request::get(Path::service(service, query), params);
-        let (until, polls) = (Instant::now() + wait.min(MAX_WAIT), Arc::clone(&self.inner.polls));
+        let (until, _counted) = (Instant::now() + wait.min(MAX_WAIT), Arc::clone(&self.inner.polls));
         let mut round_trip = Duration::ZERO;
         loop {
             // Only a slice that is longer than a round trip can end early.
-            let end = until.min(Instant::now() + slice(Arc::strong_count(&polls) - 1) + 2 * round_trip);
+            let end = until.min(Instant::now() + slice(self.open_polls()) + 2 * round_trip);
             request.wait_until = Some(end);
             let answer = match self.call(&request, until + self.timeout).await {
                 Err(error) if error.awaits_token() && Instant::now() < until => {
@@ -85,10 +85,14 @@ impl Client {
             }
         }
     }
+
+    /// The number of long polls that this client has open.
+    pub(crate) fn open_polls(&self) -> u32 {
+        u32::try_from(Arc::strong_count(&self.inner.polls) - 1).unwrap_or(u32::MAX)
+    }
 }
 
 /// The length of the next slice. It is random, so that one of many polls always ends soon.
-fn slice(polls: usize) -> Duration {
-    let longest = SPACING * u32::try_from(polls).unwrap_or(u32::MAX);
-    SLICE + longest.saturating_sub(SLICE).mul_f64(rand::random_range(0.0..1.0))
+fn slice(polls: u32) -> Duration {
+    SLICE + (SPACING * polls).saturating_sub(SLICE).mul_f64(rand::random_range(0.0..1.0))
 }

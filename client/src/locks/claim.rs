@@ -198,7 +198,8 @@ impl Claimant {
         let mut has_failed = false;
         loop {
             // A long poll that is lost in an outage could outlast the offer that follows the outage.
-            let wait = if has_failed { Duration::ZERO } else { self.wait_left().min(lease.poll_time()) };
+            let longest = if has_failed { Duration::ZERO } else { lease.poll_time(&self.client) };
+            let wait = self.wait_left().min(longest);
             let is_over = |turn: &Turn| turn.state != ClaimState::Waiting;
             let turn = self.client.long_poll_until(Locks::NAME, "claim", &params, wait, is_over).await;
             has_failed = turn.is_err();

@@ -262,7 +262,7 @@ async fn serve(
 async fn taken_away(client: &Client, grant: &Grant) {
     loop {
         sleep(WATCH_DELAY).await;
-        match is_held(client, grant.token, grant.lease.poll_time()).await {
+        match is_held(client, grant.token, grant.lease.poll_time(client)).await {
             Ok(false) => return,
             // With a long TTL, the next renewal may be hours away.
             Err(error) if error.is_lasting() => return grant.lease.failed(&error),

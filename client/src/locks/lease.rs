@@ -16,6 +16,7 @@ use tokio::time::{sleep, timeout_at};
 use tracing::{debug, warn};
 
 use super::clock::Moment;
+use super::renewals;
 use super::requests::{insist, millis, plain, urgent};
 use crate::error::History;
 use crate::waiting::{is_final, pause};
@@ -25,7 +26,7 @@ use crate::{Client, DEFAULT_TIMEOUT, Error, Result};
 const DRIFT: u32 = 100;
 /// The longest sleep between renewals. Sleeps do not count a suspend.
 const LONGEST_SLEEP: Duration = Duration::from_secs(5);
-/// The average time between two long polls of the claims of one lease, if it has many.
+/// The average time between two long polls of the claims of one client, if it has many.
 const POLL_SPACING: Duration = Duration::from_millis(10);
 
 /// A lease that the client renews in the background. Keys and locks can belong to it.
@@ -171,10 +172,8 @@ impl LeaseState {
     }
 
     /// How long a claim's long poll waits. Thousands of claims wait longer, to spare the servers.
-    pub(super) fn poll_time(&self) -> Duration {
-        // Each claim runs `keep`, which has a receiver.
-        let claims = self.has_ended.receiver_count().try_into().unwrap_or(u32::MAX);
-        self.ttl.max(POLL_SPACING * claims)
+    pub(super) fn poll_time(&self, client: &Client) -> Duration {
+        self.ttl.max(POLL_SPACING * client.open_polls())
     }
 
     pub(super) fn timer(&self) -> Timer {
@@ -250,10 +249,13 @@ impl LeaseState {
 
     async fn renew_until_refused(&self, client: &Client) {
         let _turn = self.keeper.lock().await;
+        let _counted = Arc::clone(&client.inner.renewals.leases);
         loop {
-            let due_in = (self.ttl / 3).saturating_sub(self.lock().at.elapsed());
+            let (now, due_in) = (Moment::now(), (self.ttl / 3).saturating_sub(self.lock().at.elapsed()));
             if !due_in.is_zero() {
                 sleep(due_in.min(LONGEST_SLEEP)).await;
+            } else if renewals::combine(client, self.id, self.ttl).await {
+                self.renewed(now);
             } else if let Err(error) = self.renew(client).await {
                 self.failed(&error);
                 if is_final(client, &error) {
@@ -294,22 +296,16 @@ impl SharedLeases {
 
 #[cfg(test)]
 mod tests {
-    use futures_util::FutureExt as _;
-
     use super::*;
 
     #[tokio::test]
-    async fn only_a_lease_with_many_claims_lengthens_their_polls() {
+    async fn only_a_client_with_many_polls_lengthens_them() {
         let client = Client::builder().servers(["http://127.0.0.1:1"]).build().unwrap();
         let lease = LeaseState::new(1, Duration::from_secs(30), Moment::now());
-        let mut claims = Vec::new();
+        let mut polls = Vec::new();
         for (count, seconds) in [(1, 30), (3_000, 30), (5_000, 50)] {
-            claims.resize_with(count, || {
-                let mut keep = Box::pin(tokio::task::unconstrained(lease.keep(&client)));
-                assert!(keep.as_mut().now_or_never().is_none());
-                keep
-            });
-            assert_eq!(lease.poll_time(), Duration::from_secs(seconds));
+            polls.resize(count, Arc::clone(&client.inner.polls));
+            assert_eq!(lease.poll_time(&client), Duration::from_secs(seconds));
         }
     }
 }

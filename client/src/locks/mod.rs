@@ -5,6 +5,7 @@ mod clock;
 mod guard;
 mod lease;
 mod options;
+mod renewals;
 mod requests;
 
 use std::time::Duration;
@@ -24,6 +25,7 @@ pub use self::guard::LockGuard;
 pub use self::lease::Lease;
 pub(crate) use self::lease::SharedLeases;
 pub use self::options::{DEFAULT_TTL, LockOptions};
+pub(crate) use self::renewals::Renewals;
 
 use self::requests::{plain, urgent};
 use crate::waiting::{is_final, warn_and_pause};

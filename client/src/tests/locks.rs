@@ -39,6 +39,9 @@ impl Cluster {
     fn post(&mut self, name: &str, fields: &str) -> (u16, Value) {
         self.tick();
         self.applied.push(name.to_owned());
+        if name == "batch" {
+            return self.renew_all(fields);
+        }
         let body = self.replicas.encode(Locks::NAME, name, fields).unwrap();
         match self.apply(Command::sessionless(Locks::NAME, body)) {
             DeltaResult::Reply(reply) => {
@@ -52,6 +55,17 @@ impl Cluster {
             ),
             other => panic!("{other:?}"),
         }
+    }
+
+    /// Applies a batch of renewals.
+    fn renew_all(&mut self, items: &str) -> (u16, Value) {
+        let items: Vec<Value> = serde_json::from_str(items).unwrap();
+        let outcomes = items.iter().map(|item| {
+            let (status, body) = self.post("renew_lease", &item[Locks::NAME]["renew_lease"].to_string());
+            self.applied.pop();
+            if status == 200 { body } else { json!({"refused": body}) }
+        });
+        (200, outcomes.collect())
     }
 
     /// Returns the answer, and for how long it asks to wait.
@@ -121,7 +135,8 @@ impl World {
     }
 
     async fn answer(&self, link: &Mutex<Link>, request: reqwest::Request) -> (u16, Value) {
-        let Some(name) = request.url().path().strip_prefix("/v1/quorate-locks/").map(str::to_owned) else {
+        let path = request.url().path().replace("/v1/batch", "/v1/quorate-locks/batch");
+        let Some(name) = path.strip_prefix("/v1/quorate-locks/").map(str::to_owned) else {
             return (404, json!({"code": "not_found", "detail": "only locks are served"}));
         };
         let refuses = link.lock().unwrap().refuses;
@@ -384,6 +399,27 @@ async fn a_waiter_that_collects_too_late_does_not_hold_the_lock_and_queues_again
     assert!(!late.is_finished() && world.claims() == [1, 1]);
     drop(next);
     assert!(!late.await.unwrap().unwrap().is_lost());
+}
+
+#[tokio::test(start_paused = true)]
+async fn many_leases_are_renewed_in_batches_or_alone_if_those_fail() {
+    let world = World::new();
+    let (client, link) = world.linked_client();
+    let mut leases = Vec::new();
+    for _ in 0..300 {
+        leases.push(client.lease(DEFAULT_TTL).await.unwrap());
+    }
+    let revoked = leases.pop().unwrap();
+    world.client().locks().revoke_lease(revoked.id()).await.unwrap();
+    sleep(DEFAULT_TTL + SECOND).await;
+    assert!(revoked.remaining().is_zero() && leases.iter().all(|lease| lease.remaining() > DEFAULT_TTL / 2));
+    // Three rounds of two batches. Only the revoked lease has asked why it was refused.
+    assert_eq!(["batch", "renew_lease"].map(|name| world.applied(name)), [6, 1]);
+
+    link.lock().unwrap().refuses = Some(("batch", 503, "overloaded"));
+    sleep(DEFAULT_TTL).await;
+    assert!(leases.iter().all(|lease| lease.remaining() > DEFAULT_TTL / 2));
+    assert!(world.applied("batch") == 6 && world.applied("renew_lease") > 2 * leases.len());
 }
 
 #[tokio::test(start_paused = true)]
