@@ -13,7 +13,7 @@ pub mod web;
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use axum::http::HeaderMap;
 use bytes::Bytes;
@@ -25,6 +25,7 @@ use quorate_ports::identity::{self, Kind};
 use quorate_ports::socket::Listener;
 use quorate_tls::KeyError;
 use reqwest::Url;
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
 use crate::host::Host;
 use crate::process::runtime::Runtime;
@@ -81,6 +82,16 @@ pub fn run(detector: impl Future<Output = Result<(), DetectorError>>) -> Result<
 }
 
 type BeatError = Box<dyn std::error::Error + Send + Sync>;
+
+/// A timer that ticks at once, and then at the multiples of `period` on the wall clock as it is set now.
+/// So the timers of a process fire together. To wake up costs an idle process more than its work.
+pub(crate) fn aligned_interval(period: Duration) -> Interval {
+    let (now, wall) = (Instant::now(), SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default());
+    let passed = Duration::from_nanos_u128(wall.as_nanos() % period.as_nanos());
+    let mut ticks = interval_at(now.checked_sub(passed).unwrap_or(now), period);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    ticks
+}
 
 /// Sends a heartbeat, and returns the headers and the body of the answer.
 async fn beat(

@@ -32,7 +32,6 @@ use quorate_tls::Keyring;
 use reqwest::Url;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tokio::time::{MissedTickBehavior, interval};
 
 use self::act::{Act, Failed};
 use self::http::Published;
@@ -40,7 +39,7 @@ use self::look::{Cluster, Server};
 use self::metrics::Metrics;
 use self::roster::Roster;
 use crate::detectors::guard::{Guard, Servers};
-use crate::detectors::{DetectorError, keys, listen, terminated, web};
+use crate::detectors::{DetectorError, aligned_interval, keys, listen, terminated, web};
 use crate::host::{Host, Os};
 use crate::sometimes;
 
@@ -222,8 +221,7 @@ pub(crate) async fn serve(
 
 impl Manager {
     async fn run(mut self, mut views: watch::Receiver<Option<View>>) -> std::convert::Infallible {
-        let mut looks = interval(LOOK);
-        looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut looks = aligned_interval(LOOK);
         loop {
             tokio::select! {
                 _ = looks.tick() => {}

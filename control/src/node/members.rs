@@ -20,11 +20,11 @@ use quorate_tls::KeyFiles as _;
 use reqwest::StatusCode;
 use tokio::sync::watch;
 
-use crate::detectors::detail;
 use crate::detectors::lasting::LastingProblem;
+use crate::detectors::{aligned_interval, detail};
 
-/// Pause between two updates.
-const PAUSE: Duration = Duration::from_millis(500);
+/// Interval between two updates.
+const INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum time to wait for a server's answer.
 const ASK: Duration = Duration::from_secs(2);
 
@@ -56,7 +56,9 @@ impl Members {
         let mut stored = read(&*medium.fs, &self.file);
         listed.send_replace(stored.clone());
         let (mut unpublished, mut unwritten) = (LastingProblem::default(), LastingProblem::default());
+        let mut updates = aligned_interval(INTERVAL);
         loop {
+            updates.tick().await;
             let known = listed.borrow().clone();
             let members = match self.ask(&self.own_url).await {
                 Some(members) => {
@@ -77,7 +79,6 @@ impl Members {
                     Err(_) => {}
                 }
             }
-            tokio::time::sleep(PAUSE).await;
         }
     }
 

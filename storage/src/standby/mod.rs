@@ -27,7 +27,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use tokio::runtime::{Builder, Handle, RuntimeFlavor};
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
@@ -66,6 +66,8 @@ struct Shared {
     home: Handle,
     standby: Handle,
     last_pulse: Mutex<Instant>,
+    /// Notified when the timer of a covered task has fired at home.
+    awake: Arc<Notify>,
     has_taken_over: AtomicBool,
     /// The covered tasks, oldest first.
     tasks: Mutex<BTreeMap<u64, Arc<Task>>>,
@@ -86,8 +88,9 @@ impl Standby {
                 Err(error) => return drop(started.send(Err(error))),
             };
             let (standby, last_pulse) = (runtime.handle().clone(), Mutex::new(Instant::now()));
-            let (has_taken_over, tasks, next_id) = Default::default();
-            let shared = Arc::new(Shared { home, standby, last_pulse, has_taken_over, tasks, next_id });
+            let (awake, has_taken_over, tasks, next_id) = Default::default();
+            let shared =
+                Arc::new(Shared { home, standby, last_pulse, awake, has_taken_over, tasks, next_id });
             let watched = Arc::downgrade(&shared);
             drop(started.send(Ok(shared)));
             runtime.block_on(watch(watched, period));
@@ -194,9 +197,24 @@ async fn pulse(shared: Weak<Shared>, period: Duration) {
         if !has_workers || shared.tasks().iter().filter(|task| !task.ping()).count() == 0 {
             *lock(&shared.last_pulse) = Instant::now();
         }
+        let awake = Arc::clone(&shared.awake);
         drop(shared);
-        tokio::time::sleep(period).await;
+        // Raft's own timer fires a little more often. So an idle thread never wakes up only for this.
+        tokio::select! {
+            () = tokio::time::sleep(period) => {}
+            () = awake.notified(), if !has_workers => {}
+        }
     }
+}
+
+/// Lets the pulse come early, if the current task runs at home.
+fn note_awake() {
+    // A task that is not covered has no scope.
+    let _ = SCOPE.try_with(|scope| {
+        if let Scope::Task(task, Side::Home) = scope {
+            task.shared.awake.notify_one();
+        }
+    });
 }
 
 /// Runs on the standby thread, and decides where the covered tasks run.

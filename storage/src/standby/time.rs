@@ -51,6 +51,6 @@ impl Future for Sleep {
         if self.runtime != Handle::current().id() {
             *self = sleep_until(self.timer.deadline());
         }
-        self.timer.as_mut().poll(context)
+        self.timer.as_mut().poll(context).map(|()| super::note_awake())
     }
 }

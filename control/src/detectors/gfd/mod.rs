@@ -48,14 +48,14 @@ use reqwest::Url;
 use serde::Deserialize;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
-use tokio::time::{MissedTickBehavior, interval, sleep};
+use tokio::time::sleep;
 
 pub(crate) use self::in_node::InNode;
 use self::metrics::Metrics;
 use super::guard::{Guard, Servers};
 use super::lasting::{LOG_AGAIN, LastingProblem};
 use super::watchers::{Watcher, Watchers};
-use super::{DetectorError, LOOKS, beat, keys, listen, terminated, web};
+use super::{DetectorError, LOOKS, aligned_interval, beat, keys, listen, terminated, web};
 use crate::host::{Host, Os};
 
 /// Maximum number of local detectors. Reports of others are rejected.
@@ -374,8 +374,7 @@ enum Heard {
 
 impl Watching {
     async fn run(mut self, lfd: String) {
-        let mut beats = interval(self.gfd.args.heartbeat);
-        beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut beats = aligned_interval(self.gfd.args.heartbeat);
         let (heard, mut answers) = mpsc::channel(8);
         let mut silent = false;
         loop {

@@ -10,12 +10,12 @@ use quorate_control::detect::accrual::{Accrual, Health};
 use quorate_ports::ClusterHeader;
 use quorate_ports::identity::{Kind, ServerIdentity};
 use tokio::sync::mpsc;
-use tokio::time::{MissedTickBehavior, interval, sleep, sleep_until};
+use tokio::time::{sleep, sleep_until};
 
 use super::http::Call;
 use super::in_node::NodeError;
 use super::{Answered, Lfd, LfdArgs};
-use crate::detectors::{LOOKS, beat};
+use crate::detectors::{LOOKS, aligned_interval, beat};
 use crate::host::{Ended, Launcher, Process};
 
 impl<L: Launcher> Lfd<L> {
@@ -25,8 +25,7 @@ impl<L: Launcher> Lfd<L> {
         mut answers: mpsc::Receiver<Answered>,
         terminated: impl Future<Output = ()>,
     ) -> Option<NodeError> {
-        let mut beats = interval(self.args.heartbeat);
-        beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut beats = aligned_interval(self.args.heartbeat);
         let mut terminated = std::pin::pin!(terminated);
         self.print_members(false);
         if self.supervisor.held() || self.args.adopt_only {

@@ -14,8 +14,8 @@ use tokio::sync::watch;
 
 use super::LfdArgs;
 use super::http::Published;
-use crate::detectors::detail;
 use crate::detectors::lasting::LastingProblem;
+use crate::detectors::{aligned_interval, detail};
 
 /// Why a report was not delivered.
 enum NotDelivered {
@@ -68,6 +68,8 @@ pub(super) async fn run(
                 }
             }
         }
+        let mut beats = aligned_interval(args.heartbeat);
+        beats.tick().await;
         loop {
             tokio::select! {
                 changed = changes.changed() => match changed {
@@ -75,7 +77,7 @@ pub(super) async fn run(
                     // The detector is shutting down.
                     Err(_) => pending().await,
                 },
-                () = tokio::time::sleep(args.heartbeat) => {
+                _ = beats.tick() => {
                     let unheard = gfd_heard.borrow().is_none_or(|heard| heard.elapsed() > args.timeout);
                     if unheard || sent.is_err() {
                         break;
