@@ -41,7 +41,10 @@ pub(crate) struct Own {
 /// The cryptography for all TLS connections.
 #[allow(deprecated, reason = "the provider with post-quantum algorithms, aws-lc-rs, takes minutes to build")]
 pub fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+    let mut provider = rustls::crypto::ring::default_provider();
+    // rustls begins with P-384, whose handshake takes several times as long. The certificates have P-256.
+    provider.kx_groups.sort_by_key(|group| group.name() == rustls::NamedGroup::secp384r1);
+    Arc::new(provider)
 }
 
 pub(crate) fn unusable(error: impl std::fmt::Display) -> KeyError {

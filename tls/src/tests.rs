@@ -267,6 +267,12 @@ fn an_authority_is_replaced_without_a_gap() {
     refused(connect(joining_config(old, &time()).unwrap(), ours.peer_server_config()), "unknown authority");
 }
 
+/// After a failover, thousands of clients connect at once.
+#[test]
+fn a_handshake_begins_with_the_fastest_key_exchange() {
+    assert_eq!(provider().kx_groups[0].name(), rustls::NamedGroup::X25519);
+}
+
 #[test]
 fn the_authority_is_sealed() {
     let now = TestClock::new().now();
