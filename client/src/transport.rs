@@ -53,6 +53,10 @@ const CONNECTIONS_MAX: usize = 256;
 /// that is being closed.
 const IDLE_MAX: Duration = Duration::from_secs(30);
 
+/// The time between two long polls that try again. Each opens a connection, and the handshakes of thousands
+/// would delay the renewals of their leases.
+const POLL_SPACING: Duration = Duration::from_millis(1);
+
 /// The connections to all servers. All requests of a client share them.
 #[derive(Debug)]
 pub(crate) struct Transport {
@@ -80,6 +84,8 @@ pub(crate) struct Transport {
     probes: Mutex<JoinSet<()>>,
     /// The last server that was found to hang. Long polls leave it.
     hung: watch::Sender<Option<Url>>,
+    /// When the next long poll may try again.
+    next_poll: Mutex<Option<Instant>>,
     lookout: Lookout,
 }
 
@@ -114,6 +120,7 @@ impl Transport {
             looked: watch::Sender::default(),
             probes: Mutex::default(),
             hung: watch::Sender::default(),
+            next_poll: Mutex::default(),
             lookout: Lookout::default(),
         }))
     }
@@ -300,9 +307,12 @@ impl Transport {
         request: &Request<'_>,
         server: &Url,
         retries: &Retries<'_>,
-        now: Instant,
+        mut now: Instant,
         connection: &mut Option<SemaphorePermit<'t>>,
     ) -> Option<Attempt> {
+        if request.wait_until.is_some() && retries.history.attempts() > 0 {
+            now = Box::pin(self.await_poll_turn(now, retries.deadline)).await;
+        }
         let extra = self.http.extra_time(server).unwrap_or_default();
         let until = retries.attempt_deadline(now, extra);
         if request.wait_until.is_some() {
@@ -320,6 +330,20 @@ impl Transport {
             *connection = Some(timeout_at(retries.deadline, connections.acquire()).await.ok()?.ok()?);
         }
         Some(self.attempt(request, server, retries.attempt_deadline(Instant::now(), extra)).await)
+    }
+
+    /// Waits until a long poll may try again, and returns that time.
+    async fn await_poll_turn(&self, now: Instant, deadline: Instant) -> Instant {
+        let turn = {
+            let mut next = self.next_poll.lock().unwrap_or_else(PoisonError::into_inner);
+            let turn = next.map_or(now, |next| next.max(now));
+            *next = Some(turn + POLL_SPACING);
+            turn.min(deadline)
+        };
+        if turn > now {
+            tokio::time::sleep_until(turn).await;
+        }
+        turn
     }
 
     /// Makes one attempt of a long poll. If one poll finds that the server hangs, all leave it.
@@ -508,11 +532,23 @@ impl Transport {
         last_event_id: Option<String>,
         timeouts: u32,
     ) -> Result<reqwest::Response, Attempt> {
+        self.open_stream_of("text/event-stream", request, server, last_event_id, timeouts).await
+    }
+
+    /// Like [`Self::open_stream`], for any content type.
+    pub(crate) async fn open_stream_of(
+        &self,
+        content_type: &str,
+        request: &Request<'_>,
+        server: &Url,
+        last_event_id: Option<String>,
+        timeouts: u32,
+    ) -> Result<reqwest::Response, Attempt> {
         let build = || {
             let builder = self
                 .http
                 .request(Method::GET, request.url(server))
-                .header("accept", "text/event-stream")
+                .header("accept", content_type)
                 .header(headers::PREFER, headers::KEEP_ALIVE);
             match &last_event_id {
                 Some(id) => builder.header("last-event-id", id),
@@ -530,7 +566,7 @@ impl Transport {
                 .await
                 .unwrap_or_else(|_| Attempt::timed_out()));
         }
-        if !has_type(&response, "text/event-stream") {
+        if !has_type(&response, content_type) {
             return Err(Attempt::Reply(Bytes::new()));
         }
         if let Some(token) = self.access.token_for(server) {
