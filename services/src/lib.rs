@@ -20,6 +20,8 @@ pub mod keyspace;
 pub mod limits;
 pub mod locks;
 pub mod queues;
+#[doc(hidden)]
+pub mod records;
 pub mod redis;
 pub mod register;
 

@@ -30,12 +30,13 @@ pub struct Reader<R> {
     /// The number of the line that is being read, from 1.
     line: u64,
     after_cr: bool,
+    begins_line: bool,
 }
 
 impl<R: BufRead> Reader<R> {
     /// Reads nothing yet.
     pub fn new(from: R) -> Self {
-        Self { from, encoding: None, line: 1, after_cr: false }
+        Self { from, encoding: None, line: 1, after_cr: false, begins_line: true }
     }
 
     /// Reads a line of at most `limit` bytes, counted in UTF-8. Returns `None` at the end of the
@@ -84,6 +85,30 @@ impl<R: BufRead> Reader<R> {
         Ok(text)
     }
 
+    /// The number of the line that is being read, from 1.
+    pub fn line_number(&self) -> u64 {
+        self.line
+    }
+
+    /// Reads at least `bytes` bytes, or up to the end of the input. Lines end with `\n` in the result, and
+    /// do not begin with a byte order mark.
+    ///
+    /// # Errors
+    /// As [`Self::line`].
+    pub fn chunk(&mut self, bytes: usize) -> io::Result<String> {
+        let mut text = String::with_capacity(bytes + 4);
+        while text.len() < bytes {
+            let (after_cr, begins_line) = (self.after_cr, self.begins_line);
+            match self.character()? {
+                None => break,
+                Some('\n') if after_cr => {}
+                Some(MARK) if begins_line => {}
+                Some(character) => text.push(if character == '\r' { '\n' } else { character }),
+            }
+        }
+        Ok(text)
+    }
+
     fn character(&mut self) -> io::Result<Option<char>> {
         let first = loop {
             match self.from.fill_buf() {
@@ -109,7 +134,7 @@ impl<R: BufRead> Reader<R> {
             }
         };
         self.line += u64::from(character == '\r' || (character == '\n' && !self.after_cr));
-        self.after_cr = character == '\r';
+        (self.after_cr, self.begins_line) = (character == '\r', matches!(character, '\r' | '\n'));
         Ok(Some(character))
     }
 

@@ -16,7 +16,7 @@ pub(super) const TABLE: &str = "others";
 
 /// The value of such a key.
 #[derive(PartialEq)]
-pub(crate) struct Other(pub(super) Bytes);
+pub(crate) struct Other(pub(crate) Bytes);
 
 impl Content for Other {
     const TAG: char = 'o';
@@ -45,6 +45,6 @@ pub(super) fn row_name(key: Key<'_>) -> String {
 }
 
 /// The key that a row's name stands for, without the database.
-pub(super) fn key_name(row_name: &[u8]) -> Vec<u8> {
+pub(crate) fn key_name(row_name: &[u8]) -> Vec<u8> {
     String::from_utf8_lossy(row_name).chars().skip(1).map(|byte| byte as u8).collect()
 }
