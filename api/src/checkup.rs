@@ -16,6 +16,9 @@ pub struct Report {
     pub checkup: Checkup,
     /// Set if the server does not find the newest scheduled backup: the destination of the schedule.
     pub backup_missing_in: Option<String>,
+    /// The time since the archive last had every change; absent without an archive.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub archive_age_ms: Option<u64>,
     /// Seconds until its `--http-cert` expires; negative afterwards.
     pub http_certificate_secs: Option<i64>,
     /// The checkpoint at which the voters' state hashes differ, if none can get a majority.

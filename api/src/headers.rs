@@ -51,3 +51,6 @@ pub const KEEP_ALIVE: &str = "keep-alive=1";
 
 /// The content type of a [`Problem`](crate::problem::Problem).
 pub const PROBLEM_JSON: &str = "application/problem+json";
+
+/// The content type of an export.
+pub const JSON_LINES: &str = "application/jsonl";

@@ -35,6 +35,9 @@ pub struct Overview {
     pub manager: Option<ManagerStatus>,
     /// The answer to `GET /v1/cluster/backups`; absent if the caller lacks `cluster=read`.
     pub backups: Option<BackupStatus>,
+    /// The time since the archive last had every change; absent without an archive, or without `backups`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub archive_age_ms: Option<u64>,
     /// All processes, if `quorate dev` has started the cluster. Otherwise this is absent, and
     /// `POST /v1/cluster/dev` does not exist.
     pub dev: Option<Vec<DevProcess>>,

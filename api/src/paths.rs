@@ -27,6 +27,8 @@ pub const OPENAPI: &str = "/v1/openapi.json";
 pub const SERVICE: &str = "/v1/{service}/{name}";
 /// Runs several commands as one log entry.
 pub const BATCH: &str = "/v1/batch";
+/// Writes the keys of an import.
+pub const IMPORT: &str = "/v1/import";
 /// Streams the events of services.
 pub const WATCH: &str = "/v1/watch";
 /// The commands that are still in the log.
@@ -52,6 +54,8 @@ pub mod cluster {
     pub const AUTHORITY: &str = "/v1/cluster/authority";
     /// Writes a backup, or shows the schedule.
     pub const BACKUPS: &str = "/v1/cluster/backups";
+    /// Streams all keys as of one revision.
+    pub const EXPORT: &str = "/v1/cluster/export";
     /// Measures a server's disk and connections.
     pub const CHECKUP: &str = "/v1/cluster/checkup";
     /// Reports that the process of a primary has ended.

@@ -17,7 +17,7 @@ use crate::cluster::{ClusterStatus, Snapshot};
 use crate::deaths::{DeathNotice, Succession};
 use crate::dev::DevRequest;
 use crate::events::ClusterEvents;
-use crate::headers::PROBLEM_JSON;
+use crate::headers::{JSON_LINES, PROBLEM_JSON};
 use crate::lfd::{Done, Launch, LfdStatus};
 use crate::log::DetailedPage;
 use crate::manager::{Hello, ManagerStatus};
@@ -179,6 +179,8 @@ fn check_response(exchange: &Exchange<'_>) {
         (JSON, _, ["sessions", ..]) => unchanged::<Session>(body),
         (JSON, _, ["batch"]) => unchanged::<Vec<Outcome>>(body),
         (JSON, _, ["log"]) => unchanged::<DetailedPage>(body),
+        // These have the types of the services.
+        (JSON, _, ["import"]) | (JSON_LINES, _, ["cluster", "export"]) => {}
         // A reply or an answer of a service.
         (JSON, _, [_, _]) => unchanged::<Stamped<Map<String, Value>>>(body),
         (content_type, ..) => assert!(content_type.starts_with("text/plain"), "{}", exchange.request),

@@ -16,6 +16,7 @@ use crate::location::Location;
 const READS: usize = 8;
 
 /// A backup whose manifest is intact.
+#[derive(Clone)]
 pub struct Stored {
     pub(crate) location: Location,
     pub(crate) contents: Contents,
@@ -156,6 +157,11 @@ impl Stored {
     /// What the backup contains.
     pub fn manifest(&self) -> &Manifest {
         &self.contents.manifest
+    }
+
+    /// The destination that the backup is in.
+    pub fn destination(&self) -> Location {
+        self.location.parent()
     }
 
     /// Describes the backup for the API.

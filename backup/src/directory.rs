@@ -48,12 +48,12 @@ pub(crate) fn read(path: &Path, limit: u64) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Returns the names of the directories in `dir`.
-pub(crate) fn folders(dir: &Path) -> io::Result<Vec<String>> {
+/// Returns the names of those entries of `dir` whose paths are `wanted`.
+pub(crate) fn names(dir: &Path, wanted: fn(&Path) -> bool) -> io::Result<Vec<String>> {
     let mut names = Vec::new();
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
-        if entry.path().is_dir() {
+        if wanted(&entry.path()) {
             names.extend(entry.file_name().into_string());
         }
     }

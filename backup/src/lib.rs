@@ -5,6 +5,7 @@
 //! ```text
 //! DEST/NAME/000000.zst      the snapshot file, in compressed blocks
 //! DEST/NAME/manifest.json   what the backup contains, and the checksums of its blocks
+//! DEST/archive-CLUSTER/…    the log entries between the backups
 //! ```
 //!
 //! Invariants:
@@ -23,6 +24,7 @@
 //! }
 //! ```
 
+mod archive;
 mod catalog;
 mod directory;
 mod error;
@@ -34,6 +36,7 @@ mod settings;
 mod tests;
 mod upload;
 
+pub use self::archive::{Archive, Entries, PART_BYTES, Part};
 pub use self::catalog::{Entry, Stored, Survey};
 pub use self::error::BackupError;
 pub use self::format::FORMAT;

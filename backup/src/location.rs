@@ -106,6 +106,15 @@ impl Location {
         Self { store, text: format!("{self}/{name}") }
     }
 
+    /// The location that contains this one; at the top, this one.
+    pub(crate) fn parent(&self) -> Self {
+        let store = match &self.store {
+            Store::Directory(dir) => Store::Directory(dir.parent().unwrap_or(dir).to_owned()),
+            Store::S3(bucket, prefix) => Store::S3(Arc::clone(bucket), prefix.parent().unwrap_or_default()),
+        };
+        Self { store, text: self.text.rsplit_once('/').map_or(&*self.text, |(parent, _)| parent).to_owned() }
+    }
+
     /// Writes an object durably, unless it exists with other bytes.
     pub(crate) async fn create(&self, name: &str, bytes: Bytes) -> Result<(), BackupError> {
         let mut attempt = 1;
@@ -180,10 +189,12 @@ impl Location {
     pub(crate) async fn folders(&self) -> Result<Vec<String>, BackupError> {
         let missing = || BackupError::Missing(self.to_string());
         match &self.store {
-            Store::Directory(dir) => match blocking(dir.clone(), |dir| directory::folders(&dir)).await {
-                Err(error) if error.kind() == ErrorKind::NotFound => Err(missing()),
-                listed => listed.map_err(|error| self.failed(error)),
-            },
+            Store::Directory(dir) => {
+                match blocking(dir.clone(), |dir| directory::names(&dir, Path::is_dir)).await {
+                    Err(error) if error.kind() == ErrorKind::NotFound => Err(missing()),
+                    listed => listed.map_err(|error| self.failed(error)),
+                }
+            }
             Store::S3(bucket, prefix) => {
                 let found = bucket.list(prefix).await.map_err(|error| self.failed(error))?;
                 if found.objects.is_empty() && found.common_prefixes.is_empty() && *prefix != Key::default() {
@@ -191,6 +202,25 @@ impl Location {
                 }
                 Ok(found.common_prefixes.iter().filter_map(Key::filename).map(str::to_owned).collect())
             }
+        }
+    }
+
+    /// Returns the names of the objects here.
+    pub(crate) async fn objects(&self) -> Result<Vec<String>, BackupError> {
+        let listed = match &self.store {
+            Store::Directory(dir) => blocking(dir.clone(), |dir| directory::names(&dir, Path::is_file)).await,
+            Store::S3(bucket, prefix) => bucket.list(prefix).await.map(|found| {
+                found
+                    .objects
+                    .iter()
+                    .filter_map(|object| object.location.filename())
+                    .map(str::to_owned)
+                    .collect()
+            }),
+        };
+        match listed {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+            listed => listed.map_err(|error| self.failed(error)),
         }
     }
 

@@ -74,6 +74,7 @@ mod survey;
 mod task;
 mod ticket;
 mod token;
+mod transfer;
 mod transport;
 mod typed;
 mod waiting;

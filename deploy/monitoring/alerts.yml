@@ -221,6 +221,16 @@ groups:
           description: >-
             Run `quorate doctor`, which tests the destination, and then `quorate backup create`.
 
+      - alert: QuorateArchiveTooOld
+        # Even an idle cluster writes to its archive once a minute.
+        expr: min by (job) (quorate_archive_age_seconds) > 150
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The archive of {{ $labels.job }} lacks the changes of the last minutes.
+          description: >-
+            Run `quorate doctor`, which tests the destination. The primary's log has the error.
+
       - alert: QuorateCertificateNotRenewed
         # A server renews its certificate 10 days before the end.
         expr: |

@@ -421,6 +421,7 @@ impl Machine {
     fn store_events(&mut self, rows: &mut dyn Rows) -> Result<(), Damage> {
         let mut tables = Tables::new(rows, &self.scratch, events::NAMESPACE);
         self.events.store(&mut tables, &mut self.emitted);
+        self.events.evict(&mut tables, self.retention, self.clocks.uptime);
         intact(tables)
     }
 }

@@ -104,11 +104,22 @@ impl fmt::Display for Retention {
 
 impl Retention {
     /// Selects the runs to keep from pairs of a run's number and time. They include the newest one.
-    pub fn select(&self, mut runs: Vec<(u64, Millis)>) -> BTreeSet<u64> {
+    pub fn select(&self, runs: Vec<(u64, Millis)>) -> BTreeSet<u64> {
+        self.periods(runs).into_iter().map(|[newest, _]| newest).collect()
+    }
+
+    /// Like [`Self::select`], but also keeps the oldest run of each period. An archive needs that one for
+    /// the moments before the newest.
+    pub fn select_for_archive(&self, runs: Vec<(u64, Millis)>) -> BTreeSet<u64> {
+        self.periods(runs).into_iter().flatten().collect()
+    }
+
+    /// The newest and the oldest run of each period that is kept.
+    fn periods(&self, mut runs: Vec<(u64, Millis)>) -> Vec<[u64; 2]> {
         runs.sort_unstable_by_key(|(number, _)| Reverse(*number));
         let kept = self.0.iter().flat_map(|rule| {
             let periods = runs.chunk_by(|a, b| a.1 / rule.period == b.1 / rule.period);
-            periods.take(rule.count).map(|period| period[0].0)
+            periods.take(rule.count).map(|period| [period[0].0, period[period.len() - 1].0])
         });
         kept.collect()
     }
@@ -174,6 +185,13 @@ pub(crate) fn end(tables: &mut Tables<'_>, record: &Record) -> Result<(), Refusa
     Ok(())
 }
 
+/// Lets the next run begin as soon as none is in progress.
+pub(crate) fn make_due(tables: &mut Tables<'_>) {
+    if let Some(last) = tables.get(&RUN, &()) {
+        tables.put(&RUN, &(), &Run { begun: 0, ..last });
+    }
+}
+
 /// Forgets the backups of the predecessor.
 pub(crate) fn clear(tables: &mut Tables<'_>) {
     tables.remove(&RUN, &());
@@ -198,6 +216,8 @@ mod tests {
         assert_eq!(kept("2"), [99, 100]);
         assert_eq!(kept("3h"), [97, 99, 100]);
         assert_eq!(kept("1,7d,4w"), [47, 95, 100]);
+        let for_archive = "1,2h".parse::<Retention>().unwrap().select_for_archive(runs.clone());
+        assert_eq!(Vec::from_iter(for_archive), [98, 99, 100]);
         for bad in ["", "0", "1,", "1y"] {
             assert!(bad.parse::<Retention>().is_err(), "{bad}");
         }

@@ -306,6 +306,21 @@ pub fn decode_entry(entry: &[u8]) -> Result<Vec<Delta<'_>>, CodecError> {
     EntryReader::new(entry)?.collect()
 }
 
+/// Encodes the first `count` deltas of an entry as an entry of their own, with the same clocks.
+///
+/// # Errors
+/// As [`decode_entry`].
+pub fn shorten_entry(entry: &[u8], count: usize) -> Result<Bytes, CodecError> {
+    let deltas = EntryReader::new(entry)?;
+    let (time, uptime, mut commands) = (deltas.time(), deltas.uptime(), Vec::new());
+    for delta in deltas.take(count) {
+        let Delta { session, sequence, acked, service, body, author, fence, .. } = delta?;
+        let (service, body) = (service.to_owned().into(), Bytes::copy_from_slice(body));
+        commands.push(Command { session, sequence, acked, service, body, author, fence });
+    }
+    Ok(encode_entry_with_uptime(time, uptime, &commands))
+}
+
 /// The outcome of one delta.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outcome {

@@ -30,6 +30,7 @@
 pub mod absences;
 pub mod access;
 mod apply;
+pub mod archive;
 pub mod backups;
 mod budget;
 mod checkpoints;
@@ -68,7 +69,7 @@ pub use quorate_service::{Position, Waits};
 pub use self::apply::{passes_low_disk, passes_overload, supports};
 use self::budget::Budget;
 pub use self::checkpoints::{Checkpoint, Interval};
-pub use self::events::{Compacted, MAX_EVENTS};
+pub use self::events::{Compacted, MAX_EVENTS, NAMESPACE as EVENTS_NAMESPACE};
 pub use self::fence::LOCKS_SERVICE;
 pub use self::last_events::EventFilter;
 use self::owners::Owners;
@@ -79,7 +80,7 @@ pub use self::replies::{MAX_REPLIES, MAX_REPLY_BYTES};
 pub use self::sessions::{
     DEFAULT_TTL, MAX_SESSIONS, RESERVED_SESSIONS, SessionCommand, SessionInfo, SessionReply, TTL_BOUNDS,
 };
-pub use self::settings::{BACKUP_SCHEDULE, Settings, Share};
+pub use self::settings::{BACKUP_CONTINUOUS, BACKUP_SCHEDULE, Settings, Share};
 pub use self::succession::{GAP, Succession};
 pub use self::system::{FIRST_NODE_ID, Predecessor, SystemCommand, SystemReply, id_base};
 use self::uptime::Clocks;
@@ -144,6 +145,8 @@ pub struct Machine {
     /// See [`Reader::data_hash`].
     data_hash: Option<(u64, u128)>,
     events: events::Kept,
+    /// A copy of the settings for events.
+    retention: events::Retention,
     /// The events of the current entry; empty between entries.
     emitted: Emitted,
     budget: Budget,
@@ -181,6 +184,7 @@ impl Machine {
             state_size: None,
             data_hash: None,
             events,
+            retention: events::Retention::default(),
             emitted: Emitted::default(),
             budget: Budget::default(),
             sessions: Live::default(),
@@ -201,6 +205,7 @@ impl Machine {
             self.extra_ids = view.get(&system::EXTRA_IDS, &()).unwrap_or(0);
             let settings = Settings::read(view);
             (self.share, self.max_state_size) = (settings.principal_share(), settings.max_state_size());
+            self.retention = events::Retention::of(&settings, self.versions.cluster);
             self.state_size = state_size::Count::read(view);
         })?;
         self.lacks = self.versions.beyond(self.registry.versions());

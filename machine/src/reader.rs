@@ -13,7 +13,7 @@ use super::session_row::Session;
 use super::versions::Versions;
 use super::{
     ApplyError, Checkpoint, Compacted, ErasedService, EventFilter, Machine, Predecessor, SessionInfo,
-    Settings, absences, backups, checkpoints, detectors, events, sessions, system,
+    Settings, absences, archive, backups, checkpoints, detectors, events, sessions, settings, system,
 };
 
 /// A view of one replica's state at one revision.
@@ -119,6 +119,24 @@ impl<'a> Reader<'a> {
     /// [`Damage`] if a row cannot be read.
     pub fn last_backup(&self) -> Result<Option<backups::Record>, Damage> {
         self.view(system::NAMESPACE, |view| backups::last(view))
+    }
+
+    /// The destination of the archive, if the cluster keeps one.
+    ///
+    /// # Errors
+    /// [`Damage`] if a row cannot be read.
+    pub fn archive_destination(&self) -> Result<Option<String>, Damage> {
+        self.view(system::NAMESPACE, |view| settings::archive_destination(view))
+    }
+
+    /// How far the archive reaches; `None` if the cluster keeps none, or has not begun it yet.
+    ///
+    /// # Errors
+    /// [`Damage`] if a row cannot be read.
+    pub fn archive_end(&self) -> Result<Option<archive::End>, Damage> {
+        self.view(system::NAMESPACE, |view| {
+            settings::archive_destination(view).and_then(|_| archive::end(view))
+        })
     }
 
     /// The addresses of the nodes' detectors, by node id. They may include former members.

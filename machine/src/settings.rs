@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow, RangeInclusive};
 use std::time::Duration;
 
-use quorate_service::Refusal;
 use quorate_service::tables::{Table, Tables, View};
+use quorate_service::{Readable, Refusal};
 use serde::{Deserialize, Serialize};
 
 use super::checkpoints::Interval;
@@ -23,6 +23,8 @@ const CHANGED: Table<(), u64> = Table::new("settings_changed");
 /// The accepted target sizes: the number of data servers that vote.
 const TARGET_SIZES: RangeInclusive<usize> = 1..=9;
 const STABILIZATIONS: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(3_600);
+const EVENT_RETENTIONS: RangeInclusive<Duration> = Duration::ZERO..=Duration::from_hours(24);
+const EVENT_SIZES: RangeInclusive<u64> = 16 << 20..=1 << 30;
 /// Maximum number of names in `redis-master-names`, and maximum length of each in bytes.
 const MASTER_NAMES: (usize, usize) = (32, 128);
 
@@ -37,7 +39,13 @@ struct Known {
     check: fn(&str) -> Result<(), String>,
 }
 
-const KNOWN: [Known; 10] = [
+const KNOWN: [Known; 13] = [
+    Known {
+        name: BACKUP_CONTINUOUS,
+        since: VERSION_4,
+        default: "",
+        check: |value| one_of(value, &[ON, OFF]),
+    },
     Known {
         name: BACKUP_SCHEDULE,
         since: FIRST_RELEASE,
@@ -49,6 +57,18 @@ const KNOWN: [Known; 10] = [
         since: 1,
         default: "60s",
         check: |value| Interval::parse(value).map(drop),
+    },
+    Known {
+        name: EVENT_RETENTION,
+        since: VERSION_4,
+        default: "20s",
+        check: |value| span::parse_in(value, &EVENT_RETENTIONS).map(drop),
+    },
+    Known {
+        name: MAX_EVENTS_SIZE,
+        since: VERSION_4,
+        default: "32MiB",
+        check: |value| events_size(value).map(drop),
     },
     Known { name: MAX_STATE_SIZE, since: VERSION_3, default: "", check: |value| state_size(value).map(drop) },
     Known { name: MODE, since: 1, default: "active", check: |value| one_of(value, &["active", PASSIVE]) },
@@ -70,12 +90,17 @@ const KNOWN: [Known; 10] = [
     Known { name: TARGET_SIZE, since: 1, default: "3", check: |value| target_size(value).map(drop) },
 ];
 
+/// The name of the setting that is `on` if the primary archives the log beside the scheduled backups.
+pub const BACKUP_CONTINUOUS: &str = "backup-continuous";
 /// The name of the setting whose value is a [`Schedule`], or `never`.
 pub const BACKUP_SCHEDULE: &str = "backup-schedule";
 const CHECKPOINT_INTERVAL: &str = "checkpoint-interval";
+const EVENT_RETENTION: &str = "event-retention";
+const MAX_EVENTS_SIZE: &str = "max-events-size";
 const MAX_STATE_SIZE: &str = "max-state-size";
 const MODE: &str = "mode";
 const OFF: &str = "off";
+const ON: &str = "on";
 const PASSIVE: &str = "passive";
 const PRINCIPAL_SHARE: &str = "principal-share";
 const REDIS_MASTER_NAMES: &str = "redis-master-names";
@@ -107,6 +132,11 @@ fn stabilization(value: &str) -> Result<Duration, String> {
 fn remove_after(value: &str) -> Result<Option<Duration>, String> {
     let span = (value != "never").then(|| span::parse(value)).transpose();
     span.map_err(|_| "it must be never, or a span of time, such as 30m or 24h".to_owned())
+}
+
+fn events_size(value: &str) -> Result<u64, String> {
+    let size = number::bytes(value).ok().filter(|size| EVENT_SIZES.contains(size));
+    size.ok_or_else(|| "it must be a size from 16MiB to 1GiB".to_owned())
 }
 
 fn state_size(value: &str) -> Result<Option<u64>, String> {
@@ -235,6 +265,16 @@ impl Settings {
         self.parsed(BACKUP_SCHEDULE, schedule)
     }
 
+    /// How long events are kept at least, unless they exceed [`Self::max_events_size`].
+    pub(super) fn event_retention(&self) -> Duration {
+        self.parsed(EVENT_RETENTION, |value| span::parse_in(value, &EVENT_RETENTIONS))
+    }
+
+    /// Maximum size of the events that are kept, in bytes.
+    pub(super) fn max_events_size(&self) -> u64 {
+        self.parsed(MAX_EVENTS_SIZE, events_size)
+    }
+
     /// The size of the services' rows, in bytes, from which on the cluster refuses commands that
     /// add data. `None` if there is no limit.
     pub fn max_state_size(&self) -> Option<u64> {
@@ -285,6 +325,13 @@ fn known(name: &str, value: &str) -> Result<&'static Known, String> {
     };
     (known.check)(value).map_err(|expected| format!("{name} cannot be {value:?}: {expected}"))?;
     Ok(known)
+}
+
+/// The destination of the archive, if the cluster keeps one.
+pub(super) fn archive_destination(tables: &impl Readable) -> Option<String> {
+    let value = |name: &str| tables.get(&VALUES, &name.to_owned());
+    value(BACKUP_CONTINUOUS).filter(|value| value == ON)?;
+    Some(value(BACKUP_SCHEDULE)?.parse::<Schedule>().ok()?.to)
 }
 
 /// Returns a setting to its default.

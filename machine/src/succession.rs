@@ -7,7 +7,9 @@ use quorate_service::Millis;
 use quorate_service::tables::Rows;
 
 use crate::system::Predecessor;
-use crate::{ApplyError, Machine, absences, access, backups, detectors, events, sessions, settings, system};
+use crate::{
+    ApplyError, Machine, absences, access, archive, backups, detectors, events, sessions, settings, system,
+};
 
 /// How far revisions, ids and node ids jump ahead.
 pub const GAP: u64 = 1_000_000_000;
@@ -24,6 +26,16 @@ pub struct Succession {
 }
 
 impl Machine {
+    /// Ends the token with this name, even that of the last administrator. Returns whether there was one.
+    /// Only for a state that [`Self::succeed`] gets next: no other replica has this change.
+    ///
+    /// # Errors
+    /// [`ApplyError`]. The rows must then be discarded.
+    pub fn end_token(&mut self, rows: &mut dyn Rows, name: &String) -> Result<bool, ApplyError> {
+        let at = self.access_at(0);
+        Ok(self.change_access(rows, |tables| access::end_token(tables, name, &at))?)
+    }
+
     /// Changes the rows to the first state of a new cluster, at the wall-clock time `now`. Returns
     /// the node id of its first server. Other servers get this state as a snapshot.
     ///
@@ -48,9 +60,11 @@ impl Machine {
         let node_id = self.change(rows, system::NAMESPACE, |tables| {
             tables.put(&system::PREDECESSOR, &(), &predecessor);
             absences::clear(tables);
+            archive::clear(tables);
             backups::clear(tables);
             detectors::clear(tables);
             if !keep_schedule {
+                settings::reset(tables, settings::BACKUP_CONTINUOUS);
                 settings::reset(tables, settings::BACKUP_SCHEDULE);
             }
             system::skip_ids(tables, GAP)

@@ -1,5 +1,5 @@
-//! The built-in service "system": ticks, node ids, settings, checkpoints, versions, backups, the
-//! addresses of detectors, and absent servers.
+//! The built-in service "system": ticks, node ids, settings, checkpoints, versions, backups, the archive,
+//! the addresses of detectors, and absent servers.
 
 use std::ops::Range;
 
@@ -8,7 +8,7 @@ use quorate_service::{Millis, Refusal};
 use serde::{Deserialize, Serialize};
 
 use super::versions::Versions;
-use super::{absences, backups, checkpoints, detectors, settings};
+use super::{absences, archive, backups, checkpoints, detectors, settings};
 
 /// The namespace of the system's tables.
 pub(super) const NAMESPACE: &str = crate::delta::SYSTEM_SERVICE;
@@ -66,6 +66,8 @@ pub enum SystemCommand {
         /// `None` if the server has returned, or was retired.
         absence: Option<absences::Absence>,
     },
+    /// Records how far the archive reaches. Needs cluster version 4.
+    Archive(archive::Advance),
 }
 
 /// The reply to a [`SystemCommand`].
@@ -144,7 +146,11 @@ pub(super) fn apply(tables: &mut Tables<'_>, command: SystemCommand, at: At) -> 
             Ok(SystemReply::NodeId(id))
         }
         SystemCommand::Set { name, value } => {
+            let destination = settings::archive_destination(tables);
             settings::set(tables, name, value, at.revision)?;
+            if settings::archive_destination(tables) != destination {
+                archive::clear(tables);
+            }
             Ok(SystemReply::Done)
         }
         SystemCommand::Init { base, versions } => {
@@ -159,10 +165,15 @@ pub(super) fn apply(tables: &mut Tables<'_>, command: SystemCommand, at: At) -> 
                 return Err(Refusal::new("downgrade", detail));
             }
             versions.write(tables);
+            if archive::end(tables).is_some() {
+                // So a restore to a later moment replays no entry of the old version.
+                backups::make_due(tables);
+            }
             Ok(SystemReply::Done)
         }
         SystemCommand::BeginBackup(run) => backups::begin(tables, &run).map(|()| SystemReply::Done),
         SystemCommand::EndBackup(record) => backups::end(tables, &record).map(|()| SystemReply::Done),
+        SystemCommand::Archive(advance) => archive::advance(tables, advance).map(|()| SystemReply::Done),
         SystemCommand::SetDetectors(update) => detectors::update(tables, &update).map(|()| SystemReply::Done),
         SystemCommand::SetAbsence { name, absence } => {
             absences::set(tables, name, absence);

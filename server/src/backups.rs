@@ -3,6 +3,7 @@
 //! The server first writes a snapshot file to its own disk, and then copies that. So a slow
 //! destination does not hold back flushes. Without room for that file, it copies straight from its tables.
 
+mod archive;
 mod source;
 
 use std::io;
@@ -14,7 +15,7 @@ use std::time::Duration;
 use quorate_api::backup::{Backup, BackupStatus, Created, Manifest};
 use quorate_api::events::EventKind;
 use quorate_api::problem::code;
-use quorate_backup::{BackupError, Credentials, FORMAT, Location, Upload};
+use quorate_backup::{Archive, BackupError, Credentials, FORMAT, Location, Upload};
 use quorate_cluster::node::{Node, ReadLevel};
 use quorate_machine::backups::{Record, Run, Schedule};
 use quorate_machine::versions::FIRST_RELEASE;
@@ -25,6 +26,7 @@ use quorate_storage::{snapshot, task};
 use tokio::fs::{self, File};
 use tokio::sync::{Mutex, watch};
 
+pub use self::archive::is_record;
 use self::source::Source;
 use crate::pipeline::{Pipeline, deadline};
 use crate::status::hex;
@@ -67,6 +69,7 @@ impl Backups {
                 tokio::select! {
                     _ = stop.wait_for(|stop| *stop) => {}
                     () = backups.follow_schedule() => {}
+                    () = backups.follow_log() => {}
                 }
             }
         });
@@ -117,6 +120,7 @@ impl Backups {
     /// Writes a backup now. This also works without a majority, when a backup is needed most.
     pub(crate) async fn create(&self, to: &str) -> Result<Created, ErrorResponse> {
         let destination = self.destination(to).await?;
+        tracing::info!(to, "requested backup started");
         let current = self.node.read_point(ReadLevel::Linearizable, deadline()).await.is_ok();
         let backup = self.write(&destination, None).await.inspect_err(|problem| {
             tracing::warn!(error = problem.detail(), "backup failed");
@@ -191,12 +195,18 @@ impl Backups {
     async fn follow_schedule(&self) {
         loop {
             tokio::time::sleep(POLL).await;
-            let may_hold = self.node.is_primary() && self.node.ready() && !self.node.is_witness();
-            if may_hold && let Err(problem) = self.run_if_due().await {
+            if self.may_write()
+                && let Err(problem) = self.run_if_due().await
+            {
                 tracing::error!(error = problem.detail(), "scheduled backup failed, retrying");
                 self.record_failure("scheduled");
             }
         }
+    }
+
+    /// Whether the scheduled backups and the archive are this server's task.
+    fn may_write(&self) -> bool {
+        self.node.is_primary() && self.node.ready() && !self.node.is_witness()
     }
 
     /// The event leaves out the error, because that names the destination.
@@ -213,6 +223,13 @@ impl Backups {
         let Some(schedule) = schedule.filter(|schedule| schedule.is_due(&last, holder, begun)) else {
             return Ok(());
         };
+        if self
+            .pipeline
+            .look(|reader| Ok(reader.archive_destination()?.is_some() && reader.archive_end()?.is_none()))?
+        {
+            // The archive is about to begin, and needs a backup from after that.
+            return Ok(());
+        }
         let run = Run { number, holder, begun, to: schedule.to.clone(), is_done: false };
         self.node.run_system(&SystemCommand::BeginBackup(run), deadline()).await?;
         tracing::info!(run = number, to = schedule.to, "backup started");
@@ -291,7 +308,7 @@ impl Backups {
     }
 
     /// Writes a snapshot file, and checks it. An open file stays readable if the next snapshot replaces it.
-    async fn spool(&self) -> Result<(File, FlushMeta), ErrorResponse> {
+    pub(crate) async fn spool(&self) -> Result<(File, FlushMeta), ErrorResponse> {
         let mut is_retry = false;
         loop {
             let (path, meta) = snapshot_file(&self.node).await?;
@@ -328,37 +345,54 @@ impl Backups {
         Ok(self.node.run_system(&SystemCommand::EndBackup(record), deadline()).await?)
     }
 
-    /// Deletes expired backups after the run `own` has succeeded. It only deletes earlier runs, so even
-    /// a server that has lost its run without noticing cannot delete the newest verified backup.
+    /// Deletes expired backups after the run `own` has succeeded, and the archive before the oldest other
+    /// one. It only deletes earlier runs, so even a server that has lost its run without noticing cannot
+    /// delete the newest verified backup.
     async fn prune(
         &self,
         destination: &Location,
         own: u64,
         schedule: &Schedule,
     ) -> Result<(), ErrorResponse> {
-        let (mut complete, mut candidates) = (Vec::new(), Vec::new());
+        let (mut complete, mut candidates, mut revisions) = (Vec::new(), Vec::new(), Vec::new());
+        let mut needed = u64::MAX;
         for entry in destination.list().await.map_err(failed)? {
             let Some(run) = entry.run_of(self.node.cluster_id()).filter(|run| *run <= own) else { continue };
             match entry.read().await {
-                Ok(Some(stored)) => complete.push((run, stored.manifest().time_ms)),
+                Ok(Some(stored)) => {
+                    complete.push((run, stored.manifest().time_ms));
+                    revisions.push((run, stored.manifest().revision));
+                }
                 Ok(None) if run + 1 < own => {}
                 // The previous holder may still be writing its manifest.
                 Ok(None) => continue,
                 Err(error) => {
                     tracing::warn!(%error, "unreadable backup kept");
+                    // It may need any part of the archive.
+                    needed = 0;
                     continue;
                 }
             }
             candidates.push((run, entry));
         }
-        let kept = schedule.keep.select(complete);
+        let kept = match self.pipeline.look(|reader| reader.archive_destination())? {
+            Some(_) => schedule.keep.select_for_archive(complete),
+            None => schedule.keep.select(complete),
+        };
         for (_, entry) in candidates.iter().filter(|(run, _)| !kept.contains(run)) {
             self.check_holds(Some(own)).await?;
             if self.schedule()?.as_ref() != Some(schedule) {
-                break;
+                return Ok(());
             }
             entry.delete().await.map_err(failed)?;
             tracing::info!(location = %entry.location(), "backup deleted");
+        }
+        let oldest =
+            revisions.iter().filter(|(run, _)| kept.contains(run)).map(|(_, revision)| *revision).min();
+        let archive = Archive::new(destination, self.node.cluster_id());
+        let parts = archive.prune(needed.min(oldest.unwrap_or(0))).await.map_err(failed)?;
+        if parts > 0 {
+            tracing::info!(parts, "old parts of the archive deleted");
         }
         Ok(())
     }

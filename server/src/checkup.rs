@@ -43,6 +43,7 @@ pub(crate) async fn report(
         Ok(missing_in) => report.backup_missing_in = missing_in,
         Err(problem) => report.checkup.backup_error = Some(problem.detail()),
     }
+    report.archive_age_ms = backups.archive_age_ms()?;
     let now = (node.wall() / 1000).cast_signed();
     report.http_certificate_secs = certificate.map(|it| it.expires().as_secs().cast_signed() - now);
     report.no_majority_at = node.no_majority_at();

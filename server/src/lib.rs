@@ -32,6 +32,8 @@ mod cursors;
 pub mod dev;
 #[doc(hidden)]
 pub mod doctor;
+#[doc(hidden)]
+pub mod export;
 mod hooks;
 #[doc(hidden)]
 pub mod http;
@@ -65,6 +67,8 @@ pub use quorate_ports::{outlet, transcript, views};
 pub use quorate_storage::node_disk::DiskError;
 pub use quorate_tls::{HttpCertificate, JoinToken, KeyError, Secret, TokenError};
 
+#[doc(hidden)]
+pub use self::backups::is_record as is_archive_record;
 #[doc(hidden)]
 pub use self::built_in::built_in_services;
 pub use self::hooks::{Call, Hooks};

@@ -196,7 +196,11 @@ impl<'a> Verified<'a> {
     }
 }
 
-fn read_rows(
+/// Passes the keys and values of a snapshot file to `each`, in order and in groups. Returns its position.
+///
+/// # Errors
+/// As [`verify`], possibly after some rows; those of `each`.
+pub fn read_rows(
     file: impl Read,
     mut each: impl FnMut(Vec<(&[u8], &[u8])>) -> io::Result<()>,
 ) -> io::Result<FlushMeta> {

@@ -17,6 +17,7 @@ mod example;
 mod exchange;
 mod harness;
 mod histories;
+mod history;
 mod hostile;
 mod jobs;
 mod keys;

@@ -149,11 +149,12 @@ async fn a_watch_can_begin_after_a_revision_that_this_server_has_not_reached() {
     timeout(PATIENCE, events.bytes()).await.expect("the end of the watch").expect("a complete response");
 }
 
-/// The cluster keeps about 16,000 events. A watch of a quiet topic must survive more events of other
-/// topics, as long as it misses none of its own.
+/// Without a retention, the cluster keeps about 16,000 events. A watch of a quiet topic must survive more
+/// events of other topics, as long as it misses none of its own.
 #[tokio::test]
 async fn a_watch_of_a_quiet_topic_keeps_its_place() {
     let cluster = Cluster::start(3).await;
+    cluster.set("event-retention", "0s").await;
     let primary = cluster.primary().await;
     let added = until_applied(&cluster, &primary, "counter/add", json!({"name": "quiet", "amount": 1})).await;
     let revision = added["revision"].as_u64().expect("a revision");
@@ -188,4 +189,27 @@ async fn without_discovery_a_watch_stays_at_the_given_address() {
     for (flags, code) in [("--no-discover", 0), ("--to S1", 0), ("--to S1 --no-discover", 1)] {
         cluster.cli(&format!("{watch} {flags}")).await.expect(code);
     }
+}
+
+/// The events of other keys do not end a watch of a prefix whose client was away.
+#[tokio::test]
+async fn a_watch_of_a_prefix_resumes_after_many_other_events() {
+    let cluster = Cluster::start(3).await;
+    // The test may be slow.
+    cluster.set("event-retention", "1h").await;
+    let primary = cluster.primary().await;
+    let add = async |name: &str| {
+        until_applied(&cluster, &primary, "counter/add", json!({"name": name, "amount": 1})).await
+    };
+    let revision = add("quiet/a").await["revision"].as_u64().expect("a revision");
+    add("quiet/b").await;
+    let batch = json!(vec![json!({"counter": {"add": {"name": "busy", "amount": 1}}}); 1_000]);
+    for _ in 0..20 {
+        until_applied(&cluster, &primary, "batch", batch.clone()).await;
+    }
+    cluster.kill9_all();
+    cluster.restart_all().await;
+    let client = cluster.client().build().expect("a client");
+    let mut watch = client.watch_prefix("counter", "quiet/", Some(Position::after(revision)));
+    assert_eq!(timeout(PATIENCE, watch.next()).await.expect("an event").expect("no gap").topic, "quiet/b");
 }

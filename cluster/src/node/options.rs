@@ -105,9 +105,8 @@ impl NodeOptions {
             enable_leader_restore: Some(false),
             // `periodic` triggers the flushes, because it knows which rows are dirty.
             snapshot_policy: openraft::SnapshotPolicy::Never,
-            max_in_snapshot_log_to_keep: self.log_keep,
-            // Purge in steps of at least this size, unless fewer entries are kept.
-            purge_batch_size: self.log_keep.clamp(1, 1_024),
+            // `log_limit` triggers the purges, because it knows which entries the archive needs.
+            max_in_snapshot_log_to_keep: u64::MAX,
             max_payload_entries: 512,
             replication_lag_threshold: 100_000,
             api_batch_linger_ms: 0,

@@ -242,6 +242,7 @@ impl Node {
             }),
         };
         node.run(options.peer_listener, options.handshakes, commands, reads, waits);
+        node.manage_space(options.log_keep);
         Ok(node)
     }
 
@@ -300,7 +301,6 @@ impl Node {
         lifecycle.run("counting uptime", ticker.clone().count_uptime());
         lifecycle.run("ticking", ticker.log_ticks());
         lifecycle.run("comparing wall clocks", leader_clock::watch(clock.clone()));
-        self.manage_space();
         let hung_disk = HungDisk {
             core: core.clone(),
             state: state.clone(),
@@ -340,7 +340,7 @@ impl Node {
     }
 
     /// Starts the tasks that watch the disk space, and give it back.
-    fn manage_space(&self) {
+    fn manage_space(&self, log_keep: u64) {
         let Parts { core, lanes, lifecycle, state, admission, leadership, .. } = &*self.parts;
         let low_disk = LowDisk {
             core: core.clone(),
@@ -356,6 +356,7 @@ impl Node {
             state: state.clone(),
             lanes: lanes.clone(),
             admission: admission.clone(),
+            keep: log_keep,
         };
         lifecycle.run("limiting the log", log_limit.run());
         lifecycle.run(

@@ -267,6 +267,16 @@ impl AccessCommand {
         }
     }
 
+    /// The name of the token whose secret the command ends, at once or after a grace period.
+    pub fn ended_token(&self) -> Option<&str> {
+        match self {
+            Self::RevokeToken { name }
+            | Self::RotateToken { name, .. }
+            | Self::RotateWithGrace { name, .. } => Some(name),
+            _ => None,
+        }
+    }
+
     /// The command as JSON, without hashes and keys.
     pub fn to_json(&self) -> Value {
         let (act, subject) = self.describe();
@@ -623,6 +633,11 @@ pub(super) fn tick(tables: &mut Tables<'_>, at: &At) {
             );
         }
     }
+}
+
+/// Ends the token with this name. Returns whether there was one.
+pub(super) fn end_token(tables: &mut Tables<'_>, name: &String, at: &At) -> bool {
+    find(tables, name).is_ok_and(|(_, row)| end(tables, Hash(row.hash), at).is_some())
 }
 
 /// Ends the tokens of joining servers, and those of callers unless `keep_callers` is set.

@@ -81,7 +81,8 @@ fn the_rows_of_replies_depend_only_on_the_log() {
             (state >> 33) % below
         }
     };
-    let mut replicas = Replicas::new(registry());
+    let released = Versions { cluster: VERSION_3, ..registry().versions().clone() };
+    let mut replicas = Replicas::with_versions(registry(), &released);
     let sessions = 3;
     replicas.apply(0, &vec![script::open(None, None); sessions]);
     // For each session: the next sequence, and those whose replies have not arrived.

@@ -1,6 +1,7 @@
 //! Runs golden scripts with these commands:
 //!
 //! ```text
+//! version 3                               begins again, as a cluster of this version
 //! at 5000                                 sets the time of the following entries
 //! open [name=N] [ttl=MS]                  session commands
 //! keepalive ID | close ID
@@ -31,6 +32,7 @@ use quorate_machine::access::{AccessCommand, AccessReply, Authority, Principal};
 use quorate_machine::delta::{
     ACCESS_SERVICE, Author, Command, DeltaResult, Outcome, SESSION_SERVICE, SYSTEM_SERVICE,
 };
+use quorate_machine::versions::Versions;
 use quorate_machine::{Position, SessionCommand, SessionReply, SystemCommand, SystemReply};
 use quorate_service::{Millis, codec};
 use quorate_testing::Replicas;
@@ -297,6 +299,12 @@ impl goldenscript::Runner for Runner {
             };
         }
         let output = match &*command.name {
+            "version" => {
+                let versions =
+                    Versions { cluster: next(&mut args)?.parse()?, ..registry().versions().clone() };
+                self.replicas = Replicas::with_versions(registry(), &versions);
+                String::new()
+            }
             "at" => {
                 self.time = next(&mut args)?.parse()?;
                 String::new()

@@ -231,6 +231,11 @@ export interface components {
             /** @description Set if the server does not find the newest scheduled backup: the destination of the schedule. */
             backup_missing_in: string | null;
             /**
+             * Format: uint64
+             * @description The time since the archive last had every change; absent without an archive.
+             */
+            archive_age_ms?: number | null;
+            /**
              * Format: int64
              * @description Seconds until its `--http-cert` expires; negative afterwards.
              */
@@ -1050,6 +1055,11 @@ export interface components {
             manager: components["schemas"]["ManagerStatus"] | null;
             /** @description The answer to `GET /v1/cluster/backups`; absent if the caller lacks `cluster=read`. */
             backups: components["schemas"]["BackupStatus"] | null;
+            /**
+             * Format: uint64
+             * @description The time since the archive last had every change; absent without an archive, or without `backups`.
+             */
+            archive_age_ms?: number | null;
             /**
              * @description All processes, if `quorate dev` has started the cluster. Otherwise this is absent, and
              *     `POST /v1/cluster/dev` does not exist.

@@ -318,6 +318,14 @@ pub(super) const NO_BACKUP: Kind = Kind {
     fix: "`quorate backup schedule --every 1h --to DEST`",
 };
 
+pub(super) const ARCHIVE_OLD: Kind = Kind {
+    code: "archive_old",
+    severity: Severity::Warning,
+    title: "the archive lacks recent changes",
+    cause: "The destination is unreachable, full or too slow; the primary's log says which.",
+    fix: "Correct the destination. The primary then catches up, or writes a full backup.",
+};
+
 pub(super) const BACKUP_DESTINATION: Kind = Kind {
     code: "backup_destination",
     severity: Severity::Error,

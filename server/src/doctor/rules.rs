@@ -32,6 +32,8 @@ const DAY_SECS: u64 = 24 * 3_600;
 const MIN_CERTIFICATE_SECS: u64 = 9 * DAY_SECS;
 /// A scheduled backup is late after two intervals and this time.
 const BACKUP_GRACE_MS: u64 = 60_000;
+/// The archive gets a part at least once a minute, and is late after this time.
+const ARCHIVE_LATE_MS: u64 = 150_000;
 /// The share of `max-state-size` from which the doctor warns.
 const STATE_WARN_PERCENT: u64 = 80;
 
@@ -122,6 +124,7 @@ impl Facts {
             finding::MIXED_VERSIONS.given(self.mixed_versions()),
             not_finalized.given(self.not_finalized()),
             finding::NO_BACKUP.given(self.no_backup().filter(|_| can_back_up)),
+            finding::ARCHIVE_OLD.given(self.old_archive()),
         ];
         findings.into_iter().flatten()
     }
@@ -341,6 +344,11 @@ impl Facts {
         let no_manager = (managers == Some(0)).then(|| unmanaged.to_owned()).or(self.manager_error.clone());
         let findings = [finding::NO_DETECTOR.on(&unwatched), finding::NO_MANAGER.given(no_manager)];
         findings.into_iter().flatten().map(|finding| self.for_dev(finding)).collect()
+    }
+
+    fn old_archive(&self) -> Option<String> {
+        let age = self.reports.iter().filter_map(|report| report.archive_age_ms).min()?;
+        (age > ARCHIVE_LATE_MS).then(|| format!("it ends {} minutes ago", age / 60_000))
     }
 
     fn no_backup(&self) -> Option<String> {

@@ -187,6 +187,13 @@ fn add_state(scrape: &mut Scrape, pipeline: &Pipeline) -> Result<(), RequestErro
         "Time between two scheduled backups; 0 without a schedule",
         schedule.map_or(0, |schedule| schedule.every.as_secs()),
     );
+    scrape.gauge(
+        "archive_age_seconds",
+        "Time since the archive last had every change; 0 without an archive",
+        pipeline
+            .look(|reader| reader.archive_end())?
+            .map_or(0, |end| pipeline.node().wall().abs_diff(end.time) / 1000),
+    );
     Ok(())
 }
 

@@ -30,6 +30,7 @@ mod session_admin;
 mod sessions;
 pub mod starting;
 mod tokens;
+mod transfer;
 pub mod view;
 mod watch;
 
@@ -156,6 +157,8 @@ struct App {
     slots: Arc<Slots>,
     /// The spare slots that renewals may use. The others stay free for the detectors' heartbeats.
     spare_for_renewals: Semaphore,
+    /// The exports that may run at the same time. Each has a thread, and a snapshot file.
+    exports: Arc<Semaphore>,
     requests: AtomicU64,
     errors: AtomicU64,
     started: Instant,
@@ -205,6 +208,7 @@ pub(crate) async fn serve(
         watches: Quota::new(max_watches),
         slots: Arc::clone(&slots),
         spare_for_renewals: Semaphore::new(limits.spare.div_ceil(2)),
+        exports: Arc::new(Semaphore::new(2)),
         requests: AtomicU64::new(0),
         errors: AtomicU64::new(0),
         started: Instant::now(),

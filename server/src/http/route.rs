@@ -63,6 +63,8 @@ pub(super) enum Reply {
     Text,
     /// Server-sent events.
     Events,
+    /// JSON Lines.
+    Lines,
     Json(MakeSchema),
     /// JSON, with the status 201 if the request has created something.
     MaybeCreated(MakeSchema),

@@ -37,7 +37,7 @@ pub(crate) use super::route::Needs;
 use super::route::{Refuses, Reply, Route, route};
 use super::{
     Answer, Shared, batch, cluster, dashboard, events, gateway, json, metrics, nodes, openapi, operations,
-    query, session_admin, sessions, tokens, watch,
+    query, session_admin, sessions, tokens, transfer, watch,
 };
 
 const GET: MethodFilter = MethodFilter::GET;
@@ -77,6 +77,15 @@ fn service_routes() -> Vec<Route> {
             )
             .body::<Batch>()
             .returns::<BatchReply>(),
+        route(POST, paths::IMPORT, Needs::Write, Refuses::Both, transfer::import)
+            .about(
+                "importKeys",
+                "Writes up to 1,000 `keys`, each like a line of an export. It keeps existing keys unless `overwrite` \
+                 is true, and changes nothing if `dry_run` is. The answer has an item in `actions` for each key.",
+            )
+            .guide("operations/export.md#over-http")
+            .body::<Object>()
+            .returns::<Object>(),
         route(GET, paths::WATCH, Token, Refuses::Nothing, watch::watch)
             .about("watch", "Streams the events that the caller may read, as server-sent events.")
             .guide("reference/http.md#watches")
@@ -265,6 +274,11 @@ fn admin_routes() -> Vec<Route> {
             .guide("operations/backups.md")
             .body::<CreateBackup>()
             .returns::<Created>(),
+        route(GET, paths::cluster::EXPORT, ADMIN, Refuses::Nothing, transfer::export)
+            .about("exportKeys", "Streams all keys as of one revision. The last line says whether they are complete.")
+            .guide("operations/export.md#over-http")
+            .params(transfer::ExportQuery::json_schema)
+            .reply(Reply::Lines),
         route(POST, paths::cluster::FINALIZE, ADMIN, Refuses::Both, operations::finalize)
             .about("finalizeUpgrade", "Finalizes an upgrade.")
             .guide("operations/upgrades.md")

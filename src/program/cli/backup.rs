@@ -1,18 +1,20 @@
-//! `quorate backup`: creates, schedules, lists and verifies backups.
+//! `quorate backup`: creates, schedules, lists and verifies backups, and shows the archive.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use quorate_api::backup::Created;
 use quorate_backup::{BackupError, Survey};
 use quorate_client::{Client, DEFAULT_TIMEOUT};
-use quorate_machine::BACKUP_SCHEDULE;
 use quorate_machine::backups::{Retention, Schedule};
+use quorate_machine::{BACKUP_CONTINUOUS, BACKUP_SCHEDULE, Registry};
 
 use super::admin::AdminFlags;
 use super::connect::runtime;
+use super::history::{self, History, Span, log, moment};
 use super::output::{CliError, Exit, Output, Printed};
-use super::source::{self, Source};
+use super::source;
 use super::status::{table, trimmed, utc};
 use super::terminal::line;
 use crate::config::Config;
@@ -20,7 +22,7 @@ use crate::config::Config;
 const EXAMPLE: &str = "\
 Examples:
   quorate backup create /var/backups/quorate
-  quorate backup schedule --every 1h --to s3://backups/quorate --keep 24h,7d,4w
+  quorate backup schedule --every 1h --to s3://backups/quorate --keep 24h,7d,4w --continuous
 
 A destination (DEST) is a path, file:///PATH or s3://BUCKET/PATH. Servers write backups, with their
 own AWS_* variables and to paths on their own machines. `list`, `verify` and `quorate cluster
@@ -49,23 +51,26 @@ enum Action {
         #[arg(value_name = "DEST")]
         to: String,
     },
-    /// Check a backup: rebuild its tables in TMPDIR, and compare their hash
+    /// Check a backup: rebuild its tables in TMPDIR, replay the archive after it, and compare the hashes
     #[command(after_help = "Example:\n  quorate backup verify /var/backups/quorate")]
     Verify {
-        /// A backup, a destination (for its newest backup), or a snapshot file
+        /// A backup, a destination (for its newest backup and the archive after it), or a snapshot file
         #[arg(value_name = "SRC")]
         source: String,
         /// Check all checksums, but do not rebuild the tables
         #[arg(long)]
         quick: bool,
     },
-    /// List the backups in a destination, the newest last
+    /// List the backups in a destination, the newest last, and the spans that its archive can restore
     #[command(after_help = "Example:\n  quorate backup list s3://backups/quorate")]
     List {
         /// Destination to list [default: that of the schedule, or of the last backup]
         #[arg(value_name = "DEST")]
         from: Option<String>,
     },
+    /// Print the commands in the archive: when they ran, who sent them, and what they changed
+    #[command(after_help = format!("Example:\n  quorate backup log s3://backups/quorate --since 2h --prefix config/\n\n{}", moment::HELP))]
+    Log(log::LogFlags),
     /// Let the primary write backups regularly. Without flags, show the schedule
     #[command(after_help = EXAMPLE)]
     Schedule(ScheduleFlags),
@@ -83,19 +88,22 @@ struct ScheduleFlags {
     /// days and w for weeks. A number alone: that many of the newest
     #[arg(long, value_name = "LIST", default_value = "24h,7d,4w", requires = "to")]
     keep: Retention,
+    /// Also archive the log there every few seconds, so that any moment can be restored
+    #[arg(long, requires = "to")]
+    continuous: bool,
     /// End the schedule. Its backups stay
-    #[arg(long, conflicts_with_all = ["every", "to", "keep"])]
+    #[arg(long, conflicts_with_all = ["every", "to", "keep", "continuous"])]
     off: bool,
 }
 
-pub(crate) fn run(arguments: BackupArgs, config: &Config) -> Result<Exit, CliError> {
+pub(crate) fn run(arguments: BackupArgs, config: &Config, registry: &Registry) -> Result<Exit, CliError> {
     let timeout = match arguments.action {
         Action::Create { .. } => CREATE_TIMEOUT,
         Action::Schedule(ScheduleFlags { to: Some(_), .. }) => SCHEDULE_TIMEOUT,
         _ => DEFAULT_TIMEOUT,
     };
     let connection = match arguments.action {
-        Action::Verify { .. } | Action::List { from: Some(_) } => {
+        Action::Verify { .. } | Action::Log(_) | Action::List { from: Some(_) } => {
             arguments.connect.resolve_offline(config)?
         }
         _ => arguments.connect.resolve_with(config, timeout)?,
@@ -104,20 +112,24 @@ pub(crate) fn run(arguments: BackupArgs, config: &Config) -> Result<Exit, CliErr
     super::log_to_stderr("warn")?;
     let mut exit = Exit::Done;
     let printed = runtime()?.block_on(async {
-        match arguments.action {
+        let printed = match arguments.action {
             Action::Create { to } => create(&client, &to, connection.node_name()).await,
-            Action::Verify { source, quick } => verify(&source, quick).await,
+            Action::Verify { source, quick } => verify(&source, quick, registry).await,
+            Action::Log(flags) => return log::run(&flags, registry, connection.json).await.map(|()| None),
             Action::List { from } => {
                 let (from, survey) = survey(&client, from).await?;
                 if !survey.unreadable.is_empty() {
                     exit = Exit::Failed;
                 }
-                Ok(list(from, &survey))
+                list(from, &survey).await
             }
             Action::Schedule(flags) => schedule(&client, flags).await,
-        }
+        };
+        printed.map(Some)
     })?;
-    connection.output().reply(&printed)?;
+    if let Some(printed) = printed {
+        connection.output().reply(&printed)?;
+    }
     Ok(exit)
 }
 
@@ -139,12 +151,10 @@ async fn create(client: &Client, to: &str, own: Option<String>) -> Result<Printe
     Ok(Printed { note: Some(note), ..Printed::new(line(&backup.location), reply.body) })
 }
 
-async fn verify(source: &str, quick: bool) -> Result<Printed, CliError> {
-    let source = Source::fetch(source).await?;
-    if !quick {
-        source.rebuild()?;
-    }
-    Ok(Printed::local(format!("verified {source}"), &source.backup))
+async fn verify(source: &str, quick: bool, registry: &Registry) -> Result<Printed, CliError> {
+    let (source, end) = history::verify(source, quick, registry).await?;
+    let note = end.map(|end| format!("verified the archive after it, up to revision {end}"));
+    Ok(Printed { note, ..Printed::local(format!("verified {source}"), &source.backup) })
 }
 
 async fn survey(client: &Client, from: Option<String>) -> Result<(String, Survey), CliError> {
@@ -160,7 +170,7 @@ async fn survey(client: &Client, from: Option<String>) -> Result<(String, Survey
     Ok((from, survey))
 }
 
-fn list(from: String, survey: &Survey) -> Printed {
+async fn list(from: String, survey: &Survey) -> Result<Printed, CliError> {
     for entry in &survey.incomplete {
         Output::note(&format!("{} is incomplete", entry.location()));
     }
@@ -177,12 +187,49 @@ fn list(from: String, survey: &Survey) -> Printed {
             line(&backup.location),
         ]);
     }
-    let note = backups.is_empty().then(|| BackupError::Missing(from).to_string());
-    Printed { note, ..Printed::local(trimmed(&rows), &backups) }
+    let spans = spans(survey).await?;
+    let mut body = serde_json::to_value(&backups).map_err(CliError::failed)?;
+    for (backup, shown) in backups.iter().zip(body.as_array_mut().into_iter().flatten()) {
+        let mut own = spans.get(&backup.manifest.cluster_id).into_iter().flatten();
+        if let Some(span) = own.find(|span| span.to.revision >= backup.manifest.revision) {
+            shown["archive_until"] = serde_json::json!(span.to);
+        }
+    }
+    let lines = spans.iter().flat_map(|(cluster, spans)| {
+        spans.iter().map(move |Span { from, to }| {
+            let [from, to] = [from, to]
+                .map(|point| format!("revision {} ({})", point.revision, moment::zoned(point.time_ms)));
+            format!("cluster {cluster:.12} can be restored from {from} to {to}")
+        })
+    });
+    let note = match backups.is_empty() {
+        true => Some(BackupError::Missing(from).to_string()),
+        false => lines.reduce(|all, line| format!("{all}\n{line}")),
+    };
+    Ok(Printed { note, ..Printed::local(trimmed(&rows), &body) })
+}
+
+/// The spans that can be restored, for each cluster with an archive.
+async fn spans(survey: &Survey) -> Result<BTreeMap<String, Vec<Span>>, BackupError> {
+    let all = || survey.complete.iter().map(|(_, stored)| stored.clone());
+    let mut spans = BTreeMap::new();
+    for (cluster, backup) in
+        BTreeMap::from_iter(all().map(|stored| (stored.manifest().cluster_id.clone(), stored)))
+    {
+        let history = History::of(&backup.destination(), backup, all()).await?;
+        if history.has_archive() {
+            spans.insert(cluster, history.spans());
+        }
+    }
+    Ok(spans)
 }
 
 async fn schedule(client: &Client, flags: ScheduleFlags) -> Result<Printed, CliError> {
     const NEVER: &str = "never";
+    const CONTINUOUS: &str = "with an archive of the log";
+    let is_continuous = |settings: &BTreeMap<String, String>| {
+        settings.get(BACKUP_CONTINUOUS).is_some_and(|value| value == "on")
+    };
     let (value, note) = match flags.every.zip(flags.to) {
         Some((every, to)) => {
             let to = source::absolute(&to)?;
@@ -201,9 +248,18 @@ async fn schedule(client: &Client, flags: ScheduleFlags) -> Result<Printed, CliE
         None => {
             let settings = client.cluster().await?.data.settings;
             let value = line(settings.get(BACKUP_SCHEDULE).map_or(NEVER, String::as_str));
-            return Ok(Printed::new(value, client.backups().await?.body));
+            let note = (value != NEVER && is_continuous(&settings)).then(|| CONTINUOUS.to_owned());
+            return Ok(Printed { note, ..Printed::new(value, client.backups().await?.body) });
         }
     };
-    let reply = client.set_setting(BACKUP_SCHEDULE, &value.as_str().into()).await?;
+    let mut reply = client.set_setting(BACKUP_SCHEDULE, &value.as_str().into()).await?;
+    if flags.continuous != is_continuous(&reply.data.settings) {
+        let changed =
+            client.set_setting(BACKUP_CONTINUOUS, &if flags.continuous { "on" } else { "off" }.into()).await;
+        reply = changed.inspect_err(|_| Output::note("the schedule is set, but its archive is unchanged"))?;
+        if !flags.continuous {
+            Output::note("the archive has ended; its parts stay for as long as the backups before them");
+        }
+    }
     Ok(Printed { note, ..Printed::new(value, reply.body) })
 }

@@ -18,9 +18,10 @@ use quorate_tls::{JoinToken, Secret};
 use super::authority::open_keys;
 use super::connect::runtime;
 use super::handover::write_for_owner;
+use super::history::{self, Moment};
 use super::identity::IdentityFlags;
 use super::output::{CliError, Output};
-use super::source::{Source, check_one_cluster};
+use super::source::check_one_cluster;
 use super::token::SERVER_TTL;
 use crate::config::{Config, ConfigError};
 use crate::server::ServerError;
@@ -57,12 +58,15 @@ impl InitFlags {
 
 /// The flags of `quorate cluster restore`.
 #[derive(Debug, Args)]
-#[command(after_help = RESTORE_EXAMPLE)]
+#[command(after_help = format!("{RESTORE_EXAMPLE}\n\n{}", history::moment::HELP))]
 pub(super) struct RestoreFlags {
-    /// A backup, a destination (for its newest backup), or a snapshot file
+    /// A backup, a destination (for its newest backup and the archive after it), or a snapshot file
     #[arg(value_name = "SRC")]
     source: String,
-    /// Keep the tokens of callers, even those that were revoked after the backup
+    /// Restore the state at this moment, from the archive and the backup before it
+    #[arg(long, value_name = "T")]
+    at: Option<Moment>,
+    /// Keep the tokens of callers. Those that were revoked later return, unless the archive has that
     #[arg(long)]
     keep_security: bool,
     #[command(flatten)]
@@ -104,13 +108,10 @@ pub(super) fn restore(flags: RestoreFlags, config: &Config, registry: &Registry)
     node_disk::check_new(&arguments.data).map_err(CliError::failed)?;
     let (server, runtime) = (crate::server::first_server(arguments.clone(), registry)?, runtime()?);
     runtime.block_on(check_one_cluster(&flags.source))?;
-    let source = runtime.block_on(Source::fetch(&flags.source))?;
+    let source =
+        runtime.block_on(history::state_at(&flags.source, flags.at, registry, flags.keep_security))?;
+    source.check_services(registry)?;
     let manifest = &source.backup.manifest;
-    if let Some(name) = manifest.services.keys().find(|name| registry.get(name).is_none()) {
-        return Err(CliError::failed(format!(
-            "this program lacks the service {name}. Restore the backup with the program that the servers run"
-        )));
-    }
     let predecessor = Some(manifest.cluster_id.clone()).filter(|id| !id.is_empty());
     let succession = Succession { predecessor, keep_tokens: flags.keep_security, keep_schedule: false };
     let restored =

@@ -25,13 +25,16 @@ mod dev;
 mod doctor;
 mod exchange;
 mod executable;
+mod export;
 mod fences;
 mod flag_texts;
 mod flags;
 mod founding;
 mod handover;
 mod hints;
+mod history;
 mod identity;
+mod import;
 mod jobs;
 mod join_token;
 mod keys;
@@ -198,8 +201,12 @@ enum Command {
     Cluster(Box<cluster::ClusterArgs>),
     /// Create, list and revoke the tokens of callers and of new servers
     Token(Box<token::TokenArgs>),
-    /// Create, schedule, list and verify backups
+    /// Create, schedule, list and verify backups, and read their archive
     Backup(Box<backup::BackupArgs>),
+    /// Print the keys of the cluster or of a backup as JSON Lines
+    Export(Box<export::ExportArgs>),
+    /// Write the keys of an export, a CSV file, Consul, etcd or Redis to the cluster
+    Import(Box<import::ImportArgs>),
     /// Find problems in a cluster or in data directories, and show how to fix them
     Doctor(Box<doctor::DoctorArgs>),
     /// Continue after the loss of most servers, or of the administrator's token
@@ -350,7 +357,13 @@ fn dispatch(cli: Cli, services: Services) -> Result<Exit, CliError> {
         Command::Cluster(arguments) => cluster::run(*arguments, file, &services.registry),
         Command::Token(arguments) => token::run(*arguments, &Config::load(file, "cluster")?),
         Command::Recover(arguments) => recover::run(*arguments, file, &services.registry),
-        Command::Backup(arguments) => backup::run(*arguments, &Config::load(file, "cluster")?),
+        Command::Backup(arguments) => {
+            backup::run(*arguments, &Config::load(file, "cluster")?, &services.registry)
+        }
+        Command::Export(arguments) => {
+            export::run(*arguments, &Config::load(file, "cluster")?, &services.registry)
+        }
+        Command::Import(arguments) => import::run(*arguments, &Config::load(file, "cluster")?),
         Command::Doctor(arguments) => {
             doctor::run(*arguments, &Config::load(file, "cluster")?, &services.registry)
         }

@@ -9,7 +9,9 @@ use std::path::{Path, PathBuf};
 
 use quorate_api::backup::{Backup, Manifest};
 use quorate_backup::{BackupError, Location, Stored, Survey};
-use quorate_storage::{offline, snapshot};
+use quorate_machine::Registry;
+use quorate_storage::offline::{self, Replay};
+use quorate_storage::snapshot;
 use quorate_text::shell;
 use tempfile::TempDir;
 
@@ -21,6 +23,8 @@ use crate::config;
 pub(super) struct Source {
     /// A snapshot file has no manifest, so its cluster id and its services are empty.
     pub(super) backup: Backup,
+    /// The logged time of the state.
+    pub(super) logged_ms: u64,
     pub(super) snapshot: PathBuf,
     scratch: TempDir,
 }
@@ -65,7 +69,7 @@ pub(super) fn scratch() -> Result<TempDir, CliError> {
         .map_err(no_room)
 }
 
-fn no_room(error: io::Error) -> CliError {
+pub(super) fn no_room(error: io::Error) -> CliError {
     CliError::failed(format!(
         "cannot use the temporary directory: {error}. Set TMPDIR to a directory with enough room"
     ))
@@ -86,17 +90,52 @@ pub(super) async fn check_one_cluster(text: &str) -> Result<(), CliError> {
     }
     let newest = Vec::from_iter(newest.into_values()).join("\n  ");
     Err(CliError::failed(format!(
-        "{text} has backups of several clusters, so name one backup. The newest of each cluster:\n  {newest}"
+        "{text} has backups of several clusters, so name one backup. With `--at end`, a restore or an \
+         export also replays its archive. The newest of each cluster:\n  {newest}"
     )))
 }
 
+/// What SRC names.
+pub(super) enum Found {
+    /// A snapshot file.
+    File(PathBuf),
+    /// One backup.
+    Named(Stored),
+    /// A destination, with its newest backup.
+    Newest(Stored),
+}
+
+/// Looks SRC up. Warns about the backups that it cannot compare.
+pub(super) async fn find(text: &str) -> Result<Found, CliError> {
+    let location = location(text)?;
+    if let Some(file) = location.dir().filter(|path| path.is_file()) {
+        return Ok(Found::File(file.to_owned()));
+    }
+    if let Some(stored) = location.read().await? {
+        return Ok(Found::Named(stored));
+    }
+    let (stored, skipped) = location.survey().await?.newest()?;
+    for error in skipped {
+        Output::note(&format!("warning: skipped a backup that seems to be older: {error}"));
+    }
+    Ok(Found::Newest(stored))
+}
+
 impl Source {
-    pub(super) async fn fetch(text: &str) -> Result<Self, CliError> {
-        let (location, scratch) = (location(text)?, scratch()?);
-        if let Some(file) = location.dir().filter(|path| path.is_file()) {
-            return Ok(Self { backup: read_snapshot(file, text)?, snapshot: file.to_owned(), scratch });
-        }
-        let (stored, snapshot) = (newest(&location).await?, scratch.path().join("snapshot"));
+    /// Checks a snapshot file that the user knows as `text`.
+    pub(super) fn of_file(file: &Path, text: &str) -> Result<Self, CliError> {
+        let backup = read_snapshot(file, text)?;
+        Ok(Self {
+            logged_ms: backup.manifest.time_ms,
+            backup,
+            snapshot: file.to_owned(),
+            scratch: scratch()?,
+        })
+    }
+
+    pub(super) async fn fetch(stored: &Stored) -> Result<Self, CliError> {
+        let scratch = scratch()?;
+        let snapshot = scratch.path().join("snapshot");
         match stored.fetch(tokio::fs::File::create(&snapshot).await.map_err(no_room)?).await {
             Err(BackupError::Local(error)) => return Err(no_room(error)),
             fetched => fetched?,
@@ -107,30 +146,51 @@ impl Source {
             let cause = "its data does not match its manifest".to_owned();
             return Err(BackupError::Damaged { location: backup.location, cause }.into());
         }
-        Ok(Self { backup, snapshot, scratch })
+        Ok(Self { backup, logged_ms: found.time_ms, snapshot, scratch })
     }
 
-    /// Builds the tables as a restore would, and compares their hash with the manifest's.
-    pub(super) fn rebuild(&self) -> Result<(), CliError> {
-        offline::rebuild(&self.snapshot, &self.scratch.path().join("tables")).map(drop).map_err(|error| {
-            CliError::failed(format!(
-                "cannot rebuild the tables of {} in TMPDIR: {error}",
-                self.backup.location
-            ))
+    /// A service of the backup that this program does not have.
+    pub(super) fn lacking_service(&self, registry: &Registry) -> Option<String> {
+        self.backup.manifest.services.keys().find(|name| registry.get(name).is_none()).cloned()
+    }
+
+    /// Fails unless this program has all services of the backup.
+    pub(super) fn check_services(&self, registry: &Registry) -> Result<(), CliError> {
+        self.lacking_service(registry).map_or(Ok(()), |name| {
+            Err(CliError::failed(format!(
+                "this program lacks the service {name}. Restore the backup with the program that the servers run"
+            )))
         })
     }
-}
 
-/// Like [`Location::newest`], but warns about the backups that it cannot compare.
-async fn newest(location: &Location) -> Result<Stored, BackupError> {
-    if let Some(stored) = location.read().await? {
-        return Ok(stored);
+    /// Builds the tables, and compares their hash with the manifest's.
+    pub(super) fn load(&self, registry: &Registry) -> Result<Replay, CliError> {
+        self.check_services(registry)?;
+        Replay::load(&self.scratch.path().join("tables"), registry.clone(), &self.snapshot)
+            .map_err(|error| self.cannot_build(&error))
     }
-    let (stored, skipped) = location.survey().await?.newest()?;
-    for error in skipped {
-        Output::note(&format!("warning: skipped a backup that seems to be older: {error}"));
+
+    /// Continues with the later state in `replay`, which [`Self::load`] has returned.
+    pub(super) fn replaced_by(mut self, replay: Replay) -> Result<Self, CliError> {
+        let meta = replay.save(&self.snapshot).map_err(no_room)?;
+        std::fs::remove_dir_all(self.scratch.path().join("tables")).map_err(no_room)?;
+        self.backup.location += " and its archive";
+        let manifest = &mut self.backup.manifest;
+        (manifest.revision, manifest.time_ms, manifest.state_hash) =
+            (meta.revision, meta.time, format!("{:032x}", meta.hash));
+        Ok(Self { logged_ms: meta.time, ..self })
     }
-    Ok(stored)
+
+    /// Like [`Self::load`], for a program that need not have the services.
+    pub(super) fn rebuild(&self) -> Result<(), CliError> {
+        offline::rebuild(&self.snapshot, &self.scratch.path().join("tables"))
+            .map(drop)
+            .map_err(|error| self.cannot_build(&error))
+    }
+
+    fn cannot_build(&self, error: &io::Error) -> CliError {
+        CliError::failed(format!("cannot rebuild the tables of {} in TMPDIR: {error}", self.backup.location))
+    }
 }
 
 /// Checks and describes a snapshot file that the user knows as `location`.

@@ -131,8 +131,20 @@ fn shown(data: &Value) -> String {
     match data.get("value").or_else(|| data.get("text")).filter(|_| data.get("what").is_none()) {
         Some(Value::String(text)) => text.clone(),
         Some(Value::Null) if data["binary"] == true => format!("({} bytes of binary data)", data["length"]),
+        Some(Value::Null) if data["length"].is_u64() => format!("({} bytes of text)", data["length"]),
         Some(Value::Null) => String::new(),
         Some(value) => value.to_string(),
         None => data.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_text_does_not_look_like_a_delete() {
+        assert_eq!(shown(&json!({"name": "a", "text": null, "length": 2000})), "(2000 bytes of text)");
+        assert_eq!(shown(&json!({"name": "a", "text": null, "length": null})), "");
     }
 }

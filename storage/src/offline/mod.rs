@@ -1,12 +1,14 @@
-//! Works on the data of a server that is not running: inspects a directory, creates the first
-//! directory of a new cluster from a snapshot, and exchanges the two.
+//! Works on the data of a server that is not running: inspects a directory, replays entries
+//! on a snapshot, creates the first directory of a new cluster from a snapshot, and exchanges the two.
 //!
 //! These functions block, because nothing else runs beside them.
 
 mod exchange;
 mod inspection;
+mod replay;
 mod successor;
 
 pub use self::exchange::{Exchange, OldCluster};
 pub use self::inspection::Inspection;
+pub use self::replay::Replay;
 pub use self::successor::{Successor, rebuild};

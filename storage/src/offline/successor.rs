@@ -31,7 +31,7 @@ pub fn rebuild(snapshot: &Path, dir: &Path) -> io::Result<FlushMeta> {
     fill(&SledStore::open(dir)?, snapshot)
 }
 
-fn fill(store: &dyn Store, snapshot: &Path) -> io::Result<FlushMeta> {
+pub(super) fn fill(store: &dyn Store, snapshot: &Path) -> io::Result<FlushMeta> {
     let meta = snapshot::load(snapshot, store)?;
     store.sync()?;
     check_hash(store, &meta)?;

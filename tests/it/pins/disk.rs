@@ -19,6 +19,7 @@ use openraft::type_config::TypeConfigExt as _;
 use quorate::services::registry;
 use quorate_machine::absences::Absence;
 use quorate_machine::access::{AccessCommand, Authority};
+use quorate_machine::archive::{Advance, End};
 use quorate_machine::backups::{Record, Run};
 use quorate_machine::delta::{
     ACCESS_SERVICE, Author, Command, DeltaResult, SESSION_SERVICE, SYSTEM_SERVICE, encode_entry,
@@ -305,6 +306,23 @@ fn the_bytes_of_absences_never_change() {
     let finalize = finalize(4, &[(SYSTEM_SERVICE, 11)]);
     let commands = vec![finalize, set("a", Some(1)), set("b", Some(2)), set("a", None)];
     check("absences", &applied_and_restored(commands));
+}
+
+#[test]
+fn the_bytes_of_the_end_of_an_archive_never_change() {
+    let advance = Advance { from: None, to: End { index: 1, revision: 2, time: 3 }, skips: true };
+    let commands = vec![finalize(4, &[(SYSTEM_SERVICE, 12)]), system(SystemCommand::Archive(advance))];
+    check("archive", &applied_and_restored(commands));
+}
+
+/// Events only get stamps while there are many.
+#[test]
+fn the_bytes_of_stamps_never_change() {
+    let mut replicas = Replicas::new(registry());
+    let adds = parse(r#"1000 counter/add {"name":"hits","amount":1}"#);
+    (1..=18).for_each(|second| drop(replicas.apply(second * 1_000, &adds)));
+    let stamps = replicas.rows().iter().filter(|(key, _)| key.starts_with(b"event\0stamps\0"));
+    check("stamps", &String::from_iter(stamps.map(|(key, value)| row(key, value))));
 }
 
 #[test]

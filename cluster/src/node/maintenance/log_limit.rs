@@ -1,7 +1,8 @@
 //! Keeps the log within its limit, which depends on the room on the disk.
 //!
 //! The log takes at most half of the room above the reserve. So on a small disk it shrinks before it
-//! would stop writes, and below the reserve it gives back nearly all of its space.
+//! would stop writes, and below the reserve it gives back nearly all of its space. Within that limit, it
+//! keeps the last entries, and those that the archive lacks: the log is the archive's spool on every server.
 
 use std::sync::Arc;
 
@@ -24,14 +25,18 @@ const MIN_BYTES: u64 = 4 << 20;
 const LAG_BYTES: u64 = 32 << 20;
 /// The number of files of a log at its limit.
 const FILES: u64 = 8;
+/// A purge by the number of entries takes at least this many, unless fewer are kept.
+const STEP: u64 = 1_024;
 
-/// The part that purges the log by its size.
+/// The part that purges the log.
 pub(crate) struct LogLimit {
     pub(crate) core: Arc<Core>,
     pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) state: State,
     pub(crate) lanes: Arc<Lanes>,
     pub(crate) admission: Arc<Admission>,
+    /// See [`NodeOptions::log_keep`](crate::node::NodeOptions::log_keep).
+    pub(crate) keep: u64,
 }
 
 impl LogLimit {
@@ -51,8 +56,11 @@ impl LogLimit {
         let limit = (room / 2).clamp(MIN_BYTES, MAX_BYTES);
         log.limit_files(limit / FILES);
         if bytes <= limit && self.core.is_sending_snapshot() {
-            // The flush below would make openraft purge by the number of entries.
+            // The receiver needs the entries after the snapshot.
             return Ok(());
+        }
+        if let Some(upto) = self.surplus() {
+            raft.trigger().purge_log(upto).await?;
         }
         // A purge keeps half of the limit, so that it is rare.
         let Some(wanted) = log.purge_point(limit / 2) else { return Ok(()) };
@@ -77,6 +85,19 @@ impl LogLimit {
             self.lanes.end_streams(laggards.map(|(id, _)| id));
         }
         Ok(())
+    }
+
+    /// The last entry to purge because of their number, if a purge is worth it.
+    fn surplus(&self) -> Option<u64> {
+        let first = self.state.log().purged().map_or(0, |id| id.index + 1);
+        let is_worth_it = |upto: &u64| upto + 1 >= first + self.keep.clamp(1, STEP);
+        let flushed = self.core.metrics.borrow_watched().snapshot?.index;
+        let upto = flushed.checked_sub(self.keep).filter(is_worth_it)?;
+        // If the state cannot be read, the server stops anyway.
+        let archived = self.state.read(|machine| machine.archive_end()).ok()?.ok()?.map(|end| end.index);
+        // If the archive needs an entry that is gone, the later ones are of no use to it.
+        Some(archived.filter(|index| index + 1 >= first).map_or(upto, |index| index.min(upto)))
+            .filter(is_worth_it)
     }
 
     /// On the primary: the last log index that each member is known to have.

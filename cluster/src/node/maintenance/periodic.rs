@@ -60,7 +60,7 @@ impl Periodic {
     }
 }
 
-/// Flushes the tables and purges the log when necessary.
+/// Flushes the tables when necessary.
 pub(crate) async fn flush(periodic: Arc<Periodic>) {
     let Periodic { core, lifecycle, state, .. } = &*periodic;
     let mut last = Instant::now();
@@ -87,7 +87,7 @@ pub(crate) async fn flush(periodic: Arc<Periodic>) {
             continue;
         }
         if core.is_sending_snapshot() {
-            // openraft would purge the entries that the receiver needs next.
+            // To openraft, the snapshot stays the one that is being sent.
             if let Err(e) = state.flush().await {
                 return lifecycle.fail(format!("cannot flush the tables: {e}"));
             }
@@ -100,7 +100,7 @@ pub(crate) async fn flush(periodic: Arc<Periodic>) {
                 return lifecycle.fail(format!("cannot flush the tables: {e}"));
             }
         }
-        // To openraft, a flush is a snapshot, after which it purges the log.
+        // To openraft, a flush is a snapshot. It purges only entries that one covers.
         if let Err(e) = core.raft.trigger().snapshot().await {
             return lifecycle.fail(&e);
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use quorate_machine::access::AccessCommand;
 use quorate_machine::delta::{ACCESS_SERVICE, Delta, EntryReader, SESSION_SERVICE, SYSTEM_SERVICE};
 use quorate_machine::envelope::{Envelope, Part};
-use quorate_machine::{SessionCommand, SystemCommand};
+use quorate_machine::{Registry, SessionCommand, SystemCommand};
 use quorate_service::Millis;
 use quorate_service::codec;
 use quorate_storage::raft_types::Payload;
@@ -134,43 +134,51 @@ fn page(
 }
 
 fn show(state: &State, revision: u64, delta: &Delta<'_>) -> Result<LoggedDelta, String> {
-    let (service, command, fences) = match Envelope::open(delta.service, delta.body) {
-        Some(Envelope::Atomic { parts, fences }) => {
-            let items = parts.into_iter().map(|part| json!({ (part.service): decode(state, part) }));
-            (delta.service, Some(json!({ "atomic": Vec::from_iter(items) })), fences)
-        }
-        Some(Envelope::Fenced { part, fences }) => (part.service, decode(state, part), fences),
-        None => {
-            let command = decode(state, Part { service: delta.service, body: delta.body });
-            (delta.service, command, Vec::from_iter(delta.fence))
-        }
-    };
-    let principal = match delta.author.principal {
+    let name = match delta.author.principal {
         0 => None,
-        id => {
-            let name = state.read(|machine| machine.principal_name(id)).map_err(|e| e.to_string())?;
-            Some(name.map_err(|e| e.to_string())?.unwrap_or_else(|| format!("#{id}")))
-        }
+        id => state
+            .read(|machine| machine.principal_name(id))
+            .map_err(|e| e.to_string())?
+            .map_err(|e| e.to_string())?,
     };
-    Ok(LoggedDelta {
-        revision,
-        time: delta.time,
-        session: delta.session,
-        sequence: delta.sequence,
-        fences,
-        service: service.to_owned(),
-        command: command.unwrap_or(serde_json::Value::Null),
-        principal,
-        hidden: false,
-    })
+    Ok(LoggedDelta::new(state.registry(), revision, delta, name))
 }
 
-fn decode(state: &State, Part { service, body }: Part<'_>) -> Option<serde_json::Value> {
+impl LoggedDelta {
+    /// Describes a delta. `name` is that of its principal, if it is still known.
+    pub fn new(registry: &Registry, revision: u64, delta: &Delta<'_>, name: Option<String>) -> Self {
+        let (service, command, fences) = match Envelope::open(delta.service, delta.body) {
+            Some(Envelope::Atomic { parts, fences }) => {
+                let items = parts.into_iter().map(|part| json!({ (part.service): decode(registry, part) }));
+                (delta.service, Some(json!({ "atomic": Vec::from_iter(items) })), fences)
+            }
+            Some(Envelope::Fenced { part, fences }) => (part.service, decode(registry, part), fences),
+            None => {
+                let command = decode(registry, Part { service: delta.service, body: delta.body });
+                (delta.service, command, Vec::from_iter(delta.fence))
+            }
+        };
+        let id = delta.author.principal;
+        Self {
+            revision,
+            time: delta.time,
+            session: delta.session,
+            sequence: delta.sequence,
+            fences,
+            service: service.to_owned(),
+            command: command.unwrap_or(serde_json::Value::Null),
+            principal: (id != 0).then(|| name.unwrap_or_else(|| format!("#{id}"))),
+            hidden: false,
+        }
+    }
+}
+
+fn decode(registry: &Registry, Part { service, body }: Part<'_>) -> Option<serde_json::Value> {
     match service {
         SESSION_SERVICE => codec::decode::<SessionCommand>(body).ok().and_then(to_json),
         SYSTEM_SERVICE => codec::decode::<SystemCommand>(body).ok().and_then(to_json),
         ACCESS_SERVICE => codec::decode::<AccessCommand>(body).ok().map(|command| command.to_json()),
-        name => state.registry().get(name).and_then(|service| service.command_to_json(body).ok()),
+        name => registry.get(name).and_then(|service| service.command_to_json(body).ok()),
     }
 }
 

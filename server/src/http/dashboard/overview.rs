@@ -51,6 +51,7 @@ pub(in crate::http) async fn overview(
     let is_diagnosis_token = diagnosis_token::expiry(&app, &headers)?.is_some();
     if !is_diagnosis_token && app.pipeline.check_cluster(&caller, Level::Read).await.is_ok() {
         overview.backups = Some(app.backups.status()?);
+        overview.archive_age_ms = app.backups.archive_age_ms()?;
     }
     to_json(&overview)
 }

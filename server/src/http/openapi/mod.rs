@@ -105,6 +105,9 @@ fn route_operation(route: &Route, schemas: &mut Schemas) -> Value {
                         JSON as `data`. Without events, the server sends an `id` every 5 s.";
             json!({"200": response(text, "text/event-stream", &json!({"type": "string"}), shared)})
         }
+        Reply::Lines => {
+            json!({"200": response("One JSON object on each line.", quorate_api::headers::JSON_LINES, &json!({"type": "string"}), shared)})
+        }
         Reply::Json(make) => json!({"200": response("Success.", JSON, &schemas.reply(make), shared)}),
         Reply::MaybeCreated(make) => json!({
             "200": response("It already exists.", JSON, &schemas.reply(make), shared),

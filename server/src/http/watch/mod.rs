@@ -212,6 +212,7 @@ pub(super) async fn watch(
         after,
         acknowledged: None,
         was_ahead: false,
+        has_ended: false,
         is_fast: prefers_fast_keep_alive(&headers),
         _permit: permit,
     };
@@ -327,6 +328,8 @@ struct Watch {
     acknowledged: Option<Position>,
     /// Whether this server had not reached the watch's position at the last sign of life.
     was_ahead: bool,
+    /// Whether the last part of the stream was returned.
+    has_ended: bool,
     /// Whether [`FAST_KEEP_ALIVE`] applies.
     is_fast: bool,
     _permit: Permit,
@@ -335,6 +338,9 @@ struct Watch {
 impl Watch {
     /// Waits for the next part of the stream. `None` at its end.
     async fn next(&mut self) -> Option<Vec<u8>> {
+        if self.has_ended {
+            return None;
+        }
         let due = self.is_fast.then(|| Instant::now() + FAST_KEEP_ALIVE);
         let mut is_reminded = false;
         loop {
@@ -352,7 +358,12 @@ impl Watch {
             match news {
                 News::Events => {}
                 News::Reminder => is_reminded = true,
-                News::End => return None,
+                News::End => {
+                    // So the client resumes from now, and not from the last sign of life.
+                    self.has_ended = true;
+                    let events = self.read().ok()?;
+                    return if events.is_empty() { self.sign_of_life() } else { Some(events) };
+                }
             }
         }
     }

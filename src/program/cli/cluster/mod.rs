@@ -173,9 +173,13 @@ Example:
   quorate cluster set mode active
 
 Settings:
+  backup-continuous    see `quorate backup schedule --continuous` [default: off]
   backup-schedule      see `quorate backup schedule` [default: never]
   checkpoint-interval  how often the servers compare their states: a time from 100ms to 168h, a
                        number of revisions, or never [default: 60s]
+  event-retention      how long events stay at least, so that watches can resume, 0s to 24h
+                       [default: 20s]
+  max-events-size      size of those events at most, 16MiB to 1GiB [default: 32MiB]
   max-state-size       size of the data from which on the cluster refuses to add more, such as
                        2GiB, or off [default: off]
   mode                 active: all servers serve clients; passive: only the primary does

@@ -24,7 +24,7 @@ export function Summary({ verdict, loaded }: { verdict: Verdict; loaded: Loaded<
 }
 
 function Figures({
-    overview: { cluster, writable, tolerated_failures: spare, backups },
+    overview: { cluster, writable, tolerated_failures: spare, backups, archive_age_ms: archiveAge },
 }: {
     overview: Overview;
 }) {
@@ -57,7 +57,11 @@ function Figures({
                     value={
                         backups.age_ms === null ? "None" : `${duration(Math.max(backups.age_ms, 1_000))} ago`
                     }
-                    note={schedule}
+                    note={
+                        typeof archiveAge === "number"
+                            ? `${schedule}; archive ${duration(Math.max(archiveAge, 1_000))} ago`
+                            : schedule
+                    }
                 />
             )}
         </dl>

@@ -86,6 +86,7 @@ const HOUSEKEEPING = new Set([
     "system set_detectors",
     "system begin_backup",
     "system end_backup",
+    "system archive",
     "quorate-locks renew_lease",
     "jobs heartbeat",
 ]);

@@ -1,0 +1,203 @@
+//! Copies the committed entries to the archive, on the primary.
+//!
+//! The log is the spool, so commits never wait for the destination. If the log has dropped an entry
+//! before it was copied, the archive has a gap, and a full backup follows. A new primary may lack entries
+//! only because it got a snapshot, so it first offers the lead to a server that may still have them.
+
+use std::io;
+use std::time::Duration;
+
+use quorate_api::events::EventKind;
+use quorate_backup::{Archive, BackupError, Entries, PART_BYTES, Part};
+use quorate_cluster::error::Code;
+use quorate_cluster::repeated::Repeated;
+use quorate_machine::SystemCommand;
+use quorate_machine::archive::{Advance, End};
+use quorate_machine::delta::{Delta, EntryReader, SYSTEM_SERVICE};
+use quorate_ports::ErrorResponse;
+use quorate_service::codec;
+use quorate_storage::raft_types::Payload;
+use quorate_storage::state_machine::State;
+use tokio::time::{Instant, sleep};
+
+use super::{Backups, STEP_LIMIT, failed, limited};
+use crate::pipeline::deadline;
+
+const POLL: Duration = Duration::from_millis(500);
+/// The time between two parts while data changes.
+const BUSY: Duration = Duration::from_secs(5);
+/// The same while nothing changes. These parts show that the destination still works.
+const IDLE: Duration = Duration::from_secs(60);
+/// The pause after a failure.
+const RETRY: Duration = Duration::from_secs(2);
+/// Interval at which a lasting failure is reported.
+const REPORT: Duration = Duration::from_secs(60);
+
+/// How long a new primary that lacks entries looks for a successor.
+const HAND_OVER: Duration = Duration::from_secs(1);
+/// If the lead returns to it within this time, no server has them.
+const RETURN: Duration = Duration::from_secs(30);
+
+/// The entries after the archive's end that were read from the log.
+struct Pending {
+    to: String,
+    archive: Archive,
+    after: End,
+    /// The last entry that was read.
+    index: u64,
+    part: Part,
+    entries: Entries,
+    bytes: usize,
+    /// Whether there is more than the record of the previous part.
+    has_changes: bool,
+    begun: Instant,
+}
+
+impl Pending {
+    fn new(to: String, archive: Archive, after: End) -> Self {
+        let part = Part { first: after.revision + 1, last: after.revision, time_ms: 0 };
+        let (entries, begun) = (Entries::default(), Instant::now());
+        Self { to, archive, after, index: after.index, part, entries, bytes: 0, has_changes: false, begun }
+    }
+
+    /// Reads applied entries until the part is full. Returns false if the log lacks the next one.
+    fn read(&mut self, state: &State) -> io::Result<bool> {
+        let applied = state.applied().borrow().log_id.map_or(0, |id| id.index);
+        while self.index < applied && !self.is_full() {
+            let entries = state.log().read(self.index + 1, applied + 1)?;
+            if entries.first().is_none_or(|entry| entry.log_id.index != self.index + 1) {
+                return Ok(false);
+            }
+            for entry in entries {
+                self.index = entry.log_id.index;
+                let Payload::Normal(payload) = entry.payload else { continue };
+                let mut deltas = EntryReader::new(&payload.0).map_err(io::Error::other)?;
+                self.part.last += deltas.left() as u64;
+                self.part.time_ms = self.part.time_ms.max(deltas.time());
+                self.has_changes = self.has_changes || deltas.any(|delta| !delta.is_ok_and(is_record));
+                self.bytes += payload.0.len();
+                self.entries.entries.push(payload.0);
+            }
+        }
+        Ok(true)
+    }
+
+    fn is_full(&self) -> bool {
+        self.bytes >= PART_BYTES
+    }
+
+    fn is_due(&self) -> bool {
+        let pause = if self.has_changes { BUSY } else { IDLE };
+        self.part.last > self.after.revision && (self.is_full() || self.begun.elapsed() >= pause)
+    }
+}
+
+/// Whether the delta only records the archive's end.
+pub fn is_record(delta: Delta<'_>) -> bool {
+    delta.service == SYSTEM_SERVICE && matches!(codec::decode(delta.body), Ok(SystemCommand::Archive(_)))
+}
+
+impl Backups {
+    /// The time since the archive last had every change; `None` without an archive.
+    pub(crate) fn archive_age_ms(&self) -> Result<Option<u64>, ErrorResponse> {
+        let end = self.pipeline.look(|reader| reader.archive_end())?;
+        Ok(end.map(|end| self.node.wall().abs_diff(end.time)))
+    }
+
+    pub(super) async fn follow_log(&self) {
+        let (mut pending, mut handed_over, failures) = (None, None, Repeated::every(REPORT));
+        loop {
+            self.node.elected_after(0).await;
+            sleep(POLL).await;
+            if let Err(problem) = self.archive(&mut pending, &mut handed_over).await {
+                if self.may_write() && failures.note().is_some() {
+                    tracing::error!(error = problem.detail(), "archive not written, retrying");
+                    self.record_archive_failure("it cannot write the archive; its log has the error");
+                }
+                sleep(RETRY).await;
+            } else if failures.over().is_some() {
+                tracing::info!("archive no longer failing");
+            }
+        }
+    }
+
+    /// Writes the parts that are due.
+    async fn archive(
+        &self,
+        slot: &mut Option<Pending>,
+        handed_over: &mut Option<Instant>,
+    ) -> Result<(), ErrorResponse> {
+        loop {
+            let (to, end) =
+                self.pipeline.look(|reader| Ok((reader.archive_destination()?, reader.archive_end()?)))?;
+            let earlier = slot.take();
+            let Some(to) = to.filter(|_| self.may_write()) else { return Ok(()) };
+            let Some(end) = end else { return self.skip(None).await };
+            let is_new_primary = earlier.is_none();
+            let mut pending = match earlier.filter(|earlier| earlier.to == to) {
+                Some(same) if same.after == end => same,
+                Some(earlier) => Pending::new(to, earlier.archive, end),
+                None => {
+                    let archive = Archive::new(&self.open(&to).await?, self.node.cluster_id());
+                    // The last part may be old, and was not written by this server.
+                    Pending { begun: Instant::now() - BUSY, ..Pending::new(to, archive, end) }
+                }
+            };
+            let (state, time) = (self.node.state().clone(), self.node.wall());
+            let reading = self.node.state().blocking().run(move || Ok((pending.read(&state)?, pending)));
+            let (has_all, pending) = reading.await.flatten().map_err(BackupError::Local).map_err(failed)?;
+            if !has_all && pending.part.last == end.revision {
+                if !is_new_primary || handed_over.is_some_and(|time| time.elapsed() < RETURN) {
+                    return self.skip(Some(end)).await;
+                }
+                tracing::info!("the log lacks entries for the archive, handing the lead over");
+                *handed_over = Some(Instant::now());
+                self.node.hand_over(HAND_OVER).await;
+                return Ok(());
+            }
+            let pending = slot.insert(pending);
+            if has_all && !pending.is_due() {
+                return Ok(());
+            }
+            let checkpoints = self.node.checkpoints().borrow().clone();
+            let hashes = checkpoints.iter().map(|checkpoint| (checkpoint.revision, checkpoint.hash));
+            pending.entries.hashes =
+                hashes.filter(|(at, _)| (pending.part.first..=pending.part.last).contains(at)).collect();
+            let writing = pending.archive.write(pending.part, &pending.entries);
+            limited(STEP_LIMIT, pending.archive.location(), writing).await?.map_err(failed)?;
+            // More entries wait, so the archive is only as new as this part.
+            let time = if pending.is_full() || !has_all { pending.part.time_ms } else { time };
+            let to = End { index: pending.index, revision: pending.part.last, time };
+            self.advance(Advance { from: Some(end.index), to, skips: false }).await?;
+        }
+    }
+
+    /// Begins the archive at the current entry: for the first time, or after a gap that follows `end`.
+    async fn skip(&self, end: Option<End>) -> Result<(), ErrorResponse> {
+        let applied = self.node.state().applied().borrow().clone();
+        let (index, revision) = (applied.log_id.map_or(0, |id| id.index), applied.revision);
+        let to = End { index, revision, time: end.map_or_else(|| self.node.wall(), |end| end.time) };
+        let has_moved = self.advance(Advance { from: end.map(|end| end.index), to, skips: true }).await?;
+        if let Some(End { revision: after, .. }) = end.filter(|_| has_moved) {
+            tracing::error!(after, through = revision, "archive has a gap, a full backup follows");
+            self.record_archive_failure(&format!(
+                "the archive lacks revisions {} to {revision}; a full backup follows",
+                after + 1
+            ));
+        }
+        Ok(())
+    }
+
+    /// Returns false if a record of an earlier primary, or a new schedule, came first.
+    async fn advance(&self, advance: Advance) -> Result<bool, ErrorResponse> {
+        match self.node.run_system(&SystemCommand::Archive(advance), deadline()).await {
+            Err(error) if error.code == Code::BadRequest => Ok(false),
+            done => Ok(done.map(|()| true)?),
+        }
+    }
+
+    fn record_archive_failure(&self, cause: &str) {
+        self.pipeline.metrics().backup_failures.inc();
+        self.node.record_event(EventKind::BackupFailed.as_str(), cause);
+    }
+}

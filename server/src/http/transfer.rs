@@ -1,0 +1,179 @@
+//! Handles the requests for exports and imports.
+
+use std::collections::HashSet;
+use std::convert::Infallible;
+use std::io::{self, BufWriter, Write};
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::{Body, Bytes};
+use axum::extract::{Extension, State};
+use axum::http::Uri;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::IntoResponse as _;
+use futures_util::stream;
+use quorate_api::headers::JSON_LINES;
+use quorate_api::problem::code;
+use quorate_cluster::node::ReadLevel;
+use quorate_machine::delta::{Command, DeltaResult};
+use quorate_ports::{Caller, ErrorResponse, input};
+use quorate_service::{POSTPONED, Service as _};
+use quorate_services::keys::Keys;
+use quorate_services::records::{self, Action, Import, Imported, MAX_IMPORTED_KEYS, Summary, Trailer};
+use schemars::JsonSchema;
+use serde::Deserialize;
+use tokio::runtime::Handle;
+use tokio::sync::mpsc;
+
+use super::{Answer, App, Shared, gateway, to_json};
+use crate::access::User;
+use crate::export;
+use crate::pipeline::{Rejects, RequestError, find_service};
+
+/// The size of the chunks of an export, in bytes.
+const CHUNK_BYTES: usize = 64 << 10;
+/// An export ends if its client reads nothing for this long.
+const PATIENCE: Duration = Duration::from_secs(60);
+/// How many keys an import compares while it holds the state's lock. Each may have 1 MiB.
+const KEYS_AT_ONCE: usize = 16;
+
+/// The parameters of an export.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ExportQuery {
+    /// Only the keys that begin with this text.
+    #[serde(default)]
+    prefix: String,
+}
+
+/// `GET /v1/cluster/export`
+pub(super) async fn export(State(app): Shared, Extension(caller): Extension<Caller>, uri: Uri) -> Answer {
+    let ExportQuery { prefix } = input::params(&uri)?;
+    let Ok(permit) = Arc::clone(&app.exports).try_acquire_owned() else {
+        let text = "this server is busy with other exports; retry later";
+        return Err(ErrorResponse::new(429, code::OVERLOADED, text).retry_after(1000));
+    };
+    app.pipeline.note(&caller, "export", &prefix).await?;
+    app.pipeline.read_point(&caller, ReadLevel::Linearizable).await?;
+    let (sender, mut chunks) = mpsc::channel(4);
+    tokio::spawn(async move {
+        let trailer = send_keys(&app, prefix, sender.clone()).await.map_or_else(Trailer::Error, Trailer::End);
+        let line = serde_json::to_string(&trailer).unwrap_or_default() + "\n";
+        // If the client is gone, nobody needs the line.
+        let _ = sender.send_timeout(line.into(), PATIENCE).await;
+        drop(permit);
+    });
+    let body = stream::poll_fn(move |context| {
+        chunks.poll_recv(context).map(|chunk| chunk.map(Ok::<Bytes, Infallible>))
+    });
+    Ok(([(CONTENT_TYPE, JSON_LINES)], Body::from_stream(body)).into_response())
+}
+
+async fn send_keys(app: &App, prefix: String, sender: mpsc::Sender<Bytes>) -> Result<Summary, String> {
+    let (snapshot, _) = app.backups.spool().await.map_err(|problem| problem.detail())?;
+    let (mut snapshot, runtime) = (snapshot.into_std().await, Handle::current());
+    let writing = tokio::task::spawn_blocking(move || {
+        let mut out = BufWriter::with_capacity(CHUNK_BYTES, Chunks { sender, runtime });
+        let summary = export::write(&mut snapshot, &prefix, &mut out)?;
+        out.flush().map(|()| summary)
+    });
+    writing.await.map_err(io::Error::other).flatten().map_err(|error| format!("cannot export: {error}"))
+}
+
+/// The body of a response, for a thread that may block.
+struct Chunks {
+    sender: mpsc::Sender<Bytes>,
+    runtime: Handle,
+}
+
+impl Write for Chunks {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let sent = self.runtime.block_on(self.sender.send_timeout(Bytes::copy_from_slice(bytes), PATIENCE));
+        sent.map(|()| bytes.len()).map_err(|_| io::Error::other("the client has stopped reading"))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// `POST /v1/import`
+pub(super) async fn import(State(app): Shared, Extension(caller): Extension<Caller>, body: Body) -> Answer {
+    let user = app.pipeline.identify(&caller).await?;
+    if !user.may_write(app.node.state().registry()) {
+        let text = "this token lacks the permission to write keys, which an import needs: nothing was done";
+        return Err(ErrorResponse::new(403, code::FORBIDDEN, text));
+    }
+    let body = app.bodies.read(body).await?;
+    let import: Import = gateway::aside(&app, true, move || input::json(&body)).await?;
+    if import.keys.len() > MAX_IMPORTED_KEYS {
+        let text = format!("a request may have at most {MAX_IMPORTED_KEYS} keys; send several");
+        return Err(ErrorResponse::bad_request(text));
+    }
+    let mut commands = Vec::new();
+    for record in &import.keys {
+        let (service, body) = record.command(import.overwrite);
+        find_service(&app.node, service)?;
+        let command = Command::sessionless(service, body);
+        // Also for the keys that are not written, because the answer compares their values.
+        user.check_command(app.node.state().registry(), &command)?;
+        commands.push(command);
+    }
+    app.pipeline.read_point(&caller, ReadLevel::Linearizable).await?;
+    let mut actions = plan(&app, &import).await?;
+    if !import.dry_run {
+        write(&app, (&caller, &user), &commands, &mut actions).await?;
+    }
+    to_json(&Imported { actions })
+}
+
+async fn plan(app: &App, import: &Import) -> Result<Vec<Action>, RequestError> {
+    let (mut actions, mut seen) = (Vec::new(), HashSet::new());
+    let repeated = if import.overwrite { Action::Replace } else { Action::Keep };
+    for records in import.keys.chunks(KEYS_AT_ONCE) {
+        app.pipeline.look(|reader| {
+            reader.view(Keys::NAME, |view| {
+                for record in records {
+                    actions.push(if seen.insert(record.name()) {
+                        record.action(view, import.overwrite)
+                    } else {
+                        repeated
+                    });
+                }
+            })
+        })?;
+        tokio::task::yield_now().await;
+    }
+    Ok(actions)
+}
+
+/// Runs the commands of the keys to create or replace. Corrects the action of a key that has appeared.
+async fn write(
+    app: &App,
+    (caller, user): (&Caller, &User),
+    commands: &[Command],
+    actions: &mut [Action],
+) -> Result<(), ErrorResponse> {
+    let mut due = Vec::from_iter(
+        (0..actions.len()).filter(|at| matches!(actions[*at], Action::Create | Action::Replace)),
+    );
+    while !due.is_empty() {
+        let batch = due.iter().map(|at| commands[*at].clone()).collect();
+        let results = app.pipeline.run(caller, user, batch, Rejects::Batch).await?;
+        for (at, result) in std::mem::take(&mut due).into_iter().zip(results) {
+            match result?.result {
+                DeltaResult::Reply(reply) if records::has_kept(&commands[at].service, &reply) => {
+                    actions[at] = Action::Keep
+                }
+                DeltaResult::Reply(_) => {}
+                DeltaResult::Refused(refusal) if refusal.code == POSTPONED => due.push(at),
+                DeltaResult::Refused(refusal) => return Err((*refusal).into()),
+                other => {
+                    let error = RequestError::of_result(&other);
+                    return Err(error.unwrap_or_else(|| RequestError::internal(format!("{other:?}"))).into());
+                }
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,259 @@
+//! `quorate backup log`: prints the commands in the archive, with what they have changed.
+//!
+//! It replays them, because only the state knows what a transaction, a script or a tick has done.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
+
+use clap::Args;
+use quorate_cluster::node::LoggedDelta;
+use quorate_machine::access::Level;
+use quorate_machine::delta::{Delta, DeltaResult, Outcome, decode_entry};
+use quorate_machine::{Registry, envelope, secrets};
+use quorate_server::is_archive_record;
+use quorate_service::events::stored;
+use quorate_service::{Names, Service as _};
+use quorate_services::keyspace::Store;
+use quorate_storage::offline::Replay;
+use serde::Serialize;
+use serde_json::Value;
+
+use super::moment::zoned;
+use super::replay::cannot_replay;
+use super::{Entry, History, Moment, Point};
+use crate::cli::output::{CliError, Output};
+use crate::cli::source::{self, Found, Source};
+use crate::cli::terminal::cell;
+
+/// The service of the Redis port's permissions. Most of its keys emit no events.
+const REDIS: &str = "redis";
+
+#[derive(Debug, Args)]
+pub(crate) struct LogFlags {
+    /// Destination with the archive, or one backup in it to choose its cluster
+    #[arg(value_name = "DEST")]
+    from: String,
+    /// Print only commands at or after this moment [default: the oldest backup]
+    #[arg(long, value_name = "T")]
+    since: Option<Moment>,
+    /// Print only commands up to this moment [default: end]
+    #[arg(long, value_name = "T")]
+    until: Option<Moment>,
+    /// Print only commands of this service, and others that have changed its data
+    #[arg(long, value_name = "NAME")]
+    service: Option<String>,
+    /// Print only commands that have changed a key or another topic that begins with this text
+    #[arg(long)]
+    prefix: Option<String>,
+}
+
+/// One line of the output.
+#[derive(Serialize)]
+struct Line {
+    revision: u64,
+    time_ms: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    principal: Option<String>,
+    session: u64,
+    service: String,
+    command: Value,
+    /// Why the command had no effect: the code of a refusal, `retry` or `not_applied`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    refused: Option<String>,
+    changed: BTreeSet<Change>,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord, Serialize)]
+struct Change {
+    name: String,
+    service: String,
+}
+
+struct Printer<'a> {
+    flags: &'a LogFlags,
+    registry: &'a Registry,
+    /// The full name of `--service`.
+    service: Option<&'a str>,
+    json: bool,
+    printed: u64,
+    is_done: bool,
+}
+
+pub(crate) async fn run(flags: &LogFlags, registry: &Registry, json: bool) -> Result<(), CliError> {
+    let service = flags.service.as_deref().map(|name| full_name(registry, name)).transpose()?;
+    source::check_one_cluster(&flags.from).await?;
+    let history = match source::find(&flags.from).await? {
+        Found::Named(backup) | Found::Newest(backup) => {
+            Some(History::around(backup).await?).filter(History::has_archive)
+        }
+        Found::File(_) => None,
+    };
+    let history = history.ok_or_else(|| {
+        CliError::failed(format!(
+            "{} has no archive. To keep one, add --continuous to `quorate backup schedule`",
+            flags.from
+        ))
+    })?;
+    let (mut printer, spans) =
+        (Printer { flags, registry, service, json, printed: 0, is_done: false }, history.spans());
+    for (n, span) in spans.iter().enumerate() {
+        let is_wanted = flags.since.is_none_or(|since| span.to.against(since).is_ge());
+        if is_wanted
+            && span.from != span.to
+            && flags.until.is_none_or(|until| span.from.against(until).is_le())
+        {
+            let is_early = |backup: &Point| flags.since.is_some_and(|since| backup.against(since).is_lt());
+            let earlier =
+                history.backups.iter().map(Point::of).filter(is_early).map(|backup| backup.revision);
+            // A backup has the time at which it began, and may contain later commands.
+            let mut earlier = earlier.rev().skip(usize::from(matches!(flags.since, Some(Moment::Time(_)))));
+            let start = earlier.next().unwrap_or(0).max(span.from.revision);
+            let source = Source::fetch(history.base_of(start)).await?;
+            history
+                .replay(&mut source.load(registry)?, span.to.revision, |replay, entry| {
+                    printer.print(replay, entry)
+                })
+                .await?;
+        }
+        if printer.is_done {
+            break;
+        }
+        let next = spans.get(n + 1).map(|next| next.from.revision);
+        let last = history.parts.iter().map(|part| part.last).max().filter(|last| *last > span.to.revision);
+        if let Some(through) = next.or(last) {
+            Output::note(&format!(
+                "warning: the archive cannot show revisions {} to {through}",
+                span.to.revision + 1
+            ));
+        }
+    }
+    if let (0, Some(first), Some(last)) = (printer.printed, spans.first(), spans.last()) {
+        Output::note(&format!(
+            "no command matches from {} to {}",
+            zoned(first.from.time_ms),
+            zoned(last.to.time_ms)
+        ));
+    }
+    Ok(())
+}
+
+fn full_name<'a>(registry: &'a Registry, name: &'a str) -> Result<&'a str, CliError> {
+    let own = ["access", "session", "system"].into_iter().find(|own| *own == name);
+    own.or_else(|| Some(registry.resolve(name)?.name())).ok_or_else(|| {
+        let names = Vec::from_iter(registry.iter().map(|service| registry.short_name(service.name())));
+        CliError::usage(format!(
+            "there is no service {name:?}; there are: {}, access, session, system",
+            names.join(", ")
+        ))
+    })
+}
+
+impl Printer<'_> {
+    fn print(&mut self, replay: &mut Replay, entry: &Entry) -> Result<ControlFlow<()>, CliError> {
+        let (outcomes, blocks) = replay.apply_with_events(&entry.bytes).map_err(cannot_replay)?;
+        let mut changes = BTreeMap::<u64, BTreeSet<Change>>::new();
+        for event in blocks.iter().flat_map(|block| stored(block)) {
+            let event = event.map_err(CliError::failed)?;
+            if self.wants(event.service, event.topic) {
+                let change = Change { name: event.topic.to_owned(), service: event.service.to_owned() };
+                changes.entry(event.position.0).or_default().insert(change);
+            }
+        }
+        let deltas = decode_entry(&entry.bytes).map_err(CliError::failed)?;
+        for ((revision, delta), outcome) in (entry.first..).zip(deltas).zip(outcomes) {
+            let point = Point { revision, time_ms: entry.time_ms };
+            self.is_done |= self.flags.until.is_some_and(|until| point.against(until).is_gt());
+            if self.is_done {
+                return Ok(ControlFlow::Break(()));
+            }
+            if self.flags.since.is_some_and(|since| point.against(since).is_lt()) || is_archive_record(delta)
+            {
+                continue;
+            }
+            let (mut changed, refused) =
+                (changes.remove(&revision).unwrap_or_default(), refusal(revision, outcome));
+            if refused.is_none() {
+                self.add_redis_keys(&delta, &mut changed);
+            }
+            let is_of_service =
+                |service| !envelope::all_parts(delta.service, delta.body, |part| part.service != service);
+            if changed.is_empty() && (self.flags.prefix.is_some() || !self.service.is_none_or(is_of_service))
+            {
+                continue;
+            }
+            let name = replay.reader().principal_name(delta.author.principal).map_err(CliError::failed)?;
+            let LoggedDelta { principal, session, service, command, .. } =
+                LoggedDelta::new(self.registry, revision, &delta, name);
+            let line = Line {
+                revision,
+                time_ms: entry.time_ms,
+                principal,
+                session,
+                service,
+                command,
+                refused,
+                changed,
+            };
+            let text = if self.json {
+                serde_json::to_string(&line).map_err(CliError::failed)?
+            } else {
+                self.text(&line)
+            };
+            // The data of a service may contain a token.
+            self.is_done = !Output::is_wanted(&secrets::redact(&text))?;
+            self.printed += 1;
+        }
+        Ok(ControlFlow::Continue(()))
+    }
+
+    fn wants(&self, service: &str, name: &str) -> bool {
+        self.service.is_none_or(|wanted| wanted == service)
+            && self.flags.prefix.as_ref().is_none_or(|prefix| name.starts_with(prefix))
+    }
+
+    /// Adds the keys that a command of the Redis port may write, unless an event has named them.
+    fn add_redis_keys(&self, delta: &Delta<'_>, changed: &mut BTreeSet<Change>) {
+        let Some(store) = self.registry.get(Store::NAME).filter(|_| delta.service == Store::NAME) else {
+            return;
+        };
+        store.check_command(delta.body, &mut |need| {
+            let name = match need.names {
+                _ if need.level == Level::Read => return,
+                Names::Prefix(name) if self.wants(REDIS, name) => name,
+                // A flush of a database.
+                Names::All if self.service.is_none_or(|wanted| wanted == REDIS) => "*",
+                _ => return,
+            };
+            let first = Change { name: name.to_owned(), service: String::new() };
+            if changed.range(&first..).next().is_none_or(|change| change.name != name) {
+                changed.insert(Change { service: REDIS.to_owned(), ..first });
+            }
+        });
+    }
+
+    fn text(&self, line: &Line) -> String {
+        let who = line
+            .principal
+            .clone()
+            .or_else(|| (line.session != 0).then(|| format!("session {}", line.session)));
+        let names =
+            Vec::from_iter(line.changed.iter().map(|change| change.name.replace(char::is_control, " ")));
+        let effect = match &line.refused {
+            Some(code) => format!("({code})"),
+            None if names.is_empty() => "-".to_owned(),
+            None => names.join(" "),
+        };
+        let [effect, command] = [effect, line.command.to_string()].map(|text| cell(&secrets::redact(&text)));
+        let (time, service) = (zoned(line.time_ms), self.registry.short_name(&line.service));
+        format!("{}\t{time}\t{}\t{effect}\t{service} {command}", line.revision, who.as_deref().unwrap_or("-"))
+    }
+}
+
+fn refusal(revision: u64, outcome: Outcome) -> Option<String> {
+    match outcome.result {
+        _ if outcome.revision != revision => Some("retry".to_owned()),
+        DeltaResult::Reply(_) => None,
+        DeltaResult::Refused(refusal) => Some(refusal.code.to_string()),
+        _ => Some("not_applied".to_owned()),
+    }
+}

@@ -1,0 +1,82 @@
+//! The argument T: a moment in the history of a cluster.
+
+use std::fmt;
+use std::str::FromStr;
+
+use chrono::DateTime;
+use quorate_cluster::clock::{Clock as _, SystemClock};
+use quorate_machine::span;
+
+/// Explains T in `--help`.
+pub(crate) const HELP: &str = "\
+T is a revision, a time with its zone such as 2026-12-28T14:05:00Z or '2026-12-28 15:05:00+01:00', an
+age such as 10m, or `end` for the end of the archive.";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Moment {
+    /// After the delta with this revision.
+    Revision(u64),
+    /// After the deltas up to this logged time, in milliseconds since 1970.
+    Time(u64),
+    /// The end of the archive.
+    End,
+}
+
+impl FromStr for Moment {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let text = quorate_text::trim(text);
+        if text == "end" {
+            return Ok(Self::End);
+        }
+        if let Ok(revision) = text.parse() {
+            return Ok(Self::Revision(revision));
+        }
+        if let Ok(age) = span::parse(text) {
+            return Ok(Self::Time(SystemClock.wall().saturating_sub(age.as_millis() as u64)));
+        }
+        let zoned = text.replacen('T', " ", usize::from(text.get(10..11) == Some("T"))).replace("UTC", "Z");
+        let formats = ["%Y-%m-%d %H:%M:%S%.f %#z", "%Y-%m-%d %H:%M %#z"];
+        let time = formats.iter().find_map(|format| DateTime::parse_from_str(&zoned, format).ok());
+        time.and_then(|time| time.timestamp_millis().try_into().ok()).map(Self::Time).ok_or_else(|| {
+            "give a revision, an age such as 10m, or a time with its zone, such as 2026-12-28T14:05:00Z"
+                .to_owned()
+        })
+    }
+}
+
+impl fmt::Display for Moment {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Revision(revision) => write!(f, "revision {revision}"),
+            Self::Time(ms) => f.write_str(&zoned(*ms)),
+            Self::End => f.write_str("the end of the archive"),
+        }
+    }
+}
+
+/// Formats a time as one word, which is valid as T.
+pub(crate) fn zoned(time_ms: u64) -> String {
+    crate::cli::status::utc(time_ms).replace(' ', "T") + "Z"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_needs_its_zone() {
+        let ms = 1_798_466_700_000;
+        for text in
+            ["2026-12-28T14:05:00Z", "2026-12-28 15:05+01:00", "2026-12-28 14:05:00.000 UTC", &zoned(ms)]
+        {
+            assert_eq!(text.parse(), Ok(Moment::Time(ms)), "{text}");
+        }
+        assert_eq!(["7", "end"].map(str::parse), [Ok(Moment::Revision(7)), Ok(Moment::End)]);
+        assert!(matches!("10m".parse(), Ok(Moment::Time(time)) if time + 600_000 <= SystemClock.wall()));
+        for bad in ["", "2026-12-28", "2026-12-28 14:05:00", "14:05", "-1", "1.5", "1969-01-01T00:00:00Z"] {
+            assert!(bad.parse::<Moment>().is_err(), "{bad}");
+        }
+    }
+}

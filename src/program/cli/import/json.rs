@@ -1,0 +1,165 @@
+//! Reads an export of Quorate, of `consul kv export`, or of `etcdctl get --prefix -w json`.
+
+use std::fmt;
+use std::io::{BufRead, BufReader};
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use quorate_services::records::{HEADER, Name, Record, Trailer};
+use serde::de::{DeserializeSeed, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer};
+use serde_json::Value;
+
+use super::spool::Spool;
+
+/// Reads JSON Lines. Those of an export must be complete, but a person may write keys alone.
+pub(super) fn lines(input: impl BufRead, spool: &mut Spool) -> Result<(), String> {
+    // The number of keys since the first line of an export.
+    let mut in_export = None;
+    for (number, line) in (1_u64..).zip(input.lines()) {
+        let (line, wrong) =
+            (line.map_err(|error| error.to_string())?, |cause: &str| format!("line {number}: {cause}"));
+        match serde_json::from_str::<Record>(&line) {
+            Ok(record) => {
+                in_export = in_export.map(|keys| keys + 1);
+                if spool.wants(record.name().bytes()) {
+                    spool.push(&record)?;
+                }
+            }
+            Err(_) if line.trim().is_empty() => {}
+            Err(error) => match (serde_json::from_str(&line), header(&line), in_export.take()) {
+                (Ok(Trailer::End(summary)), _, Some(keys)) if summary.keys == keys => {}
+                (Ok(Trailer::End(summary)), _, keys) => {
+                    let found = keys
+                        .map_or("its first line is missing".to_owned(), |keys| format!("{keys} are there"));
+                    let hint = "If you have edited it, delete its first and its last line";
+                    return Err(wrong(&format!("the export had {} keys, but {found}. {hint}", summary.keys)));
+                }
+                (Ok(Trailer::Error(cause)), ..) => {
+                    return Err(wrong(&format!("the export has failed: {cause}")));
+                }
+                (_, Some(true), None) => in_export = Some(0_u64),
+                (_, Some(true), Some(_)) => return Err(wrong("the export before this line was cut off")),
+                (_, Some(false), _) => {
+                    return Err(wrong("a newer version of Quorate has written this export"));
+                }
+                (_, None, Some(_)) if error.is_eof() => return Err(wrong("the export was cut off")),
+                (_, None, _) => return Err(wrong(&without_position(&error))),
+            },
+        }
+    }
+    in_export.map_or(Ok(()), |keys| Err(format!("the export was cut off after {keys} keys")))
+}
+
+/// Whether the first line of an export has the known format; `None` for any other line.
+fn header(line: &str) -> Option<bool> {
+    let line: Value =
+        serde_json::from_str(line).ok().filter(|line: &Value| line.get("quorate_export").is_some())?;
+    Some(serde_json::from_str::<Value>(HEADER).is_ok_and(|known| known == line))
+}
+
+fn without_position(error: &serde_json::Error) -> String {
+    let text = error.to_string();
+    text.rsplit_once(" at line ").map_or(&*text, |(cause, _)| cause).to_owned()
+}
+
+pub(super) fn consul(input: impl BufRead, spool: &mut Spool) -> Result<(), String> {
+    let mut json = serde_json::Deserializer::from_reader(BufReader::new(input));
+    Pairs { spool, is_etcd: false }
+        .deserialize(&mut json)
+        .and_then(|()| json.end())
+        .map_err(|error| error.to_string())
+}
+
+pub(super) fn etcd(input: impl BufRead, spool: &mut Spool) -> Result<(), String> {
+    let mut json = serde_json::Deserializer::from_reader(BufReader::new(input));
+    json.deserialize_map(Range(spool)).and_then(|()| json.end()).map_err(|error| error.to_string())
+}
+
+/// A key of Consul or etcd. The value is in base64, and so is etcd's key.
+#[derive(Deserialize)]
+struct Pair {
+    key: String,
+    value: Option<String>,
+    #[serde(default)]
+    flags: u64,
+    /// A number, or a text with `--hex`.
+    lease: Option<Value>,
+}
+
+/// A list of [`Pair`]s, which are added to the spool one by one.
+struct Pairs<'a> {
+    spool: &'a mut Spool,
+    is_etcd: bool,
+}
+
+impl Pairs<'_> {
+    fn add(&mut self, pair: Pair) -> Result<(), String> {
+        let decode = |text: &str, what| {
+            BASE64_STANDARD.decode(text).map_err(|_| format!("the {what} is not in base64"))
+        };
+        let name = if self.is_etcd { decode(&pair.key, "key")? } else { pair.key.into_bytes() };
+        if !self.spool.wants(&name) {
+            return Ok(());
+        }
+        if pair.lease.is_some_and(|lease| lease != 0 && lease != "0") {
+            self.spool.leave_out("keys that belong to a lease");
+            return Ok(());
+        }
+        if pair.flags != 0 {
+            self.spool.leave_out("the flags of Consul's keys");
+        }
+        let named = |cause: String| format!("the key \"{:.80}\": {cause}", name.escape_ascii().to_string());
+        let text = str::from_utf8(&name).map_err(|_| named("a name must be UTF-8".to_owned()))?;
+        let value = decode(&pair.value.unwrap_or_default(), "value").map_err(named)?;
+        self.spool.push(&Record::new(Name::Register(text.to_owned()), value.into(), None).map_err(named)?)
+    }
+}
+
+impl<'de> DeserializeSeed<'de> for Pairs<'_> {
+    type Value = ();
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
+        deserializer.deserialize_seq(self)
+    }
+}
+
+impl<'de> Visitor<'de> for Pairs<'_> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a list of objects with `key` and `value`")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(mut self, mut pairs: A) -> Result<(), A::Error> {
+        while let Some(pair) = pairs.next_element()? {
+            self.add(pair).map_err(A::Error::custom)?;
+        }
+        Ok(())
+    }
+}
+
+/// etcd's answer to a request for a range of keys.
+struct Range<'a>(&'a mut Spool);
+
+impl<'de> Visitor<'de> for Range<'_> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("the output of `etcdctl get --prefix -w json`")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<(), A::Error> {
+        while let Some(field) = fields.next_key::<String>()? {
+            match field.as_str() {
+                "kvs" => fields.next_value_seed(Pairs { spool: self.0, is_etcd: true })?,
+                "more" if fields.next_value()? => {
+                    return Err(A::Error::custom("etcd has more keys; run etcdctl without --limit"));
+                }
+                "more" => {}
+                _ => fields.next_value::<IgnoredAny>().map(drop)?,
+            }
+        }
+        Ok(())
+    }
+}

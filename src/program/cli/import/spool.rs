@@ -1,0 +1,79 @@
+//! The checked keys of an import, in a temporary file.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, BufRead as _, BufReader, BufWriter, Seek as _, Write as _};
+use std::rc::Rc;
+
+use indicatif::{ProgressBar, ProgressStyle};
+use quorate_services::records::{MAX_IMPORTED_KEYS, Record};
+
+/// A request ends with the key that reaches this size, in bytes.
+const BATCH_BYTES: usize = 512 << 10;
+
+pub(super) struct Spool {
+    file: BufWriter<File>,
+    prefix: String,
+    pub(super) keys: u64,
+    /// What the input has besides, with the number of each kind.
+    pub(super) left_out: BTreeMap<String, u64>,
+    /// How much input was read since the last key.
+    pub(super) unused_bytes: Rc<Cell<usize>>,
+    pub(super) bar: ProgressBar,
+}
+
+impl Spool {
+    pub(super) fn new(prefix: String) -> io::Result<Self> {
+        let (file, bar) = (BufWriter::new(tempfile::tempfile()?), ProgressBar::no_length());
+        if let Ok(style) = ProgressStyle::with_template("{spinner} checking: {human_pos} keys") {
+            bar.set_style(style);
+        }
+        Ok(Self { file, prefix, keys: 0, left_out: BTreeMap::new(), unused_bytes: Rc::default(), bar })
+    }
+
+    /// Returns whether the import wants the key with this name, and counts it if not.
+    pub(super) fn wants(&mut self, name: &[u8]) -> bool {
+        self.unused_bytes.set(0);
+        let is_wanted = name.starts_with(self.prefix.as_bytes());
+        if !is_wanted {
+            self.leave_out("keys without the prefix");
+        }
+        is_wanted
+    }
+
+    pub(super) fn leave_out(&mut self, what: &str) {
+        *self.left_out.entry(what.to_owned()).or_default() += 1;
+    }
+
+    /// Adds a key that the import [wants](Self::wants).
+    pub(super) fn push(&mut self, record: &Record) -> Result<(), String> {
+        self.keys += 1;
+        self.bar.inc(1);
+        let written = serde_json::to_writer(&mut self.file, record).map_err(io::Error::from);
+        written
+            .and_then(|()| self.file.write_all(b"\n"))
+            .map_err(|error| crate::cli::source::no_room(error).message)
+    }
+
+    pub(super) fn into_batches(self) -> io::Result<Batches> {
+        let mut file = self.file.into_inner()?;
+        file.rewind()?;
+        Ok(Batches(BufReader::new(file)))
+    }
+}
+
+pub(super) struct Batches(BufReader<File>);
+
+impl Batches {
+    /// The keys for the next request.
+    pub(super) fn take(&mut self) -> io::Result<Option<Vec<Record>>> {
+        let (mut keys, mut bytes, mut line) = (Vec::new(), 0, String::new());
+        while keys.len() < MAX_IMPORTED_KEYS && bytes < BATCH_BYTES && self.0.read_line(&mut line)? > 0 {
+            keys.push(serde_json::from_str(&line)?);
+            bytes += line.len();
+            line.clear();
+        }
+        Ok(Some(keys).filter(|keys| !keys.is_empty()))
+    }
+}

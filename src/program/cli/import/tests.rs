@@ -1,0 +1,119 @@
+//! What each format gives, and which input is refused.
+
+use serde_json::{Value, json};
+
+use super::*;
+
+/// The keys as JSON, and what was left out.
+fn read(input: impl AsRef<[u8]>, prefix: &str) -> Result<(Value, Value), String> {
+    let mut spool = Spool::new(prefix.to_owned()).unwrap();
+    read_text(input.as_ref(), &mut spool)?;
+    let left_out = json!(spool.left_out);
+    Ok((json!(spool.into_batches().unwrap().take().unwrap().unwrap_or_default()), left_out))
+}
+
+fn refused(input: impl AsRef<[u8]>, cause: &str) {
+    let error = read(input, "").unwrap_err();
+    assert!(error.contains(cause), "{error}");
+}
+
+#[test]
+fn an_export_must_be_complete() {
+    let lines = [
+        r#"{"quorate_export":1}"#,
+        r#"{"counter":"a","value":1}"#,
+        r#"{"redis":"b","database":2,"value":{"base64":"/w=="},"ttl_ms":5}"#,
+        r#"{"end":{"keys":2}}"#,
+    ];
+    let whole = lines.join("\n");
+    assert_eq!(read(&whole, "").unwrap().0.to_string(), format!("[{},{}]", lines[1], lines[2]));
+    assert_eq!(read(&whole, "b").unwrap().1, json!({"keys without the prefix": 1}));
+    assert_eq!(read(lines[1..3].join("\r\n"), ""), read(&whole, ""));
+    for length in 0..whole.len() {
+        assert!(read(&whole[..length], "").is_err(), "{}", &whole[..length]);
+    }
+    refused(lines[1..].join("\n"), "line 3");
+    refused([lines[0], lines[1], lines[3]].join("\n"), "line 3");
+    refused([lines[0], &whole].join("\n"), "cut off");
+    refused(r#"{"quorate_export":2}"#, "newer");
+}
+
+#[test]
+fn a_key_that_no_cluster_can_store_names_its_line() {
+    let large = json!({"register": "a", "value": "x".repeat((1 << 20) + 1)}).to_string();
+    for bad in [
+        r#"{"counter":"a","value":"1"}"#,
+        r#"{"register":"a","value":1}"#,
+        r#"{"register":"","value":""}"#,
+        r#"{"counter":"a","value":1,"ttl_ms":0}"#,
+        r#"{"counter":"a","value":1,"ttl":5}"#,
+        r#"{"counter":"a","database":1,"value":1}"#,
+        r#"{"redis":"a","database":16,"value":""}"#,
+        &large,
+    ] {
+        refused(format!("{{\"counter\":\"a\",\"value\":1}}\n\n{bad}"), "line 3: ");
+    }
+    refused(format!("{{\"register\":\"{}", "x".repeat(9 << 20)), "8 MiB");
+}
+
+#[test]
+fn a_sheet_means_the_same_however_it_was_saved() {
+    let keys = json!([
+        {"counter": "a", "value": 12},
+        {"register": "b", "value": "007", "ttl_ms": 90_000},
+        {"register": "c", "value": "12", "ttl_ms": 120_000},
+        {"register": "grün", "value": ""},
+    ]);
+    let sheet = "Name,Value,type,TTL\na,12,,\nb,007,,90\n,,,\nc,12,Register,2m\ngrün,";
+    let utf16 = Vec::from_iter(
+        format!("\u{feff}{}", sheet.replace(',', "\t")).encode_utf16().flat_map(u16::to_le_bytes),
+    );
+    let texts = [
+        sheet.to_owned(),
+        format!("\u{feff}{}\r\n", sheet.replace('\n', "\r\n")),
+        sheet.replace('\n', "\r"),
+        format!("sep=;\n{}", sheet.replace(',', ";")),
+        sheet.replace(',', ", "),
+    ];
+    for input in texts.map(String::into_bytes).into_iter().chain([utf16]) {
+        assert_eq!(read(&input, ""), Ok((keys.clone(), json!({}))), "{}", input.escape_ascii());
+    }
+    let (keys, left_out) = read("note;value;name\nold;\" x;\ny\";a\n", "").unwrap();
+    assert_eq!(
+        (keys, left_out),
+        (json!([{"register": "a", "value": " x;\ny"}]), json!({"the cells of the column \"note\"": 1}))
+    );
+}
+
+#[test]
+fn a_row_that_could_be_misread_names_its_line() {
+    for row in [
+        "b,1,5,,x",
+        "b",
+        "b,\"open\nc,1",
+        "b,1.5,counter",
+        "b,1,list",
+        "b,1,,soon",
+        "b,1,,0",
+        ",1",
+        "b,\0\nc,1",
+    ] {
+        refused(format!("name,value,type,ttl\r\na,\"two\r\nlines\"\r\n\r\n{row}\r\n"), "line 5: ");
+    }
+    refused("a,1\n", "first row");
+    refused(b"name,value\ngr\xfcn,1\n", "line 2");
+}
+
+#[test]
+fn consul_and_etcd_give_registers() {
+    let keys = json!([{"register": "a/b", "value": "12"}, {"register": "a/", "value": ""}]);
+    let consul = r#"[{"key":"a/b","flags":7,"value":"MTI="},{"key":"a/","flags":0,"value":""}]"#;
+    assert_eq!(read(consul, ""), Ok((keys.clone(), json!({"the flags of Consul's keys": 1}))));
+    let etcd = r#"{"header":{"revision":4},"kvs":[{"key":"YS9i","version":1,"value":"MTI="},{"key":"YS8="},{"key":"bA==","lease":7}],"count":3}"#;
+    assert_eq!(read(etcd, ""), Ok((keys, json!({"keys that belong to a lease": 1}))));
+    for text in [consul, etcd] {
+        refused(&text[..text.len() - 1], "line 1");
+    }
+    refused(r#"{"header":{},"kvs":[],"more":true}"#, "--limit");
+    refused(r#"{"header":{},"kvs":[{"key":"/w=="}]}"#, "UTF-8");
+}

@@ -1,0 +1,224 @@
+//! The archive through failovers and outages, and the moments that it can and cannot restore.
+
+use std::collections::BTreeMap;
+
+use quorate_harness::{Cluster, Load, Setup, cli, ensure};
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+use serde_json::{Value, json};
+
+use super::{begin_archive, sh, until_archived, write};
+
+/// Makes the destination a file, or the directory again.
+async fn link_destination(cluster: &Cluster, to: &str) {
+    sh(cluster, &format!("touch file; ln -s {to} next; mv -T next backups")).await.expect(0);
+}
+
+/// The value of the counter `hits` in an export with these flags.
+async fn hits(cluster: &Cluster, flags: &str) -> i64 {
+    let export = sh(cluster, &format!("quorate export --prefix hits {flags}")).await.expect(0).stdout;
+    let lines = export.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON"));
+    lines.filter_map(|line| line["value"].as_i64()).sum()
+}
+
+async fn restore(cluster: &Cluster, words: &[&str]) -> (Cluster, cli::Run) {
+    let mut restored = Cluster::new(Setup { secured: cluster.setup.secured, ..Setup::bare(1) }).await;
+    let mut command = restored.server("S1").command(&["cluster", "restore"]);
+    command.arg(cluster.dir().join("backups")).args(words).args(restored.server("S1").identity());
+    let run = cli::run(command).await.expect(0);
+    if restored.setup.secured {
+        restored.use_keys_of("S1");
+    }
+    restored.restart("S1").await;
+    (restored, run)
+}
+
+#[tokio::test]
+async fn any_moment_has_the_acknowledged_writes_despite_failovers_and_an_outage() {
+    let cluster = Cluster::with(Setup::default().flags(&["--log-keep", "10"])).await;
+    cluster.flush_often().await;
+    begin_archive(&cluster).await;
+    let load = Load::start(8, &["hits"], &cluster.client());
+    for destination in ["store", "file", "file"] {
+        link_destination(&cluster, destination).await;
+        let primary = cluster.primary().await;
+        if destination == "file" {
+            cluster.until_logged(&primary, "archive not written").await;
+        }
+        load.progress(&cluster, 50).await;
+        cluster.kill9(&primary);
+        load.progress(&cluster, 50).await;
+        cluster.restart(&primary).await;
+    }
+    link_destination(&cluster, "store").await;
+    let acknowledged = load.verify(&cluster).await;
+    let values =
+        BTreeMap::from_iter(acknowledged["hits"].iter().map(|add| (add.reply.revision, add.reply.value)));
+    let ((&first, _), (&last, &sum)) = values.first_key_value().zip(values.last_key_value()).expect("adds");
+    let list = until_archived(&cluster, last).await;
+    assert_eq!(list.stderr.lines().count(), 1, "the archive has a gap: {list:?}");
+    // The log kept these entries only for the archive.
+    cluster.until_purged(&cluster.primary().await, first).await;
+    cluster.kill9_all();
+
+    let (mut random, at) =
+        (StdRng::seed_from_u64(1), |revision| *values.range(..=revision).next_back().expect("an add").1);
+    for revision in [(); 20].map(|()| random.random_range(first..=last)) {
+        assert_eq!(
+            hits(&cluster, &format!("--from backups --at {revision}")).await,
+            at(revision),
+            "at {revision}"
+        );
+    }
+    assert_eq!(hits(&cluster, "--from backups").await, sum);
+    assert_eq!(hits(&cluster, "--from backups/2*").await, 0, "a named backup replays nothing");
+    assert_eq!(hits(&cluster, "--from backups/2* --at end").await, sum);
+    sh(&cluster, "quorate backup verify backups").await.expect(0).says("verified the archive");
+    let middle = first.midpoint(last);
+    let (restored, run) = restore(&cluster, &["--at", &middle.to_string()]).await;
+    run.says(&format!("revision {middle} "));
+    assert_eq!(hits(&restored, "").await, at(middle));
+}
+
+#[tokio::test]
+async fn an_impossible_moment_names_the_nearest_ones() {
+    let cluster = Cluster::start(1).await;
+    begin_archive(&cluster).await;
+    // The revision of each add, and the parts of the archive when it had the end of the add's session.
+    let (mut revisions, mut parts) = (Vec::new(), Vec::new());
+    for _ in 0..3 {
+        let revision = write(&cluster, "add hits 1").await;
+        until_archived(&cluster, revision + 1).await;
+        revisions.push(revision);
+        parts.push(sh(&cluster, "ls backups/archive-*/*/*").await.expect(0).stdout);
+    }
+    cluster.kill9_all();
+    let second = revisions[1];
+    let line = sh(&cluster, &format!("quorate backup log backups --since {second} --until {second}"))
+        .await
+        .expect(0)
+        .stdout;
+    let time = line.split('\t').nth(1).expect("a time");
+    assert_eq!(hits(&cluster, &format!("--from backups --at {time}")).await, 2);
+
+    let export = async |flags: &str| sh(&cluster, &format!("quorate export --from backups {flags}")).await;
+    export("--at 1h").await.fails(1, "before the oldest backup");
+    export("--at 1000").await.fails(1, &format!("moments: revision {} ", revisions[2] + 1));
+    export("--at 14:05").await.fails(2, "zone");
+    let part = parts[1].lines().find(|part| !parts[0].contains(part)).expect("a new part");
+    for (change, cause) in [("echo >>", "is damaged"), ("rm", "has a gap")] {
+        sh(&cluster, &format!("{change} {part}")).await.expect(0);
+        export("").await.fails(1, cause).complains(&[&format!("moments: revision {} ", revisions[0] + 1)]);
+        sh(&cluster, "quorate backup verify backups --quick").await.fails(1, cause);
+        assert_eq!(hits(&cluster, &format!("--from backups --at {}", revisions[0])).await, 1);
+    }
+}
+
+#[tokio::test]
+async fn a_gap_is_recorded_and_a_full_backup_follows() {
+    let mut cluster = Cluster::with(Setup::bare(1).flags(&["--log-keep", "1"])).await;
+    cluster.flush_often().await;
+    cluster.until_purged("S1", write(&cluster, "add hits 1").await).await;
+    begin_archive(&cluster).await;
+    link_destination(&cluster, "file").await;
+    let lost = write(&cluster, "add hits 1").await;
+    let is_flushed = |status: &Value| status["checkpoint"]["revision"].as_u64() > Some(lost);
+    cluster.until_own("S1", "a checkpoint follows the add", is_flushed).await;
+    sh(&cluster, "quorate cluster snapshot").await.expect(0);
+    write(&cluster, "add hits 1").await;
+    // It gets a snapshot, so its log begins after the archive's end.
+    cluster.add("S2");
+    cluster.restart("S2").await;
+    for line in ["cluster promote S2", "cluster transfer S2"] {
+        cluster.soon(line).await;
+    }
+    cluster.until_logged("S2", "handing the lead over").await;
+    let has_gap = async || {
+        cluster.cli("cluster transfer S2").await;
+        ensure(cluster.server("S2").log().contains("archive has a gap"), "no gap")
+    };
+    cluster.until("S2 gets the lead back, and gives the entries up", has_gap).await;
+    cluster.soon("cluster events").await.says("the archive lacks revisions");
+    link_destination(&cluster, "store").await;
+    // Otherwise the failed backup would be repeated only after a minute.
+    cluster.soon("cluster transfer S1").await;
+    let list = until_archived(&cluster, write(&cluster, "add hits 1").await).await;
+    assert_eq!(list.stderr.matches("can be restored").count(), 2, "{list:?}");
+    sh(&cluster, &format!("quorate export --from backups --at {lost}")).await.fails(1, "has a gap");
+    sh(&cluster, "quorate backup log backups").await.expect(0).complains(&["cannot show revisions"]);
+    assert_eq!(hits(&cluster, "--from backups").await, 4);
+}
+
+#[tokio::test]
+async fn the_archive_reaches_back_to_the_oldest_backup_that_is_kept() {
+    let cluster = Cluster::start(1).await;
+    begin_archive(&cluster).await;
+    let old = write(&cluster, "add hits 1").await;
+    until_archived(&cluster, old).await;
+    let first = sh(&cluster, "ls backups/archive-*/*/* | head -n 1").await.expect(0).stdout;
+    sh(&cluster, "quorate backup schedule --every 1s --keep 1 --to backups --continuous").await.expect(0);
+    cluster
+        .until("the first part is deleted", async || sh(&cluster, &format!("! test -e {first}")).await.ok())
+        .await;
+    sh(&cluster, "quorate backup schedule --off").await.expect(0);
+    assert_eq!(cluster.cluster_status().await.unwrap().settings["backup-continuous"], "off");
+}
+
+#[tokio::test]
+async fn a_mistake_is_found_and_undone_and_its_token_stays_revoked() {
+    let cluster = Cluster::with(Setup { secured: true, ..Setup::bare(1) }).await;
+    begin_archive(&cluster).await;
+    let as_bob = "QUORATE_TOKEN_FILE=bob.token quorate";
+    let transaction =
+        r#"{"then":[{"delete":{"counter":"app/limit"}}],"else":[{"delete":{"counter":"app/safe"}}]}"#;
+    let script = format!(
+        r#"quorate token create bob --allow '*=write' >bob.token
+        quorate token create eve --allow '*=read' >eve.token
+        echo '{{"counter":"app/limit","value":5}} {{"counter":"app/safe","value":1}} {{"redis":"app/r","database":1,"value":"x"}}' |
+            tr ' ' '\n' | quorate import -
+        {as_bob} call keys transaction '{transaction}'
+        {as_bob} client register set "$(cat bob.token)" --name note
+        quorate token revoke bob"#
+    );
+    sh(&cluster, &script).await.expect(0);
+    until_archived(&cluster, write(&cluster, "add other 1").await).await;
+
+    let log = sh(&cluster, "quorate backup log backups --prefix app/ --json").await.expect(0).stdout;
+    let lines = Vec::from_iter(log.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON")));
+    let changes = Vec::from_iter(
+        lines.iter().map(|line| json!([line["principal"], line["changed"][0]["name"], line["changed"][1]])),
+    );
+    let expected = [("admin", "app/limit"), ("admin", "app/safe"), ("admin", "app/r"), ("bob", "app/limit")];
+    assert_eq!(changes, expected.map(|(who, name)| json!([who, name, null])));
+    sh(&cluster, "quorate backup log backups >log; grep -q revoke_token log; ! grep -Ff bob.token log")
+        .await
+        .expect(0);
+    sh(&cluster, "quorate backup log backups --service nothing").await.fails(2, "no service");
+
+    let before = (lines[3]["revision"].as_u64().expect("a revision") - 1).to_string();
+    let undo =
+        format!("quorate export --from backups --at {before} --prefix app/ | quorate import - --overwrite");
+    sh(&cluster, &undo).await.expect(0).says("created 1, replaced 0, kept 0; 2 already");
+    assert_eq!(cluster.soon("client get app/limit").await.stdout, "5\n");
+
+    let (restored, run) = restore(&cluster, &["--at", &before, "--keep-security"]).await;
+    run.says("the token bob is left out");
+    for (name, code) in [("bob", 1), ("eve", 0)] {
+        let token = cluster.dir().join(format!("{name}.token"));
+        restored.cli(&format!("client get app/limit --token-file {}", token.display())).await.expect(code);
+    }
+}
+
+/// `archive.tar.gz` has a backup and its archive, with checkpoints. Never record it again.
+#[tokio::test]
+async fn a_recorded_archive_replays_to_the_same_hashes() {
+    let cluster = Cluster::new(Setup { secured: true, ..Setup::bare(1) }).await;
+    let recording = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/pins/archive.tar.gz");
+    sh(&cluster, &format!("tar -xzf '{recording}'; quorate backup verify backups"))
+        .await
+        .expect(0)
+        .says("verified the archive");
+    sh(&cluster, "quorate export --from backups | cmp - keys.jsonl").await.expect(0);
+    let (_, run) = restore(&cluster, &[]).await;
+    run.says(std::fs::read_to_string(cluster.dir().join("state")).expect("a recorded state").trim());
+}

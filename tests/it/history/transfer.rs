@@ -1,0 +1,89 @@
+//! Exports and imports of running clusters. `src/program/cli/import/tests.rs` has the formats.
+
+use quorate_harness::{Cluster, Setup};
+use serde_json::{Value, json};
+
+use super::sh;
+
+/// Writes keys to a file in the cluster's directory.
+fn write_lines(cluster: &Cluster, file: &str, keys: impl IntoIterator<Item = Value>) {
+    let lines = String::from_iter(keys.into_iter().map(|key| format!("{key}\n")));
+    std::fs::write(cluster.dir().join(file), lines).expect("a file");
+}
+
+#[tokio::test]
+async fn a_round_trip_gives_an_equal_export() {
+    let (from, to) = tokio::join!(Cluster::with(Setup { redis: true, ..Setup::bare(1) }), Cluster::start(3));
+    let odd = [
+        json!({"counter": "same name", "value": i64::MIN}),
+        json!({"register": "same name", "value": "12"}),
+        json!({"register": "binary", "value": {"base64": "/wA="}}),
+        json!({"register": "large", "value": "x".repeat(300_000)}),
+        json!({"redis": {"base64": "/wo="}, "database": 0, "value": ""}),
+        json!({"redis": "grün", "database": 15, "value": "7"}),
+    ];
+    let many = (0..2_500).map(|n| json!({"counter": format!("many/{n}"), "value": n}));
+    write_lines(&from, "keys", odd.iter().cloned().chain(many));
+    sh(&from, "quorate import keys").await.expect(0).says("created 2506,");
+    let client = from.client().build().expect("a client");
+    let lease = client.lease(std::time::Duration::from_secs(600)).await.expect("a lease");
+    from.soon(&format!("client register set x --name leased --lease {}", lease.id())).await;
+
+    let export = sh(&from, "quorate export | tee export").await.expect(0).complains(&[
+        "keys: 2506",
+        "lease: 1",
+        "locks",
+    ]);
+    assert!(odd.iter().all(|key| export.stdout.contains(&format!("\n{key}\n"))));
+    let file = from.dir().join("export");
+    let again = sh(&to, &format!("quorate import {} >&2; quorate export", file.display())).await.expect(0);
+    assert!(again.stdout == export.stdout, "the exports differ");
+    sh(&to, &format!("quorate import {} --overwrite", file.display())).await.expect(0).says("2506 already");
+
+    // Any Redis will do, and Quorate's port is one.
+    let redis = from.server("S1").redis.as_ref().expect("a Redis port").address();
+    let import = format!("quorate import redis://{redis} --prefix gr --dry-run");
+    sh(&to, &import).await.expect(0).says("would create 0, replace 0, keep 0; 1 already");
+}
+
+#[tokio::test]
+async fn an_import_keeps_what_exists_unless_told_and_writes_nothing_of_bad_input() {
+    let cluster = Cluster::start(1).await;
+    let run = async |script: &str| sh(&cluster, script).await;
+    run("quorate client set old 1; printf 'name,value,ttl\\nold,2,\\nnew,3,1h\\nnew,4,1h\\n' >keys.csv")
+        .await
+        .expect(0);
+    run("(cat keys.csv; echo late,1,soon) | quorate import - --overwrite").await.fails(1, "line 5");
+    let dry = run("quorate import keys.csv --overwrite --dry-run").await.expect(0).stdout;
+    assert!(
+        dry.starts_with("replace counter old\ncreate counter new\nreplace counter new\nwould create 1"),
+        "{dry}"
+    );
+    run("quorate export").await.expect(0).says("keys: 1");
+
+    let values = "quorate client get old; quorate client get new";
+    run("quorate import keys.csv").await.expect(0).says("created 1, replaced 0, kept 2");
+    assert_eq!(run(values).await.stdout, "1\n3\n");
+    run("quorate import keys.csv --overwrite").await.expect(0).says("replaced 3");
+    assert_eq!(run(values).await.stdout, "2\n4\n");
+    let line: Value = run("quorate export --prefix new | sed -n 2p").await.parse();
+    assert!((3_000_000..=3_600_000).contains(&line["ttl_ms"].as_u64().expect("a TTL")), "{line}");
+    run("quorate export | sed '$d' | quorate import -").await.fails(1, "cut off");
+
+    cluster.set("max-state-size", "1").await;
+    run(r"printf 'name,value\nmore,1' | quorate import -").await.fails(1, "max-state-size").says("again");
+}
+
+#[tokio::test]
+async fn an_export_needs_an_administrator_and_an_import_the_permission_for_each_key() {
+    let cluster = Cluster::with(Setup { secured: true, ..Setup::bare(1) }).await;
+    sh(&cluster, "quorate token create bob --allow 'counter:app/*=write' >bob.token").await.expect(0);
+    let as_bob =
+        async |script: &str| sh(&cluster, &format!("export QUORATE_TOKEN_FILE=bob.token; {script}")).await;
+    write_lines(&cluster, "keys", ["app/a", "other"].map(|name| json!({"counter": name, "value": 1})));
+    as_bob("quorate export --prefix app/").await.fails(1, "cluster=admin");
+    for flag in ["", "--dry-run"] {
+        as_bob(&format!("quorate import keys {flag}")).await.fails(1, "other");
+    }
+    as_bob("quorate import keys --prefix app/").await.expect(0).says("created 1,");
+}
