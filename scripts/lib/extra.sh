@@ -144,6 +144,9 @@ queue_scenarios() {
     check others '' short_form soak/repair 1 kill
     check others '' short_form soak/failover 1
     for name in keys counters; do check others 'redis-server redis-benchmark' short_form soak/large-tables "$name" 2000; done
+    check others weed short_form soak/history moments 3
+    check others '' short_form soak/history costs 1
+    check others '' short_form soak/history transfer 2000
     check heavy git short_form soak/recovery
     check clients pip-packages short_form soak/gunicorn 4
     check clients 'pip-packages npm-packages' short_form soak/client-speed 1 64

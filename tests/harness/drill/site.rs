@@ -58,8 +58,18 @@ impl Site {
         }
         self.cluster.launch().await;
         self.cluster.settled().await;
-        self.must(&format!("backup schedule --every 15s --keep 3 --to {}", self.backups.display())).await;
+        self.schedule_backups().await;
         self.issue_token("create holder --allow locks:holder*=write --allow jobs:holder*=write").await;
+    }
+
+    /// Adds an archive if the cluster's version has one.
+    async fn schedule_backups(&self) {
+        let client = self.client().build().expect("a client");
+        let read = async || client.version().await.map_err(|error| error.to_string());
+        let has_archive = until("the cluster reports its version", read).await.version >= 4;
+        let keep = if has_archive { "3,2h --continuous" } else { "3" };
+        self.must(&format!("backup schedule --every 15s --to {} --keep {keep}", self.backups.display()))
+            .await;
     }
 
     /// Runs `quorate token WORDS > FILE` for the holders. As in a shell, the file is empty meanwhile.
@@ -84,6 +94,7 @@ impl Site {
     pub(crate) async fn finalize(&self) {
         self.must("cluster upgrade finalize").await;
         self.upgrading.store(false, Ordering::Relaxed);
+        self.schedule_backups().await;
     }
 
     /// The clients' copy of the CA's certificate.

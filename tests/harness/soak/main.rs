@@ -5,6 +5,7 @@
 mod client_speed;
 mod endurance;
 mod failover;
+mod history;
 mod idle;
 mod jobs;
 mod managed;
@@ -39,6 +40,11 @@ enum Soak {
     Failover {
         #[arg(default_value = "11")]
         rounds: NonZeroU32,
+    },
+    /// Tests and measures archives, exports and imports
+    History {
+        #[command(subcommand)]
+        part: history::Part,
     },
     /// Measures the CPU time of three idle secured nodes, beside three members of the `etcd` in the PATH, if any
     Idle {
@@ -99,6 +105,7 @@ fn main() -> ExitCode {
             story::run(client_speed::run(rounds.get(), adds.get(), story::number("BASE_PORT", 64_000)))
         }
         Soak::Failover { rounds } => story::run(failover::run(rounds.get())),
+        Soak::History { part } => story::run(history::run(part)),
         Soak::Idle { seconds } => story::run(idle::run(seconds.get())),
         Soak::Jitter { minutes } => story::run(endurance::jitter(minutes.get())),
         Soak::Jobs { rounds } => story::run(jobs::run(rounds.get())),

@@ -1,8 +1,10 @@
-//! The schedule still writes backups, and the last one restores.
+//! The schedule still writes backups, and their end and random moments of the archive restore.
 
 use quorate_api::backup::BackupStatus;
 use quorate_api::paths::cluster::BACKUPS;
-use quorate_harness::{Cluster, Setup, cli, ensure, within};
+use quorate_harness::{Cluster, Setup, cli, ensure, story, within};
+use rand::seq::IndexedRandom as _;
+use serde_json::Value;
 
 use super::{SETTLE_LIMIT, get};
 use crate::load::Loads;
@@ -14,6 +16,9 @@ pub(super) async fn restores(site: &Site, loads: &Loads) -> Result<(), String> {
         ensure(status.age_ms.is_some() && status.age_ms <= status.every_ms, status)
     };
     within(SETTLE_LIMIT, is_recent).await.map_err(|seen| format!("there is no recent one: {seen}"))?;
+    // Otherwise it would delete backups during the restores.
+    site.must("backup schedule --off").await;
+    moments(site, loads).await?;
 
     let mut restored = Cluster::new(Setup { secured: true, ..Setup::bare(1) }).await;
     let mut restore = restored.server("S1").command(&["cluster", "restore"]);
@@ -24,4 +29,30 @@ pub(super) async fn restores(site: &Site, loads: &Loads) -> Result<(), String> {
     let origin = restored.own_status("S1").await?.predecessor.ok_or("the new cluster has no predecessor")?;
     site.timeline.say(format_args!("restored the backup of revision {}", origin.revision));
     loads.verify_restored(&restored.client().build().expect("a client"), origin.revision).await
+}
+
+async fn moments(site: &Site, loads: &Loads) -> Result<(), String> {
+    let read = async |words: &[&str]| {
+        let mut command = cli::quorate_command();
+        command.args(words).arg(&site.backups);
+        cli::run(command).await.ok()
+    };
+    let span = |backup: &Value| {
+        Some(backup["manifest"]["revision"].as_u64()?..=backup["archive_until"]["revision"].as_u64()?)
+    };
+    let backups: Vec<Value> = read(&["backup", "list", "--json"]).await?.parse();
+    let spans = Vec::from_iter(backups.iter().filter_map(span));
+    let count = if story::quick() { 3 } else { 20 };
+    for _ in 0..count {
+        // Release 0.3.0 has no archive.
+        let Some(span) = spans.choose(&mut rand::rng()) else { return Ok(()) };
+        let revision = rand::random_range(span.clone());
+        let export =
+            read(&["export", "--prefix", "probe/", "--at", &revision.to_string(), "--from"]).await?.stdout;
+        let value =
+            export.lines().find_map(|line| serde_json::from_str::<Value>(line).ok()?["value"].as_i64());
+        loads.check_probe_at(revision, value.unwrap_or(0))?;
+    }
+    site.timeline.say(format_args!("restored {count} random moments of the archive"));
+    Ok(())
 }

@@ -170,11 +170,16 @@ impl Loads {
         }
     }
 
+    /// Checks the value that the probe's counter had at a revision.
+    pub(crate) fn check_probe_at(&self, revision: u64, value: i64) -> Verdict {
+        self.shared.probe().check_at(revision, value)
+    }
+
     /// Checks the data of a cluster that was restored from a backup of this revision.
     pub(crate) async fn verify_restored(&self, restored: &Client, revision: u64) -> Verdict {
         let unread = |error| format!("cannot read the restored data: {error}");
         let probe = probe::read_probe(restored).await.map_err(unread)?;
-        self.shared.probe().check_at(revision, probe.value)?;
+        self.check_probe_at(revision, probe.value)?;
         keys::check_sum(&keys::accounts(restored).await.map_err(unread)?.data)?;
         for number in registers::COLD {
             let read = registers::read_cold(restored, number).await.map_err(unread)?;
