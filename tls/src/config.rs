@@ -41,10 +41,7 @@ pub(crate) struct Own {
 /// The cryptography for all TLS connections.
 #[allow(deprecated, reason = "the provider with post-quantum algorithms, aws-lc-rs, takes minutes to build")]
 pub fn provider() -> Arc<CryptoProvider> {
-    let mut provider = rustls::crypto::ring::default_provider();
-    // rustls begins with P-384, whose handshake takes several times as long. The certificates have P-256.
-    provider.kx_groups.sort_by_key(|group| group.name() == rustls::NamedGroup::secp384r1);
-    Arc::new(provider)
+    Arc::new(rustls::crypto::ring::default_provider())
 }
 
 pub(crate) fn unusable(error: impl std::fmt::Display) -> KeyError {
@@ -88,7 +85,12 @@ pub(crate) fn of_client(
     time: &Arc<dyn TimeProvider>,
     protocols: &[&[u8]],
 ) -> Result<Arc<ClientConfig>, KeyError> {
-    let builder = ClientConfig::builder_with_details(provider(), Arc::clone(time));
+    let mut offered = provider();
+    if trust.wants_cluster_certificate() {
+        // If P-384 is offered, the server insists on it, and the handshake takes several times as long.
+        Arc::make_mut(&mut offered).kx_groups.retain(|group| group.name() == rustls::NamedGroup::X25519);
+    }
+    let builder = ClientConfig::builder_with_details(offered, Arc::clone(time));
     let builder = builder.with_protocol_versions(&[&TLS13]).map_err(unusable)?;
     let verifier = Arc::new(Verifier { trust, provider: provider() });
     let builder = builder.dangerous().with_custom_certificate_verifier(verifier);

@@ -137,6 +137,9 @@ fn connect(client: Arc<ClientConfig>, server: Arc<ServerConfig>) -> Result<Optio
         client.process_new_packets().map_err(explain)?;
     }
     assert_eq!(server.protocol_version(), Some(rustls::ProtocolVersion::TLSv1_3));
+    // After a failover, thousands of clients connect at once, so this must be the cheapest handshake.
+    assert_eq!(server.negotiated_key_exchange_group().unwrap().name(), rustls::NamedGroup::X25519);
+    assert_eq!(server.handshake_kind(), Some(rustls::HandshakeKind::Full));
     Ok(server.peer_certificates().and_then(subject_of))
 }
 
@@ -265,12 +268,6 @@ fn an_authority_is_replaced_without_a_gap() {
     both_ways("nobody does");
     refused(connect(caller, ours.port_config()), "unknown authority");
     refused(connect(joining_config(old, &time()).unwrap(), ours.peer_server_config()), "unknown authority");
-}
-
-/// After a failover, thousands of clients connect at once.
-#[test]
-fn a_handshake_begins_with_the_fastest_key_exchange() {
-    assert_eq!(provider().kx_groups[0].name(), rustls::NamedGroup::X25519);
 }
 
 #[test]
