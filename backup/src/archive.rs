@@ -161,7 +161,8 @@ impl Archive {
     /// If it is missing or damaged, or has a later format.
     pub async fn read(&self, part: Part) -> Result<Entries, BackupError> {
         let bytes = self.location.child(&part.day()).get(&part.name(), MAX_PART_BYTES).await?;
-        let bytes = bytes.ok_or_else(|| self.damaged(part, "it is missing"))?;
+        let cause = "it has just vanished. If the schedule's --keep has deleted it, run the command again";
+        let bytes = bytes.ok_or_else(|| self.damaged(part, cause))?;
         let mut checksum = self.checksum(part);
         let decoding = tokio::task::spawn_blocking(move || {
             let (stored, compressed) = bytes.strip_prefix(MAGIC)?.split_first_chunk()?;

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::expiry::{Content, End, Slot};
 use crate::keys::{self, Condition, Expiry, Key, Keys, MAX_TTL_MS, Operation, Transaction, Value};
 use crate::keyspace::{self, Applied, Store};
+use crate::locks::Locks;
 use crate::names::{self, MAX_NAME_BYTES};
 use crate::register::{Data, MAX_TEXT_BYTES};
 use crate::strings::{self, Other};
@@ -151,6 +152,9 @@ pub struct Import {
 pub struct Imported {
     /// One for each key.
     pub actions: Vec<Action>,
+    /// The names that both a counter and a register have after the import.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub twins: Vec<String>,
 }
 
 /// What an import does with a key.
@@ -227,6 +231,15 @@ impl Record {
             Some(true) => Action::Same,
             Some(false) if overwrite => Action::Replace,
             Some(false) => Action::Keep,
+        }
+    }
+
+    /// The name of a counter or a register, if a key of the other kind has it too.
+    pub fn twin(&self, view: &View<'_>) -> Option<&str> {
+        match &self.name {
+            Name::Counter(name) if Slot::<Data>::read(view, name).value().is_some() => Some(name),
+            Name::Register(name) if Slot::<i64>::read(view, name).value().is_some() => Some(name),
+            _ => None,
         }
     }
 
@@ -317,7 +330,11 @@ impl<'a> Exporter<'a> {
             _ => {
                 let service =
                     String::from_utf8_lossy(key.split(|byte| *byte == 0).next().unwrap_or_default());
-                if ![Keys::NAME, Store::NAME, strings::SERVICE].contains(&&*service)
+                // Its tables with a single row only record the progress of its housekeeping.
+                let is_progress =
+                    service == Locks::NAME && key.splitn(3, |byte| *byte == 0).nth(2) == Some(&[]);
+                if !is_progress
+                    && ![Keys::NAME, Store::NAME, strings::SERVICE].contains(&&*service)
                     && !self.summary.other_services.contains(&*service)
                 {
                     self.summary.other_services.insert(service.into_owned());

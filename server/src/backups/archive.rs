@@ -20,7 +20,7 @@ use quorate_storage::raft_types::Payload;
 use quorate_storage::state_machine::State;
 use tokio::time::{Instant, sleep};
 
-use super::{Backups, STEP_LIMIT, failed, limited};
+use super::{Backups, PROBE_LIMIT, STEP_LIMIT, failed, limited};
 use crate::pipeline::deadline;
 
 const POLL: Duration = Duration::from_millis(500);
@@ -33,10 +33,19 @@ const RETRY: Duration = Duration::from_secs(2);
 /// Interval at which a lasting failure is reported.
 const REPORT: Duration = Duration::from_secs(60);
 
+/// The time between two checks that the destination still has the backup on which the archive rests.
+const CHECK: Duration = Duration::from_secs(15);
 /// How long a new primary that lacks entries looks for a successor.
 const HAND_OVER: Duration = Duration::from_secs(1);
 /// If the lead returns to it within this time, no server has them.
 const RETURN: Duration = Duration::from_secs(30);
+
+/// When this server has last done what it must not do often.
+#[derive(Default)]
+struct Last {
+    hand_over: Option<Instant>,
+    check: Option<Instant>,
+}
 
 /// The entries after the archive's end that were read from the log.
 struct Pending {
@@ -105,11 +114,11 @@ impl Backups {
     }
 
     pub(super) async fn follow_log(&self) {
-        let (mut pending, mut handed_over, failures) = (None, None, Repeated::every(REPORT));
+        let (mut pending, mut last, failures) = (None, Last::default(), Repeated::every(REPORT));
         loop {
             self.node.elected_after(0).await;
             sleep(POLL).await;
-            if let Err(problem) = self.archive(&mut pending, &mut handed_over).await {
+            if let Err(problem) = self.archive(&mut pending, &mut last).await {
                 if self.may_write() && failures.note().is_some() {
                     tracing::error!(error = problem.detail(), "archive not written, retrying");
                     self.record_archive_failure("it cannot write the archive; its log has the error");
@@ -122,11 +131,7 @@ impl Backups {
     }
 
     /// Writes the parts that are due.
-    async fn archive(
-        &self,
-        slot: &mut Option<Pending>,
-        handed_over: &mut Option<Instant>,
-    ) -> Result<(), ErrorResponse> {
+    async fn archive(&self, slot: &mut Option<Pending>, last: &mut Last) -> Result<(), ErrorResponse> {
         loop {
             let (to, end) =
                 self.pipeline.look(|reader| Ok((reader.archive_destination()?, reader.archive_end()?)))?;
@@ -147,11 +152,11 @@ impl Backups {
             let reading = self.node.state().blocking().run(move || Ok((pending.read(&state)?, pending)));
             let (has_all, pending) = reading.await.flatten().map_err(BackupError::Local).map_err(failed)?;
             if !has_all && pending.part.last == end.revision {
-                if !is_new_primary || handed_over.is_some_and(|time| time.elapsed() < RETURN) {
+                if !is_new_primary || last.hand_over.is_some_and(|time| time.elapsed() < RETURN) {
                     return self.skip(Some(end)).await;
                 }
                 tracing::info!("the log lacks entries for the archive, handing the lead over");
-                *handed_over = Some(Instant::now());
+                last.hand_over = Some(Instant::now());
                 self.node.hand_over(HAND_OVER).await;
                 return Ok(());
             }
@@ -168,8 +173,28 @@ impl Backups {
             // More entries wait, so the archive is only as new as this part.
             let time = if pending.is_full() || !has_all { pending.part.time_ms } else { time };
             let to = End { index: pending.index, revision: pending.part.last, time };
-            self.advance(Advance { from: Some(end.index), to, skips: false }).await?;
+            let skips = self.has_lost_backup(&pending.to, last).await;
+            self.advance(Advance { from: Some(end.index), to, skips }).await?;
         }
+    }
+
+    /// Whether the newest backup has vanished, for example with a volume. The parts are useless without it.
+    async fn has_lost_backup(&self, to: &str, last: &mut Last) -> bool {
+        if last.check.is_some_and(|time| time.elapsed() < CHECK) {
+            return false;
+        }
+        last.check = Some(Instant::now());
+        let Ok(destination) = self.open(to).await else { return false };
+        // The schedule may replace a backup between the listing and the reading.
+        for _ in 0..2 {
+            let finding = limited(PROBE_LIMIT, &destination, self.finds_newest(&destination, to));
+            if finding.await.flatten().unwrap_or(true) {
+                return false;
+            }
+        }
+        tracing::error!(to, "newest backup is missing, a full backup follows");
+        self.record_archive_failure("the newest backup is missing; a full backup follows");
+        true
     }
 
     /// Begins the archive at the current entry: for the first time, or after a gap that follows `end`.

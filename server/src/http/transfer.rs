@@ -120,20 +120,21 @@ pub(super) async fn import(State(app): Shared, Extension(caller): Extension<Call
         commands.push(command);
     }
     app.pipeline.read_point(&caller, ReadLevel::Linearizable).await?;
-    let mut actions = plan(&app, &import).await?;
+    let mut imported = plan(&app, &import).await?;
     if !import.dry_run {
-        write(&app, (&caller, &user), &commands, &mut actions).await?;
+        write(&app, (&caller, &user), &commands, &mut imported.actions).await?;
     }
-    to_json(&Imported { actions })
+    to_json(&imported)
 }
 
-async fn plan(app: &App, import: &Import) -> Result<Vec<Action>, RequestError> {
-    let (mut actions, mut seen) = (Vec::new(), HashSet::new());
+async fn plan(app: &App, import: &Import) -> Result<Imported, RequestError> {
+    let (mut actions, mut twins, mut seen) = (Vec::new(), Vec::new(), HashSet::new());
     let repeated = if import.overwrite { Action::Replace } else { Action::Keep };
     for records in import.keys.chunks(KEYS_AT_ONCE) {
         app.pipeline.look(|reader| {
             reader.view(Keys::NAME, |view| {
                 for record in records {
+                    twins.extend(record.twin(view).map(str::to_owned));
                     actions.push(if seen.insert(record.name()) {
                         record.action(view, import.overwrite)
                     } else {
@@ -144,7 +145,7 @@ async fn plan(app: &App, import: &Import) -> Result<Vec<Action>, RequestError> {
         })?;
         tokio::task::yield_now().await;
     }
-    Ok(actions)
+    Ok(Imported { actions, twins })
 }
 
 /// Runs the commands of the keys to create or replace. Corrects the action of a key that has appeared.

@@ -258,7 +258,9 @@ async fn schedule(client: &Client, flags: ScheduleFlags) -> Result<Printed, CliE
             client.set_setting(BACKUP_CONTINUOUS, &if flags.continuous { "on" } else { "off" }.into()).await;
         reply = changed.inspect_err(|_| Output::note("the schedule is set, but its archive is unchanged"))?;
         if !flags.continuous {
-            Output::note("the archive has ended; its parts stay for as long as the backups before them");
+            Output::note(
+                "the archive has ended, up to 5 s before now; its parts stay for as long as the backups before them",
+            );
         }
     }
     Ok(Printed { note, ..Printed::new(value, reply.body) })

@@ -78,6 +78,7 @@ async fn any_moment_has_the_acknowledged_writes_despite_failovers_and_an_outage(
     let (restored, run) = restore(&cluster, &["--at", &middle.to_string()]).await;
     run.says(&format!("revision {middle} "));
     assert_eq!(hits(&restored, "").await, at(middle));
+    assert!(!restored.soon("export").await.stderr.contains("left out"), "it has no other data");
 }
 
 #[tokio::test]
@@ -150,6 +151,21 @@ async fn a_gap_is_recorded_and_a_full_backup_follows() {
 }
 
 #[tokio::test]
+async fn a_destination_that_was_emptied_gets_a_new_backup() {
+    let cluster = Cluster::start(1).await;
+    begin_archive(&cluster).await;
+    sh(&cluster, "mkdir empty").await.expect(0);
+    link_destination(&cluster, "empty").await;
+    let is_restorable = async || {
+        write(&cluster, "set hits 7").await;
+        sh(&cluster, "quorate backup verify backups").await.ok()
+    };
+    cluster.until("the destination has a backup", is_restorable).await;
+    cluster.soon("cluster events").await.says("the newest backup is missing");
+    assert_eq!(hits(&cluster, "--from backups").await, 7);
+}
+
+#[tokio::test]
 async fn the_archive_reaches_back_to_the_oldest_backup_that_is_kept() {
     let cluster = Cluster::start(1).await;
     begin_archive(&cluster).await;
@@ -194,6 +210,7 @@ async fn a_mistake_is_found_and_undone_and_its_token_stays_revoked() {
         .await
         .expect(0);
     sh(&cluster, "quorate backup log backups --service nothing").await.fails(2, "no service");
+    sh(&cluster, "quorate backup log backups --since 9 --until 8").await.fails(2, "swap");
 
     let before = (lines[3]["revision"].as_u64().expect("a revision") - 1).to_string();
     let undo =

@@ -68,6 +68,8 @@ async fn an_import_keeps_what_exists_unless_told_and_writes_nothing_of_bad_input
     assert_eq!(run(values).await.stdout, "2\n4\n");
     let line: Value = run("quorate export --prefix new | sed -n 2p").await.parse();
     assert!((3_000_000..=3_600_000).contains(&line["ttl_ms"].as_u64().expect("a TTL")), "{line}");
+    let twin = run(r"printf 'name,value\nold,text' | quorate import - --overwrite").await;
+    twin.expect(0).complains(&["old is both a counter and a register"]);
     run("quorate export | sed '$d' | quorate import -").await.fails(1, "cut off");
 
     cluster.set("max-state-size", "1").await;

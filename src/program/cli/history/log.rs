@@ -81,6 +81,13 @@ struct Printer<'a> {
 
 pub(crate) async fn run(flags: &LogFlags, registry: &Registry, json: bool) -> Result<(), CliError> {
     let service = flags.service.as_deref().map(|name| full_name(registry, name)).transpose()?;
+    if let Some(
+        (Moment::Revision(since), Moment::Revision(until)) | (Moment::Time(since), Moment::Time(until)),
+    ) = flags.since.zip(flags.until)
+        && since > until
+    {
+        return Err(CliError::usage("--since is later than --until; swap them"));
+    }
     source::check_one_cluster(&flags.from).await?;
     let history = match source::find(&flags.from).await? {
         Found::Named(backup) | Found::Newest(backup) => {
@@ -129,7 +136,7 @@ pub(crate) async fn run(flags: &LogFlags, registry: &Registry, json: bool) -> Re
     }
     if let (0, Some(first), Some(last)) = (printer.printed, spans.first(), spans.last()) {
         Output::note(&format!(
-            "no command matches from {} to {}",
+            "no command matches; the archive reaches from {} to {}",
             zoned(first.from.time_ms),
             zoned(last.to.time_ms)
         ));
@@ -236,8 +243,9 @@ impl Printer<'_> {
             .principal
             .clone()
             .or_else(|| (line.session != 0).then(|| format!("session {}", line.session)));
-        let names =
-            Vec::from_iter(line.changed.iter().map(|change| change.name.replace(char::is_control, " ")));
+        let names = Vec::from_iter(BTreeSet::from_iter(
+            line.changed.iter().map(|change| change.name.replace(char::is_control, " ")),
+        ));
         let effect = match &line.refused {
             Some(code) => format!("({code})"),
             None if names.is_empty() => "-".to_owned(),

@@ -83,7 +83,12 @@ pub(crate) fn run(arguments: ImportArgs, config: &Config) -> Result<Exit, CliErr
     } else {
         &source
     };
-    read.map_err(|cause| CliError::failed(format!("cannot import {name}: {cause}. Nothing was written")))?;
+    read.map_err(|cause| {
+        CliError::failed(format!(
+            "cannot import {name}: {}. Nothing was written",
+            cause.trim_end_matches('.')
+        ))
+    })?;
     for (what, count) in &spool.left_out {
         Output::note(&format!("left out: {what} ({count})"));
     }
@@ -102,7 +107,7 @@ pub(crate) fn run(arguments: ImportArgs, config: &Config) -> Result<Exit, CliErr
         format!("{create} {created}, {replace} {replaced}, {keep} {kept}; {same} already had their value");
     if let Err(error) = written {
         Output::note(&format!(
-            "the import has stopped; so far: {text}. Run the same command again to continue"
+            "the import has stopped; so far: {text}. When the cause is gone, run it again"
         ));
         return Err(error);
     }
@@ -148,7 +153,15 @@ async fn write(
     let mut batches = spool.into_batches().map_err(super::source::no_room)?;
     while let Some(keys) = batches.take().map_err(super::source::no_room)? {
         request.keys = keys;
-        for (record, action) in request.keys.iter().zip(client.import(&request).await?.data.actions) {
+        let imported = client.import(&request).await?.data;
+        for name in imported.twins {
+            let text = format!(
+                "warning: {name} is both a counter and a register, and Redis clients see only the counter. \
+                 If one of them is wrong, delete it"
+            );
+            bar.suspend(|| Output::note(&line(&text)));
+        }
+        for (record, action) in request.keys.iter().zip(imported.actions) {
             let (count, change) = match action {
                 Action::Create => (&mut counts.created, Some("create")),
                 Action::Replace => (&mut counts.replaced, Some("replace")),

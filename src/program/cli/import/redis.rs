@@ -21,6 +21,9 @@ pub(super) fn read(text: &str, spool: &mut Spool) -> Result<(), String> {
         url.set_password(Some(&password.replace('%', "%25"))).map_err(|()| "the URL has no host")?;
     }
     let mut connection = connect(url.as_str()).map_err(|error| error.to_string())?;
+    if redis::cmd("PING").exec(&mut connection).is_err_and(|error| error.code() == Some("NOAUTH")) {
+        return Err("it needs a password; put that into REDISCLI_AUTH".to_owned());
+    }
     let databases = match url.path().trim_matches('/') {
         "" => databases(&mut connection)
             .map_err(|error| format!("cannot list its databases: {error}. Name one with /N in the URL"))?,
