@@ -37,13 +37,14 @@ const REPORT: Duration = Duration::from_secs(60);
 const CHECK: Duration = Duration::from_secs(15);
 /// How long a new primary that lacks entries looks for a successor.
 const HAND_OVER: Duration = Duration::from_secs(1);
-/// If the lead returns to it within this time, no server has them.
-const RETURN: Duration = Duration::from_secs(30);
+/// How often it does so for the same entries. The lead also returns to it if its successor fails.
+const HAND_OVERS: u32 = 4;
 
-/// When this server has last done what it must not do often.
+/// What this server has last done, of what it must not do often.
 #[derive(Default)]
 struct Last {
-    hand_over: Option<Instant>,
+    /// The index of an end, and how often this server has handed the lead over for the entries after it.
+    hand_overs: (u64, u32),
     check: Option<Instant>,
 }
 
@@ -152,11 +153,12 @@ impl Backups {
             let reading = self.node.state().blocking().run(move || Ok((pending.read(&state)?, pending)));
             let (has_all, pending) = reading.await.flatten().map_err(BackupError::Local).map_err(failed)?;
             if !has_all && pending.part.last == end.revision {
-                if !is_new_primary || last.hand_over.is_some_and(|time| time.elapsed() < RETURN) {
+                let count = if last.hand_overs.0 == end.index { last.hand_overs.1 } else { 0 };
+                if !is_new_primary || count == HAND_OVERS {
                     return self.skip(Some(end)).await;
                 }
                 tracing::info!("the log lacks entries for the archive, handing the lead over");
-                last.hand_over = Some(Instant::now());
+                last.hand_overs = (end.index, count + 1);
                 self.node.hand_over(HAND_OVER).await;
                 return Ok(());
             }
