@@ -62,12 +62,15 @@ impl Site {
         self.issue_token("create holder --allow locks:holder*=write --allow jobs:holder*=write").await;
     }
 
-    /// Adds an archive if the cluster's version has one.
-    async fn schedule_backups(&self) {
+    /// Whether the cluster's version has an archive.
+    pub(crate) async fn has_archive(&self) -> bool {
         let client = self.client().build().expect("a client");
         let read = async || client.version().await.map_err(|error| error.to_string());
-        let has_archive = until("the cluster reports its version", read).await.version >= 4;
-        let keep = if has_archive { "3,2h --continuous" } else { "3" };
+        until("the cluster reports its version", read).await.version >= 4
+    }
+
+    async fn schedule_backups(&self) {
+        let keep = if self.has_archive().await { "3,2h --continuous" } else { "3" };
         self.must(&format!("backup schedule --every 15s --to {} --keep {keep}", self.backups.display()))
             .await;
     }

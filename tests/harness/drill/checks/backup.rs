@@ -18,7 +18,9 @@ pub(super) async fn restores(site: &Site, loads: &Loads) -> Result<(), String> {
     within(SETTLE_LIMIT, is_recent).await.map_err(|seen| format!("there is no recent one: {seen}"))?;
     // Otherwise it would delete backups during the restores.
     site.must("backup schedule --off").await;
-    moments(site, loads).await?;
+    if site.has_archive().await {
+        moments(site, loads).await?;
+    }
 
     let mut restored = Cluster::new(Setup { secured: true, ..Setup::bare(1) }).await;
     let mut restore = restored.server("S1").command(&["cluster", "restore"]);
@@ -44,8 +46,7 @@ async fn moments(site: &Site, loads: &Loads) -> Result<(), String> {
     let spans = Vec::from_iter(backups.iter().filter_map(span));
     let count = if story::quick() { 3 } else { 20 };
     for _ in 0..count {
-        // Release 0.3.0 has no archive.
-        let Some(span) = spans.choose(&mut rand::rng()) else { return Ok(()) };
+        let span = spans.choose(&mut rand::rng()).ok_or("no backup has an archive")?;
         let revision = rand::random_range(span.clone());
         let export =
             read(&["export", "--prefix", "probe/", "--at", &revision.to_string(), "--from"]).await?.stdout;
