@@ -86,7 +86,7 @@ pub(crate) fn of_client(
     protocols: &[&[u8]],
 ) -> Result<Arc<ClientConfig>, KeyError> {
     let mut offered = provider();
-    if trust.wants_cluster_certificate() {
+    if !trust.accepts_proxies() {
         // If P-384 is offered, the server insists on it, and the handshake takes several times as long.
         Arc::make_mut(&mut offered).kx_groups.retain(|group| group.name() == rustls::NamedGroup::X25519);
     }
@@ -151,6 +151,11 @@ pub(crate) trait Trust: Debug + Send + Sync + 'static {
         now: UnixTime,
     ) -> Result<(), Error> {
         self.check(certificate, intermediates, now)
+    }
+
+    /// Whether the other side may be another program than Quorate, which may lack X25519.
+    fn accepts_proxies(&self) -> bool {
+        false
     }
 
     /// Whether to ask a server for the cluster's certificate, and not for that of `--http-cert`.

@@ -103,6 +103,10 @@ impl Trust for ProxyVerifier {
         }
     }
 
+    fn accepts_proxies(&self) -> bool {
+        true
+    }
+
     fn wants_cluster_certificate(&self) -> bool {
         self.cluster.is_some()
     }
@@ -166,6 +170,13 @@ mod tests {
             client.process_new_packets().map_err(|error| cause(&io::Error::other(error)).unwrap())?;
         }
         Ok(server.server_name().map(str::to_owned))
+    }
+
+    #[test]
+    fn a_client_offers_a_proxy_every_key_exchange() {
+        let (keys, _dir) = crate::tests::found(crate::tests::CLUSTER, &crate::tests::TestClock::new());
+        let both = client_config(&(keys.authority_pem() + &proxy(false, 2999).0)).unwrap();
+        assert_eq!(both.crypto_provider().kx_groups.len(), provider().kx_groups.len());
     }
 
     #[test]
