@@ -40,7 +40,7 @@ const HAND_OVER: Duration = Duration::from_secs(1);
 /// How often it does so for the same entries. The lead also returns to it if its successor fails.
 const HAND_OVERS: u32 = 4;
 
-/// What this server has last done, of what it must not do often.
+/// Limits how often this server hands the lead over, and how often it checks the destination.
 #[derive(Default)]
 struct Last {
     /// The index of an end, and how often this server has handed the lead over for the entries after it.
