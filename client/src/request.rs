@@ -96,6 +96,9 @@ pub(crate) struct Request<'a> {
     pub(crate) repeat: Repeat,
     /// How long to look for a server that accepts the request. `None`: until the deadline.
     pub(crate) patience: Option<Duration>,
+    /// How much longer than for a command a server may work on the request. Each attempt gets this time
+    /// in addition.
+    pub(crate) effort: Duration,
 }
 
 impl<'a> Request<'a> {
@@ -116,6 +119,7 @@ impl<'a> Request<'a> {
             is_urgent: false,
             repeat: Repeat::Read,
             patience: None,
+            effort: Duration::ZERO,
         }
     }
 

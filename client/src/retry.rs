@@ -51,6 +51,7 @@ pub(super) struct Retries<'a> {
     timeouts: u32,
     /// How long a server may wait for copies before it answers. Each attempt gets this time in addition.
     copies_wait: Duration,
+    effort: Duration,
     /// The time limit of an attempt begins only then, if the request is a long poll.
     wait_until: Option<Instant>,
     maybe_applied: bool,
@@ -78,6 +79,7 @@ impl<'a> Retries<'a> {
             attempt_timeout,
             timeouts: 0,
             copies_wait: request.copies.map_or(Duration::ZERO, |_| copies::MAX_WAIT),
+            effort: request.effort,
             wait_until: request.wait_until,
             maybe_applied: false,
             too_few_copies: None,
@@ -161,7 +163,7 @@ impl<'a> Retries<'a> {
             // More requests do not help a slow cluster, so each attempt gets more time.
             None => now + self.attempt_timeout * 2u32.saturating_pow(self.timeouts),
         };
-        self.deadline.min(end + extra + self.copies_wait)
+        self.deadline.min(end + extra + self.copies_wait + self.effort)
     }
 
     /// The error after a final refusal.

@@ -14,6 +14,9 @@ use crate::{Client, Error, Refused, Reply, Result, decode, encode, servers};
 
 /// The pause before an export asks the next server.
 const PAUSE: Duration = Duration::from_millis(200);
+/// The time that a busy cluster may need for the keys of one request. An earlier retry would find the
+/// keys of the first attempt, and miscount them.
+const IMPORT_EFFORT: Duration = Duration::from_secs(20);
 
 impl Client {
     /// Begins an export of the keys with this prefix. The body of the response has its lines.
@@ -61,6 +64,7 @@ impl Client {
     #[doc(hidden)]
     pub async fn import(&self, import: &Import) -> Result<Reply<Imported>> {
         let request = Request::post(paths::IMPORT, encode(import)?, Repeat::Harmless);
-        decode(self.call(&request, self.deadline()).await?, !import.dry_run)
+        let request = Request { effort: IMPORT_EFFORT, ..request };
+        decode(self.call(&request, self.deadline() + IMPORT_EFFORT).await?, !import.dry_run)
     }
 }

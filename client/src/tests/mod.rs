@@ -385,3 +385,14 @@ fn addresses_are_checked_before_anything_is_sent() {
         assert!(Client::builder().servers([good]).build().is_ok(), "{good}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_import_is_not_sent_again() {
+    steady_clock();
+    let slow = || Act::After(SHORT_ATTEMPT * 20, Box::new(Act::Reply(200, json!({"actions": []}))));
+    let server =
+        Stub::start(move |seen| if seen.path.contains("import") { slow() } else { usual(seen) }).await;
+    let client = client(&[server.url()]).attempt_timeout(SHORT_ATTEMPT).build().unwrap();
+    client.import(&Default::default()).await.unwrap();
+    assert_eq!(server.seen("import").len(), 1);
+}
