@@ -3,10 +3,8 @@
 //! Invariant: a read is confirmed only by replies to requests that were sent after the read began,
 //! and a lease counts from the sending of the request that was answered.
 //!
-//! openraft 0.10.0-alpha.37 does not keep it. It matches replies to requests by their last entry,
-//! so it can credit a late reply to a newer request that the member never received. A replaced
-//! primary would then answer reads with old data. The links know which request a reply answers, and
-//! record that here.
+//! A late reply that is credited to a newer request would let a replaced primary answer reads with
+//! old data. The links know which request a reply answers, and record that here.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

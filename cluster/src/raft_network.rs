@@ -16,8 +16,8 @@ use futures_util::stream::{BoxStream, Stream, StreamExt as _};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::{RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, type_config::alias::SnapshotOf};
 use quorate_storage::raft_types::{NodeId, NodeInfo, TypeConfig, Vote};
@@ -30,6 +30,7 @@ use self::addresses::{Addresses, DialMember};
 use self::replication::Replication;
 use crate::acknowledged::Acknowledged;
 use crate::confirmations::{Confirmations, SendStamp};
+use crate::message::raft::HeartbeatReply;
 use crate::message::{Reply, Request};
 use crate::terms;
 use crate::transport::Dial;
@@ -202,18 +203,18 @@ impl Link {
     }
 
     /// Checks the answer to an append before openraft gets it.
-    fn examine(&self, vote: Vote, sent: SendStamp, answer: StreamAppendResult<TypeConfig>) -> Appended {
+    fn examine(&self, vote: Vote, sent: SendStamp, answer: AppendResult<TypeConfig>) -> Appended {
         match answer {
-            Err(StreamAppendError::HigherVote(higher)) => self.check_vote(&vote, &higher)?,
+            Err(AppendError::HigherVote(higher)) => self.check_vote(&vote, &higher)?,
             Ok(Some(upto)) => self.network.acknowledged.note(self.target, vote, upto),
-            Err(StreamAppendError::Conflict(lacks))
+            Err(AppendError::Conflict { log_id: lacks, .. })
                 if self.network.acknowledged.conflicts(self.target, vote, lacks) =>
             {
                 return Err(self.reverted());
             }
             _ => {}
         }
-        if !matches!(answer, Err(StreamAppendError::HigherVote(_))) {
+        if !matches!(answer, Err(AppendError::HigherVote(_))) {
             self.network.confirmations.note(self.target, vote.leader_id.term, sent);
         }
         Ok(answer)
@@ -224,7 +225,7 @@ impl Link {
     }
 }
 
-type Appended = Result<StreamAppendResult<TypeConfig>, Rpc>;
+type Appended = Result<AppendResult<TypeConfig>, Rpc>;
 
 impl RaftNetworkV2<TypeConfig> for Link {
     type SnapshotData = SnapshotHandle;
@@ -234,7 +235,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         &mut self,
         mut request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, Rpc> {
+    ) -> Appended {
         if self.network.silent.load(Ordering::Relaxed) {
             return Err(Unreachable::from_string("heartbeats pause, so that the others can elect").into());
         }
@@ -249,21 +250,21 @@ impl RaftNetworkV2<TypeConfig> for Link {
         let (vote, acknowledged) = (request.vote, request.prev_log_id);
         let sent = self.network.confirmations.stamp();
         match self.call(Request::Heartbeat(request.into()), RPCTypes::AppendEntries, limit).await? {
-            Reply::Heartbeat(reply) => match (reply.into(), acknowledged) {
-                (AppendEntriesResponse::Conflict, Some(lacks)) => {
+            Reply::Heartbeat(HeartbeatReply::Conflict) => {
+                if let Some(lacks) = acknowledged {
                     self.network.acknowledged.note(self.target, vote, lacks);
                     self.network.acknowledged.conflicts(self.target, vote, lacks);
-                    Err(self.reverted())
                 }
-                (AppendEntriesResponse::HigherVote(higher), _) => {
-                    self.check_vote(&vote, &higher)?;
-                    Ok(AppendEntriesResponse::HigherVote(higher))
-                }
-                (reply, _) => {
-                    self.network.confirmations.note(self.target, vote.leader_id.term, sent);
-                    Ok(reply)
-                }
-            },
+                Err(self.reverted())
+            }
+            Reply::Heartbeat(HeartbeatReply::HigherVote(higher)) => {
+                self.check_vote(&vote, &higher)?;
+                Ok(Err(AppendError::HigherVote(higher)))
+            }
+            Reply::Heartbeat(HeartbeatReply::Success | HeartbeatReply::PartialSuccess(_)) => {
+                self.network.confirmations.note(self.target, vote.leader_id.term, sent);
+                Ok(Ok(acknowledged))
+            }
             _ => Err(self.unexpected()),
         }
     }

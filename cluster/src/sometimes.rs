@@ -12,8 +12,6 @@ quorate_machine::marks! {
     // Replication.
     VOTE: "a server grants a vote",
     ACKNOWLEDGEMENT: "a follower acknowledges entries",
-    VOTE_AFTER_START: "a server that has just started refuses to vote",
-    HEARTBEAT_DURING_SYNC: "a follower answers a heartbeat while its sync is slow",
     NO_ROOM_FOR_ENTRIES: "a follower rejects entries because its disk is full",
     NO_ROOM_FOR_SNAPSHOT: "a follower rejects a snapshot because its disk is full",
     INSTALL_DURING_TRANSFER: "leadership is transferred while a voter installs a snapshot",

@@ -68,7 +68,7 @@ openraft::declare_raft_types!(
 /// A log entry.
 pub type Entry = openraft::type_config::alias::EntryOf<TypeConfig>;
 /// A log entry's payload.
-pub type Payload = openraft::EntryPayload<Deltas, NodeId, NodeInfo>;
+pub type Payload = openraft::EntryPayload<Deltas, openraft::Membership<NodeId, NodeInfo>>;
 /// Term and index of a log entry.
 pub type LogId = openraft::type_config::alias::LogIdOf<TypeConfig>;
 /// A vote.

@@ -126,60 +126,55 @@ impl From<Append> for lib::AppendEntriesRequest<TypeConfig> {
     }
 }
 
-impl From<lib::AppendEntriesResponse<TypeConfig>> for HeartbeatReply {
-    fn from(reply: lib::AppendEntriesResponse<TypeConfig>) -> Self {
+impl From<lib::AppendResult<TypeConfig>> for HeartbeatReply {
+    fn from(reply: lib::AppendResult<TypeConfig>) -> Self {
         match reply {
-            lib::AppendEntriesResponse::Success => Self::Success,
-            lib::AppendEntriesResponse::PartialSuccess(upto) => Self::PartialSuccess(upto),
-            lib::AppendEntriesResponse::Conflict => Self::Conflict,
-            lib::AppendEntriesResponse::HigherVote(vote) => Self::HigherVote(vote),
+            Ok(_) => Self::Success,
+            Err(lib::AppendError::Conflict { .. }) => Self::Conflict,
+            Err(lib::AppendError::HigherVote(vote)) => Self::HigherVote(vote),
         }
     }
 }
 
-impl From<HeartbeatReply> for lib::AppendEntriesResponse<TypeConfig> {
-    fn from(reply: HeartbeatReply) -> Self {
-        match reply {
-            HeartbeatReply::Success => Self::Success,
-            HeartbeatReply::PartialSuccess(upto) => Self::PartialSuccess(upto),
-            HeartbeatReply::Conflict => Self::Conflict,
-            HeartbeatReply::HigherVote(vote) => Self::HigherVote(vote),
-        }
-    }
-}
-
-impl From<lib::StreamAppendResult<TypeConfig>> for AppendReply {
-    fn from(reply: lib::StreamAppendResult<TypeConfig>) -> Self {
+impl From<lib::AppendResult<TypeConfig>> for AppendReply {
+    fn from(reply: lib::AppendResult<TypeConfig>) -> Self {
         match reply {
             Ok(upto) => Self::Matches(upto),
-            Err(lib::StreamAppendError::Conflict(lacks)) => Self::Rejected(Rejection::Conflict(lacks)),
-            Err(lib::StreamAppendError::HigherVote(vote)) => Self::Rejected(Rejection::HigherVote(vote)),
+            Err(lib::AppendError::Conflict { log_id, .. }) => Self::Rejected(Rejection::Conflict(log_id)),
+            Err(lib::AppendError::HigherVote(vote)) => Self::Rejected(Rejection::HigherVote(vote)),
         }
     }
 }
 
-impl From<AppendReply> for lib::StreamAppendResult<TypeConfig> {
+impl From<AppendReply> for lib::AppendResult<TypeConfig> {
     fn from(reply: AppendReply) -> Self {
         match reply {
             AppendReply::Matches(upto) => Ok(upto),
-            AppendReply::Rejected(Rejection::Conflict(lacks)) => Err(lib::StreamAppendError::Conflict(lacks)),
-            AppendReply::Rejected(Rejection::HigherVote(vote)) => {
-                Err(lib::StreamAppendError::HigherVote(vote))
+            AppendReply::Rejected(Rejection::Conflict(log_id)) => {
+                Err(lib::AppendError::Conflict { log_id, hint: None })
             }
+            AppendReply::Rejected(Rejection::HigherVote(vote)) => Err(lib::AppendError::HigherVote(vote)),
         }
     }
 }
 
 impl From<lib::VoteRequest<TypeConfig>> for VoteRequest {
     fn from(request: lib::VoteRequest<TypeConfig>) -> Self {
-        let lib::VoteRequest { vote, last_log_id, leadership_transfer } = request;
-        Self { vote, last_log_id, leadership_transfer }
+        let lib::VoteRequest { vote, last_log_id, leadership_transfer_from } = request;
+        Self { vote, last_log_id, leadership_transfer: leadership_transfer_from.is_some() }
     }
 }
 
-impl From<VoteRequest> for lib::VoteRequest<TypeConfig> {
-    fn from(VoteRequest { vote, last_log_id, leadership_transfer }: VoteRequest) -> Self {
-        Self { vote, last_log_id, leadership_transfer }
+impl VoteRequest {
+    /// Returns the request for openraft at a voter whose vote is `own`.
+    ///
+    /// A transfer lifts only the lease of the primary that began it. The request need not name that
+    /// primary: its term is the one before the candidate's, and a term has one primary.
+    pub(crate) fn at_voter(self, own: Vote) -> lib::VoteRequest<TypeConfig> {
+        let Self { vote, last_log_id, leadership_transfer } = self;
+        let is_successor = vote.leader_id.term.checked_sub(1) == Some(own.leader_id.term);
+        let leadership_transfer_from = (leadership_transfer && is_successor).then_some(own);
+        lib::VoteRequest { vote, last_log_id, leadership_transfer_from }
     }
 }
 

@@ -378,22 +378,27 @@ fn raft_messages_have_the_bytes_of_the_first_release() {
     }
 
     let (entry, last_log_id, later) = (log_id(2, 7), Some(log_id(3, 8)), Vote::new(4, 2));
-    check::<_, lib::AppendEntriesResponse<TypeConfig>>([
-        HeartbeatReply::Success,
-        HeartbeatReply::PartialSuccess(last_log_id),
-        HeartbeatReply::Conflict,
-        HeartbeatReply::HigherVote(later),
-    ]);
-    check::<_, lib::StreamAppendResult<TypeConfig>>([
+    let bytes = [
+        (codec::encode(&HeartbeatReply::Success), codec::encode(&0_u32)),
+        (codec::encode(&HeartbeatReply::PartialSuccess(last_log_id)), codec::encode(&(1_u32, last_log_id))),
+        (codec::encode(&HeartbeatReply::Conflict), codec::encode(&2_u32)),
+        (codec::encode(&HeartbeatReply::HigherVote(later)), codec::encode(&(3_u32, later))),
+        (
+            codec::encode(&VoteRequest { vote: later, last_log_id, leadership_transfer: true }),
+            codec::encode(&(later, last_log_id, true)),
+        ),
+    ];
+    assert!(bytes.iter().all(|(ours, theirs)| ours == theirs), "{bytes:?}");
+    for ours in [
         AppendReply::Matches(last_log_id),
         AppendReply::Rejected(Rejection::Conflict(entry)),
         AppendReply::Rejected(Rejection::HigherVote(later)),
-    ]);
-    check::<_, lib::VoteRequest<TypeConfig>>([VoteRequest {
-        vote: later,
-        last_log_id,
-        leadership_transfer: true,
-    }]);
+    ] {
+        let result = lib::AppendResult::<TypeConfig>::from(ours);
+        assert_eq!(AppendReply::from(result.clone()), ours);
+        let theirs: lib::StreamAppendResult<TypeConfig> = result.map_err(Into::into);
+        assert_eq!(codec::encode(&ours), codec::encode(&theirs), "{ours:?}");
+    }
     check::<_, lib::VoteResponse<TypeConfig>>([VoteReply { vote: later, granted: false, last_log_id }]);
     check::<_, lib::TransferLeaderRequest<TypeConfig>>([Transfer { from: vote(), to: 2, last_log_id }]);
     check::<_, lib::TransferLeaderResponse<TypeConfig>>([
@@ -401,4 +406,14 @@ fn raft_messages_have_the_bytes_of_the_first_release() {
         TransferReply::Refused(TransferRefusal::VoteChanged { expected: vote(), actual: later }),
         TransferReply::Refused(TransferRefusal::LogNotSynced { expected: last_log_id, actual: Some(entry) }),
     ]);
+}
+
+#[test]
+fn a_transfer_lifts_only_the_lease_of_the_term_before() {
+    let lifts = |leadership_transfer, term| {
+        let request = VoteRequest { vote: Vote::new(5, 2), last_log_id: None, leadership_transfer };
+        request.at_voter(Vote::new_committed(term, 1)).leadership_transfer_from.is_some()
+    };
+    assert_eq!([3, 4, 5].map(|term| lifts(true, term)), [false, true, false]);
+    assert!(!lifts(false, 4));
 }

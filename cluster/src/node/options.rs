@@ -21,7 +21,7 @@ pub const LOG_KEEP: u64 = 10_000;
 /// The intervals that determine how fast failures are noticed.
 #[derive(Debug, Clone, Copy)]
 pub struct Timing {
-    /// The interval between heartbeats. openraft's core wakes up about five times in each.
+    /// The interval between heartbeats.
     pub heartbeat: Duration,
     /// The election timeout, minimum and maximum. A follower starts an election when it has not
     /// heard the primary for the maximum (the lease) plus a random time between the two.
@@ -100,8 +100,7 @@ impl NodeOptions {
             // Otherwise a primary that can send but not receive would keep the others from electing
             // one that works.
             quorum_loss_probe_interval: Some(ms(timing.election.1) * 2),
-            // This is unsafe when apply is not durable: the leader would serve before it has
-            // applied its log.
+            // A restarted primary may be fenced or a witness, so it waits like any other server.
             enable_leader_restore: Some(false),
             // `periodic` triggers the flushes, because it knows which rows are dirty.
             snapshot_policy: openraft::SnapshotPolicy::Never,
@@ -109,7 +108,7 @@ impl NodeOptions {
             max_in_snapshot_log_to_keep: u64::MAX,
             max_payload_entries: 512,
             replication_lag_threshold: 100_000,
-            api_batch_linger_ms: 0,
+            api_batch_linger_ms: Some(0),
             // The Raft core stops while this queue is full. It holds the commits of several seconds, which
             // arrive while a query blocks a follower.
             state_machine_channel_size: Some(1 << 16),

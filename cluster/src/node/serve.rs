@@ -50,15 +50,15 @@ impl PeerHandler {
             }
             Request::Heartbeat(request) => {
                 parts.senders.check(from, &request.vote)?;
-                parts.follower.heartbeat(request.into()).await.map(|reply| Reply::Heartbeat(reply.into()))
+                parts.follower.heartbeat(request).await.map(Reply::Heartbeat)
             }
             Request::Vote(request) => {
                 parts.senders.check(from, &request.vote)?;
-                parts.follower.vote(request.into()).await.map(|reply| Reply::Vote(reply.into()))
+                parts.follower.vote(request).await.map(|reply| Reply::Vote(reply.into()))
             }
             Request::PreVote(request) => {
                 parts.senders.check(from, &request.vote)?;
-                parts.follower.pre_vote(request.into()).await.map(|reply| Reply::Vote(reply.into()))
+                parts.follower.pre_vote(request).await.map(|reply| Reply::Vote(reply.into()))
             }
             Request::TransferLeader(request) => {
                 parts.senders.check(from, &request.from)?;

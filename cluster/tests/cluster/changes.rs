@@ -102,24 +102,34 @@ async fn leave_half_done(cluster: &Cluster, request: MembersRequest) -> Node {
     node
 }
 
+/// Leaves the replacement of a follower by S4 half done. Returns the primary, and that follower.
+async fn half_replaced() -> (Cluster, Node, String) {
+    let (mut cluster, [.., name]) = Cluster::three_by_role().await;
+    cluster.join("S4").await;
+    let (node, by) = (Some(cluster.status(&name).node_id), Some(cluster.status("S4").node_id));
+    let replace = MembersRequest { node, by, ..MembersRequest::new(MemberOp::Replace, &name) };
+    let primary = leave_half_done(&cluster, replace).await;
+    (cluster, primary, name)
+}
+
 #[tokio::test(start_paused = true)]
 async fn the_next_change_finishes_one_that_was_left_half_done() {
-    let (cluster, [.., name]) = Cluster::three_by_role().await;
-    let node = leave_half_done(&cluster, MembersRequest::new(MemberOp::Demote, &name)).await;
+    let (cluster, node, name) = half_replaced().await;
     let error = change(&node, MemberOp::Demote, &name, "1-1").await.unwrap_err();
     assert_eq!((error.code, error.attempt), (Code::Changed, Attempt::NotApplied), "{error:?}");
     let joint = node.cluster_status().await.unwrap().membership;
     let reply = change(&node, MemberOp::Demote, &name, &joint).await.unwrap();
-    assert_eq!((reply.voters.len(), &reply.learners), (2, &vec![name.clone()]), "{reply:?}");
-
-    // A half-done removal can also be reversed.
+    assert_eq!((reply.voters.len(), &reply.learners), (3, &vec![name]), "{reply:?}");
     drop(node);
-    cluster.change(MemberOp::Promote, &name).await;
-    let [.., name] = cluster.roles().await;
-    let node = leave_half_done(&cluster, MembersRequest::new(MemberOp::Remove, &name)).await;
+    cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_half_done_removal_can_be_reversed() {
+    let (cluster, node, name) = half_replaced().await;
     let joint = node.cluster_status().await.unwrap().membership;
     let reply = change(&node, MemberOp::Promote, &name, &joint).await.unwrap();
-    assert_eq!((reply.voters.len(), reply.learners.len()), (3, 0), "{reply:?}");
+    assert_eq!((reply.voters.len(), reply.learners.len()), (4, 0), "{reply:?}");
     eventually("the cluster is repaired", async || node.cluster_status().await.unwrap().repaired).await;
     cluster.finish().await;
 }

@@ -3,27 +3,24 @@
 //! Each request is checked before openraft gets it, because openraft assumes that no server has
 //! lost data.
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use futures_util::FutureExt as _;
 use futures_util::stream::{BoxStream, StreamExt as _};
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteResponse,
 };
 use openraft::type_config::alias::SnapshotOf;
 use quorate_storage::raft_types::{LogId, Payload, SnapshotMeta, TypeConfig, Vote, term_of};
-use quorate_storage::standby::timeout;
 use quorate_storage::state_machine::{INCOMING, SnapshotHandle, State};
 
 use super::fencing::Fencing;
 use super::snapshot_receiver;
 use crate::error::{Code, NodeError};
 use crate::message::SnapshotChunk;
-use crate::message::raft::{Append, AppendReply};
+use crate::message::raft::{Append, AppendReply, HeartbeatReply, VoteRequest};
 use crate::node::requests::admission::Admission;
 use crate::node::shared::core::Core;
 use crate::node::shared::lifecycle::Lifecycle;
@@ -53,13 +50,11 @@ impl Follower {
         Self { core, lifecycle, state, admission, fencing, transfers: AtomicU64::new(0) }
     }
 
-    pub(crate) async fn vote(&self, request: VoteRequest<TypeConfig>) -> Result<VoteResponse<TypeConfig>> {
+    pub(crate) async fn vote(&self, request: VoteRequest) -> Result<VoteResponse<TypeConfig>> {
         self.lifecycle.check_fence()?;
-        // In a transfer the primary itself asks for the vote, so its lease does not matter.
-        if !request.leadership_transfer {
-            self.check_may_vote()?;
-        }
         let term = request.vote.leader_id.term;
+        let own = self.core.raft.with_raft_state(|state| *state.vote_ref()).await;
+        let request = request.at_voter(own.map_err(|e| self.lifecycle.fatal(e))?);
         let reply = self.core.raft.vote(request).await.map_err(|e| self.lifecycle.fatal(e))?;
         if reply.vote_granted {
             let synced = self.state.log().synced().vote.map_or(0, |vote| vote.leader_id.term);
@@ -69,23 +64,10 @@ impl Follower {
         Ok(reply)
     }
 
-    pub(crate) async fn pre_vote(
-        &self,
-        request: VoteRequest<TypeConfig>,
-    ) -> Result<VoteResponse<TypeConfig>> {
+    pub(crate) async fn pre_vote(&self, request: VoteRequest) -> Result<VoteResponse<TypeConfig>> {
         self.lifecycle.check_fence()?;
-        self.check_may_vote()?;
+        let request = openraft::raft::VoteRequest::new(request.vote, request.last_log_id);
         self.core.raft.pre_vote(request).await.map_err(|e| self.lifecycle.fatal(e))
-    }
-
-    /// Refuses to vote for one election timeout after the start. Before a restart this server may
-    /// have granted the primary a lease, which it no longer knows.
-    fn check_may_vote(&self) -> Result<()> {
-        if self.core.started.elapsed() >= self.core.timing.election.1 {
-            return Ok(());
-        }
-        sometimes::VOTE_AFTER_START.reach();
-        Err(NodeError::not_applied(Code::NotReady, "this server has just started and does not vote yet"))
     }
 
     /// Takes over leadership at the request of the primary.
@@ -98,10 +80,10 @@ impl Follower {
         self.core.raft.handle_transfer_leader(request).await.map_err(|e| self.lifecycle.fatal(e))
     }
 
-    pub(crate) async fn heartbeat(
-        &self,
-        request: AppendEntriesRequest<TypeConfig>,
-    ) -> Result<AppendEntriesResponse<TypeConfig>> {
+    pub(crate) async fn heartbeat(&self, request: Append) -> Result<HeartbeatReply> {
+        if !request.entries.is_empty() {
+            return Err(NodeError::not_applied(Code::BadRequest, "a heartbeat must not have entries"));
+        }
         let (vote, acknowledged) = (request.vote, request.prev_log_id);
         // A primary without a majority sends heartbeats without a commit index, and no longer
         // counts as a primary. A new primary also sends none before its first commit. The term of
@@ -109,49 +91,17 @@ impl Follower {
         let has_committed = self.core.metrics.borrow_watched().local_committed.as_ref().map(term_of);
         let before_first = has_committed != Some(vote.leader_id.term);
         let commits = request.leader_commit.is_some();
-        let reply = self.answer_heartbeat(request).await?;
-        if let (AppendEntriesResponse::Conflict, Some(lacks)) = (&reply, acknowledged) {
+        self.check_primary(&vote, acknowledged.into_iter())?;
+        let reply = self.core.raft.append_entries(request.into()).await;
+        let reply = HeartbeatReply::from(reply.map_err(|e| self.lifecycle.fatal(e))?);
+        if let (HeartbeatReply::Conflict, Some(lacks)) = (&reply, acknowledged) {
             self.fencing.fence_on_heartbeat(vote, lacks).await;
         }
-        if !matches!(reply, AppendEntriesResponse::HigherVote(_)) {
+        if !matches!(reply, HeartbeatReply::HigherVote(_)) {
             let is_new = self.core.led_for(vote.leader_id.term) < self.admission.stall_limit();
             self.core.hear(commits || (before_first && is_new));
         }
         Ok(reply)
-    }
-
-    /// Answers a heartbeat as soon as the Raft core has received it. openraft's own answer waits
-    /// until all earlier entries are on disk, and a disk may stall for a second. Then no follower
-    /// would answer, the primary would presume its majority lost and stop its heartbeats
-    /// (`quorum_loss_probe_interval`), and the others would elect a server whose disk stalls as
-    /// well.
-    async fn answer_heartbeat(
-        &self,
-        request: AppendEntriesRequest<TypeConfig>,
-    ) -> Result<AppendEntriesResponse<TypeConfig>> {
-        if !request.entries.is_empty() {
-            return Err(NodeError::not_applied(Code::BadRequest, "a heartbeat must not have entries"));
-        }
-        self.check_primary(&request.vote, request.prev_log_id.into_iter())?;
-        let (vote, raft) = (request.vote, &self.core.raft);
-        let mut answer =
-            pin!(async { raft.append_entries(request).await.map_err(|e| self.lifecycle.fatal(e)) });
-        if let Some(answer) = timeout(self.core.timing.heartbeat / 5, &mut answer).await {
-            return answer;
-        }
-        // The core handles this query after the heartbeat. If it refused the heartbeat, its answer
-        // is available by then.
-        let follows = raft.with_raft_state(move |state| *state.vote_ref() == vote);
-        let follows = tokio::select! {
-            biased;
-            answer = &mut answer => return answer,
-            follows = follows => follows.map_err(|e| self.lifecycle.fatal(e))?,
-        };
-        sometimes::HEARTBEAT_DURING_SYNC.reach_if(follows);
-        match follows {
-            true => answer.as_mut().now_or_never().unwrap_or(Ok(AppendEntriesResponse::Success)),
-            false => answer.await,
-        }
     }
 
     /// Checks that openraft may get a request of a primary. `theirs` are the log ids that the
@@ -201,7 +151,7 @@ impl Follower {
         let results = self.core.raft.stream_append(appends.map(Into::into));
         let replies = results.map(|result| {
             let result = result.map_err(|e| self.lifecycle.fatal(e))?;
-            if !matches!(result, Err(StreamAppendError::HigherVote(_))) {
+            if !matches!(result, Err(AppendError::HigherVote(_))) {
                 self.core.hear(true);
             }
             if let Ok(Some(last)) = result {
@@ -241,14 +191,13 @@ impl Follower {
         Ok(Some(vote))
     }
 
-    /// Waits until openraft has synced all earlier entries, with an append that has none.
-    ///
-    /// openraft 0.10.0-alpha.37 needs this before a snapshot. It acknowledges a snapshot of entries
-    /// that it already has even if they are not synced. And while a snapshot waits behind a sync, it
-    /// can apply the uncommitted entries that the snapshot replaces.
+    /// Waits until all earlier entries are synced. While a snapshot waits behind a sync, openraft can
+    /// apply the uncommitted entries that the snapshot replaces.
     async fn finish_writes(&self, vote: Vote) -> Result<()> {
+        // After this append, the log has every entry that openraft has accepted from earlier primaries.
         let request =
             AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
-        self.core.raft.append_entries(request).await.map(drop).map_err(|e| self.lifecycle.fatal(e))
+        self.core.raft.append_entries(request).await.map(drop).map_err(|e| self.lifecycle.fatal(e))?;
+        self.state.log().sync().await.map(drop).map_err(|e| self.lifecycle.fatal(e))
     }
 }

@@ -315,9 +315,9 @@ impl Leadership {
 }
 
 /// Waits for the end of a transfer from `own` to `target`. If the target does not take over in
-/// time, this server steps down, and an election decides. Without that it would be stuck:
-/// openraft's leader writes nothing, sends no heartbeats and takes part in no election once it has
-/// started a transfer.
+/// time, this server steps down, and an election decides. openraft's leader writes nothing and
+/// sends no heartbeats once it has started a transfer, and gives that up only by standing for election,
+/// which a witness or a server with a hung disk avoids.
 async fn end_transfer(raft: Raft, own: NodeId, target: NodeId, term: u64) {
     let over = raft
         .wait(Some(TRANSFER_TIMEOUT))
@@ -335,7 +335,7 @@ async fn end_transfer(raft: Raft, own: NodeId, target: NodeId, term: u64) {
     let request = VoteRequest {
         vote: Vote::new(term + 1, target),
         last_log_id: Some(log_id(term, u64::MAX)),
-        leadership_transfer: true,
+        leadership_transfer_from: Some(Vote::new_committed(term, own)),
     };
     let stepped_down = raft.vote(request).await;
     tracing::warn!(to = target, reason = "leadership was not taken over in time", "stepping down");

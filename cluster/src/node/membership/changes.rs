@@ -1,5 +1,5 @@
-//! Makes membership changes with openraft: one at a time, and each in two steps (joint consensus,
-//! Ongaro 2014, §4.3).
+//! Makes membership changes with openraft: one at a time. If majorities of the old and the new voters
+//! could be disjoint, a change has two steps (joint consensus, Ongaro 2014, §4.3).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -184,7 +184,7 @@ impl Membership {
         MembersReply {
             membership: show_log_id(config.log_id().as_ref()),
             voters: config.membership().voter_ids().map(name).collect(),
-            learners: config.membership().learner_ids().map(name).collect(),
+            learners: config.membership().non_write_voter_ids().map(name).collect(),
             primary: metrics.current_leader.map(name),
         }
     }

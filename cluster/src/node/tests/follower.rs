@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use openraft::raft::AppendEntriesRequest;
-use quorate_storage::raft_types::{TypeConfig, Vote};
+use quorate_storage::raft_types::Vote;
 
 use super::start;
+use crate::message::raft::Append;
 
 /// It lost its majority right after its election, so none of its heartbeats has a commit index.
 #[tokio::test]
@@ -16,7 +16,7 @@ async fn a_primary_that_never_commits_does_not_stay_primary() {
     parts.core.raft.runtime_config().elect(false);
     tokio::time::pause();
     let hear = async || {
-        let heartbeat = AppendEntriesRequest::<TypeConfig> {
+        let heartbeat = Append {
             vote: Vote::new_committed(9, 2),
             prev_log_id: None,
             entries: Vec::new(),

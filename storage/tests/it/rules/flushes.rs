@@ -108,9 +108,7 @@ mod nobody {
 
     use openraft::error::{RPCError, ReplicationClosed, StreamingError};
     use openraft::network::RPCOption;
-    use openraft::raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
-    };
+    use openraft::raft::{AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse};
     use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
     use quorate_storage::raft_types::{NodeInfo, TypeConfig, Vote};
     use quorate_storage::state_machine::SnapshotHandle;
@@ -134,7 +132,7 @@ mod nobody {
             &mut self,
             _: AppendEntriesRequest<TypeConfig>,
             _: RPCOption,
-        ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+        ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
             unreachable!()
         }
 

@@ -36,9 +36,15 @@ pub(super) async fn interrupt_change(mut strike: Strike) {
     let (cluster, primary) = (strike.cluster, strike.victims[0]);
     let mut others = cluster.machines.clone();
     others.retain(|machine| machine.host != primary.host);
-    let name = pick(&mut strike.rng, &others).name();
-    let changes = [Action::Demote(name), Action::Promote, Action::Replace(name)];
-    let change = &changes[if cluster.config.spares == 0 { 0 } else { strike.rng.random_range(1..=2) }];
+    others.retain(|machine| !machine.spare);
+    others.shuffle(&mut strike.rng);
+    // Only a replacement among three or more voters has two steps.
+    if let (0, [_, _, .., learner]) = (cluster.config.spares, &others[..]) {
+        Action::Demote(learner.name()).run(cluster).await;
+    }
+    let name = others.first().unwrap_or(&primary).name();
+    let has_learner = cluster.config.spares > 0 || others.len() > 2;
+    let change = if has_learner { Action::Replace(name) } else { Action::Demote(name) };
     strike.tell(format_args!("kill -9 while {change}"));
     tokio::select! {
         () = change.clone().run(cluster) => return,

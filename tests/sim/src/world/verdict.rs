@@ -7,7 +7,7 @@ use std::fmt;
 use super::process::{Process, is_zombie};
 use super::trace::trace;
 
-/// A debug assertion of openraft 0.10.0-alpha.37 that is wrong. The replication stream of a deposed
+/// A debug assertion of openraft 0.10.2 that is wrong. The replication stream of a deposed
 /// primary can see the shorter log of its successor. A release build then ends the stream, and the
 /// panic does the same.
 const WRONG_ASSERTION: &str = "read_log_entries received reversed range";
