@@ -34,6 +34,12 @@ pub struct Report {
     /// Why the last DNS look-up of a member has failed, by the member's name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub dns_errors: BTreeMap<String, String>,
+    /// The members that the `--peers` of its node lack.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unlisted_members: Vec<String>,
+    /// Why the `--secret-file` of its node would not let it join again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub secret_error: Option<String>,
 }
 
 /// One server's measurements. A value is absent if it does not apply, or cannot be measured.

@@ -74,6 +74,6 @@ pub use self::built_in::built_in_services;
 pub use self::hooks::{Call, Hooks};
 pub use self::http::LocalCall;
 pub use self::metrics::SLOW_REQUEST;
-#[doc(hidden)]
-pub use self::server::Host;
 pub use self::server::{Bound, Builder, DISK_RESERVE, Handle, MAX_THREADS, Server, ServerError};
+#[doc(hidden)]
+pub use self::server::{Host, WayBack};

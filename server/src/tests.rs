@@ -134,7 +134,7 @@ impl Secured {
         let bound = configure(builder("S1", &dir)).bind().await.unwrap();
         let (url, peer) = (bound.url().to_owned(), bound.peer().to_owned());
         let info = NodeInfo { name: "S1".to_owned(), url, peer, witness: false };
-        let founding = Founding { info, commands: vec![Command::sessionless(SYSTEM_SERVICE, init)] };
+        let founding = Founding { commands: vec![Command::sessionless(SYSTEM_SERVICE, init)], ..info.into() };
         node_disk::create(&dir.path().join("S1"), &identity, Some(founding)).await.unwrap();
         let server = bound.start().await.unwrap();
         await_ready(&server).await;

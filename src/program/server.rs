@@ -9,7 +9,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_cluster::node::StartError;
+use quorate_cluster::node::{Backups, StartError};
 use quorate_cluster::open_files::Budget;
 use quorate_machine::Registry;
 use quorate_ports::outlet;
@@ -19,7 +19,7 @@ use quorate_storage::fence::{self, Fence};
 use quorate_storage::identity;
 use quorate_storage::node_disk::DiskError;
 use quorate_text::shell;
-use quorate_tls::{HttpCertificate, JoinToken, KeyError, TokenError};
+use quorate_tls::{ClusterSecret, HttpCertificate, JoinToken, KeyError, TokenError};
 use rustix::fs::Mode;
 use rustix::process::umask;
 
@@ -258,14 +258,27 @@ pub(crate) fn run_with(
 pub(crate) async fn join(
     args: ServerArgs,
     token: Option<JoinToken>,
+    secret: Option<ClusterSecret>,
     registry: &Registry,
 ) -> Result<(), ServerError> {
     check_files()?;
-    let mut builder = builder(args, Services { registry: registry.clone(), hooks: None });
+    let mut builder = builder(args, Services { registry: registry.clone(), hooks: None }).secret(secret);
     if let Some(token) = token {
         builder = builder.join_token(token);
     }
     Ok(builder.bind().await?.start().await?.shutdown(END_LIMIT).await?)
+}
+
+/// Gives an empty data directory a replica of the cluster of the peers in `args.join`.
+pub(crate) async fn assemble(
+    args: ServerArgs,
+    secret: ClusterSecret,
+    backups: Option<Arc<dyn Backups>>,
+    registry: &Registry,
+) -> Result<(), ServerError> {
+    check_files()?;
+    let builder = builder(args, Services { registry: registry.clone(), hooks: None }).secret(Some(secret));
+    Ok(builder.bind().await?.assemble(backups).await?)
 }
 
 fn check_files() -> Result<(), ServerError> {

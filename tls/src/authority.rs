@@ -9,6 +9,7 @@ use rcgen::{
     PKCS_ECDSA_P256_SHA256, PublicKeyData, SanType, SignatureAlgorithm,
 };
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use ring::signature::{ECDSA_P256_SHA256_ASN1, UnparsedPublicKey};
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, UnixTime};
 use serde::{Deserialize, Serialize};
 use time::OffsetDateTime;
@@ -31,7 +32,8 @@ const AUTHORITY_LIFETIME: Duration = DAY.saturating_mul(36_500);
 
 /// The certificate authority of one cluster, with its private key.
 pub struct Authority {
-    cluster: String,
+    /// The id in its name: that of the cluster that has created it, or a random one for a secret.
+    realm: String,
     certificate: CertificateDer<'static>,
     issuer: Issuer<'static, KeyPair>,
 }
@@ -104,8 +106,8 @@ impl ClusterKeys {
             return Ok(self.clone());
         }
         let (old, sealing_key) = (self.authority()?, SealingKey::new()?);
-        let new = Authority::create(&old.cluster, now)?;
-        let mut params = params_of(&old.cluster, new.issuer.key())?;
+        let new = Authority::create(&old.realm, now)?;
+        let mut params = params_of(&old.realm, new.issuer.key())?;
         (params.not_before, params.not_after) = valid(now, AUTHORITY_LIFETIME)?;
         let bridge = params.signed_by(new.issuer.key(), &old.issuer).map_err(cannot_sign)?;
         Ok(Self {
@@ -157,11 +159,34 @@ impl Authority {
     /// # Errors
     /// When the system has no random numbers.
     pub fn create(cluster: &str, now: UnixTime) -> Result<Self, KeyError> {
+        Self::valid_in(cluster, valid(now, AUTHORITY_LIFETIME)?)
+    }
+
+    /// Creates an authority that is valid whatever the clock of this machine shows.
+    pub(crate) fn timeless(realm: &str) -> Result<Self, KeyError> {
+        Self::valid_in(realm, (rcgen::date_time_ymd(1975, 1, 1), rcgen::date_time_ymd(4096, 1, 1)))
+    }
+
+    fn valid_in(realm: &str, validity: (OffsetDateTime, OffsetDateTime)) -> Result<Self, KeyError> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(cannot_sign)?;
-        let mut params = params_of(cluster, &key)?;
-        (params.not_before, params.not_after) = valid(now, AUTHORITY_LIFETIME)?;
+        let mut params = params_of(realm, &key)?;
+        (params.not_before, params.not_after) = validity;
         let certificate = params.self_signed(&key).map_err(cannot_sign)?.into();
-        Ok(Self { cluster: cluster.to_owned(), certificate, issuer: Issuer::new(params, key) })
+        Ok(Self { realm: realm.to_owned(), certificate, issuer: Issuer::new(params, key) })
+    }
+
+    pub(crate) fn realm(&self) -> &str {
+        &self.realm
+    }
+
+    /// Whether the private key has signed the certificate, so that neither is damaged.
+    pub(crate) fn is_self_signed(&self) -> bool {
+        let key = UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, self.issuer.key().public_key_raw());
+        // The signature does not cover its own framing, which only rustls parses strictly.
+        rustls::server::ParsedCertificate::try_from(&self.certificate).is_ok()
+            && x509_parser::parse_x509_certificate(&self.certificate).is_ok_and(|(_, parsed)| {
+                key.verify(parsed.tbs_certificate.as_ref(), &parsed.signature_value.data).is_ok()
+            })
     }
 
     /// Opens an authority with its certificate and its sealed private key.
@@ -181,7 +206,7 @@ impl Authority {
         let key =
             KeyPair::from_pkcs8_der_and_sign_algo(&key, &PKCS_ECDSA_P256_SHA256).map_err(cannot_sign)?;
         let issuer = Issuer::new(params_of(&cluster, &key)?, key);
-        Ok(Self { cluster, certificate, issuer })
+        Ok(Self { realm: cluster, certificate, issuer })
     }
 
     /// Encrypts the private key, for the replicated state.
@@ -191,7 +216,7 @@ impl Authority {
     pub fn seal(&self, sealing_key: &SealingKey) -> Result<Vec<u8>, KeyError> {
         let nonce: Zeroizing<[u8; NONCE_LEN]> = random()?;
         let mut bytes = Zeroizing::new(self.issuer.key().serialized_der().to_vec());
-        let about = Aad::from(self.cluster.as_bytes());
+        let about = Aad::from(self.realm.as_bytes());
         let sealed = sealing_key.key()?.seal_in_place_append_tag(
             Nonce::assume_unique_for_key(*nonce),
             about,
@@ -219,7 +244,7 @@ impl Authority {
     /// # Errors
     /// When the key or the subject cannot be part of a certificate.
     pub fn sign(&self, subject: &Subject, public_key: &[u8], now: UnixTime) -> Result<Vec<u8>, KeyError> {
-        if subject.cluster != self.cluster || Subject::parse(&subject.uri()).is_none() {
+        if Subject::parse(&subject.uri()).is_none() {
             return Err(KeyError::Invalid(format!("cannot sign a certificate for {}", subject.uri())));
         }
         let public_key = PublicKey::parse(public_key)?;
@@ -236,7 +261,7 @@ impl Authority {
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = usages;
-        params.subject_alt_names = vec![uri(&subject.uri())?, dns(&cluster_name(&subject.cluster))?];
+        params.subject_alt_names = vec![uri(&subject.uri())?, dns(&cluster_name(&self.realm))?];
         // With a malformed name, the whole certificate would be unusable, so such names are left
         // out.
         for host in subject.hosts.iter().filter_map(|host| certified(host)) {
@@ -259,14 +284,16 @@ impl Authority {
         public_key: &[u8],
         now: UnixTime,
     ) -> Result<Issued, KeyError> {
-        Ok(Issued {
-            certificate: self.sign(subject, public_key, now)?,
-            keys: ClusterKeys {
-                authorities: vec![self.certificate.to_vec()],
-                bridge: None,
-                sealed_key: self.seal(sealing_key)?,
-                sealing_key: sealing_key.clone(),
-            },
+        Ok(Issued { certificate: self.sign(subject, public_key, now)?, keys: self.keys(sealing_key)? })
+    }
+
+    /// The keys of a cluster that trusts only this authority.
+    pub(crate) fn keys(&self, sealing_key: &SealingKey) -> Result<ClusterKeys, KeyError> {
+        Ok(ClusterKeys {
+            authorities: vec![self.certificate.to_vec()],
+            bridge: None,
+            sealed_key: self.seal(sealing_key)?,
+            sealing_key: sealing_key.clone(),
         })
     }
 }

@@ -53,6 +53,27 @@ impl KeyFiles for RealFiles {
     }
 }
 
+/// Has no file, and forgets what is written.
+pub(crate) struct NoFiles;
+
+impl KeyFiles for NoFiles {
+    fn read(&self, _: &Path) -> io::Result<Vec<u8>> {
+        Err(io::ErrorKind::NotFound.into())
+    }
+
+    fn read_text(&self, _: &Path) -> io::Result<String> {
+        Err(io::ErrorKind::NotFound.into())
+    }
+
+    fn create_dir(&self, _: &Path) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn write(&self, _: &Path, _: &[u8]) -> io::Result<()> {
+        Ok(())
+    }
+}
+
 /// Replaces the file `path` atomically and durably. Only the user of this process can read it.
 ///
 /// # Errors

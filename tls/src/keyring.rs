@@ -17,9 +17,9 @@ use crate::authority::{BACKDATED, ClusterKeys, Issued, LIFETIME};
 use crate::config::{
     ALPN_HTTP1, ALPN_HTTP2, ALPN_PEER, ClusterVerifier, Own, fingerprint, of_client, of_server,
 };
-use crate::files::{KeyFiles, RealFiles};
+use crate::files::{KeyFiles, NoFiles, RealFiles};
 use crate::secrets::{FILE, Joining, Secrets};
-use crate::subject::{Role, Subject, certified, cluster_name, subject_of, validity};
+use crate::subject::{Role, Subject, certified, is_cluster_name, subject_of, validity};
 use crate::token::sha256;
 
 /// A server renews its certificate when a third of its lifetime is left.
@@ -84,8 +84,18 @@ impl Keyring {
         let keys = Keys::new(secrets, &time);
         let keys =
             keys.map_err(|error| KeyError::Damaged { path: path.clone(), cause: error.to_string() })?;
+        Ok(Some(Self::new(files, path, time, keys)))
+    }
+
+    /// Keys that are stored nowhere, not even after a renewal.
+    pub(crate) fn in_memory(secrets: Secrets, time: Arc<dyn TimeProvider>) -> Result<Self, KeyError> {
+        let keys = Keys::new(secrets, &time)?;
+        Ok(Self::new(Arc::new(NoFiles), PathBuf::new(), time, keys))
+    }
+
+    fn new(files: Arc<dyn KeyFiles>, path: PathBuf, time: Arc<dyn TimeProvider>, keys: Keys) -> Self {
         let (keys, renewing) = (RwLock::new(Arc::new(keys)), Mutex::default());
-        Ok(Some(Self(Arc::new(Shared { files, path, time, keys, renewing, aliases: RwLock::default() }))))
+        Self(Arc::new(Shared { files, path, time, keys, renewing, aliases: RwLock::default() }))
     }
 
     /// The file with the keys.
@@ -183,6 +193,13 @@ impl Keyring {
     /// # Errors
     /// When the certificate cannot be signed.
     pub fn admit(&self, subject: &Subject, public_key: &[u8]) -> Result<Issued, KeyError> {
+        if subject.cluster != self.subject().cluster {
+            return Err(KeyError::Invalid(format!("cannot sign a certificate for {}", subject.uri())));
+        }
+        self.sign(subject, public_key)
+    }
+
+    fn sign(&self, subject: &Subject, public_key: &[u8]) -> Result<Issued, KeyError> {
         let keys = self.keys();
         let certificate = keys.secrets.authority()?.sign(subject, public_key, self.now()?)?;
         Ok(Issued { certificate, keys: keys.secrets.issued.keys.clone() })
@@ -210,18 +227,18 @@ impl Keyring {
         Ok(true)
     }
 
-    /// Creates the keys of this server under a new node id, for a replica that replaces this one.
+    /// Creates the keys of this server under the node id that the cluster `cluster` has given it.
     ///
     /// # Errors
     /// As [`Self::admit`].
-    pub fn under(&self, node_id: u64) -> Result<Secrets, KeyError> {
-        self.issue(&Subject { node_id, ..self.subject() })
+    pub fn under(&self, cluster: String, node_id: u64) -> Result<Secrets, KeyError> {
+        self.issue(&Subject { cluster, node_id, ..self.subject() })
     }
 
     /// Creates a private key, and signs a certificate for it.
     fn issue(&self, subject: &Subject) -> Result<Secrets, KeyError> {
         let holder = Joining::new()?;
-        holder.secrets(self.admit(subject, holder.public_key())?)
+        holder.secrets(self.sign(subject, holder.public_key())?)
     }
 
     /// Sets further names under which clients reach this server, such as that of a load balancer. The
@@ -239,7 +256,7 @@ impl Keyring {
         };
         for alias in aliases.iter().filter_map(|alias| certified(alias)) {
             // Every certificate has the name of the cluster.
-            if !all.contains(&alias) && alias != cluster_name(&current.cluster) {
+            if !all.contains(&alias) && !is_cluster_name(&alias) {
                 all.push(alias);
             }
         }

@@ -35,6 +35,7 @@
 
 mod authority;
 mod causes;
+mod cluster_secret;
 mod config;
 mod diagnosis;
 mod files;
@@ -54,6 +55,7 @@ use std::path::PathBuf;
 
 pub use authority::{Authority, ClusterKeys, Issued, SealingKey};
 pub use causes::{cause, error_of};
+pub use cluster_secret::ClusterSecret;
 pub use config::{
     ALPN_HTTP1, ALPN_HTTP2, ALPN_PEER, distrusting_config, fingerprint, joining_config, provider,
 };

@@ -66,12 +66,18 @@ impl Subject {
     }
 }
 
-/// Returns the DNS name that all certificates of a cluster contain, and that its clients verify.
+/// Returns the DNS name that all certificates of a cluster contain, and that its clients verify. `cluster`
+/// is the id in the authority's name. All clusters with one secret share it.
 pub fn cluster_name(cluster: &str) -> String {
     format!("{cluster}.quorate.internal")
 }
 
-/// Returns the cluster whose name a certificate contains.
+/// Whether `host` is a [`cluster_name`].
+pub(crate) fn is_cluster_name(host: &str) -> bool {
+    host.strip_suffix(".quorate.internal").is_some_and(is_cluster_id)
+}
+
+/// Returns the id in a certificate's [`cluster_name`].
 pub(crate) fn cluster_of(certificate: &CertificateDer<'_>) -> Option<String> {
     let names = alternative_names(certificate)?;
     let clusters = names.iter().filter_map(|name| match name {
@@ -93,9 +99,8 @@ pub fn subject_of(certificates: &[CertificateDer<'_>]) -> Option<Subject> {
     if subjects.next().is_some() {
         return None;
     }
-    let own = cluster_name(&subject.cluster);
     let hosts = names.into_iter().filter_map(|name| match name {
-        Name::Host(host) if host != own => Some(host),
+        Name::Host(host) if !is_cluster_name(&host) => Some(host),
         _ => None,
     });
     Some(Subject { hosts: hosts.collect(), ..subject })

@@ -225,7 +225,7 @@ fn a_certificate_is_renewed_before_it_expires_and_afterwards() {
 fn a_replica_that_replaces_another_keeps_its_name() {
     let clock = TestClock::new();
     let (keys, _dir) = found(CLUSTER, &clock);
-    let (new, _dir) = store(&keys.under(7).unwrap(), &clock);
+    let (new, _dir) = store(&keys.under(CLUSTER.to_owned(), 7).unwrap(), &clock);
     assert_eq!(new.subject(), Subject { name: "S1".to_owned(), ..server(CLUSTER, 7) });
 }
 

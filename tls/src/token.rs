@@ -13,7 +13,7 @@ use zeroize::Zeroizing;
 use crate::KeyError;
 
 /// The first part of every token. Tools that search for leaked secrets can find it.
-const PREFIX: &str = "q1";
+pub(crate) const PREFIX: &str = "q1";
 
 /// Returns the SHA-256 hash of `bytes`.
 pub(crate) fn sha256(bytes: &[u8]) -> [u8; 32] {

@@ -2,6 +2,7 @@
 //! position.
 
 pub mod events;
+pub mod founding;
 pub mod raft;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,6 +19,7 @@ use quorate_tls::{ClusterKeys, Issued, Secret};
 use serde::{Deserialize, Serialize};
 
 use self::events::{Cursor, EventPage};
+use self::founding::{Standing, Ticket};
 use self::raft::{Append, AppendReply, HeartbeatReply, Transfer, TransferReply, VoteReply, VoteRequest};
 use crate::error::NodeError;
 use crate::{OLDEST_PROTOCOL_VERSION, PROTOCOL_VERSION};
@@ -36,8 +38,7 @@ pub struct Stamp {
 /// A request from one node to another.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Request {
-    /// Raft: a heartbeat, which is an append without entries. The receiver may answer it before its
-    /// disk has synced earlier entries.
+    /// Raft: a heartbeat, which is an append without entries. Its answer waits for no new entry.
     Heartbeat(Append),
     /// Raft: entries. These requests are pipelined and answered in order.
     StreamAppend(Append),
@@ -165,6 +166,8 @@ pub enum Request {
     Room,
     /// Asks how well the receiver could succeed a dead primary. An older build rejects this as malformed.
     Candidacy,
+    /// An empty peer asks whether the receiver has a replica. An older build rejects this as malformed.
+    Standing(Ticket),
 }
 
 /// The reply to a [`Request`].
@@ -250,6 +253,8 @@ pub enum Reply {
     Room(Room),
     /// The reply to `Candidacy`.
     Candidacy(Candidacy),
+    /// The reply to `Standing`.
+    Standing(Standing),
 }
 
 /// What decides which voter succeeds a dead primary.

@@ -19,6 +19,7 @@
 //! `start` creates and connects the parts, as `options` describes. `serve` passes each request of a
 //! peer to its part. This file passes each call of the server to its part.
 
+mod assembly;
 mod consensus;
 mod directory;
 mod events;
@@ -49,10 +50,11 @@ use quorate_storage::fence::Fence;
 use quorate_storage::raft_types::{NodeId, NodeInfo};
 use quorate_storage::standby::Standby;
 use quorate_storage::state_machine::State;
-use quorate_tls::Keyring;
+use quorate_tls::{ClusterSecret, Keyring, Role, Subject};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+pub use self::assembly::{Assembly, Backups};
 use self::consensus::fencing::Fencing;
 use self::consensus::follower::Follower;
 use self::consensus::leadership::Leadership;
@@ -524,10 +526,14 @@ impl Node {
         self.parts.mode.is_passive()
     }
 
-    /// Returns whether the node `id` is a member, as far as this server knows. Before it knows any
-    /// members, this is true for all nodes.
-    pub fn may_be_member(&self, id: NodeId) -> bool {
-        self.parts.core.may_be_member(id)
+    /// Returns whether a verified certificate is that of a member, as far as this server knows, or of an
+    /// administrator with the cluster's secret. Before it knows any members, all nodes count as members.
+    pub fn trusts(&self, holder: &Subject) -> bool {
+        match holder.node_id {
+            ClusterSecret::NODE_ID => holder.role == Role::Administrator,
+            // Another cluster with the same secret has the same node ids.
+            id => holder.cluster == self.cluster_id() && self.parts.core.may_be_member(id),
+        }
     }
 
     /// Returns the members in this server's latest membership, by node id.

@@ -8,7 +8,7 @@ use quorate_machine::Registry;
 use quorate_storage::log::LogOptions;
 use quorate_storage::medium::Medium;
 use quorate_storage::raft_types::NodeInfo;
-use quorate_tls::JoinToken;
+use quorate_tls::{ClusterSecret, JoinToken};
 
 use crate::clock::Clock;
 use crate::transport::tls::Handshakes;
@@ -60,6 +60,8 @@ pub struct NodeOptions {
     pub join: Vec<String>,
     /// With an empty directory, the token with which the node joins a secured cluster.
     pub token: Option<JoinToken>,
+    /// The secret of the cluster, with which the node needs no token.
+    pub secret: Option<ClusterSecret>,
     /// If the replica has lost entries that it had acknowledged, move it aside and join as a new
     /// replica. Without this, the node does not start.
     pub rejoin: bool,

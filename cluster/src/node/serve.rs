@@ -10,8 +10,10 @@ use quorate_storage::standby;
 use tokio::time::Instant;
 
 use super::Node;
+use super::assembly::Papers;
 use super::events::primary::Handover;
 use crate::error::{Code, NodeError};
+use crate::message::founding::Standing;
 use crate::message::raft::{Append, AppendReply};
 use crate::message::{Hello, Reply, Request};
 use crate::transport::lane::CallError;
@@ -114,6 +116,13 @@ impl PeerHandler {
                 }
                 false => self.pass_on(Request::JoinWithToken(request)).await,
             },
+            Request::Standing(ticket) => {
+                let (state, cluster_id) = (parts.state.clone(), parts.core.identity.cluster_id.clone());
+                let charter = move || Papers::of(&**state.fs(), state.dir()).charter_for(&cluster_id, ticket);
+                Ok(Reply::Standing(Standing::Member(
+                    parts.state.blocking().run(charter).await.ok().flatten(),
+                )))
+            }
             Request::UseKeys(keys) => parts.ca_rotation.take(from, keys).await.map(|()| Reply::KeysUsed),
             Request::Announce { node_id, info } => match parts.core.is_leader() {
                 true => parts.joins.announced(node_id, info).await.map(|()| Reply::Announced),

@@ -315,7 +315,7 @@ fn check(route: Route, local: Local, content: &Bytes) -> Result<Request, NodeErr
             return Err(NodeError::not_applied(Code::BadRequest, format!("malformed request: {e}")));
         }
     };
-    let joins = matches!(request, Request::Join(_) | Request::JoinWithToken(_));
+    let joins = matches!(request, Request::Join(_) | Request::JoinWithToken(_) | Request::Standing(_));
     if route.cluster != local.cluster && !(joins && route.cluster == NO_CLUSTER) {
         return misdirected(format!(
             "the request is for cluster {}, but this server belongs to another cluster: two clusters' \
@@ -331,6 +331,7 @@ fn check(route: Route, local: Local, content: &Bytes) -> Result<Request, NodeErr
             | Request::Announce { .. }
             | Request::StillMember { .. }
             | Request::Status
+            | Request::Standing(_)
             | Request::Meet(_)
             | Request::Hello(_)
     );

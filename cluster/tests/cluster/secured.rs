@@ -1,10 +1,14 @@
 //! Secured clusters: joining with a token, renewals, and a server that joins again.
 
+use std::sync::Arc;
+
 use quorate_cluster::message::{JoinRequest, MemberOp, Request};
 use quorate_cluster::node::{JoinError, StartError, parse_cluster_id};
 use quorate_cluster::transport::frame::Route;
 use quorate_cluster::transport::lane::Lane;
-use quorate_tls::{JoinToken, Secret};
+use quorate_cluster::transport::tls::{Handshakes, TlsDial};
+use quorate_tls::rustls::time_provider::DefaultTimeProvider;
+use quorate_tls::{ClusterSecret, JoinToken, Role, Secret, Subject};
 
 use crate::support::client::Client;
 use crate::support::{Cluster, Options, PATIENCE, eventually, tally, within};
@@ -132,6 +136,69 @@ async fn the_authority_is_replaced_while_the_cluster_works() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_secret_admits_servers_until_its_authority_is_replaced() {
+    let mut cluster = Cluster::single(secured()).await;
+    let primary = cluster.node("S1");
+    let old = ClusterSecret::of(primary.keyring().unwrap());
+    primary.replace_authority(false).await.unwrap();
+    let new = ClusterSecret::of(primary.keyring().unwrap());
+    for (name, secret) in [("S2", &old), ("S3", &new)] {
+        cluster.place_new(name).await;
+        cluster.give_secret(name, secret.clone());
+        cluster.start_ready(name).await;
+    }
+    cluster.place_new("S4").await;
+    for name in cluster.names() {
+        cluster.clock(&name).set_offset(DAY_MS / 2);
+    }
+    primary.replace_authority(true).await.unwrap();
+    assert!(cluster.nodes.all().iter().all(|node| ClusterSecret::of(node.keyring().unwrap()) == new));
+
+    let impostor = old.keyring(Role::Server, "S4", Vec::new(), Arc::new(DefaultTimeProvider)).unwrap();
+    let dial = TlsDial::new(cluster.net.dial_from("S4"), impostor.clone(), Handshakes::default());
+    let mut trusting = Arc::unwrap_or_clone(primary.keyring().unwrap().peer_client_config());
+    trusting.client_auth_cert_resolver = impostor.peer_client_config().client_auth_cert_resolver.clone();
+    let trusting = TlsDial::to_join(cluster.net.dial_from("S4"), Arc::new(trusting), Handshakes::default());
+    // The second one accepts the new authority, as a thief would.
+    for dial in [dial, trusting].map(Arc::new) {
+        for name in ["S1", "S2", "S3"] {
+            let lane =
+                Lane::new(dial.clone(), cluster.address(name), Route { cluster: [0; 16], from: 0, to: 0 });
+            let join = JoinRequest { info: cluster.info("S4"), services: vec!["tally".to_owned()] };
+            let error = lane.call(&Request::Join(join), PATIENCE).await.unwrap_err();
+            assert!(error.to_string().contains("authority"), "{name}: {error}");
+        }
+    }
+    cluster.give_secret("S4", new);
+    cluster.start_ready("S4").await;
+    drop(primary);
+    cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_removed_server_rejoins_with_the_secret_and_another_clusters_member_is_not_trusted() {
+    let mut cluster = Cluster::single(secured()).await;
+    cluster.join("S2").await;
+    let (secret, member) = {
+        let keyring = cluster.node("S2").keyring().cloned().unwrap();
+        (ClusterSecret::of(&keyring), keyring.subject())
+    };
+    let twin = Subject { cluster: "0".repeat(32), ..member.clone() };
+    let waiting = Subject { node_id: ClusterSecret::NODE_ID, ..member.clone() };
+    let administrator = Subject { role: Role::Administrator, ..waiting.clone() };
+    let trusted = [&member, &twin, &waiting, &administrator].map(|holder| cluster.node("S1").trusts(holder));
+    assert_eq!(trusted, [true, false, false, true]);
+
+    until_recorded(&cluster, member.node_id).await;
+    cluster.kill("S2").await;
+    cluster.change(MemberOp::Remove, "S2").await;
+    cluster.disk("S2").fs().remove_dir_all(&cluster.dir("S2").join("log")).unwrap();
+    cluster.give_secret("S2", secret);
+    cluster.rejoin("S2").await;
+    cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_removed_server_may_only_ask_whether_it_is_a_member_and_needs_a_token_to_rejoin() {
     let mut cluster = Cluster::single(secured()).await;
     cluster.join("S2").await;
@@ -178,7 +245,7 @@ async fn a_backup_accepts_a_new_server_before_it_has_applied_its_addition() {
     cluster.net.isolate(&backup);
     cluster.start_ready("S4").await;
     let (from, to) = (cluster.status("S4").node_id, cluster.status(&backup).node_id);
-    assert!(!cluster.node(&backup).may_be_member(from));
+    assert!(!cluster.node(&backup).members().contains_key(&from));
     let route = Route { cluster: parse_cluster_id(cluster.node("S4").cluster_id()).unwrap(), from, to };
     let lane = Lane::new(cluster.dial_as("S4", from), cluster.address(&backup), route);
     lane.call(&Request::Status, PATIENCE).await.unwrap();

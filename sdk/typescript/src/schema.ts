@@ -269,6 +269,10 @@ export interface components {
             dns_errors?: {
                 [key: string]: string;
             };
+            /** @description The members that the `--peers` of its node lack. */
+            unlisted_members?: string[];
+            /** @description Why the `--secret-file` of its node would not let it join again. */
+            secret_error?: string | null;
         };
         /** @description The body of `POST /v1/cluster/sessions`, such as `{"close":{"sessions":[17]}}`. */
         CloseSessions: {

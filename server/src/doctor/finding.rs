@@ -318,6 +318,22 @@ pub(super) const NO_BACKUP: Kind = Kind {
     fix: "`quorate backup schedule --every 1h --to DEST`",
 };
 
+pub(super) const UNLISTED_MEMBER: Kind = Kind {
+    code: "unlisted_member",
+    severity: Severity::Warning,
+    title: "--peers lacks a member on {names}",
+    cause: "If all listed peers lose their data, they found a second cluster beside that member.",
+    fix: "Restart {names} with all members in --peers, or retire the member: `quorate cluster remove NAME`",
+};
+
+pub(super) const WRONG_SECRET: Kind = Kind {
+    code: "wrong_secret",
+    severity: Severity::Warning,
+    title: "the secret on {names} would not let an empty node join",
+    cause: "The file is missing or of another cluster, or a rotation or a recovery has replaced the CA.",
+    fix: "On a node, run `quorate node secret --data DIR`. Put its output into the --secret-file of {names}.",
+};
+
 pub(super) const ARCHIVE_OLD: Kind = Kind {
     code: "archive_old",
     severity: Severity::Warning,

@@ -88,6 +88,8 @@ impl Facts {
             finding::HTTP_CERTIFICATE.on(&self.each_report(http_certificate)),
             self.with_commands(finding::LOW_RESOURCES, &low, free_space),
             finding::SLOW_DISK.on(&slow),
+            finding::UNLISTED_MEMBER.on(&self.each_report(unlisted_members)),
+            finding::WRONG_SECRET.on(&self.each_report(|report| report.secret_error.clone())),
             self.clock_offsets(),
             self.either(finding::TIMEOUTS, finding::TIMEOUTS_OF_NODES).given(self.timeouts()),
         ];
@@ -363,6 +365,10 @@ impl Facts {
 fn certificate(server: &Checkup) -> Option<String> {
     let left = server.certificate_secs.filter(|left| *left < MIN_CERTIFICATE_SECS)?;
     Some(format!("{} hours are left", left / 3_600))
+}
+
+fn unlisted_members(report: &Report) -> Option<String> {
+    (!report.unlisted_members.is_empty()).then(|| format!("it lacks {}", report.unlisted_members.join(", ")))
 }
 
 fn backup_missing(server: &Report) -> Option<String> {

@@ -116,6 +116,8 @@ pub struct HttpOptions {
     pub text: Option<String>,
     /// The embedding program's own routes.
     pub routes: Router,
+    /// What the checkup tests of the node's flags.
+    pub way_back: crate::WayBack,
 }
 
 impl HttpOptions {

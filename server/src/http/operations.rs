@@ -63,6 +63,8 @@ pub(super) async fn checkup(State(app): Shared, body: Body) -> Answer {
 /// Measures this server, and asks its detector for the managers.
 pub(super) async fn measure(app: &App) -> Result<Report, ErrorResponse> {
     let mut report = report(&app.pipeline, &app.backups, app.options.certificate.as_ref()).await?;
+    report.unlisted_members = app.options.way_back.unlisted(&app.node).await;
+    report.secret_error = app.options.way_back.secret_error(&app.node).await;
     if let Some(view) = &app.options.view {
         match view.managers().await {
             Ok(managers) => report.checkup.managers = Some(managers),

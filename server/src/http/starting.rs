@@ -36,12 +36,13 @@ const KEYS_PERIOD: Duration = Duration::from_secs(1);
 /// Serves `listener` while the server is starting. `doing` describes that, such as
 /// `is replaying its log`, and `dir` is the data directory on `medium`.
 ///
-/// Connections need TLS if the directory has keys.
+/// Connections need TLS if the directory has keys, or if there are `other_keys`.
 pub async fn answer(
     listener: &Listener,
     doing: &'static str,
     medium: &Medium,
     dir: &Path,
+    other_keys: Option<Keyring>,
     options: &HttpOptions,
 ) -> Infallible {
     let slots = Slots::new(LIMITS.within(options.quarters));
@@ -63,7 +64,7 @@ pub async fn answer(
             let (disk, data) = (medium.clone(), dir.to_owned());
             let keyring = medium.blocking.run(move || open_keyring(&disk, &data)).await;
             // The start reports an error.
-            current = port(keyring.ok().and_then(Result::ok).flatten());
+            current = port(keyring.ok().and_then(Result::ok).flatten().or(other_keys.clone()));
             read = Some(Instant::now());
         }
         let (options, port) = (options.clone(), Arc::clone(&current));
@@ -125,6 +126,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let options = HttpOptions {
+            way_back: Default::default(),
             name: "S1".to_owned(),
             pid: std::process::id(),
             incarnation: 0,
@@ -150,7 +152,7 @@ mod tests {
             assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
         };
         tokio::select! {
-            never = answer(&listener, "is replaying its log", &medium, dir.path(), &options) => match never {},
+            never = answer(&listener, "is replaying its log", &medium, dir.path(), None, &options) => match never {},
             () = client => {}
         }
     }

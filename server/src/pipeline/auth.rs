@@ -66,7 +66,7 @@ impl Pipeline {
         let checked = reader.permissions();
         let hash = match caller {
             Caller::Member(member) => {
-                return Ok(self.node.may_be_member(member.node_id).then_some(User::Unlimited));
+                return Ok(self.node.trusts(member).then_some(User::Unlimited));
             }
             _ if checked == 0 => return Ok(self.node.keyring().is_none().then_some(User::Unlimited)),
             Caller::Anonymous => return Ok(None),
@@ -111,7 +111,7 @@ impl Pipeline {
         match caller {
             Caller::Token(_) => self.look_as(caller, |reader, user| user.claimant(reader, caller)).ok(),
             // The others include the heartbeats of detectors, which must not wait for the state.
-            Caller::Member(member) => self.node.may_be_member(member.node_id).then_some(Claimant::SERVER),
+            Caller::Member(member) => self.node.trusts(member).then_some(Claimant::SERVER),
             Caller::Anonymous => (!self.is_secured()).then(Claimant::default),
         }
     }

@@ -16,10 +16,11 @@ use quorate_services::{keys, keyspace, redis};
 use quorate_storage::fs::FileSystem;
 use quorate_storage::identity;
 use quorate_storage::raft_types::NodeInfo;
-use quorate_tls::{HttpCertificate, JoinToken, Keyring, Secret};
+use quorate_tls::{ClusterSecret, HttpCertificate, JoinToken, Keyring, Secret};
 
 use super::error::ServerError;
 use super::host::Host;
+use super::peers::WayBack;
 #[cfg(doc)]
 use crate::Bound;
 use crate::dev::DevControl;
@@ -57,6 +58,8 @@ impl Server {
             peer_advertise: None,
             join: Vec::new(),
             token: None,
+            secret: None,
+            way_back: WayBack::default(),
             secured: false,
             insecure: false,
             http_certificate: None,
@@ -100,6 +103,8 @@ pub struct Builder {
     pub(super) peer_advertise: Option<String>,
     pub(super) join: Vec<String>,
     pub(super) token: Option<JoinToken>,
+    pub(super) secret: Option<ClusterSecret>,
+    pub(super) way_back: WayBack,
     pub(super) secured: bool,
     pub(super) insecure: bool,
     pub(super) http_certificate: Option<HttpCertificate>,
@@ -397,7 +402,8 @@ impl Builder {
     /// Whether the server has keys, or gets some when it creates or joins its cluster.
     pub(super) fn is_secured(&self) -> Result<bool, ServerError> {
         let is_new = !self.fs().exists(&self.data.join(identity::FILE)).unwrap_or(false);
-        Ok(is_new && (self.secured || self.token.is_some()) || self.keyring()?.is_some())
+        Ok(is_new && (self.secured || self.token.is_some() || self.secret.is_some())
+            || self.keyring()?.is_some())
     }
 
     /// The URL for clients, if the server listens on `address`. In a secured cluster, it always

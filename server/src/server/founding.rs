@@ -46,8 +46,8 @@ impl Builder {
         succession: Succession,
     ) -> Result<String, ServerError> {
         node_disk::check_new_on(self.fs(), &self.data)?;
-        let successor =
-            Successor::load(&self.data, self.registry.clone(), snapshot, succession, self.host.clock.wall())?;
+        let (registry, now) = (self.registry.clone(), self.host.clock.wall());
+        let successor = Successor::load(&self.data, registry, snapshot, succession, now, |_| Ok(()))?;
         let secured = self.secured || successor.was_secured;
         let info = self.clone().secured(secured).fixed_info()?;
         let (identity, founding) = self.found(successor.node_id, info, secured)?;
@@ -96,6 +96,6 @@ impl Builder {
             false => remove_keys_on(fs, &self.data).map(|()| Vec::new()),
         };
         let commands = commands.map_err(|error| ServerError::Keys { dir: self.data.clone(), error })?;
-        Ok((identity, Founding { info, commands }))
+        Ok((identity, Founding { commands, ..info.into() }))
     }
 }

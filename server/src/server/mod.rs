@@ -17,6 +17,7 @@ mod founding;
 mod handle;
 mod host;
 mod hosts_cache;
+mod peers;
 mod start;
 
 #[cfg(test)]
@@ -30,3 +31,4 @@ pub use self::host::Host;
 
 /// The target of the log lines about the start and the shutdown. Operators search logs for it.
 const LOG_TARGET: &str = module_path!();
+pub use self::peers::WayBack;

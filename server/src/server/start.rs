@@ -78,7 +78,7 @@ impl Bound {
         let starting = Node::start(options.node_options(info, peer_listener, handshakes));
         let node = tokio::select! {
             node = starting => node?,
-            never = http::starting::answer(&listener, doing, &options.host.medium, &options.data, &http_options) => match never {},
+            never = http::starting::answer(&listener, doing, &options.host.medium, &options.data, None, &http_options) => match never {},
             never = redis::refuse(&redis_listeners, is_secured) => match never {},
         };
         node.publish_ports(redis_listeners.ports());
@@ -151,12 +151,18 @@ impl Bound {
 }
 
 impl Builder {
-    fn node_options(&self, info: NodeInfo, peer_listener: Listener, handshakes: Handshakes) -> NodeOptions {
+    pub(super) fn node_options(
+        &self,
+        info: NodeInfo,
+        peer_listener: Listener,
+        handshakes: Handshakes,
+    ) -> NodeOptions {
         NodeOptions {
             dir: self.data.clone(),
             info,
             join: self.join.clone(),
             token: self.token.clone(),
+            secret: self.secret.clone(),
             rejoin: self.rejoin,
             registry: self.registry.clone(),
             peer_listener: Box::new(peer_listener),
@@ -172,7 +178,7 @@ impl Builder {
     }
 
     /// `keys` are set when the node has started. `text` is the address of the text port.
-    fn http_options(
+    pub(super) fn http_options(
         &self,
         info: &NodeInfo,
         keys: &Keys,
@@ -199,6 +205,7 @@ impl Builder {
             insecure,
             text,
             routes: self.routes.clone(),
+            way_back: self.way_back.clone(),
         })
     }
 

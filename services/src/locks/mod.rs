@@ -15,6 +15,7 @@
 //! polls of one claim.
 
 mod answer;
+mod blockers;
 #[doc(hidden)]
 pub mod census;
 mod claims;
@@ -34,6 +35,8 @@ pub use self::answer::{
     Answer, ClaimState, Holder, LeaseKeys, LeaseLock, LeaseLocks, LeaseRow, LeaseRows, LockRow, LockState,
     Waiter,
 };
+#[doc(hidden)]
+pub use self::blockers::blockers;
 pub(crate) use self::claims::is_held;
 pub use self::command::{Acquire, COLLECT_MS, Command, DEFAULT_TTL_MS, MAX_WAIT_MS, Reply, SHARED};
 pub(crate) use self::leases::{attach, ended_leases, forget_ended, lease_deadline};

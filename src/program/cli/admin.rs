@@ -1,21 +1,28 @@
 //! The connection of an administrator's command, which needs no login on a node.
 //!
-//! A user who can read `DIR/secrets` has the key of the cluster's CA. So the command signs a
-//! short-lived certificate in memory. It writes nothing, and no server trusts its source address.
+//! A user who can read `DIR/secrets`, or the cluster's secret, has the key of the cluster's CA. So the
+//! command signs a short-lived certificate in memory. It writes nothing, and no server trusts its
+//! source address.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
 use quorate_api::problem::code;
 use quorate_client::{DEFAULT_TIMEOUT, Error};
 use quorate_resolver::Resolver;
-use quorate_tls::{KeyError, Keyring};
+use quorate_tls::rustls::ClientConfig;
+use quorate_tls::rustls::time_provider::DefaultTimeProvider;
+use quorate_tls::{ClusterSecret, KeyError, Keyring, Role};
 
 use super::connect::{CONNECTION, ConnectFlags, Connection, runtime};
+use super::login::over_tls;
+use super::node::read_secret;
 use super::output::CliError;
 use crate::config::{self, Config, ConfigError};
+use crate::node::addresses::machine_name;
 use crate::node::{default_data, known_servers};
 
 /// The flags for the connection, and for the node whose keys replace a login.
@@ -27,12 +34,15 @@ pub(crate) struct AdminFlags {
     /// node`, unless you are logged in, or set servers or a token]
     #[arg(long, global = true, value_name = "DIR", help_heading = CONNECTION)]
     data: Option<PathBuf>,
+    /// File with the cluster's secret, which replaces a login. It needs --servers
+    #[arg(long, global = true, value_name = "FILE", help_heading = CONNECTION)]
+    secret_file: Option<PathBuf>,
 }
 
 impl AdminFlags {
     /// As [`ConnectFlags::given`]. Commands that connect to no server have a `--data` of their own.
     pub(crate) fn given(&self) -> Option<&'static str> {
-        self.connect.given()
+        self.connect.given().or(self.secret_file.as_ref().map(|_| "--secret-file"))
     }
 
     /// Completes the flags of a command that connects to no server this time. Looks for no node.
@@ -44,9 +54,15 @@ impl AdminFlags {
         self.resolve_with(config, DEFAULT_TIMEOUT)
     }
 
-    /// Chooses the cluster. The first of these decides: `--data`, the settings and the login, the node
-    /// on this machine, the default servers. `timeout` is the default for `--timeout`.
+    /// Chooses the cluster. The first of these decides: `--secret-file` or `--data`, the settings and the
+    /// login, the node on this machine, the default servers. `timeout` is the default for `--timeout`.
     pub(crate) fn resolve_with(self, config: &Config, timeout: Duration) -> Result<Connection, CliError> {
+        if let Some(file) = &self.secret_file {
+            if let Some(flag) = self.connect.credential().or(self.data.map(|_| "--data")) {
+                return Err(CliError::usage(format!("--secret-file replaces {flag}; leave out one of them")));
+            }
+            return through_secret(file, self.connect, config, timeout);
+        }
         if let Some(dir) = self.data {
             return through_directory(&dir, self.connect, config, timeout);
         }
@@ -99,6 +115,29 @@ fn through_directory(
     with_keys(dir, flags.at(servers, config, timeout)?)
 }
 
+fn through_secret(
+    file: &Path,
+    flags: ConnectFlags,
+    config: &Config,
+    timeout: Duration,
+) -> Result<Connection, CliError> {
+    let servers = flags.servers(config)?.into_iter().map(|server| over_tls(&server).map(String::from));
+    let servers = servers.collect::<Result<Vec<_>, _>>()?;
+    if servers.is_empty() {
+        return Err(CliError::usage("--secret-file needs --servers, such as https://db1:8001"));
+    }
+    let mut connection = flags.at(servers, config, timeout)?;
+    connection.tls = Some(as_holder(&read_secret(file)?)?);
+    Ok(connection)
+}
+
+/// The TLS configuration of an administrator who has the cluster's secret.
+pub(super) fn as_holder(secret: &ClusterSecret) -> Result<Arc<ClientConfig>, CliError> {
+    let keyring =
+        secret.keyring(Role::Administrator, &machine_name(), Vec::new(), Arc::new(DefaultTimeProvider));
+    keyring.and_then(|keyring| keyring.renewing_administrator_config()).map_err(CliError::failed)
+}
+
 /// Connects to the cluster of the node with the directory `dir`, whatever the settings and the login say.
 pub(super) fn of_node(dir: &Path, config: &Config) -> Result<Connection, CliError> {
     with_keys(dir, ConnectFlags::default().at(node_servers(dir)?, config, DEFAULT_TIMEOUT)?)
@@ -141,7 +180,7 @@ pub(super) fn keys(dir: &Path) -> Result<Option<Keyring>, CliError> {
 
 /// Converts the error of a request. With the keys of a node, a missing token is not the cause of a refusal.
 pub(super) fn explain(connection: &Connection, error: Error) -> CliError {
-    if connection.tls.is_some() && error.code() == Some(code::UNAUTHENTICATED) {
+    if connection.tls.is_some() && connection.node.is_some() && error.code() == Some(code::UNAUTHENTICATED) {
         return CliError::failed(
             "the cluster refuses the keys of this node, because its server is not a member. Run the command on \
              another node",

@@ -53,8 +53,8 @@ pub(super) async fn replace(client: &Client, finish: bool) -> Result<Printed, Er
         false => (
             Step::Begin,
             "the servers have new certificates, and still trust the earlier authority. Give all clients the \
-             new ca.pem from a server's data directory, and run `quorate login` with it. After two \
-             minutes, run `quorate cluster ca rotate --finish`",
+             new ca.pem from a server's data directory, and run `quorate login` with it. Give nodes \
+             with --secret-file the output of `quorate node secret --data DIR`. After two minutes, run `quorate cluster ca rotate --finish`",
         ),
         true => (Step::Finish, "the earlier authority is no longer trusted"),
     };

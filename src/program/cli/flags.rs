@@ -14,7 +14,7 @@ use clap::{Arg, Command};
 use super::output::Output;
 use crate::config;
 
-const CONNECTION: [&str; 6] = ["servers", "ca", "token_file", "timeout", "cluster_id", "json"];
+const CONNECTION: [&str; 7] = ["servers", "ca", "token_file", "secret_file", "timeout", "cluster_id", "json"];
 const READS: [&str; 2] = ["read", "max_age"];
 const CHANGES: [&str; 2] = ["copies", "fence"];
 

@@ -1,44 +1,62 @@
 //! `quorate login`: saves how to reach a secured cluster, and the user's token.
 
 use std::io::{self, IsTerminal as _, Write as _};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
 use quorate_api::paths;
 use quorate_api::problem::code;
 use quorate_api::status::Role;
+use quorate_api::tokens::{Hash, TokenChange};
 use quorate_client::internals::parse_server;
 use quorate_client::{Client, Error};
+use quorate_machine::access::Grant;
 use quorate_ports::client::chain;
 use quorate_resolver::Resolver;
-use quorate_tls::Introduction;
+use quorate_tls::{ClusterSecret, Introduction, Secret};
+use reqwest::Url;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
+use super::admin::as_holder;
 use super::confirm::confirm;
 use super::connect::{Access, AccessFlags, runtime};
 use super::lines;
+use super::node::read_secret;
 use super::output::{CliError, Exit, Output};
 use super::profile::Profile;
-use crate::config::Config;
+use crate::config::{self, Config};
+use crate::node::addresses::machine_name;
 
 const EXAMPLE: &str = "\
 Examples:
   quorate login https://10.0.0.1:8001
   quorate login https://10.0.0.1:8001 --ca ca.pem --token-file ada.token
+  quorate login --secret-file cluster.secret --servers https://db1:8001
 
 Without --ca, the command shows the hash of the authority's key. Compare it with the output of
 `quorate cluster ca show` on a server. Without --token-file, it asks for the token.
+With --secret-file, it creates an administrator's token, and saves that instead of the secret.
 
 The other commands use the saved login, unless --ca is set or --servers lacks https://.
 For a proxy with its own certificate, --ca names the proxy's CA.";
 /// Maximum time for the first contact.
 const CONTACT: Duration = Duration::from_secs(5);
+/// Maximum time to create a token with the secret. The cluster may have just been started.
+const FOUNDING: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLE)]
 pub(crate) struct LoginArgs {
     /// URL of a server of the cluster
-    url: String,
+    #[arg(required_unless_present_any = ["servers", "secret_file"], conflicts_with = "servers")]
+    url: Option<String>,
+    /// URLs of servers, instead of URL; one that answers is enough
+    #[arg(long, value_name = "URL,…", value_delimiter = ',')]
+    servers: Vec<String>,
+    /// File with the cluster's secret, which replaces --ca and a token
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["ca", "token_file"])]
+    secret_file: Option<PathBuf>,
     #[command(flatten)]
     access: AccessFlags,
     /// Trust the authority that the server presents. Somebody on the network could present another
@@ -48,23 +66,31 @@ pub(crate) struct LoginArgs {
 }
 
 pub(crate) fn run(arguments: LoginArgs, config: &Config) -> Result<Exit, CliError> {
-    let mut url = parse_server(&arguments.url).map_err(CliError::usage)?;
-    // This cannot fail for a URL that `parse_server` accepts.
-    let _ = url.set_scheme("https");
-    Resolver::system().wait_for_any(url.domain().as_slice());
-    let url = url.as_str().trim_end_matches('/').to_owned();
+    let servers =
+        config.pick_list("servers", arguments.url.into_iter().chain(arguments.servers).collect())?;
+    let urls = servers.iter().map(|server| over_tls(server)).collect::<Result<Vec<_>, _>>()?;
+    let url =
+        urls.first().ok_or_else(|| CliError::usage("--servers is missing: give the URL of a server"))?;
+    Resolver::system().wait_for_any(&Vec::from_iter(urls.iter().filter_map(Url::domain)));
+    let text = |url: &Url| url.as_str().trim_end_matches('/').to_owned();
+    let (url, urls) = (text(url), Vec::from_iter(urls.iter().map(text)));
     let Access { ca, token, .. } = arguments.access.resolve(config)?;
+    // A node's environment may name the secret, although the user logs in with a token.
+    let secret_file = match token {
+        Some(_) => arguments.secret_file,
+        None => config.pick("secret-file", arguments.secret_file, config::path)?,
+    };
     let runtime = runtime()?;
-    let ca = match ca {
-        Some(ca) => ca,
-        None => runtime.block_on(introduce(&url, arguments.yes))?,
+    let (ca, token) = match secret_file.as_deref().map(read_secret).transpose()? {
+        Some(secret) => (secret.authority_pem(), runtime.block_on(create_token(&secret, &urls))?),
+        None => {
+            let ca = ca.map_or_else(|| runtime.block_on(introduce(&url, arguments.yes)), Ok)?;
+            let token = token.map_or_else(ask_token, Ok);
+            (ca, token.map_err(|error| CliError::failed(format!("cannot read the token: {error}")))?)
+        }
     };
-    let token = match token {
-        Some(token) => token,
-        None => ask_token().map_err(|error| CliError::failed(format!("cannot read the token: {error}")))?,
-    };
-    let client = Client::builder().servers([&url]).ca_pem(&ca).token(&token).build()?;
-    let servers = runtime.block_on(check(&client, &url))?;
+    let client = Client::builder().servers(&urls).ca_pem(&ca).token(&token).build()?;
+    let servers = runtime.block_on(check(&client, &urls))?;
     let path = Profile { servers, token, ca }.save();
     let path = path.map_err(|error| CliError::failed(format!("cannot save the login: {error}")))?;
     Output::note(&format!(
@@ -72,6 +98,24 @@ pub(crate) fn run(arguments: LoginArgs, config: &Config) -> Result<Exit, CliErro
         quorate_text::shell::path(path)
     ));
     Ok(Exit::Done)
+}
+
+pub(super) fn over_tls(server: &str) -> Result<Url, CliError> {
+    let mut url = parse_server(server).map_err(CliError::usage)?;
+    // This cannot fail for a URL that `parse_server` accepts.
+    let _ = url.set_scheme("https");
+    Ok(url)
+}
+
+/// Creates an administrator's token, which can be revoked without replacing the secret.
+async fn create_token(secret: &ClusterSecret, urls: &[String]) -> Result<String, CliError> {
+    let name = format!("login-{:.40}-{:06x}", machine_name(), rand::random::<u32>() >> 8);
+    let client = Client::builder().servers(urls).tls_config(as_holder(secret)?).timeout(FOUNDING).build()?;
+    let token = Secret::new().map_err(CliError::failed)?;
+    let (hash, allow) = (Hash(token.hash()), vec![Grant::everything().to_string()]);
+    client.change_token(&TokenChange::Create { name: name.clone(), hash, allow, ttl_ms: None }).await?;
+    Output::note(&format!("created the administrator's token {name}; `quorate token revoke` ends it"));
+    Ok(token.to_token().to_string())
 }
 
 /// Asks a server for the certificate of its cluster's authority, and the user whether it is the
@@ -115,13 +159,15 @@ fn ask_token() -> io::Result<String> {
 
 /// Checks that the cluster accepts the token. Returns the URLs of the servers, as far as the user
 /// may see them.
-async fn check(client: &Client, url: &str) -> Result<Vec<String>, Error> {
-    let mut servers = vec![url.to_owned()];
+async fn check(client: &Client, urls: &[String]) -> Result<Vec<String>, Error> {
+    let mut servers = urls.to_vec();
     match client.cluster().await {
         Ok(status) => {
             let members = status.servers.iter().map(|member| &member.server);
             let serving = members.filter(|server| server.role != Some(Role::Witness));
-            servers.extend(serving.filter_map(|server| server.url.clone()).filter(|server| server != url));
+            servers.extend(
+                serving.filter_map(|server| server.url.clone()).filter(|server| !urls.contains(server)),
+            );
         }
         // The token is valid, but not for this request.
         Err(error) if error.code() == Some(code::FORBIDDEN) => {}

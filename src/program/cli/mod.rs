@@ -31,6 +31,7 @@ mod flag_texts;
 mod flags;
 mod founding;
 mod handover;
+mod health;
 mod hints;
 mod history;
 mod identity;
@@ -82,6 +83,7 @@ use clap_complete::Shell;
 use output::{CliError, Exit, Output};
 use quorate_machine::secrets;
 use quorate_ports::outlet;
+use quorate_tls::ClusterSecret;
 use server_args::ServerFlags;
 
 use crate::config::{self, Config};
@@ -117,7 +119,7 @@ Examples:
   quorate exchange catalog
   quorate jobs submit 'to: ada'
   quorate cluster status
-  quorate node init --host 10.0.0.1    # a real cluster, with one `quorate node` on each machine
+  quorate node --secret-file cluster.secret --peers db1,db2,db3    # a real cluster
 
 Settings: a flag overrides its environment variable, such as QUORATE_SERVERS for --servers. The
 variable overrides the --config file.
@@ -209,6 +211,8 @@ enum Command {
     Import(Box<import::ImportArgs>),
     /// Find problems in a cluster or in data directories, and show how to fix them
     Doctor(Box<doctor::DoctorArgs>),
+    /// Check that the server on this machine answers, for a container's health check
+    Health(Box<health::HealthArgs>),
     /// Continue after the loss of most servers, or of the administrator's token
     Recover(Box<recover::RecoverArgs>),
     /// Read and change counters and registers
@@ -328,12 +332,16 @@ fn dispatch(cli: Cli, services: Services) -> Result<Exit, CliError> {
             let config = flags.log.load(file, "server")?;
             let (redis_scripts, slow_request) = (flags.redis_scripts(&config)?, flags.slow_request(&config)?);
             let (threads, sentinel) = (flags.threads(&config)?, flags.sentinel_listen(&config)?);
+            let way_back = flags.way_back();
+            // The server needs the secret only if it was removed, and must rejoin.
+            let secret = way_back.secret_file.as_deref().and_then(|file| ClusterSecret::read(file).ok());
             let arguments = flags.resolve(&config)?;
             role_log(&arguments.log_level)?;
             crate::server::run_with(arguments, services, |mut builder| {
                 if let Some(address) = sentinel {
                     builder = builder.sentinel_listen(address);
                 }
+                builder = builder.secret(secret).way_back(way_back);
                 builder.redis_scripts(redis_scripts).slow_request(slow_request).threads(threads)
             })?;
             Ok(Exit::Done)
@@ -367,6 +375,7 @@ fn dispatch(cli: Cli, services: Services) -> Result<Exit, CliError> {
         Command::Doctor(arguments) => {
             doctor::run(*arguments, &Config::load(file, "cluster")?, &services.registry)
         }
+        Command::Health(arguments) => health::run(*arguments, &Config::load(file, "server")?),
         Command::Man { dir } => {
             let written =
                 std::fs::create_dir_all(&dir).and_then(|()| clap_mangen::generate_to(grammar(), &dir));

@@ -5,7 +5,11 @@ mod flags;
 mod init;
 mod join;
 mod parts;
+mod peers;
+mod restore;
+mod secret;
 
+use std::convert::Infallible;
 use std::fs::File;
 use std::io;
 use std::path::Path;
@@ -21,6 +25,7 @@ use tokio::sync::watch;
 
 use self::flags::RunFlags;
 use self::parts::Parts;
+pub(super) use self::peers::read_secret;
 use super::connect::runtime;
 use super::output::{CliError, Exit, Output};
 use crate::config::Config;
@@ -31,12 +36,16 @@ use crate::node::systemd::Systemd;
 
 const EXAMPLE: &str = "\
 Examples:
+  quorate node secret > cluster.secret   once, anywhere; copy the file to all machines
+  quorate node --secret-file cluster.secret --peers db1,db2,db3    on each machine, at every start
+
+Or with join tokens:
   quorate node init --host 10.0.0.1      once, on the first machine; prints the join command
   quorate node                           on the first machine, and at every later start
   quorate node --host 10.0.0.2 --join 10.0.0.1 --token-file join.token
 
 A node runs a server, and the fault detectors and the manager that repair the cluster. It stores its
-flags in DIR, so later starts need only --data. It never creates a cluster.
+flags in DIR, so later starts need only --data. It creates a cluster only if all --peers are empty.
 
 The settings of `quorate server` in the environment and in the --config file apply to the node's
 server, except its addresses.
@@ -63,6 +72,10 @@ impl NodeArgs {
 
 #[derive(Debug, Subcommand)]
 enum Action {
+    /// Print a new secret for --secret-file, or that of an existing cluster
+    Secret(secret::SecretFlags),
+    /// Print the certificate of the cluster's CA, which clients need
+    Ca(secret::CaFlags),
     /// Create a secured cluster on the first machine, and print the command with which others join
     Init(init::InitFlags),
     /// Create a join token, and print the command with which a machine joins
@@ -73,6 +86,8 @@ enum Action {
 
 pub(super) fn run(arguments: NodeArgs, file: Option<&Path>, registry: &Registry) -> Result<Exit, CliError> {
     match arguments.action {
+        Some(Action::Secret(flags)) => secret::print_secret(flags)?,
+        Some(Action::Ca(flags)) => secret::print_ca(flags, &Config::load(file, "server")?)?,
         Some(Action::Init(flags)) => init::run(flags, &Config::load(file, "server")?, registry)?,
         Some(Action::Token(flags)) => return super::join_token::run(flags, file),
         Some(Action::Dashboard(flags)) => super::dashboard::run(flags, file)?,
@@ -86,6 +101,7 @@ fn start(flags: RunFlags, file: Option<&Path>, registry: &Registry) -> Result<()
     let data = flags.machine.data(&config)?;
     // Before the switch, because only root may be able to read the file.
     let token = join::read_token(flags.token_file(&config)?.as_deref());
+    let secret = flags.peers.secret_file(&config)?.as_deref().map(read_secret);
     switch_to_owner(&data).map_err(CliError::failed)?;
     crate::server::keep_private();
     Resolver::system().load(&data);
@@ -94,11 +110,19 @@ fn start(flags: RunFlags, file: Option<&Path>, registry: &Registry) -> Result<()
     // A server that has joined needs a token only to rejoin, so the file may be long gone.
     let token = if has_joined { token.unwrap_or_default() } else { token? };
     let mut settings = flags.settings(&config, &data, has_joined)?;
-    let is_secured = crate::server::args::is_secured(&data).unwrap_or(token.is_some());
+    let secret = secret.or_else(|| settings.secret_file.as_deref().map(read_secret));
+    let is_secured = crate::server::args::is_secured(&data).unwrap_or(token.is_some() || secret.is_some());
     parts::check_exposed(&settings, is_secured, has_joined)?;
     let parts = |settings: &Settings| Parts::new(settings, &data, is_secured, &flags.log, file);
     super::role_log(&parts(&settings)?.server.log_level)?;
 
+    let secret = match secret {
+        Some(secret) if has_joined => {
+            peers::check_secret(secret, &data);
+            None
+        }
+        secret => secret.transpose()?,
+    };
     let token = match token {
         Some(token) if has_joined => join::check_same_cluster(token, &data, &settings.join)?,
         token => token,
@@ -118,9 +142,19 @@ fn start(flags: RunFlags, file: Option<&Path>, registry: &Registry) -> Result<()
             saved => saved.map_err(unusable(&data))?,
         }
         token.map(|token| store.save_token(&token.to_token())).transpose().map_err(unusable(&data))?;
+    } else if let Some(secret) = secret.clone().filter(|_| settings.founds) {
+        if flags.no_start {
+            return Err(CliError::usage(
+                "--no-start does not work with --peers, because the other nodes need this one running. Give the \
+                 service QUORATE_SECRET_FILE and QUORATE_PEERS instead",
+            ));
+        }
+        if !peers::assemble(&settings, parts(&settings)?.server, secret, registry)? {
+            return Ok(());
+        }
     } else {
-        let joining =
-            join::Joining { data: &data, token, registry, may_rename: !flags.machine.is_named(&config) };
+        let may_rename = !flags.machine.is_named(&config);
+        let joining = join::Joining { data: &data, token, secret, registry, may_rename };
         if !joining.join(&mut settings, |settings| Ok(parts(settings)?.server))? {
             return Ok(());
         }
@@ -211,15 +245,16 @@ fn supervise(
 
 async fn run_parts(node: quorate_agent::node::NodeArgs) -> Result<(), NodeError> {
     let (stage, stages) = watch::channel(Stage::Starting);
-    let notifying = async {
-        match Systemd::find() {
-            Some(systemd) => systemd.follow(stages).await,
-            None => std::future::pending().await,
-        }
-    };
     tokio::select! {
         ended = quorate_agent::node::run(node, stage) => ended,
-        never = notifying => match never {},
+        never = notify_systemd(stages) => match never {},
+    }
+}
+
+async fn notify_systemd(stages: watch::Receiver<Stage>) -> Infallible {
+    match Systemd::find() {
+        Some(systemd) => systemd.follow(stages).await,
+        None => std::future::pending().await,
     }
 }
 
@@ -229,8 +264,8 @@ fn explain(error: NodeError, data: &Path) -> CliError {
             Exit::DirectoryLost,
             format!(
                 "{} was deleted, replaced or unmounted. If its disk is missing, mount it and start the node \
-                 again. If the data is lost, run `quorate node token` on another node, and run the join \
-                 command that it prints here",
+                 again. If the data is lost, a node with --peers joins at its next start. For any other, run \
+                 `quorate node token` on another node, and run the join command that it prints here",
                 data.display()
             ),
         ),

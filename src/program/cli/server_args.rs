@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use quorate_server::{DISK_RESERVE, LOG_KEEP, MAX_THREADS, SLOW_REQUEST, ServerError, Timing};
+use quorate_server::{DISK_RESERVE, LOG_KEEP, MAX_THREADS, SLOW_REQUEST, ServerError, Timing, WayBack};
 
 use super::addresses::{self, Exposure};
 use super::allow::AllowFlags;
@@ -117,6 +117,12 @@ pub(crate) struct ServerFlags {
     /// Number of this launch, which the local fault detector assigns
     #[arg(long, value_name = "N", value_parser = config::whole(0..=u64::MAX), hide = true)]
     incarnation: Option<u64>,
+    /// The --peers of the node that launches this server
+    #[arg(long, value_delimiter = ',', hide = true)]
+    peers: Vec<String>,
+    /// The --secret-file of the node that launches this server
+    #[arg(long, hide = true)]
+    secret_file: Option<PathBuf>,
 }
 
 fn role(text: &str) -> Result<args::Role, String> {
@@ -143,6 +149,10 @@ fn duration_or_off(text: &str) -> Result<Duration, String> {
 }
 
 impl ServerFlags {
+    pub(crate) fn way_back(&self) -> WayBack {
+        WayBack { peers: self.peers.clone(), secret_file: self.secret_file.clone() }
+    }
+
     pub(crate) fn slow_request(&self, config: &Config) -> Result<Duration, ConfigError> {
         Ok(config.pick("slow-request", self.slow_request, duration_or_off)?.unwrap_or(SLOW_REQUEST))
     }

@@ -1,5 +1,8 @@
 //! The commands of a rolling upgrade: `quorate cluster safe-to-stop` and `upgrade`.
 
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
 use clap::Subcommand;
 use quorate_api::cluster::{ClusterStatus, MemberStatus};
 use quorate_api::status::Role;
@@ -9,9 +12,10 @@ use quorate_cluster::node::CAUGHT_UP;
 use serde::Serialize;
 
 use super::connect::{Connection, runtime};
-use super::output::{CliError, Exit, Printed};
+use super::output::{CliError, Exit, Output, Printed};
 use super::status::{table, trimmed};
 use super::terminal::{cell, whole};
+use crate::node::store::Store;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum UpgradeAction {
@@ -47,6 +51,11 @@ fn render(status: &ClusterVersion) -> String {
     format!("{}\nthe cluster version is {}\n{}", trimmed(&rows), status.version, whole(next))
 }
 
+/// Pause between two questions of `safe-to-stop --wait`.
+const PAUSE: Duration = Duration::from_millis(500);
+/// It ends after this time without a primary, which is far longer than an election.
+const LEADERLESS: Duration = Duration::from_secs(10);
+
 /// What `safe-to-stop --json` prints.
 #[derive(Serialize)]
 struct Verdict {
@@ -54,8 +63,37 @@ struct Verdict {
     reason: String,
 }
 
-pub(super) fn safe_to_stop(connection: &Connection, name: &str) -> Result<Exit, CliError> {
-    let judged = judge(&runtime()?.block_on(connection.builder().build()?.cluster())?.data, name);
+pub(super) fn safe_to_stop(
+    connection: &Connection,
+    name: Option<String>,
+    wait: Duration,
+    linger: Duration,
+) -> Result<Exit, CliError> {
+    let own = || Some(Store::of(connection.node.as_ref()?).settings().ok()??.name);
+    let name =
+        name.or_else(own).ok_or_else(|| CliError::usage("name the server, or run this on its node"))?;
+    let (runtime, client) = (runtime()?, connection.builder().build()?);
+    let (begun, mut led) = (Instant::now(), Instant::now());
+    let mut told = None;
+    let judged = loop {
+        let status = runtime.block_on(client.cluster());
+        if status.as_ref().is_ok_and(|status| status.primary.is_some()) {
+            led = Instant::now();
+        }
+        let judged = status.map(|status| judge(&status.data, &name));
+        if matches!(judged, Ok(Ok(_))) || begun.elapsed() >= wait || led.elapsed() >= LEADERLESS {
+            break judged?;
+        }
+        if let Ok(Err(reason)) = judged
+            && told.as_ref() != Some(&reason)
+        {
+            Output::note(&format!("waiting: {}", told.insert(reason)));
+        }
+        sleep(PAUSE);
+    };
+    if judged.is_ok() {
+        sleep(linger);
+    }
     let (safe, Ok(reason) | Err(reason)) = (judged.is_ok(), judged);
     let text = format!("{}: {}", if safe { "yes" } else { "no" }, whole(reason.clone()));
     connection.output().reply(&Printed::local(text, &Verdict { safe, reason }))?;

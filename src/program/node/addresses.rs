@@ -99,6 +99,36 @@ impl Host {
         ips.find_map(|ip| source_towards((ip, Ports::USUAL.peers).into())).map(Self::Ip)
     }
 
+    /// Returns the host of the entry in `peers` that stands for this machine and its peer port, if any.
+    pub(crate) fn among(peers: &[String], port: u16) -> Result<Option<Self>, String> {
+        let suffix = format!(":{port}");
+        let hosts =
+            Vec::from_iter(peers.iter().filter_map(|peer| peer.strip_suffix(&suffix)?.parse::<Self>().ok()));
+        // In a container, the own name may not resolve yet.
+        let machine = machine_name().to_ascii_lowercase();
+        let mut own = Vec::from_iter(hosts.iter().filter(|host| host.label() == machine.split('.').next()));
+        if own.len() != 1 {
+            hosts.iter().for_each(|host| Resolver::system().refresh(&host.to_string()));
+            let is_here =
+                |host: &&Self| resolve(&host.to_string()).is_ok_and(|ips| ips.into_iter().any(is_own));
+            own = hosts.iter().filter(is_here).collect();
+        }
+        match own[..] {
+            [one, other, ..] => {
+                Err(format!("both {one} and {other} are addresses of this machine: choose one with --host"))
+            }
+            _ => Ok(own.pop().cloned()),
+        }
+    }
+
+    /// The first part of a DNS name.
+    fn label(&self) -> Option<&str> {
+        match self {
+            Self::Name(name) => name.split('.').next(),
+            Self::Ip(_) => None,
+        }
+    }
+
     /// Returns the address on which a node with this host listens. For a name, that is every address
     /// of the machine, because the name may resolve differently here than on the others, or tomorrow.
     pub(crate) fn bind_address(&self) -> Result<IpAddr, String> {
@@ -143,13 +173,13 @@ fn not_own(host: impl fmt::Display) -> String {
     )
 }
 
-/// Parses `HOST` or `HOST:PORT` of `--join`, and returns `HOST:PORT`.
-pub(crate) fn peer(text: &str) -> Result<String, String> {
+/// Parses `HOST` or `HOST:PORT` of `--join` or `--peers`, and returns `HOST:PORT`.
+pub(crate) fn peer(text: &str, default_port: u16) -> Result<String, String> {
     let with_port = || {
         let (host, port) = text.rsplit_once(':')?;
         Some((host.parse::<Host>().ok()?, port.parse::<u16>().ok().filter(|port| *port != 0)?))
     };
-    match text.parse::<Host>().ok().map(|host| (host, Ports::USUAL.peers)).or_else(with_port) {
+    match text.parse::<Host>().ok().map(|host| (host, default_port)).or_else(with_port) {
         Some((host, port)) => Ok(format!("{host}:{port}")),
         None => Err(format!("`{text}` is not a HOST or HOST:PORT; expected for example 10.0.0.1")),
     }
@@ -243,6 +273,16 @@ impl Addresses {
         Ok(())
     }
 
+    /// Returns a name that none of the other `peers` takes, and that survives the loss of the disk.
+    pub(crate) fn name_among(&self, peers: &[String]) -> String {
+        let namesakes =
+            |label| peers.iter().filter(|peer| peer.split(['.', ':']).next() == Some(label)).count();
+        match self.host.label().filter(|label| namesakes(label) <= 1) {
+            Some(label) => valid_name(label),
+            None => self.distinct(&machine_name()),
+        }
+    }
+
     /// Returns `name` with a suffix that no node at another address has.
     pub(crate) fn distinct(&self, name: &str) -> String {
         let suffix = match self.ports.clients {
@@ -312,10 +352,10 @@ mod tests {
             ("fd00::1", "[fd00::1]:9001"),
             ("[::1]:9011", "[::1]:9011"),
         ] {
-            assert_eq!(peer(text).unwrap(), full);
+            assert_eq!(peer(text, 9001).unwrap(), full);
         }
         for bad in ["", "db1:", "db1:0", "db1:65536", "https://db1:8001"] {
-            assert!(peer(bad).is_err(), "{bad}");
+            assert!(peer(bad, 9001).is_err(), "{bad}");
         }
     }
 
@@ -337,6 +377,20 @@ mod tests {
         assert_eq!(at("fd00::2", 8011).distinct("vm"), "vm-fd00-2-8011");
         let long = at("10.0.0.2", 8001).distinct(&"x".repeat(64));
         assert!(long.len() == MAX_NAME && long.ends_with("x-10.0.0.2"), "{long}");
+    }
+
+    #[test]
+    fn a_machine_finds_itself_among_its_peers() {
+        let own = |peers: &[&str]| {
+            let peers = Vec::from_iter(peers.iter().map(ToString::to_string));
+            Host::among(&peers, 9001).map(|host| host.map(|host| host.to_string()))
+        };
+        assert_eq!(
+            own(&["203.0.113.1:9001", "127.0.0.1:9011", "127.0.0.2:9001"]),
+            Ok(Some("127.0.0.2".to_owned()))
+        );
+        assert_eq!(own(&["203.0.113.1:9001"]), Ok(None));
+        assert!(own(&["127.0.0.1:9001", "127.0.0.2:9001"]).is_err());
     }
 
     #[test]

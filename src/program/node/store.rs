@@ -4,6 +4,7 @@
 //! DIR/node/settings.json  what the node was given; later starts need no flags
 //! DIR/node/members.json   the last known addresses of the members and their detectors
 //! DIR/node/join.token     the token of `node init`, or the one with which a fenced server rejoins
+//! DIR/node/restore/       temporary files of `--restore-from`
 //! DIR/node/lock           locked while a node runs
 //! ```
 
@@ -35,6 +36,15 @@ pub(crate) struct Settings {
     pub(crate) witness: bool,
     /// Whether other machines may connect although the cluster is not secured.
     pub(crate) insecure: bool,
+    /// The file with the cluster's secret, as an absolute path.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) secret_file: Option<PathBuf>,
+    /// Whether `join` is the list of `--peers`, which found a cluster if they are all empty.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) founds: bool,
+    /// The destination from which they then restore it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) restore_from: Option<String>,
 }
 
 /// The directory `DIR/node`.
@@ -56,6 +66,10 @@ impl Store {
 
     pub(crate) fn members_file(&self) -> PathBuf {
         self.0.join("members.json")
+    }
+
+    pub(crate) fn restore_dir(&self) -> PathBuf {
+        self.0.join("restore")
     }
 
     pub(crate) fn token_file(&self) -> PathBuf {

@@ -1,7 +1,7 @@
 //! Creates the data directory of a new server. The identity is written last, so a crash leaves either
 //! a complete directory or one that the next start empties.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
@@ -21,19 +21,30 @@ use crate::store::Store;
 /// How a new cluster begins.
 #[derive(Debug, Clone)]
 pub struct Founding {
-    /// The first server, the only member.
+    /// The server whose directory is created.
     pub info: NodeInfo,
+    /// The other voters. Each must create its directory with the same members and commands.
+    pub others: BTreeMap<NodeId, NodeInfo>,
     /// The commands to apply first, such as those that secure the cluster.
     pub commands: Vec<Command>,
 }
 
 impl From<NodeInfo> for Founding {
     fn from(info: NodeInfo) -> Self {
-        Self { info, commands: Vec::new() }
+        Self { info, others: BTreeMap::new(), commands: Vec::new() }
     }
 }
 
-/// Creates the directory of a new server. With `founding`, this is the first server of a new
+impl Founding {
+    /// The first membership, if this server has the node id `id`.
+    pub(crate) fn membership(&self, id: NodeId) -> io::Result<openraft::Membership<NodeId, NodeInfo>> {
+        let mut voters = self.others.clone();
+        voters.insert(id, self.info.clone());
+        openraft::Membership::new(vec![voters.keys().copied().collect()], voters).map_err(io::Error::other)
+    }
+}
+
+/// Creates the directory of a new server. With `founding`, this is a first server of a new
 /// cluster. Without it, the server must join an existing one.
 ///
 /// # Errors
@@ -93,12 +104,6 @@ pub(crate) fn complete(fs: &dyn FileSystem, dir: &Path, identity: &Identity) -> 
     files::sync_dir(fs, dir).map_err(io_at(dir))
 }
 
-/// The membership of a cluster with one server.
-pub(crate) fn alone(id: NodeId, info: NodeInfo) -> io::Result<openraft::Membership<NodeId, NodeInfo>> {
-    openraft::Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, info)]))
-        .map_err(io::Error::other)
-}
-
 /// Creates the log of a new server. For a new cluster, it begins with the membership and the first
 /// commands, so that all replicas get both from the log or a snapshot.
 async fn write_first_entries(
@@ -108,8 +113,8 @@ async fn write_first_entries(
     founding: Option<Founding>,
 ) -> io::Result<()> {
     let (mut log, _) = medium.open_log(dir, &LogOptions::default(), &LogMark::default())?;
-    if let Some(Founding { info, commands }) = founding {
-        let membership = alone(identity.node_id, info)?;
+    if let Some(founding) = founding {
+        let (membership, commands) = (founding.membership(identity.node_id)?, founding.commands);
         // The same entry as openraft's `initialize` writes: index 0 of term 0, committed by the
         // first leader.
         let mut entries = vec![Entry { log_id: log_id(0, 0), payload: Payload::Membership(membership) }];

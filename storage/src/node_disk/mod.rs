@@ -25,7 +25,7 @@ mod opening;
 
 pub use self::contents::{check_new, check_new_on, inhabited, inhabited_on};
 pub use self::creation::{Founding, create, create_on};
-pub(crate) use self::creation::{alone, begin, complete};
+pub(crate) use self::creation::{begin, complete};
 pub use self::error::DiskError;
 pub(crate) use self::error::io_at;
 pub use self::opening::{NodeDisk, open, open_on};

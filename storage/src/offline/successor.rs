@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 
 use openraft::storage::RaftLogStorage as _;
 use quorate_machine::delta::encode_entry;
-use quorate_machine::{ApplyError, Machine, Registry, Succession};
+use quorate_machine::{ApplyError, Machine, Reader, Registry, Succession};
 use quorate_service::Millis;
-use quorate_service::tables::Rows as _;
+use quorate_service::tables::{Damage, Rows as _};
 
 use crate::fs::Os;
 use crate::identity::Identity;
@@ -40,7 +40,7 @@ pub(super) fn fill(store: &dyn Store, snapshot: &Path) -> io::Result<FlushMeta> 
 
 /// A directory that has the tables of a new cluster, but no identity yet.
 pub struct Successor {
-    /// The node id that the server must have.
+    /// The node id of the first server. Those of other first voters follow it.
     pub node_id: NodeId,
     /// Whether the old cluster was secured. The new one then needs an authority, too.
     pub was_secured: bool,
@@ -50,7 +50,8 @@ pub struct Successor {
 }
 
 impl Successor {
-    /// Loads `snapshot` into the empty directory `dir`. `now` is the wall clock.
+    /// Loads `snapshot` into the empty directory `dir`. `now` is the wall clock. `before` sees the last
+    /// state of the old cluster.
     ///
     /// # Errors
     /// If the directory is not empty, the snapshot is damaged, or this program cannot run it.
@@ -60,12 +61,14 @@ impl Successor {
         snapshot: &Path,
         succession: Succession,
         now: Millis,
+        before: impl FnOnce(&Reader<'_>) -> Result<(), Damage>,
     ) -> Result<Self, DiskError> {
         snapshot::read_meta(snapshot).map_err(io_at(snapshot))?;
         let store = node_disk::begin(&Medium::default(), dir)?;
         let meta = fill(&*store, snapshot).map_err(io_at(snapshot))?;
         let mut rows = OverlaidRows::new(store, meta.hash);
         let mut machine = Machine::new(registry, &rows, meta.revision, meta.time).map_err(cannot_run)?;
+        before(&machine.reader(&rows)).map_err(cannot_run)?;
         let node_id = machine.succeed(&mut rows, succession, now).map_err(cannot_run)?;
         let was_secured = machine.reader(&rows).permissions() != 0;
         Ok(Self { node_id, was_secured, dir: dir.to_owned(), machine, rows })
@@ -77,8 +80,8 @@ impl Successor {
     /// # Errors
     /// I/O errors. The directory then counts as empty.
     pub async fn complete(self, identity: &Identity, founding: Founding) -> Result<(), DiskError> {
-        let Self { node_id, dir, mut machine, mut rows, .. } = self;
-        assert_eq!(identity.node_id, node_id);
+        let (Self { node_id: first_id, dir, mut machine, mut rows, .. }, node_id) = (self, identity.node_id);
+        assert_eq!(founding.others.keys().fold(node_id, |least, id| least.min(*id)), first_id);
         machine.apply(&mut rows, &encode_entry(0, &founding.commands)).map_err(cannot_run)?;
         let (revision, time, first) = (machine.revision(), machine.time(), log_id(TERM, 1));
         let writing = async {
@@ -86,7 +89,7 @@ impl Successor {
             log.save_vote(&Vote::new(TERM, node_id)).await?;
             log.purge(first).await?;
             let mark = log.sync().await?;
-            let membership = StoredMembership::new(Some(first), node_disk::alone(node_id, founding.info)?);
+            let membership = StoredMembership::new(Some(first), founding.membership(node_id)?);
             Ok((mark, membership))
         };
         let (mark, membership) = writing.await.map_err(io_at(&dir))?;

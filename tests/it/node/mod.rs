@@ -4,6 +4,7 @@ mod admin;
 mod diagnosis;
 mod failover;
 mod migration;
+mod peers;
 mod repair;
 mod start;
 

@@ -139,6 +139,8 @@ struct State {
     /// The last node whose disk was replaced with an older copy.
     reverted: Option<NodeId>,
     observers: Vec<Observer>,
+    /// A list of peers that differs from the cluster's.
+    peers: Option<Vec<String>>,
 }
 
 impl Machine {
@@ -172,6 +174,16 @@ impl Machine {
 
     pub(crate) fn peer(&self) -> String {
         format!("{}:{PEER_PORT}", self.name())
+    }
+
+    /// The peers with which its server starts.
+    pub(crate) fn peers(&self, cluster: &Cluster) -> Vec<String> {
+        lock(&self.state).peers.clone().unwrap_or_else(|| cluster.peers())
+    }
+
+    /// Gives its server another list of peers from the next start; `None` restores the right one.
+    pub(crate) fn set_peers(&self, peers: Option<Vec<String>>) {
+        lock(&self.state).peers = peers;
     }
 
     /// Starts the process of the server.

@@ -39,6 +39,8 @@ pub(crate) struct Config {
     pub(crate) jobs: bool,
     /// A light load and no faults, to measure the simulator's speed.
     pub(crate) quiet: bool,
+    /// Whether empty servers found the cluster together, as with `--peers`.
+    pub(crate) founds: bool,
 }
 
 impl Config {
@@ -69,6 +71,7 @@ impl Config {
             redis: seed % 5 == 3,
             jobs: seed.is_multiple_of(4),
             quiet: false,
+            founds: false,
         }
     }
 
@@ -90,6 +93,7 @@ impl Config {
             redis: false,
             jobs: false,
             quiet: true,
+            founds: false,
         }
     }
 }

@@ -11,6 +11,7 @@ mod clients;
 mod cluster;
 mod config;
 mod faults;
+mod founding;
 mod history;
 mod http;
 mod journal;

@@ -106,8 +106,14 @@ async fn run(cluster: &Cluster, machine: &'static Machine, launch: Launch, termi
 }
 
 async fn start(cluster: &Cluster, machine: &Machine, launch: Launch) -> Result<Handle, ServerError> {
-    let bound = bind(cluster, machine, configure(cluster, machine, launch))?;
-    if machine.host == cluster.machines[0].host && !FOUNDED.get() {
+    let builder = configure(cluster, machine, launch);
+    let mut bound = bind(cluster, machine, builder.clone())?;
+    if cluster.config.founds {
+        if bound.is_new()? {
+            bound.assemble(None).await?;
+            bound = bind(cluster, machine, builder)?;
+        }
+    } else if machine.host == cluster.machines[0].host && !FOUNDED.get() {
         bound.init_cluster().await?;
         FOUNDED.set(true);
     }
@@ -120,7 +126,7 @@ fn configure(cluster: &Cluster, machine: &Machine, launch: Launch) -> Builder {
         .service(Journal)
         .listen(format!("{}:{HTTP_PORT}", machine.name()))
         .peer_listen(machine.peer())
-        .join(cluster.peers())
+        .join(machine.peers(cluster))
         .rejoin(true)
         .witness(machine.witness)
         .timing(cluster.config.timing)

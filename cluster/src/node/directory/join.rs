@@ -2,7 +2,7 @@
 //! directory.
 //!
 //! A secured cluster wants a token, or a certificate: a replica that replaces an earlier one of the
-//! same server still has the keys in `DIR/secrets`. With a token, the server first checks that the
+//! same server still has the keys in `DIR/secrets`, and the holder of the cluster's secret signs its own. With a token, the server first checks that the
 //! authority is the one that the token names.
 
 use std::collections::BTreeMap;
@@ -109,10 +109,10 @@ pub(crate) struct Admission {
 }
 
 /// How a server proves that it may join.
-enum Proof {
+pub(crate) enum Proof {
     /// It does not: the cluster is not secured.
     Nothing,
-    /// The server was a member before, and still has its keys.
+    /// The server was a member before, and still has its keys. Or it has the secret.
     Keys(Keyring),
     Token(JoinToken, Box<Joining>),
 }
@@ -120,9 +120,10 @@ enum Proof {
 impl Proof {
     /// Returns the proofs to try. A server with keys and a token tries both: either may be of an earlier
     /// authority, and the keys are refused if their replica was removed.
-    async fn all(options: &NodeOptions) -> Result<Vec<Self>, KeyError> {
+    pub(crate) async fn all(options: &NodeOptions) -> Result<Vec<Self>, KeyError> {
         let NodeOptions { dir, info, clock, medium, token, .. } = options;
         let mut proofs = Vec::from_iter(keys::open(dir, info, clock, medium).await?.map(Self::Keys));
+        proofs.extend(keys::of_secret(options)?.map(Self::Keys));
         if let Some(token) = token {
             proofs.push(Self::Token(token.clone(), Box::new(Joining::new()?)));
         }
@@ -156,7 +157,7 @@ impl Proof {
         match (self, reply) {
             (Self::Nothing, Reply::Join(reply)) => Ok(Admission { reply, secrets: None }),
             (Self::Keys(keyring), Reply::Join(reply)) => {
-                let secrets = keyring.under(reply.node_id).map(Some).map_err(failed)?;
+                let secrets = keyring.under(hex(&reply.cluster), reply.node_id).map(Some).map_err(failed)?;
                 Ok(Admission { reply, secrets })
             }
             (Self::Token(_, joining), Reply::JoinedWithToken(reply, issued)) => {
@@ -195,27 +196,10 @@ pub(crate) async fn admission(options: &NodeOptions) -> Result<Admission, JoinEr
     let patience = REFUSED_PATIENCE + options.timing.recent();
     loop {
         for &peer in &peers {
-            let (mut causes, mut is_refused) = (Vec::new(), false);
-            // One name may stand for all servers, those that are joining included.
-            for address in options.dial.resolve(peer).await.iter().filter(|at| **at != options.info.peer) {
-                let mut failures = Vec::new();
-                for proof in &proofs {
-                    match ask(options, &proof.dial(options)?, proof, address).await {
-                        Ok(admission) => return Ok(admission),
-                        Err(CallError::Peer(e)) if e.code == Code::Refused => {
-                            is_refused = true;
-                            failures.push(e.detail);
-                        }
-                        Err(e) => failures.push(e.to_string()),
-                    }
-                }
-                failures.dedup();
-                causes.push(failures.join(". An attempt with the token failed, too: "));
-            }
-            // A name server may rotate the addresses.
-            causes.sort();
-            causes.dedup();
-            let cause = causes.join("; ");
+            let Failure { cause, is_refused } = match attempt(options, &proofs, peer).await? {
+                Ok(admission) => return Ok(admission),
+                Err(failure) => failure,
+            };
             if is_refused && begun.elapsed() >= patience {
                 return Err(JoinError::Refused { name, cause });
             }
@@ -225,6 +209,44 @@ pub(crate) async fn admission(options: &NodeOptions) -> Result<Admission, JoinEr
         }
         tokio::time::sleep(PAUSE).await;
     }
+}
+
+/// Why a peer has not admitted this server.
+pub(crate) struct Failure {
+    pub(crate) cause: String,
+    is_refused: bool,
+}
+
+/// The answer of one peer.
+type Attempt = Result<Admission, Failure>;
+
+/// Asks `peer` once with each proof.
+pub(crate) async fn attempt(
+    options: &NodeOptions,
+    proofs: &[Proof],
+    peer: &str,
+) -> Result<Attempt, KeyError> {
+    let (mut causes, mut is_refused) = (Vec::new(), false);
+    // One name may stand for all servers, those that are joining included.
+    for address in options.dial.resolve(peer).await.iter().filter(|at| **at != options.info.peer) {
+        let mut failures = Vec::new();
+        for proof in proofs {
+            match ask(options, &proof.dial(options)?, proof, address).await {
+                Ok(admission) => return Ok(Ok(admission)),
+                Err(CallError::Peer(e)) if e.code == Code::Refused => {
+                    is_refused = true;
+                    failures.push(e.detail);
+                }
+                Err(e) => failures.push(e.to_string()),
+            }
+        }
+        failures.dedup();
+        causes.push(failures.join(". An attempt with the token or the secret failed, too: "));
+    }
+    // A name server may rotate the addresses.
+    causes.sort();
+    causes.dedup();
+    Ok(Err(Failure { cause: causes.join("; "), is_refused }))
 }
 
 async fn ask(

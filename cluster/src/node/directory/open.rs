@@ -11,6 +11,7 @@ use quorate_tls::KeyError;
 
 use super::join::{self, JoinError};
 use crate::error::NodeError;
+use crate::node::assembly::Papers;
 use crate::node::options::NodeOptions;
 use crate::sometimes;
 
@@ -62,6 +63,13 @@ pub enum StartError {
 /// Opens the data directory. With an empty directory, the server joins the cluster first. With
 /// `rejoin`, a replica that lost acknowledged entries also joins again, as a new one.
 pub(crate) async fn open(options: &mut NodeOptions) -> Result<NodeDisk, StartError> {
+    let disk = open_or_join(options).await?;
+    let ended = Papers::of(&*options.medium.fs, &options.dir).end_ticket();
+    ended.map_err(|error| DiskError::Io { path: options.dir.join(fence::NODE), error })?;
+    Ok(disk)
+}
+
+async fn open_or_join(options: &mut NodeOptions) -> Result<NodeDisk, StartError> {
     let io = |path: &Path| {
         let path = path.join(fence::FILE);
         move |error| DiskError::Io { path, error }

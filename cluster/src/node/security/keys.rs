@@ -16,6 +16,7 @@ use quorate_tls::{KeyError, Keyring, Role, Subject};
 
 use crate::clock::Clock;
 use crate::key_files::KeysOn;
+use crate::node::options::NodeOptions;
 use crate::node::shared::core::Core;
 
 /// Interval at which a server checks whether its certificate is due for renewal. It is short,
@@ -95,7 +96,7 @@ pub(crate) fn check(keyring: &Keyring, identity: &Identity) -> Result<(), KeyErr
 }
 
 /// Renews the certificate if it is due. Returns false if that fails.
-async fn renew(keyring: &Keyring, info: &NodeInfo, blocking: Blocking) -> bool {
+pub(crate) async fn renew(keyring: &Keyring, info: &NodeInfo, blocking: Blocking) -> bool {
     let (keys, hosts) = (keyring.clone(), hosts_of(info));
     let renewed = blocking.run(move || keys.renew(&hosts)).await;
     let renewed = renewed.map_err(|error| KeyError::Invalid(error.to_string())).flatten();
@@ -122,6 +123,16 @@ pub(crate) async fn watch(keyring: Keyring, core: Arc<Core>, blocking: Blocking)
 pub fn subject_of(cluster: String, node_id: u64, info: &NodeInfo) -> Subject {
     let role = if info.witness { Role::Witness } else { Role::Server };
     Subject { cluster, role, node_id, name: info.name.clone(), hosts: hosts_of(info) }
+}
+
+/// Returns the keys of a server that has only the secret, if it has that.
+pub(crate) fn of_secret(options: &NodeOptions) -> Result<Option<Keyring>, KeyError> {
+    let Subject { role, name, hosts, .. } = subject_of(String::new(), 0, &options.info);
+    options
+        .secret
+        .as_ref()
+        .map(|secret| secret.keyring(role, &name, hosts, time_of(&options.clock)))
+        .transpose()
 }
 
 /// Returns the hosts at which a server is reached: those of its URL and of its peer address.

@@ -57,13 +57,14 @@ async fn start_with(Setup { disk_reserve, secured }: Setup) -> Node {
         true => secure_on(&medium.fs, &path, &identity, &info, &SystemClock).unwrap(),
         false => Vec::new(),
     };
-    let founding = Founding { info: info.clone(), commands };
+    let founding = Founding { commands, ..info.clone().into() };
     node_disk::create_on(&medium, &path, &identity, Some(founding)).await.unwrap();
     let options = NodeOptions {
         dir: path,
         info,
         join: Vec::new(),
         token: None,
+        secret: None,
         rejoin: false,
         registry: Registry::new(),
         peer_listener: Box::new(peer_listener),

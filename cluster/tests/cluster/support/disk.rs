@@ -137,7 +137,7 @@ impl Disk {
         let file = copy.path().join(quorate_tls::FILE);
         quorate_tls::write_private(&file, &secrets).unwrap();
         let open = || Keyring::open(copy.path()).unwrap().unwrap();
-        open().under(node_id).unwrap().store(copy.path()).unwrap();
+        open().under(open().subject().cluster, node_id).unwrap().store(copy.path()).unwrap();
         Some(open())
     }
 }

@@ -32,7 +32,7 @@ use quorate_storage::identity::Identity;
 use quorate_storage::log::LogOptions;
 use quorate_storage::node_disk::{self, DiskError, Founding};
 use quorate_storage::raft_types::NodeInfo;
-use quorate_tls::{JoinToken, Secret};
+use quorate_tls::{ClusterSecret, JoinToken, Secret};
 use tokio::time::Instant;
 use tracing_subscriber::EnvFilter;
 
@@ -103,6 +103,7 @@ struct Server {
     clock: Arc<ManualClock>,
     join: Vec<String>,
     token: Option<JoinToken>,
+    secret: Option<ClusterSecret>,
 }
 
 /// A cluster of servers S1, S2, …; a server whose name begins with W is a witness.
@@ -159,7 +160,7 @@ impl Cluster {
             true => secure_on(&medium.fs, &dir, &identity, &first, cluster.clock(name)).unwrap(),
             false => Vec::new(),
         };
-        let founding = Founding { info: first, commands };
+        let founding = Founding { commands, ..first.into() };
         node_disk::create_on(&medium, &dir, &identity, Some(founding)).await.unwrap();
         cluster.start(name).await;
         cluster
@@ -211,7 +212,8 @@ impl Cluster {
         let disk = if self.options.real_disks { Disk::real() } else { Disk::simulated() };
         let join = self.servers.keys().map(|name| self.address(name)).collect();
         let clock = Arc::new(self.true_time.fork());
-        self.servers.insert(name.to_owned(), Server { disk, address, clock, join, token: None });
+        self.servers
+            .insert(name.to_owned(), Server { disk, address, clock, join, token: None, secret: None });
     }
 
     /// Creates a token with which one server can join; `None` if the cluster is not secured.
@@ -240,6 +242,12 @@ impl Cluster {
         let node = self.node(name);
         let route = Route { cluster: parse_cluster_id(node.cluster_id()).unwrap(), from, to: node.node_id() };
         Lane::new(self.dial_as(name, from), self.address(name), route)
+    }
+
+    /// Lets a server join with the secret, and without a token.
+    pub(crate) fn give_secret(&mut self, name: &str, secret: ClusterSecret) {
+        let server = self.servers.get_mut(name).unwrap();
+        (server.token, server.secret) = (None, Some(secret));
     }
 
     /// Sets the token with which a server joins.
@@ -379,6 +387,7 @@ impl Cluster {
             info: self.info(name),
             join: server.join.clone(),
             token: server.token.clone(),
+            secret: server.secret.clone(),
             rejoin: false,
             registry: Registry::new().with(Tally),
             peer_listener: Box::new(self.net.listen(name, &server.address)),

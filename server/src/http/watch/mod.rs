@@ -399,7 +399,7 @@ impl Watch {
         let changed = self.app.node.state().permissions();
         let is_current = match &self.user {
             User::Unlimited => match &self.caller {
-                Caller::Member(member) => self.app.node.may_be_member(member.node_id),
+                Caller::Member(member) => self.app.node.trusts(member),
                 _ => changed == 0,
             },
             User::Holder { checked, .. } => *checked == changed,

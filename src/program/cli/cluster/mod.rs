@@ -164,8 +164,15 @@ enum ClusterAction {
     /// Check that the cluster keeps working if a server stops now. Exit code 0: yes; 1: no
     #[command(after_help = "Example:\n  quorate cluster safe-to-stop S2 && systemctl restart quorate")]
     SafeToStop {
-        /// Name of the server
-        name: String,
+        /// Name of the server [default: that of the node on this machine]
+        name: Option<String>,
+        /// Ask again until the answer is yes, for at most this time. It gives up after 10 s without a
+        /// primary, because there is no majority to protect then
+        #[arg(long, value_name = "TIME", value_parser = config::duration)]
+        wait: Option<Duration>,
+        /// After a yes, wait this long before exiting, so that load balancers can withdraw the server
+        #[arg(long, value_name = "TIME", value_parser = config::duration)]
+        linger: Option<Duration>,
     },
     /// Change a setting of the whole cluster
     #[command(after_help = "\
@@ -277,8 +284,14 @@ pub(crate) fn run(
         ClusterAction::Ca(CaAction::Show { data }) => authority::show(data, &server()?)?,
         ClusterAction::Init(flags) => founding::init(flags, &server()?, registry)?,
         ClusterAction::Restore(flags) => founding::restore(flags, &server()?, registry)?,
-        ClusterAction::SafeToStop { name } => {
-            return upgrade::safe_to_stop(&arguments.connect.resolve(&config()?)?, &name);
+        ClusterAction::SafeToStop { name, wait, linger } => {
+            let connection = arguments.connect.resolve(&config()?)?;
+            return upgrade::safe_to_stop(
+                &connection,
+                name,
+                wait.unwrap_or_default(),
+                linger.unwrap_or_default(),
+            );
         }
         ClusterAction::Status { watch: true } => {
             live::run(&arguments.connect.resolve(&config()?)?, watch::run)?

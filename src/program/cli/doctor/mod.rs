@@ -31,7 +31,7 @@ Exit codes: 0 no findings; 1 findings, or the check itself failed.";
 pub(crate) struct DoctorArgs {
     /// Check the data directories of stopped servers, on copies in TMPDIR [default: check the running
     /// cluster]
-    #[arg(long, value_name = "DIR", num_args = 1.., conflicts_with_all = ["servers", "data"])]
+    #[arg(long, value_name = "DIR", num_args = 1.., conflicts_with_all = ["servers", "data", "secret_file"])]
     offline: Vec<PathBuf>,
     #[command(flatten)]
     connect: AdminFlags,

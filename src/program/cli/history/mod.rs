@@ -93,7 +93,7 @@ impl History {
     }
 
     /// The revision at a moment that can be restored.
-    async fn revision_at(&self, moment: Moment) -> Result<u64, CliError> {
+    pub(super) async fn revision_at(&self, moment: Moment) -> Result<u64, CliError> {
         let wanted = match moment {
             Moment::End => {
                 let ends = self.parts.iter().map(|part| part.last);

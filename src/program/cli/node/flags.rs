@@ -1,6 +1,6 @@
 //! The flags of `quorate node`, and how they combine with what the node has stored.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -9,6 +9,7 @@ use quorate_storage::identity::{Identity, valid_name};
 use quorate_text::shell;
 use quorate_tls::{Keyring, Role};
 
+use super::peers::PeerFlags;
 use crate::cli::log_flags::LogFlags;
 use crate::cli::output::CliError;
 use crate::config::{self, Config, ConfigError};
@@ -21,7 +22,7 @@ const PORTS: &str = "Ports";
 #[derive(Debug, Args)]
 pub(super) struct MachineFlags {
     /// IP address or DNS name at which other machines reach this one. Required for `init` [default:
-    /// the stored one, or this machine's address on the route to --join]
+    /// its entry in --peers, the stored one, or its address on the route to the other nodes]
     #[arg(long)]
     host: Option<Host>,
     /// Directory for the node's data [default: /var/lib/quorate for root, or if it exists; otherwise
@@ -29,7 +30,7 @@ pub(super) struct MachineFlags {
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
     /// Name of the node: 1 to 64 letters, digits, '-', '_' or '.' [default: the machine's name, with
-    /// its address if others may have that name]
+    /// its address if others may have that name; with --peers, the first part of a DNS name in --host]
     #[arg(long)]
     name: Option<String>,
     /// Address to listen on [default: --host if it is an IP address, otherwise all addresses]
@@ -85,23 +86,52 @@ impl MachineFlags {
         self.name(config).is_ok_and(|name| name.is_some())
     }
 
-    /// Returns the addresses. Flags replace the `stored` ones. Without a host in either, the route to
-    /// `join` decides.
+    fn host(&self, config: &Config) -> Result<Option<Host>, ConfigError> {
+        config.pick("host", self.host.clone(), str::parse)
+    }
+
+    /// Returns the addresses. Flags replace the `stored` ones. Without --host, `others` help to find it.
     pub(super) fn addresses(
         &self,
+        config: &Config,
         stored: Option<&Addresses>,
-        join: &[String],
+        others: Hosts<'_>,
     ) -> Result<Addresses, CliError> {
-        let host = self.host.clone().or_else(|| Some(stored?.host.clone())).or_else(|| Host::towards(join));
-        let host = host.ok_or_else(|| {
-            CliError::usage(
+        let (ports, mut given) = (self.ports(stored)?, self.host(config)?);
+        let (Hosts::Route(route) | Hosts::Peers(route)) = others;
+        if let (Hosts::Peers(peers), None) = (others, &given) {
+            // A member starts without DNS.
+            let listed = stored.filter(|stored| peers.contains(&stored.public(ports.peers)));
+            given = match listed {
+                Some(stored) => Some(stored.host.clone()),
+                None => Host::among(peers, ports.peers)
+                    .map_err(|cause| CliError::usage(format!("--peers: {cause}")))?,
+            };
+        }
+        let found =
+            if given.is_some() { Some(false) } else { stored.map_or(Some(true), |stored| stored.found) };
+        let host = given.or_else(|| Some(stored?.host.clone())).or_else(|| Host::towards(route));
+        let host = host.ok_or_else(|| match others {
+            // A service manager tries again, when DNS may work.
+            Hosts::Peers(_) => {
+                CliError::failed("no name in --peers has an address. Check DNS, or set --host")
+            }
+            Hosts::Route(_) => CliError::usage(
                 "--host is missing: give the IP address or DNS name at which others reach this machine",
-            )
+            ),
         })?;
         let bind = match self.bind.or(stored.filter(|stored| stored.host == host).map(|stored| stored.bind)) {
             Some(bind) => bind,
-            None => host.bind_address().map_err(CliError::failed)?,
+            None => match (host.bind_address(), others) {
+                // The record of a new container comes later than its start.
+                (Err(_), Hosts::Peers(_)) => Ipv4Addr::UNSPECIFIED.into(),
+                (bind, _) => bind.map_err(CliError::failed)?,
+            },
         };
+        Ok(Addresses { host, bind, ports, found })
+    }
+
+    fn ports(&self, stored: Option<&Addresses>) -> Result<Ports, CliError> {
         let before = stored.map_or(Ports::USUAL, |stored| stored.ports);
         let base = self.port.map_or(before, Ports::above);
         let ports = Ports {
@@ -118,12 +148,17 @@ impl MachineFlags {
             let text = format!("the port {twice} is used twice: all ports of a node must differ");
             return Err(CliError::usage(text));
         }
-        let found = match self.host {
-            Some(_) => Some(false),
-            None => stored.map_or(Some(true), |stored| stored.found),
-        };
-        Ok(Addresses { host, bind, ports, found })
+        Ok(ports)
     }
+}
+
+/// The peer addresses of other nodes.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Hosts<'a> {
+    /// Only the route to them matters.
+    Route(&'a [String]),
+    /// Those of `--peers`, which usually list this machine too.
+    Peers(&'a [String]),
 }
 
 /// The flags of `quorate node` without a command.
@@ -131,6 +166,8 @@ impl MachineFlags {
 pub(super) struct RunFlags {
     #[command(flatten)]
     pub(super) machine: MachineFlags,
+    #[command(flatten)]
+    pub(super) peers: PeerFlags,
     /// Hosts of other nodes, with their peer port if it is not 9001. A node with an empty DIR joins
     /// their cluster
     #[arg(long, value_name = "HOST[:PORT],…", value_delimiter = ',')]
@@ -164,17 +201,25 @@ impl RunFlags {
         has_joined: bool,
     ) -> Result<Settings, CliError> {
         let join = config.pick_list("join", self.join.clone())?;
-        let join = join.iter().map(|peer| addresses::peer(peer)).collect::<Result<Vec<_>, _>>();
+        let join =
+            join.iter().map(|peer| addresses::peer(peer, Ports::USUAL.peers)).collect::<Result<Vec<_>, _>>();
         let mut join = join.map_err(|cause| CliError::usage(format!("--join: {cause}")))?;
         // The flags of a join that has failed do not affect the next attempt.
-        let stored = if has_joined || join.is_empty() { self.stored(data)? } else { None };
-        if join.is_empty() {
+        let peers = self.peers.list(config, !join.is_empty())?;
+        let is_listed = !join.is_empty() || !peers.is_empty();
+        let stored =
+            if has_joined || !is_listed { self.stored(config, data, !peers.is_empty())? } else { None };
+        let founds = !peers.is_empty() || !is_listed && stored.as_ref().is_some_and(|stored| stored.founds);
+        if !peers.is_empty() {
+            let ports = self.machine.ports(stored.as_ref().map(|stored| &stored.addresses))?;
+            join = super::peers::parse(&peers, ports.peers)?;
+        } else if join.is_empty() {
             join = stored.iter().flat_map(|stored| stored.join.clone()).collect();
         }
         // The server names any damage of these files when it starts.
         let certified = Keyring::open(data).ok().flatten().map(|keyring| keyring.subject());
         let identity = Identity::read(data).ok().flatten();
-        if !has_joined {
+        if !has_joined && !founds {
             // After a crash in the middle of a rejoin, only the members' addresses are left.
             join.extend(Store::of(data).members().into_iter().map(|member| member.peer));
             if join.is_empty() {
@@ -206,23 +251,36 @@ impl RunFlags {
         let stored = stored.as_ref();
         // An existing server has an address already, which the route may not give.
         let route = if has_joined { &[][..] } else { &join };
+        let others = if founds { Hosts::Peers(&join) } else { Hosts::Route(route) };
+        let addresses = self.machine.addresses(config, stored.map(|stored| &stored.addresses), others)?;
+        let secret_file = self.peers.secret_file(config)?.or_else(|| stored?.secret_file.clone());
+        if founds && secret_file.is_none() {
+            return Err(CliError::usage(
+                "--peers needs --secret-file. `quorate node secret` prints a secret",
+            ));
+        }
         Ok(Settings {
-            name: name.unwrap_or_else(machine_name),
-            addresses: self.machine.addresses(stored.map(|stored| &stored.addresses), route)?,
+            name: name.unwrap_or_else(|| if founds { addresses.name_among(&join) } else { machine_name() }),
+            addresses,
+            secret_file,
+            founds,
+            restore_from: self.peers.restore_from(config, founds)?.or_else(|| stored?.restore_from.clone()),
             witness: is_witness.unwrap_or(wants_witness || stored.is_some_and(|stored| stored.witness)),
             insecure: insecure.unwrap_or(stored.is_some_and(|stored| stored.insecure)),
             join,
         })
     }
 
-    /// Reads the stored settings. `--host` replaces a file that is damaged.
-    fn stored(&self, data: &Path) -> Result<Option<Settings>, CliError> {
+    /// Reads the stored settings. `--host` or `--peers` replaces a file that is damaged.
+    fn stored(&self, config: &Config, data: &Path, has_peers: bool) -> Result<Option<Settings>, CliError> {
         let store = Store::of(data);
         match store.settings() {
-            Err(error) if self.machine.host.is_none() => Err(CliError::usage(format!(
-                "cannot read {}: {error}. To write it again, start the node with --host and its other flags",
-                store.settings_file().display()
-            ))),
+            Err(error) if !has_peers && self.machine.host(config)?.is_none() => {
+                Err(CliError::usage(format!(
+                    "cannot read {}: {error}. To write it again, start the node with --host and its other flags",
+                    store.settings_file().display()
+                )))
+            }
             stored => Ok(stored.unwrap_or_default()),
         }
     }
@@ -237,9 +295,9 @@ fn is_witness_role(role: &str) -> Result<bool, String> {
 
 fn no_node(data: &Path) -> CliError {
     CliError::usage(format!(
-        "there is no node in {}, and --join is missing. To join a cluster, run `quorate node token` on one of \
-         its nodes, and run the command that it prints here. To create a new cluster, run `quorate node init \
-         --host HOST --data {}`. If the node has another directory, name it with --data",
+        "there is no node in {}, and --join is missing. To create or join a cluster, add --secret-file and --peers. \
+         Or run `quorate node token` on one of its nodes, and run the command that it prints here; `quorate node init \
+         --host HOST --data {}` creates a cluster for that. If the node has another directory, name it with --data",
         data.display(),
         shell::path(data)
     ))

@@ -6,7 +6,7 @@ use clap::Args;
 use quorate_machine::Registry;
 use quorate_storage::node_disk::{self, DiskError};
 
-use super::flags::MachineFlags;
+use super::flags::{Hosts, MachineFlags};
 use super::{how_to_start, lock, program, unusable};
 use crate::cli::founding::found_with_token;
 use crate::cli::join_token::join_command;
@@ -38,7 +38,7 @@ pub(super) fn run(
 ) -> Result<(), CliError> {
     let data = machine.data(config)?;
     let name = machine.name(config)?.unwrap_or_else(machine_name);
-    let addresses = machine.addresses(None, &[])?;
+    let addresses = machine.addresses(config, None, Hosts::Route(&[]))?;
     switch_to_owner(&data).map_err(CliError::failed)?;
     check_new(&data)?;
     addresses.check_free(&addresses.ports.all()).map_err(CliError::failed)?;
@@ -56,7 +56,16 @@ pub(super) fn run(
         secured: true,
     };
     let peer = addresses.public(peers);
-    let settings = Settings { name, addresses, join: Vec::new(), witness: false, insecure: false };
+    let settings = Settings {
+        name,
+        addresses,
+        join: Vec::new(),
+        witness: false,
+        insecure: false,
+        secret_file: None,
+        founds: false,
+        restore_from: None,
+    };
     let store = Store::of(&data);
     let _lock = lock(&data)?;
     // First, so that the directory of a cluster always has them.

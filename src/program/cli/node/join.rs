@@ -9,7 +9,7 @@ use quorate_cluster::node::{JoinError, StartError};
 use quorate_machine::Registry;
 use quorate_storage::identity::Identity;
 use quorate_text::Line;
-use quorate_tls::{JoinToken, Keyring};
+use quorate_tls::{ClusterSecret, JoinToken, Keyring};
 
 use super::{program, unusable};
 use crate::cli::connect::runtime;
@@ -100,6 +100,7 @@ pub(super) fn five_voters() -> String {
 pub(super) struct Joining<'a> {
     pub(super) data: &'a Path,
     pub(super) token: Option<JoinToken>,
+    pub(super) secret: Option<ClusterSecret>,
     pub(super) registry: &'a Registry,
     /// Whether the node may take another name, because the user has chosen none.
     pub(super) may_rename: bool,
@@ -152,7 +153,8 @@ impl Joining<'_> {
         loop {
             Store::of(self.data).save(settings).map_err(unusable(self.data))?;
             tracing::info!(name = settings.name, join = settings.join.join(","), "joining the cluster");
-            let Err(error) = crate::server::join(server(settings)?, self.token.clone(), self.registry).await
+            let (token, secret) = (self.token.clone(), self.secret.clone());
+            let Err(error) = crate::server::join(server(settings)?, token, secret, self.registry).await
             else {
                 break;
             };

@@ -95,7 +95,7 @@ impl Parts {
 
 /// Returns the server's command line. Its flags override addresses in the environment and in the file.
 fn server_command(settings: &Settings, data: &Path) -> Vec<OsString> {
-    let Settings { name, addresses, join, witness, insecure } = settings;
+    let Settings { name, addresses, join, witness, insecure, secret_file, founds, .. } = settings;
     let ports = addresses.ports;
     let mut flags = vec![
         // A name may begin with a dash.
@@ -111,8 +111,10 @@ fn server_command(settings: &Settings, data: &Path) -> Vec<OsString> {
     flags.extend(ports.sentinel.map(|port| format!("--sentinel-listen={}", addresses.listen(port))));
     flags.extend(join.iter().map(|peer| format!("--join={peer}")));
     flags.extend(insecure.then(|| "--insecure".to_owned()));
+    flags.extend(founds.then(|| format!("--peers={}", join.join(","))));
     let first = ["server".into(), "--data".into(), data.into()];
-    first.into_iter().chain(flags.into_iter().map(OsString::from)).collect()
+    let secret = secret_file.iter().flat_map(|file| ["--secret-file".into(), file.into()]);
+    first.into_iter().chain(flags.into_iter().map(OsString::from)).chain(secret).collect()
 }
 
 /// Checks that other machines can connect only if the cluster is secured, or the user accepts the risk.

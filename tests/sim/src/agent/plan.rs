@@ -37,7 +37,7 @@ impl Plan {
         let [gfd, first, second] = [(); 3].map(|()| rng.random_range(0..cluster.machines.len()));
         let restart = if rng.random() { Restart::OnCommand } else { Restart::Always };
         let management = match rng.random_range(0..10) {
-            _ if config.quiet => Management::Operator,
+            _ if config.quiet || config.founds => Management::Operator,
             0..2 => Management::Processes { gfd, managers: [first, second], restart },
             2 => Management::Nodes,
             _ => Management::Operator,

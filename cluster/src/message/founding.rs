@@ -1,0 +1,84 @@
+//! What the peers of a cluster tell each other before it exists.
+
+use quorate_machine::delta::Command;
+use quorate_machine::versions::Versions;
+use quorate_service::Millis;
+use quorate_storage::raft_types::NodeInfo;
+use serde::{Deserialize, Serialize};
+
+/// A random number that stands for one empty data directory. It ends with that directory, or when a
+/// replica starts there. So no two replicas get the same seat in a charter.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Ticket(pub u128);
+
+/// A random number for a time in which a peer does nothing but wait.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WaitId(pub u128);
+
+/// Whether a peer has a replica.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub enum Standing {
+    /// It has none, and is not about to get one.
+    Empty(Box<Candidate>),
+    /// It is founding or joining a cluster.
+    Entering,
+    /// It has one. The charter of its cluster is present if it has a seat for the ticket in the request.
+    Member(Option<Charter>),
+}
+
+/// An empty peer.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Candidate {
+    /// Its place in a new cluster.
+    pub seat: Seat,
+    /// Changes after each attempt to found or join a cluster.
+    pub wait: WaitId,
+    /// The addresses of all peers, sorted.
+    pub peers: Vec<String>,
+    /// What its program supports.
+    pub versions: Versions,
+    /// What it has found in its last round, if all peers were empty.
+    pub view: Option<View>,
+}
+
+/// What a peer has found when all were empty.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct View {
+    /// The waits of all peers, in the order of their addresses.
+    pub waits: Vec<WaitId>,
+    /// The state that it would restore, or why it cannot read the backups.
+    pub origin: Result<Option<Origin>, String>,
+}
+
+/// The last state of an earlier cluster in its backups.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Origin {
+    /// The id of that cluster.
+    pub cluster_id: String,
+    /// The revision at which its archive ends.
+    pub revision: u64,
+}
+
+/// One of the first voters.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Seat {
+    /// The directory that may take the seat.
+    pub ticket: Ticket,
+    /// The voter's name and addresses.
+    pub info: NodeInfo,
+}
+
+/// All that the first voters of a cluster need to create equal replicas, each by itself.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Charter {
+    /// The id of the new cluster.
+    pub cluster_id: String,
+    /// The voters, in the order of their node ids.
+    pub seats: Vec<Seat>,
+    /// The state to begin with; `None` for an empty cluster.
+    pub origin: Option<Origin>,
+    /// The founder's wall clock.
+    pub time: Millis,
+    /// The commands to apply first.
+    pub commands: Vec<Command>,
+}

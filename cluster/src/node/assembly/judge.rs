@@ -1,0 +1,133 @@
+//! Decides from the answers of one round whether a server founds a cluster. Each error says what it waits
+//! for.
+
+use super::Answers;
+use crate::message::founding::{Candidate, Origin, Standing, View};
+
+/// Returns all peers if they are empty, and can form one cluster with `own`.
+pub(super) fn all_empty(own: &Candidate, answers: Answers) -> Result<Vec<Candidate>, String> {
+    let (mut all, mut reasons) = (Vec::<Candidate>::new(), Vec::new());
+    for (peer, answer) in own.peers.iter().zip(answers) {
+        match answer {
+            Ok(Standing::Empty(other)) => {
+                reasons.extend(misfit(own, &other, &all).map(|cause| format!("{peer} {cause}")));
+                all.push(*other);
+            }
+            Ok(Standing::Entering | Standing::Member(_)) => {
+                reasons.push(format!("{peer} is founding or joining a cluster"));
+            }
+            Err(cause) => reasons.push(cause),
+        }
+    }
+    if !reasons.is_empty() {
+        return Err(reasons.join("; "));
+    }
+    if all.iter().all(|other| other.wait != own.wait) {
+        return Err("all peers are empty, and this node is not one of --peers, so it only joins".to_owned());
+    }
+    if all.iter().all(|other| other.seat.info.witness) {
+        return Err("all peers are witnesses, but a cluster needs a data server".to_owned());
+    }
+    Ok(all)
+}
+
+/// Says why `other` cannot found a cluster with `own` and with the `earlier` peers.
+fn misfit(own: &Candidate, other: &Candidate, earlier: &[Candidate]) -> Option<String> {
+    if other.peers != own.peers {
+        Some(format!("has other --peers: {}", other.peers.join(",")))
+    } else if other.versions != own.versions {
+        Some("runs another version of the program".to_owned())
+    } else if earlier.iter().any(|it| it.seat.ticket == other.seat.ticket) {
+        Some("is the same node as another peer, or has a copy of its data directory".to_owned())
+    } else if earlier.iter().any(|it| it.seat.info.name == other.seat.info.name) {
+        Some(format!("has the name {}, as another peer does; set --name", other.seat.info.name))
+    } else {
+        None
+    }
+}
+
+/// Returns the origin of the new cluster if `own` must found it now. `view` is that of this round.
+///
+/// Each candidate has sent its view of an earlier round, `own` too. The founder is the one with the
+/// lowest ticket, so peers with equal views choose the same.
+pub(super) fn may_found(own: &Candidate, view: &View, all: &[Candidate]) -> Result<Option<Origin>, String> {
+    let origin = view.origin.as_ref().map_err(|cause| format!("cannot read --restore-from: {cause}"))?;
+    let disagreement = |(peer, other): (&String, &Candidate)| match other
+        .view
+        .as_ref()
+        .filter(|theirs| theirs.waits == view.waits)
+        .map(|theirs| &theirs.origin)
+    {
+        None => Some(format!("{peer} has not reached all peers yet")),
+        Some(Err(cause)) => Some(format!("{peer} cannot read --restore-from: {cause}")),
+        Some(Ok(theirs)) => (theirs != origin).then(|| {
+            let (theirs, ours) = (describe(theirs.as_ref()), describe(origin.as_ref()));
+            format!("{peer} finds {theirs} at --restore-from, but this node finds {ours}")
+        }),
+    };
+    let reasons = Vec::from_iter(own.peers.iter().zip(all).filter_map(disagreement));
+    if !reasons.is_empty() {
+        return Err(reasons.join("; "));
+    }
+    match own.peers.iter().zip(all).min_by_key(|(_, other)| other.seat.ticket) {
+        Some((peer, founder)) if founder.wait != own.wait => Err(format!("{peer} founds the cluster")),
+        _ => Ok(origin.clone()),
+    }
+}
+
+fn describe(origin: Option<&Origin>) -> String {
+    origin
+        .map_or("no backup".to_owned(), |it| format!("revision {} of cluster {}", it.revision, it.cluster_id))
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_storage::raft_types::NodeInfo;
+
+    use super::*;
+    use crate::message::founding::{Seat, Ticket, WaitId};
+
+    /// Three peers that agree, after `change`. Returns the judgment of the one at `own`.
+    fn judged(own: usize, change: impl Fn(&mut [Candidate; 3])) -> Result<Option<Origin>, String> {
+        let view = View { waits: vec![WaitId(1), WaitId(2), WaitId(3)], origin: Ok(None) };
+        let mut all = [1, 2, 3].map(|n| Candidate {
+            seat: Seat { ticket: Ticket(n), info: NodeInfo { name: format!("S{n}"), ..NodeInfo::default() } },
+            wait: WaitId(n),
+            peers: ["a", "b", "c"].map(str::to_owned).into(),
+            versions: Default::default(),
+            view: Some(view.clone()),
+        });
+        let own = all[own].clone();
+        change(&mut all);
+        let all = all_empty(&own, all.map(|it| Ok(Standing::Empty(Box::new(it)))).into())?;
+        may_found(&own, &View { waits: all.iter().map(|it| it.wait).collect(), ..view }, &all)
+    }
+
+    #[test]
+    fn only_one_of_the_peers_that_agree_founds() {
+        assert_eq!([0, 1, 2].map(|own| judged(own, |_| ()).is_ok()), [true, false, false]);
+    }
+
+    #[test]
+    fn any_difference_prevents_a_founding_and_names_the_peer() {
+        fn set_origin(peer: &mut Candidate, origin: Result<Option<Origin>, String>) {
+            peer.view.as_mut().unwrap().origin = origin;
+        }
+        let changes: [fn(&mut [Candidate; 3]); 8] = [
+            |all| drop(all[2].peers.pop()),
+            |all| all[2].versions.cluster += 1,
+            |all| all[2].seat.ticket = Ticket(2),
+            |all| all[2].seat.info.name = "S1".to_owned(),
+            |all| all[2].view = None,
+            |all| all[2].wait = WaitId(9),
+            |all| set_origin(&mut all[2], Err("denied".to_owned())),
+            |all| set_origin(&mut all[2], Ok(Some(Origin { cluster_id: "x".to_owned(), revision: 7 }))),
+        ];
+        for (number, change) in changes.into_iter().enumerate() {
+            let reason = judged(0, change).unwrap_err();
+            assert!(reason.split("; ").any(|it| it.starts_with("c ")), "{number}: {reason}");
+        }
+        assert!(judged(0, |all| all[0].wait = WaitId(9)).is_err(), "this node is not listed");
+        assert!(judged(0, |all| all.iter_mut().for_each(|it| it.seat.info.witness = true)).is_err());
+    }
+}

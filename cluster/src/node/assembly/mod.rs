@@ -1,0 +1,304 @@
+//! Gives an empty server a replica: it joins the cluster of its peers, or founds one with them
+//! (design/membership.md).
+//!
+//! An empty server asks all peers in rounds, and answers them. If one has a replica, the server takes its
+//! seat in that cluster's charter, or else joins. If all are empty, one of them writes a charter
+//! (`judge.rs`). All peers vote from the start, so nothing commits before a majority has taken its seats.
+//!
+//! Invariant: a cluster is founded only if, at one moment, no peer had a replica or was about to get one.
+//! A server therefore ends its wait *before* it sends the request whose reply may give it a replica. The
+//! founder sees the same waits in two rounds, so they all lasted from the first to the second.
+
+mod judge;
+mod papers;
+mod seating;
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, join_all};
+use futures_util::stream::{self, BoxStream, StreamExt as _};
+use quorate_machine::Reader;
+use quorate_machine::delta::Command;
+use quorate_service::tables::Damage;
+use quorate_storage::fence::NODE;
+use quorate_storage::node_disk::{self, DiskError};
+use quorate_storage::raft_types::NodeId;
+use quorate_tls::Keyring;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+pub(super) use self::papers::Papers;
+use super::directory::join::{self, Proof};
+use super::directory::open::StartError;
+use super::options::NodeOptions;
+use super::security::keys;
+use crate::error::{Code, NodeError};
+use crate::message::founding::{Candidate, Origin, Seat, Standing, Ticket, View, WaitId};
+use crate::message::raft::{Append, AppendReply};
+use crate::message::{Hello, Reply, Request};
+use crate::transport::frame::{NO_CLUSTER, Route};
+use crate::transport::lane::{CallError, Lane};
+use crate::transport::server::{self, Handler, Local};
+use crate::transport::tls::{PeerAcceptor, TlsDial};
+use crate::transport::{Dial, Listen};
+
+/// Time limit for a peer's answer.
+const ASK: Duration = Duration::from_secs(2);
+/// The pause between two rounds grows from the first to the second while nothing changes.
+const PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+/// A reason to wait is logged once it has lasted for the first time, and again after each second one.
+const LOG_TIMES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+
+/// The backups from which empty peers found their cluster. Errors are for people.
+pub trait Backups: Send + Sync {
+    /// Returns the newest state; `None` if there are no backups.
+    fn newest(&self) -> BoxFuture<'_, Result<Option<Origin>, String>>;
+
+    /// Writes a snapshot file with that state. It stays until the next call.
+    fn fetch<'a>(&'a self, origin: &'a Origin) -> BoxFuture<'a, Result<PathBuf, String>>;
+
+    /// Returns commands that the new cluster applies first, given the last state of the old one.
+    ///
+    /// # Errors
+    /// If a row cannot be read.
+    fn carry_over(&self, old: &Reader<'_>) -> Result<Vec<Command>, Damage>;
+}
+
+/// An empty server. [`NodeOptions::join`] lists all peers, usually with the server itself.
+pub struct Assembly {
+    options: NodeOptions,
+    backups: Option<Arc<dyn Backups>>,
+    /// `None` without a secret, as in a simulation.
+    keyring: Option<Keyring>,
+    dial: Arc<dyn Dial>,
+    seat: Seat,
+    standing: watch::Sender<Standing>,
+}
+
+/// The standing of each peer, or why it has not answered, in the order of their addresses.
+type Answers = Vec<Result<Standing, String>>;
+
+impl Assembly {
+    /// # Errors
+    /// If the directory is not empty, or cannot be written.
+    pub fn new(mut options: NodeOptions, backups: Option<Arc<dyn Backups>>) -> Result<Self, StartError> {
+        options.join = BTreeSet::from_iter(options.join).into_iter().collect();
+        node_disk::check_new_on(&*options.medium.fs, &options.dir)?;
+        let ticket = Papers::of(&*options.medium.fs, &options.dir).ticket();
+        let ticket = ticket.map_err(|error| DiskError::Io { path: options.dir.join(NODE), error })?;
+        let (keyring, mut dial) = (keys::of_secret(&options)?, Arc::clone(&options.dial));
+        if let Some(keyring) = &keyring {
+            dial = Arc::new(TlsDial::new(dial, keyring.clone(), options.handshakes.clone()));
+        }
+        let seat = Seat { ticket, info: options.info.clone() };
+        Ok(Self { options, backups, keyring, dial, seat, standing: watch::Sender::new(Standing::Entering) })
+    }
+
+    /// The keys with which this server answers until it has a replica.
+    pub fn keyring(&self) -> Option<&Keyring> {
+        self.keyring.as_ref()
+    }
+
+    /// Returns when the directory has a replica. It never gives up waiting for peers.
+    ///
+    /// # Errors
+    /// If the directory or the keys cannot be used.
+    pub fn run(mut self) -> BoxFuture<'static, Result<(), StartError>> {
+        Box::pin(async move {
+            let listener = std::mem::replace(&mut self.options.peer_listener, Box::new(Closed));
+            let (handshakes, distrusted) = (self.options.handshakes.clone(), watch::channel(()).1);
+            let acceptor =
+                self.keyring.clone().map(|keyring| PeerAcceptor { keyring, handshakes, distrusted });
+            let (local, handler) =
+                (Local { cluster: NO_CLUSTER, node: 0 }, Answering(self.standing.subscribe()));
+            let (_running, stop) = watch::channel(false);
+            tokio::select! {
+                biased;
+                entered = self.enter() => entered,
+                () = server::serve(listener, acceptor, local, Arc::new(handler), stop) => {
+                    unreachable!("it serves until it is stopped")
+                }
+            }
+        })
+    }
+
+    async fn enter(&self) -> Result<(), StartError> {
+        let (mut own, mut patience) = (self.begin_wait()?, Patience::new());
+        loop {
+            if let Some(keyring) = &self.keyring {
+                keys::renew(keyring, &self.options.info, self.options.medium.blocking).await;
+            }
+            self.standing.send_replace(Standing::Empty(Box::new(own.clone())));
+            let answers = self.ask_all().await;
+            let attempt = if answers.iter().any(|answer| matches!(answer, Ok(Standing::Member(_)))) {
+                self.standing.send_replace(Standing::Entering);
+                self.follow(self.ask_all().await).await?
+            } else {
+                match self.assess(&mut own, answers).await {
+                    Ok((seats, origin)) => {
+                        self.standing.send_replace(Standing::Entering);
+                        self.take_seat(&self.charter(seats, origin)).await
+                    }
+                    Err(reason) => {
+                        self.standing.send_replace(Standing::Empty(Box::new(own.clone())));
+                        patience.wait(reason).await;
+                        continue;
+                    }
+                }
+            };
+            let Err(reason) = attempt else { return Ok(()) };
+            own = self.begin_wait()?;
+            self.standing.send_replace(Standing::Empty(Box::new(own.clone())));
+            patience.wait(reason).await;
+        }
+    }
+
+    fn begin_wait(&self) -> Result<Candidate, DiskError> {
+        let NodeOptions { dir, medium, join, registry, .. } = &self.options;
+        // An attempt may have failed after it had written the identity.
+        node_disk::check_new_on(&*medium.fs, dir)?;
+        let (peers, versions) = (join.clone(), registry.versions().clone());
+        Ok(Candidate { seat: self.seat.clone(), wait: WaitId(rand::random()), peers, versions, view: None })
+    }
+
+    async fn ask_all(&self) -> Answers {
+        join_all(self.options.join.iter().map(|peer| self.ask(peer, self.seat.ticket))).await
+    }
+
+    async fn ask(&self, peer: &str, ticket: Ticket) -> Result<Standing, String> {
+        // Behind NAT, a machine may not reach its own address.
+        if peer == self.options.info.peer {
+            return Ok(self.standing.borrow().clone());
+        }
+        let lane =
+            Lane::new(Arc::clone(&self.dial), peer.to_owned(), Route { cluster: NO_CLUSTER, from: 0, to: 0 });
+        match lane.call(&Request::Standing(ticket), ASK).await {
+            Ok(Reply::Standing(standing)) => Ok(standing),
+            // Only a member can be of an older build.
+            Err(CallError::Peer(error)) if error.code == Code::BadRequest => Ok(Standing::Member(None)),
+            Ok(_) => Err(format!("{peer} sent a reply of the wrong type")),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+
+    /// Updates this server's view. Returns the seats and the origin of the cluster that it must found now.
+    async fn assess(
+        &self,
+        own: &mut Candidate,
+        answers: Answers,
+    ) -> Result<(Vec<Seat>, Option<Origin>), String> {
+        own.view = None;
+        let candidates = judge::all_empty(own, answers)?;
+        let origin = match &self.backups {
+            Some(backups) => backups.newest().await,
+            None => Ok(None),
+        };
+        let view =
+            own.view.insert(View { waits: candidates.iter().map(|it| it.wait).collect(), origin }).clone();
+        let origin = judge::may_found(own, &view, &candidates)?;
+        Ok((candidates.into_iter().map(|candidate| candidate.seat).collect(), origin))
+    }
+
+    /// Enters the cluster of the members among the peers. The inner error says why that has failed.
+    async fn follow(&self, answers: Answers) -> Result<Attempt, StartError> {
+        let (mut members, mut charter, mut causes) = (Vec::new(), None, Vec::new());
+        for (peer, answer) in self.options.join.iter().zip(answers) {
+            match answer {
+                Ok(Standing::Member(offered)) => {
+                    members.push(peer);
+                    charter = charter.or(offered);
+                }
+                Ok(_) => {}
+                Err(cause) => causes.push(cause),
+            }
+        }
+        if let Some(charter) = charter {
+            match self.take_seat(&charter).await {
+                Ok(()) => return Ok(Ok(())),
+                Err(cause) => causes.push(cause),
+            }
+            node_disk::check_new_on(&*self.options.medium.fs, &self.options.dir)?;
+        }
+        let proofs = Proof::all(&self.options).await?;
+        for peer in members {
+            match join::attempt(&self.options, &proofs, peer).await? {
+                Ok(admission) => return Ok(Ok(join::create(&self.options, admission).await?)),
+                Err(failure) => {
+                    causes.push(format!("the cluster of {peer} does not admit this node: {}", failure.cause))
+                }
+            }
+        }
+        Ok(Err(causes.join("; ")))
+    }
+}
+
+/// An attempt to get a replica, or why it has failed.
+type Attempt = Result<(), String>;
+
+/// Pauses between the rounds, and logs what the server waits for.
+struct Patience {
+    reason: String,
+    since: Instant,
+    log_at: Instant,
+}
+
+impl Patience {
+    fn new() -> Self {
+        Self { reason: String::new(), since: Instant::now(), log_at: Instant::now() }
+    }
+
+    async fn wait(&mut self, reason: String) {
+        let now = Instant::now();
+        if reason != self.reason {
+            (self.reason, self.since, self.log_at) = (reason, now, self.log_at.min(now + LOG_TIMES.0));
+        }
+        if now >= self.log_at {
+            tracing::warn!(reason = self.reason, "this node has no data, waiting for its peers");
+            self.log_at = now + LOG_TIMES.1;
+        }
+        sleep(((now - self.since) / 4).clamp(PAUSES.0, PAUSES.1)).await;
+    }
+}
+
+/// Answers the peers of an empty server.
+struct Answering(watch::Receiver<Standing>);
+
+fn no_replica() -> NodeError {
+    NodeError::not_applied(Code::NotReady, "this server has no data yet")
+}
+
+impl Handler for Answering {
+    fn knows(&self, _: NodeId) -> bool {
+        false
+    }
+
+    fn handle(&self, _: NodeId, request: Request) -> BoxFuture<'_, Result<Reply, NodeError>> {
+        Box::pin(std::future::ready(match request {
+            Request::Standing(_) => Ok(Reply::Standing(self.0.borrow().clone())),
+            Request::Hello(_) => Ok(Reply::Hello(Hello::of(NO_CLUSTER))),
+            _ => Err(no_replica()),
+        }))
+    }
+
+    fn check_append(&self, _: NodeId, _: &Append) -> Result<(), NodeError> {
+        Err(no_replica())
+    }
+
+    fn append(&self, _: BoxStream<'static, Append>) -> BoxStream<'_, Result<AppendReply, NodeError>> {
+        stream::pending().boxed()
+    }
+}
+
+/// Takes the place of the listener in the options.
+struct Closed;
+
+impl Listen for Closed {
+    fn accept(
+        &mut self,
+    ) -> BoxFuture<'_, std::io::Result<(Box<dyn crate::transport::Stream>, std::net::SocketAddr)>> {
+        Box::pin(std::future::pending())
+    }
+}

@@ -1,0 +1,149 @@
+//! Writes a charter, and creates the replica of one of its seats.
+
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_machine::access::{AccessCommand, Authority};
+use quorate_machine::delta::{ACCESS_SERVICE, Command, SYSTEM_SERVICE};
+use quorate_machine::{FIRST_NODE_ID, Settings, Succession, SystemCommand, id_base};
+use quorate_service::codec;
+use quorate_storage::FORMAT_VERSION;
+use quorate_storage::identity::Identity;
+use quorate_storage::node_disk::{self, Founding};
+use quorate_storage::offline::Successor;
+use quorate_tls::rustls::pki_types::UnixTime;
+
+use super::{Assembly, Attempt, Papers};
+use crate::key_files::KeysOn;
+use crate::message::founding::{Charter, Origin, Seat};
+use crate::node::options::NodeOptions;
+use crate::node::security::keys::subject_of;
+use crate::sometimes;
+
+type Failure = Box<dyn Error + Send + Sync>;
+
+impl Assembly {
+    pub(super) fn charter(&self, seats: Vec<Seat>, origin: Option<Origin>) -> Charter {
+        let NodeOptions { registry, secret, clock, .. } = &self.options;
+        let mut system = Vec::new();
+        if origin.is_none() {
+            system.push(SystemCommand::Init {
+                base: id_base(rand::random()),
+                versions: registry.versions().clone(),
+            });
+            let size = seats.iter().filter(|seat| !seat.info.witness).count();
+            if size != Settings::default().target_size() {
+                system.push(SystemCommand::Set { name: "target-size".to_owned(), value: size.to_string() });
+            }
+        }
+        system.extend(
+            seats.iter().skip(1).map(|seat| SystemCommand::AllocateNodeId { name: seat.info.name.clone() }),
+        );
+        let mut commands =
+            Vec::from_iter(system.iter().map(|it| Command::sessionless(SYSTEM_SERVICE, codec::encode(it))));
+        if let Some(keys) = secret.as_ref().map(|secret| secret.keys()) {
+            let authority =
+                Authority { certificates: keys.authorities.clone(), sealed_key: keys.sealed_key.clone() };
+            commands.push(Command::sessionless(
+                ACCESS_SERVICE,
+                codec::encode(&AccessCommand::SetAuthority(authority)),
+            ));
+        }
+        Charter {
+            cluster_id: format!("{:032x}", rand::random::<u128>()),
+            seats,
+            origin,
+            time: clock.wall(),
+            commands,
+        }
+    }
+
+    pub(super) async fn take_seat(&self, charter: &Charter) -> Attempt {
+        let Charter { cluster_id, origin, .. } = charter;
+        let node_id = self
+            .create(charter)
+            .await
+            .map_err(|error| format!("cannot create this node's replica: {error}"))?;
+        sometimes::SEAT.reach();
+        let (restored_cluster, restored_revision) =
+            origin.as_ref().map(|it| (&it.cluster_id, it.revision)).unzip();
+        tracing::info!(
+            name = self.seat.info.name,
+            node_id,
+            cluster = cluster_id,
+            restored_cluster,
+            restored_revision,
+            "cluster founded, this node is one of its first voters"
+        );
+        Ok(())
+    }
+
+    /// Creates the replica, and returns its node id.
+    async fn create(&self, charter: &Charter) -> Result<u64, Failure> {
+        let NodeOptions { dir, info, medium, registry, secret, clock, join, .. } = &self.options;
+        // Addresses may change, as those of any member.
+        let is_own = |seat: &Seat| {
+            seat.ticket == self.seat.ticket
+                && seat.info.name == info.name
+                && seat.info.witness == info.witness
+        };
+        let place =
+            charter.seats.iter().position(is_own).ok_or("it had another name or role at the founding")?;
+        let (successor, carried) = match &charter.origin {
+            Some(origin) => {
+                self.restore(origin, charter.time).await.map(|(it, commands)| (Some(it), commands))?
+            }
+            None => (None, Vec::new()),
+        };
+        let first = successor.as_ref().map_or(FIRST_NODE_ID, |successor| successor.node_id);
+        let node_id = first + place as u64;
+        let mut others =
+            BTreeMap::from_iter((first..).zip(charter.seats.iter().map(|seat| seat.info.clone())));
+        others.remove(&node_id);
+        let commands = charter.commands.iter().cloned().chain(carried).collect();
+        let founding = Founding { info: charter.seats[place].info.clone(), others, commands };
+        let identity = Identity {
+            cluster_id: charter.cluster_id.clone(),
+            node_id,
+            name: info.name.clone(),
+            format_version: FORMAT_VERSION,
+            seeds: join.clone(),
+            services: registry.names(),
+        };
+        Papers::of(&*medium.fs, dir).store(charter)?;
+        if let Some(secret) = secret {
+            let now = UnixTime::since_unix_epoch(Duration::from_millis(clock.wall()));
+            let keys = secret.issue(&subject_of(identity.cluster_id.clone(), node_id, info), now)?;
+            keys.store_in(&KeysOn(Arc::clone(&medium.fs)), dir)?;
+        }
+        match successor {
+            Some(successor) => successor.complete(&identity, founding).await?,
+            None => node_disk::create_on(medium, dir, &identity, Some(founding)).await?,
+        }
+        Ok(node_id)
+    }
+
+    /// Builds the tables of a restored cluster. Returns them with the commands that it carries over.
+    async fn restore(&self, origin: &Origin, time: u64) -> Result<(Successor, Vec<Command>), Failure> {
+        let backups =
+            self.backups.clone().ok_or("the peers restore a backup, but --restore-from is missing")?;
+        tracing::info!(cluster = origin.cluster_id, revision = origin.revision, "restoring the backups");
+        let snapshot = backups.fetch(origin).await?;
+        let (dir, registry) = (self.options.dir.clone(), self.options.registry.clone());
+        let succession = Succession {
+            predecessor: Some(origin.cluster_id.clone()),
+            keep_tokens: true,
+            keep_schedule: true,
+        };
+        let load = move || {
+            let mut carried = Vec::new();
+            let loaded = Successor::load(&dir, registry, &snapshot, succession, time, |old| {
+                backups.carry_over(old).map(|commands| carried = commands)
+            });
+            loaded.map(|successor| (successor, carried))
+        };
+        Ok(self.options.medium.blocking.run(load).await??)
+    }
+}

@@ -1,0 +1,76 @@
+//! `quorate health`: the health check of an image that has no other program.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+use quorate_api::paths;
+use quorate_ports::client::chain;
+use quorate_tls::Introduction;
+use quorate_tls::rustls::ClientConfig;
+
+use super::addresses::socket;
+use super::admin::{local_node, unreadable};
+use super::connect::runtime;
+use super::output::{CliError, Exit};
+use crate::config::Config;
+use crate::node::addresses::{Ports, reachable};
+use crate::node::store::Store;
+
+const EXAMPLE: &str = "\
+Example:
+  quorate health --ready
+
+It asks the node in DIR, or else the address in QUORATE_LISTEN, or 127.0.0.1:8001. It needs no token.
+A healthy server answers, but may have no primary, or still wait for its peers.
+
+Exit codes: 0 healthy, 1 not.";
+/// Time limit for each of the two requests, with TLS and without.
+const LIMIT: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLE)]
+pub(crate) struct HealthArgs {
+    /// Also require that the server can serve clients now
+    #[arg(long)]
+    ready: bool,
+    /// Data directory of the node [default: as for `quorate node`]
+    #[arg(long, value_name = "DIR")]
+    data: Option<PathBuf>,
+}
+
+pub(crate) fn run(HealthArgs { ready, data }: HealthArgs, config: &Config) -> Result<Exit, CliError> {
+    let dir = data.map_or_else(|| local_node(config), Ok)?;
+    let address = match Store::of(&dir).settings().map_err(|error| unreadable(&dir, &error))? {
+        Some(settings) => settings.addresses.local(settings.addresses.ports.clients),
+        None => config
+            .pick("listen", None, socket)?
+            .map_or(SocketAddr::from((Ipv4Addr::LOCALHOST, Ports::USUAL.clients)), reachable),
+    };
+    runtime()?.block_on(check(address, if ready { paths::READY } else { paths::HEALTH }))?;
+    Ok(Exit::Done)
+}
+
+async fn check(address: SocketAddr, path: &str) -> Result<(), CliError> {
+    // The request stays on this machine and has no secret, so any cluster's certificate will do.
+    let tls = Introduction::new().config().map_err(CliError::failed)?;
+    let builder = quorate_resolver::http::builder().no_proxy().timeout(LIMIT);
+    let client =
+        builder.tls_backend_preconfigured(ClientConfig::clone(&tls)).build().map_err(CliError::failed)?;
+    let get = |scheme| client.get(format!("{scheme}://{address}{path}")).send();
+    let answer = match get("https").await {
+        Ok(answer) => answer,
+        Err(error) => get("http").await.map_err(|_| CliError::failed(chain(&error)))?,
+    };
+    if answer.status().is_success() {
+        return Ok(());
+    }
+    let status = answer.status();
+    let detail = answer
+        .json::<serde_json::Value>()
+        .await
+        .ok()
+        .and_then(|body| Some(body["detail"].as_str()?.to_owned()));
+    Err(CliError::failed(format!("{address} answers {status}: {}", detail.unwrap_or_default())))
+}

@@ -1,0 +1,261 @@
+//! `quorate node --secret-file … --peers …`. The simulator searches the races of a founding.
+
+use std::fs;
+use std::process::Command;
+
+use quorate_harness::cli::{self, Run};
+use quorate_harness::http::Keys;
+use quorate_harness::{Cluster, Server, Setup, Signal, ensure, until};
+use serde_json::Value;
+
+use super::{ALL, until_settled};
+
+/// Three machines without nodes, and the file `secret`.
+async fn machines() -> Cluster {
+    let cluster = Cluster::new(Setup::nodes(3)).await;
+    new_secret(&cluster, "secret").await;
+    cluster
+}
+
+async fn new_secret(cluster: &Cluster, file: &str) {
+    fs::write(cluster.dir().join(file), cluster.cli("node secret").await.expect(0).stdout).expect("a file");
+}
+
+fn addresses(cluster: &Cluster, names: &[&str]) -> String {
+    Vec::from_iter(names.iter().map(|name| cluster.server(name).peer.address())).join(",")
+}
+
+/// The command of every machine. Later flags replace earlier ones.
+fn command(cluster: &Cluster, name: &str, flags: &[&str]) -> Command {
+    let mut command = cluster.server(name).node_with_ports(&["--name", name]);
+    command.current_dir(cluster.dir()).args(flags);
+    command.env("QUORATE_SECRET_FILE", "secret").env("QUORATE_PEERS", addresses(cluster, &ALL));
+    command
+}
+
+fn start(cluster: &Cluster, names: &[&str], flags: &[&str]) {
+    names.iter().for_each(|name| cluster.server(name).start(command(cluster, name, flags)));
+}
+
+/// Runs a command of a user who has only logged in.
+async fn as_user(cluster: &Cluster, line: &str) -> Run {
+    let mut command = cli::quorate_command();
+    command.current_dir(cluster.dir()).env("XDG_CONFIG_HOME", cluster.dir().join("user"));
+    command.env("QUORATE_TIMEOUT", "30s").args(line.split(' '));
+    cli::run(command).await
+}
+
+async fn log_in(cluster: &Cluster) {
+    as_user(cluster, &format!("login --secret-file secret --servers {}", cluster.url("S1"))).await.expect(0);
+}
+
+/// Waits until the node gives `reason` for its wait, and checks that it has no replica.
+async fn until_waits(node: &Server, reason: &str) {
+    until(&format!("{} waits because of {reason:?}", node.name), async || {
+        let answer = node.admin("health --ready").await;
+        let last = node.log().lines().rfind(|line| line.contains("waiting for its peers")).map(str::to_owned);
+        ensure(
+            answer.stderr.contains("waiting for its peers")
+                && last.as_ref().is_some_and(|line| line.contains(reason)),
+            (answer, last),
+        )
+    })
+    .await;
+    assert!(!node.data.join("identity.json").exists());
+}
+
+async fn findings(node: &Server) -> Vec<String> {
+    let report = node.admin("doctor --json").await.json();
+    let findings = report["findings"].as_array().expect("findings").iter();
+    findings.map(|finding| finding["code"].as_str().expect("a code").to_owned()).collect()
+}
+
+#[tokio::test]
+async fn the_same_command_founds_replaces_lost_disks_and_waits_without_a_majority() {
+    let cluster = machines().await;
+    let [a, b, c] = ALL.map(|name| cluster.server(name));
+    start(&cluster, &["S1", "S2"], &[]);
+    until_waits(a, &c.peer.address()).await;
+    a.admin("health").await.expect(0);
+    b.stop(Signal::TERM).await.expect(0);
+    b.admin("health").await.expect(1);
+    start(&cluster, &["S2", "S3"], &[]);
+    log_in(&cluster).await;
+    assert_eq!(as_user(&cluster, "client add 1").await.expect(0).parse::<i64>(), 1);
+    let founded = until_settled(a).await.cluster_id.clone();
+    a.soon("cluster set stabilization 1s").await;
+    a.soon("health --ready").await;
+    let ca = cluster.cli("node ca --secret-file secret").await.expect(0).stdout;
+    assert_eq!(fs::read_to_string(c.data.join("ca.pem")).expect("a file"), ca);
+
+    for (machine, value) in [(a, 2), (b, 3), (c, 4)] {
+        cluster.wipe(&machine.name);
+        start(&cluster, &[&machine.name], &[]);
+        assert_eq!(as_user(&cluster, "client add 1").await.expect(0).parse::<i64>(), value);
+        machine.until_status("the old replica is gone", |status| status.servers.len() == 3).await;
+        assert_eq!(until_settled(machine).await.cluster_id, founded);
+    }
+    let found = findings(a).await;
+    assert!(!found.iter().any(|code| code == "unlisted_member" || code == "wrong_secret"), "{found:?}");
+
+    cluster.kill9_all();
+    ["S1", "S2"].iter().for_each(|name| cluster.wipe(name));
+    start(&cluster, &["S1", "S2"], &[]);
+    until_waits(b, &c.peer.address()).await;
+    // The stored flags are enough.
+    c.start(c.node(&[]));
+    until_waits(b, "does not admit this node").await;
+    cluster.wipe("S3");
+    start(&cluster, &["S3"], &[]);
+    assert_ne!(until_settled(c).await.cluster_id, founded);
+    log_in(&cluster).await;
+    assert_eq!(as_user(&cluster, "client add 1").await.expect(0).parse::<i64>(), 1);
+    assert_eq!(fs::read_to_string(c.data.join("ca.pem")).expect("a file"), ca);
+}
+
+#[tokio::test]
+async fn peers_that_differ_wait_and_say_how() {
+    let cluster = machines().await;
+    new_secret(&cluster, "other").await;
+    fs::create_dir(cluster.dir().join("backups")).expect("a directory");
+    start(&cluster, &["S1", "S2"], &[]);
+    let fewer = addresses(&cluster, &["S1", "S3"]);
+    for (flags, reason) in [
+        (["--peers", &fewer], "has other --peers"),
+        (["--secret-file", "other"], "authority"),
+        (["--name", "S2"], "has the name S2"),
+        (["--restore-from", "nowhere"], "cannot read --restore-from"),
+    ] {
+        start(&cluster, &["S3"], &flags);
+        until_waits(cluster.server("S1"), reason).await;
+        cluster.kill9("S3");
+    }
+    // An empty destination gives an empty cluster.
+    start(&cluster, &["S3"], &["--restore-from", "backups"]);
+    until_settled(cluster.server("S1")).await;
+}
+
+#[tokio::test]
+async fn wrong_flags_fail_at_once_and_leave_no_replica() {
+    let cluster = machines().await;
+    let secret = fs::read_to_string(cluster.dir().join("secret")).expect("a file");
+    fs::write(cluster.dir().join("cut"), &secret[..secret.len() - 10]).expect("a file");
+    let ten = Vec::from_iter((1..=10).map(|n| format!("127.0.0.{n}:1"))).join(",");
+    for (flags, cause) in [
+        (&["--secret-file", "missing"][..], "cannot read the secret"),
+        (&["--secret-file", "cut"], "damaged or incomplete"),
+        (&["--peers", "127.0.0.1:1,127.0.0.1:1"], "listed twice"),
+        (&["--peers", &ten], "at most 9"),
+        (&["--peers", "https://db1"], "is not a HOST"),
+        (&["--join", "127.0.0.1:1"], "--peers replaces --join"),
+        (&["--restore-from", "s3:/bucket"], "mistyped URL"),
+        (&["--no-start"], "does not work with --peers"),
+    ] {
+        let run = cli::run(command(&cluster, "S1", flags)).await.fails(2, cause);
+        assert!(!run.text().contains(&secret[3..40]), "{run:?}");
+    }
+    let node = cluster.server("S1");
+    cli::run(node.node(&["--peers", "127.0.0.1:1"])).await.fails(2, "--peers needs --secret-file");
+    assert!(!node.data.join("identity.json").exists());
+}
+
+#[tokio::test]
+async fn an_existing_cluster_changes_to_the_secret_and_the_doctor_checks_it() {
+    let cluster = Cluster::with(Setup::nodes(3)).await;
+    let [a, _, c] = ALL.map(|name| cluster.server(name));
+    a.soon("cluster set stabilization 1s").await;
+    let before = until_settled(a).await.cluster_id.clone();
+    new_secret(&cluster, "secret").await;
+    a.stop(Signal::TERM).await.expect(0);
+    start(&cluster, &["S1"], &["--peers", &addresses(&cluster, &["S1", "S2"])]);
+    until_settled(a).await;
+    let found = findings(a).await;
+    assert!(
+        ["unlisted_member", "wrong_secret"].iter().all(|code| found.contains(&code.to_string())),
+        "{found:?}"
+    );
+
+    let secret = cluster.run(&["node", "secret", "--data", &a.data.to_string_lossy()]).await.expect(0).stdout;
+    fs::write(cluster.dir().join("secret"), secret).expect("a file");
+    assert!(!findings(a).await.contains(&"wrong_secret".to_owned()));
+    cluster.wipe("S3");
+    start(&cluster, &["S3"], &[]);
+    c.until_status("the old replica is gone", |status| status.servers.len() == 3).await;
+    assert_eq!(until_settled(c).await.cluster_id, before);
+    log_in(&cluster).await;
+    let status = format!("cluster status --secret-file secret --servers {}", a.listen.address());
+    as_user(&cluster, &status).await.expect(0).says("S3");
+    as_user(&cluster, &format!("{status} --data .")).await.fails(2, "--secret-file replaces --data");
+    as_user(&cluster, "cluster status --secret-file secret").await.fails(2, "needs --servers");
+
+    // While S3 is down, S1 must not stop.
+    cluster.kill9("S3");
+    until("S1 is needed", async || ensure(a.admin("cluster safe-to-stop").await.code == 1, "safe")).await;
+    let (waited, ()) = tokio::join!(a.admin("cluster safe-to-stop --wait 60s --linger 1ms"), async {
+        a.admin("cluster safe-to-stop --wait 1s").await.expect(1);
+        start(&cluster, &["S3"], &[]);
+    });
+    waited.expect(0).says("without S1");
+}
+
+async fn until_archived(cluster: &Cluster, revision: u64) {
+    until(&format!("the archive has revision {revision}"), async || {
+        let backups: Vec<Value> = cluster.cli("backup list backups --json").await.ok()?.parse();
+        ensure(backups.iter().any(|it| it["archive_until"]["revision"].as_u64() >= Some(revision)), backups)
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn peers_that_have_lost_all_data_return_from_the_archive_twice() {
+    let mut cluster = machines().await;
+    let flags = ["--restore-from", "backups"];
+    start(&cluster, &ALL, &flags);
+    until_waits(cluster.server("S1"), "cannot read --restore-from").await;
+    fs::create_dir(cluster.dir().join("backups")).expect("a directory");
+    let token = cluster.server("S1").soon("token create app --allow *=admin").await.stdout.trim().to_owned();
+    let ca = cluster.cli("node ca --secret-file secret").await.expect(0).stdout;
+    cluster.use_keys(Keys { ca, token });
+    cluster.cli("backup schedule --every 1h --to backups --continuous").await.expect(0);
+    let acquire = async |name: &str, ttl_ms: u64| {
+        cluster.cli(&format!("call locks acquire name={name} ttl_ms={ttl_ms} --json")).await
+    };
+    let held = acquire("long", 3_600_000).await.expect(0).json();
+    let mut ids = Vec::new();
+
+    for value in [1, 2] {
+        ids.push(until_settled(cluster.server("S1")).await.cluster_id.clone());
+        let short = acquire("short", 5_000).await.expect(0).json();
+        let added = cluster.cli("client add 1 --json").await.expect(0).json();
+        assert_eq!(added["value"], value);
+        until_archived(&cluster, added["revision"].as_u64().expect("a revision")).await;
+        cluster.kill9_all();
+        ALL.iter().for_each(|name| cluster.wipe(name));
+        start(&cluster, &ALL, &flags);
+
+        assert_eq!(cluster.soon("client get").await.parse::<i64>(), value);
+        acquire("long", 1_000).await.fails(1, "locked");
+        cluster.cli(&format!("lease renew {}", held["lease"])).await.expect(1);
+        cluster.soon("lock run short -- true").await;
+        cluster.cli(&format!("client add 1 --fence {}", short["token"])).await.expect(1);
+        cluster.equal_hashes().await;
+    }
+    ids.push(until_settled(cluster.server("S1")).await.cluster_id.clone());
+    assert!(ids[0] != ids[1] && ids[1] != ids[2] && ids[0] != ids[2], "{ids:?}");
+}
+
+#[tokio::test]
+async fn backups_of_unrelated_clusters_are_not_restored() {
+    let cluster = machines().await;
+    let destination = cluster.dir().join("backups");
+    for _ in 0..2 {
+        Cluster::start(1).await.run(&["backup", "create", &destination.to_string_lossy()]).await.expect(0);
+    }
+    start(&cluster, &ALL, &["--restore-from", "backups"]);
+    until_waits(cluster.server("S1"), "does not continue the other").await;
+    // The backup of a cluster that was not secured gives a secured one.
+    let first = fs::read_dir(&destination).expect("backups").flatten().next().expect("a backup");
+    fs::remove_dir_all(first.path()).expect("a backup");
+    until_settled(cluster.server("S1")).await;
+    log_in(&cluster).await;
+}
