@@ -6,7 +6,9 @@
 # It builds an instrumented binary, runs a load on two temporary clusters, and builds again with the
 # recorded profile. The clusters use the ports 23379 to 26003 of 127.0.0.1.
 #
-# Needs cargo, redis-benchmark, and llvm-profdata with the LLVM version of rustc
+# The binary runs with glibc 2.17.
+#
+# Needs cargo, micromamba, redis-benchmark, and llvm-profdata with the LLVM version of rustc
 # (`rustup component add llvm-tools`). Exit code 0: OUTPUT was written.
 set -euo pipefail
 
@@ -15,6 +17,7 @@ fail() { echo "pgo.sh: $*" >&2 && exit 1; }
 (($# == 1)) || { echo "usage: scripts/pgo.sh OUTPUT" >&2 && exit 2; }
 output=$(realpath -m "$1")
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
+source scripts/lib/glibc.sh
 
 host=$(rustc --print host-tuple)
 PATH=$(rustc --print sysroot)/lib/rustlib/$host/bin:$PATH
@@ -63,6 +66,7 @@ train() {
     stop
 }
 
+use_old_glibc "$target/tools/glibc"
 rm -rf "$profiles"
 build "-Cprofile-generate=$profiles/raw"
 trap '"$binary" dev down --clean >/dev/null 2>&1 || true' EXIT
@@ -72,4 +76,5 @@ llvm-profdata merge --output "$profiles/merged.profdata" "$profiles/raw"
 llvm-profdata show --function openraft --value-cutoff 10000 "$profiles/merged.profdata" | grep openraft >/dev/null ||
     fail "the servers have written no profile"
 build "-Cprofile-use=$profiles/merged.profdata"
+with_old_glibc "$target/tools/glibc" "$binary" --version >/dev/null || fail "the binary does not run with glibc $OLDEST_GLIBC"
 install -D "$binary" "$output"

@@ -9,6 +9,8 @@
 #   *.crate                          all crates that can be published; cargo checks that they build
 #   quorate-VERSION-py3-none-any.whl the Python client; its source distribution is in sdist/
 #   quorate-VERSION.tgz              the TypeScript client, for npm
+#   server/                          the wheel and the npm package `quorate-server`, with the binary
+#   containers/                      the minimal image, for `docker load`, and the Helm chart
 #   SHA256SUMS                       checksums of these files
 #
 # Without --allow-dirty, it fails if there are uncommitted changes, because `quorate --version` would
@@ -16,9 +18,9 @@
 #
 # scripts/pgo.sh builds the binary, unless QUORATE_BIN names one.
 #
-# Needs git, GNU tar, gzip, sha256sum, python3 with venv, npm, and what scripts/pgo.sh needs. Skips the
-# Debian package, and says so, unless cargo-deb and dpkg-dev are installed. Exit code 0: the files were
-# written.
+# Needs git, GNU tar, gzip, sha256sum, objdump, python3 with venv, npm, and what scripts/pgo.sh needs.
+# Without cargo-deb and dpkg-dev, podman, or helm, it skips the Debian package, the image, or the chart,
+# and says so. Exit code 0: the files were written.
 set -euo pipefail
 [[ -z ${QUORATE_BIN:-} ]] || QUORATE_BIN=$(realpath -m "$QUORATE_BIN")
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -43,7 +45,7 @@ if [[ -n ${QUORATE_BIN:-} ]]; then
     [[ $("$binary" -V) == "quorate $version" ]] || fail "QUORATE_BIN is $("$binary" -V), but Cargo.toml has the version $version"
 fi
 rm -rf "$out"
-mkdir -p "$out/sdist"
+mkdir -p "$out"/{sdist,server,containers}
 
 # The clients come first: they take seconds, and the binary takes long.
 step "Python package"
@@ -56,9 +58,29 @@ step "npm package"
 package_typescript . "$out"
 [[ -e $out/quorate-$version.tgz ]] || fail "the npm package has another version; set $version in sdk/typescript"
 
+step "Helm chart"
+if command -v helm >/dev/null; then
+    helm package deploy/helm/quorate --destination "$out/containers"
+    [[ -e $out/containers/quorate-$version.tgz ]] || fail "the chart has another version; set $version in deploy/helm"
+else
+    echo "SKIPPED: it needs helm."
+fi
+
 step "binary"
 [[ -n ${QUORATE_BIN:-} ]] || scripts/pgo.sh "$binary"
 stat -c %s "$binary" | awk '{ printf "%d bytes, %.1f MiB\n", $1, $1 / 2^20 }'
+echo "it needs glibc $(needed_glibc "$binary")"
+
+step "wheel and npm package of the server"
+package_server "$PWD" "$(realpath "$binary")" "$out/server"
+
+step "image"
+if command -v podman >/dev/null; then
+    scripts/image.sh "$binary" "quorate:$version"
+    podman save "quorate:$version" | gzip --no-name >"$out/containers/quorate-$version-image.tar.gz"
+else
+    echo "SKIPPED: it needs podman."
+fi
 
 step "archive"
 name=quorate-$version-$(rustc --print host-tuple)
@@ -84,6 +106,6 @@ package_crates . "$@"
 cp "$CARGO_TARGET_DIR"/package/*.crate "$out"
 
 step "checksums"
-(cd "$out" && sha256sum -- quorate* sdist/* | tee SHA256SUMS)
+(cd "$out" && find . -type f ! -name SHA256SUMS -printf '%P\n' | sort | xargs -d '\n' sha256sum | tee SHA256SUMS)
 
 step "The release is in $out"

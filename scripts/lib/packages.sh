@@ -1,6 +1,9 @@
 # shellcheck shell=bash
 # Builds the packages of a release. Sourced by release.sh, and by the scenarios that install them.
 
+# shellcheck source=scripts/lib/glibc.sh
+source "$(dirname "${BASH_SOURCE[0]}")/glibc.sh"
+
 # package_crates TREE [OPTION…]: runs `cargo package` on the crates that can be published.
 package_crates() {
     local manifest=$1/Cargo.toml private
@@ -28,4 +31,33 @@ package_typescript() (
     npm ci --ignore-scripts --no-audit --no-fund --loglevel error >/dev/null
     rm -rf dist
     npm pack --loglevel error --pack-destination "$2" >/dev/null
+)
+
+# package_server TREE BINARY DIR: writes the wheel and the npm package `quorate-server` to DIR, which is an
+# absolute path. They contain only the binary. Neither depends on a client: on PyPI and npm, the name
+# `quorate` is not ours.
+package_server() (
+    summary='The program quorate: a store for small, important, shared state'
+    version=$("$2" -V) glibc=$(needed_glibc "$2") work=$(mktemp -d)
+    version=${version#* }
+    trap 'rm -rf "$work"' EXIT
+
+    name=$work/wheel/quorate_server-$version
+    install -D "$2" "$name.data/scripts/quorate"
+    install -D -m 644 -t "$name.dist-info/licenses" "$1"/LICENSE-*
+    printf '%s\n' 'Metadata-Version: 2.4' 'Name: quorate-server' "Version: $version" "Summary: $summary" \
+        'License-Expression: MIT OR Apache-2.0' 'License-File: LICENSE-'{APACHE,MIT} >"$name.dist-info/METADATA"
+    printf '%s\n' 'Wheel-Version: 1.0' 'Generator: quorate' 'Root-Is-Purelib: false' \
+        "Tag: py3-none-manylinux_${glibc/./_}_$(uname -m)" >"$name.dist-info/WHEEL"
+    python3 -m venv "$work/venv"
+    "$work/venv/bin/pip" install --quiet --disable-pip-version-check wheel==0.45.1
+    "$work/venv/bin/wheel" pack --dest-dir "$3" "$work/wheel" >/dev/null
+
+    install -D "$2" "$work/npm/bin/quorate"
+    cp "$1"/LICENSE-* "$work/npm"
+    cd "$work/npm" || exit
+    echo '{}' >package.json
+    npm pkg set name=quorate-server "version=$version" "description=$summary" 'license=MIT OR Apache-2.0' \
+        bin.quorate=bin/quorate 'os[]=linux' "cpu[]=$(node -p process.arch)" 'libc[]=glibc'
+    npm pack --loglevel error --pack-destination "$3" >/dev/null
 )

@@ -1,10 +1,11 @@
-"""Temporary clusters for tests. They need Linux, and the program `quorate` in PATH or QUORATE_BIN."""
+"""Temporary clusters for tests. They need Linux, and the wheel quorate-server, or `quorate` in PATH or QUORATE_BIN."""
 
 import os
 import random
 import shutil
 import subprocess
 import tempfile
+from importlib import metadata
 from io import FileIO
 from pathlib import Path
 
@@ -35,6 +36,12 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_drop_lifelines)
 
 
+def _packaged_program() -> str | None:
+    """The program of the wheel quorate-server. It is not in PATH unless the environment is activated."""
+    files = (file for package in metadata.distributions(name="quorate-server") for file in package.files or [])
+    return next((shutil.which(str(file.locate())) for file in files if file.name == "quorate"), None)
+
+
 class DevCluster:
     """A cluster of `quorate dev` on free ports. A `with` statement starts it, and deletes it at the end.
 
@@ -50,10 +57,12 @@ class DevCluster:
     """
 
     def __init__(self, size: int = 1, *, tls: bool = False, bare: bool = True) -> None:
-        wanted = os.environ.get("QUORATE_BIN") or "quorate"
+        wanted = os.environ.get("QUORATE_BIN") or _packaged_program() or "quorate"
         program = shutil.which(wanted)
         if program is None:
-            raise FileNotFoundError(f"cannot find {wanted}; put quorate into PATH, or set QUORATE_BIN to it")
+            raise FileNotFoundError(
+                f"cannot find {wanted}; install the wheel quorate-server, put quorate into PATH, or set QUORATE_BIN"
+            )
         self._program = os.path.abspath(program)
         self._size = size
         self._tls = tls

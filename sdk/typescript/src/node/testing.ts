@@ -3,6 +3,7 @@
 import { type ChildProcessByStdio, execFile, spawn } from "node:child_process";
 import { randomInt } from "node:crypto";
 import { existsSync, mkdtempSync, rmSync, statSync } from "node:fs";
+import { createRequire } from "node:module";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
 import type { Readable, Writable } from "node:stream";
@@ -37,7 +38,7 @@ export interface DevClusterOptions {
 
 /**
  * A cluster of `quorate dev` on free ports. It ends with `stop()`, or with this process. It needs Linux,
- * and the program `quorate` in `PATH` or `QUORATE_BIN`.
+ * and the package `quorate-server`, or the program `quorate` in `PATH` or `QUORATE_BIN`.
  */
 export class DevCluster {
     readonly #program = findProgram();
@@ -132,13 +133,25 @@ export class DevCluster {
 
 /** Returns an absolute path, because tests may change their directory and `PATH`. */
 function findProgram(): string {
-    const name = process.env.QUORATE_BIN || "quorate";
+    const name = process.env.QUORATE_BIN || packagedProgram() || "quorate";
     const directories = name.includes("/") ? [""] : (process.env.PATH ?? "").split(":");
     const isProgram = (path: string) =>
         existsSync(path) && statSync(path).isFile() && statSync(path).mode & 0o111;
     const program = directories.map((directory) => resolve(directory, name)).find(isProgram);
-    if (!program) throw new Error(`cannot find ${name}; put quorate into PATH, or set QUORATE_BIN to it`);
+    if (!program)
+        throw new Error(
+            `cannot find ${name}; install quorate-server, put quorate into PATH, or set QUORATE_BIN`,
+        );
     return program;
+}
+
+/** The program of the project's package `quorate-server`. Only npm's scripts have it in their `PATH`. */
+function packagedProgram(): string | undefined {
+    try {
+        return createRequire(resolve("package.json")).resolve("quorate-server/bin/quorate");
+    } catch {
+        return undefined;
+    }
 }
 
 /** Hides the CA and the token of the user's own cluster from `create`. */
