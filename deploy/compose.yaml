@@ -12,6 +12,7 @@ x-node: &node
   image: quorate
   # The service `init` builds the image. No registry has it.
   pull_policy: never
+  command: node --secret-file /var/lib/quorate-join/secret --peers node1,node2,node3
   restart: unless-stopped
   stop_grace_period: 30s
   depends_on:
@@ -19,9 +20,7 @@ x-node: &node
       condition: service_completed_successfully
 
 services:
-  # Creates the cluster on node1's volume, and shares the join token. The token file also records
-  # that the cluster exists, so node1 cannot start a second cluster after it has lost its volume.
-  # It needs --bind because the name node1 does not resolve in this container.
+  # Puts the cluster's secret into the volume `join`: that of the nodes' data, or else a new one.
   init:
     image: quorate
     pull_policy: never
@@ -33,37 +32,39 @@ services:
     entrypoint: [sh, -ec]
     command:
       - |
-        cd /var/lib
-        if [ -s quorate-join/token ]; then exit 0; fi
-        [ -e quorate/identity.json ] || quorate node init --host node1 --name node1 --bind 0.0.0.0 >/dev/null
-        cp quorate/node/join.token quorate-join/token.new
-        mv quorate-join/token.new quorate-join/token
-        sync quorate-join/token quorate-join
-    volumes: [node1:/var/lib/quorate, join:/var/lib/quorate-join]
+        umask 077
+        cd /var/lib/quorate-join
+        for data in /var/lib/quorate /var/lib/node2 /var/lib/node3; do
+          if [ -e $$data/secrets ]; then quorate node secret --data $$data >secret.new; break; fi
+        done
+        if [ ! -s secret.new ]; then
+          if [ -s secret ]; then exit 0; fi
+          quorate node secret >secret.new
+        fi
+        sync secret.new
+        mv secret.new secret
+        sync .
+    volumes: [join:/var/lib/quorate-join, node1:/var/lib/quorate, node2:/var/lib/node2, node3:/var/lib/node3]
 
-  # A node uses --join and the token only while its volume is empty.
   node1:
     <<: *node
     hostname: node1
-    command: node --host node1 --join node2,node3 --token-file /var/lib/quorate-join/token
     volumes: [node1:/var/lib/quorate, join:/var/lib/quorate-join]
     ports: ["127.0.0.1:8001:8001"]
 
   node2:
     <<: *node
     hostname: node2
-    command: node --host node2 --join node1,node3 --token-file /var/lib/quorate-join/token
     volumes: [node2:/var/lib/quorate, join:/var/lib/quorate-join]
     ports: ["127.0.0.1:8002:8001"]
 
   node3:
     <<: *node
     hostname: node3
-    command: node --host node3 --join node1,node2 --token-file /var/lib/quorate-join/token
     volumes: [node3:/var/lib/quorate, join:/var/lib/quorate-join]
     ports: ["127.0.0.1:8003:8001"]
 
-  # Creates the front end's token with node1's keys, which the front end itself never sees. The name
+  # Creates the front end's token with the secret, which the front end itself never sees. The name
   # may be taken by an earlier token whose file was lost.
   front-init:
     profiles: [front]
@@ -80,12 +81,13 @@ services:
       - |
         cd /var/lib
         if [ -s quorate-front/token ]; then exit 0; fi
-        quorate token revoke front --data quorate 2>/dev/null || true
-        quorate token create front --data quorate --allow exchange=write >quorate-front/token.new
-        cp quorate/ca.pem quorate-front/
+        secret=--secret-file=quorate-join/secret
+        quorate token revoke front $$secret 2>/dev/null || true
+        quorate token create front $$secret --allow exchange=write >quorate-front/token.new
+        quorate node ca $$secret >quorate-front/ca.pem
         mv quorate-front/token.new quorate-front/token
         sync quorate-front/* quorate-front
-    volumes: [node1:/var/lib/quorate, front:/var/lib/quorate-front]
+    volumes: [join:/var/lib/quorate-join, front:/var/lib/quorate-front]
 
   # Everybody who reaches this port can place orders.
   front:

@@ -86,6 +86,7 @@ queue_linters() {
     check units cargo-deny cargo deny --log-level warn check bans licenses sources
     check units patch scripts/soak/sown-bugs.sh --check
     check units systemd-250 verify_systemd_units
+    check units actionlint actionlint
 }
 
 # The compiler gets the time in which the tests wait.
@@ -133,6 +134,8 @@ queue_scenarios() {
     local name
     for name in locks nodes secured; do scenario heavy 'root ip curl' "$name"; done
     scenario heavy 'root ip curl docker-compose-2' compose "${CARGO_TARGET_DIR:-target}/debug/quorate"
+    scenario heavy 'root ip podman runc helm kubectl kube-apiserver etcd openssl' kubernetes
+    scenario others 'npm-packages objdump' server-packages
     scenario heavy 'root overlayfs cargo-deb dpkg-shlibdeps' deb "${CARGO_TARGET_DIR:-target}/debug/quorate"
     scenario heavy pip-packages backup-s3
     for name in chat trading jobs upgrade; do scenario heavy '' "$name"; done

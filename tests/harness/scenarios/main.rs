@@ -9,6 +9,7 @@ mod compatibility;
 mod compose;
 mod doctor;
 mod jobs;
+mod kubernetes;
 mod locks;
 mod modes;
 mod nodes;
@@ -79,7 +80,15 @@ enum Scenario {
         /// The program that the image would contain.
         #[arg(value_parser = existing)]
         binary: PathBuf,
+        /// The program that creates volumes as release 0.3.0 did. By default BINARY.
+        #[arg(value_parser = existing)]
+        release: Option<PathBuf>,
     },
+    /// Installs the Helm chart in a real API server, and runs its pods with runc. Needs root, Podman,
+    /// runc, Helm, kubectl, kube-apiserver, etcd and openssl.
+    ///
+    /// Without QUORATE_TEST_QUICK=1, it also checks how many seconds the loss of all volumes costs.
+    Kubernetes,
 }
 
 fn main() -> ExitCode {
@@ -100,7 +109,10 @@ fn main() -> ExitCode {
         Scenario::Compatibility => story::run(compatibility::run()),
         Scenario::Nodes => isolated(nodes::run()),
         Scenario::Secured => isolated(secured::run()),
-        Scenario::Compose { binary } => isolated(compose::run(&binary)),
+        Scenario::Compose { binary, release } => {
+            isolated(compose::run(&binary, release.as_ref().unwrap_or(&binary)))
+        }
+        Scenario::Kubernetes => isolated(kubernetes::run()),
     }
 }
 

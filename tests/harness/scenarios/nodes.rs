@@ -48,7 +48,7 @@ async fn set_up() -> Cluster {
         machine.wrapper.extend(words("unshare --uts --mount sh -ec"));
         machine.wrapper.extend([enter.to_owned(), host]);
     }
-    let [init, node, join] = book_commands("deploying").try_into().expect("three commands");
+    let [init, node, join] = book_commands("deploying", "node init").try_into().expect("three commands");
     println!("  db1$ {init}\n  db1$ {node}\n  db2$ {join}\n  db3$ {join}");
     let printed = on(cluster.server("S1"), &init).await.expect(0).stdout;
     let (begin, end) = join.split_once('…').expect("a shortened token");

@@ -42,11 +42,13 @@ pub(crate) async fn on(server: &Server, line: &str) -> Run {
     cli::run(shell(&server.wrapper, line)).await
 }
 
-/// The `quorate` commands in the first example of a chapter of the book's part on operations.
-pub(crate) fn book_commands(chapter: &str) -> Vec<String> {
+/// The `quorate` commands in the first example that contains `words`, in a chapter of the book's part
+/// on operations.
+pub(crate) fn book_commands(chapter: &str, words: &str) -> Vec<String> {
     let path = root().join(format!("docs/book/src/operations/{chapter}.md"));
     let text = fs::read_to_string(path).expect("the chapter").replace("\\\n    ", "");
-    let example = text.split("```").nth(1).expect("an example");
+    let example =
+        text.split("```").skip(1).step_by(2).find(|example| example.contains(words)).expect("an example");
     let commands = example.lines().filter_map(|line| line.strip_prefix("$ "));
     commands.filter(|line| !line.starts_with('#') && line.contains("quorate ")).map(str::to_owned).collect()
 }

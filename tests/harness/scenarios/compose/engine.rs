@@ -50,15 +50,14 @@ async fn compose(arguments: &str) -> Run {
 }
 
 impl Engine {
-    pub(super) async fn new(binary: &Path) -> Self {
+    pub(super) async fn new() -> Self {
         let by_default = compose("config --services").await.stdout;
         assert!(!by_default.contains("front"), "the front end starts without its profile");
-        let config = compose("--profile front config --format json").await.json();
+        let config = compose(r"--profile front config --format json | sed 's/\$\$/$/g'").await.json();
         let services = BTreeMap::<String, Service>::deserialize(&config["services"]).expect("the services");
         let prepare = "mount -t tmpfs run /run; install -d -m 777 /run/home
-            echo 127.0.0.1 localhost >/run/hosts; mount --bind /run/hosts /etc/hosts
-            install -D /dev/fd/3 /run/bin/quorate";
-        sh(&format!("exec 3<'{}'; {prepare}", binary.display())).await.expect(0);
+            echo 127.0.0.1 localhost >/run/hosts; mount --bind /run/hosts /etc/hosts";
+        sh(prepare).await.expect(0);
         let net = Net::new(services.len() as u8);
         let containers = services.into_iter().zip(1..).map(|((name, service), machine)| {
             let process = Process::new(&name, Path::new("."));
@@ -74,9 +73,14 @@ impl Engine {
         engine
     }
 
-    /// The rest of the Containerfile's first line that contains `words`.
+    /// Makes `binary` the program of the image.
+    pub(super) async fn install(&self, binary: &Path) {
+        sh(&format!("install -D '{}' /run/bin/quorate", binary.display())).await.expect(0);
+    }
+
+    /// The rest of the Containerfile's last line that contains `words`.
     fn image(&self, words: &str) -> &str {
-        self.containerfile.lines().find_map(|line| line.split_once(words)).expect(words).1.trim()
+        self.containerfile.lines().rev().find_map(|line| line.split_once(words)).expect(words).1.trim()
     }
 
     pub(super) async fn new_volume(&self, name: &str) {
@@ -118,13 +122,17 @@ impl Engine {
     }
 
     pub(super) async fn start(&self, name: &str) {
+        self.start_with(name, &self.containers[name].service.command).await;
+    }
+
+    pub(super) async fn start_with(&self, name: &str, arguments: &[String]) {
         let Container { service, machine, process } = &self.containers[name];
         // As with Docker, a name does not resolve before its service has started.
         let entry = format!("{} {name}", self.net.host(*machine));
         sh(&format!("grep -qx '{entry}' /run/hosts || echo {entry} >>/run/hosts")).await.expect(0);
         let default = serde_json::from_str(self.image("ENTRYPOINT")).expect("a list");
         let mut command = self.enter(name);
-        command.args(service.entrypoint.as_ref().unwrap_or(&default)).args(&service.command);
+        command.args(service.entrypoint.as_ref().unwrap_or(&default)).args(arguments);
         process.start(command);
     }
 

@@ -8,13 +8,15 @@ use quorate_api::cluster::ClusterStatus;
 use quorate_harness::{ensure, ok, step, until};
 
 use self::engine::Engine;
-use crate::operator::{patiently, sh};
+use crate::common::words;
+use crate::operator::patiently;
 
 const NODES: [&str; 3] = ["node1", "node2", "node3"];
 
-pub(crate) async fn run(binary: &Path) {
+pub(crate) async fn run(binary: &Path, release: &Path) {
     step!("Start three nodes");
-    let engine = Engine::new(binary).await;
+    let engine = Engine::new().await;
+    engine.install(binary).await;
     up(&engine, &NODES).await;
     // As Compose does, this does not wait for the nodes.
     engine.complete("front-init").await;
@@ -22,8 +24,7 @@ pub(crate) async fn run(binary: &Path) {
         settled(&engine, node).await;
         engine.health(node).await.expect(0);
     }
-    engine.exec("node1", "quorate token create app --allow '*=write' >~/app.token").await.expect(0);
-    assert_eq!(client(&engine, "node2", "add 5").await, 5);
+    add_five(&engine).await;
     ok!("three healthy voters");
 
     step!("Start the front end, also after it has lost its volume");
@@ -48,17 +49,53 @@ pub(crate) async fn run(binary: &Path) {
     assert_eq!(client(&engine, "node3", "get").await, 5);
     ok!("the counter is still 5");
 
-    step!("Lose the volume of node1");
+    lose_volumes(&engine).await;
+
+    step!("Open volumes that the compose.yaml of 0.3.0 has created");
+    for node in NODES {
+        engine.stop(node).await;
+        engine.new_volume(node).await;
+    }
+    engine.new_volume("join").await;
+    engine.install(release).await;
+    with_join_token(&engine).await;
+    engine.install(binary).await;
+    up(&engine, &NODES).await;
+    settled(&engine, "node1").await;
+    lose_volumes(&engine).await;
+}
+
+async fn lose_volumes(engine: &Engine) {
+    step!("Lose the volumes of node1 and of the secret");
     engine.stop("node1").await;
     engine.new_volume("node1").await;
-    engine.complete("init").await;
-    assert_eq!(sh("ls /run/volumes/node1").await.text(), "", "init has created a second cluster");
-    // The command of docs/book/src/operations/containers.md.
-    engine.soon("node2", "quorate token create --server > /var/lib/quorate-join/token").await;
-    up(&engine, &["node1"]).await;
-    settled(&engine, "node1").await;
-    assert_eq!(client(&engine, "node1", "get").await, 5);
-    ok!("node1 has joined the same cluster with a new token");
+    engine.new_volume("join").await;
+    up(engine, &["node1"]).await;
+    settled(engine, "node1").await;
+    assert_eq!(client(engine, "node1", "get").await, 5);
+    ok!("node1 has joined the same cluster");
+}
+
+/// Creates a cluster whose counter is 5 with the commands of 0.3.0, and stops it.
+async fn with_join_token(engine: &Engine) {
+    let init = "quorate node init --host node1 --name node1 --bind 0.0.0.0 &&
+        cp /var/lib/quorate/node/join.token /var/lib/quorate-join/token";
+    engine.exec("init", init).await.expect(0);
+    for node in NODES {
+        let others = Vec::from_iter(NODES.into_iter().filter(|other| *other != node)).join(",");
+        let line = format!("node --host {node} --join {others} --token-file /var/lib/quorate-join/token");
+        engine.start_with(node, &words(&line)).await;
+    }
+    settled(engine, "node1").await;
+    add_five(engine).await;
+    for node in NODES {
+        engine.stop(node).await;
+    }
+}
+
+async fn add_five(engine: &Engine) {
+    engine.exec("node1", "quorate token create app --allow '*=write' >~/app.token").await.expect(0);
+    assert_eq!(client(engine, "node2", "add 5").await, 5);
 }
 
 async fn up(engine: &Engine, nodes: &[&str]) {

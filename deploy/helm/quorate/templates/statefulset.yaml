@@ -1,0 +1,121 @@
+{{- $name := include "quorate.name" . }}
+{{- $backups := .Values.backups }}
+{{- if and (hasPrefix "/" $backups.destination) (not $backups.claim) }}
+{{- fail "a directory in backups.destination needs backups.claim" }}
+{{- end }}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ $name }}
+  labels: {{- include "quorate.labels" . | nindent 4 }}
+spec:
+  serviceName: {{ $name }}-peers
+  replicas: {{ .Values.replicas }}
+  # The nodes found their cluster together, and need a majority to become ready.
+  podManagementPolicy: Parallel
+  minReadySeconds: 5
+  selector:
+    matchLabels: {{- include "quorate.selector" . | nindent 6 }}
+  template:
+    metadata:
+      labels: {{- include "quorate.selector" . | nindent 8 }}
+      annotations:
+        {{- range $key, $value := .Values.podAnnotations }}
+        {{ $key | quote }}: {{ $value | quote }}
+        {{- end }}
+        {{- if .Values.monitoring.enabled }}
+        prometheus.io/scrape: "true"
+        prometheus.io/scheme: https
+        prometheus.io/port: "8001"
+        {{- end }}
+    spec:
+      {{- include "quorate.pod" . | nindent 6 }}
+      terminationGracePeriodSeconds: {{ add .Values.safeToStopSeconds 45 }}
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: {{ ternary "DoNotSchedule" "ScheduleAnyway" .Values.requireZones }}
+          labelSelector:
+            matchLabels: {{- include "quorate.selector" . | nindent 14 }}
+      {{- if .Values.separateMachines }}
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {{- include "quorate.selector" . | nindent 18 }}
+      {{- end }}
+      containers:
+        - name: quorate
+          {{- include "quorate.container" . | nindent 10 }}
+          args:
+            - node
+            - --secret-file=/etc/quorate/cluster.secret
+            - --peers={{ include "quorate.peers" . }}
+            # A node stores its flags, so only 0 closes a port again.
+            - --redis-port={{ ternary 6379 0 .Values.redis.enabled }}
+            - --sentinel-port={{ ternary 26379 0 .Values.redis.enabled }}
+            {{- if and $backups.destination $backups.restore }}
+            - {{ print "--restore-from=" $backups.destination | quote }}
+            {{- end }}
+          env:
+            {{- $service := printf "%s.%s" $name .Release.Namespace }}
+            {{- $hosts := printf "%s,%s,%s.svc,%s.svc.%s" $name $service $service $service .Values.clusterDomain }}
+            {{- $env := dict "QUORATE_ALLOW_HOST" $hosts "QUORATE_METRICS_OPEN" .Values.monitoring.enabled }}
+            {{- range $key, $value := mergeOverwrite $env .Values.env }}
+            - {name: {{ $key | quote }}, value: {{ kindIs "string" $value | ternary $value (toJson $value) | quote }}}
+            {{- end }}
+          {{- with $backups.credentials }}
+          envFrom:
+            - secretRef: {name: {{ . | quote }}}
+          {{- end }}
+          ports:
+            - {name: https, containerPort: 8001}
+            - {name: peers, containerPort: 9001}
+            - {name: lfd, containerPort: 8201}
+            {{- if .Values.redis.enabled }}
+            - {name: redis, containerPort: 6379}
+            - {name: sentinel, containerPort: 26379}
+            {{- end }}
+          # A node is alive while it waits for its peers, or replays its log. It restarts a server that
+          # hangs for a minute, so this is only the last resort.
+          livenessProbe:
+            exec:
+              command: [quorate, health]
+            periodSeconds: 10
+            timeoutSeconds: 8
+            failureThreshold: 18
+          readinessProbe:
+            exec:
+              command: [quorate, health, --ready]
+            periodSeconds: 3
+            timeoutSeconds: 5
+          # A rolling update ignores the disruption budget, and stops a pod even if another one is down.
+          lifecycle:
+            preStop:
+              exec:
+                command: [quorate, cluster, safe-to-stop, --wait={{ int .Values.safeToStopSeconds }}s, --linger=3s]
+          resources: {{ toJson .Values.resources }}
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/quorate}
+            - {name: secret, mountPath: /etc/quorate, readOnly: true}
+            {{- if $backups.claim }}
+            - {name: backups, mountPath: /var/backups/quorate}
+            {{- end }}
+      volumes:
+        {{- include "quorate.secretVolume" . | nindent 8 }}
+        {{- with $backups.claim }}
+        - name: backups
+          persistentVolumeClaim: {claimName: {{ . | quote }}}
+        {{- end }}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.storage.className }}
+        storageClassName: {{ . | quote }}
+        {{- end }}
+        resources:
+          requests:
+            storage: {{ .Values.storage.size | quote }}
