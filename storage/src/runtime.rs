@@ -33,8 +33,8 @@ impl AsyncRuntime for Runtime {
     type JoinHandle<T: OptionalSend + 'static> = standby::JoinHandle<T>;
     type Sleep = standby::Sleep;
     type Instant = <Tokio as AsyncRuntime>::Instant;
-    type TimeoutError = <Tokio as AsyncRuntime>::TimeoutError;
-    type Timeout<R, T: Future<Output = R> + OptionalSend> = <Tokio as AsyncRuntime>::Timeout<R, T>;
+    type TimeoutError = standby::Elapsed;
+    type Timeout<R, T: Future<Output = R> + OptionalSend> = standby::Timeout<T>;
     type ThreadLocalRng = SmallRng;
     type Mpsc = <Tokio as AsyncRuntime>::Mpsc;
     type Watch = <Tokio as AsyncRuntime>::Watch;
@@ -68,14 +68,14 @@ impl AsyncRuntime for Runtime {
         duration: Duration,
         future: F,
     ) -> Self::Timeout<R, F> {
-        Tokio::timeout(duration, future)
+        Self::sleep(duration).limit(future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(
         deadline: Self::Instant,
         future: F,
     ) -> Self::Timeout<R, F> {
-        Tokio::timeout_at(deadline, future)
+        Self::sleep_until(deadline).limit(future)
     }
 
     /// Nothing aborts these tasks.

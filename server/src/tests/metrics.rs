@@ -107,6 +107,8 @@ impl Log {
 async fn a_slow_request_is_logged_with_the_stage_that_took_its_time() {
     let (log, servers) = (Log::capture(), three().await);
     let [primary, follower, _] = &servers;
+    // A flush also syncs the log. The test runs between the first two, which are 5 s apart.
+    sleep(Duration::from_millis(3_200)).await;
     assert_eq!((primary.add().await, log.slow().len()), (200, 0));
     servers.iter().for_each(|server| server.disk.set_sync_time(Part::Log, Duration::from_millis(600)));
     let add = "port=http service=counter request=add";

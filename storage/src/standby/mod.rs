@@ -8,7 +8,7 @@
 //! Rules for a covered task:
 //! - It calls [`leave`] before it locks the state, reads the disk or runs a user's code.
 //! - It starts tasks with [`spawn`], which covers them too.
-//! - It uses [`Sleep`] for each timer that must fire on time. Tokio's timers and sockets wait for the
+//! - It uses [`Sleep`] or [`Timeout`] for each timer that must fire on time. Tokio's timers and sockets wait for the
 //!   runtime that created them.
 
 mod task;
@@ -27,12 +27,12 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use tokio::runtime::{Builder, Handle, RuntimeFlavor};
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
 use self::task::Task;
-pub use self::time::{Sleep, sleep, sleep_until, timeout};
+pub use self::time::{Elapsed, Sleep, Timeout, sleep, sleep_until, timeout};
 
 /// The tasks return home after this many pulses on time. One long request often follows another.
 const CALM_PULSES: u32 = 8;
@@ -66,8 +66,6 @@ struct Shared {
     home: Handle,
     standby: Handle,
     last_pulse: Mutex<Instant>,
-    /// Notified when the timer of a covered task has fired at home.
-    awake: Arc<Notify>,
     has_taken_over: AtomicBool,
     /// The covered tasks, oldest first.
     tasks: Mutex<BTreeMap<u64, Arc<Task>>>,
@@ -88,9 +86,8 @@ impl Standby {
                 Err(error) => return drop(started.send(Err(error))),
             };
             let (standby, last_pulse) = (runtime.handle().clone(), Mutex::new(Instant::now()));
-            let (awake, has_taken_over, tasks, next_id) = Default::default();
-            let shared =
-                Arc::new(Shared { home, standby, last_pulse, awake, has_taken_over, tasks, next_id });
+            let (has_taken_over, tasks, next_id) = Default::default();
+            let shared = Arc::new(Shared { home, standby, last_pulse, has_taken_over, tasks, next_id });
             let watched = Arc::downgrade(&shared);
             drop(started.send(Ok(shared)));
             runtime.block_on(watch(watched, period));
@@ -197,24 +194,9 @@ async fn pulse(shared: Weak<Shared>, period: Duration) {
         if !has_workers || shared.tasks().iter().filter(|task| !task.ping()).count() == 0 {
             *lock(&shared.last_pulse) = Instant::now();
         }
-        let awake = Arc::clone(&shared.awake);
         drop(shared);
-        // Raft's own timer fires a little more often. So an idle thread never wakes up only for this.
-        tokio::select! {
-            () = tokio::time::sleep(period) => {}
-            () = awake.notified(), if !has_workers => {}
-        }
+        tokio::time::sleep(period).await;
     }
-}
-
-/// Lets the pulse come early, if the current task runs at home.
-fn note_awake() {
-    // A task that is not covered has no scope.
-    let _ = SCOPE.try_with(|scope| {
-        if let Scope::Task(task, Side::Home) = scope {
-            task.shared.awake.notify_one();
-        }
-    });
 }
 
 /// Runs on the standby thread, and decides where the covered tasks run.

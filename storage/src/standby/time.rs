@@ -14,6 +14,17 @@ pub struct Sleep {
     runtime: Id,
 }
 
+/// Like tokio's `Timeout`, with a [`Sleep`].
+pub struct Timeout<F> {
+    work: Pin<Box<F>>,
+    limit: Sleep,
+}
+
+/// The error of a [`Timeout`].
+#[derive(Debug, thiserror::Error)]
+#[error("deadline has elapsed")]
+pub struct Elapsed;
+
 /// Waits for `duration`.
 pub fn sleep(duration: Duration) -> Sleep {
     Sleep::new(tokio::time::sleep(duration))
@@ -38,6 +49,11 @@ impl Sleep {
         Self { timer: Box::pin(timer), runtime: Handle::current().id() }
     }
 
+    /// Makes this timer the time limit of `work`.
+    pub fn limit<F>(self, work: F) -> Timeout<F> {
+        Timeout { work: Box::pin(work), limit: self }
+    }
+
     /// Sets a new deadline, also after the old one has passed.
     pub fn reset(&mut self, deadline: Instant) {
         self.timer.as_mut().reset(deadline);
@@ -51,6 +67,17 @@ impl Future for Sleep {
         if self.runtime != Handle::current().id() {
             *self = sleep_until(self.timer.deadline());
         }
-        self.timer.as_mut().poll(context).map(|()| super::note_awake())
+        self.timer.as_mut().poll(context)
+    }
+}
+
+impl<F: Future> Future for Timeout<F> {
+    type Output = Result<F::Output, Elapsed>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        match self.work.as_mut().poll(context) {
+            Poll::Ready(output) => Poll::Ready(Ok(output)),
+            Poll::Pending => Pin::new(&mut self.limit).poll(context).map(|()| Err(Elapsed)),
+        }
     }
 }

@@ -188,6 +188,8 @@ async fn a_session_counts_a_script_once_and_stores_no_conflict() {
 #[tokio::test(start_paused = true)]
 async fn a_script_without_writes_needs_no_entry_and_sees_expiry() {
     let [primary, follower, _third] = start().await;
+    // The uptime of a new cluster begins to run within 100 ms.
+    sleep(Duration::from_millis(100)).await;
     follower.eval("redis.call('SET', KEYS[1], 7, 'PX', 250)", "n").await;
     let before = primary.position();
     sleep(Duration::from_millis(200)).await;
