@@ -1,6 +1,6 @@
 # See the chapter "Kubernetes" of the Quorate book.
 
-# The number of nodes. All vote.
+# The number of nodes. If you later raise it above 3, also raise the cluster's target-size.
 replicas: 3
 
 image:
@@ -35,6 +35,10 @@ requireZones: false
 nodeSelector: {}
 tolerations: []
 podAnnotations: {}
+podLabels: {}
+priorityClassName: ""
+# An existing account, for example one whose role may use the bucket of the backups.
+serviceAccountName: ""
 clusterDomain: cluster.local
 
 # How long a pod that must stop waits while the cluster needs it for its majority.

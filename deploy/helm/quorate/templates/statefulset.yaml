@@ -18,7 +18,11 @@ spec:
     matchLabels: {{- include "quorate.selector" . | nindent 6 }}
   template:
     metadata:
-      labels: {{- include "quorate.selector" . | nindent 8 }}
+      labels:
+        {{- include "quorate.selector" . | nindent 8 }}
+        {{- range $key, $value := .Values.podLabels }}
+        {{ $key | quote }}: {{ $value | quote }}
+        {{- end }}
       annotations:
         {{- range $key, $value := .Values.podAnnotations }}
         {{ $key | quote }}: {{ $value | quote }}
@@ -61,8 +65,9 @@ spec:
           env:
             {{- $service := printf "%s.%s" $name .Release.Namespace }}
             {{- $hosts := printf "%s,%s,%s.svc,%s.svc.%s" $name $service $service $service .Values.clusterDomain }}
-            {{- $env := dict "QUORATE_ALLOW_HOST" $hosts "QUORATE_METRICS_OPEN" .Values.monitoring.enabled }}
-            {{- range $key, $value := mergeOverwrite $env .Values.env }}
+            {{- $env := mergeOverwrite (dict "QUORATE_METRICS_OPEN" .Values.monitoring.enabled) .Values.env }}
+            {{- $hosts = list $hosts $env.QUORATE_ALLOW_HOST | compact | join "," }}
+            {{- range $key, $value := set $env "QUORATE_ALLOW_HOST" $hosts }}
             - {name: {{ $key | quote }}, value: {{ kindIs "string" $value | ternary $value (toJson $value) | quote }}}
             {{- end }}
           {{- with $backups.credentials }}

@@ -64,10 +64,10 @@ async fn install() -> (Value, Value) {
     // Without controllers, Helm would wait for the job forever.
     let install = format!(
         "quorate node secret >cluster.secret
-        helm install least $CHART --set secret.existing=given
+        helm install least $CHART --set secret.existing=given,serviceAccountName=s3,priorityClassName=high,podLabels.a=b
         helm install quorate $CHART --no-hooks {VALUES}
         helm get hooks quorate | kubectl create -f -
-        helm upgrade quorate $CHART --no-hooks {VALUES} --set env.QUORATE_DISK_RESERVE=1GB"
+        helm upgrade quorate $CHART --no-hooks {VALUES} --set env.QUORATE_ALLOW_HOST=lb.example"
     );
     assert_eq!(api.run(&install).await.expect(0).stderr, "", "the API server has warnings");
     let volumes = r"install -d -m 2775 -g 10001 volumes/{secret,backups}
@@ -75,6 +75,10 @@ async fn install() -> (Value, Value) {
         chmod 440 volumes/secret/cluster.secret";
     api.run(volumes).await.expect(0);
     ok!("the API server accepts it, in a namespace for restricted pods");
+    api.run("kubectl get statefulset quorate --output yaml")
+        .await
+        .says("quorate.store.svc,")
+        .says(",lb.example");
     (api.get("statefulset quorate").await, api.get("job quorate-schedule").await)
 }
 
