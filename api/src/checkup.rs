@@ -40,6 +40,9 @@ pub struct Report {
     /// Why the `--secret-file` of its node would not let it join again.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub secret_error: Option<String>,
+    /// Why the `--restore-from` of its node would not restore this cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restore_error: Option<String>,
 }
 
 /// One server's measurements. A value is absent if it does not apply, or cannot be measured.

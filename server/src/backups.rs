@@ -30,6 +30,7 @@ pub use self::archive::is_record;
 use self::source::Source;
 use crate::pipeline::{Pipeline, deadline};
 use crate::status::hex;
+use crate::way_back::WayBack;
 
 /// Interval at which the primary checks whether a backup is due.
 const POLL: Duration = Duration::from_secs(1);
@@ -161,6 +162,17 @@ impl Backups {
             Ok(self.finds_newest(&destination, &to).await? || self.finds_newest(&destination, &to).await?)
         };
         Ok((!limited(PROBE_LIMIT, &destination, inspecting).await.flatten()?).then_some(to))
+    }
+
+    /// Checks that empty nodes with `--restore-from` would restore this cluster from there.
+    pub(crate) async fn check_restore(&self, from: &str) -> Result<(), ErrorResponse> {
+        let location = self.open(from).await?;
+        let survey = match limited(PROBE_LIMIT, &location, location.survey()).await? {
+            Err(BackupError::Missing(_)) if location.dir().is_none() => return Ok(()),
+            survey => survey.map_err(failed)?,
+        };
+        let revision = self.pipeline.look(|reader| Ok(reader.revision()))?;
+        WayBack::check_lineage(&survey, self.node.cluster_id(), revision).map_err(refused)
     }
 
     /// Returns false if the cluster has recorded a backup to `to`, but neither that one nor a later

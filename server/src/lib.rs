@@ -54,6 +54,7 @@ mod tests;
 mod text_port;
 mod tolerance;
 mod upgrade;
+mod way_back;
 
 /// The version of axum that [`Builder::routes`] takes.
 pub use axum;
@@ -76,4 +77,4 @@ pub use self::http::LocalCall;
 pub use self::metrics::SLOW_REQUEST;
 pub use self::server::{Bound, Builder, DISK_RESERVE, Handle, MAX_THREADS, Server, ServerError};
 #[doc(hidden)]
-pub use self::server::{Host, WayBack};
+pub use self::{server::Host, way_back::WayBack};

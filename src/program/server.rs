@@ -269,16 +269,18 @@ pub(crate) async fn join(
     Ok(builder.bind().await?.start().await?.shutdown(END_LIMIT).await?)
 }
 
-/// Gives an empty data directory a replica of the cluster of the peers in `args.join`.
+/// Gives an empty data directory a replica of the cluster of the peers in `args.join`. Returns false if
+/// `interrupt` has ended the wait.
 pub(crate) async fn assemble(
     args: ServerArgs,
     secret: ClusterSecret,
     backups: Option<Arc<dyn Backups>>,
     registry: &Registry,
-) -> Result<(), ServerError> {
+    interrupt: futures_util::future::BoxFuture<'_, ()>,
+) -> Result<bool, ServerError> {
     check_files()?;
     let builder = builder(args, Services { registry: registry.clone(), hooks: None }).secret(Some(secret));
-    Ok(builder.bind().await?.assemble(backups).await?)
+    Ok(builder.bind().await?.assemble(backups, interrupt).await?)
 }
 
 fn check_files() -> Result<(), ServerError> {

@@ -10,7 +10,7 @@ use quorate_storage::standby;
 use tokio::time::Instant;
 
 use super::Node;
-use super::assembly::Papers;
+use super::directory::papers::Papers;
 use super::events::primary::Handover;
 use crate::error::{Code, NodeError};
 use crate::message::founding::Standing;

@@ -273,6 +273,8 @@ export interface components {
             unlisted_members?: string[];
             /** @description Why the `--secret-file` of its node would not let it join again. */
             secret_error?: string | null;
+            /** @description Why the `--restore-from` of its node would not restore this cluster. */
+            restore_error?: string | null;
         };
         /** @description The body of `POST /v1/cluster/sessions`, such as `{"close":{"sessions":[17]}}`. */
         CloseSessions: {

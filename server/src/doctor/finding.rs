@@ -334,6 +334,14 @@ pub(super) const WRONG_SECRET: Kind = Kind {
     fix: "On a node, run `quorate node secret --data DIR`. Put its output into the --secret-file of {names}.",
 };
 
+pub(super) const NO_RESTORE: Kind = Kind {
+    code: "no_restore",
+    severity: Severity::Warning,
+    title: "--restore-from on {names} would not restore this cluster",
+    cause: "The destination cannot be read, or has backups of a cluster that this one does not continue.",
+    fix: "Correct --restore-from on {names}, or move the other cluster's backups and archive away.",
+};
+
 pub(super) const ARCHIVE_OLD: Kind = Kind {
     code: "archive_old",
     severity: Severity::Warning,

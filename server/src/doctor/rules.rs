@@ -90,6 +90,7 @@ impl Facts {
             finding::SLOW_DISK.on(&slow),
             finding::UNLISTED_MEMBER.on(&self.each_report(unlisted_members)),
             finding::WRONG_SECRET.on(&self.each_report(|report| report.secret_error.clone())),
+            finding::NO_RESTORE.on(&self.each_report(|report| report.restore_error.clone())),
             self.clock_offsets(),
             self.either(finding::TIMEOUTS, finding::TIMEOUTS_OF_NODES).given(self.timeouts()),
         ];

@@ -65,6 +65,9 @@ pub(super) async fn measure(app: &App) -> Result<Report, ErrorResponse> {
     let mut report = report(&app.pipeline, &app.backups, app.options.certificate.as_ref()).await?;
     report.unlisted_members = app.options.way_back.unlisted(&app.node).await;
     report.secret_error = app.options.way_back.secret_error(&app.node).await;
+    if let Some(from) = app.options.way_back.restore_from.as_ref().filter(|_| !app.node.is_witness()) {
+        report.restore_error = app.backups.check_restore(from).await.err().map(|problem| problem.detail());
+    }
     if let Some(view) = &app.options.view {
         match view.managers().await {
             Ok(managers) => report.checkup.managers = Some(managers),

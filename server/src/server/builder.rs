@@ -20,13 +20,13 @@ use quorate_tls::{ClusterSecret, HttpCertificate, JoinToken, Keyring, Secret};
 
 use super::error::ServerError;
 use super::host::Host;
-use super::peers::WayBack;
 #[cfg(doc)]
 use crate::Bound;
 use crate::dev::DevControl;
 use crate::hooks::Hooks;
 use crate::http::starting::open_keyring;
 use crate::metrics::SLOW_REQUEST;
+use crate::way_back::WayBack;
 
 /// The server refuses writes when the disk has fewer free bytes than this.
 /// [`Builder::disk_reserve`] overrides the value.

@@ -31,4 +31,3 @@ pub use self::host::Host;
 
 /// The target of the log lines about the start and the shutdown. Operators search logs for it.
 const LOG_TARGET: &str = module_path!();
-pub use self::peers::WayBack;

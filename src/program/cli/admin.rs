@@ -11,15 +11,15 @@ use std::time::Duration;
 
 use clap::Args;
 use quorate_api::problem::code;
+use quorate_client::internals::parse_server;
 use quorate_client::{DEFAULT_TIMEOUT, Error};
 use quorate_resolver::Resolver;
 use quorate_tls::rustls::ClientConfig;
 use quorate_tls::rustls::time_provider::DefaultTimeProvider;
 use quorate_tls::{ClusterSecret, KeyError, Keyring, Role};
+use reqwest::Url;
 
 use super::connect::{CONNECTION, ConnectFlags, Connection, runtime};
-use super::login::over_tls;
-use super::node::read_secret;
 use super::output::CliError;
 use crate::config::{self, Config, ConfigError};
 use crate::node::addresses::machine_name;
@@ -129,6 +129,17 @@ fn through_secret(
     let mut connection = flags.at(servers, config, timeout)?;
     connection.tls = Some(as_holder(&read_secret(file)?)?);
     Ok(connection)
+}
+
+pub(super) fn over_tls(server: &str) -> Result<Url, CliError> {
+    let mut url = parse_server(server).map_err(CliError::usage)?;
+    // This cannot fail for a URL that `parse_server` accepts.
+    let _ = url.set_scheme("https");
+    Ok(url)
+}
+
+pub(super) fn read_secret(file: &Path) -> Result<ClusterSecret, CliError> {
+    ClusterSecret::read(file).map_err(|error| CliError::usage(format!("cannot read the secret in {error}")))
 }
 
 /// The TLS configuration of an administrator who has the cluster's secret.

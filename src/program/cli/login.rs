@@ -9,7 +9,6 @@ use quorate_api::paths;
 use quorate_api::problem::code;
 use quorate_api::status::Role;
 use quorate_api::tokens::{Hash, TokenChange};
-use quorate_client::internals::parse_server;
 use quorate_client::{Client, Error};
 use quorate_machine::access::Grant;
 use quorate_ports::client::chain;
@@ -18,11 +17,10 @@ use quorate_tls::{ClusterSecret, Introduction, Secret};
 use reqwest::Url;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
-use super::admin::as_holder;
+use super::admin::{as_holder, over_tls, read_secret};
 use super::confirm::confirm;
 use super::connect::{Access, AccessFlags, runtime};
 use super::lines;
-use super::node::read_secret;
 use super::output::{CliError, Exit, Output};
 use super::profile::Profile;
 use crate::config::{self, Config};
@@ -98,13 +96,6 @@ pub(crate) fn run(arguments: LoginArgs, config: &Config) -> Result<Exit, CliErro
         quorate_text::shell::path(path)
     ));
     Ok(Exit::Done)
-}
-
-pub(super) fn over_tls(server: &str) -> Result<Url, CliError> {
-    let mut url = parse_server(server).map_err(CliError::usage)?;
-    // This cannot fail for a URL that `parse_server` accepts.
-    let _ = url.set_scheme("https");
-    Ok(url)
 }
 
 /// Creates an administrator's token, which can be revoked without replacing the secret.

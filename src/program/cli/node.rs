@@ -25,7 +25,7 @@ use tokio::sync::watch;
 
 use self::flags::RunFlags;
 use self::parts::Parts;
-pub(super) use self::peers::read_secret;
+use super::admin::read_secret;
 use super::connect::runtime;
 use super::output::{CliError, Exit, Output};
 use crate::config::Config;
@@ -149,7 +149,7 @@ fn start(flags: RunFlags, file: Option<&Path>, registry: &Registry) -> Result<()
                  service QUORATE_SECRET_FILE and QUORATE_PEERS instead",
             ));
         }
-        if !peers::assemble(&settings, parts(&settings)?.server, secret, registry)? {
+        if !peers::assemble(&settings, || Ok(parts(&settings)?.server), secret, registry)? {
             return Ok(());
         }
     } else {

@@ -123,6 +123,9 @@ pub(crate) struct ServerFlags {
     /// The --secret-file of the node that launches this server
     #[arg(long, hide = true)]
     secret_file: Option<PathBuf>,
+    /// The --restore-from of the node that launches this server
+    #[arg(long, hide = true)]
+    restore_from: Option<String>,
 }
 
 fn role(text: &str) -> Result<args::Role, String> {
@@ -150,7 +153,11 @@ fn duration_or_off(text: &str) -> Result<Duration, String> {
 
 impl ServerFlags {
     pub(crate) fn way_back(&self) -> WayBack {
-        WayBack { peers: self.peers.clone(), secret_file: self.secret_file.clone() }
+        WayBack {
+            peers: self.peers.clone(),
+            secret_file: self.secret_file.clone(),
+            restore_from: self.restore_from.clone(),
+        }
     }
 
     pub(crate) fn slow_request(&self, config: &Config) -> Result<Duration, ConfigError> {

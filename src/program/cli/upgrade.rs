@@ -70,8 +70,11 @@ pub(super) fn safe_to_stop(
     linger: Duration,
 ) -> Result<Exit, CliError> {
     let own = || Some(Store::of(connection.node.as_ref()?).settings().ok()??.name);
-    let name =
-        name.or_else(own).ok_or_else(|| CliError::usage("name the server, or run this on its node"))?;
+    let name = name.or_else(own).ok_or_else(|| {
+        CliError::usage(
+            "name the server, or run this on its node; if you are logged in there, add --data DIR",
+        )
+    })?;
     let (runtime, client) = (runtime()?, connection.builder().build()?);
     let (begun, mut led) = (Instant::now(), Instant::now());
     let mut told = None;

@@ -241,6 +241,7 @@ async fn peers_that_have_lost_all_data_return_from_the_archive_twice() {
         cluster.equal_hashes().await;
     }
     ids.push(until_settled(cluster.server("S1")).await.cluster_id.clone());
+    assert!(!findings(cluster.server("S1")).await.contains(&"no_restore".to_owned()));
     assert!(ids[0] != ids[1] && ids[1] != ids[2] && ids[0] != ids[2], "{ids:?}");
 }
 
@@ -252,10 +253,30 @@ async fn backups_of_unrelated_clusters_are_not_restored() {
         Cluster::start(1).await.run(&["backup", "create", &destination.to_string_lossy()]).await.expect(0);
     }
     start(&cluster, &ALL, &["--restore-from", "backups"]);
-    until_waits(cluster.server("S1"), "does not continue the other").await;
+    until_waits(cluster.server("S1"), "does not continue").await;
     // The backup of a cluster that was not secured gives a secured one.
     let first = fs::read_dir(&destination).expect("backups").flatten().next().expect("a backup");
     fs::remove_dir_all(first.path()).expect("a backup");
     until_settled(cluster.server("S1")).await;
     log_in(&cluster).await;
+}
+
+#[tokio::test]
+async fn one_peer_grows_to_three_voters_although_a_newcomer_first_has_a_wrong_secret() {
+    let cluster = machines().await;
+    let (first, destination) = (cluster.server("S1"), cluster.dir().join("backups"));
+    fs::create_dir(&destination).expect("a directory");
+    start(&cluster, &["S1"], &["--peers", &addresses(&cluster, &["S1"]), "--restore-from", "backups"]);
+    first.soon("cluster set stabilization 1s").await;
+    new_secret(&cluster, "other").await;
+    start(&cluster, &["S2"], &[]);
+    start(&cluster, &["S3"], &["--secret-file", "other"]);
+    until_waits(cluster.server("S3"), "authority").await;
+    fs::copy(cluster.dir().join("secret"), cluster.dir().join("other")).expect("a file");
+    assert_eq!(until_settled(cluster.server("S3")).await.membership.voters.len(), 3);
+
+    // After the loss of all disks, S1 would restore this stranger.
+    assert!(!findings(first).await.contains(&"no_restore".to_owned()));
+    Cluster::start(1).await.run(&["backup", "create", &destination.to_string_lossy()]).await.expect(0);
+    assert!(findings(first).await.contains(&"no_restore".to_owned()));
 }

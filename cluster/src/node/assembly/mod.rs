@@ -10,7 +10,6 @@
 //! founder sees the same waits in two rounds, so they all lasted from the first to the second.
 
 mod judge;
-mod papers;
 mod seating;
 
 use std::collections::BTreeSet;
@@ -30,9 +29,9 @@ use quorate_tls::Keyring;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-pub(super) use self::papers::Papers;
 use super::directory::join::{self, Proof};
 use super::directory::open::StartError;
+use super::directory::papers::Papers;
 use super::options::NodeOptions;
 use super::security::keys;
 use crate::error::{Code, NodeError};
@@ -100,6 +99,13 @@ impl Assembly {
     /// The keys with which this server answers until it has a replica.
     pub fn keyring(&self) -> Option<&Keyring> {
         self.keyring.as_ref()
+    }
+
+    /// Returns a future that ends while the server only waits. The task that polls both can then drop
+    /// [`Self::run`] without interrupting a write.
+    pub fn idle(&self) -> BoxFuture<'static, ()> {
+        let mut standing = self.standing.subscribe();
+        Box::pin(async move { drop(standing.wait_for(|it| matches!(it, Standing::Empty(_))).await) })
     }
 
     /// Returns when the directory has a replica. It never gives up waiting for peers.

@@ -15,9 +15,10 @@ use quorate_storage::node_disk::{self, Founding};
 use quorate_storage::offline::Successor;
 use quorate_tls::rustls::pki_types::UnixTime;
 
-use super::{Assembly, Attempt, Papers};
+use super::{Assembly, Attempt};
 use crate::key_files::KeysOn;
 use crate::message::founding::{Charter, Origin, Seat};
+use crate::node::directory::papers::Papers;
 use crate::node::options::NodeOptions;
 use crate::node::security::keys::subject_of;
 use crate::sometimes;
@@ -34,7 +35,8 @@ impl Assembly {
                 versions: registry.versions().clone(),
             });
             let size = seats.iter().filter(|seat| !seat.info.witness).count();
-            if size != Settings::default().target_size() {
+            // One or two data servers alone are usually a cluster that will grow.
+            if size > Settings::default().target_size() || size < seats.len() {
                 system.push(SystemCommand::Set { name: "target-size".to_owned(), value: size.to_string() });
             }
         }
@@ -137,9 +139,14 @@ impl Assembly {
             keep_tokens: true,
             keep_schedule: true,
         };
+        let own = self.options.secret.as_ref().and_then(|secret| secret.keys().authorities.first().cloned());
         let load = move || {
             let mut carried = Vec::new();
             let loaded = Successor::load(&dir, registry, &snapshot, succession, time, |old| {
+                if old.authority()?.is_some_and(|old| old.certificates.first() != own.as_ref()) {
+                    let hint = "clients need the output of `quorate node ca`; if this secret was replaced, rotate the CA";
+                    tracing::warn!(hint, "the lost cluster had another CA than the secret");
+                }
                 backups.carry_over(old).map(|commands| carried = commands)
             });
             loaded.map(|successor| (successor, carried))

@@ -10,4 +10,5 @@
 pub(super) mod file_watch;
 pub(super) mod join;
 pub(super) mod open;
+pub(super) mod papers;
 pub(super) mod predecessor;

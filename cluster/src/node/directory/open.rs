@@ -11,7 +11,7 @@ use quorate_tls::KeyError;
 
 use super::join::{self, JoinError};
 use crate::error::NodeError;
-use crate::node::assembly::Papers;
+use crate::node::directory::papers::Papers;
 use crate::node::options::NodeOptions;
 use crate::sometimes;
 

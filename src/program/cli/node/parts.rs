@@ -95,7 +95,7 @@ impl Parts {
 
 /// Returns the server's command line. Its flags override addresses in the environment and in the file.
 fn server_command(settings: &Settings, data: &Path) -> Vec<OsString> {
-    let Settings { name, addresses, join, witness, insecure, secret_file, founds, .. } = settings;
+    let Settings { name, addresses, join, witness, insecure, secret_file, founds, restore_from } = settings;
     let ports = addresses.ports;
     let mut flags = vec![
         // A name may begin with a dash.
@@ -112,6 +112,7 @@ fn server_command(settings: &Settings, data: &Path) -> Vec<OsString> {
     flags.extend(join.iter().map(|peer| format!("--join={peer}")));
     flags.extend(insecure.then(|| "--insecure".to_owned()));
     flags.extend(founds.then(|| format!("--peers={}", join.join(","))));
+    flags.extend(restore_from.iter().map(|from| format!("--restore-from={from}")));
     let first = ["server".into(), "--data".into(), data.into()];
     let secret = secret_file.iter().flat_map(|file| ["--secret-file".into(), file.into()]);
     first.into_iter().chain(flags.into_iter().map(OsString::from)).chain(secret).collect()

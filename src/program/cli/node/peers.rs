@@ -25,7 +25,7 @@ use crate::server::args::ServerArgs;
 
 /// All peers vote, and this is the highest `target-size`.
 const MAX_PEERS: usize = 9;
-/// Interval at which a waiting node shows systemd that it lives.
+/// Interval at which a waiting node shows systemd that it lives, and reads its secret again.
 const PULSE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
@@ -88,10 +88,6 @@ pub(super) fn parse(peers: &[String], default_port: u16) -> Result<Vec<String>, 
     Ok(parsed.into_iter().collect())
 }
 
-pub(crate) fn read_secret(file: &Path) -> Result<ClusterSecret, CliError> {
-    ClusterSecret::read(file).map_err(|error| CliError::usage(format!("cannot read the secret in {error}")))
-}
-
 /// Warns if a member could not join again with its secret. It needs none to run.
 pub(super) fn check_secret(secret: Result<ClusterSecret, CliError>, data: &Path) {
     let cause = match (secret, Keyring::open(data)) {
@@ -113,11 +109,12 @@ pub(super) fn check_secret(secret: Result<ClusterSecret, CliError>, data: &Path)
 /// Gives an empty node a replica. Returns false if a signal has stopped it first.
 pub(super) fn assemble(
     settings: &Settings,
-    server: ServerArgs,
-    secret: ClusterSecret,
+    server: impl Fn() -> Result<ServerArgs, CliError>,
+    mut secret: ClusterSecret,
     registry: &Registry,
 ) -> Result<bool, CliError> {
-    let (data, store) = (server.data.clone(), Store::of(&server.data));
+    let data = server()?.data;
+    let store = Store::of(&data);
     store.save(settings).map_err(unusable(&data))?;
     let destination = settings.restore_from.as_ref().map(|from| Destination::new(from, &store, registry));
     let backups =
@@ -135,13 +132,35 @@ pub(super) fn assemble(
             tokio::time::sleep(PULSE).await;
         }
     };
+    let assembling = async {
+        loop {
+            let (used, replaced) =
+                (secret.clone(), Box::pin(reread(settings.secret_file.as_deref(), &mut secret)));
+            if crate::server::assemble(server()?, used, backups.clone(), registry, replaced).await? {
+                return Ok(true);
+            }
+            tracing::info!("the secret was replaced, asking the peers again");
+        }
+    };
     runtime()?.block_on(async {
-        let mut signals = Signals::listen().map_err(|error| CliError::failed(format!("cannot listen for signals: {error}")))?;
+        let mut signals = Signals::listen()
+            .map_err(|error| CliError::failed(format!("cannot listen for signals: {error}")))?;
         tokio::select! {
             biased;
             () = signals.stop() => Ok(false),
-            assembled = crate::server::assemble(server, secret, backups, registry) => Ok(assembled.map(|()| true)?),
+            assembled = assembling => assembled,
             (never, _) = futures_util::future::join(notify_systemd(stages), pulse) => match never {},
         }
     })
+}
+
+/// Returns when it has replaced `secret` by another one from `file`.
+async fn reread(file: Option<&Path>, secret: &mut ClusterSecret) {
+    loop {
+        tokio::time::sleep(PULSE).await;
+        // The file may be half written.
+        if let Some(other) = file.and_then(|file| ClusterSecret::read(file).ok()).filter(|it| it != secret) {
+            return *secret = other;
+        }
+    }
 }

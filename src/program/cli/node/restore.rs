@@ -9,7 +9,8 @@ use quorate_backup::{BackupError, Stored};
 use quorate_cluster::message::founding::Origin;
 use quorate_cluster::node::Backups;
 use quorate_machine::delta::Command;
-use quorate_machine::{GAP, Reader, Registry};
+use quorate_machine::{Reader, Registry};
+use quorate_server::WayBack;
 use quorate_service::tables::Damage;
 use quorate_service::{Service as _, codec};
 use quorate_services::locks::{Locks, blockers};
@@ -58,21 +59,10 @@ impl Destination {
         if survey.complete.is_empty() && survey.incomplete.is_empty() && survey.unreadable.is_empty() {
             return Ok(None);
         }
-        let all = Vec::from_iter(survey.complete.iter().map(|(_, stored)| stored.manifest().clone()));
-        let (newest, _) = survey.newest()?;
-        let last = newest.manifest();
-        // A successor's revisions begin far beyond those of its predecessor.
-        match all
-            .iter()
-            .find(|other| other.cluster_id != last.cluster_id && other.revision / GAP >= last.revision / GAP)
-        {
-            Some(other) => Err(CliError::failed(format!(
-                "{location} has backups of the clusters {} and {}, and the later one does not continue the other. \
-                 Move those of the wrong one away",
-                other.cluster_id, last.cluster_id
-            ))),
-            None => Ok(Some(newest)),
-        }
+        let last = survey.complete.last().map(|(_, stored)| stored.manifest());
+        last.map_or(Ok(()), |last| WayBack::check_lineage(&survey, &last.cluster_id, last.revision))
+            .map_err(CliError::failed)?;
+        Ok(Some(survey.newest()?.0))
     }
 
     async fn origin(&self) -> Result<Option<Origin>, CliError> {

@@ -5,8 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use quorate_tls::ClusterSecret;
 
-use super::peers::read_secret;
-use crate::cli::admin::local_node;
+use crate::cli::admin::{local_node, read_secret};
 use crate::cli::authority::open_keys;
 use crate::cli::output::{CliError, Output};
 use crate::config::{self, Config};

@@ -215,7 +215,10 @@ fn next_steps_of_node(dir: &Path, verify: &str) -> String {
     let data = shell::path(dir);
     let (join, ca) = match is_secured(dir) {
         Some(true) => (
-            format!("that this one prints:\n  quorate node token --data {data} --uses 2"),
+            format!(
+                "that this one prints:\n  quorate node token --data {data} --uses 2\nNodes with --secret-file, also \
+                 this one, need the new secret instead:\n  quorate node secret --data {data}"
+            ),
             format!(" They need the new {data}/ca.pem."),
         ),
         _ => ("`quorate node --join HOST --insecure`, where HOST is this machine.".to_owned(), String::new()),

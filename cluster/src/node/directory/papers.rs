@@ -33,7 +33,7 @@ impl<'a> Papers<'a> {
     }
 
     /// Returns the directory's ticket, and creates it if there is no intact one.
-    pub(super) fn ticket(&self) -> io::Result<Ticket> {
+    pub(crate) fn ticket(&self) -> io::Result<Ticket> {
         let dir = self.data.join(NODE);
         self.fs.create_dirs(&dir, 0o700)?;
         files::sync_parent(self.fs, self.data)?;
@@ -58,7 +58,7 @@ impl<'a> Papers<'a> {
     }
 
     /// Call this before the directory gets its identity.
-    pub(super) fn store(&self, charter: &Charter) -> io::Result<()> {
+    pub(crate) fn store(&self, charter: &Charter) -> io::Result<()> {
         files::write_atomically(self.fs, &self.path(CHARTER), &codec::encode(charter))
     }
 

@@ -1,0 +1,73 @@
+//! Checks what a node would need after the loss of its disk. This is internal to Quorate.
+
+use std::io::ErrorKind;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use quorate_backup::Survey;
+use quorate_cluster::node::Node;
+use quorate_machine::GAP;
+use quorate_resolver::Resolver;
+use quorate_tls::{ClusterSecret, KeyError};
+
+/// What a server would need to return after the loss of its disk. Its checkup tests that.
+#[derive(Debug, Clone, Default)]
+pub struct WayBack {
+    /// The node's `--peers`, if it has any.
+    pub peers: Vec<String>,
+    /// The node's `--secret-file`.
+    pub secret_file: Option<PathBuf>,
+    /// The node's `--restore-from`.
+    pub restore_from: Option<String>,
+}
+
+impl WayBack {
+    /// Checks that all other clusters with backups in `survey` can be predecessors of `cluster`, which has
+    /// reached `revision`. A successor's revisions begin far beyond those of its predecessor.
+    ///
+    /// # Errors
+    /// A text that names one that cannot.
+    pub fn check_lineage(survey: &Survey, cluster: &str, revision: u64) -> Result<(), String> {
+        let mut manifests = survey.complete.iter().map(|(_, stored)| stored.manifest());
+        match manifests.find(|it| it.cluster_id != cluster && it.revision / GAP >= revision / GAP) {
+            Some(other) => Err(format!(
+                "it has backups of cluster {}, which cluster {cluster} does not continue. Move those of the wrong \
+                 one away",
+                other.cluster_id
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the names of the members that the peers lack. If all peers lose their disks, they would
+    /// found a second cluster beside these.
+    pub(crate) async fn unlisted(&self, node: &Node) -> Vec<String> {
+        let mut unlisted = Vec::new();
+        let may_lack = |peer: &String| !self.peers.is_empty() && !self.peers.contains(peer);
+        for member in node.members().into_values().filter(|member| may_lack(&member.peer)) {
+            let (known, mut is_listed) = (addresses(&member.peer).await, false);
+            for peer in &self.peers {
+                is_listed = is_listed || addresses(peer).await.iter().any(|address| known.contains(address));
+            }
+            unlisted.extend((!is_listed).then_some(member.name));
+        }
+        unlisted
+    }
+
+    /// Says what is wrong with the secret. It reads the file again, which may have been replaced.
+    pub(crate) async fn secret_error(&self, node: &Node) -> Option<String> {
+        let (file, keyring) = (self.secret_file.clone()?, node.keyring()?.clone());
+        let check = move || match ClusterSecret::read(&file) {
+            Ok(secret) if secret.is_current(&keyring) => None,
+            Ok(_) => Some(format!("{} has another CA than the cluster", file.display())),
+            // A node that root starts reads the file before it switches users.
+            Err(KeyError::Io { error, .. }) if error.kind() == ErrorKind::PermissionDenied => None,
+            Err(error) => Some(error.to_string()),
+        };
+        node.state().blocking().run(check).await.ok().flatten()
+    }
+}
+
+async fn addresses(peer: &str) -> Vec<SocketAddr> {
+    Resolver::system().socket_addresses(peer).await.unwrap_or_default()
+}
