@@ -2,7 +2,7 @@
 # Builds the wheel and the npm package `quorate-server`, and installs each with its client outside the
 # checkout. There, `quorate dev up` and the test helpers must work without Rust and without QUORATE_BIN.
 #
-# Needs objdump, python3 with venv, and npm. Builds quorate, unless QUORATE_BIN names it.
+# Needs objdump, strip, python3 with venv, and npm. Builds quorate, unless QUORATE_BIN names it.
 # Exit codes: 0 passed, 1 failed.
 set -euo pipefail
 
@@ -19,7 +19,9 @@ unset PYTHONPATH NODE_PATH "${!QUORATE_@}"
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT
 cd "$dir"
-package_server "$ROOT" "$binary" "$dir"
+# Compressing the symbols of a test build would take most of the time.
+strip -o program "$binary"
+package_server "$ROOT" "$dir/program" "$dir"
 # These directories have no program of Quorate.
 alone() { env PATH="$(dirname "$(command -v node)"):/usr/bin:/bin" "$@"; }
 

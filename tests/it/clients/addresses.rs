@@ -18,7 +18,8 @@ const HICCUP: Duration = Duration::from_millis(300);
 const STALL: Duration = Duration::from_millis(500);
 /// The delay in `slow_lookup.c`.
 const LOOKUP: Duration = Duration::from_secs(5);
-const PROBES: [&str; 2] = ["GET /healthz ", "GET /v1/cluster/whoami "];
+/// The requests that no call waits for. The last one asks who leads, beside an attempt that is slow.
+const PROBES: [&str; 3] = ["GET /healthz ", "GET /v1/cluster/whoami ", "GET /v1/status?confirm=true "];
 const BRIEF_GET: Request = Request::Get { timeout_ms: BRIEF_MS };
 
 /// Restarts the proxy again and again, for longer than a lease lasts without a renewal.

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use quorate_tls::rustls::ServerConfig;
 use quorate_tls::rustls::pki_types::PrivateKeyDer;
+use quorate_tls::rustls::{NamedGroup, ServerConfig};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -25,7 +25,10 @@ pub(super) fn prepare(actor: Actor, mut runs: watch::Receiver<bool>) -> impl Fut
     let pem = format!("-----BEGIN CERTIFICATE-----\n{encoded}\n-----END CERTIFICATE-----\n");
     std::fs::write(actor.shared.dir.join(PROXY_CA), pem).expect("a file");
     let key = PrivateKeyDer::Pkcs8(own.signing_key.serialize_der().into());
-    let builder = ServerConfig::builder_with_provider(quorate_tls::provider());
+    // As nginx would. rustls prefers P-384, and after a restart that saturates two cores.
+    let mut provider = quorate_tls::provider();
+    Arc::make_mut(&mut provider).kx_groups.retain(|group| group.name() == NamedGroup::X25519);
+    let builder = ServerConfig::builder_with_provider(provider);
     let builder = builder.with_safe_default_protocol_versions().expect("TLS 1.3");
     let config = builder.with_no_client_auth().with_single_cert(vec![own.cert.into()], key);
     let acceptor = TlsAcceptor::from(Arc::new(config.expect("a key that fits")));
