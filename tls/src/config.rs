@@ -11,8 +11,8 @@ use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::time_provider::TimeProvider;
 use rustls::version::TLS13;
 use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, RootCertStore,
-    ServerConfig, SignatureScheme,
+    CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, NamedGroup,
+    RootCertStore, ServerConfig, SignatureScheme,
 };
 
 use crate::KeyError;
@@ -41,7 +41,18 @@ pub(crate) struct Own {
 /// The cryptography for all TLS connections.
 #[allow(deprecated, reason = "the provider with post-quantum algorithms, aws-lc-rs, takes minutes to build")]
 pub fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+    let mut provider = rustls::crypto::ring::default_provider();
+    // A client sends a key for its first group.
+    provider.kx_groups.sort_by_key(|group| group.name() != NamedGroup::X25519);
+    Arc::new(provider)
+}
+
+/// Like [`provider`], with X25519 as the only key exchange. If both sides have P-384, a server of rustls
+/// insists on that, and the handshake takes several times as long.
+pub(crate) fn quick_provider() -> Arc<CryptoProvider> {
+    let mut provider = provider();
+    Arc::make_mut(&mut provider).kx_groups.retain(|group| group.name() == NamedGroup::X25519);
+    provider
 }
 
 pub(crate) fn unusable(error: impl std::fmt::Display) -> KeyError {
@@ -63,10 +74,11 @@ pub(crate) fn of_server(
     authorities: &[CertificateDer<'_>],
     time: &Arc<dyn TimeProvider>,
     protocols: &[&[u8]],
+    offered: Arc<CryptoProvider>,
 ) -> Result<Arc<ServerConfig>, KeyError> {
     let clients = WebPkiClientVerifier::builder_with_provider(roots(authorities)?, provider());
     let clients = clients.allow_unauthenticated().build().map_err(unusable)?;
-    let builder = ServerConfig::builder_with_details(provider(), Arc::clone(time));
+    let builder = ServerConfig::builder_with_details(offered, Arc::clone(time));
     let builder = builder.with_protocol_versions(&[&TLS13]).map_err(unusable)?;
     let built = builder.with_client_cert_verifier(clients).with_single_cert(own.chain, own.key);
     let mut config = built.map_err(unusable)?;
@@ -85,11 +97,7 @@ pub(crate) fn of_client(
     time: &Arc<dyn TimeProvider>,
     protocols: &[&[u8]],
 ) -> Result<Arc<ClientConfig>, KeyError> {
-    let mut offered = provider();
-    if !trust.accepts_proxies() {
-        // If P-384 is offered, the server insists on it, and the handshake takes several times as long.
-        Arc::make_mut(&mut offered).kx_groups.retain(|group| group.name() == rustls::NamedGroup::X25519);
-    }
+    let offered = if trust.accepts_proxies() { provider() } else { quick_provider() };
     let builder = ClientConfig::builder_with_details(offered, Arc::clone(time));
     let builder = builder.with_protocol_versions(&[&TLS13]).map_err(unusable)?;
     let verifier = Arc::new(Verifier { trust, provider: provider() });

@@ -15,7 +15,8 @@ use rustls::{ClientConfig, ServerConfig, SignatureScheme};
 use crate::KeyError;
 use crate::authority::{BACKDATED, ClusterKeys, Issued, LIFETIME};
 use crate::config::{
-    ALPN_HTTP1, ALPN_HTTP2, ALPN_PEER, ClusterVerifier, Own, fingerprint, of_client, of_server,
+    ALPN_HTTP1, ALPN_HTTP2, ALPN_PEER, ClusterVerifier, Own, fingerprint, of_client, of_server, provider,
+    quick_provider,
 };
 use crate::files::{KeyFiles, NoFiles, RealFiles};
 use crate::secrets::{FILE, Joining, Secrets};
@@ -47,6 +48,8 @@ struct Keys {
     /// Start and end of the certificate's validity, in seconds since the Unix epoch.
     valid: (u64, u64),
     port: Arc<ServerConfig>,
+    /// For clients that have X25519.
+    quick_port: Arc<ServerConfig>,
     caller: Arc<ClientConfig>,
     peer_server: Arc<ServerConfig>,
     peer_client: Arc<ClientConfig>,
@@ -147,6 +150,14 @@ impl Keyring {
     /// configuration.
     pub fn port_config(&self) -> Arc<ServerConfig> {
         Arc::clone(&self.keys().port)
+    }
+
+    /// Like [`Self::port_config`], with the cheapest key exchange that the client offers.
+    pub fn port_config_for(&self, hello: &rustls::server::ClientHello<'_>) -> Arc<ServerConfig> {
+        match hello.named_groups().is_some_and(|groups| groups.contains(&rustls::NamedGroup::X25519)) {
+            true => Arc::clone(&self.keys().quick_port),
+            false => self.port_config(),
+        }
     }
 
     /// The configuration for requests to HTTP ports of this cluster. It trusts only the cluster's
@@ -363,9 +374,10 @@ impl Keys {
         let verifier = ClusterVerifier::new(&authorities)?;
         let http = [ALPN_HTTP2, ALPN_HTTP1];
         Ok(Self {
-            port: of_server(own(), &authorities, time, &http)?,
+            port: of_server(own(), &authorities, time, &http, provider())?,
+            quick_port: of_server(own(), &authorities, time, &http, quick_provider())?,
             caller: of_client(verifier.clone(), Some(own()), time, &http)?,
-            peer_server: of_server(own(), &authorities, time, &[ALPN_PEER])?,
+            peer_server: of_server(own(), &authorities, time, &[ALPN_PEER], provider())?,
             peer_client: of_client(verifier, Some(own()), time, &[ALPN_PEER])?,
             secrets,
             subject,

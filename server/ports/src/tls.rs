@@ -18,7 +18,7 @@ use quorate_tls::{HttpCertificate, Keyring, Subject, subject_of};
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::LazyConfigAcceptor;
 
 use crate::close::{hang_up, last_answer};
 use crate::problem::ErrorResponse;
@@ -137,15 +137,18 @@ impl Tls {
             hang_up(stream, &self.plain_answer);
             return Err(io::Error::other("the client does not use TLS"));
         }
-        let acceptor = TlsAcceptor::from(match &self.certificate {
-            Some(certificate) => certificate.add_to(&self.keyring.port_config()),
-            None => self.keyring.port_config(),
-        });
+        let (keyring, certificate) = (self.keyring.clone(), self.certificate.clone());
+        let accept = async move {
+            let stream = StallDetector { stream: Socket::new(stream), stall };
+            let begun = LazyConfigAcceptor::new(Default::default(), stream).await?;
+            let config = keyring.port_config_for(&begun.client_hello());
+            begun.into_stream(certificate.map(|it| it.add_to(&config)).unwrap_or(config)).await
+        };
         let (abort, ended) = oneshot::channel();
         self.begin(abort);
         let handshake = async move {
             tokio::select! {
-                secured = acceptor.accept(StallDetector { stream: Socket::new(stream), stall }) => secured,
+                secured = accept => secured,
                 _ = ended => Err(io::Error::other("too many handshakes in progress")),
             }
         };
@@ -274,6 +277,31 @@ mod tests {
             config.alpn_protocols.clear();
             let other = talk(&tls, Arc::new(config)).await;
             assert!(!other.is_http2 && other.member.is_none());
+        }
+    }
+
+    #[tokio::test]
+    async fn a_client_gets_x25519_if_it_has_that_and_else_its_own_key_exchange() {
+        use quorate_tls::rustls::NamedGroup::{X25519, secp384r1};
+        use quorate_tls::rustls::RootCertStore;
+        use quorate_tls::rustls::pki_types::CertificateDer;
+        let (keyring, _dir) = keyring();
+        let tls = Tls::http(keyring.clone(), "test", Threads::default());
+        let mut roots = RootCertStore::empty();
+        roots.add(CertificateDer::from(keyring.cluster_keys().authorities[0].clone())).unwrap();
+        let name = ServerName::try_from(quorate_tls::cluster_name(&keyring.subject().cluster)).unwrap();
+        for offered in [&[X25519, secp384r1][..], &[secp384r1]] {
+            let mut provider = quorate_tls::provider();
+            Arc::make_mut(&mut provider).kx_groups.retain(|group| offered.contains(&group.name()));
+            let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+            let config = config.unwrap().with_root_certificates(roots.clone()).with_no_client_auth();
+            let (client, server) = connection().await;
+            let connecting = TlsConnector::from(Arc::new(config)).connect(name.clone(), client);
+            let (_secured, client) = tokio::join!(tls.accept(server, Arc::default()), connecting);
+            assert_eq!(
+                client.unwrap().get_ref().1.negotiated_key_exchange_group().unwrap().name(),
+                offered[0]
+            );
         }
     }
 
