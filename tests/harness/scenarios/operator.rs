@@ -37,6 +37,11 @@ pub(crate) async fn sh(line: &str) -> Run {
     cli::run(shell(&[], line)).await
 }
 
+/// Like [`sh`], for large tools on a busy machine.
+pub(crate) async fn slow_sh(line: &str) -> Run {
+    cli::run_within(Duration::from_secs(180), shell(&[], line)).await
+}
+
 /// Runs a command line on the server's machine.
 pub(crate) async fn on(server: &Server, line: &str) -> Run {
     cli::run(shell(&server.wrapper, line)).await

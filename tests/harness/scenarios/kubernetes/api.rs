@@ -6,7 +6,7 @@ use quorate_harness::cli::Run;
 use quorate_harness::{Process, root};
 use serde_json::Value;
 
-use crate::operator::{patiently, sh, shell};
+use crate::operator::{patiently, shell, slow_sh};
 
 const KUBECONFIG: &str = "\
 clusters: [{name: test, cluster: {server: 'https://127.0.0.1:6443', certificate-authority: certs/apiserver.crt}}]
@@ -59,7 +59,7 @@ impl Api {
     /// Runs commands of `kubectl` and `helm`. `$CHART` is the chart's directory.
     pub(super) async fn run(&self, line: &str) -> Run {
         let chart = root().join("deploy/helm/quorate");
-        sh(&format!(
+        slow_sh(&format!(
             "export HOME=$PWD KUBECONFIG=kubeconfig CHART='{}'; set -o pipefail; {line}",
             chart.display()
         ))

@@ -10,7 +10,7 @@ use quorate_harness::{Process, program, root};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::operator::sh;
+use crate::operator::{sh, slow_sh};
 
 /// The minimal image, unpacked.
 pub(super) struct Image {
@@ -32,7 +32,7 @@ impl Image {
             root().display(),
             program().display()
         );
-        let config = sh(&script).await.expect(0).json()[0].take();
+        let config = slow_sh(&script).await.expect(0).json()[0].take();
         Self { files: fs::read_to_string("image.path").expect("a file").trim().into(), config }
     }
 
