@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use quorate_machine::delta::Outcome;
 use tokio::time::Instant;
 
+use super::progress::Progress;
 use super::{Applied, FULL_BYTES, State, damaged};
 use crate::raft_types::{Entry, LogId, Payload};
 
@@ -82,12 +83,16 @@ impl State {
         if next < end {
             tracing::info!(from = next, to = end - 1, "replaying log");
         }
+        let mut progress = Progress::start();
         while next < end {
             let entries = self.log().read(next, end)?;
             if entries.first().is_none_or(|entry| entry.log_id.index != next) {
                 return Err(damaged(format!("entry {next} is committed but missing in the log")));
             }
             for Entry { log_id, payload } in entries {
+                if progress.is_due() {
+                    tracing::info!(at = next, to = end - 1, "still replaying log");
+                }
                 if self.replica()?.wants_flush() {
                     self.flush().await?;
                 }

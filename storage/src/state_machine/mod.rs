@@ -14,6 +14,7 @@ mod apply;
 mod flush;
 mod install;
 mod positions;
+mod progress;
 mod replica;
 
 #[cfg(test)]
@@ -35,6 +36,7 @@ use self::install::Skipping;
 pub use self::install::{Built, INCOMING, NotReplaced};
 use self::positions::Positions;
 pub use self::positions::RevisionLocation;
+use self::progress::Progress;
 use self::replica::Replica;
 use crate::files;
 use crate::fs::{File, FileSystem, Part};
@@ -433,8 +435,12 @@ impl State {
 /// Compares the hash of all rows with the hash of the last flush, to detect lost and damaged rows.
 pub(crate) fn check_hash(store: &dyn Store, meta: &FlushMeta) -> io::Result<()> {
     use std::ops::Bound::Unbounded;
-    let mut hash = 0u128;
-    for row in store.range(Unbounded, Unbounded) {
+    let (mut hash, mut progress) = (0u128, Progress::start());
+    for (rows, row) in store.range(Unbounded, Unbounded).enumerate() {
+        // To read the clock for each row would slow the start down.
+        if rows % 256 == 0 && progress.is_due() {
+            tracing::info!(rows, "still checking the tables");
+        }
         let (key, value) = row?;
         hash = hash.wrapping_add(quorate_service::tables::row_hash(&key, &value));
     }
