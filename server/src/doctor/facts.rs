@@ -80,6 +80,12 @@ impl Facts {
         self.view().find(|seen| seen.name == name)
     }
 
+    /// The cluster of the replica that a machine runs, if it is not this one.
+    pub(super) fn foreign_cluster(&self, name: &str) -> Option<&str> {
+        let cluster = &self.viewed(name)?.replica.as_ref()?.cluster_id;
+        (Some(cluster) != self.cluster.cluster_id.as_ref()).then_some(cluster)
+    }
+
     pub(super) fn is_member(&self, name: &str) -> bool {
         self.servers().any(|server| server.name == name)
     }

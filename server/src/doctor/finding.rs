@@ -78,6 +78,12 @@ pub(super) const CUT_OFF: Kind = Kind {
     ..SILENT
 };
 
+pub(super) const FOREIGN: Kind = Kind {
+    title: "{names} has the data of another cluster",
+    cause: "Its disk is left from an earlier cluster, or the addresses of two clusters are mixed up.",
+    ..SILENT
+};
+
 pub(super) const NO_PRIMARY: Kind = Kind {
     code: "no_primary",
     title: "there is no majority without {names}, so writes fail",

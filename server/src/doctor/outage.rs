@@ -25,6 +25,8 @@ enum Fault {
     Held,
     /// The server runs, but some connections to it or from it fail.
     CutOff,
+    /// The server runs, with a replica of another cluster.
+    Foreign,
 }
 
 impl Fault {
@@ -34,6 +36,7 @@ impl Fault {
             Self::Down => finding::DOWN,
             Self::Held => finding::HELD,
             Self::CutOff => finding::CUT_OFF,
+            Self::Foreign => finding::FOREIGN,
         }
     }
 }
@@ -55,6 +58,7 @@ impl<'a> Outage<'a> {
             .chain(removed.filter(|name| facts.viewed(name).is_none_or(|seen| seen.state != Health::Alive)));
         let fault = |name| match facts.viewed(name).filter(|seen| !seen.lfd_silent) {
             None => Fault::Silent,
+            Some(_) if facts.foreign_cluster(name).is_some() => Fault::Foreign,
             Some(seen) if seen.state == Health::Alive => Fault::CutOff,
             Some(seen) if seen.held => Fault::Held,
             Some(_) => Fault::Down,
@@ -154,6 +158,8 @@ impl<'a> Outage<'a> {
                 true => format!("{}, the detector of {}, does not answer", seen.lfd, seen.name),
                 false => format!("{} is {}, according to {}", seen.name, seen.state.as_str(), seen.lfd),
             });
+            let foreign = facts.foreign_cluster(&seen.name);
+            evidence.extend(foreign.map(|id| format!("{} has a replica of cluster {id}", seen.name)));
         }
         let removed = names.iter().filter(|name| !facts.is_member(name));
         evidence.extend(removed.map(|name| format!("{name} is no longer a member")));
@@ -197,6 +203,10 @@ impl<'a> Outage<'a> {
                     Vec::from_iter(names.iter().filter_map(|name| Some(&*facts.viewed(name)?.lfd_url)));
                 format!("To start {machines}, send POST /v1/launch to {}.", list(&urls))
             }
+            (Fault::Foreign, _) => format!(
+                "Run `quorate cluster status --data DIR` on {machines} too, and choose the cluster to keep. \
+                 Restart the machines of the other one with empty directories, and keep the old ones."
+            ),
             (Fault::CutOff, has_nodes) => {
                 let flags = if has_nodes { "--host" } else { "--advertise and --peer-advertise" };
                 format!(
@@ -224,6 +234,7 @@ impl<'a> Outage<'a> {
                 }));
             }
             _ if !facts.has_nodes() => Vec::new(),
+            Fault::Foreign => Vec::new(),
             Fault::Silent => vec![Some(start_node(dir))],
             Fault::Down => vec![
                 Some(format!("df -h {}", shell::path(dir))),

@@ -200,11 +200,10 @@ impl Facts {
         let members = self.cluster.servers.iter().filter(|member| member.state != Some(ServerState::Differs));
         let unready = members.filter_map(|member| Some((&*member.name, member.reason.clone()?)));
         let foreign = self.view().filter_map(|seen| {
-            let cluster = &seen.replica.as_ref()?.cluster_id;
-            (Some(cluster) != self.cluster.cluster_id.as_ref())
-                .then(|| (&*seen.name, format!("it belongs to another cluster: {cluster}")))
+            let cluster = self.foreign_cluster(&seen.name)?;
+            Some((&*seen.name, format!("it belongs to another cluster: {cluster}")))
         });
-        unready.filter(|(name, _)| !is_explained(name)).chain(foreign).collect()
+        unready.chain(foreign).filter(|(name, _)| !is_explained(name)).collect()
     }
 
     /// Finds a lack of voters that stays when the failed machines return. Otherwise, reports a cluster that

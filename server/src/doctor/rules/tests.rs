@@ -151,6 +151,27 @@ fn each_fault_of_a_machine_gives_one_finding_with_its_name_and_its_command() {
     assert!(!offers_removal.contains(&true), "{offers_removal:?}");
 }
 
+/// Puts a disk of another cluster into a machine.
+fn swap_disk(facts: &mut Facts, server: usize) {
+    crash(facts, server);
+    let seen = seen(facts, server);
+    let replica = json!({"node_id": 3, "cluster_id": "other", "standing": "member"});
+    (seen.state, seen.replica) = (Health::Alive, serde_json::from_value(replica).unwrap());
+}
+
+#[test]
+fn disks_of_another_cluster_are_one_finding_that_does_not_blame_the_network() {
+    for (servers, code) in [(&[2][..], "unreachable"), (&[1, 2], "no_primary")] {
+        let found = among_nodes(|facts| {
+            servers.iter().for_each(|server| swap_disk(facts, *server));
+            facts.cluster.primary.take_if(|_| servers.len() > 1);
+        });
+        assert!(found.code == code && found.fix.contains("choose the cluster to keep"), "{found}");
+        assert!(found.evidence.contains(&"S3 has a replica of cluster other".to_owned()), "{found}");
+        assert!(found.commands.is_empty() && !found.fix.contains("network"), "{found}");
+    }
+}
+
 #[test]
 fn a_failed_look_up_is_the_cause_only_of_what_it_breaks() {
     for (error, code, severity) in [
