@@ -243,6 +243,18 @@ async fn peers_that_have_lost_all_data_return_from_the_archive_twice() {
     ids.push(until_settled(cluster.server("S1")).await.cluster_id.clone());
     assert!(!findings(cluster.server("S1")).await.contains(&"no_restore".to_owned()));
     assert!(ids[0] != ids[1] && ids[1] != ids[2] && ids[0] != ids[2], "{ids:?}");
+
+    // Another secret restores them too, but the clients then need its CA.
+    let has_warned = || cluster.server("S1").log().contains("had another CA than the secret");
+    assert!(!has_warned());
+    cluster.kill9_all();
+    ALL.iter().for_each(|name| cluster.wipe(name));
+    new_secret(&cluster, "secret").await;
+    start(&cluster, &ALL, &flags);
+    until_settled(cluster.server("S1")).await;
+    assert!(has_warned());
+    log_in(&cluster).await;
+    assert_eq!(as_user(&cluster, "client get").await.expect(0).parse::<i64>(), 2);
 }
 
 #[tokio::test]
