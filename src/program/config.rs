@@ -150,7 +150,7 @@ const OF_SECTION: &[(&str, &[&str])] = &[
     ("chat", &["ca", "copies", "discover", "name", "servers", "timeout", "token-file"]),
     ("exchange", &["ca", "copies", "discover", "insecure", "servers", "timeout", "token-file"]),
     ("jobs", &["ca", "copies", "discover", "name", "queue", "servers", "timeout", "token-file"]),
-    ("bench", &["ca", "servers", "token-file"]),
+    ("bench", &["ca", "discover", "servers", "token-file"]),
     (
         "lfd",
         &[
@@ -776,6 +776,15 @@ mod tests {
         for (section, keys) in OF_SECTION {
             assert!(SECTIONS.contains(section), "{section}");
             assert!(keys.iter().all(|key| KEYS.contains(key)), "{section}");
+        }
+    }
+
+    #[test]
+    fn each_table_with_servers_accepts_the_other_settings_of_the_connection() {
+        for (section, _) in OF_SECTION.iter().filter(|(_, keys)| keys.contains(&"servers")) {
+            for key in ["ca", "discover", "token-file"] {
+                assert_eq!(other_section(section, key), None, "{section}.{key}");
+            }
         }
     }
 
