@@ -205,9 +205,9 @@ pub(super) const NOT_SETTLED: Kind = Kind {
 
 pub(super) const NOT_SETTLED_NODES: Kind = Kind {
     cause: "Too few machines have joined, or a repair is in progress.",
-    fix: "`quorate node token` prints the command with which a machine joins. On the primary, `quorate rm \
-            explain` shows what the manager waits for. If you want fewer machines: `quorate cluster set \
-            target-size N`",
+    fix: "A machine joins with the cluster's secret, or with the command that `quorate node token` prints. \
+            On the primary, `quorate rm explain` shows what the manager waits for. If you want fewer \
+            machines: `quorate cluster set target-size N`",
     ..NOT_SETTLED
 };
 
@@ -244,10 +244,9 @@ pub(super) const LOW_MEMORY: Kind = Kind {
     code: "low_memory",
     severity: Severity::Warning,
     title: "the server uses much of the memory on {names}",
-    cause: "The memory grows with the data that was written since the start, on all servers alike. \
-            Installing a snapshot can need as much again.",
-    fix: "Add memory, delete data, or stop the growth with `quorate cluster set max-state-size SIZE`. \
-            A restart, one server at a time, frees some memory.",
+    cause: "The memory grows with the data, on all servers alike. Installing a snapshot can need as much \
+            again.",
+    fix: "Add memory, delete data, or stop the growth with `quorate cluster set max-state-size SIZE`.",
 };
 
 pub(super) const STATE_SIZE: Kind = Kind {
@@ -297,8 +296,10 @@ pub(super) const TWO_VOTERS: Kind = Kind {
             Then: `quorate cluster promote NAME`",
 };
 
-pub(super) const TWO_NODES: Kind =
-    Kind { fix: "Add a third machine: `quorate node token` prints its join command.", ..TWO_VOTERS };
+pub(super) const TWO_NODES: Kind = Kind {
+    fix: "Add a third machine, with the cluster's secret or the command that `quorate node token` prints.",
+    ..TWO_VOTERS
+};
 
 pub(super) const TIMEOUTS: Kind = Kind {
     code: "timeouts",
@@ -436,7 +437,7 @@ pub const MIXED_IDENTITIES: Kind = Kind {
 
 /// The same for the directories of nodes.
 pub const MIXED_NODES: Kind = Kind {
-    fix: "Move the wrong one away. On another node, `quorate node token` prints the command that joins its \
-            machine again.",
+    fix: "Move the wrong one away, and restart its node with the cluster's secret. Or use the command that \
+            `quorate node token` prints on another node.",
     ..MIXED_IDENTITIES
 };

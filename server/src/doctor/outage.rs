@@ -125,7 +125,7 @@ impl<'a> Outage<'a> {
         }
         if self.faults[name] == Fault::Silent && facts.can_commit() && facts.dev.is_none() {
             let replace = if facts.has_nodes() && facts.votes(name) {
-                "join a new one with `quorate node token`, and "
+                "join a new one with the secret or `quorate node token`, and "
             } else {
                 ""
             };

@@ -48,7 +48,7 @@ A node runs a server, and the fault detectors and the manager that repair the cl
 flags in DIR, so later starts need only --data. It creates a cluster only if all --peers are empty.
 
 The settings of `quorate server` in the environment and in the --config file apply to the node's
-server, except its addresses.
+server, except the addresses of its HTTP and peer ports.
 
 Exit codes: 0 stopped, 1 failed, 2 wrong flags or no node in DIR, 7 DIR was deleted or unmounted.";
 
