@@ -40,6 +40,8 @@ const MAX_CONNECTIONS: usize = 512;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// A repeated failure is logged once in this period.
 const LOG_PERIOD: Duration = Duration::from_secs(30);
+/// A server without data tells the members of a cluster to ask again after this time.
+const EMPTY_RETRY_MS: u64 = 500;
 /// Maximum number of requests of one connection that are handled concurrently.
 const MAX_REQUESTS: usize = 1024;
 /// The answer to an HTTP request, from a client that uses this port instead of the one of
@@ -316,6 +318,10 @@ fn check(route: Route, local: Local, content: &Bytes) -> Result<Request, NodeErr
         }
     };
     let joins = matches!(request, Request::Join(_) | Request::JoinWithToken(_) | Request::Standing(_));
+    if route.cluster != local.cluster && local.cluster == NO_CLUSTER {
+        let text = "this server has no data yet, and is waiting for its peers";
+        return Err(NodeError::not_applied(Code::Misdirected, text).retry_after(EMPTY_RETRY_MS));
+    }
     if route.cluster != local.cluster && !(joins && route.cluster == NO_CLUSTER) {
         return misdirected(format!(
             "the request is for cluster {}, but this server belongs to another cluster: two clusters' \

@@ -323,6 +323,22 @@ async fn a_server_that_finds_only_another_cluster_fails_with_the_cause() {
     ours.finish().await;
 }
 
+/// The peer's disk may only be unmounted.
+#[tokio::test(start_paused = true)]
+async fn a_server_that_finds_only_an_empty_peer_waits_for_its_cluster() {
+    let mut cluster = Cluster::start_with(Options { servers: 2, ..Options::plain() }).await;
+    cluster.kill_each(["S1", "S2"]).await;
+    let empty = cluster.wait_empty_at(cluster.address("S1"));
+    cluster.move_server("S2");
+    cluster.start("S2").await;
+    let failure = tokio::time::timeout(PATIENCE, cluster.node("S2").failed()).await;
+    assert!(failure.is_err(), "{failure:?}");
+    empty.abort();
+    assert!(empty.await.unwrap_err().is_cancelled());
+    cluster.start("S1").await;
+    cluster.finish().await;
+}
+
 /// The manager decides by the members, and makes its change depend on the log id.
 #[tokio::test(start_paused = true)]
 async fn the_members_in_a_status_belong_to_its_log_id_even_if_they_change_meanwhile() {

@@ -133,7 +133,8 @@ impl Announcer {
             };
             match error.code {
                 Code::Refused => return Err(error),
-                Code::Misdirected => ours -= 1,
+                // An empty server asks for a retry: it may become a member.
+                Code::Misdirected if error.retry_after_ms.is_none() => ours -= 1,
                 _ => {}
             }
             let foreign = matches!(error.code, Code::Misdirected | Code::BadRequest | Code::Failed);

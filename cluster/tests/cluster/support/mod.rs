@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use quorate_cluster::founding::secure_on;
 use quorate_cluster::message::{MemberOp, MembersReply, MembersRequest, NodeStatus};
-use quorate_cluster::node::{LOG_KEEP, Node, NodeOptions, StartError, Timing, parse_cluster_id};
+use quorate_cluster::node::{Assembly, LOG_KEEP, Node, NodeOptions, StartError, Timing, parse_cluster_id};
 use quorate_cluster::transport::Dial;
 use quorate_cluster::transport::frame::Route;
 use quorate_cluster::transport::lane::Lane;
@@ -33,6 +33,7 @@ use quorate_storage::log::LogOptions;
 use quorate_storage::node_disk::{self, DiskError, Founding};
 use quorate_storage::raft_types::NodeInfo;
 use quorate_tls::{ClusterSecret, JoinToken, Secret};
+use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tracing_subscriber::EnvFilter;
 
@@ -295,6 +296,14 @@ impl Cluster {
         self.net.share_name("cluster:9000", [self.address(name)].into_iter().chain(others).collect());
         self.servers.get_mut(name).unwrap().join = vec!["cluster:9000".to_owned()];
         tokio::time::timeout(PATIENCE, self.start(name)).await.expect("the server does not join");
+    }
+
+    /// Runs an empty server at `address`, which waits for its peers until the task is aborted.
+    pub(crate) fn wait_empty_at(&mut self, address: String) -> JoinHandle<Result<(), StartError>> {
+        self.add_server("empty", address);
+        let assembly = Assembly::new(self.node_options("empty"), None).unwrap();
+        self.servers.remove("empty");
+        tokio::spawn(assembly.run())
     }
 
     /// Sets the timing of servers that are started from now on.
