@@ -75,7 +75,9 @@ async fn the_same_command_founds_replaces_lost_disks_and_waits_without_a_majorit
     let cluster = machines().await;
     let [a, b, c] = ALL.map(|name| cluster.server(name));
     start(&cluster, &["S1", "S2"], &[]);
-    until_waits(a, &c.peer.address()).await;
+    for node in [a, b] {
+        until_waits(node, &c.peer.address()).await;
+    }
     a.admin("health").await.expect(0);
     b.stop(Signal::TERM).await.expect(0);
     b.admin("health").await.expect(1);
