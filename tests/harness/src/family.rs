@@ -88,6 +88,15 @@ pub fn kill(signal: Signal, pid: u32) -> bool {
     Pid::from_raw(pid.cast_signed()).is_some_and(|pid| kill_process(pid, signal).is_ok())
 }
 
+/// Whether no thread of the process is running, or sleeps so that an event would wake it.
+pub(crate) fn is_stopped(pid: u32) -> bool {
+    let mut threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    threads.all(|thread| {
+        let status = fs::read_to_string(thread.path().join("status")).unwrap_or_default();
+        !status.contains("State:\tR") && !status.contains("State:\tS")
+    })
+}
+
 /// Kills processes that need not be children. Returns when they have released their ports and files.
 pub(crate) fn kill_and_wait(pids: &[u32]) {
     let killed = Vec::from_iter(pids.iter().filter_map(|pid| {

@@ -5,15 +5,16 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use tempfile::TempDir;
 
 use crate::cli::{Run, exit_code, quorate_command};
-use crate::family::Family;
 pub use crate::family::kill;
+use crate::family::{Family, is_stopped};
 use crate::sink::Sink;
-use crate::{temp_dir, until};
+use crate::{PATIENCE, temp_dir, until};
 
 /// Number of log lines that a failed test prints for each process.
 const TAIL: usize = 25;
@@ -81,8 +82,16 @@ impl Process {
         self.child().as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)))
     }
 
+    /// After SIGSTOP, returns only when the process has stopped. The kernel gives the signal to one
+    /// thread, and the others keep running until that thread gets a core.
     pub fn signal(&self, signal: Signal) {
-        assert!(kill(signal, self.pid()), "{} has ended before {signal:?}", self.name);
+        let pid = self.pid();
+        assert!(kill(signal, pid), "{} has ended before {signal:?}", self.name);
+        let deadline = Instant::now() + PATIENCE;
+        while signal == Signal::STOP && !is_stopped(pid) {
+            assert!(Instant::now() < deadline, "{} has not stopped after SIGSTOP", self.name);
+            std::thread::sleep(Duration::from_millis(1));
+        }
     }
 
     /// Sends SIGKILL and waits for the end of the process. Its descendants continue.
