@@ -48,6 +48,15 @@ async fn release(cluster: Cluster) {
         }
     }
     ok!("the log, the snapshot and the backup give the recorded hashes");
+    // Releases have had these since 0.4.0.
+    for (line, file) in
+        [("export --from backups", "expected/export"), ("node secret --data d1", "expected/secret")]
+    {
+        if cluster.dir().join(file).exists() {
+            sh(&format!("cd '{dir}'; quorate {line} | cmp - {file}")).await.expect(0);
+            ok!("`{line}` prints what the release has printed");
+        }
+    }
 
     cluster.start_server("S1");
     // The recordings of 0.2.0 have no file with answers.

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Records releases/VERSION.tar.gz: the directory of a server that was killed at work, a snapshot, a
-# backup, their state hashes, and answers to queries. The directory has a session with replies and
-# refusals, rows of every service, events, large values, and entries that were not flushed.
+# backup, their state hashes, an export, the cluster's secret, and answers to queries. The directory has
+# a session with replies and refusals, rows of every service, events, large values, and entries that
+# were not flushed.
 #
 # The cluster is secured, so the recording contains keys and a token. They protect nothing.
 #
@@ -84,7 +85,7 @@ coordinate() {
     expect "watch?service=counter&topic=$1/expired&from=0" '"expired":true'
 }
 
-# work QUEUE: writes the data of jobs and atomic batches that cluster version 4 has added.
+# work NAME: writes the data that cluster version 4 has added, under names that begin with NAME.
 work() {
     local job member token
     job=$(post quorate-queues/submit '{"queue":"'"$1"'","payload":"report","unique":"monday"}' | jq -e .id)
@@ -93,7 +94,12 @@ work() {
     post batch '[{"quorate-queues":{"pause":{"queue":"'"$1"'"}}},
         {"jobs":{"submit":{"queue":"'"$1"'","payload":"next","key":"ada"}}}]' -H 'Quorate-Atomic: true' -H "Quorate-Fence: $token"
     refused '"index":0' post batch '[{"jobs":{"retry":{"id":'"$job"'}}}]' -H 'Quorate-Atomic: true'
+    quorate token create "$1" --allow '*=read' >/dev/null
+    quorate token rotate "$1" --grace 90d >/dev/null
+    post keys/set '{"counter":"'"$1"'/postponed","value":1,"ttl_ms":3600000}'
+    post keys/set '{"counter":"'"$1"'/postponed","value":2,"ttl_ms":'$DAY'}'
 
+    expect "keys/ttl?counter=$1/postponed" '"ttl_ms":86'
     expect "quorate-queues/find?queue=$1&unique=monday" "\"id\":$job"
     expect "jobs/status?id=$job" '"fence":true'
     expect "jobs/queues?prefix=$1" '"paused":true'
@@ -108,14 +114,18 @@ post jobs/submit '{"queue":"mails","payload":"to ada"}'
 post chat/login '{"name":"ada","device":"phone","create":true}'
 quorate cluster set max-state-size 1GiB
 quorate cluster set principal-share 50%
+quorate cluster set remove-after 2h
 coordinate stored
 work stored
 quorate backup create backups --json | state >expected/snapshot
+quorate export --from backups >expected/export
+quorate node secret --data d1 >expected/secret
 soon grep -qa "$(seq -s , 1000)" d1/state/values
 
 quorate token create reader --allow '*=read' >/dev/null
 quorate token create --server >/dev/null
 quorate cluster set target-size 1
+quorate cluster set event-retention 1m
 post counter/add '{"name":"hits","amount":6}'
 post register/append '{"text":" world"}'
 post exchange/order '{"stock":"A","side":"buy","quantity":2,"client":"ada"}'
