@@ -5,7 +5,7 @@
 #
 #   names    the released flags, configuration keys, routes, metrics, exports and paths still exist
 #   api      the stable crates have their released API, and export each type in it
-#   upgrade  a cluster of the newest release upgrades under load
+#   upgrade  a cluster of an older release upgrades under load
 #   record   for a release: adds today's names and API to tests/it/package/released/
 #
 # Run `cargo test --workspace --no-run` first: the checks use its program, or QUORATE_BIN, and its
@@ -40,7 +40,7 @@ for check; do
             describe
             released check api "$JSON"
             ;;
-        upgrade) "$ROOT/scripts/scenarios/upgrade.sh" "${RELEASES[0]}" ;;
+        upgrade) "$ROOT/scripts/scenarios/upgrade.sh" "$UPGRADE_FROM" ;;
         record)
             describe
             released record api "$JSON"

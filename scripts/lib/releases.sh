@@ -1,9 +1,15 @@
 # shellcheck shell=bash
 # The releases against which scripts check this tree. The function needs process.sh.
 
-# Newest first: 0.3.0 and 0.2.0.
 # shellcheck disable=SC2034 # for the scripts that source this file
-readonly RELEASES=(bee31b4b729c1040cc0c534d611e7a5b724be4a9 e4a611218b52f214cd4b4b6de8c20369588afa9f)
+readonly RELEASES=(
+    891408c31a3b88df90eb7ea59f22b85bc0513c80 # 0.4.0
+    bee31b4b729c1040cc0c534d611e7a5b724be4a9 # 0.3.0
+    e4a611218b52f214cd4b4b6de8c20369588afa9f # 0.2.0
+)
+# The newest release with a lower cluster version than this tree, so that an upgrade has one to finalize.
+# shellcheck disable=SC2034 # for the scripts that source this file
+readonly UPGRADE_FROM=bee31b4b729c1040cc0c534d611e7a5b724be4a9
 
 # release_program COMMIT: prints the path of its program, which it builds once, without optimisation.
 release_program() (
