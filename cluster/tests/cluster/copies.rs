@@ -1,7 +1,7 @@
 //! Waits for more copies of a command than a majority: only synced logs of voters count.
 
 use quorate_cluster::error::{Attempt, Code};
-use quorate_cluster::message::MemberOp;
+use quorate_cluster::message::{MemberOp, MembersRequest};
 use quorate_cluster::node::{Node, TooFewCopies};
 use quorate_storage::simulated::Part;
 
@@ -39,6 +39,31 @@ async fn a_server_counts_only_after_its_sync() {
     drop(hang);
     assert_eq!(wait(&cluster.node(&follower), Some(3), revision, PATIENT_MS).await, Ok(3));
     cluster.finish().await;
+}
+
+/// The change takes effect before it is committed, but the old voters have committed the command.
+#[tokio::test(start_paused = true)]
+async fn a_commit_proves_no_copy_on_the_voters_of_an_unfinished_change() {
+    for (op, wanted) in [(MemberOp::Demote, None), (MemberOp::Promote, Some(3))] {
+        let (mut cluster, [primary, slow, follower]) = Cluster::three_by_role().await;
+        cluster.join("S4").await;
+        cluster.finalize().await;
+        let hangs = [slow.as_str(), "S4"].map(|name| cluster.disk(name).hang(Part::Log));
+        let node = cluster.node(&primary);
+        let revision = add(&node).await;
+        let request = MembersRequest::new(op, if op == MemberOp::Demote { &follower } else { "S4" });
+        let change = node.change_members(request, within(PATIENT_MS));
+        let check = async {
+            eventually("the change has begun", async || node.voter_sets()[0].len() != 3).await;
+            let few = wait(&node, wanted, revision, 100).await.unwrap_err();
+            assert_eq!((few.count + 1, few.missing.contains(&slow)), (few.wanted, true), "{op:?}: {few}");
+            drop(hangs);
+        };
+        tokio::join!(change, check).0.unwrap();
+        assert!(wait(&node, wanted, revision, PATIENT_MS).await.is_ok(), "{op:?}");
+        drop(node);
+        cluster.finish().await;
+    }
 }
 
 #[tokio::test(start_paused = true)]

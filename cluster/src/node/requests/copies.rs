@@ -146,11 +146,13 @@ impl Copies {
         self.latest.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The number of copies that a commit proves. During a membership change, either set of voters
-    /// may have committed the command.
-    fn committed_copies(&self) -> usize {
-        let metrics = self.core.metrics.borrow_watched();
-        let sets = metrics.membership_config.membership().get_joint_config();
+    /// The number of copies that a commit proves. Until a membership change is committed, the old or
+    /// the new voters may have committed the command. So it proves no request for all of them.
+    fn committed_copies(&self, wanted: Option<usize>) -> usize {
+        let sets = self.core.voter_sets();
+        if wanted.is_none() && sets.windows(2).any(|pair| pair[0] != pair[1]) {
+            return 1;
+        }
         sets.iter().map(|voters| voters.len() / 2 + 1).min().unwrap_or(1)
     }
 }
@@ -183,7 +185,7 @@ impl CopyWait {
         let wanted = wanted.unwrap_or(voters.len());
         let (holders, missing): (Vec<_>, Vec<_>) =
             voters.into_iter().partition(|id| synced.get(id).is_some_and(|upto| *upto >= revision));
-        let count = holders.len().max(copies.committed_copies());
+        let count = holders.len().max(copies.committed_copies(self.wanted));
         if count >= wanted {
             return Ok(count);
         }
