@@ -24,7 +24,15 @@ impl Disks {
         let applied = node.state().applied().borrow().clone();
         let entry = self.entries.entry(applied.revision).or_default();
         *entry = applied.log_id.max(*entry);
-        self.voters.extend(node.voter_sets().into_iter().map(|set| (set, world::now())));
+        self.note_voters(node, world::now());
+    }
+
+    /// Notes that the server has followed its voters at the time `at` or later.
+    pub(super) fn note_voters(&mut self, node: &Node, at: Duration) {
+        for set in node.voter_sets() {
+            let last = self.voters.entry(set).or_default();
+            *last = at.max(*last);
+        }
     }
 
     /// Any voters since the command was `called` count.

@@ -71,10 +71,12 @@ impl Observer {
     /// Call this before a write. It returns the check for the reply's revision and copies.
     pub(crate) fn expect_copies(&self) -> impl FnOnce(u64, Option<Copies>) {
         let nodes = || self.cluster.machines.iter().filter_map(|machine| machine.node());
-        let called = world::now();
-        nodes().for_each(|node| lock(&self.checkers).disks.note(&node));
+        let (called, running) = (world::now(), Vec::from_iter(nodes()));
+        running.iter().for_each(|node| lock(&self.checkers).disks.note(node));
         move |revision, copies| {
             let Some(copies) = copies else { return };
+            // A primary may have begun a change, replied, and ended before any other server saw the change.
+            running.iter().for_each(|node| lock(&self.checkers).disks.note_voters(node, called));
             nodes().for_each(|node| lock(&self.checkers).disks.note(&node));
             self.report(|checkers| checkers.disks.check(called, revision, copies));
         }
