@@ -261,3 +261,30 @@ async fn a_primary_whose_disk_stalls_rejects_writes_after_five_seconds_if_nobody
     tally::await_commit(&node, tally::add("hits")).await;
     cluster.finish().await;
 }
+
+/// The primary needs its own disk for each commit. It commits, but too late for most clients.
+#[tokio::test(start_paused = true)]
+async fn a_primary_whose_syncs_keep_stalling_gives_way_only_to_faster_disks() {
+    for is_shared in [false, true] {
+        let (cluster, [primary, follower, hidden]) = Cluster::three_by_role().await;
+        let slow = if is_shared { cluster.names() } else { vec![primary.clone()] };
+        for name in &slow {
+            cluster.disk(name).sim().set_sync_time(Part::Log, Duration::from_secs(3));
+        }
+        cluster.net.cut(&primary, &hidden);
+        let node = cluster.node(&primary);
+        for _ in 0..5 {
+            // Its outcome depends on the moment of the transfer.
+            let _ = node.propose(tally::add("hits"), within(5000)).await;
+        }
+        assert_eq!(node.is_primary(), is_shared);
+        if !is_shared {
+            cluster.primary().await;
+            cluster.node(&follower).propose(tally::add("hits"), within(2000)).await.unwrap();
+        }
+        slow.iter().for_each(|name| cluster.disk(name).sim().heal());
+        cluster.net.heal();
+        drop(node);
+        cluster.finish().await;
+    }
+}

@@ -38,21 +38,24 @@ pub(crate) struct HungDisk {
 
 impl HungDisk {
     /// Logs the syncs of the log that stall. If this server leads and the others commit without its
-    /// disk, it transfers leadership.
+    /// disk, or if one sync after another stalls, it transfers leadership.
     pub(crate) async fn watch_syncs(self) {
-        // The commit index when the stall was noticed.
-        let mut hung = None;
+        // The commit index when the stall was noticed, and the end of the stall before.
+        let (mut hung, mut recovered) = (None, None);
         loop {
             self.core.pace(DISK_POLL).await;
             match (self.admission.hang(), hung) {
                 (None, None) => {}
                 (None, Some(_)) => {
-                    hung = None;
+                    (hung, recovered) = (None, Some(Instant::now()));
                     tracing::info!("disk sync recovered");
                 }
                 (Some(time), None) => {
                     hung = Some(self.committed());
                     tracing::warn!(?time, "disk sync stalled");
+                    if recovered.is_some_and(|at| at.elapsed() < HANG_LIMIT) {
+                        self.leave_slow_disk().await;
+                    }
                 }
                 (Some(_), Some(_)) if !self.core.is_leader() => {}
                 (Some(_), Some(before)) if self.committed() > before => {
@@ -61,6 +64,17 @@ impl HungDisk {
                 }
                 (Some(_), Some(_)) => self.probe().await,
             }
+        }
+    }
+
+    /// A write waits for the running sync and for its own. So writes can time out on a disk whose
+    /// syncs all end before [`Self::is_stuck`] notices them.
+    async fn leave_slow_disk(&self) {
+        if self.core.is_leader()
+            && let Some(successor) = self.leadership.successor().await
+            && self.core.is_leader()
+        {
+            self.leadership.give_way(successor).await;
         }
     }
 
