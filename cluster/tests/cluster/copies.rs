@@ -67,6 +67,27 @@ async fn a_commit_proves_no_copy_on_the_voters_of_an_unfinished_change() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_commit_proves_no_majority_of_the_voters_that_a_lagging_server_remembers() {
+    let (mut cluster, [primary, slow, _]) = Cluster::three_by_role().await;
+    cluster.join_as_voter("S4").await;
+    cluster.finalize().await;
+    let lagging = cluster.node("S4");
+    let before = add(&lagging).await;
+    eventually("S4 has applied the command", async || cluster.status("S4").revision >= before).await;
+    cluster.net.isolate("S4");
+    cluster.change(MemberOp::Demote, "S4").await;
+    let hang = cluster.disk(&slow).hang(Part::Log);
+    let revision = add(&cluster.node(&primary)).await;
+
+    let few = wait(&lagging, Some(3), revision, 100).await.unwrap_err();
+    assert_eq!((few.count, few.wanted), (2, 3));
+    assert_eq!(wait(&lagging, Some(3), before, 100).await, Ok(3), "three of four voters committed it");
+    drop((hang, lagging));
+    cluster.net.heal();
+    cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_wait_continues_with_the_next_primary() {
     let (cluster, [primary, late, follower]) = Cluster::three_by_role().await;
     cluster.finalize().await;

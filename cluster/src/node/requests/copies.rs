@@ -185,7 +185,12 @@ impl CopyWait {
         let wanted = wanted.unwrap_or(voters.len());
         let (holders, missing): (Vec<_>, Vec<_>) =
             voters.into_iter().partition(|id| synced.get(id).is_some_and(|upto| *upto >= revision));
-        let count = holders.len().max(copies.committed_copies(self.wanted));
+        let mut proven = copies.committed_copies(self.wanted);
+        if !copies.state.read(|machine| machine.revision()).is_ok_and(|applied| applied >= revision) {
+            // A server that lacks the command may also lack a change of the voters before it.
+            proven = proven.min(wanted.saturating_sub(1));
+        }
+        let count = holders.len().max(proven);
         if count >= wanted {
             return Ok(count);
         }
