@@ -28,6 +28,9 @@ A destination (DEST) is a path, file:///PATH or s3://BUCKET/PATH. Servers write 
 own AWS_* variables and to paths on their own machines. `list`, `verify` and `quorate cluster
 restore` read them directly.";
 
+/// The value of the setting without a schedule.
+const NEVER: &str = "never";
+
 /// The default of `--timeout` for `create`.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// The same for a new schedule, whose destination the server tests for up to 10 s.
@@ -225,11 +228,7 @@ async fn spans(survey: &Survey) -> Result<BTreeMap<String, Vec<Span>>, BackupErr
 }
 
 async fn schedule(client: &Client, flags: ScheduleFlags) -> Result<Printed, CliError> {
-    const NEVER: &str = "never";
     const CONTINUOUS: &str = "with an archive of the log";
-    let is_continuous = |settings: &BTreeMap<String, String>| {
-        settings.get(BACKUP_CONTINUOUS).is_some_and(|value| value == "on")
-    };
     let (value, note) = match flags.every.zip(flags.to) {
         Some((every, to)) => {
             let to = source::absolute(&to)?;
@@ -247,21 +246,50 @@ async fn schedule(client: &Client, flags: ScheduleFlags) -> Result<Printed, CliE
         None if flags.off => (NEVER.to_owned(), None),
         None => {
             let settings = client.cluster().await?.data.settings;
-            let value = line(settings.get(BACKUP_SCHEDULE).map_or(NEVER, String::as_str));
+            let value = line(schedule_of(&settings));
             let note = (value != NEVER && is_continuous(&settings)).then(|| CONTINUOUS.to_owned());
             return Ok(Printed { note, ..Printed::new(value, client.backups().await?.body) });
         }
     };
-    let mut reply = client.set_setting(BACKUP_SCHEDULE, &value.as_str().into()).await?;
-    if flags.continuous != is_continuous(&reply.data.settings) {
-        let changed =
-            client.set_setting(BACKUP_CONTINUOUS, &if flags.continuous { "on" } else { "off" }.into()).await;
+    let body = set_schedule(client, &value, flags.continuous).await?;
+    Ok(Printed { note, ..Printed::new(value, body) })
+}
+
+/// Changes both settings, and returns the last reply.
+async fn set_schedule(client: &Client, value: &str, continuous: bool) -> Result<String, CliError> {
+    let archive =
+        async |on| client.set_setting(BACKUP_CONTINUOUS, &if on { "on" } else { "off" }.into()).await;
+    // The first backup must not come before the archive, or a second one is needed. The archive does
+    // nothing until there is a schedule.
+    let archive_first = continuous && {
+        let settings = client.cluster().await?.data.settings;
+        schedule_of(&settings) == NEVER && !is_continuous(&settings)
+    };
+    if archive_first {
+        archive(true).await?;
+    }
+    let scheduled = client.set_setting(BACKUP_SCHEDULE, &value.into()).await;
+    if archive_first && scheduled.is_err() {
+        // The first error is the useful one.
+        let _ = archive(false).await;
+    }
+    let mut reply = scheduled?;
+    if continuous != is_continuous(&reply.data.settings) {
+        let changed = archive(continuous).await;
         reply = changed.inspect_err(|_| Output::note("the schedule is set, but its archive is unchanged"))?;
-        if !flags.continuous {
+        if !continuous {
             Output::note(
                 "the archive has ended, up to 5 s before now; its parts stay for as long as the backups before them",
             );
         }
     }
-    Ok(Printed { note, ..Printed::new(value, reply.body) })
+    Ok(reply.body)
+}
+
+fn schedule_of(settings: &BTreeMap<String, String>) -> &str {
+    settings.get(BACKUP_SCHEDULE).map_or(NEVER, String::as_str)
+}
+
+fn is_continuous(settings: &BTreeMap<String, String>) -> bool {
+    settings.get(BACKUP_CONTINUOUS).is_some_and(|value| value == "on")
 }

@@ -82,6 +82,21 @@ async fn any_moment_has_the_acknowledged_writes_despite_failovers_and_an_outage(
 }
 
 #[tokio::test]
+async fn the_archive_is_on_before_the_first_backup_is_due() {
+    let cluster = Cluster::start(1).await;
+    let refused = "touch file; quorate backup schedule --every 1h --to file/backups --continuous";
+    sh(&cluster, refused).await.fails(1, "Not a directory");
+    let status = cluster.cluster_status().await.unwrap();
+    assert_eq!(status.settings.get("backup-continuous").map_or("off", String::as_str), "off");
+
+    begin_archive(&cluster).await;
+    let events = cluster.soon("cluster events").await.stdout;
+    let [archive, schedule] =
+        ["backup-continuous", "backup-schedule"].map(|name| events.rfind(name).expect(name));
+    assert!(archive < schedule, "{events}");
+}
+
+#[tokio::test]
 async fn an_impossible_moment_names_the_nearest_ones() {
     let cluster = Cluster::start(1).await;
     begin_archive(&cluster).await;
