@@ -6,6 +6,7 @@
 //! - [`Error::Unknown`]: at least one attempt may have been applied, and no attempt returned the
 //!   reply. Read the state before you send the command again.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use quorate_api::problem::code;
@@ -14,7 +15,7 @@ use quorate_resolver::UNRESOLVED;
 use serde_json::Value;
 
 use super::problem::{AWAITS_TOKEN, Received, is_of_session, means_wrong_address};
-use super::servers::{Route, is_loopback};
+use super::servers::{self, Route, is_loopback};
 
 /// Why a request failed. The variant says whether the command may have been applied.
 ///
@@ -381,6 +382,8 @@ pub(crate) struct History {
     answered: u32,
     /// The number of attempts at strangers: addresses that are not the HTTP address of a server.
     strangers: u32,
+    /// Their addresses.
+    strange: BTreeSet<String>,
     /// Whether one of them was a server without an accepted certificate.
     distrusted: bool,
     /// The number of attempts at servers of another cluster.
@@ -423,6 +426,7 @@ impl History {
     pub(crate) fn add_stranger(&mut self, server: &str, cause: String) {
         self.add(server, cause, None);
         self.strangers += 1;
+        self.strange.insert(server.to_owned());
     }
 
     /// Records an attempt at a server of another cluster.
@@ -447,10 +451,10 @@ impl History {
     }
 
     /// Whether it makes sense to go on after the latest attempt, at a stranger. It does unless all
-    /// addresses are strangers: a server that is down may come back, but a
-    /// stranger never becomes a server.
+    /// addresses are strangers: a server that is down may come back, but a stranger is usually a mistake.
     pub(crate) fn others_left(&self, route: &Route) -> bool {
-        !self.met_only_strangers() || route.is_partial() || self.attempts as usize + 1 < route.len()
+        let is_untried = |url| url != route.current() && !self.strange.contains(&servers::name(url));
+        !self.met_only_strangers() || route.is_partial() || route.urls().iter().any(is_untried)
     }
 
     fn met_only_strangers(&self) -> bool {

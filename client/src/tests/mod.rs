@@ -27,6 +27,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::error::History;
+use super::servers::{self, Servers};
 use super::{
     AttemptEnd, BatchCommand, Client, ClientBuilder, Error, ErrorKind, Position, ReadLevel, SessionMode,
     WINDOW,
@@ -217,6 +218,26 @@ fn only_errors_about_this_machine_suggest_the_cluster_script() {
         assert!(error.contains("start the servers"), "{error}");
         assert_eq!(error.contains("quorate dev up"), suggested, "{error}");
     }
+}
+
+/// As after two hosts have swapped their addresses, while the third was silent.
+#[test]
+fn a_server_that_joins_the_route_late_is_tried_after_any_number_of_strangers() {
+    let urls = ["s1:1", "s2:1", "s3:1"].map(|address| servers::parse(address).unwrap());
+    let known = Servers::new(urls.to_vec(), true);
+    urls.iter().for_each(|url| known.answered(url));
+    known.avoid(&urls[2], true);
+    let (mut route, mut history) = (known.route(), History::default());
+    for (attempt, url) in urls[..2].iter().cycle().take(6).enumerate() {
+        if attempt == 4 {
+            known.answered(&urls[2]);
+            route.update(&known.route());
+        }
+        assert!(route.current() == url && history.others_left(&route), "attempt {attempt}");
+        history.add_stranger(&servers::name(url), "wrong_host".to_owned());
+        route.leave();
+    }
+    assert!(route.current() == &urls[2] && !history.others_left(&route));
 }
 
 /// The address of another program among the servers does not keep the client from waiting for a
