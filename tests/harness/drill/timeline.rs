@@ -56,6 +56,8 @@ pub(crate) struct Failure {
     pub(crate) cause: Kind,
     pub(crate) begin: Duration,
     pub(crate) end: Duration,
+    /// When its server first answered after the end.
+    pub(crate) back: Duration,
 }
 
 /// One operation of a load.
@@ -97,6 +99,11 @@ impl Record {
         own.map(|it| it.trouble).collect()
     }
 
+    pub(crate) fn answered(&mut self, machine: &str, asked: Duration) {
+        let ended = self.failures.iter_mut().filter(|it| it.machine == machine && it.end <= asked);
+        ended.for_each(|it| it.back = it.back.min(asked));
+    }
+
     pub(crate) fn unhealthy_at(&self, at: Duration) -> BTreeSet<String> {
         self.failures_at(at).map(|failure| failure.machine.clone()).collect()
     }
@@ -131,7 +138,7 @@ impl Timeline {
 
     pub(crate) fn failed(&self, cause: Kind, machine: &str, trouble: Trouble) {
         let (machine, begin) = (machine.to_owned(), self.now());
-        self.record().failures.push(Failure { machine, trouble, cause, begin, end: OPEN });
+        self.record().failures.push(Failure { machine, trouble, cause, begin, end: OPEN, back: OPEN });
     }
 
     pub(crate) fn recovered(&self, cause: Kind, machine: &str) {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::load::PROBE;
 use crate::schedule::Kind;
-use crate::timeline::{Record, Sample, Timeline};
+use crate::timeline::{Failure, Record, Sample, Timeline, Trouble};
 
 /// A primary that is stuck needs about half of this to hand over.
 pub(super) const COMMIT_LIMIT: Duration = Duration::from_secs(15);
@@ -60,7 +60,9 @@ pub(super) fn is_stuck(record: &Record, machines: usize, now: Duration) -> bool 
 /// Faults of DNS, a rotation of the CA and a change of the mode explain no election.
 pub(super) fn explains_election(record: &Record, time: &Range<Duration>) -> bool {
     let covers = |begin, end: Duration, grace| begin <= time.end && time.start <= end.saturating_add(grace);
-    record.failures.iter().any(|failure| covers(failure.begin, failure.end, AFTER_FAILURE))
+    // A server that a full disk has stopped stays down until the next attempt of its detector.
+    let end = |it: &Failure| if it.trouble == Trouble::DiskFull { it.back } else { it.end };
+    record.failures.iter().any(|failure| covers(failure.begin, end(failure), AFTER_FAILURE))
         || record
             .spans
             .iter()

@@ -114,6 +114,7 @@ impl Checks {
         let statuses: Vec<OwnStatus> = answers.into_iter().flatten().collect();
         for OwnStatus { server, .. } in &statuses {
             let seen = asked..site.timeline.now();
+            site.timeline.record().answered(&server.name, asked);
             self.judge(site, "two primaries", self.replicas.borrow_mut().check_primary(server, seen));
             self.judge(site, "hashes differ", self.replicas.borrow_mut().check_hashes(server));
             // The last release removes a voter that restarts slowly.

@@ -5,15 +5,21 @@ use quorate_api::status::ServerStatus;
 use super::diagnosis::{Sight, Symptom};
 use super::*;
 use crate::schedule::Kind;
-use crate::timeline::{Failure, Record, Trouble};
+use crate::timeline::{Failure, OPEN, Record, Trouble};
 
 const SECOND: Duration = Duration::from_secs(1);
 
 /// These machines are down from second 10 to second 100.
 fn outage(machines: &[&str]) -> Record {
     let (trouble, cause, begin, end) = (Trouble::Away, Kind::Kill, 10 * SECOND, 100 * SECOND);
-    let failures =
-        machines.iter().map(|name| Failure { machine: name.to_string(), trouble, cause, begin, end });
+    let failures = machines.iter().map(|name| Failure {
+        machine: name.to_string(),
+        trouble,
+        cause,
+        begin,
+        end,
+        back: OPEN,
+    });
     Record { failures: failures.collect(), ..Record::default() }
 }
 
@@ -24,6 +30,17 @@ fn a_healthy_majority_must_commit_and_keep_its_primary() {
     assert_eq!([99, 114, 116].map(|at| is_stuck(&["S1", "S2"], at)), [false, false, true]);
     let may_elect = |at: u32| liveness::explains_election(&outage(&["S1"]), &(at * SECOND..at * SECOND));
     assert_eq!([9, 11, 104, 106].map(may_elect), [false, true, true, false]);
+}
+
+#[test]
+fn a_full_disk_explains_elections_until_its_server_is_back() {
+    let mut record = outage(&["S1"]);
+    record.failures[0].trouble = Trouble::DiskFull;
+    for (machine, at) in [("S1", 99), ("S2", 101), ("S1", 110), ("S1", 112)] {
+        record.answered(machine, at * SECOND);
+    }
+    let may_elect = |at: u32| liveness::explains_election(&record, &(at * SECOND..at * SECOND));
+    assert_eq!([114, 116].map(may_elect), [true, false]);
 }
 
 #[test]
