@@ -4,7 +4,7 @@ mod admin;
 mod diagnosis;
 mod failover;
 mod migration;
-mod peers;
+pub(crate) mod peers;
 mod repair;
 mod start;
 
@@ -31,7 +31,7 @@ pub(crate) fn caller(node: &Server) -> Client {
     Client::over_tls(keyring.caller_config()).expect("a client")
 }
 
-async fn until_settled(node: &Server) -> DetailedStatus {
+pub(crate) async fn until_settled(node: &Server) -> DetailedStatus {
     node.until_status("three voters are settled", |it| {
         it.settled == Some(true) && it.membership.voters.len() == 3
     })

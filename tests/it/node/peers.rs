@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::{ALL, until_settled};
 
 /// Three machines without nodes, and the file `secret`.
-async fn machines() -> Cluster {
+pub(crate) async fn machines() -> Cluster {
     let cluster = Cluster::new(Setup::nodes(3)).await;
     new_secret(&cluster, "secret").await;
     cluster
@@ -33,24 +33,24 @@ fn command(cluster: &Cluster, name: &str, flags: &[&str]) -> Command {
     command
 }
 
-fn start(cluster: &Cluster, names: &[&str], flags: &[&str]) {
+pub(crate) fn start(cluster: &Cluster, names: &[&str], flags: &[&str]) {
     names.iter().for_each(|name| cluster.server(name).start(command(cluster, name, flags)));
 }
 
 /// Runs a command of a user who has only logged in.
-async fn as_user(cluster: &Cluster, line: &str) -> Run {
+pub(crate) async fn as_user(cluster: &Cluster, line: &str) -> Run {
     let mut command = cli::quorate_command();
     command.current_dir(cluster.dir()).env("XDG_CONFIG_HOME", cluster.dir().join("user"));
     command.env("QUORATE_TIMEOUT", "30s").args(line.split(' '));
     cli::run(command).await
 }
 
-async fn log_in(cluster: &Cluster) {
+pub(crate) async fn log_in(cluster: &Cluster) {
     as_user(cluster, &format!("login --secret-file secret --servers {}", cluster.url("S1"))).await.expect(0);
 }
 
 /// Waits until the node gives `reason` for its wait, and checks that it has no replica.
-async fn until_waits(node: &Server, reason: &str) {
+pub(crate) async fn until_waits(node: &Server, reason: &str) {
     until(&format!("{} waits because of {reason:?}", node.name), async || {
         let answer = node.admin("health --ready").await;
         let last = node.log().lines().rfind(|line| line.contains("waiting for its peers")).map(str::to_owned);

@@ -34,7 +34,7 @@ async fn get(cluster: &Cluster, name: &str, read: &str) -> Result<i64, String> {
 }
 
 /// A batch that fills the registers `numbers` with large texts.
-fn large(numbers: std::ops::Range<usize>) -> Value {
+pub(super) fn large(numbers: std::ops::Range<usize>) -> Value {
     // Random letters, because the tables are compressed.
     let text = || (0..250 << 10).map(|_| rand::random_range('0'..='z')).collect::<String>();
     let set = |n| json!({"register": {"set": {"name": format!("r{n}"), "text": text()}}});

@@ -2,6 +2,7 @@
 //! runs them if it can.
 
 mod disk_full;
+mod founding;
 mod init;
 mod names;
 mod partitions;

@@ -10,6 +10,7 @@
 //! founder sees the same waits in two rounds, so they all lasted from the first to the second.
 
 mod judge;
+mod patience;
 mod seating;
 
 use std::collections::BTreeSet;
@@ -27,8 +28,8 @@ use quorate_storage::node_disk::{self, DiskError};
 use quorate_storage::raft_types::NodeId;
 use quorate_tls::Keyring;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
 
+use self::patience::{Patience, Setbacks};
 use super::directory::join::{self, Proof};
 use super::directory::open::StartError;
 use super::directory::papers::Papers;
@@ -46,10 +47,6 @@ use crate::transport::{Dial, Listen};
 
 /// Time limit for a peer's answer.
 const ASK: Duration = Duration::from_secs(2);
-/// The pause between two rounds grows from the first to the second while nothing changes.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
-/// A reason to wait is logged once it has lasted for the first time, and again after each second one.
-const LOG_TIMES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 
 /// The backups from which empty peers found their cluster. Errors are for people.
 pub trait Backups: Send + Sync {
@@ -132,7 +129,8 @@ impl Assembly {
     }
 
     async fn enter(&self) -> Result<(), StartError> {
-        let (mut own, mut patience) = (self.begin_wait()?, Patience::new());
+        let (mut own, mut patience, mut setbacks) =
+            (self.begin_wait()?, Patience::new(), Setbacks::default());
         loop {
             if let Some(keyring) = &self.keyring {
                 keys::renew(keyring, &self.options.info, self.options.medium.blocking).await;
@@ -141,12 +139,13 @@ impl Assembly {
             let answers = self.ask_all().await;
             let attempt = if answers.iter().any(|answer| matches!(answer, Ok(Standing::Member(_)))) {
                 self.standing.send_replace(Standing::Entering);
-                self.follow(self.ask_all().await).await?
+                self.follow(self.ask_all().await, &mut setbacks).await?
             } else {
-                match self.assess(&mut own, answers).await {
+                // The wait goes on between two attempts, so that the peers see who founds the cluster.
+                match self.assess(&mut own, answers).await.and_then(|due| setbacks.check().map(|()| due)) {
                     Ok((seats, origin)) => {
                         self.standing.send_replace(Standing::Entering);
-                        self.take_seat(&self.charter(seats, origin)).await
+                        self.take_seat(&self.charter(seats, origin), &mut setbacks).await
                     }
                     Err(reason) => {
                         self.standing.send_replace(Standing::Empty(Box::new(own.clone())));
@@ -209,7 +208,7 @@ impl Assembly {
     }
 
     /// Enters the cluster of the members among the peers. The inner error says why that has failed.
-    async fn follow(&self, answers: Answers) -> Result<Attempt, StartError> {
+    async fn follow(&self, answers: Answers, setbacks: &mut Setbacks) -> Result<Attempt, StartError> {
         let (mut members, mut charter, mut causes) = (Vec::new(), None, Vec::new());
         for (peer, answer) in self.options.join.iter().zip(answers) {
             match answer {
@@ -222,7 +221,7 @@ impl Assembly {
             }
         }
         if let Some(charter) = charter {
-            match self.take_seat(&charter).await {
+            match self.take_seat(&charter, setbacks).await {
                 Ok(()) => return Ok(Ok(())),
                 Err(cause) => causes.push(cause),
             }
@@ -243,31 +242,6 @@ impl Assembly {
 
 /// An attempt to get a replica, or why it has failed.
 type Attempt = Result<(), String>;
-
-/// Pauses between the rounds, and logs what the server waits for.
-struct Patience {
-    reason: String,
-    since: Instant,
-    log_at: Instant,
-}
-
-impl Patience {
-    fn new() -> Self {
-        Self { reason: String::new(), since: Instant::now(), log_at: Instant::now() }
-    }
-
-    async fn wait(&mut self, reason: String) {
-        let now = Instant::now();
-        if reason != self.reason {
-            (self.reason, self.since, self.log_at) = (reason, now, self.log_at.min(now + LOG_TIMES.0));
-        }
-        if now >= self.log_at {
-            tracing::warn!(reason = self.reason, "this node has no data, waiting for its peers");
-            self.log_at = now + LOG_TIMES.1;
-        }
-        sleep(((now - self.since) / 4).clamp(PAUSES.0, PAUSES.1)).await;
-    }
-}
 
 /// Answers the peers of an empty server.
 struct Answering(watch::Receiver<Standing>);

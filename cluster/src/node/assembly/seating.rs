@@ -15,6 +15,7 @@ use quorate_storage::node_disk::{self, Founding};
 use quorate_storage::offline::Successor;
 use quorate_tls::rustls::pki_types::UnixTime;
 
+use super::patience::Setbacks;
 use super::{Assembly, Attempt};
 use crate::key_files::KeysOn;
 use crate::message::founding::{Charter, Origin, Seat};
@@ -62,12 +63,14 @@ impl Assembly {
         }
     }
 
-    pub(super) async fn take_seat(&self, charter: &Charter) -> Attempt {
+    pub(super) async fn take_seat(&self, charter: &Charter, setbacks: &mut Setbacks) -> Attempt {
+        setbacks.check()?;
         let Charter { cluster_id, origin, .. } = charter;
         let node_id = self
             .create(charter)
             .await
-            .map_err(|error| format!("cannot create this node's replica: {error}"))?;
+            .map_err(|error| format!("cannot create this node's replica: {error}"))
+            .inspect_err(|cause| setbacks.record(cause))?;
         sometimes::SEAT.reach();
         let (restored_cluster, restored_revision) =
             origin.as_ref().map(|it| (&it.cluster_id, it.revision)).unzip();
