@@ -27,11 +27,15 @@ alone() { env PATH="$(dirname "$(command -v node)"):/usr/bin:/bin" "$@"; }
 
 python3 -m venv python
 python/bin/pip install --quiet --disable-pip-version-check "$ROOT/sdk/python" ./*.whl
-alone python/bin/python -c '
+add='
 from quorate.testing import DevCluster
 with DevCluster(3) as cluster, cluster.client() as client:
     assert client.counter("hits").add(5) == 5'
+alone python/bin/python -c "$add"
 python/bin/quorate dev up --help >/dev/null
+python/bin/pip uninstall --quiet --yes quorate-server
+python/bin/pip install --quiet --disable-pip-version-check --target elsewhere ./*.whl
+alone env PYTHONPATH=elsewhere python/bin/python -c "$add"
 say "  ok  $(echo ./*.whl) runs a cluster"
 
 [[ -e $ROOT/sdk/typescript/dist ]] || npm run --silent --prefix "$ROOT/sdk/typescript" build

@@ -38,8 +38,13 @@ if hasattr(os, "register_at_fork"):
 
 def _packaged_program() -> str | None:
     """The program of the wheel quorate-server. It is not in PATH unless the environment is activated."""
-    files = (file for package in metadata.distributions(name="quorate-server") for file in package.files or [])
-    return next((shutil.which(str(file.locate())) for file in files if file.name == "quorate"), None)
+    for package in metadata.distributions(name="quorate-server"):
+        recorded = [str(file) for file in package.files or [] if file.name == "quorate"]
+        # `pip install --target` moves the program to bin/ after it has recorded another path.
+        for path in ("bin/quorate", *recorded):
+            if program := shutil.which(str(package.locate_file(path))):
+                return program
+    return None
 
 
 class DevCluster:
