@@ -152,7 +152,8 @@ impl Survivor {
     pub(super) fn promise(&self) -> String {
         format!(
             "A recovery keeps everything up to revision {}, which was written at {} UTC.\n\
-             Later writes may be lost, even if they were acknowledged.",
+             Later writes may be lost, even if they were acknowledged.\n\
+             If `quorate backup list DEST` shows a later revision, a restore loses less.",
             self.revision,
             utc(self.time_ms)
         )
