@@ -167,10 +167,13 @@ impl Dial for TlsDial {
                 let mut stream = connector.connect(any, stream).await?;
                 let server = server_of(stream.get_ref().1.peer_certificates().unwrap_or_default())?;
                 if id != 0 && server.node_id != id {
-                    return Err(io::Error::other(format!(
-                        "{} (node {}) has that address now, instead of node {id}",
-                        server.name, server.node_id
-                    )));
+                    return Err(io::Error::other(match server.node_id {
+                        0 => format!("{} runs there without data, and waits for its peers", server.name),
+                        other => format!(
+                            "{} (node {other}) has that address now, instead of node {id}",
+                            server.name
+                        ),
+                    }));
                 }
                 match stream.read_u8().await? {
                     WELCOME => Ok(Box::new(stream) as Box<dyn Stream>),

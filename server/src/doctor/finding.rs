@@ -55,7 +55,7 @@ pub(super) const SILENT: Kind = Kind {
     code: "unreachable",
     severity: Severity::Error,
     title: "{names} does not answer",
-    cause: "The machine is off, Quorate does not run there, or the network to it is broken.",
+    cause: "The machine is off, Quorate does not run there or waits for its peers, or the network is broken.",
     fix: "",
 };
 

@@ -184,7 +184,7 @@ impl<'a> Outage<'a> {
         let relaunches = facts.cluster.settings.get("restart").is_none_or(|policy| policy != "never");
         match (fault, facts.has_nodes()) {
             (Fault::Silent, true) => {
-                format!("Start the node on {machines}. If it runs, check the network and DNS.")
+                format!("Start the node on {machines}. If it runs, check its log, the network and DNS.")
             }
             (Fault::Silent, false) => format!("Start {machines}, or check the network and --peer-advertise."),
             (Fault::Down, true) if relaunches => format!(
