@@ -17,6 +17,8 @@ use xxhash_rust::xxh3::Xxh3;
 use crate::error::BackupError;
 use crate::location::Location;
 
+/// The beginning of the name of each archive.
+pub(crate) const PREFIX: &str = "archive-";
 /// The last byte is the version of the format.
 const MAGIC: &[u8; 8] = b"QRARCH\x00\x01";
 /// A writer ends a part when it has this size before compression.
@@ -120,7 +122,7 @@ impl Archive {
     /// The archive of this cluster in `destination`. It need not exist.
     pub fn new(destination: &Location, cluster_id: &str) -> Self {
         Self {
-            location: destination.child(&format!("archive-{cluster_id:.12}")),
+            location: destination.child(&format!("{PREFIX}{cluster_id:.12}")),
             cluster_id: cluster_id.to_owned(),
         }
     }

@@ -6,6 +6,7 @@ use futures_util::{StreamExt as _, stream};
 use quorate_api::backup::{Backup, Manifest};
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 
+use crate::archive;
 use crate::error::BackupError;
 use crate::format::{
     BLOCK_BYTES, Block, Contents, FORMAT, MANIFEST, MAX_MANIFEST_BYTES, MAX_STORED_BLOCK_BYTES, parse_name,
@@ -50,6 +51,14 @@ impl Location {
         names.retain(|name| parse_name(name).is_some());
         names.sort();
         Ok(names.into_iter().map(|name| Entry { location: self.child(&name), name }).collect())
+    }
+
+    /// Whether this destination has the archive of any cluster.
+    ///
+    /// # Errors
+    /// As [`Self::list`].
+    pub async fn has_archive(&self) -> Result<bool, BackupError> {
+        Ok(self.folders().await?.iter().any(|name| name.starts_with(archive::PREFIX)))
     }
 
     /// Reads the manifests of all backups in this destination.

@@ -1,6 +1,8 @@
 //! `quorate node --secret-file … --peers …`. The simulator searches the races of a founding.
 
+use std::collections::BTreeSet;
 use std::fs;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use quorate_harness::cli::{self, Run};
@@ -107,6 +109,11 @@ async fn the_same_command_founds_replaces_lost_disks_and_waits_without_a_majorit
     // The stored flags are enough.
     c.start(c.node(&[]));
     until_waits(b, "does not admit this node").await;
+    until("the doctor knows that S2 is empty", async || {
+        let report = c.admin("doctor").await.stdout;
+        ensure(report.contains("S2 runs there without data"), report)
+    })
+    .await;
     cluster.wipe("S3");
     start(&cluster, &["S3"], &[]);
     assert_ne!(until_settled(c).await.cluster_id, founded);
@@ -213,9 +220,12 @@ async fn peers_that_have_lost_all_data_return_from_the_archive_twice() {
     let mut cluster = machines().await;
     let flags = ["--restore-from", "backups"];
     start(&cluster, &ALL, &flags);
-    until_waits(cluster.server("S1"), "cannot read --restore-from").await;
+    until_waits(cluster.server("S1"), "backups does not exist").await;
     fs::create_dir(cluster.dir().join("backups")).expect("a directory");
-    let token = cluster.server("S1").soon("token create app --allow *=admin").await.stdout.trim().to_owned();
+    until_settled(cluster.server("S1")).await;
+    // After a time-out, the token may exist, so a second command would fail.
+    let created = cluster.admin("S1", "token create app --allow *=admin --timeout 30s").await;
+    let token = created.expect(0).stdout.trim().to_owned();
     let ca = cluster.cli("node ca --secret-file secret").await.expect(0).stdout;
     cluster.use_keys(Keys { ca, token });
     cluster.cli("backup schedule --every 1h --to backups --continuous").await.expect(0);
@@ -257,6 +267,59 @@ async fn peers_that_have_lost_all_data_return_from_the_archive_twice() {
     assert!(has_warned());
     log_in(&cluster).await;
     assert_eq!(as_user(&cluster, "client get").await.expect(0).parse::<i64>(), 2);
+}
+
+/// The entries of a directory, by name.
+fn entries(dir: &Path) -> Vec<PathBuf> {
+    let paths = fs::read_dir(dir).expect("a directory").flatten().map(|entry| entry.path());
+    BTreeSet::from_iter(paths).into_iter().collect()
+}
+
+#[tokio::test]
+async fn peers_wait_until_a_person_has_removed_the_damage_from_the_destination() {
+    let (cluster, lost) = (machines().await, Cluster::start(1).await);
+    let destination = lost.dir().join("backups");
+    let to = destination.to_string_lossy();
+    lost.run(&["backup", "schedule", "--every", "1h", "--to", &to, "--continuous"]).await.expect(0);
+    until_archived(&lost, 0).await;
+    let parts = || {
+        let archive = entries(&destination).pop().expect("an archive");
+        let files = entries(&archive).into_iter().flat_map(|day| entries(&day));
+        Vec::from_iter(files.filter(|file| file.extension().is_some_and(|it| it == "zst")))
+    };
+    let add = async || {
+        let added = lost.cli("client add 1 --json").await.expect(0).json();
+        until_archived(&lost, added["revision"].as_u64().expect("a revision")).await;
+    };
+    add().await;
+    let kept = parts().len();
+    add().await;
+    add().await;
+    lost.kill9_all();
+    let (old, parts) = (entries(&destination).remove(0), parts().split_off(kept));
+
+    let (aside, block) = (lost.dir().join("aside"), entries(&old).remove(0));
+    let intact = fs::read(&block).expect("a block");
+    fs::write(&block, Vec::from_iter(intact.iter().map(|byte| !byte))).expect("a block");
+    fs::rename(&old, &aside).expect("a backup");
+    start(&cluster, &ALL, &["--restore-from", &to]);
+    until_waits(cluster.server("S1"), "there is no complete backup. Put one back").await;
+
+    fs::remove_file(&parts[0]).expect("a part");
+    fs::rename(&aside, &old).expect("a backup");
+    until_waits(cluster.server("S1"), "the archive has a gap").await;
+    assert!(cluster.server("S1").log().contains("For an older one, move"));
+
+    parts[1..].iter().for_each(|part| fs::remove_file(part).expect("a part"));
+    until("the founder names the damage and the way out", async || {
+        let is_wanted = |line: &str| line.contains("is damaged") && line.contains("For an older one, move");
+        ensure(ALL.iter().any(|name| cluster.server(name).log().lines().any(is_wanted)), "none does")
+    })
+    .await;
+    fs::write(&block, intact).expect("a block");
+    until_settled(cluster.server("S1")).await;
+    log_in(&cluster).await;
+    assert_eq!(as_user(&cluster, "client get").await.expect(0).parse::<i64>(), 1);
 }
 
 #[tokio::test]

@@ -70,7 +70,9 @@ pub(super) fn may_found(own: &Candidate, view: &View, all: &[Candidate]) -> Resu
         return Err(reasons.join("; "));
     }
     match own.peers.iter().zip(all).min_by_key(|(_, other)| other.seat.ticket) {
-        Some((peer, founder)) if founder.wait != own.wait => Err(format!("{peer} founds the cluster")),
+        Some((peer, founder)) if founder.wait != own.wait => {
+            Err(format!("{peer} founds the cluster; if that lasts, its log says why"))
+        }
         _ => Ok(origin.clone()),
     }
 }

@@ -54,15 +54,24 @@ impl Destination {
         let survey = match location.survey().await {
             // In S3, an empty path does not exist. A missing bucket is another error.
             Err(BackupError::Missing(_)) if location.dir().is_none() => return Ok(None),
+            Err(BackupError::Missing(_)) => {
+                return Err(CliError::failed(format!("{location} does not exist; mount or create it")));
+            }
             survey => survey?,
         };
-        if survey.complete.is_empty() && survey.incomplete.is_empty() && survey.unreadable.is_empty() {
-            return Ok(None);
+        if survey.complete.is_empty() && survey.unreadable.is_empty() {
+            if survey.incomplete.is_empty() && !location.has_archive().await? {
+                return Ok(None);
+            }
+            return Err(CliError::failed(format!(
+                "a cluster has written to {location}, but there is no complete backup. Put one back, or empty \
+                 the destination to found an empty cluster"
+            )));
         }
         let last = survey.complete.last().map(|(_, stored)| stored.manifest());
         last.map_or(Ok(()), |last| WayBack::check_lineage(&survey, &last.cluster_id, last.revision))
             .map_err(CliError::failed)?;
-        Ok(Some(survey.newest()?.0))
+        Ok(Some(survey.newest().map_err(with_way_out)?.0))
     }
 
     async fn origin(&self) -> Result<Option<Origin>, CliError> {
@@ -70,7 +79,7 @@ impl Destination {
         let cluster_id = backup.manifest().cluster_id.clone();
         Ok(Some(Origin {
             cluster_id,
-            revision: History::around(backup).await?.revision_at(Moment::End).await?,
+            revision: History::around(backup).await?.revision_at(Moment::End).await.map_err(with_way_out)?,
         }))
     }
 
@@ -85,10 +94,20 @@ impl Destination {
             (Moment::Revision(origin.revision), self.registry.clone(), Handle::current());
         // The replay blocks its thread, and the node must answer probes meanwhile.
         let replay = move || runtime.block_on(state_at(&backup, Some(moment), &registry, false));
-        let state = tokio::task::spawn_blocking(replay).await.map_err(CliError::failed)??;
+        let state =
+            tokio::task::spawn_blocking(replay).await.map_err(CliError::failed)?.map_err(with_way_out)?;
         state.check_services(&self.registry)?;
         Ok(self.fetched.lock().unwrap_or_else(PoisonError::into_inner).insert(state).snapshot.clone())
     }
+}
+
+/// The usual advice is to name another backup or moment, but `--restore-from` always takes the newest.
+fn with_way_out(error: impl Into<CliError>) -> CliError {
+    CliError::failed(format!(
+        "{}. --restore-from takes the newest state. For an older one, move a damaged backup out of the \
+         destination, or the archive's parts from a damaged or missing one on",
+        error.into().message
+    ))
 }
 
 impl Backups for Destination {
