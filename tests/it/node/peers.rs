@@ -308,11 +308,11 @@ async fn peers_wait_until_a_person_has_removed_the_damage_from_the_destination()
     fs::remove_file(&parts[0]).expect("a part");
     fs::rename(&aside, &old).expect("a backup");
     until_waits(cluster.server("S1"), "the archive has a gap").await;
-    assert!(cluster.server("S1").log().contains("For an older one, move"));
+    assert!(cluster.server("S1").log().contains("If that is damaged, move"));
 
     parts[1..].iter().for_each(|part| fs::remove_file(part).expect("a part"));
     until("the founder names the damage and the way out", async || {
-        let is_wanted = |line: &str| line.contains("is damaged") && line.contains("For an older one, move");
+        let is_wanted = |line: &str| line.contains("is damaged") && line.contains("If that is damaged, move");
         ensure(ALL.iter().any(|name| cluster.server(name).log().lines().any(is_wanted)), "none does")
     })
     .await;

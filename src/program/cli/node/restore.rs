@@ -64,8 +64,8 @@ impl Destination {
                 return Ok(None);
             }
             return Err(CliError::failed(format!(
-                "a cluster has written to {location}, but there is no complete backup. Put one back, or empty \
-                 the destination to found an empty cluster"
+                "a cluster has written to {location}, but there is no complete backup. Put one back. For an \
+                 empty cluster, move the rest away"
             )));
         }
         let last = survey.complete.last().map(|(_, stored)| stored.manifest());
@@ -104,8 +104,8 @@ impl Destination {
 /// The usual advice is to name another backup or moment, but `--restore-from` always takes the newest.
 fn with_way_out(error: impl Into<CliError>) -> CliError {
     CliError::failed(format!(
-        "{}. --restore-from takes the newest state. For an older one, move a damaged backup out of the \
-         destination, or the archive's parts from a damaged or missing one on",
+        "{}. --restore-from takes only the newest state. If that is damaged, move the damaged backup \
+         away, or the archive's parts from the damaged or missing one on",
         error.into().message
     ))
 }
