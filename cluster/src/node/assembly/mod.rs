@@ -221,6 +221,10 @@ impl Assembly {
             }
         }
         if let Some(charter) = charter {
+            // A join would give up the seat, and leave the cluster with a voter that does not exist.
+            if let Err(cause) = setbacks.check() {
+                return Ok(Err(cause));
+            }
             match self.take_seat(&charter, setbacks).await {
                 Ok(()) => return Ok(Ok(())),
                 Err(cause) => causes.push(cause),

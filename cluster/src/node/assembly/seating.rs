@@ -64,7 +64,6 @@ impl Assembly {
     }
 
     pub(super) async fn take_seat(&self, charter: &Charter, setbacks: &mut Setbacks) -> Attempt {
-        setbacks.check()?;
         let Charter { cluster_id, origin, .. } = charter;
         let node_id = self
             .create(charter)
