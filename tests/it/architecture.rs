@@ -7,6 +7,7 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::LazyLock;
 
+use quorate_harness::root;
 use regex::Regex;
 use serde_json::Value;
 
@@ -27,7 +28,7 @@ const PURE: &[&str] = &["tokio", "sled", "openraft", "rand"];
 const FOLDERS: &str = "lib api service tls machine services testing client backup storage cluster server control src examples tests";
 
 /// The crates from the bottom up.
-const LAYERS: [Layer; 24] = [
+const LAYERS: [Layer; 25] = [
     Layer { name: "text", below: &[], without: PURE },
     Layer { name: "resolver", below: &["text"], without: &["sled", "openraft"] },
     Layer { name: "service", below: &[], without: PURE },
@@ -52,8 +53,9 @@ const LAYERS: [Layer; 24] = [
     // Only the feature `scripts` adds Lua.
     Layer { name: "server", below: &["backup", "ports", "services", "lua"], without: &["clap", "mlua"] },
     Layer { name: "program", below: &["agent", "server"], without: &[] },
-    // The simulator, the harness, a test stub and an example.
+    // The harness, these tests, the simulator, a test stub and an example.
     Layer { name: "harness", below: &["client"], without: &["openraft", "sled"] },
+    Layer { name: "it", below: &[], without: &[] },
     Layer { name: "sim", below: &["agent", "harness", "server"], without: &[] },
     Layer { name: "testkit", below: &[], without: &[] },
     Layer { name: "tickets", below: &["server"], without: &[] },
@@ -74,7 +76,7 @@ fn allowed(layer: &Layer) -> BTreeSet<&'static str> {
 /// Runs cargo without the network.
 pub(crate) fn cargo(words: &[&str]) -> String {
     let mut command = Command::new(env!("CARGO"));
-    command.current_dir(env!("CARGO_MANIFEST_DIR")).args(words).args(["--locked", "--offline"]);
+    command.current_dir(root()).args(words).args(["--locked", "--offline"]);
     let output = command.output().expect("cargo can be run");
     assert!(output.status.success(), "{words:?}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).expect("cargo prints UTF-8")
@@ -112,7 +114,7 @@ fn a_crate_depends_only_on_crates_below_it() {
 #[test]
 fn no_arrow_between_folders_points_up() {
     let folder_of = |path: &Value| {
-        let path = Path::new(path.as_str()?).strip_prefix(env!("CARGO_MANIFEST_DIR")).expect("in this tree");
+        let path = Path::new(path.as_str()?).strip_prefix(root()).expect("in this tree");
         let top = path.iter().next().filter(|top| *top != "Cargo.toml").unwrap_or("src".as_ref());
         let found = FOLDERS.split(' ').enumerate().find(|(_, folder)| top == *folder);
         Some(found.unwrap_or_else(|| panic!("{top:?} is missing in FOLDERS")))
@@ -177,7 +179,10 @@ fn sibling_modules_form_no_cycles() {
     for package in packages() {
         let targets = package["targets"].as_array().expect("a list").iter();
         let of_kind = |kind: &str| targets.clone().find(|target| target["kind"][0] == kind);
-        let main = of_kind("lib").or_else(|| of_kind("bin")).expect("a library or a program");
+        let Some(main) = of_kind("lib").or_else(|| of_kind("bin")) else {
+            assert_eq!(package["name"], env!("CARGO_PKG_NAME"), "it has no library and no program");
+            continue;
+        };
         let root = Path::new(main["src_path"].as_str().expect("a path"));
         let mut modules = Modules::default();
         modules.read(root, &root.with_file_name(""), Vec::new());

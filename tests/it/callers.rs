@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use quorate::client::{Client, ReadLevel};
 use quorate_api::authority::Step;
+use quorate_client::{Client, ReadLevel};
 use quorate_harness::cli::{self, Run, quorate, run, with_environment};
 use quorate_harness::http::{Keys, trusting};
 use quorate_harness::{Cluster, PATIENCE, Port, Server, Setup, until};
@@ -35,7 +35,7 @@ async fn a_secured_cluster_serves_clients_with_a_token_and_survives_a_loss() {
     commands_work(&cluster).await;
 }
 
-async fn watch_follows(watch: &mut quorate::client::Watch, client: &Client) {
+async fn watch_follows(watch: &mut quorate_client::Watch, client: &Client) {
     let adding = async {
         loop {
             client.counter("seen").add(1).await.expect("an add");
@@ -53,7 +53,7 @@ async fn watch_follows(watch: &mut quorate::client::Watch, client: &Client) {
 
 async fn refused_clients_learn_the_cause(cluster: &Cluster) {
     let keys = cluster.keys.as_ref().expect("a secured cluster");
-    let add = async |builder: quorate::client::ClientBuilder| {
+    let add = async |builder: quorate_client::ClientBuilder| {
         let client = builder.timeout(Duration::from_secs(20)).build().expect("a client");
         client.counter("hits").add(1).await.expect_err("refused")
     };

@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 use quorate_harness::family::Family;
 use quorate_harness::http::trusting;
 use quorate_harness::port::dev::{HTTP, REDIS, RM, TEXT};
-use quorate_harness::{PATIENCE, Port, cli, example, temp_dir, until};
+use quorate_harness::{PATIENCE, Port, cli, example, root, temp_dir, until};
 use serde_json::{Value, json};
 
 /// Sends a line to a port, and returns the first line of the reply.
@@ -202,7 +202,7 @@ fn s1_leads_a_new_cluster_even_after_an_election_during_the_start() {
     let (user, base) = (User::new(), Port::reserve_base());
     let mut up = user.command(&user.program);
     up.args(["dev", "up", "2", "--bare", "--base-port", &base.number.to_string()]);
-    up.env("QUORATE_BIN", concat!(env!("CARGO_MANIFEST_DIR"), "/tests/programs/elects_s2.sh"));
+    up.env("QUORATE_BIN", root().join("tests/programs/elects_s2.sh"));
     up.env("PROGRAM", &user.program);
     says(&text_of(&mut up, 0), &["the primary is S1"]);
     assert!(user.home.path().join("elected").exists(), "S2 was never the primary");

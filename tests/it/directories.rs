@@ -7,9 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorate_harness::cli::{self, Run, quorate};
 use quorate_harness::http::Http;
-use quorate_harness::{Cluster, Server, Signal, until};
-
-use crate::support::wire;
+use quorate_harness::{Cluster, Server, Signal, until, wire};
 
 #[tokio::test]
 async fn a_server_cannot_join_under_a_name_in_use() {

@@ -1,6 +1,6 @@
 //! The harness itself: its shapes behave alike, it leaves no process, and its load notices faults.
 
-use quorate::client::CounterReply;
+use quorate_client::CounterReply;
 use quorate_harness::family::read_proc;
 use quorate_harness::load::{Added, Ledger};
 use quorate_harness::{Cluster, Load, PATIENCE, Process, Setup, cli, ensure, until, within};

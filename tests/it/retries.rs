@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate::client::Group;
+use quorate_client::Group;
 use quorate_harness::http::{Numbered, Reply};
 use quorate_harness::{Cluster, Load, Setup};
 use serde_json::json;

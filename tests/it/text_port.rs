@@ -1,10 +1,9 @@
 //! The text port, the transcript, and requests to all servers at once.
 
 use quorate_harness::cli::{Run, quorate};
+use quorate_harness::wire::Connection;
 use quorate_harness::{Cluster, Setup};
 use regex::Regex;
-
-use crate::support::wire::Connection;
 
 async fn cluster() -> Cluster {
     Cluster::with(Setup::default().flags(&["--transcript", "--text-listen", "127.0.0.1:0"])).await

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use eventsource_stream::Eventsource as _;
 use futures_util::{Stream, StreamExt as _};
-use quorate::client::{Position, Watch};
+use quorate_client::{Position, Watch};
 use quorate_harness::load::Acknowledged;
 use quorate_harness::relay::{Mode, Relay};
 use quorate_harness::{Cluster, Load, PATIENCE};

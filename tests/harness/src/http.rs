@@ -42,7 +42,8 @@ pub fn trusting(ca: &str) -> reqwest::ClientBuilder {
     configured(&quorate_tls::client_config(ca).expect("a certificate"))
 }
 
-fn configured(config: &ClientConfig) -> reqwest::ClientBuilder {
+/// A builder of clients with this TLS configuration.
+pub fn configured(config: &ClientConfig) -> reqwest::ClientBuilder {
     let builder = reqwest::Client::builder().no_proxy().timeout(TIMEOUT).tcp_nodelay(true);
     builder.tls_backend_preconfigured(config.clone())
 }

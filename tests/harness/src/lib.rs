@@ -26,6 +26,7 @@ mod server;
 pub mod sink;
 pub mod story;
 mod wait;
+pub mod wire;
 
 pub use rustix::process::Signal;
 

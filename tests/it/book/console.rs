@@ -21,7 +21,7 @@ use std::process::Stdio;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
-use quorate_harness::{Process, cli};
+use quorate_harness::{Process, cli, program};
 use regex::Regex;
 
 use super::{pages, read, root};
@@ -88,7 +88,7 @@ struct Bash {
 
 impl Bash {
     fn start(dir: &Path) -> Self {
-        let binary = Path::new(env!("CARGO_BIN_EXE_quorate"));
+        let binary = program();
         let path = std::env::var("PATH").unwrap_or_default();
         let (process, (output, stdout)) = (Process::new("bash", dir), std::io::pipe().expect("a pipe"));
         let mut bash = cli::command("bash");

@@ -12,11 +12,9 @@ mod metrics;
 
 use std::path::{Path, PathBuf};
 
-const SOURCES: &str = "docs/book/src";
+use quorate_harness::root;
 
-fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-}
+const SOURCES: &str = "docs/book/src";
 
 fn read(path: &Path) -> String {
     std::fs::read_to_string(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures_util::future::try_join_all;
-use quorate::client::{Chat, ChatEvent, Client};
+use quorate_client::{Chat, ChatEvent, Client};
 use quorate_harness::cli::Run;
 use quorate_harness::{Cluster, Process, ensure};
 

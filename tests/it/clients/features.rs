@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use quorate::client::BatchCommand;
+use quorate_client::BatchCommand;
 use quorate_harness::{Cluster, Setup, ensure};
 use serde_json::{Value, json};
 

@@ -1,7 +1,7 @@
 //! A client loses its right to use the servers at its addresses.
 
 use futures_util::future::join_all;
-use quorate::client::api::tokens::TokenChange;
+use quorate_client::api::tokens::TokenChange;
 use quorate_harness::cli::quorate;
 use quorate_harness::{Cluster, Setup};
 use serde_json::Value;

@@ -7,13 +7,13 @@ mod one_address;
 mod replaced;
 mod two_clusters;
 
-use quorate::client::Client;
+use quorate_client::Client;
 use quorate_harness::{Cluster, PATIENCE};
 
 /// Reads a counter from the cluster of these servers.
 async fn counter(servers: &[String], name: &str) -> i64 {
     let client = Client::builder().servers(servers).timeout(PATIENCE).build().expect("a client");
-    client.counter(name).get(quorate::client::ReadLevel::Linearizable).await.expect("the counter").value
+    client.counter(name).get(quorate_client::ReadLevel::Linearizable).await.expect("the counter").value
 }
 
 async fn id_of(cluster: &Cluster) -> String {

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use quorate::client::{Client, Group, NewJob, Position, ReadLevel};
+use quorate_client::{Client, Group, NewJob, Position, ReadLevel};
 use quorate_harness::{Cluster, PATIENCE, Process, ensure};
 use serde_json::json;
 

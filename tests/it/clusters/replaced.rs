@@ -1,7 +1,7 @@
 //! A cluster is wiped and created again at the same addresses, while clients of the old cluster are
 //! running.
 
-use quorate::client::{Error, NewJob, Position, ReadLevel};
+use quorate_client::{Error, NewJob, Position, ReadLevel};
 use quorate_harness::http::Numbered;
 use quorate_harness::{Cluster, Process};
 use serde_json::{Value, json};

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use quorate_harness::cli::{self, quorate};
-use quorate_harness::{Cluster, Process, Signal};
+use quorate_harness::{Cluster, Process, Signal, program};
 use quorate_testkit::{Act, Seen, Stub, nobody, problem, usual};
 use serde_json::{Value, json};
 
@@ -67,7 +67,7 @@ async fn the_status_fits_a_terminal_and_both_end_with_their_reader() {
     for (line, first) in [("log --follow", "revision  time"), ("status --watch", " UTC")] {
         let script = format!("set -o pipefail; \"$0\" cluster {line} --servers {url} | head -n 1");
         let mut command = cli::command("bash");
-        command.args(["-c", &script, env!("CARGO_BIN_EXE_quorate")]);
+        command.args(["-c", &script]).arg(program());
         let run = cli::run(command).await.expect(0);
         assert!(run.stdout.contains(first), "{run:?}");
     }

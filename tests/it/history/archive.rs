@@ -245,7 +245,7 @@ async fn a_mistake_is_found_and_undone_and_its_token_stays_revoked() {
 #[tokio::test]
 async fn a_recorded_archive_replays_to_the_same_hashes() {
     let cluster = Cluster::new(Setup { secured: true, ..Setup::bare(1) }).await;
-    let recording = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/pins/archive.tar.gz");
+    let recording = concat!(env!("CARGO_MANIFEST_DIR"), "/pins/archive.tar.gz");
     sh(&cluster, &format!("tar -xzf '{recording}'; quorate backup verify backups"))
         .await
         .expect(0)

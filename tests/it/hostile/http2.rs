@@ -6,13 +6,11 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use h2::client::{Builder, ResponseFuture, SendRequest};
 use h2::{RecvStream, client};
+use quorate_harness::wire::Connection;
 use quorate_harness::{Cluster, PATIENCE};
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
-
-use super::check_serves;
-use crate::support::wire::Connection;
 
 /// The number of requests at the same time. A server accepts up to 1,024 on one connection.
 const MANY: usize = 1_000;
@@ -80,7 +78,7 @@ async fn one_connection_carries_many_requests_and_a_watch() {
     let mut ready = sender.clone().ready().await.expect("the connection is open");
     let (answer, _) = ready.send_request(large.body(()).expect("a request"), true).expect("sent");
     assert_eq!(answer.await.expect("an answer").status(), 431);
-    check_serves(&cluster).await;
+    cluster.check_serves().await;
 }
 
 /// Without a session, a client cannot safely repeat a request. So a shutdown must not leave it with
@@ -156,7 +154,7 @@ async fn an_http2_client_that_accepts_no_responses_is_disconnected() {
         let closed = tokio::time::timeout(PATIENCE * 2, driver).await;
         assert!(closed.is_ok(), "the connection with the window {window} is still open");
     }
-    check_serves(&cluster).await;
+    cluster.check_serves().await;
 }
 
 /// Encodes an HTTP/2 frame.
@@ -190,5 +188,5 @@ async fn an_http2_client_that_cancels_all_requests_is_disconnected() {
             }
         })
         .await;
-    check_serves(&cluster).await;
+    cluster.check_serves().await;
 }

@@ -4,23 +4,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use quorate_cluster::message::Request;
-use quorate_cluster::transport::frame::{Kind, Route};
 use quorate_harness::cli::run;
+use quorate_harness::wire::{self, Connection};
 use quorate_harness::{Cluster, Server, ensure};
-use quorate_service::codec;
 use serde_json::json;
 use tokio::task::JoinSet;
 
-use super::{add, check_problem, check_serves, frame, get};
-use crate::support::wire::{self, Connection};
+use super::{add, check_problem, get};
 use crate::support::with_open_files;
 
 #[tokio::test]
 async fn requests_that_are_not_http_are_refused() {
     let cluster = Cluster::start(1).await;
     let address = cluster.server("S1").listen.address();
-    let peer = Route { cluster: [7; 16], from: 1, to: 1 };
     let header = |name: &str, bytes: usize| {
         let value = "v".repeat(bytes);
         format!("GET /healthz HTTP/1.1\r\nhost: localhost\r\n{name}: {value}\r\n\r\n").into_bytes()
@@ -31,7 +27,6 @@ async fn requests_that_are_not_http_are_refused() {
         ("zeros", vec![0; 10_000]),
         ("a TLS hello", [&[0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3][..], &[9; 500]].concat()),
         ("HTTP/2 without its settings", b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\nGET / HTTP/1.1\r\n\r\n".to_vec()),
-        ("a peer's frame", frame(peer, Kind::Request, codec::encode(&Request::Status)).to_vec()),
         ("a header without an end", header("long", 2 << 20)),
         ("too many headers", format!("GET /healthz HTTP/1.1\r\n{headers}\r\n").into_bytes()),
         ("a header of control characters", b"GET /healthz HTTP/1.1\r\nh: \x01\x02\r\n\r\n".to_vec()),
@@ -44,12 +39,9 @@ async fn requests_that_are_not_http_are_refused() {
         ("a chunk of 2^64", b"POST /v1/counter/add HTTP/1.1\r\ntransfer-encoding: chunked\r\n\r\nffffffffffffffffff\r\n{}\r\n".to_vec()),
     ];
     for (what, bytes) in cases {
-        match wire::exchange(&address, &bytes).await {
-            Ok(answer) => assert!((400..600).contains(&answer.status), "{what}: {answer:?}"),
-            Err(e) => assert_eq!(e.kind(), std::io::ErrorKind::ConnectionReset, "{what}: {e}"),
-        }
+        wire::check_refused(what, &address, &bytes).await;
     }
-    check_serves(&cluster).await;
+    cluster.check_serves().await;
 }
 
 #[tokio::test]
@@ -69,7 +61,7 @@ async fn bodies_that_are_too_large_are_refused() {
     let request = [head.to_vec(), chunk.repeat(160), b"0\r\n\r\n".to_vec()].concat();
     let answer = wire::exchange(&address, &request).await.expect("an answer to chunks");
     check_problem("10 MiB in chunks", &answer, 413, "too_large");
-    check_serves(&cluster).await;
+    cluster.check_serves().await;
 }
 
 /// The last byte of many large bodies is missing. The server waits for a limited number of them
@@ -77,7 +69,7 @@ async fn bodies_that_are_too_large_are_refused() {
 #[tokio::test]
 async fn bodies_that_never_end_do_not_fill_the_memory() {
     let cluster = Cluster::start(1).await;
-    check_serves(&cluster).await;
+    cluster.check_serves().await;
     let address = cluster.server("S1").listen.address();
     let before = wire::memory(cluster.server("S1").pid());
     let length = 6 << 20;
@@ -95,7 +87,7 @@ async fn bodies_that_never_end_do_not_fill_the_memory() {
         });
     }
     // The server still serves other clients.
-    check_serves(&cluster).await;
+    cluster.check_serves().await;
     let (mut late, mut busy) = (0, 0);
     while let Some(answer) = clients.join_next().await {
         match answer.expect("a client") {
@@ -115,7 +107,7 @@ async fn bodies_that_never_end_do_not_fill_the_memory() {
     assert!(late > 0 && busy > 0, "{late} bodies timed out, {busy} were refused");
     let peak = wire::memory(cluster.server("S1").pid()).peak - before.now;
     assert!(peak < 500 << 20, "the server grew by {} MiB", peak >> 20);
-    check_serves(&cluster).await;
+    cluster.check_serves().await;
 }
 
 /// Connections that send nothing, or only a part of a request. They must neither block other
@@ -126,7 +118,7 @@ async fn idle_connections_block_neither_clients_nor_the_shutdown() {
     wire::need_open_files(7_000);
     // With this limit, the server accepts about 4,000 connections on any machine.
     let cluster = with_open_files(1, 6_000).await;
-    check_serves(&cluster).await;
+    cluster.check_serves().await;
     let server = cluster.server("S1");
     let before = wire::memory(server.pid());
     let parts: [&[u8]; 6] = [
@@ -147,7 +139,7 @@ async fn idle_connections_block_neither_clients_nor_the_shutdown() {
             let _ = wire::exchange(&server.listen.address(), &get("/healthz")).await;
         }
     }
-    check_serves(&cluster).await;
+    cluster.check_serves().await;
     // The server closed idle connections to make room for new ones. Otherwise it would have refused
     // thousands.
     let metrics = cluster.http.ok(&format!("{}/metrics", server.url())).await.expect("metrics");
@@ -183,7 +175,7 @@ async fn a_client_that_reads_no_responses_is_disconnected() {
     // The test reads nothing, so it only notices the closed connection when it can no longer send.
     let is_closed = async || ensure(client.send(b"\r\n").await.is_err(), "it is open");
     cluster.until("the server closes the connection", is_closed).await;
-    check_serves(&cluster).await;
+    cluster.check_serves().await;
 }
 
 /// Opens idle connections to both ports of a server, `count` to each.
@@ -202,12 +194,12 @@ async fn a_server_works_with_a_low_limit_on_open_files() {
     wire::need_open_files(1_024);
     let cluster = with_open_files(1, 400).await;
     let open = occupy(cluster.server("S1"), 400).await;
-    check_serves(&cluster).await;
+    cluster.check_serves().await;
     // Writing a snapshot opens files.
     let snapshot = cluster.http.post(&format!("{}/v1/cluster/snapshot", cluster.url("S1")), &json!({})).await;
     assert_eq!(snapshot.expect("an answer").status, 200);
     drop(open);
-    check_serves(&cluster).await;
+    cluster.check_serves().await;
 }
 
 /// If the limit is too low, the server does not start, and the error explains how to raise it.
@@ -232,7 +224,7 @@ async fn a_limit_on_open_files_that_is_too_low_is_an_error() {
     // The minimum that the error names is enough.
     cluster.server_mut("S1").limit_files(150);
     cluster.restart("S1").await;
-    check_serves(&cluster).await;
+    cluster.check_serves().await;
 }
 
 /// Repeatedly connects to a server that is out of connections, and counts the refusals.
@@ -292,7 +284,7 @@ async fn refused_clients_do_not_keep_a_peer_from_catching_up() {
     cluster.restart(&late).await;
     clients.shutdown().await;
     let periods = begun.elapsed().as_secs() as usize / 30 + 1;
-    check_serves(&cluster).await;
+    cluster.check_serves().await;
     for (name, _) in refused {
         cluster.until_logged(&name, "connection limit reached").await;
         let log = cluster.server(&name).log();

@@ -3,15 +3,12 @@
 
 mod http2;
 mod limits;
-mod peers;
 mod requests;
 mod schemathesis;
 mod strict;
 
-use crate::support::wire::{self, Answer};
-use bytes::{Bytes, BytesMut};
-use quorate_cluster::transport::frame::{Frame, Kind, Route};
 use quorate_harness::Cluster;
+use quorate_harness::wire::{self, Answer};
 use serde_json::Value;
 
 /// A bad request, and the problem that it must lead to.
@@ -76,23 +73,7 @@ async fn check_all(cluster: &Cluster, requests: Vec<Bad>) {
     }
 }
 
-/// Checks that all servers still serve requests.
-async fn check_serves(cluster: &Cluster) {
-    for name in cluster.names() {
-        cluster.wait_ready(&name).await;
-        cluster.until_writable(&name).await;
-        cluster.http.ok(&format!("{}/healthz", cluster.url(&name))).await.expect("the server is alive");
-    }
-}
-
 async fn counter(cluster: &Cluster) -> Value {
     cluster.http.json(&format!("{}/v1/counter/get", cluster.url("S1"))).await.expect("the counter")["value"]
         .clone()
-}
-
-/// Encodes a complete frame of the peer protocol.
-fn frame(route: Route, kind: Kind, content: impl Into<Bytes>) -> BytesMut {
-    let mut bytes = Vec::new();
-    Frame { kind, id: 1, route, content: content.into() }.encode_into(&mut bytes);
-    bytes[..].into()
 }

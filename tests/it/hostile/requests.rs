@@ -1,10 +1,9 @@
 //! Valid HTTP requests with invalid content.
 
-use quorate_harness::Cluster;
+use quorate_harness::{Cluster, wire};
 use serde_json::json;
 
-use super::{add, bad, check_all, check_serves, counter, get, malformed, post, post_with, session};
-use crate::support::wire;
+use super::{add, bad, check_all, counter, get, malformed, post, post_with, session};
 
 const LAST_SEQUENCE: u64 = (1 << 53) - 1;
 
@@ -56,7 +55,7 @@ async fn malformed_commands_are_refused() {
     ];
     check_all(&cluster, requests).await;
     assert_eq!(counter(&cluster).await, 0, "a malformed request was carried out");
-    check_serves(&cluster).await;
+    cluster.check_serves().await;
 }
 
 #[tokio::test]
@@ -123,7 +122,7 @@ async fn malformed_queries_sessions_and_watches_are_refused() {
     let batch = malformed("a batch past the last sequence", post_with("/v1/batch", &last, two));
     let watch = malformed("a watch from the future", get("/v1/watch?from=18446744073709551615.4294967295"));
     check_all(&cluster, vec![batch, watch]).await;
-    check_serves(&cluster).await;
+    cluster.check_serves().await;
 }
 
 #[tokio::test]
@@ -162,7 +161,7 @@ async fn malformed_batches_and_changes_are_refused() {
     ];
     check_all(&cluster, requests).await;
     assert_eq!(counter(&cluster).await, 0, "a malformed request was carried out");
-    check_serves(&cluster).await;
+    cluster.check_serves().await;
 }
 
 #[tokio::test]

@@ -2,12 +2,11 @@
 //! repeated and misplaced parts to every HTTP port.
 
 use quorate_harness::http::Numbered;
-use quorate_harness::{Cluster, Port, Setup, until};
+use quorate_harness::{Cluster, Port, Setup, until, wire};
 use serde_json::{Value, json};
 
-use super::{check_all, check_problem, check_serves, counter, get, malformed, post, post_with};
+use super::{check_all, check_problem, counter, get, malformed, post, post_with};
 use crate::support::watched::Watched;
-use crate::support::wire;
 
 const ITEM: &str = r#"{"counter":{"add":{"amount":1}}}"#;
 
@@ -181,7 +180,7 @@ async fn a_server_carries_out_no_part_of_a_malformed_request() {
     // The session exists, and its sequence 1 is still unused.
     let first = cluster.http.numbered(&url, &Numbered::add(id, 1, "default", 1)).await.expect("an answer");
     assert_eq!(first.status, 200, "{first:?}");
-    check_serves(&cluster).await;
+    cluster.check_serves().await;
 }
 
 #[tokio::test]

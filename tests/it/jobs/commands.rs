@@ -5,10 +5,10 @@ use std::io::Write as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use quorate::client::NewJob;
-use quorate::services::jobs::State;
+use quorate_client::NewJob;
 use quorate_harness::cli::{Run, quorate, run_with_stdin};
 use quorate_harness::{Cluster, Signal, ensure};
+use quorate_services::jobs::State;
 use serde_json::{Value, json};
 
 use super::{LONG_LEASE, client, jobs, ring, start_worker};

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate::client::{Client, NewJob, Position, WINDOW};
-use quorate::services::jobs::{JobRow, State};
+use quorate_client::{Client, NewJob, Position, WINDOW};
 use quorate_harness::{Cluster, Signal};
+use quorate_services::jobs::{JobRow, State};
 
 use super::{STAY, client, ring, start_worker};
 

@@ -8,7 +8,7 @@ mod queues;
 mod rotation;
 mod workers;
 
-use quorate::client::{Client, RingView};
+use quorate_client::{Client, RingView};
 use quorate_harness::cli::{Run, quorate};
 use quorate_harness::{Cluster, Process, ensure};
 

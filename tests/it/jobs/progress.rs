@@ -5,7 +5,7 @@ use std::fs;
 use std::future::pending;
 use std::time::Duration;
 
-use quorate::client::{Client, NewJob, Stop, Task};
+use quorate_client::{Client, NewJob, Stop, Task};
 use quorate_harness::{Cluster, Signal, ensure};
 use tokio::sync::watch;
 

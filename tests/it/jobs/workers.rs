@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use quorate::client::{NewJob, Stop, Tally, WorkerEvent};
-use quorate::services::jobs::State;
+use quorate_client::{NewJob, Stop, Tally, WorkerEvent};
 use quorate_harness::{Cluster, Process, ensure};
+use quorate_services::jobs::State;
 use tokio::sync::{mpsc, watch};
 
 use super::client;
@@ -19,7 +19,7 @@ async fn a_panic_fails_the_attempt_and_the_worker_continues() {
     let job = NewJob { backoff: Some(Duration::from_millis(10)), ..NewJob::default() };
     let id = client.jobs().submit(&job).await.expect("a submitted job").id;
     let runs = Arc::new(AtomicU32::new(0));
-    let work = |task: quorate::client::Task| {
+    let work = |task: quorate_client::Task| {
         let runs = Arc::clone(&runs);
         async move {
             assert!(runs.fetch_add(1, Ordering::Relaxed) > 0, "the first attempt panics on purpose");

@@ -3,13 +3,11 @@
 mod fences;
 mod processes;
 mod terminal;
-mod upgrade;
 
 use quorate_harness::cli::{Run, quorate, quorate_command, run};
-use quorate_harness::{Cluster, Process, Signal, ensure};
+use quorate_harness::{Cluster, Process, Signal, ensure, program};
 use serde_json::json;
 
-const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
 /// A command that says when it runs, and exits when it gets a line.
 const HOLD: &str = "echo running; read line";
 
@@ -22,7 +20,7 @@ fn words(cluster: &Cluster, line: &str, script: Option<&str>) -> Vec<String> {
 
 async fn run_script(cluster: &Cluster, line: &str, script: &str) -> Run {
     let mut command = quorate_command();
-    command.env("QUORATE", QUORATE).args(words(cluster, line, Some(script)));
+    command.env("QUORATE", program()).args(words(cluster, line, Some(script)));
     run(command).await
 }
 

@@ -3,10 +3,10 @@
 use std::fs;
 
 use quorate_harness::cli::{self, run};
-use quorate_harness::{Cluster, Process, Signal, until};
+use quorate_harness::{Cluster, Process, Signal, program, until};
 use rustix::process::{Pid, kill_process};
 
-use super::{QUORATE, holder, run_script, words};
+use super::{holder, run_script, words};
 
 /// A command with a child that only SIGKILL ends: an orphan in another session, whose pid it prints.
 const STUBBORN: &str = "trap 'echo terminated' TERM; (trap '' TERM; setsid sleep 600 & echo $! running)
@@ -90,7 +90,8 @@ async fn processes_linger_under_the_lock_and_a_daemon_survives() {
     let cluster = Cluster::start(1).await;
     let script = format!(
         "setsid sleep 600 & echo $! running
-        (while kill -0 $$ 2>/dev/null; do sleep 0.05; done; '{QUORATE}' lock held $QUORATE_FENCE) &"
+        (while kill -0 $$ 2>/dev/null; do sleep 0.05; done; '{}' lock held $QUORATE_FENCE) &",
+        program().display()
     );
     let holder = holder(&cluster, "elect x --as ada --ttl 1h --linger 1h", &script).await;
     assert_eq!(holder.finish().await.expect(0).says("\nheld\n").stderr, "");
@@ -128,14 +129,14 @@ async fn signals_are_forwarded() {
 async fn nohup_also_protects_the_command() {
     let cluster = Cluster::start(1).await;
     let mut command = cli::command("nohup");
-    command.arg(QUORATE).args(words(&cluster, "lock run x", Some("kill -HUP $PPID $$; exit 7")));
+    command.arg(program()).args(words(&cluster, "lock run x", Some("kill -HUP $PPID $$; exit 7")));
     run(command).await.expect(7);
 }
 
 #[tokio::test]
 async fn a_loss_right_before_the_command_exits_is_reported() {
     let cluster = Cluster::start(1).await;
-    let script = format!("'{QUORATE}' lock release x --force");
+    let script = format!("'{}' lock release x --force", program().display());
     let lost = run_script(&cluster, "lock run x --ttl 1h", &script).await.expect(75);
     assert!(lost.stderr.contains("lost the lock") && !lost.stderr.contains("WARN"), "{lost:?}");
 }
@@ -146,7 +147,9 @@ async fn the_command_inherits_the_limit_of_open_files_and_the_action_for_sigpipe
     let script = "ulimit -n; cat /proc/$PPID/comm; kill -PIPE $$";
     for (action, code) in [("", 0), ("-", 141)] {
         let mut command = cli::command("sh");
-        command.args(["-c", &format!(r#"ulimit -Sn 300; trap '{action}' PIPE; exec "$0" "$@""#), QUORATE]);
+        command
+            .args(["-c", &format!(r#"ulimit -Sn 300; trap '{action}' PIPE; exec "$0" "$@""#)])
+            .arg(program());
         command.args(words(&cluster, "lock run x --ttl 1h", Some(script)));
         assert_eq!(run(command).await.expect(code).stdout, "300\nwatchdog\n");
     }

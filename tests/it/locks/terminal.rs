@@ -2,9 +2,9 @@
 
 use std::io::Write as _;
 
-use quorate_harness::{Cluster, Process, cli};
+use quorate_harness::{Cluster, Process, cli, program};
 
-use super::{QUORATE, run_script};
+use super::run_script;
 
 const NESTED: &str = r#""$QUORATE" lock run x --ttl 1h -- "$QUORATE" lock run y --ttl 1h -- sh -c "$INNER""#;
 const CTRL_C: u8 = 3;
@@ -15,7 +15,8 @@ async fn terminal(cluster: &Cluster, outer: &str, inner: &str) -> Process {
     let mut command = cli::command("env");
     command
         .args(["--default-signal", "script", "--quiet", "--return", "--command", outer, "/dev/null"])
-        .envs([("SHELL", "/bin/bash"), ("QUORATE", QUORATE), ("INNER", inner)])
+        .envs([("SHELL", "/bin/bash"), ("INNER", inner)])
+        .env("QUORATE", program())
         .env("QUORATE_SERVERS", cluster.url("S1"));
     let terminal = Process::spawn("script", command);
     terminal.until_says("running").await;

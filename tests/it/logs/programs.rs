@@ -2,10 +2,10 @@
 
 use std::process::Stdio;
 
-use quorate::client::NewJob;
-use quorate::services::jobs::State;
+use quorate_client::NewJob;
 use quorate_harness::sink::Sink;
 use quorate_harness::{Cluster, PATIENCE, Port, Process, Signal, ensure};
+use quorate_services::jobs::State;
 
 use super::lost;
 

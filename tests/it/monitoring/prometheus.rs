@@ -15,7 +15,7 @@ use tempfile::TempDir;
 
 use crate::node::{ALL, caller, until_awaits};
 
-const DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/monitoring");
+const DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/monitoring");
 
 fn read(file: &str) -> String {
     fs::read_to_string(Path::new(DIR).join(file)).expect("a file in deploy/monitoring")
@@ -184,7 +184,7 @@ async fn promtool_accepts_the_metrics_of_a_node() {
     let node = cluster.server("S1");
     let client = caller(node);
     for address in scraped(node) {
-        let answer = client.send(client.get(format!("https://{address}/metrics"))).await;
+        let answer = client.get(format!("https://{address}/metrics")).send().await;
         let metrics = answer.expect("an answer").error_for_status().expect("200").text().await.expect("text");
         // Its unit is not a base unit, but released names stay.
         let metrics = metrics.replace("quorate_clock_ahead_ms", "quorate_clock_ahead");

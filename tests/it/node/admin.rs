@@ -100,7 +100,7 @@ async fn another_user_is_told_to_log_in() {
     let dir = tempfile::tempdir().unwrap();
     let (program, data) = (dir.path().join("quorate"), dir.path().join("data"));
     // If this process wrote the copy, another test's child could inherit the open file, and keep it busy.
-    assert!(Command::new("cp").arg(env!("CARGO_BIN_EXE_quorate")).arg(&program).status().unwrap().success());
+    assert!(Command::new("cp").arg(quorate_harness::program()).arg(&program).status().unwrap().success());
     fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755)).unwrap();
     fs::create_dir(&data).unwrap();
     fs::set_permissions(&data, fs::Permissions::from_mode(0o000)).unwrap();

@@ -32,6 +32,6 @@ async fn the_detector_reports_a_killed_primary_and_no_other_caller_can() {
     for name in ALL.into_iter().filter(|name| *name != primary) {
         let (url, other) =
             (paths::url(cluster.url(name), paths::cluster::DEATHS), caller(cluster.server(name)));
-        assert_eq!(other.send(other.post(&url).json(&forged)).await.unwrap().status(), 403);
+        assert_eq!(other.post(&url).json(&forged).send().await.unwrap().status(), 403);
     }
 }

@@ -8,12 +8,14 @@ pub(crate) mod peers;
 mod repair;
 mod start;
 
+use std::sync::Arc;
+
 use quorate_api::cluster::{DetailedStatus, MemberStatus};
 use quorate_api::manager::ManagerStatus;
 use quorate_api::view::Viewed;
-use quorate_harness::{Server, ensure, until};
-use quorate_ports::client::Client;
-use quorate_tls::Keyring;
+use quorate_harness::{Server, ensure, http, until};
+use quorate_tls::{ALPN_HTTP1, Keyring};
+use reqwest::Client;
 
 pub(crate) const ALL: [&str; 3] = ["S1", "S2", "S3"];
 
@@ -28,7 +30,9 @@ fn viewed<'a>(status: &'a DetailedStatus, name: &str) -> Option<&'a Viewed> {
 /// A client with the node's certificate. Unlike a token, it works while no server runs.
 pub(crate) fn caller(node: &Server) -> Client {
     let keyring = Keyring::open(&node.data).expect("readable keys").expect("keys");
-    Client::over_tls(keyring.caller_config()).expect("a client")
+    let mut config = Arc::unwrap_or_clone(keyring.caller_config());
+    config.alpn_protocols = vec![ALPN_HTTP1.to_vec()];
+    http::configured(&config).build().expect("a client")
 }
 
 pub(crate) async fn until_settled(node: &Server) -> DetailedStatus {

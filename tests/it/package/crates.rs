@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 
+use quorate_harness::root;
 use serde_json::Value;
 
 use crate::architecture::{cargo, packages};
@@ -43,7 +44,6 @@ fn files(name: &str) -> Vec<String> {
 
 #[test]
 fn every_crate_has_its_licences_readme_and_metadata() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     for package in published() {
         let name = text(&package["name"]);
         for key in ["description", "license", "readme", "rust_version"] {
@@ -58,7 +58,7 @@ fn every_crate_has_its_licences_readme_and_metadata() {
         }
         for licence in ["LICENSE-APACHE", "LICENSE-MIT"] {
             let own = read(&Path::new(text(&package["manifest_path"])).with_file_name(licence));
-            assert!(own == read(&root.join(licence)), "{name} has another text in {licence}");
+            assert!(own == read(&root().join(licence)), "{name} has another text in {licence}");
         }
     }
 }
@@ -109,7 +109,7 @@ fn the_crates_require_exactly_their_own_version_of_each_other() {
 /// A program that depends on Quorate does not use our `Cargo.lock`.
 #[test]
 fn all_crates_of_openraft_are_pinned() {
-    let lock = read(&Path::new(env!("CARGO_MANIFEST_DIR")).join("Cargo.lock"));
+    let lock = read(&root().join("Cargo.lock"));
     let lock: toml::Table = lock.parse().expect("TOML");
     let locked = lock["package"].as_array().expect("a list").iter();
     let mut family =

@@ -2,4 +2,3 @@
 //! `scripts/scenarios/install.sh` also installs from the crates, which takes too long for a test.
 
 mod crates;
-mod send;

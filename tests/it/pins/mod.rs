@@ -1,5 +1,5 @@
-//! Golden files of everything that others rely on: the responses of the HTTP APIs, the exit codes,
-//! and the bytes on disk.
+//! Golden files of what others rely on: the responses of the HTTP APIs, and the exit codes.
+//! `tests/linked/disk.rs` pins the bytes on disk.
 //!
 //! After an intended change, run `UPDATE_GOLDENFILES=1 scripts/test.sh it::pins` and review the
 //! diff.
@@ -30,9 +30,6 @@
 //!
 //! `api/src/tests.rs` reads the requests and responses in these scripts, too.
 
-pub(crate) mod directory;
-mod disk;
-
 use std::collections::BTreeSet;
 use std::error::Error;
 use std::sync::LazyLock;
@@ -40,6 +37,7 @@ use std::time::Instant;
 
 use quorate_harness::cli::quorate;
 use quorate_harness::http::{Answer, Request};
+use quorate_harness::wire::Connection;
 use quorate_harness::{Cluster, PATIENCE, POLL, Setup, Signal, until};
 use regex::Regex;
 use serde_json::{Value, json};
@@ -49,7 +47,6 @@ use tokio::runtime::{Builder, Runtime};
 
 use crate::support::front::Front;
 use crate::support::watched::Watched;
-use crate::support::wire::Connection;
 
 test_each_path! { in "tests/it/pins/golden" as golden => run }
 

@@ -1,9 +1,7 @@
 //! Programs and libraries that people use with Redis.
 
-use std::path::Path;
-
-use quorate_harness::Cluster;
 use quorate_harness::cli::{self, run};
+use quorate_harness::{Cluster, root};
 use redis::{Commands as _, RedisError};
 
 use super::{Redis, address, cluster};
@@ -85,7 +83,7 @@ async fn redis_benchmark_works() {
 }
 
 fn script(name: &str) -> String {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/redis").join(name).display().to_string()
+    root().join("tests/it/redis").join(name).display().to_string()
 }
 
 #[tokio::test]

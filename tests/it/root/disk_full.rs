@@ -175,7 +175,8 @@ async fn without_space_anywhere_all_servers_refuse_writes_and_serve_reads() {
     let cluster = Cluster::start(3).await;
     accepted(&cluster, "S1").await;
     let value = accepted(&cluster, "S2").await;
-    let free = quorate_storage::node_disk::free_bytes(&cluster.server("S1").data).expect("what is free");
+    let disk = rustix::fs::statvfs(&cluster.server("S1").data).expect("what is free");
+    let free = disk.f_bavail * disk.f_frsize;
     for reserve in [free + free / 2, 1 << 60] {
         cluster.kill9_all();
         let flags = ["--disk-reserve".to_owned(), reserve.to_string()];

@@ -8,8 +8,8 @@ use quorate_api::view::{Health, View};
 use quorate_harness::cli::run;
 use quorate_harness::dns::{Answers, Dns};
 use quorate_harness::{Cluster, Port, Setup, Signal, ensure, net, until};
-use quorate_ports::client::Client;
 use quorate_resolver::hosts;
+use reqwest::Client;
 use serde::de::DeserializeOwned;
 
 use crate::node::{ALL, caller};

@@ -25,7 +25,7 @@ impl Machine {
         fs::set_permissions(&dir, Permissions::from_mode(0o755)).expect("a mode");
         // Another process writes the copy. A child that another test forks here would inherit the open
         // file, and a file that is open for writing cannot be run.
-        let copied = Command::new("cp").arg(env!("CARGO_BIN_EXE_quorate")).arg(dir.path()).status();
+        let copied = Command::new("cp").arg(quorate_harness::program()).arg(dir.path()).status();
         assert!(copied.expect("cp can be run").success());
         Self { dir, ports: [Port::reserve(), Port::reserve()] }
     }

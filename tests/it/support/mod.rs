@@ -4,7 +4,6 @@ pub(crate) mod bench;
 pub(crate) mod front;
 pub(crate) mod screen;
 pub(crate) mod watched;
-pub(crate) mod wire;
 
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpListener};

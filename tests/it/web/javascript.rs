@@ -2,9 +2,8 @@
 //! streams.
 
 use quorate_harness::Cluster;
+use quorate_harness::wire::Connection;
 use serde_json::json;
-
-use crate::support::wire::Connection;
 
 /// Opens a watch, and reads its head and events up to `until`.
 async fn watch(cluster: &Cluster, path: &str, until: &str) -> String {

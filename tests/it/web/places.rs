@@ -2,12 +2,12 @@
 
 use std::fs;
 
+use quorate_harness::wire::{self, Connection};
 use quorate_harness::{Cluster, Setup, until};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use serde_json::json;
 
 use super::Roles;
-use crate::support::wire::{self, Connection};
 use crate::support::with_open_files;
 
 /// More connections than any port of a detector accepts.

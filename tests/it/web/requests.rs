@@ -2,12 +2,12 @@
 //! over plain sockets.
 
 use quorate_harness::PATIENCE;
+use quorate_harness::wire::{self, Answer, Connection};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::Roles;
-use crate::support::wire::{self, Answer, Connection};
 
 /// A request to each port that would have an effect.
 fn paths(role: &str) -> (&'static str, &'static str) {

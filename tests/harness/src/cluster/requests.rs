@@ -48,4 +48,13 @@ impl Cluster {
         let send = async || self.http.numbered(&url, request).await?.if_final();
         self.until(&format!("{via} answers {request:?}"), send).await
     }
+
+    /// Checks that all servers still serve requests.
+    pub async fn check_serves(&self) {
+        for name in self.names() {
+            self.wait_ready(&name).await;
+            self.until_writable(&name).await;
+            self.http.ok(&format!("{}/healthz", self.url(&name))).await.expect("the server is alive");
+        }
+    }
 }

@@ -5,7 +5,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use quorate_harness::{Cluster, Process, Setup, cli};
+use quorate_harness::{Cluster, Process, Setup, cli, root};
 
 use super::{Redis, sentinel};
 
@@ -25,7 +25,7 @@ fn port(cluster: &Cluster, name: &str) -> String {
 /// Returns a command that runs in this directory.
 fn command(program: &str, words: &[&str]) -> Command {
     let mut command = cli::command(program);
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/redis/libraries");
+    let dir = root().join("tests/it/redis/libraries");
     command.args(words).current_dir(dir).env("PYTHONDONTWRITEBYTECODE", "1");
     command
 }

@@ -8,7 +8,7 @@
 //! and `disk/keyspace` those for the keys of Redis.
 //!
 //! After an intended change of the format, run
-//! `UPDATE_GOLDENFILES=1 scripts/test.sh it::pins::disk` and review the diff.
+//! `UPDATE_GOLDENFILES=1 scripts/test.sh linked::disk` and review the diff.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -457,7 +457,7 @@ fn the_file_of_a_recovery_never_changes() {
 #[test]
 fn every_table_has_a_pinned_row() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let pins = all_text(&root.join("tests/it/pins/disk"));
+    let pins = all_text(&root.join("tests/linked/disk"));
     let sources = all_text(&root.join("machine/src")) + &all_text(&root.join("services/src"));
     let declaration =
         Regex::new(r#"(?:Table::new\(|Table::of\([^,]+, |TABLE: &str = )"(\w+)""#).expect("a pattern");
@@ -479,7 +479,7 @@ fn all_text(path: &Path) -> String {
 
 /// Compares `now` with the golden file. With `UPDATE_GOLDENFILES`, writes the file instead.
 fn check(name: &str, now: &str) {
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/pins/disk").join(name);
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/linked/disk").join(name);
     if std::env::var_os("UPDATE_GOLDENFILES").is_some() {
         fs::write(&file, now).expect("the golden file is written");
     }

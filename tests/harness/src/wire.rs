@@ -14,10 +14,10 @@ const PATIENCE: Duration = Duration::from_secs(20);
 
 /// An HTTP response.
 #[derive(Debug, Clone)]
-pub(crate) struct Answer {
-    pub(crate) status: u16,
-    pub(crate) head: String,
-    pub(crate) body: String,
+pub struct Answer {
+    pub status: u16,
+    pub head: String,
+    pub body: String,
 }
 
 impl Answer {
@@ -32,34 +32,34 @@ impl Answer {
         Ok(Self { status, head: head.to_owned(), body: body.to_owned() })
     }
 
-    pub(crate) fn header(&self, name: &str) -> Option<&str> {
+    pub fn header(&self, name: &str) -> Option<&str> {
         let mut pairs = self.head.lines().filter_map(|line| line.split_once(": "));
         pairs.find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value)
     }
 
-    pub(crate) fn json(&self) -> Value {
+    pub fn json(&self) -> Value {
         serde_json::from_str(&self.body).unwrap_or_else(|e| panic!("{self:?} is not JSON: {e}"))
     }
 }
 
 /// A connection, closed when dropped. It may stay half open.
 #[derive(Debug)]
-pub(crate) struct Connection {
+pub struct Connection {
     stream: TcpStream,
 }
 
 impl Connection {
-    pub(crate) async fn open(address: &str) -> io::Result<Self> {
+    pub async fn open(address: &str) -> io::Result<Self> {
         Ok(Self { stream: timeout(PATIENCE, TcpStream::connect(address)).await?? })
     }
 
-    pub(crate) async fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
+    pub async fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
         timeout(PATIENCE, self.stream.write_all(bytes)).await?
     }
 
     /// Reads the response until it has the length given by `content-length`, or the server closes
     /// the connection.
-    pub(crate) async fn answer(&mut self) -> io::Result<Answer> {
+    pub async fn answer(&mut self) -> io::Result<Answer> {
         let mut bytes = Vec::new();
         let reading = async {
             // If the connection breaks, the bytes received before still count.
@@ -75,17 +75,17 @@ impl Connection {
     }
 
     /// Reads up to `most` bytes. Returns their number.
-    pub(crate) async fn take(&mut self, most: usize) -> io::Result<usize> {
+    pub async fn take(&mut self, most: usize) -> io::Result<usize> {
         timeout(PATIENCE, self.stream.read(&mut vec![0; most])).await?
     }
 
     /// Reads a line, without the line break.
-    pub(crate) async fn line(&mut self) -> io::Result<String> {
+    pub async fn line(&mut self) -> io::Result<String> {
         Ok(self.read_until("\n").await?.trim_end().to_owned())
     }
 
     /// Reads until the received data contains `text`. Returns all of it.
-    pub(crate) async fn read_until(&mut self, text: &str) -> io::Result<String> {
+    pub async fn read_until(&mut self, text: &str) -> io::Result<String> {
         let mut bytes = Vec::new();
         loop {
             let read = String::from_utf8_lossy(&bytes).into_owned();
@@ -99,7 +99,7 @@ impl Connection {
     }
 
     /// Reads the head of a response whose body does not end.
-    pub(crate) async fn head(&mut self) -> io::Result<String> {
+    pub async fn head(&mut self) -> io::Result<String> {
         self.read_until("\r\n\r\n").await
     }
 }
@@ -111,7 +111,7 @@ fn whole(bytes: &[u8]) -> bool {
 }
 
 /// Sends `request` and reads the response. The server may respond before it has read everything.
-pub(crate) async fn exchange(address: &str, request: &[u8]) -> io::Result<Answer> {
+pub async fn exchange(address: &str, request: &[u8]) -> io::Result<Answer> {
     let mut connection = Connection::open(address).await?;
     let sent = connection.send(request).await;
     match connection.answer().await {
@@ -120,14 +120,22 @@ pub(crate) async fn exchange(address: &str, request: &[u8]) -> io::Result<Answer
     }
 }
 
-/// The memory of a process, in bytes.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Memory {
-    pub(crate) now: u64,
-    pub(crate) peak: u64,
+/// Checks that an HTTP port answers `bytes` with an error, or resets the connection.
+pub async fn check_refused(what: &str, address: &str, bytes: &[u8]) {
+    match exchange(address, bytes).await {
+        Ok(answer) => assert!((400..600).contains(&answer.status), "{what}: {answer:?}"),
+        Err(error) => assert_eq!(error.kind(), io::ErrorKind::ConnectionReset, "{what}: {error}"),
+    }
 }
 
-pub(crate) fn memory(pid: u32) -> Memory {
+/// The memory of a process, in bytes.
+#[derive(Debug, Clone, Copy)]
+pub struct Memory {
+    pub now: u64,
+    pub peak: u64,
+}
+
+pub fn memory(pid: u32) -> Memory {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("a process that runs");
     let field = |name: &str| {
         let line = status.lines().find_map(|line| line.strip_prefix(name));
@@ -139,7 +147,7 @@ pub(crate) fn memory(pid: u32) -> Memory {
 
 /// Raises this process's limit on open files as far as the system allows. Fails the test if that is
 /// less than `files`, because with fewer connections it would pass without testing anything.
-pub(crate) fn need_open_files(files: u64) {
+pub fn need_open_files(files: u64) {
     let most = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: most, maximum: most }).expect("a higher limit");
     let most = most.unwrap_or(u64::MAX);

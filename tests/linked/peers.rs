@@ -2,17 +2,22 @@
 
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use quorate_cluster::error::NodeError;
 use quorate_cluster::message::{MemberOp, MembersRequest, Reply, Request};
 use quorate_cluster::node::parse_cluster_id;
-use quorate_cluster::transport::frame::{FrameReader, Kind, MAX_FRAME, Route};
+use quorate_cluster::transport::frame::{Frame, FrameReader, Kind, MAX_FRAME, Route};
+use quorate_harness::wire::{self, Connection};
 use quorate_harness::{Cluster, PATIENCE};
 use quorate_service::codec;
 use tokio::time::timeout;
 
-use super::{check_serves, frame, get};
-use crate::support::wire::{self, Connection};
+/// Encodes a complete frame of the peer protocol.
+fn frame(route: Route, kind: Kind, content: impl Into<Bytes>) -> BytesMut {
+    let mut bytes = Vec::new();
+    Frame { kind, id: 1, route, content: content.into() }.encode_into(&mut bytes);
+    bytes[..].into()
+}
 
 /// Sends `bytes` to the peer port. Returns the reply, or `None` if the server closes the
 /// connection.
@@ -50,7 +55,7 @@ async fn the_peer_port_rejects_invalid_and_foreign_frames() {
     let ends: Vec<(&str, Vec<u8>)> = vec![
         ("garbage", (0..=255).cycle().take(10_000).collect()),
         ("zeros", vec![0; 10_000]),
-        ("HTTP", get("/healthz")),
+        ("HTTP", b"GET /healthz HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n".to_vec()),
         ("a length of 4 GiB", length(u32::MAX)),
         ("a length above the maximum", length(MAX_FRAME as u32 + 1)),
         ("a length shorter than the header", length(10)),
@@ -93,10 +98,19 @@ async fn the_peer_port_rejects_invalid_and_foreign_frames() {
         }
     }
     // Check this before the term: if the requests disabled the primary, it waits for the election.
-    check_serves(&cluster).await;
+    cluster.check_serves().await;
     let after = cluster.status(&primary).await.expect("its status");
     assert_eq!(after["term"], status["term"], "the requests caused an election");
     cluster.equal_hashes().await;
+}
+
+#[tokio::test]
+async fn the_http_port_refuses_the_frame_of_a_peer() {
+    let cluster = Cluster::start(1).await;
+    let route = Route { cluster: [7; 16], from: 1, to: 1 };
+    let request = frame(route, Kind::Request, codec::encode(&Request::Status));
+    wire::check_refused("a frame", &cluster.server("S1").listen.address(), &request).await;
+    cluster.check_serves().await;
 }
 
 /// A complete frame of an unknown cluster, with `bytes` bytes of content.
@@ -133,7 +147,7 @@ async fn foreign_connections_do_not_keep_a_peer_from_rejoining() {
     }
     cluster.kill9(&backup);
     cluster.restart(&backup).await;
-    check_serves(&cluster).await;
+    cluster.check_serves().await;
     let grown = wire::memory(cluster.server(&primary).pid()).peak - before.now;
     assert!(grown < 200 << 20, "the server grew by {} MiB", grown >> 20);
 }

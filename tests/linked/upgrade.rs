@@ -9,7 +9,7 @@ use quorate_harness::{PATIENCE, until};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::pins::directory::unpack;
+use crate::directory::unpack;
 
 /// Counts how often a lock was taken. Its command and its table have names that ours have too.
 struct OwnLocks;
