@@ -50,9 +50,10 @@ mkdir -p "$out"/{sdist,server,containers}
 # The clients come first: they take seconds, and the binary takes long.
 step "Python package"
 package_python . "$out"
-[[ -e $out/quorate-$version.tar.gz ]] || fail "the Python package has another version; set $version in sdk/python"
+sdist=$out/quorate-$(python_version "$version").tar.gz
+[[ -e $sdist ]] || fail "the Python package has another version; set $version in sdk/python"
 # Beside the archive, it would match the same patterns.
-mv "$out/quorate-$version.tar.gz" "$out/sdist"
+mv "$sdist" "$out/sdist"
 
 step "npm package"
 package_typescript . "$out"

@@ -16,6 +16,9 @@ print(*(crate["name"] for crate in json.load(sys.stdin)["packages"] if crate["pu
     cargo package --locked --no-metadata --manifest-path "$manifest" --workspace "${private[@]/#/--exclude=}" "${@:2}"
 }
 
+# python_version VERSION: prints a version of Cargo.toml as PEP 440 spells it.
+python_version() { echo "${1/%-dev/.dev0}"; }
+
 # package_python TREE DIR: writes the sdist to DIR, and the wheel, which is built from the sdist.
 package_python() (
     venv=$(mktemp -d)
@@ -42,10 +45,10 @@ package_server() (
     version=${version#* }
     trap 'rm -rf "$work"' EXIT
 
-    name=$work/wheel/quorate_server-$version
+    name=$work/wheel/quorate_server-$(python_version "$version")
     install -D "$2" "$name.data/scripts/quorate"
     install -D -m 644 -t "$name.dist-info/licenses" "$1"/LICENSE-*
-    printf '%s\n' 'Metadata-Version: 2.4' 'Name: quorate-server' "Version: $version" "Summary: $summary" \
+    printf '%s\n' 'Metadata-Version: 2.4' 'Name: quorate-server' "Version: $(python_version "$version")" "Summary: $summary" \
         'License-Expression: MIT OR Apache-2.0' 'License-File: LICENSE-'{APACHE,MIT} >"$name.dist-info/METADATA"
     printf '%s\n' 'Wheel-Version: 1.0' 'Generator: quorate' 'Root-Is-Purelib: false' \
         "Tag: py3-none-manylinux_${glibc/./_}_$(uname -m)" >"$name.dist-info/WHEEL"
