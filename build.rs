@@ -1,26 +1,13 @@
 //! Finds the git commit for `quorate --version`. A source tree without git is no error.
-//!
-//! Each run of this script recompiles the library. So in its own checkout, it only says where git
-//! logs the commits, and `main.rs` reads that file.
 
 use std::path::Path;
 use std::process::Command;
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
-    println!("cargo::rustc-check-cfg=cfg(reflog)");
-    let is_dependency = option_env!("CARGO_PRIMARY_PACKAGE").is_none();
-    let (commit, watched) = match git_file("logs/HEAD") {
-        Some(reflog) if !is_dependency => {
-            println!("cargo::rustc-cfg=reflog");
-            println!("cargo::rustc-env=REFLOG={}", Path::new("..").join(reflog).display());
-            // This file changes rarely, and goes away with the repository.
-            (None, [git_file("config"), None])
-        }
-        reflog => (packaged_commit().or_else(|| git(&["rev-parse", "HEAD"])), [git_file("HEAD"), reflog]),
-    };
+    let commit = packaged_commit().or_else(|| git(&["rev-parse", "HEAD"]));
     println!("cargo::rustc-env=QUORATE_COMMIT={}", commit.as_deref().unwrap_or("unknown"));
-    for path in watched.into_iter().flatten() {
+    for path in ["HEAD", "logs/HEAD"].into_iter().filter_map(git_file) {
         println!("cargo::rerun-if-changed={path}");
     }
 }

@@ -6,15 +6,22 @@ source "$(dirname "${BASH_SOURCE[0]}")/process.sh"
 
 # example NAME: prints the path of an example. Builds it, unless QUORATE_TEST_PROGRAMS names its directory.
 example() {
-    [[ -n ${QUORATE_TEST_PROGRAMS:-} ]] || cargo_build "$TARGET/debug/examples/$1" --workspace --example "$1"
+    [[ -n ${QUORATE_TEST_PROGRAMS:-} ]] || cargo_build "$TARGET/debug/examples/$1" "${SHARED_BUILD[@]}" --example "$1"
     realpath "${QUORATE_TEST_PROGRAMS:-$TARGET/debug/examples}/$1"
 }
 
 # cargo_test FLAG… -- FILTER…: runs tests. Cargo alone would pass if none had such a name.
 cargo_test() {
     cd "$ROOT" || exit
-    [[ $(cargo test --workspace --locked "$@" --list) == *': test'* ]] || die "cargo has built no test for: $*"
-    cargo test --workspace --locked "$@"
+    [[ $(cargo test "${SHARED_BUILD[@]}" --locked "$@" --list) == *': test'* ]] || die "cargo has built no test for: $*"
+    cargo test "${SHARED_BUILD[@]}" --locked "$@"
+}
+
+# integration_test PROFILE ARGUMENT…: runs tests of tests/it against QUORATE_BIN, or else a build with
+# this profile.
+integration_test() {
+    BUILD_PROFILE=$1 build_quorate
+    QUORATE_BIN=$(realpath "$BIN") cargo_test --quiet --test it -- --nocapture "${@:2}"
 }
 
 # harness PROFILE PROGRAM ARGUMENT…: runs the program against QUORATE_BIN, or else a build with this profile.

@@ -3,6 +3,8 @@
 
 ROOT=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 TARGET=${CARGO_TARGET_DIR:-$ROOT/target}
+# shellcheck source=scripts/lib/features.sh
+source "$ROOT/scripts/lib/features.sh"
 
 if [[ -t 2 ]]; then RED=$'\e[31m' END=$'\e[0m'; else RED='' END=''; fi
 
@@ -19,15 +21,15 @@ usage() {
     exit 2
 }
 
-# The profile of cargo for `build_quorate`. Scripts that measure nothing set it to `quick`.
+# What `build_quorate` builds. Scripts that measure nothing set it to `quick`.
 BUILD_PROFILE=release
 
 # cargo_build FILE FLAG…: builds FILE. Without cargo, as under sudo, an existing file is enough.
 cargo_build() {
     local binary=$1 hint=''
     if command -v cargo >/dev/null; then
-        [[ -x $binary ]] || say "Building $binary; the first time, this takes some minutes." >&2
-        cargo build --locked --quiet --config "$ROOT/.cargo/config.toml" --manifest-path "$ROOT/Cargo.toml" "${@:2}" >&2 ||
+        [[ -x $binary ]] || say "Building ${binary##*/}; the first time, this takes some minutes." >&2
+        cargo build --locked --config "$ROOT/.cargo/config.toml" --manifest-path "$ROOT/Cargo.toml" "${@:2}" >&2 ||
             die "cargo failed to build ${binary##*/}; see its message above"
     elif [[ -x $binary ]]; then
         warn "cargo is not in the PATH: using the existing $binary"
@@ -37,12 +39,17 @@ cargo_build() {
     fi
 }
 
-# build PROFILE: builds TARGET/PROFILE/quorate.
+# build PROFILE: builds TARGET/PROFILE/quorate. `quick` is the build of the tests.
 build() {
-    local flags=(--profile "$1")
-    # jemalloc would make this build half as long again.
-    [[ $1 != quick ]] || flags+=(--no-default-features --features scripts)
-    cargo_build "$TARGET/$1/quorate" "${flags[@]}" --bin quorate
+    if [[ $1 != quick ]] || ! command -v cargo >/dev/null; then
+        cargo_build "$TARGET/$1/quorate" --profile "$1" --bin quorate
+        return
+    fi
+    cargo_build "$TARGET/debug/quorate" "${SHARED_BUILD[@]}" --bin quorate
+    # Not a symbolic link: a later build of the tests must not replace the program of a running cluster.
+    mkdir -p "$TARGET/quick"
+    ln -f "$TARGET/debug/quorate" "$TARGET/quick/quorate" 2>/dev/null ||
+        cp --remove-destination "$TARGET/debug/quorate" "$TARGET/quick/quorate"
 }
 
 # Sets BIN to QUORATE_BIN, or builds the binary.

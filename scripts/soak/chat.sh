@@ -7,5 +7,5 @@
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/../lib/harness.sh"
 
-if [[ -n ${QUORATE_TEST_QUICK:-} ]]; then profile='test'; else profile=release; fi
-QUORATE_CROWD=${1:-100x1000} cargo_test --profile "$profile" --test it -- --nocapture chat::a_crowd
+if [[ -n ${QUORATE_TEST_QUICK:-} ]]; then profile=quick; else profile=release; fi
+QUORATE_CROWD=${1:-100x1000} integration_test "$profile" chat::a_crowd

@@ -17,5 +17,5 @@ export QUORATE_TEST_CLIENTS QUORATE_TEST_TIMED=1
 
 example driver >/dev/null
 for ((round = 0; round < rounds; round++)); do
-    cargo_test --quiet --test it -- --ignored --nocapture --test-threads 1 clients::{addresses::in_a_hiccup,hung::}
+    integration_test quick --ignored --test-threads 1 clients::{addresses::in_a_hiccup,hung::}
 done

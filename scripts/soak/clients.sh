@@ -18,5 +18,5 @@ export QUORATE_TEST_PROCESSES=${QUORATE_TEST_PROCESSES:-8} QUORATE_TEST_ROUNDS=$
 
 example driver >/dev/null
 for client; do
-    QUORATE_TEST_CLIENTS=$client cargo_test --quiet --test it -- --ignored --nocapture clients::soak::
+    QUORATE_TEST_CLIENTS=$client integration_test quick --ignored clients::soak::
 done

@@ -11,11 +11,7 @@ source "$(dirname "${BASH_SOURCE[0]}")/../lib/harness.sh"
 export QUORATE_TEST_KEYS=${1:-100000}
 [[ $QUORATE_TEST_KEYS =~ ^[1-9][0-9]*$ ]] || { echo "usage: $0 [KEYS]" >&2 && exit 2; }
 
-BUILD_PROFILE=release
-build_quorate
-QUORATE_BIN=$(realpath "$BIN")
-export QUORATE_BIN
 cd "$ROOT"
 source scripts/lib/tools.sh
 install_tools
-cargo_test --test it -- --ignored --nocapture libraries_clear_their_keys_without_an_election
+integration_test release --ignored libraries_clear_their_keys_without_an_election

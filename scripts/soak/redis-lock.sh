@@ -15,4 +15,4 @@ modules=$(realpath -m "$TARGET/soak/redis-py")
 export PYTHONPATH=$modules${PYTHONPATH:+:$PYTHONPATH}
 [[ -n ${QUORATE_TEST_QUICK:-} ]] || python3 -m pip install --quiet --upgrade --target "$modules" \
     --constraint "$ROOT/tests/it/redis/libraries/requirements.txt" redis
-cargo_test --test it -- --ignored --nocapture a_lock_has_one_holder_while_primaries_are_killed
+integration_test quick --ignored a_lock_has_one_holder_while_primaries_are_killed

@@ -11,4 +11,4 @@ source "$(dirname "${BASH_SOURCE[0]}")/../lib/harness.sh"
 [[ -n ${QUORATE_TEST_QUICK:-} ]] || export QUORATE_TEST_EXAMPLES=${1:-100}
 export QUORATE_SEED=${2:-$RANDOM}
 echo "seed $QUORATE_SEED"
-cargo_test --test it -- --ignored --nocapture hostile::schemathesis::
+integration_test quick --ignored hostile::schemathesis::

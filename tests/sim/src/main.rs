@@ -27,6 +27,7 @@ mod worklog;
 mod world;
 
 /// The allocator of the program `quorate`. A run is slower with that of glibc.
+#[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
