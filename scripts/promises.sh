@@ -1,15 +1,16 @@
 #!/usr/bin/env bash
 # Checks this tree against the releases (docs/book/src/operations/compatibility.md).
 #
-# Usage: scripts/promises.sh [names | api | upgrade | record]…        by default, the first three
+# Usage: scripts/promises.sh [names | api | clients | upgrade | record]…    by default, the first four
 #
-#   names    the released flags, configuration keys, routes, metrics, exports and paths still exist
+#   names    the released flags, configuration keys, routes, metrics, Python names and paths still exist
 #   api      the stable crates have their released API, and export each type in it
+#   clients  the releases' Python and TypeScript programs compile and run with today's packages
 #   upgrade  a cluster of an older release upgrades under load
 #   record   for a release: adds today's names and API to tests/it/package/released/
 #
-# Run `cargo test --workspace --no-run` first: the checks use its program, or QUORATE_BIN, and its
-# compiled dependencies. Needs git and python3. Exit codes: 0 passed, 1 failed, 2 usage.
+# Run `scripts/test.sh` first: the checks use its program, or QUORATE_BIN, and its
+# compiled dependencies. Needs git, python3 and npm. Exit codes: 0 passed, 1 failed, 2 usage.
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/lib/process.sh"
 source "$ROOT/scripts/lib/releases.sh"
@@ -29,10 +30,36 @@ for word; do [[ $word == --test ]] || words+=("$word"); done
 RUSTC_BOOTSTRAP=1 exec rustdoc "${words[@]}" -Z unstable-options --output-format json \
     --document-hidden-items --cap-lints allow -o "${0%/*}"
 END
-    RUSTDOC=$JSON/rustdoc nice -n 19 env -C "$ROOT" cargo test --workspace --locked --doc --quiet
+    RUSTDOC=$JSON/rustdoc nice -n 19 env -C "$ROOT" cargo test "${SHARED_BUILD[@]}" --locked --doc --quiet
 }
 
-(($#)) || set -- names api upgrade
+# Runs the examples of each release's guides, and a program that uses its whole TypeScript API.
+check_clients() (
+    cd "$ROOT"
+    source scripts/lib/tools.sh
+    install_clients
+    QUORATE_BIN=$(realpath "$QUORATE_BIN")
+    project=$(mktemp -d)
+    trap 'rm -rf "$project"' EXIT
+    cd "$project"
+    mkdir node_modules
+    ln -s "$ROOT/sdk/typescript" node_modules/quorate
+    python3 -m pip install --quiet --disable-pip-version-check --no-deps --target python "$ROOT/sdk/python"
+    PYTHONPATH=$project/python:$PYTHONPATH
+    guides=docs/book/src/guides
+    for release in "${RELEASES[@]}"; do
+        # The clients exist since 0.3.0.
+        clients=$(git -C "$ROOT" ls-tree "$release" sdk)
+        [[ -n $clients ]] || continue
+        say "The programs of ${release:0:8}:"
+        git -C "$ROOT" archive --prefix="$release/" "$release" sdk/typescript "$guides" | tar -x
+        node "$ROOT/sdk/typescript/tests/released.mjs" "$release/sdk/typescript/src"
+        node "$ROOT/sdk/typescript/tests/guide.mjs" "$release/$guides/typescript.md"
+        python3 -B "$ROOT/sdk/python/tests/guide.py" "$release/$guides/python.md"
+    done
+)
+
+(($#)) || set -- names api clients upgrade
 for check; do
     case $check in
         names) released check names "$ROOT" "$QUORATE_BIN" ;;
@@ -40,12 +67,13 @@ for check; do
             describe
             released check api "$JSON"
             ;;
+        clients) check_clients ;;
         upgrade) "$ROOT/scripts/scenarios/upgrade.sh" "$UPGRADE_FROM" ;;
         record)
             describe
             released record api "$JSON"
             released record names "$ROOT" "$QUORATE_BIN"
             ;;
-        *) echo "usage: scripts/promises.sh [names | api | upgrade | record]…" >&2 && exit 2 ;;
+        *) echo "usage: scripts/promises.sh [names | api | clients | upgrade | record]…" >&2 && exit 2 ;;
     esac
 done

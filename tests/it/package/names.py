@@ -1,4 +1,4 @@
-"""Lists the flags, routes, metrics, clients' exports and documented paths of a tree and its program."""
+"""Lists the flags, routes, metrics, Python exports and documented paths of a tree and its program."""
 
 import ast
 import json
@@ -76,22 +76,6 @@ def python(package: Path) -> Names:
         yield from ((f"python {name}", member) for member in members(name) if not re.match("_[^_]", member))
 
 
-def typescript(sources: Path) -> Names:
-    text = re.sub(r"(?s)@internal.*?\*/\n", "", read(sources, "*.ts"))
-
-    def members(scope: str, name: str) -> Names:
-        # If a class and an internal interface share a name, the class sorts first.
-        declarations = re.findall(rf"(?sm)^[a-z ]*(class|interface) {name}\b(.*?)^}}", text)
-        for _, body in sorted(declarations)[:1]:
-            yield from found(scope, r"^    (?:(?:static|readonly|async|get) )*\*?(\w+)[?:(<]", body)
-        for base in re.findall(rf"(?:class|interface|type) {name} (?:extends|=) (\w+)", text):
-            yield from members(scope, base)
-
-    for scope, name in found("typescript", r"^export (?:type )?\{([^}]*)", read(sources, "index.ts")):
-        yield scope, name
-        yield from members(f"typescript {name}", name)
-
-
 def names(tree: Path, program: Path, released: set[tuple[str, str]]) -> Names:
     yield from flags(program)
     yield from found("configuration keys", r"const KEYS: .* = &\[([^]]*)", read(tree, "src/program/config.rs"))
@@ -99,7 +83,6 @@ def names(tree: Path, program: Path, released: set[tuple[str, str]]) -> Names:
     # A test keeps this page equal to what the processes return.
     yield from found("metrics", r"^\| `(\w+)` \|", read(tree, f"{REFERENCE}/metrics.md"))
     yield from python(tree / "sdk/python/src/quorate")
-    yield from typescript(tree / "sdk/typescript/src")
     # A path must stay, also when the manual no longer names it.
     for scope, path in [*released, *documented_paths(tree)]:
         if scope == "paths" and (tree / path).exists():
