@@ -1,4 +1,4 @@
-//! `scripts/cluster.sh`, with its default ports.
+//! `scripts/cluster.sh` on free ports. `book/console.rs` tests the default ones.
 
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
@@ -7,35 +7,23 @@ use quorate_harness::cli::{self, Run};
 use quorate_harness::family::Family;
 use quorate_harness::{Port, program, root, temp_dir};
 
-/// The ports that the script uses.
-const PORTS: [u16; 14] = [8000, 8001, 8002, 8003, 9000, 9001, 9002, 9003, 8101, 8102, 8200, 8201, 8202, 8203];
-
 struct Script {
     family: Family,
     dir: tempfile::TempDir,
-    _ports: Port,
-}
-
-/// Waits until no other test uses the script's ports. Fails the test if another program uses one.
-pub(crate) fn ports() -> Port {
-    let ports = Port::wait_for(PORTS[0]);
-    let taken: Vec<&u16> = PORTS.iter().filter(|port| !is_free(**port)).collect();
-    assert!(
-        taken.is_empty(),
-        "scripts/cluster.sh needs the ports {taken:?}, but another program uses them. Stop your cluster \
-         (`scripts/cluster.sh down`) or that program (`ss -ltnp` shows it)"
-    );
-    ports
+    base: Port,
 }
 
 impl Script {
     fn new() -> Self {
-        Self { _ports: ports(), family: Family::default(), dir: temp_dir("script-") }
+        Self { base: Port::reserve_base(), family: Family::default(), dir: temp_dir("script-") }
     }
 
     fn output(&self, line: &str) -> Run {
         let mut command = cli::command(root().join("scripts/cluster.sh"));
         self.family.adopt(command.args(line.split_whitespace()).current_dir(root()));
+        if line.starts_with("up") || line == "demo" {
+            command.args(["--base-port", &self.base.number.to_string()]);
+        }
         command
             .env("QUORATE_BIN", program())
             .env("QUORATE_DIR", self.dir.path().join("cluster"))
@@ -57,6 +45,11 @@ impl Script {
         assert!(texts.iter().all(|text| stdout.contains(text)), "not all of {texts:?} in\n{stdout}");
     }
 
+    /// The HTTP port of a server.
+    fn port(&self, server: &str) -> Port {
+        self.base.plus(server.trim_start_matches('S').parse().expect("the number of a server"))
+    }
+
     fn node_id(&self, server: &str) -> String {
         let identity = self.dir.path().join("cluster").join(server).join("data/identity.json");
         let identity = std::fs::read_to_string(identity).expect("an identity");
@@ -66,10 +59,10 @@ impl Script {
 
     /// Kills a server, and waits until its LFD has launched it again. The script does not know the
     /// new pid.
-    fn kill_and_wait_for_relaunch(&self, server: &str, port: u16) {
+    fn kill_and_wait_for_relaunch(&self, server: &str) {
         self.run(&format!("kill {server}"));
         let deadline = Instant::now() + Duration::from_secs(60);
-        while is_free(port) {
+        while self.port(server).is_free() {
             assert!(Instant::now() < deadline, "{server} was not launched again");
             std::thread::sleep(Duration::from_millis(50));
         }
@@ -83,14 +76,10 @@ impl Script {
     }
 }
 
-fn is_free(port: u16) -> bool {
-    TcpListener::bind(("127.0.0.1", port)).is_ok()
-}
-
 /// Servers whose LFDs were killed. The script must find their processes, and not delete their data
 /// while they run.
 fn check_orphans(script: &Script) {
-    script.kill_and_wait_for_relaunch("S1", 8001);
+    script.kill_and_wait_for_relaunch("S1");
     script.run("kill LFD1");
     assert!(script.state("S1").contains("running, process"), "the server runs without its detector");
     assert_eq!(script.output("start S1").code, 1, "the server is already running");
@@ -101,26 +90,30 @@ fn check_orphans(script: &Script) {
     script.run("kill LFD1");
     script.run("start LFD1");
     script.run("resume S1");
-    script.kill_and_wait_for_relaunch("S2", 8002);
+    script.kill_and_wait_for_relaunch("S2");
     script.run("kill LFD2");
     let before = script.node_id("S2");
     script.run("wipe S2");
-    assert!(is_free(8002), "the server must end before its data is deleted");
+    assert!(script.port("S2").is_free(), "the server must end before its data is deleted");
     script.run("start S2");
     assert_ne!(script.node_id("S2"), before);
 }
 
 #[test]
-fn the_cluster_script_works() {
+fn the_demo_loses_nothing() {
     let script = Script::new();
     let once = "each acknowledged add is in it exactly once";
     script.prints("demo", &[once, "all three replicas are at revision", "without S2 the voters are S3 W"]);
+}
 
+#[test]
+fn the_cluster_script_works() {
+    let script = Script::new();
     script.prints("up 3 --bare", &["Up: S1 S2 S3 are voters and ready"]);
     assert_eq!(script.output("up 3 4").code, 2, "a mistake in the command line");
     script.run("kill S1");
-    let taken = TcpListener::bind("127.0.0.1:8001").expect("S1's port is free");
-    script.output("start S1").expect(1).complains(&["8001", "in use"]);
+    let taken = TcpListener::bind(script.port("S1").address()).expect("S1's port is free");
+    script.output("start S1").expect(1).complains(&[&script.port("S1").number.to_string(), "in use"]);
     drop(taken);
     script.run("start S1");
     script.run("pause S2");
@@ -160,10 +153,10 @@ fn the_cluster_script_works() {
     script.prints("down", &["Down: stopped 4 servers"]);
     // `down --clean` must also stop a server without an LFD.
     script.run("up");
-    script.kill_and_wait_for_relaunch("S3", 8003);
+    script.kill_and_wait_for_relaunch("S3");
     script.run("kill LFD3");
     script.run("down --clean");
-    assert!(is_free(8003), "the server must end before its data is deleted");
+    assert!(script.port("S3").is_free(), "the server must end before its data is deleted");
     assert!(script.run("status").contains("No cluster in"));
     check_wipes_without_a_primary(&script);
 }
@@ -186,6 +179,6 @@ fn without_a_cluster_the_script_needs_no_build() {
         script.args(line.split(' ')).env("CARGO_TARGET_DIR", target.path());
         let output = cli::blocking(&mut script);
         assert_eq!(output.code, code, "{line}: {output:?}");
-        assert!(!target.path().join("quick").exists(), "`{line}` has started a build");
+        assert!(target.path().read_dir().unwrap().next().is_none(), "`{line}` has started a build");
     }
 }

@@ -21,11 +21,10 @@ use std::process::Stdio;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
-use quorate_harness::{Process, cli, program};
+use quorate_harness::{Port, Process, cli, program};
 use regex::Regex;
 
 use super::{pages, read, root};
-use crate::local_cluster;
 
 /// Time limit for a command.
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -150,7 +149,7 @@ macro_rules! shards {
 shards!(pages_1 pages_2 pages_3 pages_4 pages_5 pages_6 pages_7 pages_8);
 
 fn every_console_block_prints_the_shown_output(shard: &str) {
-    let _ports = local_cluster::ports();
+    let _ports = default_ports();
     let only = std::env::var("QUORATE_PAGE").unwrap_or_default();
     let mut wrong = Vec::new();
     let pages = pages().into_iter().map(|page| (steps(&read(&page)), page));
@@ -187,4 +186,19 @@ fn an_ellipsis_matches_any_output() {
     let expected =
         [("b \\\n  c", "d\n"), ("e", "")].map(|(command, output)| (command.to_owned(), output.to_owned()));
     assert_eq!(found, expected);
+}
+
+/// The default ports of `quorate dev`.
+const PORTS: [u16; 14] = [8000, 8001, 8002, 8003, 9000, 9001, 9002, 9003, 8101, 8102, 8200, 8201, 8202, 8203];
+
+/// Waits until no other test uses the default ports. Fails the test if another program uses one.
+fn default_ports() -> Port {
+    let ports = Port::wait_for(PORTS[0]);
+    let taken: Vec<&u16> = PORTS.iter().filter(|port| !Port::fixed(**port).is_free()).collect();
+    assert!(
+        taken.is_empty(),
+        "the book's commands need the ports {taken:?}, but another program uses them. Stop your cluster \
+         (`scripts/cluster.sh down`) or that program (`ss -ltnp` shows it)"
+    );
+    ports
 }
