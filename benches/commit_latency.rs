@@ -34,7 +34,8 @@ fn main() {
     for nodes in NODES {
         // The first benchmark that is not filtered out starts the cluster.
         let mut cluster = None;
-        let setup = Setup { secured: false, ..Setup::bare(nodes) }.flags(&["--log-level", "error"]);
+        let setup = Setup { secured: false, ..Setup::bare(nodes).production_timing() }
+            .flags(&["--log-level", "error"]);
         for clients in CLIENTS {
             group.throughput(Throughput::Elements(clients as u64));
             let name = if nodes == 1 { "1 node".to_owned() } else { format!("{nodes} nodes") };

@@ -26,7 +26,7 @@ async fn until_logged(cluster: &Cluster, log: &str, event: &str, count: usize) {
 
 #[tokio::test]
 async fn the_front_end_caches_stocks_and_receives_their_changes() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::for_failover().await;
     let front = Front::start(&cluster, &[]).await;
     let legacy = Front::start(&cluster, &["--legacy-codes", "--cache", "off"]).await;
     let stock = format!("{}/stocks/GameStart", front.url);

@@ -11,7 +11,7 @@ const VICTIM: &str = "QUORATE_TEST_VICTIM";
 #[tokio::test]
 async fn every_shape_survives_the_same_faults_and_ends_when_dropped() {
     for setup in [Setup::bare(3), Setup::dev(3), Setup::nodes(3)] {
-        let cluster = Cluster::with(setup).await;
+        let cluster = Cluster::with(setup.production_timing()).await;
         let load = Load::start(2, &["hits"], &cluster.client());
         cluster.kill9("S1");
         load.progress(&cluster, 10).await;

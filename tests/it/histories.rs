@@ -194,7 +194,7 @@ impl Recording {
 
 #[tokio::test]
 async fn histories_are_linearizable_while_servers_are_killed() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::for_failover().await;
     let recording = Recording::start(&cluster, &["linearizable", "lease"]).await;
     for _ in 0..2 {
         for is_primary in [true, false] {
@@ -217,7 +217,7 @@ async fn histories_are_linearizable_while_servers_are_killed() {
 /// A paused primary does not know that it was replaced. Its clients must not notice that.
 #[tokio::test]
 async fn histories_are_linearizable_while_the_primary_is_paused() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::for_failover().await;
     let recording = Recording::start(&cluster, &["linearizable"]).await;
     for _ in 0..3 {
         recording.progress(&cluster).await;

@@ -13,7 +13,7 @@ const SWING: u64 = 100;
 /// The client combines the adds of its callers into batches, but each is retried on its own.
 #[tokio::test]
 async fn no_add_of_a_shared_client_is_lost_when_the_primary_is_killed() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::for_failover().await;
     let load = Load::share(100, &COUNTERS, &cluster.client());
     for _ in 0..2 {
         load.progress(&cluster, SWING).await;
@@ -28,7 +28,7 @@ async fn no_add_of_a_shared_client_is_lost_when_the_primary_is_killed() {
 
 #[tokio::test]
 async fn no_add_is_lost_when_servers_are_killed() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::for_failover().await;
     let load = Load::start(CLIENTS, &COUNTERS, &cluster.client());
     for mode in ["passive", "active"] {
         load.progress(&cluster, SWING).await;
@@ -53,7 +53,7 @@ async fn no_add_is_lost_when_servers_are_killed() {
 /// replaced like a dead one, and requests that were forwarded to it must not block later ones.
 #[tokio::test]
 async fn no_add_is_lost_when_the_primary_hangs() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::for_failover().await;
     let load = Load::start(CLIENTS, &COUNTERS, &cluster.client());
     for _ in 0..3 {
         load.progress(&cluster, SWING).await;

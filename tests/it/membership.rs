@@ -72,7 +72,7 @@ fn check_problem(reply: &Reply, status: u16, code: &str, text: &str) {
 
 #[tokio::test]
 async fn a_server_joins_is_promoted_removed_and_taken_back() {
-    let mut cluster = Cluster::steady().await;
+    let mut cluster = Cluster::start(3).await;
     cluster.add("S4");
     join(&cluster, "S4", "S2").await;
     let backup = cluster.backup().await;
@@ -113,6 +113,7 @@ async fn a_server_joins_is_promoted_removed_and_taken_back() {
     until_removal_known(&cluster, "S4").await;
     cluster.kill9("S4");
     // It gets the default election timeout, because the long one would hide an election here.
+    cluster.server_mut("S4").env.clear();
     cluster.server("S4").serve(&cluster.server("S1").peer.address(), &[]);
     until_removal_known(&cluster, "S4").await;
     let now = cluster.status("S1").await.expect("its status");
@@ -239,7 +240,7 @@ async fn a_majority_of_servers_can_move_at_once() {
 /// where everybody is. The primary stores the new addresses, so the next start needs no `--join`.
 #[tokio::test]
 async fn all_servers_can_move_at_once() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::for_failover().await;
     cluster.until_writable("S1").await;
     let before = overview(&cluster, "S1").await.expect("the cluster");
     let id = |overview: &Value, name: &str| server(overview, name).expect("a server")["node_id"].clone();

@@ -160,7 +160,7 @@ async fn impossible_timings_are_usage_errors_and_create_nothing() {
 /// server used them up, the client would report an unknown outcome.
 #[tokio::test]
 async fn a_membership_change_without_a_primary_fails_soon() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::for_failover().await;
     let primary = cluster.primary().await;
     let backup = cluster.backup().await;
     cluster.kill9(&primary);

@@ -19,7 +19,7 @@ pub(crate) async fn set_mode(cluster: &Cluster, mode: &str, backup: &str) {
 
 #[tokio::test]
 async fn a_follower_describes_the_api_without_a_majority() {
-    let cluster = Cluster::steady().await;
+    let cluster = Cluster::start(3).await;
     let survivor = cluster.backup().await;
     set_mode(&cluster, "passive", &survivor).await;
     cluster.names().iter().filter(|name| **name != survivor).for_each(|name| cluster.kill9(name));
@@ -29,7 +29,7 @@ async fn a_follower_describes_the_api_without_a_majority() {
 
 #[tokio::test]
 async fn in_passive_mode_a_backup_redirects_clients_to_the_primary() {
-    let cluster = Cluster::steady().await;
+    let cluster = Cluster::start(3).await;
     let (primary, backup) = (cluster.primary().await, cluster.backup().await);
     let url = cluster.url(&backup);
     let session = cluster.http.session(&url, 60_000).await;

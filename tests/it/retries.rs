@@ -50,7 +50,7 @@ async fn assert_value(cluster: &Cluster, expected: i64) {
 
 #[tokio::test]
 async fn a_retry_gets_the_first_reply_after_a_failover() {
-    let cluster = Cluster::with(proxied()).await;
+    let cluster = Cluster::with(proxied().production_timing()).await;
     let primary = cluster.primary().await;
     let session = cluster.session(&primary, TTL).await;
     let first = Numbered::add(session, 1, NAME, 5);
@@ -76,7 +76,7 @@ async fn a_retry_gets_the_first_reply_after_a_failover() {
 
 #[tokio::test]
 async fn a_retry_gets_the_first_reply_after_a_restart_of_all_servers() {
-    let cluster = Cluster::with(proxied()).await;
+    let cluster = Cluster::with(proxied().production_timing()).await;
     let primary = cluster.primary().await;
     let session = cluster.session(&primary, TTL).await;
     let add = Numbered::add(session, 1, NAME, 5);
@@ -109,7 +109,7 @@ async fn a_retry_gets_the_first_reply_after_a_restart_of_all_servers() {
 /// A server that got the state by a snapshot, not from the log, also knows the reply.
 #[tokio::test]
 async fn a_retry_gets_the_first_reply_from_a_server_that_installed_a_snapshot() {
-    let cluster = Cluster::with(proxied().flags(&["--log-keep", "10"]).steady()).await;
+    let cluster = Cluster::with(proxied().flags(&["--log-keep", "10"])).await;
     cluster.flush_often().await;
     let primary = cluster.primary().await;
     let down = cluster.backup().await;
@@ -147,7 +147,7 @@ async fn a_retry_gets_the_first_reply_from_a_server_that_installed_a_snapshot() 
 /// not applied a second time.
 #[tokio::test]
 async fn a_retry_after_the_session_expired_is_refused() {
-    let cluster = Cluster::with(proxied().steady()).await;
+    let cluster = Cluster::with(proxied()).await;
     let primary = cluster.primary().await;
     // The request and its first retry must arrive within this time, even if the disk stalls.
     let session = cluster.session(&primary, 8_000).await;
@@ -172,7 +172,7 @@ async fn a_retry_after_the_session_expired_is_refused() {
 /// log then contains the delta several times, sometimes within one entry.
 #[tokio::test]
 async fn concurrent_repetitions_are_applied_once() {
-    let cluster = Cluster::steady().await;
+    let cluster = Cluster::start(3).await;
     let primary = cluster.primary().await;
     let session = cluster.session(&primary, TTL).await;
     let mut shared_an_entry = false;

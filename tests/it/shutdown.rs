@@ -5,7 +5,7 @@ use serde_json::json;
 
 #[tokio::test]
 async fn a_stopping_primary_transfers_leadership_without_client_errors() {
-    let cluster = Cluster::steady().await;
+    let cluster = Cluster::start(3).await;
     let load = Load::start(8, &["hits", "stock"], &cluster.client());
     for _ in 0..3 {
         load.progress(&cluster, 200).await;
@@ -31,7 +31,7 @@ async fn a_stopping_primary_transfers_leadership_without_client_errors() {
 /// outcomes.
 #[tokio::test]
 async fn a_stopping_server_answers_all_accepted_requests() {
-    let cluster = Cluster::steady().await;
+    let cluster = Cluster::start(3).await;
     let primary = cluster.primary().await;
     let url = format!("{}/v1/counter/add", cluster.url(&primary));
     let mut clients = tokio::task::JoinSet::new();

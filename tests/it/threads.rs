@@ -16,7 +16,7 @@ fn named(cluster: &Cluster, server: &str, name: &str) -> usize {
 #[tokio::test]
 async fn threads_start_under_load_and_a_shutdown_loses_no_command_on_them() {
     let flags = vec!["--threads".to_owned(), "4".to_owned()];
-    let cluster = Cluster::with(Setup { flags, secured: true, ..Setup::default() }.steady()).await;
+    let cluster = Cluster::with(Setup { flags, secured: true, ..Setup::default() }).await;
     let primary = cluster.primary().await;
     let load = Load::start(64, &["hits", "stock"], &cluster.client().servers([cluster.url(&primary)]));
     let started = async || {

@@ -77,7 +77,7 @@ fn seen(event: &eventsource_stream::Event) -> Seen {
 /// last event when it connects again. So it shows that the servers neither skip nor repeat events.
 #[tokio::test]
 async fn watches_miss_and_repeat_no_event_while_servers_are_killed() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::for_failover().await;
     let watches = [0, 1, 2].map(|first| {
         // Each client of the library begins with another server.
         let servers = cluster.urls().into_iter().cycle().skip(first).take(3);

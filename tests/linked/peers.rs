@@ -34,7 +34,7 @@ async fn ask_peer(address: &str, bytes: &[u8]) -> Option<Result<Reply, NodeError
 
 #[tokio::test]
 async fn the_peer_port_rejects_invalid_and_foreign_frames() {
-    let cluster = Cluster::steady().await;
+    let cluster = Cluster::start(3).await;
     let primary = cluster.primary().await;
     let status = cluster.status(&primary).await.expect("its status");
     let peer = cluster.server(&primary).peer.address();

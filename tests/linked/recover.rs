@@ -24,7 +24,7 @@ async fn a_recovery_resets_a_term_that_allows_no_election() {
 
 #[tokio::test]
 async fn a_recovery_plan_judges_by_the_newest_membership_whichever_server_is_asked() {
-    let cluster = Cluster::steady().await;
+    let cluster = Cluster::start(3).await;
     // As the primary, S1 would later send the new membership to S3.
     quorate(["cluster", "transfer", "S2", "--servers", &cluster.url("S1")]).await.expect(0);
     cluster.until_writable("S2").await;

@@ -37,7 +37,8 @@ pub(crate) struct Site {
 
 impl Site {
     pub(crate) async fn new(plan: &Plan) -> Self {
-        let cluster = Cluster::new(Setup { redis: true, ..Setup::nodes(plan.nodes) }).await;
+        let cluster =
+            Cluster::new(Setup { redis: true, ..Setup::nodes(plan.nodes).production_timing() }).await;
         let (backups, upgrading) = (cluster.dir().join("backups"), plan.release.is_some().into());
         let (timeline, proxy_runs) = (Timeline::start(), watch::Sender::new(true));
         timeline.record().left_out.clone_from(&plan.left_out);

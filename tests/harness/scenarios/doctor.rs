@@ -91,7 +91,7 @@ async fn backups() {
     step!("Backups on the disk of each host, and a server with a wrong address of S3");
     let s3 = "AWS_ACCESS_KEY_ID=dummy AWS_SECRET_ACCESS_KEY=dummy AWS_EC2_METADATA_DISABLED=true \
               AWS_ENDPOINT=127.0.0.1:1 AWS_ENDPOINT_URL=127.0.0.1:1 AWS_ENDPOINT_URL_S3=127.0.0.1:1";
-    let cluster = &mut Cluster::new(bare(2).steady()).await;
+    let cluster = &mut Cluster::new(Setup::bare(2)).await;
     for name in cluster.names() {
         fs::create_dir(&name).expect("a directory");
         cluster.server_mut(&name).wrapper = words(&format!("env --chdir {name} {s3}"));
@@ -111,7 +111,7 @@ async fn backups() {
 
 async fn network() {
     step!("A slow network, and a firewall that blocks one direction");
-    let cluster = &mut Cluster::with(bare(2).steady().env("QUORATE_HEARTBEAT", "250ms")).await;
+    let cluster = &mut Cluster::with(Setup::bare(2).env("QUORATE_HEARTBEAT", "250ms")).await;
     cluster.add("S3");
     restart_with(cluster, "S3", &format!("BLOCKED_PORT={}", cluster.server("S2").peer.number), "");
     cluster.wait_ready("S3").await;

@@ -39,7 +39,7 @@ fn host_name(machine: &str) -> String {
 
 async fn set_up() -> Cluster {
     step!("Set up three machines with the commands of the book");
-    let mut cluster = book_machines(Setup::nodes(4)).await;
+    let mut cluster = book_machines(Setup::nodes(4).production_timing()).await;
     for name in cluster.names() {
         let (machine, host) = (cluster.server_mut(&name), host_name(&name));
         fs::create_dir(&host).expect("a directory");

@@ -32,7 +32,7 @@ pub(crate) async fn run() {
 
 async fn set_up() -> Cluster {
     step!("Run the commands of the book");
-    let mut cluster = book_machines(Setup::bare(3)).await;
+    let mut cluster = book_machines(Setup::bare(3).production_timing()).await;
     for line in book_commands("separate-processes", "quorate ") {
         println!("  $ {line}");
         if let ["quorate", "server", "--name", name, "--data", data, ..] = Vec::from_iter(line.split(' '))[..]

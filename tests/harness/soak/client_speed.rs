@@ -11,7 +11,7 @@ const GOAL: u64 = 10_000;
 const PORTION: u32 = 30_000;
 
 pub(crate) async fn run(rounds: u32, adds: u32, base_port: Option<u16>) {
-    let mut cluster = Cluster::new(Setup { secured: false, ..Setup::bare(3) }).await;
+    let mut cluster = Cluster::new(Setup { secured: false, ..Setup::bare(3).production_timing() }).await;
     if let Some(base) = base_port.map(Port::fixed) {
         for n in 1..=3 {
             let server = cluster.server_mut(&format!("S{n}"));

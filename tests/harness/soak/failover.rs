@@ -12,7 +12,7 @@ use crate::report::spread;
 const CALM: Duration = Duration::from_secs(1);
 
 pub(crate) async fn run(rounds: u32) {
-    let cluster = Cluster::with(Setup::nodes(3)).await;
+    let cluster = Cluster::with(Setup::nodes(3).production_timing()).await;
     for (what, signal) in [("kill -9", Signal::KILL), ("SIGSTOP", Signal::STOP)] {
         step!("Send {what} to the primary's server {rounds} times");
         let mut pauses = Vec::new();

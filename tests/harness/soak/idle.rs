@@ -8,7 +8,7 @@ use quorate_harness::{Cluster, Port, Process, Setup, cli, ok, step, story};
 use tokio::time::sleep;
 
 pub(crate) async fn run(seconds: u32) {
-    let cluster = Cluster::with(Setup::nodes(3)).await;
+    let cluster = Cluster::with(Setup::nodes(3).production_timing()).await;
     cluster.settled().await;
     let servers = Vec::from_iter(cluster.names().iter().map(|name| cluster.server(name)));
     let ours = Vec::from_iter(servers.iter().flat_map(|it| [it.pid(), it.server_pid().expect("a server")]));

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use quorate_client::{Jobs, NewJob, WINDOW};
-use quorate_harness::{Cluster, Process, cli, ensure, example, ok, story, within};
+use quorate_harness::{Cluster, Process, Setup, cli, ensure, example, ok, story, within};
 
 use crate::report::{spread, target};
 
@@ -12,7 +12,7 @@ const LEASE_MS: u64 = 2_000;
 pub(crate) async fn run(rounds: u32) {
     let (count, pause) = if story::quick() { (50, "0") } else { (10_000, "8") };
     let workers = if story::quick() { example("workers") } else { target().join("release/examples/workers") };
-    let cluster = &Cluster::start(3).await;
+    let cluster = &Cluster::with(Setup::bare(3).production_timing()).await;
     let jobs = &cluster.client().build().expect("a client").jobs();
     // For a job with a key, the ring must find a new owner.
     for (kind, flags) in [("plain", ""), ("keyed", "--key k")] {

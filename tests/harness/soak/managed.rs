@@ -12,7 +12,7 @@ pub(crate) const CONTROL: [&str; 6] = ["LFD1", "LFD2", "LFD3", "LFDW", "GFD", "R
 
 pub(crate) async fn start(servers: usize) -> Cluster {
     step!("Start {servers} servers, the witness, the detectors and the manager");
-    let cluster = Cluster::with(Setup { secured: false, ..Setup::dev(servers) }).await;
+    let cluster = Cluster::with(Setup { secured: false, ..Setup::dev(servers).production_timing() }).await;
     cluster.settled().await;
     cluster
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use quorate_client::BatchCommand;
 use quorate_harness::family::read_proc;
-use quorate_harness::{Cluster, Signal, cli, story};
+use quorate_harness::{Cluster, Setup, Signal, cli, story};
 use serde_json::json;
 
 use crate::report::{Record, field, spread};
@@ -39,7 +39,7 @@ pub(crate) async fn run(wanted: Measurement) {
 }
 
 async fn failover(times: u32, record: &mut Record) {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::with(Setup::bare(3).production_timing()).await;
     let mut all = Vec::new();
     for round in 1..=times {
         let (name, begun) = (cluster.primary().await, Instant::now());
@@ -56,7 +56,7 @@ async fn failover(times: u32, record: &mut Record) {
 }
 
 async fn restart(counters: u32, record: &mut Record) {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::with(Setup::bare(3).production_timing()).await;
     let client = cluster.client().build().expect("a client");
     let set = |n| BatchCommand::new("counter", "set", json!({"name": format!("counter-{n:07}"), "value": 7}));
     for first in (0..counters).step_by(1_000) {
@@ -75,7 +75,7 @@ async fn restart(counters: u32, record: &mut Record) {
 }
 
 async fn saturation(seconds: u32, record: &mut Record) {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::with(Setup::bare(3).production_timing()).await;
     let term = async || cluster.own_status("S1").await.expect("a status").server.term.expect("a term");
     // On a busy machine, an unoptimised server may answer no large batch within the short form's time.
     let batches = if story::quick() { "--clients 16 --batch 10" } else { "--clients 16 --batch 1000" };

@@ -88,7 +88,7 @@ async fn listen(chat: Chat, count: usize, keeps: bool) -> (u64, Vec<String>) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_crowd_chats_while_primaries_are_killed() {
     let (clients, messages) = crowd();
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::for_failover().await;
     let mut chats: Vec<(Client, Chat)> = Vec::new();
     for number in 0..clients {
         let client = cluster.client().build().expect("a client");

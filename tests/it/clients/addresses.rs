@@ -24,7 +24,7 @@ const BRIEF_GET: Request = Request::Get { timeout_ms: BRIEF_MS };
 
 /// Restarts the proxy again and again, for longer than a lease lasts without a renewal.
 async fn hiccups(firewall: Mode) {
-    let (cluster, mut members) = relayed::launch(Setup::bare(3).steady()).await;
+    let (cluster, mut members) = relayed::launch(Setup::bare(3)).await;
     relayed::switch(&mut members, firewall).await;
     // A follower's replies also name the primary.
     let mut proxy = Relay::start(&cluster.server(&cluster.backup().await).listen, Mode::Connections).await;
@@ -70,7 +70,7 @@ async fn in_a_hiccup_of_the_proxy_black_holed_members_cost_no_lock_and_no_job() 
 #[tokio::test]
 #[ignore = "needs the Python and TypeScript clients"]
 async fn without_discovery_neither_a_redirect_nor_an_outage_leads_to_a_member() {
-    let (cluster, mut members) = relayed::launch(Setup::bare(2).steady()).await;
+    let (cluster, mut members) = relayed::launch(Setup::bare(2)).await;
     relayed::switch(&mut members, Mode::Connections).await;
     let mut proxy = Relay::start(&cluster.server(&cluster.backup().await).listen, Mode::Connections).await;
     let mut confined = Drivers::start(&Settings { discover: false, ..Settings::at(proxy.url()) });

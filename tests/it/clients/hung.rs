@@ -14,7 +14,7 @@ const LIMIT: Duration = Duration::from_secs(3);
 
 /// Pauses a follower, and then the primary. The clients use a proxy with this mode, or else the members.
 async fn waits_move(balancing: Option<Mode>) {
-    let (cluster, mut members) = relayed::launch(Setup::bare(3)).await;
+    let (cluster, mut members) = relayed::launch(Setup::bare(3).production_timing()).await;
     for role in ["follower", "primary"] {
         let primary = cluster.primary().await;
         let hung = if role == "primary" { primary.clone() } else { cluster.backup().await };

@@ -13,7 +13,7 @@ use crate::support::{until_applied, until_json};
 const TTL_MS: u64 = 5_000;
 
 async fn proxied(servers: usize) -> Cluster {
-    Cluster::with(Setup { servers, proxied: true, ..Setup::default() }).await
+    Cluster::with(Setup { servers, proxied: true, ..Setup::default().production_timing() }).await
 }
 
 #[tokio::test]

@@ -40,7 +40,7 @@ async fn add_through(cluster: &Cluster, drivers: &mut Drivers, fault: fn(&Cluste
 #[tokio::test]
 #[ignore = "needs the Python and TypeScript clients"]
 async fn adds_count_once_through_a_killed_primary() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::for_failover().await;
     let primary = cluster.primary().await;
     let mut drivers = Drivers::start(&Settings::at(cluster.url(&primary)));
     add_through(&cluster, &mut drivers, Cluster::kill9).await;
@@ -49,7 +49,7 @@ async fn adds_count_once_through_a_killed_primary() {
 #[tokio::test]
 #[ignore = "needs the Python and TypeScript clients"]
 async fn adds_count_once_through_a_paused_primary() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::for_failover().await;
     let primary = cluster.primary().await;
     let mut drivers = Drivers::start(&Settings::at(cluster.url(&primary)));
     let paused = add_through(&cluster, &mut drivers, Cluster::pause).await;
@@ -63,7 +63,7 @@ async fn adds_count_once_through_a_paused_primary() {
 #[tokio::test]
 #[ignore = "needs the Python and TypeScript clients"]
 async fn in_passive_mode_the_address_of_a_follower_leads_to_each_primary() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::for_failover().await;
     let admin = cluster.client().build().expect("a client");
     admin.set_setting("mode", &json!("passive")).await.expect("the settings");
     cluster.equal_hashes().await;
@@ -75,7 +75,7 @@ async fn in_passive_mode_the_address_of_a_follower_leads_to_each_primary() {
 #[tokio::test]
 #[ignore = "needs the Python and TypeScript clients"]
 async fn without_a_majority_only_a_command_that_was_sent_has_an_unknown_outcome() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::for_failover().await;
     let primary = cluster.primary().await;
     let settings = Settings::at(cluster.url(&primary));
     let mut old = Drivers::start(&settings);

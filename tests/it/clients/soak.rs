@@ -32,7 +32,7 @@ async fn the_counter_equals_the_acknowledged_adds_of_many_processes() {
     let (processes, rounds) = (number("QUORATE_TEST_PROCESSES", 2), number("QUORATE_TEST_ROUNDS", 2));
     let mut random = StdRng::seed_from_u64(seed());
     let program = std::env::var_os("QUORATE_BIN").map(Into::into);
-    let cluster = Cluster::with(Setup { program, ..Setup::default() }).await;
+    let cluster = Cluster::with(Setup { program, ..Setup::default().production_timing() }).await;
     let mut drivers = Drivers::start_many(&Settings::at(cluster.url("S1")), processes);
     drivers.check(GET, ok(0)).await;
     let (names, per_round) = (drivers.names(), ADDS * drivers.all.len() as i64);

@@ -25,7 +25,7 @@ async fn until_traded(cluster: &Cluster, url: &str, since: u64) {
 
 #[tokio::test]
 async fn every_command_continues_when_the_only_server_it_was_given_dies() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::for_failover().await;
     let first = cluster.primary().await;
     let given = cluster.url(&first);
     let other = cluster.backup().await;
@@ -103,7 +103,7 @@ async fn every_command_continues_when_the_only_server_it_was_given_dies() {
 /// backup.
 #[tokio::test]
 async fn one_address_is_enough_in_passive_mode() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::for_failover().await;
     let admin = cluster.client().build().expect("a client");
     admin.set_setting("mode", &json!("passive")).await.expect("the setting");
     let given = cluster.backup().await;

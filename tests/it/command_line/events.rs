@@ -22,7 +22,7 @@ async fn until_lists(cluster: &Cluster, server: &str, kind: EventKind, about: &s
 
 #[tokio::test]
 async fn follow_goes_through_a_failover_and_a_lost_majority() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::for_failover().await;
     let old = cluster.primary().await;
     let servers = [vec![cluster.url(&old)], cluster.urls()].concat().join(",");
     let words = ["cluster", "events", "--follow", "--json", "--timeout", "2s", "--servers", &servers];

@@ -24,7 +24,7 @@ fn revisions(stdout: &str) -> Vec<u64> {
 
 #[tokio::test]
 async fn both_continue_through_a_failover_and_an_outage() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::for_failover().await;
     let servers = cluster.urls().join(",");
     let follow = start("cluster log --follow --from 1 --json --timeout 2s", &servers);
     let watch = start("cluster status --watch --json --timeout 2s", &servers);

@@ -57,7 +57,7 @@ async fn lose_a_worker_during_a_job(cluster: &Cluster) {
 #[tokio::test]
 async fn jobs_are_done_once_while_servers_and_workers_die() {
     let count = std::env::var("QUORATE_TEST_JOBS").map_or(JOBS, |count| count.parse().expect("a number"));
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::for_failover().await;
     let client = client(&cluster);
     let start = |n: usize| start_worker(&cluster, "work", &format!("W{n}"), "2s", &["cat"]);
     let mut workers = BTreeMap::new();

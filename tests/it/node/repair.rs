@@ -10,7 +10,7 @@ use super::{ALL, caller, member, until_awaits, until_settled, viewed};
 
 #[tokio::test]
 async fn nodes_relaunch_without_a_primary_follow_a_move_and_take_a_wiped_first_node_back() {
-    let cluster = Cluster::with(Setup::nodes(3)).await;
+    let cluster = Cluster::with(Setup::nodes(3).production_timing()).await;
     let [a, b, c] = ALL.map(|name| cluster.server(name));
     a.soon("cluster set stabilization 1s").await;
     for machine in [a, b, c] {
@@ -83,7 +83,7 @@ async fn nodes_relaunch_without_a_primary_follow_a_move_and_take_a_wiped_first_n
 
 #[tokio::test]
 async fn any_two_of_three_machines_write_and_the_third_is_missed_until_it_is_retired() {
-    let cluster = Cluster::with(Setup::nodes(3)).await;
+    let cluster = Cluster::with(Setup::nodes(3).production_timing()).await;
     let [a, b, c] = ALL.map(|name| cluster.server(name));
     a.soon("cluster set stabilization 1s").await;
     until_settled(c).await;

@@ -61,7 +61,7 @@ fn others(cluster: &Cluster, name: &str) -> Vec<String> {
 
 #[tokio::test]
 async fn writes_count_once_and_in_order_while_the_primary_is_paused_or_killed() {
-    let cluster = Cluster::with(setup()).await;
+    let cluster = Cluster::with(setup().production_timing()).await;
     let primary = cluster.primary().await;
     count_through(&cluster, &cluster.names(), "paused", async {
         cluster.pause(&primary);
@@ -85,7 +85,7 @@ async fn until_answer(cluster: &Cluster, redis: &mut Redis, question: &str, part
 
 #[tokio::test]
 async fn every_server_is_a_sentinel_and_announces_the_new_primary() {
-    let cluster = Cluster::with(setup().steady()).await;
+    let cluster = Cluster::with(setup()).await;
     let primary = cluster.primary().await;
     let followers = others(&cluster, &primary);
     let mut redis = connect(&cluster, &followers[0]).await;

@@ -24,7 +24,7 @@ fn fields(address: &str) -> String {
 
 #[tokio::test]
 async fn each_address_has_the_role_that_a_sentinel_gives_it() {
-    let mut cluster = Cluster::new(setup(3).steady()).await;
+    let mut cluster = Cluster::new(setup(3)).await;
     // A sentinel needs no Redis port.
     cluster.server_mut("S3").redis = None;
     cluster.launch().await;

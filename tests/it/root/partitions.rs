@@ -20,7 +20,8 @@ fn partitions_lose_no_adds_and_remove_no_working_server() {
 }
 
 async fn in_namespaces() {
-    let mut cluster = Cluster::new(Setup { secured: false, ..Setup::bare(SERVERS) }).await;
+    let mut cluster =
+        Cluster::new(Setup { secured: false, ..Setup::bare(SERVERS).production_timing() }).await;
     cluster.net = Some(Net::new(GFD));
     cluster.use_namespaces();
     let mut watched = Watched::launch(cluster, &[], &[]).await;

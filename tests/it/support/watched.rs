@@ -25,6 +25,7 @@ impl Role {
     fn new(cluster: &Cluster, name: &str, machine: Option<u8>, command: &str) -> Self {
         let mut host = Server::new(name, cluster.dir());
         (host.sink, host.secured) = (cluster.setup.sink.clone(), cluster.setup.secured);
+        host.env.clone_from(&cluster.setup.env);
         if let Some((net, machine)) = cluster.net.as_ref().zip(machine) {
             host.move_to(net.host(machine));
             host.wrapper = net.wrapper(machine);
@@ -110,9 +111,11 @@ impl Watched {
         self.cluster.server(&self.cluster.names()[n])
     }
 
-    /// Starts `n` servers and a manager. The stabilization time is only one second.
+    /// Starts `n` servers and a manager, for tests of repair. The servers have the production timing, and
+    /// the stabilization time is only one second.
     pub(crate) async fn start_managed(n: usize) -> Self {
-        let watched = Self::start(n, &[]).await;
+        let setup = Setup { secured: false, ..Setup::bare(n) }.production_timing();
+        let watched = Self::launch(Cluster::new(setup).await, &[], &[]).await;
         watched.set("stabilization", "1s").await;
         watched.rm.start();
         watched

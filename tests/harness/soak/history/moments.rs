@@ -75,6 +75,7 @@ pub(super) async fn run(moments: u32) {
     let s3 = Seaweed::new(dir.path());
     s3.start();
     let setup = Setup::nodes(3)
+        .production_timing()
         .env("AWS_ENDPOINT", &s3.endpoint())
         .env("AWS_ENDPOINT_URL", &s3.endpoint())
         .env("AWS_ENDPOINT_URL_S3", &s3.endpoint())

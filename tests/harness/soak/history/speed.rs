@@ -23,7 +23,11 @@ async fn adds(cluster: &Cluster) -> u64 {
 }
 
 pub(super) async fn costs(rounds: u32) {
-    let clusters = [Cluster::start(3).await, Cluster::start(3).await, Cluster::start(3).await];
+    let clusters = [
+        Cluster::with(Setup::bare(3).production_timing()).await,
+        Cluster::with(Setup::bare(3).production_timing()).await,
+        Cluster::with(Setup::bare(3).production_timing()).await,
+    ];
     let [plain, _retaining, archiving] = &clusters;
     for cluster in [plain, archiving] {
         cluster.set("event-retention", "0s").await;
@@ -54,7 +58,7 @@ pub(super) async fn costs(rounds: u32) {
 }
 
 pub(super) async fn transfer(keys: u64) {
-    let from = Cluster::with(Setup::nodes(3)).await;
+    let from = Cluster::with(Setup::nodes(3).production_timing()).await;
     let mut file = BufWriter::new(File::create(from.dir().join("keys")).expect("a file"));
     for key in 0..keys {
         let [a, b, c] = rand::random::<[u128; 3]>();

@@ -33,7 +33,8 @@ pub(crate) enum Table {
 }
 
 pub(crate) async fn run(table: Table) {
-    let cluster = Cluster::with(Setup { redis: true, secured: false, ..Setup::bare(3) }).await;
+    let cluster =
+        Cluster::with(Setup { redis: true, secured: false, ..Setup::bare(3).production_timing() }).await;
     let redis = Redis::new(cluster.dir()).await;
     match table {
         Table::Keys { count } => keys(&cluster, &redis, count.get()).await,

@@ -49,9 +49,9 @@ impl Cluster {
         Self::with(Setup::bare(n)).await
     }
 
-    /// Starts three servers that keep their primary on a busy machine; see [`Setup::steady`].
-    pub async fn steady() -> Self {
-        Self::with(Setup::default().steady()).await
+    /// Launches three bare servers with [`Setup::production_timing`].
+    pub async fn for_failover() -> Self {
+        Self::with(Setup::bare(3).production_timing()).await
     }
 
     pub async fn with(setup: Setup) -> Self {

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 
 use crate::sink::Sink;
 
+const ELECTION_TIMEOUT: &str = "QUORATE_ELECTION_TIMEOUT";
+
 /// The command that runs a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Shape {
@@ -16,6 +18,8 @@ pub enum Shape {
     Nodes,
 }
 
+/// By default, the servers have a long election timeout, so that a busy machine causes no elections.
+/// The start and transfers of leadership take no longer, but a failover takes up to eight seconds.
 #[derive(Debug, Clone)]
 pub struct Setup {
     pub shape: Shape,
@@ -51,7 +55,7 @@ impl Setup {
             shape: Shape::Bare,
             servers,
             flags: Vec::new(),
-            env: Vec::new(),
+            env: vec![(ELECTION_TIMEOUT.to_owned(), "2s".to_owned())],
             proxied: false,
             redis: false,
             // scripts/test.sh repeats some tests with this variable.
@@ -80,10 +84,11 @@ impl Setup {
         self
     }
 
-    /// Sets a long election timeout, so that a busy machine causes no elections. The start and
-    /// transfers of leadership take no longer, but a failover takes six to eight seconds.
-    pub fn steady(self) -> Self {
-        self.env("QUORATE_ELECTION_TIMEOUT", "2s")
+    /// Gives the servers the product's own election timeout, for measurements and tests of failover.
+    /// The caller must then tolerate an election at any time.
+    pub fn production_timing(mut self) -> Self {
+        self.env.retain(|(name, _)| name != ELECTION_TIMEOUT);
+        self
     }
 
     /// Whether a manager repairs the cluster.

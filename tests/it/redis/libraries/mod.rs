@@ -2,7 +2,6 @@
 //!
 //! `.ci/run` installs them in `target/tools`, and points `PYTHONPATH` and `NODE_PATH` there.
 
-use std::path::Path;
 use std::process::Command;
 
 use quorate_harness::{Cluster, Process, Setup, cli, root};
@@ -31,7 +30,7 @@ fn command(program: &str, words: &[&str]) -> Command {
 }
 
 async fn passes_on_a_follower(mut tests: Command) {
-    let cluster = Cluster::with(setup().steady()).await;
+    let cluster = Cluster::with(setup()).await;
     tests.env("REDIS_PORT", port(&cluster, &cluster.backup().await));
     passes(&cluster, tests).await;
 }
@@ -76,7 +75,7 @@ async fn npm_packages_run_unchanged() {
 #[expect(clippy::print_stdout, reason = "the result of a long run")]
 async fn libraries_clear_their_keys_without_an_election() {
     let keys = std::env::var("QUORATE_TEST_KEYS").ok();
-    let cluster = Cluster::with(if keys.is_some() { setup() } else { setup().steady() }).await;
+    let cluster = Cluster::with(if keys.is_some() { setup().production_timing() } else { setup() }).await;
     let follower = cluster.backup().await;
     let term =
         async || cluster.status(&follower).await.expect("its status")["term"].as_u64().expect("a term");
@@ -169,7 +168,7 @@ async fn count_across_a_failover(cluster: &Cluster, mut counters: Vec<Counter>) 
 #[expect(clippy::print_stdout, reason = "the result of a long run")]
 async fn a_lock_has_one_holder_while_primaries_are_killed() {
     let kills = std::env::var("QUORATE_TEST_KILLS").map_or(KILLS, |kills| kills.parse().expect("a number"));
-    let cluster = Cluster::with(setup()).await;
+    let cluster = Cluster::with(setup().production_timing()).await;
     let mut counter = Counter::start(&cluster, "count", command("python3", &["lock.py"]));
     counter.makes_progress(&cluster).await;
     for _ in 0..kills {
