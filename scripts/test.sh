@@ -1,23 +1,30 @@
 #!/usr/bin/env bash
 # Runs the tests. CONTRIBUTING.md has examples.
 #
+#   scripts/test.sh               the unit tests, the golden scripts, some seeds of the simulator, and
+#                                 each feature on a real cluster
+#   scripts/test.sh all           every test that needs only Rust
+#   scripts/test.sh rest          the tests of `all` that the first command leaves out
+#   scripts/test.sh extra         linters, the clients, the promises, a short drill, and the tests that
+#                                 need other programs or root, which `cargo test` ignores
+#   scripts/test.sh release       packages, containers, Kubernetes, upgrades from the releases, and the
+#                                 short forms of the soak tests
 #   scripts/test.sh quick         the format, and the unit and simulated tests
-#   scripts/test.sh               every test that needs only Rust, with real clusters
-#   scripts/test.sh extra         linters, the clients, the promises, and the tests that need other
-#                                 programs or root, which `cargo test` ignores
 #   scripts/test.sh [extra] NAME  the tests, or the ignored ones, whose names begin with NAME, such as
 #                                 it::kills:: or quorate_client::. It may end in a regular expression.
 #
 # Exit codes: 0 nothing failed, 1 a check failed or a selection was empty, 2 wrong arguments.
 set -euo pipefail
 
-if [[ ! $* =~ ^(|quick|extra|(extra\ )?[a-z_-]+::[^\ ]*)$ ]]; then
+if [[ ! $* =~ ^(|all|rest|extra|release|quick|(extra\ )?[a-z_-]+::[^\ ]*)$ ]]; then
     sed -n '2,/^set -/s/^# \?//p' "${BASH_SOURCE[0]}" >&2
     exit 2
 fi
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
-# shellcheck source=scripts/lib/extra.sh
+source scripts/lib/needs.sh
+source scripts/lib/basic.sh
 source scripts/lib/extra.sh
+source scripts/lib/release_checks.sh
 
 # Tests on real processes, sockets or disks mostly wait, so more of them than cores can run at once.
 cores=$(nproc)
@@ -25,30 +32,40 @@ WIDTH=([processes]=$((cores * 2)) [units]=$cores [others]=$cores)
 # The examples are programs that some tests start.
 readonly ALL_TESTS=(build --tests --example guard --example next_version)
 
+queue_rest() {
+    tests processes it:: linked::
+    repeat_with QUORATE_TEST_TLS=1 processes it::kills:: cluster::{partitions,members,removals,forgeries}::
+    tests processes storage::
+    queue units doctests cargo test "${SHARED_BUILD[@]}" --locked --doc
+    tests units .
+    skip "$(grep -cv '^storage::.*_process$' "$scratch/ignored")" "the tests of \`scripts/test.sh extra\`"
+}
+
 prepare_extra() {
     install_tools
     # The fault cases import the built client.
     if has npm-packages; then npm run --silent --prefix sdk/typescript build; fi
     build_tests "${ALL_TESTS[@]}" --example={driver,drill,scenario,soak,workers}
+    # These tiers test the program with its default features, and so with jemalloc.
+    cargo build --workspace --locked --bin quorate
 }
 
 case $* in
-    quick)
-        queue units "cargo fmt" cargo fmt --all --check
-        build_tests test --no-run --lib --bin quorate-sim --test cluster --test golden
-        WIDTH[units]=$((cores * 2))
-        tests units .
-        ;;
     '')
+        build_program
+        build_tests test --no-run "${BASIC_TARGETS[@]}"
+        each_basic_test tests
+        left_out=$BASIC_LEAVES_OUT
+        ;;
+    all)
         build_tests "${ALL_TESTS[@]}"
-        # Otherwise the first servers would wait for the disk to store the build.
-        sync --file-system "${CARGO_TARGET_DIR:-target}"
-        tests processes it::
-        repeat_with QUORATE_TEST_TLS=1 processes it::kills:: cluster::{partitions,members,removals,forgeries}::
-        tests processes quorate_{server,client,storage}:: storage::
-        queue units doctests cargo test --workspace --locked --doc
-        tests units .
-        skip "$(grep -cv '^storage::.*_process$' "$scratch/ignored")" "the tests of \`scripts/test.sh extra\`"
+        each_basic_test tests
+        queue_rest
+        ;;
+    rest)
+        build_tests "${ALL_TESTS[@]}"
+        each_basic_test omit
+        queue_rest
         ;;
     extra)
         prepare_extra
@@ -64,11 +81,24 @@ case $* in
         run_checks
         queue_drill
         ;;
+    release)
+        prepare_extra
+        queue_upgrades
+        queue_packages
+        queue_soaks
+        ;;
+    quick)
+        queue units "cargo fmt" cargo fmt --all --check
+        build_tests test --no-run --lib --bin quorate-sim --test cluster --test golden
+        WIDTH[units]=$((cores * 2))
+        tests units .
+        ;;
     extra\ *)
         prepare_extra
         ignored others '' "$2"
         ;;
     *)
+        [[ $1 != it::* ]] || build_program
         case $1 in
             quorate-sim::*) build_tests test --no-run --bin quorate-sim ;;
             quorate*) build_tests test --no-run --lib ;;

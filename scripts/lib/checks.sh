@@ -4,6 +4,8 @@
 
 declare -A WIDTH=() queued=() started=() busy=() names=() commands=() limits=() pids=() deadlines=()
 passed=0 skipped=0 total=0 failures=() notes=()
+# A text for the end of the report.
+left_out=''
 scratch=$(mktemp -d)
 # A check that ends writes its id and its exit code to this pipe.
 mkfifo "$scratch/ended"
@@ -104,6 +106,7 @@ report() {
     fi
     rm -rf "$scratch"
     printf '\nFinished after %d s.\n' "$SECONDS"
+    [[ -z $left_out ]] || echo "$left_out"
     ((skipped == 0)) || printf 'SKIPPED: %s\n' "${notes[@]}"
     ((${#failures[@]} == 0)) || printf 'FAILED: %s\n' "${failures[@]}"
     echo "$passed passed, ${#failures[@]} failed, $skipped skipped"

@@ -1,52 +1,5 @@
 # shellcheck shell=bash
-# The checks of `scripts/test.sh extra`, each with what it needs.
-
-# shellcheck source=scripts/lib/rust_tests.sh
-source scripts/lib/rust_tests.sh
-# shellcheck source=scripts/lib/tools.sh
-source scripts/lib/tools.sh
-
-# Some containers forbid even root to mount a file as a disk.
-can_mount() {
-    mkdir -p "$scratch/disk" && truncate -s 8M "$scratch/image" && mkfs.ext4 -qF "$scratch/image" &&
-        mount -o loop "$scratch/image" "$scratch/disk" && umount "$scratch/disk"
-}
-
-# has NEED…: succeeds if this machine meets each need. Most needs are the name of a program.
-has() {
-    local need
-    for need; do
-        case $need in
-            root) ((EUID == 0)) && can_mount && unshare --net --mount --pid --fork true ;;
-            pip-packages) [[ -d $TOOLS/modules ]] ;;
-            npm-packages) has npm && ls -d {"$TOOLS",sdk/typescript,server/dashboard}/node_modules ;;
-            predis) php -r 'require "Predis/autoload.php";' ;;
-            7000-open-files) (ulimit -Sn 7000) ;;
-            docker-compose-2) [[ $(docker-compose config --help) == *--format* ]] ;;
-            systemd-250) systemd-analyze --version | awk 'NR == 1 { old = $2 + 0 < 250 } END { exit old }' ;;
-            overlayfs) grep -qw overlay /proc/filesystems ;;
-            git-history) git cat-file -e bee31b4b ;;
-            *) command -v "$need" ;;
-        esac >/dev/null 2>&1 || { missing=$need && return 1; }
-    done
-}
-
-# check LANE 'NEED…' COMMAND…
-check() {
-    local needs
-    read -ra needs <<<"$2"
-    if has "${needs[@]}"; then queue "$1" "${*:3}" "${@:3}"; else skip 1 "${*:3} (needs $missing)"; fi
-}
-
-# ignored LANE 'NEED…' PATTERN…
-ignored() {
-    local needs wrapper=()
-    read -ra needs <<<"$2"
-    # Otherwise a test that creates a namespace copies the others' mounts, and keeps their disks alive.
-    [[ $2 != root* ]] || wrapper=(unshare --mount)
-    take ignored "${@:3}"
-    if has "${needs[@]}"; then queue_taken "$1" "${wrapper[@]}"; else skip "${#taken[@]}" "${*:3} (needs $missing)"; fi
-}
+# The checks of `scripts/test.sh extra`, each with what it needs. The functions need needs.sh.
 
 # The root directory has stubs, so that this machine's own units and programs do not matter.
 verify_systemd_units() {
@@ -101,10 +54,7 @@ queue_builds() {
     [[ -n ${CI:-} ]] || check cargo '' clippy --package quorate-server
     check cargo '' env RUSTDOCFLAGS=-Dwarnings nice -n 19 cargo doc --workspace --no-deps --locked
     check cargo python3 scripts/promises.sh api
-    check upgrade git-history short_form promises upgrade
 }
-
-with_server() { QUORATE_BIN=$(realpath "${CARGO_TARGET_DIR:-target}/debug/quorate") "$@"; }
 
 # Beside the clusters of other checks, the browser would get too little of the CPU.
 queue_dashboard() {
@@ -115,45 +65,22 @@ queue_dashboard() {
 queue_clients() {
     check clients pip-packages with_server env -C sdk/python python3 -m pytest --quiet
     check clients npm-packages with_server npm test --prefix sdk/typescript
+    check clients 'git-history pip-packages npm-packages' scripts/promises.sh clients
     export QUORATE_TEST_CLIENTS=rust
     if has pip-packages; then QUORATE_TEST_CLIENTS+=,python,python-asyncio; else skip 1 "it::clients:: for Python"; fi
     if has npm-packages; then QUORATE_TEST_CLIENTS+=,typescript; else skip 1 "it::clients:: for TypeScript"; fi
     ignored clients cc it::clients::
 }
 
-# short_form SCRIPT [ARGUMENT…]: runs a scenario or a soak with the programs of the test build.
-short_form() {
-    QUORATE_TEST_PROGRAMS=${CARGO_TARGET_DIR:-target}/debug/examples QUORATE_TEST_QUICK=1 QUORATE_ROUNDS=3 \
-        with_server env --default-signal "scripts/$1.sh" "${@:2}"
-}
-
-# scenario LANE 'NEED…' NAME [ARGUMENT…]
-scenario() { LIMIT=600 check "$1" "$2" short_form "scenarios/$3" "${@:4}"; }
-
 queue_scenarios() {
     local name
     for name in locks nodes secured; do scenario heavy 'root ip curl' "$name"; done
-    scenario heavy 'root ip curl docker-compose-2' compose "${CARGO_TARGET_DIR:-target}/debug/quorate"
-    scenario heavy 'root ip podman runc helm kubectl kube-apiserver etcd openssl' kubernetes
-    scenario others 'npm-packages objdump' server-packages
-    scenario heavy 'root overlayfs cargo-deb dpkg-shlibdeps' deb "${CARGO_TARGET_DIR:-target}/debug/quorate"
     scenario heavy pip-packages backup-s3
     for name in chat trading jobs upgrade; do scenario heavy '' "$name"; done
     for name in active passive recovery; do scenario others '' "$name"; done
     for name in doctor backup; do scenario others cc "$name"; done
     scenario others curl compatibility
     scenario others 'cc openssl' certificate
-    for name in idle jitter jobs replacements; do check others git short_form "soak/$name" 1; done
-    check others '' short_form soak/repair 1 kill
-    check others '' short_form soak/failover 1
-    for name in keys counters; do check others 'redis-server redis-benchmark' short_form soak/large-tables "$name" 2000; done
-    check others weed short_form soak/history moments 3
-    check others '' short_form soak/history costs 1
-    check others '' short_form soak/history transfer 2000
-    check heavy git short_form soak/recovery
-    check clients pip-packages short_form soak/gunicorn 4
-    check clients 'pip-packages npm-packages' short_form soak/client-speed 1 64
-    check clients npm-packages short_form soak/express
 }
 
 # The drill judges pauses and elections, so nothing may run beside it. With this seed, its first
@@ -181,7 +108,7 @@ queue_ignored_tests() {
     ignored others zsh it::command_line::completions::zsh
     ignored others fish it::command_line::completions::fish
     ignored others script it::locks::terminal::
-    ignored others 7000-open-files it::{hostile::limits,web::places}::idle_connections it::hostile::peers::foreign
+    ignored others 7000-open-files it::{hostile::limits,web::places}::idle_connections linked::peers::foreign
     # Other tests start these as their child processes.
     take ignored storage::{damage::worker,power_cut::writer,rules::directory::holder}_process
     [[ ! -s $scratch/ignored ]] || fail "scripts/lib/extra.sh does not name these ignored tests: $(<"$scratch/ignored")"

@@ -3,14 +3,17 @@
 # and its path, as in it::cli::counters or quorate_client::tests::locks::….
 
 source scripts/lib/checks.sh
+source scripts/lib/features.sh
 
 declare -A programs=() folders=()
 
-# build_tests CARGO_ARGUMENT…: builds, and makes the lists `ordinary` and `ignored`. It selects the
-# whole workspace, because with --package, cargo would build the libraries again with other features.
+# Cargo does not know that the tests of tests/it need the program.
+build_program() { cargo build "${SHARED_BUILD[@]}" --locked --bin quorate; }
+
+# build_tests CARGO_ARGUMENT…: builds, and makes the lists `ordinary` and `ignored`.
 build_tests() {
     local folder target program
-    cargo "$@" --workspace --locked --message-format json-render-diagnostics >"$scratch/built"
+    cargo "$@" "${SHARED_BUILD[@]}" --locked --message-format json-render-diagnostics >"$scratch/built"
     sed -nE 's|.*"manifest_path":"([^"]*)/Cargo.toml".*"name":"([^"]*)".*"profile":\{[^}]*"test":true.*"executable":"([^"]*)".*|\2\t\1\t\3|p' \
         "$scratch/built" | sort >"$scratch/targets"
     while IFS=$'\t' read -r target folder program; do
@@ -20,6 +23,8 @@ build_tests() {
         "$program" --list --ignored | sed -n "s/\(.*\): test$/$target::\1/p" >>"$scratch/ignored"
     done <"$scratch/targets"
     grep -vxFf "$scratch/ignored" "$scratch/all" >"$scratch/ordinary"
+    # Otherwise the first servers would wait for the disk to store the build.
+    sync --file-system "${CARGO_TARGET_DIR:-target}"
 }
 
 # take LIST PATTERN…: moves the tests whose names begin with a pattern from the list to `taken`.
@@ -50,6 +55,9 @@ tests() {
     take ordinary "${@:2}"
     queue_taken "$1"
 }
+
+# omit LANE PATTERN…: as `tests`, but the tests do not run.
+omit() { take ordinary "${@:2}"; }
 
 # repeat_with VARIABLE=VALUE LANE PATTERN…
 repeat_with() {

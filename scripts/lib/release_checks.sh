@@ -1,0 +1,32 @@
+# shellcheck shell=bash
+# The checks of `scripts/test.sh release`, each with what it needs. The functions need needs.sh.
+
+source scripts/lib/releases.sh
+
+queue_packages() {
+    scenario heavy 'root ip curl docker-compose-2' compose "${CARGO_TARGET_DIR:-target}/debug/quorate"
+    scenario heavy 'root ip podman runc helm kubectl kube-apiserver etcd openssl' kubernetes
+    scenario others 'npm-packages objdump' server-packages
+    scenario heavy 'root overlayfs cargo-deb dpkg-shlibdeps' deb "${CARGO_TARGET_DIR:-target}/debug/quorate"
+    scenario others 'git python3 npm' packages
+}
+
+queue_upgrades() {
+    local release
+    for release in "${RELEASES[@]}"; do check cargo git-history short_form scenarios/upgrade "$release"; done
+}
+
+queue_soaks() {
+    local name
+    for name in idle jitter jobs replacements; do check others git short_form "soak/$name" 1; done
+    check others '' short_form soak/repair 1 kill
+    check others '' short_form soak/failover 1
+    for name in keys counters; do check others 'redis-server redis-benchmark' short_form soak/large-tables "$name" 2000; done
+    check others weed short_form soak/history moments 3
+    check others '' short_form soak/history costs 1
+    check others '' short_form soak/history transfer 2000
+    check heavy git short_form soak/recovery
+    check clients pip-packages short_form soak/gunicorn 4
+    check clients 'pip-packages npm-packages' short_form soak/client-speed 1 64
+    check clients npm-packages short_form soak/express
+}
