@@ -17,6 +17,8 @@ build_tests() {
     sed -nE 's|.*"manifest_path":"([^"]*)/Cargo.toml".*"name":"([^"]*)".*"profile":\{[^}]*"test":true.*"executable":"([^"]*)".*|\2\t\1\t\3|p' \
         "$scratch/built" | sort >"$scratch/targets"
     while IFS=$'\t' read -r target folder program; do
+        # --lib also builds the libraries that have no tests.
+        [[ $("$program" --list) == *': test'* ]] || continue
         [[ -z ${programs[$target]:-} ]] || fail "two test targets have the name $target"
         programs[$target]=$program folders[$target]=$folder
         "$program" --list | sed -n "s/\(.*\): test$/$target::\1/p" >>"$scratch/all"
