@@ -15,7 +15,8 @@ set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/lib/process.sh"
 source "$ROOT/scripts/lib/releases.sh"
 
-export QUORATE_BIN=${QUORATE_BIN:-$TARGET/debug/quorate}
+QUORATE_BIN=$(realpath -m "${QUORATE_BIN:-$TARGET/debug/quorate}")
+export QUORATE_BIN
 JSON=$(realpath -m "$TARGET/api")
 
 released() { python3 -B "$ROOT/tests/it/package/released.py" "$@"; }
@@ -38,7 +39,6 @@ check_clients() (
     cd "$ROOT"
     source scripts/lib/tools.sh
     install_clients
-    QUORATE_BIN=$(realpath "$QUORATE_BIN")
     project=$(mktemp -d)
     trap 'rm -rf "$project"' EXIT
     cd "$project"

@@ -21,7 +21,6 @@ if [[ ! $* =~ ^(|all|rest|extra|release|quick|(extra\ )?[a-z_-]+::[^\ ]*)$ ]]; t
     exit 2
 fi
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
-source scripts/lib/needs.sh
 source scripts/lib/basic.sh
 source scripts/lib/extra.sh
 source scripts/lib/release_checks.sh

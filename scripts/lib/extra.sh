@@ -1,5 +1,7 @@
 # shellcheck shell=bash
-# The checks of `scripts/test.sh extra`, each with what it needs. The functions need needs.sh.
+# The checks of `scripts/test.sh extra`, each with what it needs.
+
+source scripts/lib/needs.sh
 
 # The root directory has stubs, so that this machine's own units and programs do not matter.
 verify_systemd_units() {
