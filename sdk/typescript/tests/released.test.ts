@@ -21,11 +21,6 @@ test("the check names an emptied entry point, a renamed field, a removed option 
         writeFileSync(file, readFileSync(file, "utf8").replace(from, to));
     }
     const errors = await checkSurface(join(PACKAGE, "src"), project).catch(String);
-    for (const path of [
-        "DevCluster",
-        "JobRecord.attempts",
-        "ClientOptions.sessionTtlMs",
-        "(options).discover",
-    ])
+    for (const path of ["DevCluster", "job()[].attempts", "ClientOptions.sessionTtlMs", "(options).discover"])
         expect(errors).toContain(path);
 }, 400_000);

@@ -83,9 +83,10 @@ export function surfaceProgram(file, specifier) {
 
     /** Of several overloads, TypeScript's `infer` sees only the last one. */
     function useSignature(type, name, path, direction) {
-        const call = type.getCallSignatures().at(-1);
-        const signature = call ?? type.getConstructSignatures().at(-1);
-        if (!isPublic(signature?.declaration)) return;
+        const last = (signatures) => signatures.findLast((it) => isPublic(it.declaration));
+        const call = last(type.getCallSignatures());
+        const signature = call ?? last(type.getConstructSignatures());
+        if (!signature) return;
         const parameters = signature.parameters.filter((it) => !it.valueDeclaration.dotDotDotToken);
         const required = parameters.filter((it) => !checker.isOptionalParameter(it.valueDeclaration));
         if (direction === "received")
