@@ -48,7 +48,8 @@ ignored() {
     if has "${needs[@]}"; then queue_taken "$1" "${wrapper[@]}"; else skip "${#taken[@]}" "${*:3} (needs $missing)"; fi
 }
 
-with_server() { QUORATE_BIN=$(realpath "${CARGO_TARGET_DIR:-target}/debug/quorate") "$@"; }
+# with_server COMMAND…: runs it with the program in target/PROGRAM_DIR, or else with that of the tests.
+with_server() { QUORATE_BIN=$(realpath "${CARGO_TARGET_DIR:-target}/${PROGRAM_DIR:-debug}/quorate") "$@"; }
 
 # short_form SCRIPT [ARGUMENT…]: runs a scenario or a soak with the programs of the test build.
 short_form() {
