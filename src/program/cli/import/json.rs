@@ -27,6 +27,14 @@ pub(super) fn lines(input: impl BufRead, spool: &mut Spool) -> Result<(), String
                 }
             }
             Err(_) if line.trim().is_empty() => {}
+            Err(error) if let Some((kind, name)) = key_in(&line) => {
+                in_export = in_export.map(|keys| keys + 1);
+                spool.unused_bytes.set(0);
+                // A name in base64 may have any prefix.
+                if name.as_str().is_none_or(|name| spool.wants(name.as_bytes())) {
+                    spool.add(kind, Err(wrong(&without_position(&error))))?;
+                }
+            }
             Err(error) => match (serde_json::from_str(&line), header(&line), in_export.take()) {
                 (Ok(Trailer::End(summary)), _, Some(keys)) if summary.keys == keys => {}
                 (Ok(Trailer::End(summary)), _, keys) => {
@@ -49,6 +57,12 @@ pub(super) fn lines(input: impl BufRead, spool: &mut Spool) -> Result<(), String
         }
     }
     in_export.map_or(Ok(()), |keys| Err(format!("the export was cut off after {keys} keys")))
+}
+
+/// The type and the name of the key in a line that is complete JSON.
+fn key_in(line: &str) -> Option<(&'static str, Value)> {
+    let line: Value = serde_json::from_str(line).ok()?;
+    ["counter", "register", "redis"].into_iter().find_map(|kind| Some((kind, line.get(kind)?.clone())))
 }
 
 /// Whether the first line of an export has the known format; `None` for any other line.
@@ -81,8 +95,8 @@ pub(super) fn etcd(input: impl BufRead, spool: &mut Spool) -> Result<(), String>
 struct Pair {
     key: String,
     value: Option<String>,
-    #[serde(default)]
-    flags: u64,
+    /// Consul always writes this field, and etcd never.
+    flags: Option<u64>,
     /// A number, or a text with `--hex`.
     lease: Option<Value>,
 }
@@ -95,6 +109,11 @@ struct Pairs<'a> {
 
 impl Pairs<'_> {
     fn add(&mut self, pair: Pair) -> Result<(), String> {
+        // Plain values such as `8080` are valid base64 too.
+        if !self.is_etcd && pair.flags.is_none() {
+            return Err("this is not the output of `consul kv export`, which has `flags` and values in base64. \
+                        For plain values, use CSV, or lines such as {\"register\":\"port\",\"value\":\"8080\"}".to_owned());
+        }
         let decode = |text: &str, what| {
             BASE64_STANDARD.decode(text).map_err(|_| format!("the {what} is not in base64"))
         };
@@ -106,13 +125,14 @@ impl Pairs<'_> {
             self.spool.leave_out("keys that belong to a lease");
             return Ok(());
         }
-        if pair.flags != 0 {
+        if pair.flags.is_some_and(|flags| flags != 0) {
             self.spool.leave_out("the flags of Consul's keys");
         }
         let named = |cause: String| format!("the key \"{:.80}\": {cause}", name.escape_ascii().to_string());
-        let text = str::from_utf8(&name).map_err(|_| named("a name must be UTF-8".to_owned()))?;
         let value = decode(&pair.value.unwrap_or_default(), "value").map_err(named)?;
-        self.spool.push(&Record::new(Name::Register(text.to_owned()), value.into(), None).map_err(named)?)
+        let text = str::from_utf8(&name).map_err(|_| "a name must be UTF-8".to_owned());
+        let record = text.and_then(|text| Record::new(Name::Register(text.to_owned()), value.into(), None));
+        self.spool.add("register", record.map_err(named))
     }
 }
 

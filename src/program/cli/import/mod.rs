@@ -56,6 +56,9 @@ pub(crate) struct ImportArgs {
     /// Change nothing, and print each key that would be created or replaced
     #[arg(long)]
     dry_run: bool,
+    /// Leave out the keys that no cluster can store, and count them [default: import nothing then]
+    #[arg(long)]
+    skip_invalid: bool,
 }
 
 /// The number of keys for each [`Action`].
@@ -68,11 +71,11 @@ struct Counts {
 }
 
 pub(crate) fn run(arguments: ImportArgs, config: &Config) -> Result<Exit, CliError> {
-    let ImportArgs { connect, source, prefix, overwrite, dry_run } = arguments;
+    let ImportArgs { connect, source, prefix, overwrite, dry_run, skip_invalid } = arguments;
     let connection = connect.resolve(config)?;
     let client = connection.builder().build()?;
     super::log_to_stderr("warn")?;
-    let mut spool = Spool::new(prefix.unwrap_or_default()).map_err(super::source::no_room)?;
+    let mut spool = Spool::new(prefix.unwrap_or_default(), skip_invalid).map_err(super::source::no_room)?;
     let read = read(&source, &mut spool);
     spool.bar.finish_and_clear();
     // Not the URL, which may contain a password.
@@ -91,6 +94,11 @@ pub(crate) fn run(arguments: ImportArgs, config: &Config) -> Result<Exit, CliErr
     })?;
     for (what, count) in &spool.left_out {
         Output::note(&format!("left out: {what} ({count})"));
+    }
+    let types = spool.types.clone();
+    if !types.is_empty() && !connection.json {
+        let counted = Vec::from_iter(types.iter().map(|(kind, count)| format!("{kind} {count}")));
+        Output::note(&format!("keys by type: {}", counted.join(", ")));
     }
     let bar = ProgressBar::new(spool.keys);
     if let Ok(style) = ProgressStyle::with_template("{bar:40.green} {human_pos} of {human_len} keys") {
@@ -113,6 +121,7 @@ pub(crate) fn run(arguments: ImportArgs, config: &Config) -> Result<Exit, CliErr
     }
     let note = (kept > 0).then(|| "to replace the keys that exist, add --overwrite".to_owned());
     let mut body = serde_json::json!(counts);
+    body["types"] = serde_json::json!(types);
     (body["left_out"], body["dry_run"]) = (serde_json::json!(left_out), dry_run.into());
     connection.output().reply(&Printed { note, ..Printed::local(text, &body) })?;
     Ok(Exit::Done)

@@ -104,7 +104,7 @@ fn read_keys(
             ..=MAX_VALUE_BYTES => Record::new(name.clone(), value.into(), ttl_ms.try_into().ok()),
             _ => Err("the value is larger than 1 MiB".to_owned()),
         };
-        spool.push(&record.map_err(|cause| format!("{:.120}: {cause}", name.to_string()))?)?;
+        spool.add("redis", record.map_err(|cause| format!("{:.120}: {cause}", name.to_string())))?;
     }
     Ok(())
 }

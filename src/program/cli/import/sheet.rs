@@ -106,22 +106,34 @@ impl Columns {
         }
         let value = value.ok_or("the row has no cell for the value")?;
         let value = if self.is_padded { value.trim() } else { value };
-        let plain = value.parse().ok().filter(|number: &i64| number.to_string() == value);
-        let (name, value) = match (kind.as_str(), plain) {
-            ("", Some(number)) => (Name::Counter(name.to_owned()), Value::from(number)),
-            ("" | "register", _) => (Name::Register(name.to_owned()), value.into()),
-            ("counter", _) => {
-                let number = trim(value)
-                    .parse::<i64>()
-                    .map_err(|_| format!("{:.80?} is not a whole number of 64 bits", value))?;
-                (Name::Counter(name.to_owned()), number.into())
-            }
-            _ => return Err(format!("the type {kind:.80?} is neither counter nor register")),
+        let is_number = value.parse().is_ok_and(|number: i64| number.to_string() == value);
+        let kind = match kind.as_str() {
+            "" if is_number => "counter",
+            "" => "register",
+            given => given,
         };
-        // A number alone is in seconds, as in Redis.
-        let with_unit =
-            if ttl.bytes().all(|byte| byte.is_ascii_digit()) { format!("{ttl}s") } else { ttl.to_owned() };
-        let ttl = (!ttl.is_empty()).then(|| span::parse(&with_unit)).transpose()?;
-        spool.push(&Record::new(name, value, ttl.map(|ttl| ttl.as_millis() as u64))?)
+        let counted = if ["counter", "register"].contains(&kind) { kind } else { "unknown" };
+        spool.add(
+            counted,
+            record(kind, name, value, ttl)
+                .map_err(|cause| format!("the key \"{:.80}\": {cause}", name.escape_debug().to_string())),
+        )
     }
+}
+
+fn record(kind: &str, name: &str, value: &str, ttl: &str) -> Result<Record, String> {
+    let (name, value) = match kind {
+        "register" => (Name::Register(name.to_owned()), Value::from(value)),
+        "counter" => {
+            let number: i64 =
+                trim(value).parse().map_err(|_| format!("{value:.80?} is not a whole number of 64 bits"))?;
+            (Name::Counter(name.to_owned()), number.into())
+        }
+        _ => return Err(format!("the type {kind:.80?} is neither counter nor register")),
+    };
+    // A number alone is in seconds, as in Redis.
+    let with_unit =
+        if ttl.bytes().all(|byte| byte.is_ascii_digit()) { format!("{ttl}s") } else { ttl.to_owned() };
+    let ttl = (!ttl.is_empty()).then(|| span::parse(&with_unit)).transpose()?;
+    Record::new(name, value, ttl.map(|ttl| ttl.as_millis() as u64))
 }

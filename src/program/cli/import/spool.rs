@@ -7,15 +7,24 @@ use std::io::{self, BufRead as _, BufReader, BufWriter, Seek as _, Write as _};
 use std::rc::Rc;
 
 use indicatif::{ProgressBar, ProgressStyle};
-use quorate_services::records::{MAX_IMPORTED_KEYS, Record};
+use quorate_services::records::{MAX_IMPORTED_KEYS, Name, Record};
+
+use crate::cli::output::Output;
+use crate::cli::terminal::line;
 
 /// A request ends with the key that reaches this size, in bytes.
 const BATCH_BYTES: usize = 512 << 10;
+/// How many invalid keys of each type are named. The others are only counted.
+const MAX_NAMED: u64 = 10;
 
 pub(super) struct Spool {
     file: BufWriter<File>,
     prefix: String,
+    /// Whether a key that no cluster can store is left out. Otherwise it ends the import.
+    skips_invalid: bool,
     pub(super) keys: u64,
+    /// The number of keys of each type.
+    pub(super) types: BTreeMap<&'static str, u64>,
     /// What the input has besides, with the number of each kind.
     pub(super) left_out: BTreeMap<String, u64>,
     /// How much input was read since the last key.
@@ -24,12 +33,21 @@ pub(super) struct Spool {
 }
 
 impl Spool {
-    pub(super) fn new(prefix: String) -> io::Result<Self> {
+    pub(super) fn new(prefix: String, skips_invalid: bool) -> io::Result<Self> {
         let (file, bar) = (BufWriter::new(tempfile::tempfile()?), ProgressBar::no_length());
         if let Ok(style) = ProgressStyle::with_template("{spinner} checking: {human_pos} keys") {
             bar.set_style(style);
         }
-        Ok(Self { file, prefix, keys: 0, left_out: BTreeMap::new(), unused_bytes: Rc::default(), bar })
+        Ok(Self {
+            file,
+            prefix,
+            skips_invalid,
+            keys: 0,
+            types: BTreeMap::new(),
+            left_out: BTreeMap::new(),
+            unused_bytes: Rc::default(),
+            bar,
+        })
     }
 
     /// Returns whether the import wants the key with this name, and counts it if not.
@@ -46,8 +64,30 @@ impl Spool {
         *self.left_out.entry(what.to_owned()).or_default() += 1;
     }
 
+    /// Adds a key of the type `kind` that the import [wants](Self::wants), or handles its error.
+    pub(super) fn add(&mut self, kind: &str, record: Result<Record, String>) -> Result<(), String> {
+        match record {
+            Ok(record) => self.push(&record),
+            Err(cause) if self.skips_invalid => {
+                let what = format!("invalid keys of the type {kind}");
+                self.leave_out(&what);
+                if self.left_out[&what] <= MAX_NAMED {
+                    self.bar.suspend(|| Output::note(&line(&format!("skipped {cause}"))));
+                }
+                Ok(())
+            }
+            Err(cause) => Err(format!("{cause} (--skip-invalid leaves such keys out)")),
+        }
+    }
+
     /// Adds a key that the import [wants](Self::wants).
     pub(super) fn push(&mut self, record: &Record) -> Result<(), String> {
+        let kind = match record.name() {
+            Name::Counter(_) => "counter",
+            Name::Register(_) => "register",
+            Name::Redis(..) => "redis",
+        };
+        *self.types.entry(kind).or_default() += 1;
         self.keys += 1;
         self.bar.inc(1);
         let written = serde_json::to_writer(&mut self.file, record).map_err(io::Error::from);

@@ -6,7 +6,7 @@ use super::*;
 
 /// The keys as JSON, and what was left out.
 fn read(input: impl AsRef<[u8]>, prefix: &str) -> Result<(Value, Value), String> {
-    let mut spool = Spool::new(prefix.to_owned()).unwrap();
+    let mut spool = Spool::new(prefix.to_owned(), false).unwrap();
     read_text(input.as_ref(), &mut spool)?;
     let left_out = json!(spool.left_out);
     Ok((json!(spool.into_batches().unwrap().take().unwrap().unwrap_or_default()), left_out))
@@ -116,4 +116,33 @@ fn consul_and_etcd_give_registers() {
     }
     refused(r#"{"header":{},"kvs":[],"more":true}"#, "--limit");
     refused(r#"{"header":{},"kvs":[{"key":"/w=="}]}"#, "UTF-8");
+}
+
+#[test]
+fn json_that_only_resembles_that_of_consul_is_refused() {
+    refused(r#"[{"key":"port","value":"8080"}]"#, "consul kv export");
+}
+
+#[test]
+fn invalid_keys_can_be_skipped_but_broken_input_cannot() {
+    let skipping = |input: &str| {
+        let mut spool = Spool::new(String::new(), true).unwrap();
+        read_text(input.as_bytes(), &mut spool).map(|()| json!([spool.types, spool.left_out]))
+    };
+    let export = [
+        r#"{"quorate_export":1}"#,
+        r#"{"register":"","value":"x"}"#,
+        r#"{"register":"a","value":"x"}"#,
+        r#"{"end":{"keys":2}}"#,
+    ];
+    for input in [
+        &export.join("\n"),
+        "name,value\n,x\na,\"x\"",
+        r#"[{"key":"","flags":0},{"key":"a","flags":0}]"#,
+        r#"{"kvs":[{"key":"/w=="},{"key":"YS8="}]}"#,
+    ] {
+        assert_eq!(skipping(input), Ok(json!([{"register": 1}, {"invalid keys of the type register": 1}])));
+        assert!(skipping(&input[..input.len() - 1]).is_err(), "{input}");
+        refused(input, "--skip-invalid");
+    }
 }
