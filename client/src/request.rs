@@ -1,6 +1,7 @@
 //! Requests, independent of the server that gets them, and their replies.
 
 use std::borrow::Cow;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -99,6 +100,8 @@ pub(crate) struct Request<'a> {
     /// How much longer than for a command a server may work on the request. Each attempt gets this time
     /// in addition.
     pub(crate) effort: Duration,
+    /// Gets a successful response with JSON Lines unread, because it can have any length.
+    pub(crate) lines: Option<&'a OnceLock<reqwest::Response>>,
 }
 
 impl<'a> Request<'a> {
@@ -120,6 +123,7 @@ impl<'a> Request<'a> {
             repeat: Repeat::Read,
             patience: None,
             effort: Duration::ZERO,
+            lines: None,
         }
     }
 

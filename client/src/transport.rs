@@ -413,7 +413,13 @@ impl Transport {
             Ok(response) if request.copies.is_some() && !response.headers().contains_key(headers::COPIES) => {
                 unconfirmed(read_answer(response).await)
             }
-            Ok(response) => read_answer(response).await,
+            Ok(response) => match request.lines {
+                Some(lines) if response.status().is_success() && has_type(&response, headers::JSON_LINES) => {
+                    lines.get_or_init(|| response);
+                    Attempt::Reply(Bytes::new())
+                }
+                _ => read_answer(response).await,
+            },
             Err(failed) => failed,
         }
     }
@@ -532,18 +538,7 @@ impl Transport {
         last_event_id: Option<String>,
         timeouts: u32,
     ) -> Result<reqwest::Response, Attempt> {
-        self.open_stream_of("text/event-stream", request, server, last_event_id, timeouts).await
-    }
-
-    /// Like [`Self::open_stream`], for any content type.
-    pub(crate) async fn open_stream_of(
-        &self,
-        content_type: &str,
-        request: &Request<'_>,
-        server: &Url,
-        last_event_id: Option<String>,
-        timeouts: u32,
-    ) -> Result<reqwest::Response, Attempt> {
+        let content_type = "text/event-stream";
         let build = || {
             let builder = self
                 .http

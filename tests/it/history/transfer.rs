@@ -89,3 +89,13 @@ async fn an_export_needs_an_administrator_and_an_import_the_permission_for_each_
     }
     as_bob("quorate import keys --prefix app/").await.expect(0).says("created 1,");
 }
+
+#[tokio::test]
+async fn an_export_finds_the_primary_through_a_follower_in_passive_mode() {
+    let cluster = Cluster::start(3).await;
+    cluster.soon("client set hits 7").await;
+    cluster.soon("cluster set mode passive").await;
+    cluster.equal_hashes().await;
+    let follower = cluster.url(&cluster.backup().await);
+    sh(&cluster, &format!("quorate export --servers {follower}")).await.expect(0).says("hits");
+}
