@@ -234,13 +234,17 @@ impl Client {
 
     /// Changes a replicated setting.
     pub async fn set_setting(&self, name: &str, value: &Value) -> Result<Reply<Settings>> {
-        let change = SettingsChange::one(name, value.clone());
+        self.set_settings(&SettingsChange::one(name, value.clone())).await
+    }
+
+    /// Changes several settings. If the cluster refuses one, it changes none.
+    pub async fn set_settings(&self, change: &SettingsChange) -> Result<Reply<Settings>> {
         // The server tests the destination of a schedule, which can take longer than one attempt.
-        if name == "backup-schedule" {
-            return self.change(paths::cluster::SETTINGS, &change).await;
+        if change.0.contains_key("backup-schedule") {
+            return self.change(paths::cluster::SETTINGS, change).await;
         }
         // Setting the same value twice has the same effect as setting it once.
-        let request = Request::post(paths::cluster::SETTINGS, body(&change), Repeat::Harmless);
+        let request = Request::post(paths::cluster::SETTINGS, body(change), Repeat::Harmless);
         self.administer(&request).await
     }
 

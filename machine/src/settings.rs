@@ -229,6 +229,20 @@ impl Settings {
         ))
     }
 
+    /// Checks that the cluster version has this setting. An older build refuses it as unknown.
+    ///
+    /// # Errors
+    /// A message that says how to upgrade.
+    pub fn check_version(name: &str, version: u32) -> Result<(), String> {
+        match KNOWN.iter().find(|known| known.name == name && known.since > version) {
+            Some(Known { since, .. }) => Err(format!(
+                "{name} needs cluster version {since}: upgrade all servers, and then run `quorate cluster upgrade \
+                 finalize`"
+            )),
+            None => Ok(()),
+        }
+    }
+
     /// The names of all settings, in order.
     pub fn names() -> impl Iterator<Item = &'static str> {
         KNOWN.iter().map(|known| known.name)
@@ -348,14 +362,7 @@ pub(super) fn set(
 ) -> Result<(), Refusal> {
     let refused = |detail: String| Refusal::new("bad_setting", detail).with_status(400);
     let known = known(&name, &value).map_err(refused)?;
-    // An older build refuses the setting as unknown.
-    if known.since > Versions::read(tables).cluster {
-        return Err(refused(format!(
-            "{name} needs cluster version {}: upgrade all servers, and then run `quorate cluster upgrade \
-             finalize`",
-            known.since
-        )));
-    }
+    Settings::check_version(&name, Versions::read(tables).cluster).map_err(refused)?;
     if tables.get(&VALUES, &name).as_deref().unwrap_or(known.default) != value {
         tables.put(&VALUES, &name, &value);
         tables.put(&CHANGED, &(), &revision);

@@ -20,7 +20,7 @@ use quorate_api::status::{CONFIRM, ServerState, ServerStatus};
 use quorate_api::view::Health;
 use quorate_cluster::error::{Code, NodeError};
 use quorate_cluster::message::{MemberOp, MembersReply, MembersRequest, OptionalPorts};
-use quorate_cluster::node;
+use quorate_cluster::node::{self, ReadLevel};
 use quorate_control::detect::view::{Replica, Standing};
 use quorate_control::policy::{Part, Watch, missing};
 use quorate_machine::backups::Schedule;
@@ -369,6 +369,11 @@ pub(super) async fn settings(State(app): Shared, Extension(caller): Extension<Ca
         }
     }
     app.pipeline.primary().await?;
+    if check_version(&app, &settings).is_err() {
+        // This server may not have applied `finalize` yet.
+        app.node.read_point(ReadLevel::Linearizable, deadline()).await?;
+        check_version(&app, &settings)?;
+    }
     let set: Vec<String> = settings.iter().map(|(name, value)| format!("{name} {value}")).collect();
     app.pipeline.note(&caller, "set", &set.join(", ")).await?;
     for (before, (name, value)) in settings.iter().enumerate() {
@@ -378,6 +383,14 @@ pub(super) async fn settings(State(app): Shared, Extension(caller): Extension<Ca
     let status = app.node.cluster_status().await.map_err(NodeError::after_a_part)?;
     let (settings, settings_revision) = (status.settings.values, status.settings.revision);
     to_json(&quorate_api::settings::Settings { settings, settings_revision })
+}
+
+fn check_version(app: &App, settings: &[(String, String)]) -> Result<(), ErrorResponse> {
+    let version = app.pipeline.look(|reader| Ok(reader.versions().cluster))?;
+    settings
+        .iter()
+        .try_for_each(|(name, _)| Settings::check_version(name, version))
+        .map_err(ErrorResponse::bad_request)
 }
 
 /// `POST /v1/cluster/snapshot`: writes this server's state to a snapshot file.

@@ -273,3 +273,13 @@ async fn a_grace_period_changes_nothing_before_cluster_version_4() {
     assert!(status == 409 && detail(&problem).contains("upgrade finalize"), "{problem}");
     assert_eq!((old.add("ada", "a").await.0, old.add("second", "a").await.0), (200, 401));
 }
+
+#[tokio::test]
+async fn a_setting_that_the_cluster_version_lacks_keeps_the_others_of_its_request_unchanged() {
+    let old =
+        Secured::first_release(|versions| versions.cluster = 3, |builder| builder).await.with_admin().await;
+    let change = json!({"checkpoint-interval": "5s", "remove-after": "1h"});
+    assert_eq!(old.ask("admin", "POST", "/v1/cluster/settings", change).await.0, 400);
+    let settings = old.server.node().state().read(|reader| reader.settings()).unwrap().unwrap();
+    assert_eq!(settings.values["checkpoint-interval"], "60s");
+}

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use quorate_api::backup::Created;
+use quorate_api::settings::SettingsChange;
 use quorate_backup::{BackupError, Survey};
 use quorate_client::{Client, DEFAULT_TIMEOUT};
 use quorate_machine::backups::{Retention, Schedule};
@@ -30,6 +31,8 @@ restore` read them directly.";
 
 /// The value of the setting without a schedule.
 const NEVER: &str = "never";
+/// The default of `--keep` for the first schedule.
+const KEEP: &str = "24h,7d,4w";
 
 /// The default of `--timeout` for `create`.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(3_600);
@@ -88,9 +91,10 @@ struct ScheduleFlags {
     #[arg(long, value_name = "DEST", requires = "every")]
     to: Option<String>,
     /// Scheduled backups to keep. 24h: the newest one of each of the last 24 hours; likewise d for
-    /// days and w for weeks. A number alone: that many of the newest
-    #[arg(long, value_name = "LIST", default_value = "24h,7d,4w", requires = "to")]
-    keep: Retention,
+    /// days and w for weeks. A number alone: that many of the newest [default: as in the current
+    /// schedule, or 24h,7d,4w]
+    #[arg(long, value_name = "LIST", requires = "to")]
+    keep: Option<Retention>,
     /// Also archive the log there every few seconds, so that any moment can be restored
     #[arg(long, requires = "to")]
     continuous: bool,
@@ -228,62 +232,54 @@ async fn spans(survey: &Survey) -> Result<BTreeMap<String, Vec<Span>>, BackupErr
 }
 
 async fn schedule(client: &Client, flags: ScheduleFlags) -> Result<Printed, CliError> {
-    const CONTINUOUS: &str = "with an archive of the log";
-    let (value, note) = match flags.every.zip(flags.to) {
-        Some((every, to)) => {
-            let to = source::absolute(&to)?;
-            let value = format!("every {} keep {} to {to}", every.replace(' ', ""), flags.keep);
-            value.parse::<Schedule>().map_err(CliError::usage)?;
-            let note = match to.starts_with("s3://") {
-                true => "to check that every server can write there, run `quorate doctor`",
-                false => {
-                    "each primary writes to this path on its own machine, so all servers must share the \
-                     directory. To check that, run `quorate doctor`"
-                }
-            };
-            (value, Some(note.to_owned()))
+    let Some((every, to)) = flags.every.zip(flags.to) else {
+        let settings = client.cluster().await?.data.settings;
+        if flags.off {
+            return set_schedule(client, &settings, NEVER, false).await;
         }
-        None if flags.off => (NEVER.to_owned(), None),
-        None => {
-            let settings = client.cluster().await?.data.settings;
-            let value = line(schedule_of(&settings));
-            let note = (value != NEVER && is_continuous(&settings)).then(|| CONTINUOUS.to_owned());
-            return Ok(Printed { note, ..Printed::new(value, client.backups().await?.body) });
+        let value = line(schedule_of(&settings));
+        let note =
+            (value != NEVER && is_continuous(&settings)).then(|| "with an archive of the log".to_owned());
+        return Ok(Printed { note, ..Printed::new(value, client.backups().await?.body) });
+    };
+    let to = source::absolute(&to)?;
+    let value = |keep: &str| format!("every {} keep {keep} to {to}", every.replace(' ', ""));
+    value(KEEP).parse::<Schedule>().map_err(CliError::usage)?;
+    let settings = client.cluster().await?.data.settings;
+    let stored = schedule_of(&settings).parse().ok().map(|stored: Schedule| stored.keep);
+    let keep = flags.keep.or(stored).map_or(KEEP.to_owned(), |keep| keep.to_string());
+    let printed = set_schedule(client, &settings, &value(&keep), flags.continuous).await?;
+    let note = match to.starts_with("s3://") {
+        true => "to check that every server can write there, run `quorate doctor`",
+        false => {
+            "each primary writes to this path on its own machine, so all servers must share the \
+             directory. To check that, run `quorate doctor`"
         }
     };
-    let body = set_schedule(client, &value, flags.continuous).await?;
-    Ok(Printed { note, ..Printed::new(value, body) })
+    Ok(Printed { note: Some(note.to_owned()), ..printed })
 }
 
-/// Changes both settings, and returns the last reply.
-async fn set_schedule(client: &Client, value: &str, continuous: bool) -> Result<String, CliError> {
-    let archive =
-        async |on| client.set_setting(BACKUP_CONTINUOUS, &if on { "on" } else { "off" }.into()).await;
-    // The first backup must not come before the archive, or a second one is needed. The archive does
-    // nothing until there is a schedule.
-    let archive_first = continuous && {
-        let settings = client.cluster().await?.data.settings;
-        schedule_of(&settings) == NEVER && !is_continuous(&settings)
-    };
-    if archive_first {
-        archive(true).await?;
+/// Changes the schedule and its archive in one request, so that a refusal changes neither.
+async fn set_schedule(
+    client: &Client,
+    settings: &BTreeMap<String, String>,
+    value: &str,
+    continuous: bool,
+) -> Result<Printed, CliError> {
+    let mut change = SettingsChange::one(BACKUP_SCHEDULE, value);
+    let ends_archive = is_continuous(settings) && !continuous;
+    // Before cluster version 4, the setting does not exist. Servers apply settings by name, so the
+    // archive is on before the first backup is due.
+    if continuous || ends_archive {
+        change.0.insert(BACKUP_CONTINUOUS.to_owned(), if continuous { "on" } else { "off" }.into());
     }
-    let scheduled = client.set_setting(BACKUP_SCHEDULE, &value.into()).await;
-    if archive_first && scheduled.is_err() {
-        // The first error is the useful one.
-        let _ = archive(false).await;
+    let reply = client.set_settings(&change).await?;
+    if ends_archive {
+        Output::note(
+            "the archive has ended, up to 5 s before now; its parts stay for as long as the backups before them",
+        );
     }
-    let mut reply = scheduled?;
-    if continuous != is_continuous(&reply.data.settings) {
-        let changed = archive(continuous).await;
-        reply = changed.inspect_err(|_| Output::note("the schedule is set, but its archive is unchanged"))?;
-        if !continuous {
-            Output::note(
-                "the archive has ended, up to 5 s before now; its parts stay for as long as the backups before them",
-            );
-        }
-    }
-    Ok(reply.body)
+    Ok(Printed::new(value.to_owned(), reply.body))
 }
 
 fn schedule_of(settings: &BTreeMap<String, String>) -> &str {

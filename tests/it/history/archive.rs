@@ -254,3 +254,13 @@ async fn a_recorded_archive_replays_to_the_same_hashes() {
     let (_, run) = restore(&cluster, &[]).await;
     run.says(std::fs::read_to_string(cluster.dir().join("state")).expect("a recorded state").trim());
 }
+
+#[tokio::test]
+async fn a_schedule_without_keep_has_the_retention_of_the_previous_one() {
+    let cluster = Cluster::start(1).await;
+    sh(&cluster, "quorate backup schedule --every 1h --to backups --keep 52w").await.expect(0);
+    sh(&cluster, "quorate backup schedule --every 2h --to backups --continuous")
+        .await
+        .expect(0)
+        .says("keep 52w ");
+}
