@@ -43,6 +43,9 @@ pub struct Report {
     /// Why the `--restore-from` of its node would not restore this cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restore_error: Option<String>,
+    /// On the primary: how far the logged time is ahead of the wall clocks of a majority.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub logged_time_ahead_ms: Option<u64>,
 }
 
 /// One server's measurements. A value is absent if it does not apply, or cannot be measured.

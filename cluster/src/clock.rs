@@ -4,6 +4,7 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use quorate_machine::Slew;
 use quorate_service::Millis;
 use tokio::time::Instant;
 
@@ -14,6 +15,8 @@ use crate::sometimes;
 const MAX_AHEAD: Millis = 3_600_000;
 /// Two wall clocks that differ by at most this much are considered equal.
 pub(crate) const SAME_TIME: Millis = 60_000;
+/// A smaller lead of the logged time over the wall clocks is not corrected.
+pub(crate) const MIN_LEAD: Millis = 1_000;
 
 /// A wall clock. Tests bring their own. Monotonic time comes from tokio.
 pub trait Clock: Send + Sync + 'static {
@@ -36,7 +39,7 @@ impl Clock for SystemClock {
 /// A new primary starts at the later of the last logged time and its wall clock, and then follows
 /// its monotonic clock. So a wall clock that jumps has no effect until the next election. A wall
 /// clock that is more than an hour ahead is ignored until a majority of the servers shows the same
-/// time.
+/// time. A logged time that is ahead of a majority's clocks slows down: see [`Slew`].
 #[derive(Debug, Default)]
 pub struct LoggedClock {
     anchor: Mutex<Option<Anchor>>,
@@ -49,6 +52,7 @@ struct Anchor {
     at: Instant,
     /// How far the wall clock was ahead of the logged time, if it was too far ahead to be trusted.
     ahead: Option<Millis>,
+    slew: Slew,
 }
 
 impl LoggedClock {
@@ -75,8 +79,35 @@ impl LoggedClock {
                 "wall clock ignored: it is more than an hour ahead of the logged time"
             );
         }
-        let elapsed = now.saturating_duration_since(anchored.at).as_millis() as Millis;
-        last.max(anchored.logged + elapsed)
+        last.max(anchored.time(now))
+    }
+
+    /// Returns the logged time and its slew, if this server has logged anything as the primary of `term`.
+    pub(crate) fn current(&self, term: u64) -> Option<(Millis, Slew)> {
+        let anchor = *self.anchor.lock().unwrap_or_else(PoisonError::into_inner);
+        anchor.filter(|anchor| anchor.term == term).map(|anchor| (anchor.time(Instant::now()), anchor.slew))
+    }
+
+    /// Begins, changes or ends a slew. When the logged time was `logged`, a majority of the wall clocks
+    /// showed `wall` or less.
+    pub(crate) fn steer(&self, term: u64, logged: Millis, wall: Millis) {
+        let mut lock = self.anchor.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(anchor) = lock.as_mut().filter(|anchor| anchor.term == term) else { return };
+        let slew = Slew::new(logged, wall);
+        if slew.lead(logged).abs_diff(anchor.slew.lead(logged)) >= MIN_LEAD {
+            let at = Instant::now();
+            // If the wall clocks were the wrong ones, the slew has lost time.
+            let lost = at.duration_since(anchor.at).as_millis() as Millis / 2;
+            let now = anchor.time(at);
+            *anchor = Anchor { logged: wall.clamp(now, now + lost), at, slew, ..*anchor };
+            drop(lock);
+            match slew.lead(logged) {
+                0 => tracing::info!("logged time no longer ahead of the wall clocks"),
+                ahead_ms => {
+                    tracing::warn!(ahead_ms, "logged time is ahead of the wall clocks, slowing it down")
+                }
+            }
+        }
     }
 
     /// Trusts the wall clock from now on, if this is still the primary of `term`. Call it when a
@@ -85,9 +116,8 @@ impl LoggedClock {
         let now = Instant::now();
         let mut lock = self.anchor.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(anchor) = lock.as_mut().filter(|anchor| anchor.term == term && anchor.ahead.is_some()) {
-            let elapsed = now.saturating_duration_since(anchor.at).as_millis() as Millis;
-            let logged = clock.wall().max(anchor.logged + elapsed);
-            *anchor = Anchor { term, logged, at: now, ahead: None };
+            let logged = clock.wall().max(anchor.time(now));
+            *anchor = Anchor { logged, at: now, ahead: None, ..*anchor };
             drop(lock);
             tracing::info!("wall clock used again: a majority of servers agrees with it");
         }
@@ -105,7 +135,11 @@ impl Anchor {
         // Before the first entry there is no logged time to compare with.
         let ahead = wall.checked_sub(last).filter(|ahead| last > 0 && *ahead > MAX_AHEAD);
         let logged = if ahead.is_some() { last } else { wall.max(last) };
-        Self { term, logged, at, ahead }
+        Self { term, logged, at, ahead, slew: Slew::default() }
+    }
+
+    fn time(&self, now: Instant) -> Millis {
+        self.slew.advance(self.logged, now.saturating_duration_since(self.at).as_millis() as Millis)
     }
 }
 

@@ -276,6 +276,7 @@ impl Machine {
                         | SystemCommand::SetIdBase { .. }
                         | SystemCommand::Init { .. }
                         | SystemCommand::Finalize(_)
+                        | SystemCommand::Slew(_)
                 );
                 let at = system::At { revision: self.revision, time: self.time(), hash: rows.hash() };
                 let result =
@@ -374,7 +375,8 @@ impl Machine {
     pub(super) fn moment(&self, service_version: u32, principal: Option<u64>) -> Moment {
         let Self { revision, clocks: Clocks { time, uptime }, id_base, .. } = *self;
         let cluster_version = self.versions.cluster;
-        Moment { revision, time, uptime, id_base, cluster_version, service_version, principal }
+        let lead = self.slew.lead(time);
+        Moment { revision, time, lead, uptime, id_base, cluster_version, service_version, principal }
     }
 
     /// The version as which a service has to behave; `None` if it must not run yet.

@@ -52,6 +52,7 @@ pub mod secrets;
 mod session_row;
 mod sessions;
 mod settings;
+mod slew;
 pub mod sometimes;
 pub mod span;
 mod state_size;
@@ -81,6 +82,7 @@ pub use self::sessions::{
     DEFAULT_TTL, MAX_SESSIONS, RESERVED_SESSIONS, SessionCommand, SessionInfo, SessionReply, TTL_BOUNDS,
 };
 pub use self::settings::{BACKUP_CONTINUOUS, BACKUP_SCHEDULE, Settings, Share};
+pub use self::slew::Slew;
 pub use self::succession::{GAP, Succession};
 pub use self::system::{FIRST_NODE_ID, Predecessor, SystemCommand, SystemReply, id_base};
 use self::uptime::Clocks;
@@ -124,6 +126,8 @@ pub struct Machine {
     registry: Registry,
     revision: u64,
     clocks: Clocks,
+    /// A copy of its row.
+    slew: Slew,
     /// The ids of sessions, members, jobs and fencing tokens are above this number. A copy of its
     /// row.
     id_base: u64,
@@ -173,6 +177,7 @@ impl Machine {
             registry,
             revision,
             clocks,
+            slew: Slew::default(),
             id_base: 0,
             extra_ids: 0,
             versions: Versions::default(),
@@ -203,6 +208,7 @@ impl Machine {
         reader::view(rows, &self.scratch, system::NAMESPACE, |view| {
             (self.id_base, self.versions) = (system::read_id_base(view), Versions::read(view));
             self.extra_ids = view.get(&system::EXTRA_IDS, &()).unwrap_or(0);
+            self.slew = view.get(&slew::LAST, &()).unwrap_or_default();
             let settings = Settings::read(view);
             (self.share, self.max_state_size) = (settings.principal_share(), settings.max_state_size());
             self.retention = events::Retention::of(&settings, self.versions.cluster);

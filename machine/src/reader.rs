@@ -13,7 +13,7 @@ use super::session_row::Session;
 use super::versions::Versions;
 use super::{
     ApplyError, Checkpoint, Compacted, ErasedService, EventFilter, Machine, Predecessor, SessionInfo,
-    Settings, absences, archive, backups, checkpoints, detectors, events, sessions, settings, system,
+    Settings, Slew, absences, archive, backups, checkpoints, detectors, events, sessions, settings, system,
 };
 
 /// A view of one replica's state at one revision.
@@ -35,6 +35,16 @@ impl<'a> Reader<'a> {
     /// The logged time.
     pub fn time(&self) -> Millis {
         self.machine.time()
+    }
+
+    /// The last span in which the logged time was ahead of the wall clocks.
+    pub fn slew(&self) -> Slew {
+        self.machine.slew
+    }
+
+    /// The logged time without its lead over the wall clocks.
+    pub fn wall_time(&self) -> Millis {
+        self.time().saturating_sub(self.slew().lead(self.time()))
     }
 
     /// The logged uptime.

@@ -8,7 +8,7 @@ use quorate_service::{Millis, Refusal};
 use serde::{Deserialize, Serialize};
 
 use super::versions::Versions;
-use super::{absences, archive, backups, checkpoints, detectors, settings};
+use super::{absences, archive, backups, checkpoints, detectors, settings, slew};
 
 /// The namespace of the system's tables.
 pub(super) const NAMESPACE: &str = crate::delta::SYSTEM_SERVICE;
@@ -68,6 +68,8 @@ pub enum SystemCommand {
     },
     /// Records how far the archive reaches. Needs cluster version 4.
     Archive(archive::Advance),
+    /// Records that the logged time is ahead of the wall clocks. Needs cluster version 5.
+    Slew(slew::Slew),
 }
 
 /// The reply to a [`SystemCommand`].
@@ -177,6 +179,10 @@ pub(super) fn apply(tables: &mut Tables<'_>, command: SystemCommand, at: At) -> 
         SystemCommand::SetDetectors(update) => detectors::update(tables, &update).map(|()| SystemReply::Done),
         SystemCommand::SetAbsence { name, absence } => {
             absences::set(tables, name, absence);
+            Ok(SystemReply::Done)
+        }
+        SystemCommand::Slew(span) => {
+            tables.put(&slew::LAST, &(), &span);
             Ok(SystemReply::Done)
         }
         SystemCommand::Checkpoint => {

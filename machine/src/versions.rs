@@ -7,6 +7,7 @@
 //! | 2 | 0.2.0 | Versions, refusals without texts in the state, records of backups, and repeated joins. |
 //! | 3 | 0.3.0 | Limits on the state and on each principal, the revocation of join tokens and sessions, the addresses of detectors, waits for copies, the progress of jobs across attempts, takeovers in the chat, the uptime, fences, packed events, and the services for locks, keys, limits and the keyspace of Redis. |
 //! | 4 | 0.4.0 | The settings `remove-after`, `event-retention` and `max-events-size`, the archive, atomic batches, lists of fences, one sequence of fencing tokens, unique jobs, pauses of queues, keyed jobs in order, room for locks, sessions and TTLs in a full state, and turns among leases that have ended. |
+//! | 5 | none yet | The record of a logged time that is ahead. |
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -20,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use crate::delta::{BATCH_SERVICE, Command, RESERVED_PREFIX};
 
 /// The highest cluster version that this build supports.
-pub const CLUSTER_VERSION: u32 = VERSION_4;
+pub const CLUSTER_VERSION: u32 = VERSION_5;
 /// The cluster version of the first release. Lower ones keep the texts of refusals in the state, and
 /// their servers stop at commands that they do not know.
 pub const FIRST_RELEASE: u32 = 2;
@@ -30,6 +31,9 @@ pub const VERSION_3: u32 = 3;
 /// The cluster version of release 0.4.0. Until it is finalized, servers of 0.2.0 and 0.3.0 may be
 /// members, or may return.
 pub const VERSION_4: u32 = 4;
+/// The cluster version after release 0.4.0. Until it is finalized, servers of all releases may be
+/// members, or may return.
+pub const VERSION_5: u32 = 5;
 
 const FINALIZED: Table<(), Versions> = Table::new("versions");
 

@@ -10,7 +10,7 @@ readonly RELEASES=(
 )
 # The newest release with a lower cluster version than this tree, so that an upgrade has one to finalize.
 # shellcheck disable=SC2034 # for the scripts that source this file
-readonly UPGRADE_FROM=bee31b4b729c1040cc0c534d611e7a5b724be4a9
+readonly UPGRADE_FROM=2589312ebd4ef25a426c63d7d79b5153ee4c31bc
 
 # release_program COMMIT: prints the path of its program, which it builds once, without optimisation.
 release_program() (

@@ -22,6 +22,8 @@ pub const POSTPONED: &str = "quorate_postponed";
 pub struct Moment {
     pub revision: u64,
     pub time: Millis,
+    /// How far `time` is ahead of the wall clocks.
+    pub lead: Millis,
     pub uptime: Millis,
     /// All ids of this cluster are above this number.
     pub id_base: u64,
@@ -80,6 +82,12 @@ impl<'a> Context<'a> {
     /// The logged time, in milliseconds since the Unix epoch. It never goes backwards.
     pub fn time(&self) -> Millis {
         self.at.time
+    }
+
+    /// The time to compare with a Unix time from a client. It is [`Self::time`], unless a wrong clock has
+    /// moved that ahead. It is equal on all replicas, but it can go back.
+    pub fn wall_time(&self) -> Millis {
+        self.at.time.saturating_sub(self.at.lead)
     }
 
     /// The logged uptime, in milliseconds: a clock that stops while the cluster cannot commit. It

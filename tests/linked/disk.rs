@@ -315,6 +315,12 @@ fn the_bytes_of_the_end_of_an_archive_never_change() {
     check("archive", &applied_and_restored(commands));
 }
 
+#[test]
+fn the_bytes_of_a_slew_never_change() {
+    let slew = SystemCommand::Slew(quorate_machine::Slew { since: 1, until: 2 });
+    check("slew", &applied_and_restored(vec![finalize(5, &[(SYSTEM_SERVICE, 13)]), system(slew)]));
+}
+
 /// Events only get stamps while there are many.
 #[test]
 fn the_bytes_of_stamps_never_change() {

@@ -481,6 +481,12 @@ impl Node {
         self.parts.clock.wall()
     }
 
+    /// On the primary: how far the logged time is ahead of a majority's wall clocks, if it is.
+    pub fn logged_time_lead(&self) -> Option<Millis> {
+        let (logged, slew) = self.parts.clock.logged.current(self.leading_term()?)?;
+        Some(slew.lead(logged)).filter(|lead| *lead > 0)
+    }
+
     /// Returns the wall clock itself, for code that must not keep the node alive.
     pub fn clock(&self) -> Arc<dyn Clock> {
         Arc::clone(&self.parts.clock.clock)

@@ -31,6 +31,7 @@ use super::maintenance::checkpoints::{self, Checkpoints};
 use super::maintenance::log_limit::LogLimit;
 use super::maintenance::periodic::{self, Periodic};
 use super::maintenance::ticks::Ticker;
+use super::maintenance::wall_clocks::WallClocks;
 use super::maintenance::{refusal_texts, snapshot_files};
 use super::membership::absences::Absences;
 use super::membership::announce::Announcer;
@@ -45,7 +46,7 @@ use super::reports::log_view::LogView;
 use super::requests::admission::{self, Admission};
 use super::requests::copies::{self, Copies};
 use super::requests::disk_space::DiskSpace;
-use super::requests::leader_clock::{self, LeaderClock};
+use super::requests::leader_clock::LeaderClock;
 use super::requests::mode::{self, Mode};
 use super::requests::proposer::{self, Proposer};
 use super::requests::reader::{self, Reader};
@@ -129,7 +130,7 @@ impl Node {
         if let Some(predecessor) = predecessor {
             lifecycle.run("stopping the old cluster", predecessor.stop_servers(core.clone(), cluster));
         }
-        let clock = Arc::new(LeaderClock::new(core.clone(), lanes.clone(), options.clock));
+        let clock = Arc::new(LeaderClock::new(core.timing, options.clock));
         let space = DiskSpace::new(core.info.name.clone(), state.clone(), options.disk_reserve);
         let admission = Arc::new(Admission::new(core.clone(), lifecycle.clone(), state.clone(), space));
         let (proposer, commands) = Proposer::new(
@@ -268,8 +269,13 @@ impl Node {
             admission.clone(),
             proposer.clone(),
         ));
-        let announcer =
-            Announcer::new(core.clone(), lifecycle.clone(), lanes.clone(), search.clone(), joins.clone());
+        let announcer = Announcer::new(
+            core.clone(),
+            lifecycle.clone(),
+            lanes.clone(),
+            search.clone(),
+            joins.clone(),
+        );
         let local = Local { cluster: lanes.cluster(), node: core.id };
         let handler = Arc::new(PeerHandler::new(self.clone()));
         let distrusted = parts.ca_rotation.distrusted();
@@ -289,18 +295,7 @@ impl Node {
         lifecycle.run("watching the log", file_watch::watch_log(file_watch.clone()));
         lifecycle.run("flushing", periodic::flush(periodic.clone()));
         lifecycle.run("logging checkpoints", periodic::checkpoint(periodic));
-        let ticker = Ticker {
-            core: core.clone(),
-            lifecycle: lifecycle.clone(),
-            state: state.clone(),
-            clock: clock.clone(),
-            admission: admission.clone(),
-            mode: mode.clone(),
-            proposer: proposer.clone(),
-        };
-        lifecycle.run("counting uptime", ticker.clone().count_uptime());
-        lifecycle.run("ticking", ticker.log_ticks());
-        lifecycle.run("comparing wall clocks", leader_clock::watch(clock.clone()));
+        self.keep_time();
         let hung_disk = HungDisk {
             core: core.clone(),
             state: state.clone(),
@@ -337,6 +332,30 @@ impl Node {
             let renewing = keys::watch(keyring.clone(), core.clone(), state.blocking());
             lifecycle.run("renewing the certificate", renewing);
         }
+    }
+
+    /// Starts the tasks that advance and correct the logged clocks.
+    fn keep_time(&self) {
+        let Parts { core, lanes, lifecycle, state, clock, admission, mode, proposer, .. } = &*self.parts;
+        let ticker = Ticker {
+            core: core.clone(),
+            lifecycle: lifecycle.clone(),
+            state: state.clone(),
+            clock: clock.clone(),
+            admission: admission.clone(),
+            mode: mode.clone(),
+            proposer: proposer.clone(),
+        };
+        lifecycle.run("counting uptime", ticker.clone().count_uptime());
+        lifecycle.run("ticking", ticker.log_ticks());
+        let wall_clocks = WallClocks {
+            core: core.clone(),
+            lanes: lanes.clone(),
+            state: state.clone(),
+            clock: clock.clone(),
+            proposer: proposer.clone(),
+        };
+        lifecycle.run("comparing wall clocks", wall_clocks.watch());
     }
 
     /// Starts the tasks that watch the disk space, and give it back.

@@ -111,3 +111,44 @@ async fn clocks_that_are_ahead_are_used_if_a_majority_agrees() {
         cluster.finish().await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_clocks_catch_up_with_a_logged_time_that_one_primary_has_moved_ahead() {
+    for (offset_afterwards, next_primary) in [(0, "S2"), (0, "S3"), (20_000, "S2")] {
+        let cluster = Cluster::start_three().await;
+        cluster.finalize().await;
+        cluster.change(MemberOp::Transfer, "S1").await;
+        cluster.clock("S2").set_offset(20_000);
+        cluster.change(MemberOp::Transfer, "S2").await;
+        let wall = || cluster.node("S1").wall();
+        assert!(logged(&cluster.node("S2")).await > wall() + 19_000);
+        cluster.clock("S2").set_offset(offset_afterwards);
+        cluster.change(MemberOp::Transfer, next_primary).await;
+        let primary = cluster.node(next_primary);
+        logged(&primary).await;
+
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        logged(&primary).await;
+        assert!(primary.logged_time_lead().is_some_and(|lead| (14_000..17_000).contains(&lead)));
+        assert!(primary.state().read(|reader| reader.wall_time()).unwrap().abs_diff(wall()) < 1_000);
+
+        tokio::time::sleep(Duration::from_secs(40)).await;
+        assert!(logged(&primary).await.abs_diff(wall()) < 1_000);
+        assert_eq!(primary.logged_time_lead(), None);
+        check_log(&primary).await;
+        cluster.finish().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn clocks_that_were_behind_for_a_while_leave_no_lag() {
+    let cluster = Cluster::single(Options::plain()).await;
+    let node = cluster.node("S1");
+    logged(&node).await;
+    for offset in [-HOUR, 0] {
+        cluster.clock("S1").set_offset(offset);
+        tokio::time::sleep(Duration::from_secs(20)).await;
+    }
+    assert!(logged(&node).await.abs_diff(node.wall()) < 1_000);
+    cluster.finish().await;
+}

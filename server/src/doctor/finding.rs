@@ -150,6 +150,15 @@ pub(super) const CLOCK_OFFSET: Kind = Kind {
     fix: "On {names}: `timedatectl set-ntp true`",
 };
 
+pub(super) const LOGGED_TIME_AHEAD: Kind = Kind {
+    code: "logged_time_ahead",
+    severity: Severity::Warning,
+    title: "the logged time is ahead of the clocks",
+    cause: "The clock of a primary was ahead. The logged time never goes back, so it runs at half speed until \
+            the clocks have caught up. Meanwhile, delayed jobs wait longer, and tokens expire later.",
+    fix: "Check the clocks with `timedatectl`, and wait. To restore a moment of this span, give --at a revision.",
+};
+
 pub(super) const SLOW_DISK: Kind = Kind {
     code: "slow_disk",
     severity: Severity::Warning,

@@ -92,6 +92,7 @@ impl Facts {
             finding::WRONG_SECRET.on(&self.each_report(|report| report.secret_error.clone())),
             finding::NO_RESTORE.on(&self.each_report(|report| report.restore_error.clone())),
             self.clock_offsets(),
+            finding::LOGGED_TIME_AHEAD.given(self.reports.iter().find_map(logged_time_ahead)),
             self.either(finding::TIMEOUTS, finding::TIMEOUTS_OF_NODES).given(self.timeouts()),
         ];
         findings.extend(risks.into_iter().flatten());
@@ -365,6 +366,11 @@ impl Facts {
 fn certificate(server: &Checkup) -> Option<String> {
     let left = server.certificate_secs.filter(|left| *left < MIN_CERTIFICATE_SECS)?;
     Some(format!("{} hours are left", left / 3_600))
+}
+
+fn logged_time_ahead(report: &Report) -> Option<String> {
+    let secs = report.logged_time_ahead_ms?.div_ceil(1_000);
+    Some(format!("it is {secs} s ahead, and will be right in {} s", 2 * secs))
 }
 
 fn unlisted_members(report: &Report) -> Option<String> {

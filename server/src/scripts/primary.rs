@@ -147,7 +147,7 @@ impl Primary {
         let point = node.read_point(ReadLevel::Linearizable, deadline).await?;
         loop {
             let looked = self.pipeline.look(|reader| {
-                let check = |view: &View<'_>| keyspace::read_all(view, reader.time(), conditions, &[]);
+                let check = |view: &View<'_>| keyspace::read_all(view, reader.wall_time(), conditions, &[]);
                 let checked = reader.view_at(Store::NAME, point.uptime, check)?;
                 Ok((reader.revision(), reader.permissions(), checked))
             });

@@ -20,7 +20,7 @@ pub(super) struct Replica {
 impl Replica {
     /// Reads the primary's clocks, which may be ahead of the logged ones.
     pub(super) fn now(pipeline: &Pipeline) -> Result<Self, NodeError> {
-        let logged = pipeline.look(|reader| Ok((reader.uptime(), reader.time())));
+        let logged = pipeline.look(|reader| Ok((reader.uptime(), reader.wall_time())));
         let (uptime, time) = logged.map_err(|error| NodeError::not_applied(Code::Failed, error.detail()))?;
         let node = pipeline.node();
         let now = Now { uptime: node.uptime().unwrap_or(0).max(uptime), unix: node.wall().max(time) };

@@ -30,7 +30,7 @@ impl Lookup for Writing<'_, '_, '_> {
     type Error = Refusal;
 
     fn now(&self) -> Now {
-        Now { uptime: self.context.uptime(), unix: self.context.time() }
+        Now { uptime: self.context.uptime(), unix: self.context.wall_time() }
     }
 
     fn get(&mut self, key: Key<'_>) -> Result<Option<Entry>, Refusal> {

@@ -6,6 +6,7 @@
 //! | `log_limit` | purges the log by its size, also if a follower lags | – |
 //! | `snapshot_files` | deletes unused snapshot files while the disk is low | – |
 //! | `ticks` | keeps the uptime running, and logs ticks | – |
+//! | `wall_clocks` | corrects the logged time by the voters' wall clocks | – |
 //! | `checkpoints` | compares the state with the other servers, and repairs it | the state that the primary sent |
 //! | `refusal_texts` | reconciles states of cluster version 1 that differ only in wording | – |
 
@@ -15,3 +16,4 @@ pub(super) mod periodic;
 pub(super) mod refusal_texts;
 pub(super) mod snapshot_files;
 pub(super) mod ticks;
+pub(super) mod wall_clocks;

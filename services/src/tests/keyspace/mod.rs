@@ -6,8 +6,8 @@ mod pipelines;
 mod rows;
 mod transactions;
 
-use quorate_machine::SystemCommand;
 use quorate_machine::delta::{Command as Delta, DeltaResult, SYSTEM_SERVICE};
+use quorate_machine::{Slew, SystemCommand};
 use quorate_redis::{Call, Database, Key, Parsed, Reply};
 use quorate_service::{Millis, Service as _, View, codec};
 use quorate_testing::Replicas;
@@ -124,4 +124,16 @@ impl Cluster {
             .filter(|(row, _)| tables.iter().any(|table| row.starts_with(table)))
             .count()
     }
+}
+
+#[test]
+fn an_absolute_expiry_goes_by_the_wall_clock_while_the_logged_time_is_ahead() {
+    let mut cluster = Cluster::new();
+    let wall = START - 60_000;
+    let slew =
+        Delta::sessionless(SYSTEM_SERVICE, codec::encode(&SystemCommand::Slew(Slew::new(START, wall))));
+    let set = format!("SET key value PXAT {}", wall + 5_000);
+    let results = cluster.entry(&[slew, delta(&multi(&[], &[&set, "PTTL key"]))]);
+    let Ok(Reply::Array(replies)) = reply(results[1].clone()) else { panic!("{results:?}") };
+    assert_eq!(replies[1], Reply::Integer(5_000));
 }
