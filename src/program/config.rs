@@ -40,6 +40,7 @@ const KEYS: &[&str] = &[
     "allow-host",
     "allow-origin",
     "ca",
+    "confirm-move",
     "copies",
     "counter",
     "data",
@@ -95,6 +96,7 @@ const OF_SECTION: &[(&str, &[&str])] = &[
         "server",
         &[
             "advertise",
+            "confirm-move",
             "data",
             "disk-reserve",
             "election-timeout",

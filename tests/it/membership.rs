@@ -367,7 +367,11 @@ async fn a_copy_of_a_data_directory_is_rejected() {
     assert_eq!(cluster.ended("copy").await.code(), Some(1));
     let (log, peer) = (cluster.server("copy").log(), cluster.server(&original).peer.address());
     assert!(log.contains("has a copy of its data directory") && log.contains(&peer), "{log}");
-    cluster.until_logged(&primary, "refused a second server with the same name or address").await;
+    // A supervisor restarts the copy, at some point while the original is down.
+    cluster.kill9(&original);
+    cluster.server("copy").serve(&cluster.server(&primary).peer.address(), &[]);
+    assert_eq!(cluster.ended("copy").await.code(), Some(1));
+    cluster.restart(&original).await;
     cluster.until_writable(&original).await;
     let shown = overview(&cluster, &primary).await.expect("the cluster");
     assert_eq!(server(&shown, &original).expect("the original")["peer"], *peer);

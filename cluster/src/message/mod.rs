@@ -2,6 +2,7 @@
 //! position.
 
 pub mod events;
+mod extensions;
 pub mod founding;
 pub mod raft;
 
@@ -13,15 +14,14 @@ use quorate_machine::Checkpoint;
 use quorate_machine::delta::{Author, Command, Outcome};
 use quorate_machine::versions::Versions;
 use quorate_service::Millis;
-use quorate_service::codec::{self, CodecError};
 use quorate_storage::raft_types::{LogId, NodeId, NodeInfo, Vote};
 use quorate_tls::{ClusterKeys, Issued, Secret};
 use serde::{Deserialize, Serialize};
 
 use self::events::{Cursor, EventPage};
+pub(crate) use self::extensions::{decode_answer, decode_request, encode_answer, encode_request};
 use self::founding::{Standing, Ticket};
 use self::raft::{Append, AppendReply, HeartbeatReply, Transfer, TransferReply, VoteReply, VoteRequest};
-use crate::error::NodeError;
 use crate::{OLDEST_PROTOCOL_VERSION, PROTOCOL_VERSION};
 
 /// The place of a request in a session. The default stands for a request without a session.
@@ -81,6 +81,9 @@ pub enum Request {
         info: NodeInfo,
         /// The log id of the latest membership that it has.
         membership: Option<LogId>,
+        /// An extension, as [`Found::listed_in`].
+        #[serde(skip)]
+        listed_in: Option<LogId>,
     },
     /// Asks for the receiver's wall clock.
     Clock,
@@ -411,6 +414,10 @@ pub struct Found {
     pub node_id: NodeId,
     /// Its name and addresses.
     pub info: NodeInfo,
+    /// The committed membership that lists these addresses, if the server knows of no move since. An
+    /// extension: release 0.4.0 does not send it.
+    #[serde(skip)]
+    pub listed_in: Option<LogId>,
 }
 
 /// An operation on the membership.
@@ -536,30 +543,6 @@ pub struct OptionalPorts {
     pub redis: Option<SocketAddr>,
     /// From `--sentinel-listen`.
     pub sentinel: Option<SocketAddr>,
-}
-
-type Answer = Result<Reply, NodeError>;
-
-/// The tag of the extension of a reply that contains [`NodeStatus::ports`].
-const PORTS: u32 = 1;
-
-/// Encodes the answer to a request, with its extensions.
-pub(crate) fn encode_answer(answer: &Answer) -> Vec<u8> {
-    let mut record = codec::encode(answer);
-    if let Ok(Reply::Status(status)) = answer
-        && status.ports != OptionalPorts::default()
-    {
-        codec::extend(&mut record, PORTS, &status.ports);
-    }
-    record
-}
-
-pub(crate) fn decode_answer(record: &[u8]) -> Result<Answer, CodecError> {
-    let (mut answer, ports): (Answer, Option<OptionalPorts>) = codec::decode_extended(record, PORTS)?;
-    if let Ok(Reply::Status(status)) = &mut answer {
-        status.ports = ports.unwrap_or_default();
-    }
-    Ok(answer)
 }
 
 #[cfg(test)]

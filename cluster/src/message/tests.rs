@@ -31,7 +31,7 @@ fn info() -> NodeInfo {
 }
 
 fn found() -> Found {
-    Found { node_id: 2, info: info() }
+    Found { node_id: 2, info: info(), listed_in: None }
 }
 
 fn hello() -> Hello {
@@ -93,7 +93,7 @@ fn requests() -> Vec<Request> {
         Request::Members(members),
         Request::Join(JoinRequest { info: info(), services: vec!["counter".to_owned()] }),
         Request::Announce { node_id: 2, info: info() },
-        Request::StillMember { node_id: 2, info: info(), membership: Some(log_id(1, 2)) },
+        Request::StillMember { node_id: 2, info: info(), membership: Some(log_id(1, 2)), listed_in: None },
         Request::Clock,
         Request::Removed,
         Request::Offer(5),

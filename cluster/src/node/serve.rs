@@ -15,7 +15,7 @@ use super::events::primary::Handover;
 use crate::error::{Code, NodeError};
 use crate::message::founding::Standing;
 use crate::message::raft::{Append, AppendReply};
-use crate::message::{Hello, Reply, Request};
+use crate::message::{Found, Hello, Reply, Request};
 use crate::transport::lane::CallError;
 use crate::transport::server::Handler;
 
@@ -128,9 +128,13 @@ impl PeerHandler {
                 true => parts.joins.announced(node_id, info).await.map(|()| Reply::Announced),
                 false => self.pass_on(Request::Announce { node_id, info }).await,
             },
-            Request::StillMember { node_id, info, membership } => match parts.core.is_leader() {
-                true => parts.joins.still_member(node_id, info, membership).await.map(Reply::StillMember),
-                false => self.pass_on(Request::StillMember { node_id, info, membership }).await,
+            Request::StillMember { node_id, info, membership, listed_in } => match parts.core.is_leader() {
+                true => parts
+                    .joins
+                    .still_member(Found { node_id, info, listed_in }, membership)
+                    .await
+                    .map(Reply::StillMember),
+                false => self.pass_on(Request::StillMember { node_id, info, membership, listed_in }).await,
             },
             Request::Removed => {
                 // This message proves nothing. It only makes this server ask whether it is still a

@@ -275,6 +275,7 @@ impl Node {
             lanes.clone(),
             search.clone(),
             joins.clone(),
+            state.clone(),
         );
         let local = Local { cluster: lanes.cluster(), node: core.id };
         let handler = Arc::new(PeerHandler::new(self.clone()));

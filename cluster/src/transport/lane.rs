@@ -10,7 +10,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use quorate_service::codec;
 use quorate_storage::standby;
 use quorate_storage::task::panic_text;
 use tokio::sync::{Notify, mpsc, oneshot};
@@ -21,7 +20,7 @@ pub use super::connection::CallError;
 use super::connection::{Connection, Endpoint};
 use super::frame::{Frame, Kind, Route};
 use crate::error::Code;
-use crate::message::{Hello, Reply, Request};
+use crate::message::{Hello, Reply, Request, encode_request};
 
 /// Maximum number of requests that wait to be written or for their reply. More requests fail.
 const MAX_WAITING: usize = 4096;
@@ -132,7 +131,7 @@ impl Lane {
     /// [`CallError::Unreachable`] when too many requests are waiting.
     pub fn send(&self, kind: Kind, request: &Request) -> Result<PendingReply, CallError> {
         let (id, endpoint) = (self.next_id.fetch_add(1, Ordering::Relaxed), &self.shared.endpoint);
-        let frame = Frame { kind, id, route: endpoint.route, content: codec::encode(request).into() };
+        let frame = Frame { kind, id, route: endpoint.route, content: encode_request(request).into() };
         let (reply, receiver) = oneshot::channel();
         let sent = self.outbox.try_send(Outgoing { frame, reply });
         sent.map_err(|_| endpoint.unreachable(format!("{MAX_WAITING} requests are waiting already")))?;

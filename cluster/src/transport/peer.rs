@@ -115,7 +115,7 @@ mod tests {
         let second = server(2, "S2");
         second.check(2, true, &Request::Clock).unwrap();
         refused(second.check(3, true, &Request::Clock), "belongs to node 2");
-        let meet = |node_id, name| Request::Meet(Found { node_id, info: info(name) });
+        let meet = |node_id, name| Request::Meet(Found { node_id, info: info(name), listed_in: None });
         second.check(2, false, &meet(2, "S2")).unwrap();
         refused(second.check(2, true, &meet(2, "S1")), "belongs to S2");
         refused(second.check(2, false, &meet(1, "S2")), "is for node 1");

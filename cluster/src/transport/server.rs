@@ -29,7 +29,7 @@ use super::tls::PeerAcceptor;
 use super::{Listen, Stream};
 use crate::error::{Code, NodeError};
 use crate::message::raft::{Append, AppendReply};
-use crate::message::{Reply, Request, encode_answer};
+use crate::message::{Reply, Request, decode_request, encode_answer};
 use crate::open_files::Budget;
 use crate::repeated::Repeated;
 
@@ -311,7 +311,7 @@ pub(crate) fn note_refused(refusal: &NodeError) {
 /// neither and sends zeros.
 fn check(route: Route, local: Local, content: &Bytes) -> Result<Request, NodeError> {
     let misdirected = |detail: String| Err(NodeError::not_applied(Code::Misdirected, detail));
-    let request: Request = match codec::decode(content) {
+    let request = match decode_request(content) {
         Ok(request) => request,
         Err(e) => {
             return Err(NodeError::not_applied(Code::BadRequest, format!("malformed request: {e}")));

@@ -24,6 +24,7 @@ mod late_replies;
 mod log;
 mod losses;
 mod members;
+mod moves;
 mod overload;
 mod panics;
 mod partitions;

@@ -213,9 +213,12 @@ async fn a_removed_server_may_only_ask_whether_it_is_a_member_and_needs_a_token_
             cluster.address("S1"),
             Route { cluster: id, from, to: 1 },
         );
-        lane.call(&Request::StillMember { node_id, info: info.clone(), membership: None }, PATIENCE)
-            .await
-            .unwrap();
+        lane.call(
+            &Request::StillMember { node_id, info: info.clone(), membership: None, listed_in: None },
+            PATIENCE,
+        )
+        .await
+        .unwrap();
         let join = Request::Join(JoinRequest { info: info.clone(), services: vec!["tally".to_owned()] });
         for request in [
             Request::Announce { node_id, info: info.clone() },

@@ -1,6 +1,7 @@
 //! `quorate node`: one process for each machine. It joins the cluster if it must, and then runs the
 //! detectors and the manager, with the server as their child.
 
+mod copies;
 mod flags;
 mod init;
 mod join;
@@ -50,7 +51,8 @@ flags in DIR, so later starts need only --data. It creates a cluster only if all
 The settings of `quorate server` in the environment and in the --config file apply to the node's
 server, except the addresses of its HTTP and peer ports.
 
-Exit codes: 0 stopped, 1 failed, 2 wrong flags or no node in DIR, 7 DIR was deleted or unmounted.";
+Exit codes: 0 stopped, 1 failed, 2 wrong flags, no node in DIR or a copy of one, 7 DIR was deleted
+or unmounted.";
 
 /// The arguments of `quorate node`.
 #[derive(Debug, Args)]
@@ -116,6 +118,10 @@ fn start(flags: RunFlags, file: Option<&Path>, registry: &Registry) -> Result<()
     let parts = |settings: &Settings| Parts::new(settings, &data, is_secured, &flags.log, file);
     super::role_log(&parts(&settings)?.server.log_level)?;
 
+    let confirmed = flags.peers.confirmed_move(&config, settings.addresses.ports.peers)?;
+    if has_joined {
+        copies::check(&settings, &data, secret.as_ref().and_then(|read| read.as_ref().ok()), &confirmed)?;
+    }
     let secret = match secret {
         Some(secret) if has_joined => {
             peers::check_secret(secret, &data);

@@ -31,6 +31,9 @@ const SYSTEM_DATA: &str = "/var/lib/quorate";
 pub(crate) struct Settings {
     pub(crate) name: String,
     pub(crate) addresses: Addresses,
+    /// The path of the data directory at the last start. Release 0.4.0 does not store it.
+    #[serde(default)]
+    pub(crate) dir: Option<String>,
     /// Peer addresses of other members, as `HOST:PORT`.
     pub(crate) join: Vec<String>,
     pub(crate) witness: bool,

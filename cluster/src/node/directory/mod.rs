@@ -4,9 +4,11 @@
 //! |---|---|
 //! | `open` | opens the directory, or sets a fenced replica aside |
 //! | `join` | asks a cluster for a node id, and creates the directory |
+//! | `copy_mark` | keeps a directory from starting once it is known to be a copy |
 //! | `predecessor` | after a recovery, stops the old cluster's servers that the directory lists |
 //! | `file_watch` | checks that the files exist and that the log is writable |
 
+pub(super) mod copy_mark;
 pub(super) mod file_watch;
 pub(super) mod join;
 pub(super) mod open;

@@ -9,6 +9,7 @@ use quorate_storage::node_disk::{self, DiskError, NodeDisk};
 use quorate_text::shell;
 use quorate_tls::KeyError;
 
+use super::copy_mark::CopyMark;
 use super::join::{self, JoinError};
 use crate::error::NodeError;
 use crate::node::directory::papers::Papers;
@@ -64,6 +65,7 @@ pub enum StartError {
 /// `rejoin`, a replica that lost acknowledged entries also joins again, as a new one.
 pub(crate) async fn open(options: &mut NodeOptions) -> Result<NodeDisk, StartError> {
     let disk = open_or_join(options).await?;
+    CopyMark::of(options.medium.fs.clone(), &options.dir, disk.identity.node_id).check_absent()?;
     let ended = Papers::of(&*options.medium.fs, &options.dir).end_ticket();
     ended.map_err(|error| DiskError::Io { path: options.dir.join(fence::NODE), error })?;
     Ok(disk)

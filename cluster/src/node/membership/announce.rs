@@ -1,18 +1,21 @@
 //! Keeps this server's addresses in the membership up to date. While this server hears no primary,
-//! it also asks whether it is still a member.
+//! it also asks whether it is still a member, and whether another process is that member.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
+use quorate_storage::state_machine::State;
 
 use super::joins::Joins;
 use crate::error::{Code, NodeError};
-use crate::message::{Reply, Request};
+use crate::message::{Found, Reply, Request};
+use crate::node::directory::copy_mark::CopyMark;
 use crate::node::peers::member_search::MemberSearch;
+use crate::node::peers::moves;
 use crate::node::shared::core::Core;
-use crate::node::shared::lanes::Lanes;
+use crate::node::shared::lanes::{ASK, Lanes};
 use crate::node::shared::lifecycle::Lifecycle;
 use crate::transport::lane::CallError;
 
@@ -40,6 +43,7 @@ pub(crate) struct Announcer {
     search: Arc<MemberSearch>,
     /// Handles the report if this server itself is the primary.
     joins: Arc<Joins>,
+    state: State,
     /// The last error that was logged for each address.
     logged: BTreeMap<String, String>,
 }
@@ -51,13 +55,20 @@ impl Announcer {
         lanes: Arc<Lanes>,
         search: Arc<MemberSearch>,
         joins: Arc<Joins>,
+        state: State,
     ) -> Self {
-        Self { core, lifecycle, lanes, search, joins, logged: BTreeMap::new() }
+        Self { core, lifecycle, lanes, search, joins, state, logged: BTreeMap::new() }
     }
 
     /// Runs until the node stops or the cluster refuses this server.
     pub(crate) async fn run(mut self) {
+        let mut is_first_round = true;
         loop {
+            // The copy of a single server is its own primary at once.
+            let is_in_doubt = std::mem::take(&mut is_first_round) || self.core.working_leader().is_none();
+            if is_in_doubt && let Some(original) = self.find_original().await {
+                return self.stop_as_copy(original).await;
+            }
             let standing = self.standing();
             let result = match standing {
                 Standing::New => self.announce().await,
@@ -80,6 +91,28 @@ impl Announcer {
             }
             tokio::time::sleep(PAUSE).await;
         }
+    }
+
+    /// Returns this member's address in the membership, if another process answers there as this member.
+    async fn find_original(&self) -> Option<String> {
+        let listed = self.core.member(self.core.id)?.peer;
+        let uptime = || self.core.started.elapsed().as_secs();
+        let before = uptime();
+        let answer = self.lanes.dial_anew(self.core.id, listed.clone()).call(&Request::Status, ASK).await;
+        let Ok(Reply::Status(status)) = answer else { return None };
+        // The clone of a virtual machine may have the host name of the original.
+        let is_own =
+            status.info.peer == self.core.info.peer && (before..=uptime()).contains(&status.uptime_secs);
+        (!is_own).then_some(listed)
+    }
+
+    async fn stop_as_copy(&self, original: String) {
+        let mark = CopyMark::of(Arc::clone(self.state.fs()), self.state.dir(), self.core.id);
+        let cause = mark.explain(&original);
+        if let Err(error) = self.state.blocking().run(move || mark.write(&original)).await.flatten() {
+            tracing::error!(%error, "cannot mark the data directory as a copy, do not start it again");
+        }
+        self.lifecycle.fail(cause);
     }
 
     fn standing(&self) -> Standing {
@@ -109,8 +142,8 @@ impl Announcer {
             return self.joins.announced(self.core.id, self.core.info.clone()).await;
         }
         let membership = *self.core.metrics.borrow_watched().membership_config.log_id();
-        let request =
-            Request::StillMember { node_id: self.core.id, info: self.core.info.clone(), membership };
+        let Found { node_id, info, listed_in } = moves::here(&self.core);
+        let request = Request::StillMember { node_id, info, membership, listed_in };
         match self.ask_anybody(&request).await? {
             Reply::StillMember(removal) => self.core.note_removal(removal),
             _ => return Err(another_question()),

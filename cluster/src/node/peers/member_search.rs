@@ -15,6 +15,7 @@ use futures_util::future::join_all;
 use quorate_storage::raft_types::{NodeId, NodeInfo};
 use tokio::time::Instant;
 
+use super::moves;
 use crate::error::{Code, NodeError};
 use crate::message::{Found, Reply, Request};
 use crate::node::shared::core::Core;
@@ -126,7 +127,7 @@ impl MemberSearch {
     /// Asks the server at an address for its identity and for the addresses of the other members.
     /// The error says why no other member was found there.
     async fn meet(&self, peer: &str) -> Result<(Found, Vec<Found>), String> {
-        let here = Found { node_id: self.core.id, info: self.core.info.clone() };
+        let here = moves::here(&self.core);
         match self.lanes.dial_anew(0, peer.to_owned()).call(&Request::Meet(here), ATTEMPT).await {
             Ok(Reply::Met { here, known }) => Ok((here, known)),
             Ok(_) => Err("it sent a reply of the wrong type".to_owned()),
@@ -141,6 +142,7 @@ impl MemberSearch {
         if from != sender.node_id {
             return Err(NodeError::not_applied(Code::BadRequest, "a server may report only its own address"));
         }
+        moves::check_not_left_behind(&self.core, sender)?;
         // An unknown server may have a newer membership than this one, so it gets an answer as
         // well.
         if let Err(cause) = self.recognize(sender).await {
@@ -151,17 +153,18 @@ impl MemberSearch {
         }
         let known = self.core.members().into_iter().map(|(node_id, mut info)| {
             info.peer = self.lanes.address_of(node_id, &info);
-            Found { node_id, info }
+            Found { node_id, info, listed_in: None }
         });
         let known = known.filter(|found| found.node_id != self.core.id).collect();
-        Ok(Reply::Met { here: Found { node_id: self.core.id, info: self.core.info.clone() }, known })
+        Ok(Reply::Met { here: moves::here(&self.core), known })
     }
 
     /// Records the address of a member. Its node id and name must be those of the membership, and
     /// it must no longer answer at its old address. Otherwise its directory was copied, and the
     /// copy must not get its messages.
     async fn recognize(&self, found: &Found) -> Result<(), String> {
-        let Found { node_id, info: NodeInfo { name, peer, .. } } = found;
+        let Found { node_id, info: NodeInfo { name, peer, .. }, .. } = found;
+        moves::check_not_left_behind(&self.core, found).map_err(|error| error.detail)?;
         if *node_id == self.core.id {
             return Err(match *peer == self.core.info.peer {
                 true => "this server itself answers there".to_owned(),
@@ -181,6 +184,8 @@ impl MemberSearch {
                 "node {node_id} answers there with the name {name}, but the membership lists it as {}",
                 known.name
             )),
+            // The primary commits the move first.
+            Some(_) if self.core.working_leader().is_some() => Ok(()),
             Some(known) => {
                 let before = self.lanes.address_of(*node_id, &known);
                 if before != *peer && self.lanes.answers_at(*node_id, &before).await {

@@ -3,11 +3,13 @@
 //! | module | job | owns |
 //! |---|---|---|
 //! | `member_search` | finds members that have moved, while there is no primary | the addresses of `--join` |
+//! | `moves` | tells a member that has moved from a copy of its directory | – |
 //! | `senders` | decides which Raft requests this server accepts | what peers report about unknown senders |
 //! | `reachability` | logs leader changes and unreachable peers | – |
 //! | `round_trips` | measures the links for votes and heartbeats | – |
 
 pub(super) mod member_search;
+pub(super) mod moves;
 pub(super) mod reachability;
 pub(super) mod round_trips;
 pub(super) mod senders;

@@ -23,8 +23,9 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::member_search::MemberSearch;
+use super::moves;
 use crate::error::{Code, NodeError};
-use crate::message::{Found, Reply, Request};
+use crate::message::{Reply, Request};
 use crate::node::shared::core::Core;
 use crate::node::shared::lanes::{ASK, Lanes};
 use crate::repeated::Repeated;
@@ -139,7 +140,7 @@ impl Senders {
 
     async fn ask_one(&self, peer: String) -> Option<Answer> {
         let lane = self.lanes.dial_anew(0, peer);
-        let here = Found { node_id: self.core.id, info: self.core.info.clone() };
+        let here = moves::here(&self.core);
         let Ok(Reply::Met { here, known }) = lane.call(&Request::Meet(here), ASK).await else { return None };
         let Ok(Reply::Status(status)) = lane.call(&Request::Status, ASK).await else { return None };
         let members = known.iter().chain([&here]).map(|found| found.node_id).collect();

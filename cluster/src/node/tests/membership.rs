@@ -50,7 +50,11 @@ async fn a_removed_server_that_still_runs_can_be_added_again() {
 
     let reply = change(&node, MemberOp::Remove, "S2").await.unwrap();
     assert_eq!(reply.learners, [""; 0]);
-    let removal = joins.still_member(id, second, None).await.unwrap().unwrap();
+    let removal = joins
+        .still_member(crate::message::Found { node_id: id, info: second, listed_in: None }, None)
+        .await
+        .unwrap()
+        .unwrap();
     assert_eq!((removal.membership, removal.urls), (reply.membership, vec!["http://S1".to_owned()]));
     assert_eq!(joins.removed_names(), ["S2"]);
 

@@ -320,7 +320,11 @@ impl Cluster {
 
     /// Gives a stopped server another address.
     pub(crate) fn move_server(&mut self, name: &str) {
-        self.servers.get_mut(name).unwrap().address = self.net.new_address();
+        self.move_to(name, self.net.new_address());
+    }
+
+    pub(crate) fn move_to(&mut self, name: &str, address: String) {
+        self.servers.get_mut(name).unwrap().address = address;
     }
 
     /// Kills a server and deletes its directory.

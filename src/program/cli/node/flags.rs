@@ -212,7 +212,7 @@ impl RunFlags {
         let founds = !peers.is_empty() || !is_listed && stored.as_ref().is_some_and(|stored| stored.founds);
         if !peers.is_empty() {
             let ports = self.machine.ports(stored.as_ref().map(|stored| &stored.addresses))?;
-            join = super::peers::parse(&peers, ports.peers)?;
+            join = super::peers::parse("--peers", &peers, ports.peers)?;
         } else if join.is_empty() {
             join = stored.iter().flat_map(|stored| stored.join.clone()).collect();
         }
@@ -262,6 +262,7 @@ impl RunFlags {
         Ok(Settings {
             name: name.unwrap_or_else(|| if founds { addresses.name_among(&join) } else { machine_name() }),
             addresses,
+            dir: Some(data.to_string_lossy().into_owned()),
             secret_file,
             founds,
             restore_from: self.peers.restore_from(config, founds)?.or_else(|| stored?.restore_from.clone()),

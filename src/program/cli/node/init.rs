@@ -59,6 +59,7 @@ pub(super) fn run(
     let settings = Settings {
         name,
         addresses,
+        dir: Some(data.to_string_lossy().into_owned()),
         join: Vec::new(),
         witness: false,
         insecure: false,

@@ -95,7 +95,8 @@ impl Parts {
 
 /// Returns the server's command line. Its flags override addresses in the environment and in the file.
 fn server_command(settings: &Settings, data: &Path) -> Vec<OsString> {
-    let Settings { name, addresses, join, witness, insecure, secret_file, founds, restore_from } = settings;
+    let Settings { name, addresses, join, witness, insecure, secret_file, founds, restore_from, .. } =
+        settings;
     let ports = addresses.ports;
     let mut flags = vec![
         // A name may begin with a dash.

@@ -40,6 +40,9 @@ pub(super) struct PeerFlags {
     /// If all --peers are empty, they restore the cluster from the backups and the archive here
     #[arg(long, value_name = "DEST")]
     restore_from: Option<String>,
+    /// Repeat --peers here to confirm that the whole cluster has moved there, and that DIR is no copy
+    #[arg(long, value_name = "HOST[:PORT],…", value_delimiter = ',')]
+    confirm_move: Vec<String>,
 }
 
 impl PeerFlags {
@@ -59,6 +62,10 @@ impl PeerFlags {
         Ok(peers)
     }
 
+    pub(super) fn confirmed_move(&self, config: &Config, default_port: u16) -> Result<Vec<String>, CliError> {
+        parse("--confirm-move", &config.pick_list("confirm-move", self.confirm_move.clone())?, default_port)
+    }
+
     pub(super) fn restore_from(&self, config: &Config, has_peers: bool) -> Result<Option<String>, CliError> {
         let Some(text) = config.pick("restore-from", self.restore_from.clone(), config::parsed)? else {
             return Ok(None);
@@ -74,8 +81,8 @@ impl PeerFlags {
 }
 
 /// Returns the `HOST:PORT` of each peer, sorted.
-pub(super) fn parse(peers: &[String], default_port: u16) -> Result<Vec<String>, CliError> {
-    let wrong = |cause: String| CliError::usage(format!("--peers: {cause}"));
+pub(super) fn parse(flag: &str, peers: &[String], default_port: u16) -> Result<Vec<String>, CliError> {
+    let wrong = |cause: String| CliError::usage(format!("{flag}: {cause}"));
     let mut parsed = BTreeSet::new();
     for peer in peers {
         if !parsed.insert(addresses::peer(quorate_text::trim(peer), default_port).map_err(wrong)?) {

@@ -34,8 +34,9 @@ use self::conflicts::Conflicts;
 use self::removed_servers::RemovedServers;
 use super::changes::{CHANGE_TIMEOUT, Change, Changes};
 use crate::error::{Code, NodeError};
-use crate::message::{JoinReply, JoinRequest, JoinWithToken, Removal};
+use crate::message::{Found, JoinReply, JoinRequest, JoinWithToken, Removal};
 use crate::node::directory::join::check_name;
+use crate::node::peers::moves;
 use crate::node::requests::proposer::Proposer;
 use crate::node::security::keys::subject_of;
 use crate::node::shared::core::{Core, RETRY_PAUSE};
@@ -228,20 +229,14 @@ impl Joins {
     /// Adds the server to the membership, or updates its addresses there.
     pub(crate) async fn announced(&self, id: NodeId, info: NodeInfo) -> Result<()> {
         match self.core.member(id) {
-            Some(known) if known == info => Ok(()),
-            Some(known) => {
-                self.check_has_left(id, &known, &info).await?;
-                // Use the new address immediately. Without this server there may be no majority to
-                // change the membership.
-                self.lanes.found(id, &known, &info.peer);
-                let moved = Change::SetNodes(BTreeMap::from([(id, info.clone())]));
-                self.changes.submit(moved, true, None).await?;
-                tracing::info!(
-                    node_id = id, name = %info.name, peer = %info.peer, url = %info.url,
-                    "peer address changed"
-                );
+            Some(known) if known == info => {
+                // The move may have committed after its request had failed.
+                if self.is_membership_committed() {
+                    self.lanes.found(id, &known, &info.peer);
+                }
                 Ok(())
             }
+            Some(known) => self.record_move(id, &known, info).await,
             None => {
                 self.check_not_removed(id)?;
                 self.check_may_enter(&info, id).await?;
@@ -251,6 +246,28 @@ impl Joins {
                 self.record_members().await
             }
         }
+    }
+
+    fn is_membership_committed(&self) -> bool {
+        let metrics = self.core.metrics.borrow_watched();
+        metrics.membership_config.log_id() == metrics.committed_membership_config.log_id()
+    }
+
+    /// Changes the addresses of a member. If the other voters can commit that alone, the new address gets
+    /// entries only afterwards. A replica that was left at the old one can then win no election.
+    async fn record_move(&self, id: NodeId, known: &NodeInfo, info: NodeInfo) -> Result<()> {
+        self.check_has_left(id, known, &info).await?;
+        let is_needed = self.core.voter_sets().iter().any(|voters| {
+            let others = voters.iter().filter(|voter| **voter != id && self.core.alive(**voter));
+            others.count() <= voters.len() / 2
+        });
+        // Recording an unchanged address lets the existing link follow a later one.
+        let meanwhile = if is_needed { info.peer.clone() } else { self.lanes.address_of(id, known) };
+        self.lanes.found(id, known, &meanwhile);
+        self.changes.submit(Change::SetNodes(BTreeMap::from([(id, info.clone())])), true, None).await?;
+        self.lanes.found(id, known, &info.peer);
+        tracing::info!(node_id = id, name = %info.name, peer = %info.peer, url = %info.url, "peer address changed");
+        Ok(())
     }
 
     /// Like [`Self::check_name_free`], for a server that stops at a final refusal. Heartbeats only
@@ -288,7 +305,11 @@ impl Joins {
     /// Checks that a member that reports a new address no longer answers at the old one. Otherwise
     /// its directory was copied, and both copies would vote.
     async fn check_has_left(&self, id: NodeId, known: &NodeInfo, info: &NodeInfo) -> Result<()> {
-        if known.peer == info.peer || id == self.core.id || !self.lanes.answers_at(id, &known.peer).await {
+        let has_left = match id == self.core.id {
+            true => info.peer == self.core.info.peer,
+            false => known.peer == info.peer || !self.lanes.answers_at(id, &known.peer).await,
+        };
+        if has_left {
             return Ok(());
         }
         let text = format!(
@@ -319,12 +340,10 @@ impl Joins {
     /// that the server knows can be committed any more (Ongaro 2014, §3.6.3). The answer does no
     /// harm if this primary has been deposed in the meantime: if the server is added again, it
     /// hears that from the new primary.
-    pub(crate) async fn still_member(
-        &self,
-        id: NodeId,
-        info: NodeInfo,
-        known: Option<LogId>,
-    ) -> Result<Option<Removal>> {
+    pub(crate) async fn still_member(&self, sender: Found, known: Option<LogId>) -> Result<Option<Removal>> {
+        moves::check_not_left_behind(&self.core, &sender)
+            .map_err(|refusal| self.refuse_conflict(&sender.info, refusal.detail, Duration::ZERO))?;
+        let Found { node_id: id, info, .. } = sender;
         if self.core.member(id).is_some() {
             self.announced(id, info).await?;
             return Ok(None);

@@ -1,0 +1,60 @@
+//! Encodes messages with their extensions: the fields that serde skips, and that older builds ignore.
+
+use quorate_service::codec::{self, CodecError};
+use serde::de::DeserializeOwned;
+
+use super::{Found, OptionalPorts, Reply, Request};
+use crate::error::NodeError;
+
+type Answer = Result<Reply, NodeError>;
+
+/// The tag of [`super::NodeStatus::ports`].
+const PORTS: u32 = 1;
+/// The tag of [`Found::listed_in`].
+const LISTED_IN: u32 = 2;
+
+pub(crate) fn encode_request(request: &Request) -> Vec<u8> {
+    let mut record = codec::encode(request);
+    if let Request::Meet(Found { listed_in, .. }) | Request::StillMember { listed_in, .. } = request {
+        codec::extend(&mut record, LISTED_IN, listed_in);
+    }
+    record
+}
+
+pub(crate) fn decode_request(record: &[u8]) -> Result<Request, CodecError> {
+    let mut request = codec::decode(record)?;
+    if let Request::Meet(Found { listed_in, .. }) | Request::StillMember { listed_in, .. } = &mut request {
+        *listed_in = extension::<Request, _>(record, LISTED_IN)?;
+    }
+    Ok(request)
+}
+
+pub(crate) fn encode_answer(answer: &Answer) -> Vec<u8> {
+    let mut record = codec::encode(answer);
+    match answer {
+        Ok(Reply::Status(status)) if status.ports != OptionalPorts::default() => {
+            codec::extend(&mut record, PORTS, &status.ports);
+        }
+        Ok(Reply::Met { here, .. }) => codec::extend(&mut record, LISTED_IN, &here.listed_in),
+        _ => {}
+    }
+    record
+}
+
+pub(crate) fn decode_answer(record: &[u8]) -> Result<Answer, CodecError> {
+    let mut answer = codec::decode(record)?;
+    match &mut answer {
+        Ok(Reply::Status(status)) => status.ports = extension::<Answer, _>(record, PORTS)?,
+        Ok(Reply::Met { here, .. }) => here.listed_in = extension::<Answer, _>(record, LISTED_IN)?,
+        _ => {}
+    }
+    Ok(answer)
+}
+
+/// Reads an extension of a message of the type `M`. Returns the default if the sender has left it out.
+fn extension<M: DeserializeOwned, E: DeserializeOwned + Default>(
+    record: &[u8],
+    tag: u32,
+) -> Result<E, CodecError> {
+    Ok(codec::decode_extended::<M, E>(record, tag)?.1.unwrap_or_default())
+}

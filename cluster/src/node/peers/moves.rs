@@ -1,0 +1,67 @@
+//! Tells a member that has moved from a copy of its data directory (design/identity.md).
+//!
+//! A directory says which member it was, but not that it is the only one. These rules use what else is
+//! known: the list of peers, and the committed membership.
+
+use std::collections::BTreeSet;
+
+use openraft::async_runtime::watch::WatchReceiver as _;
+use quorate_storage::raft_types::{NodeId, StoredMembership};
+
+use crate::error::{Code, NodeError};
+use crate::message::Found;
+use crate::node::shared::core::Core;
+
+/// The start of a data directory on another host than before.
+#[derive(Debug)]
+pub struct Relocation {
+    /// The peer addresses of the other members, as the directory has stored them.
+    pub members: BTreeSet<String>,
+    /// The addresses of `--peers` now.
+    pub peers: BTreeSet<String>,
+    /// Whether the secret has another CA than the directory.
+    pub has_other_secret: bool,
+}
+
+impl Relocation {
+    /// Whether the directory must contact nobody until a person confirms the move.
+    pub fn is_suspected_copy(&self) -> bool {
+        match self.members.is_empty() {
+            true => self.has_other_secret,
+            false => self.members.is_disjoint(&self.peers),
+        }
+    }
+}
+
+fn address_in(membership: &StoredMembership, id: NodeId) -> Option<&String> {
+    membership.membership().get_node(&id).map(|info| &info.peer)
+}
+
+/// Describes this server to the other members.
+pub(crate) fn here(core: &Core) -> Found {
+    let metrics = core.metrics.borrow_watched();
+    let committed = &metrics.committed_membership_config;
+    let is_listed = [committed, &metrics.membership_config]
+        .iter()
+        .all(|membership| address_in(membership, core.id) == Some(&core.info.peer));
+    Found { node_id: core.id, info: core.info.clone(), listed_in: committed.log_id().filter(|_| is_listed) }
+}
+
+/// Refuses a replica that knows nothing of its member's committed move. It lacks what that member has
+/// acknowledged since.
+pub(crate) fn check_not_left_behind(core: &Core, found: &Found) -> Result<(), NodeError> {
+    let metrics = core.metrics.borrow_watched();
+    let committed = &metrics.committed_membership_config;
+    let is_outdated = found.listed_in.is_some() && found.listed_in < *committed.log_id();
+    match address_in(committed, found.node_id) {
+        Some(current) if is_outdated && *current != found.info.peer => {
+            let text = format!(
+                "{} (node {}) has moved to {current}, so the server at {} has an old copy of its data \
+                 directory. Stop that server, or let it join with an empty directory",
+                found.info.name, found.node_id, found.info.peer
+            );
+            Err(NodeError::not_applied(Code::Refused, text))
+        }
+        _ => Ok(()),
+    }
+}

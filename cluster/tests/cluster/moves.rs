@@ -1,0 +1,53 @@
+//! Members that move, and copies of their disks.
+
+use std::time::Duration;
+
+use quorate_cluster::error::Code;
+use quorate_cluster::message::Request;
+use quorate_cluster::transport::lane::CallError;
+use quorate_storage::raft_types::NodeInfo;
+
+use crate::support::{Cluster, PATIENCE, eventually, throughout};
+
+/// The copy may be unable to reach its original, and so to recognise itself.
+#[tokio::test(start_paused = true)]
+async fn the_primary_refuses_a_second_address_for_itself_and_for_a_live_follower() {
+    let (cluster, [primary, follower, _]) = Cluster::three_by_role().await;
+    for name in [&primary, &follower] {
+        let status = cluster.status(name);
+        let info = NodeInfo { peer: cluster.net.new_address(), ..status.info };
+        let request =
+            Request::StillMember { node_id: status.node_id, info, membership: None, listed_in: None };
+        let answer = cluster.lane(&primary, status.node_id).call(&request, PATIENCE).await;
+        assert!(matches!(&answer, Err(CallError::Peer(error)) if error.code == Code::Refused), "{answer:?}");
+    }
+    cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_can_move_back_but_the_replica_that_it_left_behind_cannot_return() {
+    let (mut cluster, [primary, moved, _]) = Cluster::three_by_role().await;
+    let id = cluster.status(&moved).node_id;
+    let listed = |cluster: &Cluster| cluster.node(&primary).members()[&id].peer.clone();
+    let old = cluster.address(&moved);
+    cluster.kill(&moved).await;
+    let left_behind = cluster.disk(&moved).sim().copy();
+    cluster.move_server(&moved);
+    let new = cluster.address(&moved);
+    cluster.start_ready(&moved).await;
+    cluster.converge().await;
+    cluster.kill(&moved).await;
+    let current = cluster.disk(&moved).sim().copy();
+
+    cluster.move_to(&moved, old.clone());
+    cluster.disk(&moved).sim().restore(left_behind);
+    cluster.start(&moved).await;
+    throughout("the move stands", Duration::from_secs(10), || listed(&cluster) == new).await;
+    assert!(cluster.node(&moved).seeking().iter().any(|member| member.cause.contains(&new)));
+
+    cluster.kill(&moved).await;
+    cluster.disk(&moved).sim().restore(current);
+    cluster.start_ready(&moved).await;
+    eventually("the member is back", async || listed(&cluster) == old).await;
+    cluster.finish().await;
+}
