@@ -5,7 +5,7 @@ quorate_machine::marks! {
     ENTRY: "a primary appends an entry",
     DEPOSED_WITH_ENTRY: "a primary is deposed with an entry in flight",
     DEPOSED_WITH_FORWARDED: "a primary is replaced before it answers forwarded commands",
-    SEAT: "an empty server takes its seat in a new cluster",
+    INITIAL_MEMBER: "an empty server becomes a first voter of a new cluster",
     READ_NOT_CONFIRMED: "openraft confirms a read, and the record of replies does not",
     COMMITS_STALL: "a primary rejects writes because its entries stay uncommitted",
     CLOCK_IGNORED: "a new primary ignores its wall clock",

@@ -29,8 +29,8 @@ use tokio::sync::{Mutex, watch};
 pub use self::archive::is_record;
 use self::source::Source;
 use crate::pipeline::{Pipeline, deadline};
+use crate::restore_check::RestoreCheck;
 use crate::status::hex;
-use crate::way_back::WayBack;
 
 /// Interval at which the primary checks whether a backup is due.
 const POLL: Duration = Duration::from_secs(1);
@@ -172,7 +172,7 @@ impl Backups {
             survey => survey.map_err(failed)?,
         };
         let revision = self.pipeline.look(|reader| Ok(reader.revision()))?;
-        WayBack::check_lineage(&survey, self.node.cluster_id(), revision).map_err(refused)
+        RestoreCheck::check_lineage(&survey, self.node.cluster_id(), revision).map_err(refused)
     }
 
     /// Returns false if the cluster has recorded a backup to `to`, but neither that one nor a later

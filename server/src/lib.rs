@@ -43,6 +43,7 @@ mod pipeline;
 #[doc(hidden)]
 pub mod ports;
 mod redis;
+mod restore_check;
 mod room;
 #[cfg_attr(not(feature = "scripts"), path = "scripts/absent.rs")]
 mod scripts;
@@ -54,7 +55,6 @@ mod tests;
 mod text_port;
 mod tolerance;
 mod upgrade;
-mod way_back;
 
 /// The version of axum that [`Builder::routes`] takes.
 pub use axum;
@@ -77,4 +77,4 @@ pub use self::http::LocalCall;
 pub use self::metrics::SLOW_REQUEST;
 pub use self::server::{Bound, Builder, DISK_RESERVE, Handle, MAX_THREADS, Server, ServerError};
 #[doc(hidden)]
-pub use self::{server::Host, way_back::WayBack};
+pub use self::{restore_check::RestoreCheck, server::Host};

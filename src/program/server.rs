@@ -271,7 +271,7 @@ pub(crate) async fn join(
 
 /// Gives an empty data directory a replica of the cluster of the peers in `args.join`. Returns false if
 /// `interrupt` has ended the wait.
-pub(crate) async fn assemble(
+pub(crate) async fn bootstrap(
     args: ServerArgs,
     secret: ClusterSecret,
     backups: Option<Arc<dyn Backups>>,
@@ -280,7 +280,7 @@ pub(crate) async fn assemble(
 ) -> Result<bool, ServerError> {
     check_files()?;
     let builder = builder(args, Services { registry: registry.clone(), hooks: None }).secret(Some(secret));
-    Ok(builder.bind().await?.assemble(backups, interrupt).await?)
+    Ok(builder.bind().await?.bootstrap(backups, interrupt).await?)
 }
 
 fn check_files() -> Result<(), ServerError> {

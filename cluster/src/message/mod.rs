@@ -1,9 +1,9 @@
 //! The messages between nodes. Append variants and never reorder them: the encoding numbers them by
 //! position.
 
+pub mod bootstrap;
 pub mod events;
 mod extensions;
-pub mod founding;
 pub mod raft;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,9 +18,9 @@ use quorate_storage::raft_types::{LogId, NodeId, NodeInfo, Vote};
 use quorate_tls::{ClusterKeys, Issued, Secret};
 use serde::{Deserialize, Serialize};
 
+use self::bootstrap::{Nonce, Standing};
 use self::events::{Cursor, EventPage};
 pub(crate) use self::extensions::{decode_answer, decode_request, encode_answer, encode_request};
-use self::founding::{Standing, Ticket};
 use self::raft::{Append, AppendReply, HeartbeatReply, Transfer, TransferReply, VoteReply, VoteRequest};
 use crate::{OLDEST_PROTOCOL_VERSION, PROTOCOL_VERSION};
 
@@ -170,7 +170,7 @@ pub enum Request {
     /// Asks how well the receiver could succeed a dead primary. An older build rejects this as malformed.
     Candidacy,
     /// An empty peer asks whether the receiver has a replica. An older build rejects this as malformed.
-    Standing(Ticket),
+    Standing(Nonce),
 }
 
 /// The reply to a [`Request`].

@@ -13,8 +13,8 @@ use quorate_service::{Refusal, codec};
 use quorate_storage::raft_types::{Deltas, Entry, Payload, log_id};
 use serde::de::DeserializeOwned;
 
+use super::bootstrap::{Candidate, InitialCluster, InitialMember, Origin, View, WaitId};
 use super::events::{Event, EventId, Phase};
-use super::founding::{Candidate, Charter, Origin, Seat, View, WaitId};
 use super::raft::{Rejection, TransferRefusal};
 use super::*;
 use crate::error::{Attempt, Code, NodeError};
@@ -131,7 +131,7 @@ fn requests() -> Vec<Request> {
         Request::Events(Some(cursor())),
         Request::Room,
         Request::Candidacy,
-        Request::Standing(Ticket(5)),
+        Request::Standing(Nonce(5)),
     ]
 }
 
@@ -225,22 +225,27 @@ fn replies() -> Vec<Reply> {
 #[test]
 fn the_messages_of_a_founding_keep_their_bytes() {
     let info = NodeInfo { name: "a".to_owned(), url: "u".to_owned(), peer: "p".to_owned(), witness: false };
-    let (seat, origin) =
-        (Seat { ticket: Ticket(5), info }, Some(Origin { cluster_id: "c".to_owned(), revision: 9 }));
+    let (member, origin) =
+        (InitialMember { nonce: Nonce(5), info }, Some(Origin { cluster_id: "c".to_owned(), revision: 9 }));
     let view = Some(View { waits: vec![WaitId(6)], origin: Ok(origin.clone()) });
     let (peers, versions) = (vec!["p".to_owned()], Versions::default());
     let candidate =
-        Candidate { seat: seat.clone(), wait: WaitId(6), peers, versions: versions.clone(), view };
-    let charter =
-        Charter { cluster_id: "d".to_owned(), seats: vec![seat], origin, time: 7, commands: Vec::new() };
-    let (seat, origin) = ((5_u8, "a", "u", "p", false), Some(("c", 9_u8)));
+        Candidate { member: member.clone(), wait: WaitId(6), peers, versions: versions.clone(), view };
+    let initial = InitialCluster {
+        cluster_id: "d".to_owned(),
+        members: vec![member],
+        origin,
+        time: 7,
+        commands: Vec::new(),
+    };
+    let (member, origin) = ((5_u8, "a", "u", "p", false), Some(("c", 9_u8)));
     assert_eq!(
         codec::encode(&Standing::Empty(Box::new(candidate))),
-        codec::encode(&(0_u8, seat, 6_u8, vec!["p"], versions, Some((vec![6_u8], 0_u8, origin))))
+        codec::encode(&(0_u8, member, 6_u8, vec!["p"], versions, Some((vec![6_u8], 0_u8, origin))))
     );
     assert_eq!(
-        codec::encode(&Standing::Member(Some(charter))),
-        codec::encode(&(2_u8, Some(("d", vec![seat], origin, 7_u8, 0_u8))))
+        codec::encode(&Standing::Member(Some(initial))),
+        codec::encode(&(2_u8, Some(("d", vec![member], origin, 7_u8, 0_u8))))
     );
 }
 

@@ -19,7 +19,7 @@
 //! `start` creates and connects the parts, as `options` describes. `serve` passes each request of a
 //! peer to its part. This file passes each call of the server to its part.
 
-mod assembly;
+mod bootstrap;
 mod consensus;
 mod directory;
 mod events;
@@ -54,7 +54,7 @@ use quorate_tls::{ClusterSecret, Keyring, Role, Subject};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-pub use self::assembly::{Assembly, Backups};
+pub use self::bootstrap::{Backups, Bootstrap};
 use self::consensus::fencing::Fencing;
 use self::consensus::follower::Follower;
 use self::consensus::leadership::Leadership;

@@ -10,10 +10,10 @@ use quorate_storage::standby;
 use tokio::time::Instant;
 
 use super::Node;
-use super::directory::papers::Papers;
+use super::directory::bootstrap_files::BootstrapFiles;
 use super::events::primary::Handover;
 use crate::error::{Code, NodeError};
-use crate::message::founding::Standing;
+use crate::message::bootstrap::Standing;
 use crate::message::raft::{Append, AppendReply};
 use crate::message::{Found, Hello, Reply, Request};
 use crate::transport::lane::CallError;
@@ -116,11 +116,13 @@ impl PeerHandler {
                 }
                 false => self.pass_on(Request::JoinWithToken(request)).await,
             },
-            Request::Standing(ticket) => {
+            Request::Standing(nonce) => {
                 let (state, cluster_id) = (parts.state.clone(), parts.core.identity.cluster_id.clone());
-                let charter = move || Papers::of(&**state.fs(), state.dir()).charter_for(&cluster_id, ticket);
+                let initial = move || {
+                    BootstrapFiles::of(&**state.fs(), state.dir()).initial_cluster_for(&cluster_id, nonce)
+                };
                 Ok(Reply::Standing(Standing::Member(
-                    parts.state.blocking().run(charter).await.ok().flatten(),
+                    parts.state.blocking().run(initial).await.ok().flatten(),
                 )))
             }
             Request::UseKeys(keys) => parts.ca_rotation.take(from, keys).await.map(|()| Reply::KeysUsed),

@@ -117,7 +117,7 @@ pub struct HttpOptions {
     /// The embedding program's own routes.
     pub routes: Router,
     /// What the checkup tests of the node's flags.
-    pub way_back: crate::way_back::WayBack,
+    pub restore_check: crate::restore_check::RestoreCheck,
 }
 
 impl HttpOptions {

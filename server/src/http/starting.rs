@@ -126,7 +126,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let options = HttpOptions {
-            way_back: Default::default(),
+            restore_check: Default::default(),
             name: "S1".to_owned(),
             pid: std::process::id(),
             incarnation: 0,

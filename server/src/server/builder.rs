@@ -26,7 +26,7 @@ use crate::dev::DevControl;
 use crate::hooks::Hooks;
 use crate::http::starting::open_keyring;
 use crate::metrics::SLOW_REQUEST;
-use crate::way_back::WayBack;
+use crate::restore_check::RestoreCheck;
 
 /// The server refuses writes when the disk has fewer free bytes than this.
 /// [`Builder::disk_reserve`] overrides the value.
@@ -59,7 +59,7 @@ impl Server {
             join: Vec::new(),
             token: None,
             secret: None,
-            way_back: WayBack::default(),
+            restore_check: RestoreCheck::default(),
             secured: false,
             insecure: false,
             http_certificate: None,
@@ -104,7 +104,7 @@ pub struct Builder {
     pub(super) join: Vec<String>,
     pub(super) token: Option<JoinToken>,
     pub(super) secret: Option<ClusterSecret>,
-    pub(super) way_back: WayBack,
+    pub(super) restore_check: RestoreCheck,
     pub(super) secured: bool,
     pub(super) insecure: bool,
     pub(super) http_certificate: Option<HttpCertificate>,

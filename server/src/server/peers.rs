@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use quorate_cluster::node::{Assembly, Backups};
+use quorate_cluster::node::{Backups, Bootstrap};
 use quorate_cluster::transport::tls::Handshakes;
 use quorate_ports::client::Keys;
 use quorate_tls::ClusterSecret;
@@ -11,7 +11,7 @@ use quorate_tls::ClusterSecret;
 use super::bound::Bound;
 use super::builder::Builder;
 use super::error::ServerError;
-use crate::way_back::WayBack;
+use crate::restore_check::RestoreCheck;
 use crate::{http, redis};
 
 impl Builder {
@@ -23,31 +23,31 @@ impl Builder {
 
     /// This method is not stable.
     #[doc(hidden)]
-    pub fn way_back(self, way_back: WayBack) -> Self {
-        Self { way_back, ..self }
+    pub fn restore_check(self, restore_check: RestoreCheck) -> Self {
+        Self { restore_check, ..self }
     }
 }
 
 impl Bound {
-    /// Gives the empty data directory a replica, as [`Assembly`] describes, and closes the ports.
+    /// Gives the empty data directory a replica, as [`Bootstrap`] describes, and closes the ports.
     /// `/healthz` answers meanwhile. Returns false if `interrupt` has ended the wait. This method is not
     /// stable.
     #[doc(hidden)]
-    pub async fn assemble(
+    pub async fn bootstrap(
         self,
         backups: Option<Arc<dyn Backups>>,
         interrupt: BoxFuture<'_, ()>,
     ) -> Result<bool, ServerError> {
         let Self { options, info, listener, peer_listener, redis_listeners, .. } = self;
         let http_options = options.http_options(&info, &Keys::default(), false, None, Default::default())?;
-        let assembly =
-            Assembly::new(options.node_options(info, peer_listener, Handshakes::default()), backups)?;
-        let (keys, idle) = (assembly.keyring().cloned(), assembly.idle());
+        let bootstrap =
+            Bootstrap::new(options.node_options(info, peer_listener, Handshakes::default()), backups)?;
+        let (keys, idle) = (bootstrap.keyring().cloned(), bootstrap.idle());
         let (is_secured, medium) = (keys.is_some(), &options.host.medium);
         let doing = "has no data, and is waiting for its peers";
         tokio::select! {
             biased;
-            assembled = assembly.run() => Ok(assembled.map(|()| true)?),
+            done = bootstrap.run() => Ok(done.map(|()| true)?),
             () = async { interrupt.await; idle.await } => Ok(false),
             never = http::starting::answer(&listener, doing, medium, &options.data, keys, &http_options) => match never {},
             never = redis::refuse(&redis_listeners, is_secured) => match never {},

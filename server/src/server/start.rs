@@ -205,7 +205,7 @@ impl Builder {
             insecure,
             text,
             routes: self.routes.clone(),
-            way_back: self.way_back.clone(),
+            restore_check: self.restore_check.clone(),
         })
     }
 

@@ -332,16 +332,16 @@ fn dispatch(cli: Cli, services: Services) -> Result<Exit, CliError> {
             let config = flags.log.load(file, "server")?;
             let (redis_scripts, slow_request) = (flags.redis_scripts(&config)?, flags.slow_request(&config)?);
             let (threads, sentinel) = (flags.threads(&config)?, flags.sentinel_listen(&config)?);
-            let way_back = flags.way_back();
+            let restore_check = flags.restore_check();
             // The server needs the secret only if it was removed, and must rejoin.
-            let secret = way_back.secret_file.as_deref().and_then(|file| ClusterSecret::read(file).ok());
+            let secret = restore_check.secret_file.as_deref().and_then(|file| ClusterSecret::read(file).ok());
             let arguments = flags.resolve(&config)?;
             role_log(&arguments.log_level)?;
             crate::server::run_with(arguments, services, |mut builder| {
                 if let Some(address) = sentinel {
                     builder = builder.sentinel_listen(address);
                 }
-                builder = builder.secret(secret).way_back(way_back);
+                builder = builder.secret(secret).restore_check(restore_check);
                 builder.redis_scripts(redis_scripts).slow_request(slow_request).threads(threads)
             })?;
             Ok(Exit::Done)

@@ -155,7 +155,7 @@ fn start(flags: RunFlags, file: Option<&Path>, registry: &Registry) -> Result<()
                  service QUORATE_SECRET_FILE and QUORATE_PEERS instead",
             ));
         }
-        if !peers::assemble(&settings, || Ok(parts(&settings)?.server), secret, registry)? {
+        if !peers::bootstrap(&settings, || Ok(parts(&settings)?.server), secret, registry)? {
             return Ok(());
         }
     } else {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use quorate_server::{DISK_RESERVE, LOG_KEEP, MAX_THREADS, SLOW_REQUEST, ServerError, Timing, WayBack};
+use quorate_server::{DISK_RESERVE, LOG_KEEP, MAX_THREADS, RestoreCheck, SLOW_REQUEST, ServerError, Timing};
 
 use super::addresses::{self, Exposure};
 use super::allow::AllowFlags;
@@ -152,8 +152,8 @@ fn duration_or_off(text: &str) -> Result<Duration, String> {
 }
 
 impl ServerFlags {
-    pub(crate) fn way_back(&self) -> WayBack {
-        WayBack {
+    pub(crate) fn restore_check(&self) -> RestoreCheck {
+        RestoreCheck {
             peers: self.peers.clone(),
             secret_file: self.secret_file.clone(),
             restore_from: self.restore_from.clone(),

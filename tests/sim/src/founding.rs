@@ -13,7 +13,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use quorate_client::{Client, SessionMode};
-use quorate_cluster::sometimes::SEAT;
+use quorate_cluster::sometimes::INITIAL_MEMBER;
 use quorate_storage::simulated::Fault;
 use rand::RngExt as _;
 use rand::seq::SliceRandom as _;
@@ -140,15 +140,16 @@ impl Search {
         machine.set_peers(Some(peers));
     }
 
-    /// Causes one fault, often just when a server has taken its seat.
+    /// Causes one fault, often just when a server has created its replica.
     async fn strike(&self, number: usize, rng: &mut Rng, expendable: &mut usize) {
         let (cluster, mut victim) = (self.cluster, pick(rng, &self.cluster.machines));
         if rng.random() {
             sleep(Duration::from_millis(rng.random_range(0..700))).await;
-        } else if let Ok(seated) = timeout(Duration::from_secs(2), world::next_mark(SEAT.name)).await
+        } else if let Ok(member) =
+            timeout(Duration::from_secs(2), world::next_mark(INITIAL_MEMBER.name)).await
             && rng.random()
         {
-            victim = cluster.machine(seated.host().name()).expect("a machine");
+            victim = cluster.machine(member.host().name()).expect("a machine");
         }
         let tell = |what: &str| faults::tell(Some(number), format_args!("{}: {what}", victim.name()));
         match rng.random_range(0..8) {

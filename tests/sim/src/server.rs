@@ -110,7 +110,7 @@ async fn start(cluster: &Cluster, machine: &Machine, launch: Launch) -> Result<H
     let mut bound = bind(cluster, machine, builder.clone())?;
     if cluster.config.founds {
         if bound.is_new()? {
-            bound.assemble(None, Box::pin(std::future::pending())).await?;
+            bound.bootstrap(None, Box::pin(std::future::pending())).await?;
             bound = bind(cluster, machine, builder)?;
         }
     } else if machine.host == cluster.machines[0].host && !FOUNDED.get() {

@@ -8,9 +8,9 @@
 //! | `predecessor` | after a recovery, stops the old cluster's servers that the directory lists |
 //! | `file_watch` | checks that the files exist and that the log is writable |
 
+pub(super) mod bootstrap_files;
 pub(super) mod copy_mark;
 pub(super) mod file_watch;
 pub(super) mod join;
 pub(super) mod open;
-pub(super) mod papers;
 pub(super) mod predecessor;

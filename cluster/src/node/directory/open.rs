@@ -12,7 +12,7 @@ use quorate_tls::KeyError;
 use super::copy_mark::CopyMark;
 use super::join::{self, JoinError};
 use crate::error::NodeError;
-use crate::node::directory::papers::Papers;
+use crate::node::directory::bootstrap_files::BootstrapFiles;
 use crate::node::options::NodeOptions;
 use crate::sometimes;
 
@@ -66,7 +66,7 @@ pub enum StartError {
 pub(crate) async fn open(options: &mut NodeOptions) -> Result<NodeDisk, StartError> {
     let disk = open_or_join(options).await?;
     CopyMark::of(options.medium.fs.clone(), &options.dir, disk.identity.node_id).check_absent()?;
-    let ended = Papers::of(&*options.medium.fs, &options.dir).end_ticket();
+    let ended = BootstrapFiles::of(&*options.medium.fs, &options.dir).end_nonce();
     ended.map_err(|error| DiskError::Io { path: options.dir.join(fence::NODE), error })?;
     Ok(disk)
 }

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use quorate_cluster::founding::secure_on;
 use quorate_cluster::message::{MemberOp, MembersReply, MembersRequest, NodeStatus};
-use quorate_cluster::node::{Assembly, LOG_KEEP, Node, NodeOptions, StartError, Timing, parse_cluster_id};
+use quorate_cluster::node::{Bootstrap, LOG_KEEP, Node, NodeOptions, StartError, Timing, parse_cluster_id};
 use quorate_cluster::transport::Dial;
 use quorate_cluster::transport::frame::Route;
 use quorate_cluster::transport::lane::Lane;
@@ -301,9 +301,9 @@ impl Cluster {
     /// Runs an empty server at `address`, which waits for its peers until the task is aborted.
     pub(crate) fn wait_empty_at(&mut self, address: String) -> JoinHandle<Result<(), StartError>> {
         self.add_server("empty", address);
-        let assembly = Assembly::new(self.node_options("empty"), None).unwrap();
+        let bootstrap = Bootstrap::new(self.node_options("empty"), None).unwrap();
         self.servers.remove("empty");
-        tokio::spawn(assembly.run())
+        tokio::spawn(bootstrap.run())
     }
 
     /// Sets the timing of servers that are started from now on.

@@ -114,7 +114,7 @@ pub(super) fn check_secret(secret: Result<ClusterSecret, CliError>, data: &Path)
 }
 
 /// Gives an empty node a replica. Returns false if a signal has stopped it first.
-pub(super) fn assemble(
+pub(super) fn bootstrap(
     settings: &Settings,
     server: impl Fn() -> Result<ServerArgs, CliError>,
     mut secret: ClusterSecret,
@@ -139,11 +139,11 @@ pub(super) fn assemble(
             tokio::time::sleep(PULSE).await;
         }
     };
-    let assembling = async {
+    let bootstrapping = async {
         loop {
             let (used, replaced) =
                 (secret.clone(), Box::pin(reread(settings.secret_file.as_deref(), &mut secret)));
-            if crate::server::assemble(server()?, used, backups.clone(), registry, replaced).await? {
+            if crate::server::bootstrap(server()?, used, backups.clone(), registry, replaced).await? {
                 return Ok(true);
             }
             tracing::info!("the secret was replaced, asking the peers again");
@@ -155,7 +155,7 @@ pub(super) fn assemble(
         tokio::select! {
             biased;
             () = signals.stop() => Ok(false),
-            assembled = assembling => assembled,
+            done = bootstrapping => done,
             (never, _) = futures_util::future::join(notify_systemd(stages), pulse) => match never {},
         }
     })

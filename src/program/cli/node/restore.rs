@@ -10,7 +10,7 @@ use quorate_cluster::message::founding::Origin;
 use quorate_cluster::node::Backups;
 use quorate_machine::delta::Command;
 use quorate_machine::{Reader, Registry};
-use quorate_server::WayBack;
+use quorate_server::RestoreCheck;
 use quorate_service::tables::Damage;
 use quorate_service::{Service as _, codec};
 use quorate_services::locks::{Locks, blockers};
@@ -69,7 +69,7 @@ impl Destination {
             )));
         }
         let last = survey.complete.last().map(|(_, stored)| stored.manifest());
-        last.map_or(Ok(()), |last| WayBack::check_lineage(&survey, &last.cluster_id, last.revision))
+        last.map_or(Ok(()), |last| RestoreCheck::check_lineage(&survey, &last.cluster_id, last.revision))
             .map_err(CliError::failed)?;
         Ok(Some(survey.newest().map_err(with_way_out)?.0))
     }

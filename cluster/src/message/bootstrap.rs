@@ -7,9 +7,9 @@ use quorate_storage::raft_types::NodeInfo;
 use serde::{Deserialize, Serialize};
 
 /// A random number that stands for one empty data directory. It ends with that directory, or when a
-/// replica starts there. So no two replicas get the same seat in a charter.
+/// replica starts there. So no two replicas get the same place in an initial cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Ticket(pub u128);
+pub struct Nonce(pub u128);
 
 /// A random number for a time in which a peer does nothing but wait.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,16 +22,16 @@ pub enum Standing {
     Empty(Box<Candidate>),
     /// It is founding or joining a cluster.
     Entering,
-    /// It has one. The charter of its cluster is present if it has a seat for the ticket in the request.
-    Member(Option<Charter>),
+    /// It has one. Its initial cluster is present if it has a place for the nonce in the request.
+    Member(Option<InitialCluster>),
 }
 
 /// An empty peer.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Candidate {
     /// Its place in a new cluster.
-    pub seat: Seat,
-    /// Changes after each attempt to found or join a cluster.
+    pub member: InitialMember,
+    /// Changes after each attempt to bootstrap or join a cluster.
     pub wait: WaitId,
     /// The addresses of all peers, sorted.
     pub peers: Vec<String>,
@@ -61,20 +61,20 @@ pub struct Origin {
 
 /// One of the first voters.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Seat {
-    /// The directory that may take the seat.
-    pub ticket: Ticket,
+pub struct InitialMember {
+    /// The directory that may take the place.
+    pub nonce: Nonce,
     /// The voter's name and addresses.
     pub info: NodeInfo,
 }
 
 /// All that the first voters of a cluster need to create equal replicas, each by itself.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Charter {
+pub struct InitialCluster {
     /// The id of the new cluster.
     pub cluster_id: String,
     /// The voters, in the order of their node ids.
-    pub seats: Vec<Seat>,
+    pub members: Vec<InitialMember>,
     /// The state to begin with; `None` for an empty cluster.
     pub origin: Option<Origin>,
     /// The founder's wall clock.

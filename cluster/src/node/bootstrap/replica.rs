@@ -1,4 +1,4 @@
-//! Writes a charter, and creates the replica of one of its seats.
+//! Writes an initial cluster, and creates the replica of one of its members.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -15,19 +15,23 @@ use quorate_storage::node_disk::{self, Founding};
 use quorate_storage::offline::Successor;
 use quorate_tls::rustls::pki_types::UnixTime;
 
-use super::patience::Setbacks;
-use super::{Assembly, Attempt};
+use super::backoff::Backoff;
+use super::{Attempt, Bootstrap};
 use crate::key_files::KeysOn;
-use crate::message::founding::{Charter, Origin, Seat};
-use crate::node::directory::papers::Papers;
+use crate::message::bootstrap::{InitialCluster, InitialMember, Origin};
+use crate::node::directory::bootstrap_files::BootstrapFiles;
 use crate::node::options::NodeOptions;
 use crate::node::security::keys::subject_of;
 use crate::sometimes;
 
 type Failure = Box<dyn Error + Send + Sync>;
 
-impl Assembly {
-    pub(super) fn charter(&self, seats: Vec<Seat>, origin: Option<Origin>) -> Charter {
+impl Bootstrap {
+    pub(super) fn initial_cluster(
+        &self,
+        members: Vec<InitialMember>,
+        origin: Option<Origin>,
+    ) -> InitialCluster {
         let NodeOptions { registry, secret, clock, .. } = &self.options;
         let mut system = Vec::new();
         if origin.is_none() {
@@ -35,14 +39,17 @@ impl Assembly {
                 base: id_base(rand::random()),
                 versions: registry.versions().clone(),
             });
-            let size = seats.iter().filter(|seat| !seat.info.witness).count();
+            let size = members.iter().filter(|member| !member.info.witness).count();
             // One or two data servers alone are usually a cluster that will grow.
-            if size > Settings::default().target_size() || size < seats.len() {
+            if size > Settings::default().target_size() || size < members.len() {
                 system.push(SystemCommand::Set { name: "target-size".to_owned(), value: size.to_string() });
             }
         }
         system.extend(
-            seats.iter().skip(1).map(|seat| SystemCommand::AllocateNodeId { name: seat.info.name.clone() }),
+            members
+                .iter()
+                .skip(1)
+                .map(|member| SystemCommand::AllocateNodeId { name: member.info.name.clone() }),
         );
         let mut commands =
             Vec::from_iter(system.iter().map(|it| Command::sessionless(SYSTEM_SERVICE, codec::encode(it))));
@@ -54,27 +61,27 @@ impl Assembly {
                 codec::encode(&AccessCommand::SetAuthority(authority)),
             ));
         }
-        Charter {
+        InitialCluster {
             cluster_id: format!("{:032x}", rand::random::<u128>()),
-            seats,
+            members,
             origin,
             time: clock.wall(),
             commands,
         }
     }
 
-    pub(super) async fn take_seat(&self, charter: &Charter, setbacks: &mut Setbacks) -> Attempt {
-        let Charter { cluster_id, origin, .. } = charter;
+    pub(super) async fn become_member(&self, initial: &InitialCluster, backoff: &mut Backoff) -> Attempt {
+        let InitialCluster { cluster_id, origin, .. } = initial;
         let node_id = self
-            .create(charter)
+            .create(initial)
             .await
             .map_err(|error| format!("cannot create this node's replica: {error}"))
-            .inspect_err(|cause| setbacks.record(cause))?;
-        sometimes::SEAT.reach();
+            .inspect_err(|cause| backoff.record(cause))?;
+        sometimes::INITIAL_MEMBER.reach();
         let (restored_cluster, restored_revision) =
             origin.as_ref().map(|it| (&it.cluster_id, it.revision)).unzip();
         tracing::info!(
-            name = self.seat.info.name,
+            name = self.member.info.name,
             node_id,
             cluster = cluster_id,
             restored_cluster,
@@ -85,38 +92,38 @@ impl Assembly {
     }
 
     /// Creates the replica, and returns its node id.
-    async fn create(&self, charter: &Charter) -> Result<u64, Failure> {
+    async fn create(&self, initial: &InitialCluster) -> Result<u64, Failure> {
         let NodeOptions { dir, info, medium, registry, secret, clock, join, .. } = &self.options;
         // Addresses may change, as those of any member.
-        let is_own = |seat: &Seat| {
-            seat.ticket == self.seat.ticket
-                && seat.info.name == info.name
-                && seat.info.witness == info.witness
+        let is_own = |member: &InitialMember| {
+            member.nonce == self.member.nonce
+                && member.info.name == info.name
+                && member.info.witness == info.witness
         };
         let place =
-            charter.seats.iter().position(is_own).ok_or("it had another name or role at the founding")?;
-        let (successor, carried) = match &charter.origin {
+            initial.members.iter().position(is_own).ok_or("it had another name or role at the founding")?;
+        let (successor, carried) = match &initial.origin {
             Some(origin) => {
-                self.restore(origin, charter.time).await.map(|(it, commands)| (Some(it), commands))?
+                self.restore(origin, initial.time).await.map(|(it, commands)| (Some(it), commands))?
             }
             None => (None, Vec::new()),
         };
         let first = successor.as_ref().map_or(FIRST_NODE_ID, |successor| successor.node_id);
         let node_id = first + place as u64;
         let mut others =
-            BTreeMap::from_iter((first..).zip(charter.seats.iter().map(|seat| seat.info.clone())));
+            BTreeMap::from_iter((first..).zip(initial.members.iter().map(|member| member.info.clone())));
         others.remove(&node_id);
-        let commands = charter.commands.iter().cloned().chain(carried).collect();
-        let founding = Founding { info: charter.seats[place].info.clone(), others, commands };
+        let commands = initial.commands.iter().cloned().chain(carried).collect();
+        let founding = Founding { info: initial.members[place].info.clone(), others, commands };
         let identity = Identity {
-            cluster_id: charter.cluster_id.clone(),
+            cluster_id: initial.cluster_id.clone(),
             node_id,
             name: info.name.clone(),
             format_version: FORMAT_VERSION,
             seeds: join.clone(),
             services: registry.names(),
         };
-        Papers::of(&*medium.fs, dir).store(charter)?;
+        BootstrapFiles::of(&*medium.fs, dir).store(initial)?;
         if let Some(secret) = secret {
             let now = UnixTime::since_unix_epoch(Duration::from_millis(clock.wall()));
             let keys = secret.issue(&subject_of(identity.cluster_id.clone(), node_id, info), now)?;

@@ -8,8 +8,8 @@ use super::Attempt;
 
 /// The pause between two rounds grows from the first to the second while nothing changes.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
-/// The same for two attempts to take a seat.
-const SEAT_PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(10));
+/// The same for two attempts to create a replica.
+const ATTEMPT_PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(10));
 /// A reason to wait is logged once it has lasted for the first time, and again after each second one.
 const LOG_TIMES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 
@@ -18,13 +18,13 @@ fn pause(since: Instant, (shortest, longest): (Duration, Duration)) -> Duration 
 }
 
 /// Pauses between the rounds, and logs what the server waits for.
-pub(super) struct Patience {
+pub(super) struct Rounds {
     reason: String,
     since: Instant,
     log_at: Instant,
 }
 
-impl Patience {
+impl Rounds {
     pub(super) fn new() -> Self {
         Self { reason: String::new(), since: Instant::now(), log_at: Instant::now() }
     }
@@ -42,15 +42,15 @@ impl Patience {
     }
 }
 
-/// The failures to take a seat. An attempt may download and replay a backup, so not every round makes one.
+/// The failures to create a replica. An attempt may download and replay a backup, so not every round makes one.
 #[derive(Default)]
-pub(super) struct Setbacks {
+pub(super) struct Backoff {
     first: Option<Instant>,
     /// The cause, and the time of the next attempt.
     last: Option<(String, Instant)>,
 }
 
-impl Setbacks {
+impl Backoff {
     /// Repeats the last failure until the next attempt is due.
     pub(super) fn check(&self) -> Attempt {
         match &self.last {
@@ -61,7 +61,7 @@ impl Setbacks {
 
     pub(super) fn record(&mut self, cause: &str) {
         let first = *self.first.get_or_insert_with(Instant::now);
-        self.last = Some((cause.to_owned(), Instant::now() + pause(first, SEAT_PAUSES)));
+        self.last = Some((cause.to_owned(), Instant::now() + pause(first, ATTEMPT_PAUSES)));
     }
 }
 
@@ -71,12 +71,12 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_failure_stands_for_one_second_at_first_and_for_ten_at_most() {
-        let (mut setbacks, mut pauses) = (Setbacks::default(), Vec::new());
-        assert_eq!(setbacks.check(), Ok(()));
+        let (mut backoff, mut pauses) = (Backoff::default(), Vec::new());
+        assert_eq!(backoff.check(), Ok(()));
         for _ in 0..20 {
-            setbacks.record("no space");
+            backoff.record("no space");
             let failed = Instant::now();
-            while setbacks.check() == Err("no space".to_owned()) {
+            while backoff.check() == Err("no space".to_owned()) {
                 sleep(Duration::from_millis(100)).await;
             }
             pauses.push(failed.elapsed().as_secs());

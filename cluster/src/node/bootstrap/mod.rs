@@ -1,17 +1,17 @@
-//! Gives an empty server a replica: it joins the cluster of its peers, or founds one with them
+//! Gives an empty server a replica: it joins the cluster of its peers, or bootstraps one with them
 //! (design/membership.md).
 //!
 //! An empty server asks all peers in rounds, and answers them. If one has a replica, the server takes its
-//! seat in that cluster's charter, or else joins. If all are empty, one of them writes a charter
-//! (`judge.rs`). All peers vote from the start, so nothing commits before a majority has taken its seats.
+//! place in its initial cluster, or else joins. If all are empty, one of them writes an initial cluster
+//! (`judge.rs`). All peers vote from the start, so nothing commits before a majority has created its replicas.
 //!
-//! Invariant: a cluster is founded only if, at one moment, no peer had a replica or was about to get one.
+//! Invariant: a cluster is bootstrapped only if, at one moment, no peer had a replica or was about to get one.
 //! A server therefore ends its wait *before* it sends the request whose reply may give it a replica. The
 //! founder sees the same waits in two rounds, so they all lasted from the first to the second.
 
+mod backoff;
 mod judge;
-mod patience;
-mod seating;
+mod replica;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -29,14 +29,14 @@ use quorate_storage::raft_types::NodeId;
 use quorate_tls::Keyring;
 use tokio::sync::watch;
 
-use self::patience::{Patience, Setbacks};
+use self::backoff::{Backoff, Rounds};
+use super::directory::bootstrap_files::BootstrapFiles;
 use super::directory::join::{self, Proof};
 use super::directory::open::StartError;
-use super::directory::papers::Papers;
 use super::options::NodeOptions;
 use super::security::keys;
 use crate::error::{Code, NodeError};
-use crate::message::founding::{Candidate, Origin, Seat, Standing, Ticket, View, WaitId};
+use crate::message::bootstrap::{Candidate, InitialMember, Nonce, Origin, Standing, View, WaitId};
 use crate::message::raft::{Append, AppendReply};
 use crate::message::{Hello, Reply, Request};
 use crate::transport::frame::{NO_CLUSTER, Route};
@@ -48,7 +48,7 @@ use crate::transport::{Dial, Listen};
 /// Time limit for a peer's answer.
 const ASK: Duration = Duration::from_secs(2);
 
-/// The backups from which empty peers found their cluster. Errors are for people.
+/// The backups from which empty peers bootstrap their cluster. Errors are for people.
 pub trait Backups: Send + Sync {
     /// Returns the newest state; `None` if there are no backups.
     fn newest(&self) -> BoxFuture<'_, Result<Option<Origin>, String>>;
@@ -64,33 +64,33 @@ pub trait Backups: Send + Sync {
 }
 
 /// An empty server. [`NodeOptions::join`] lists all peers, usually with the server itself.
-pub struct Assembly {
+pub struct Bootstrap {
     options: NodeOptions,
     backups: Option<Arc<dyn Backups>>,
     /// `None` without a secret, as in a simulation.
     keyring: Option<Keyring>,
     dial: Arc<dyn Dial>,
-    seat: Seat,
+    member: InitialMember,
     standing: watch::Sender<Standing>,
 }
 
 /// The standing of each peer, or why it has not answered, in the order of their addresses.
 type Answers = Vec<Result<Standing, String>>;
 
-impl Assembly {
+impl Bootstrap {
     /// # Errors
     /// If the directory is not empty, or cannot be written.
     pub fn new(mut options: NodeOptions, backups: Option<Arc<dyn Backups>>) -> Result<Self, StartError> {
         options.join = BTreeSet::from_iter(options.join).into_iter().collect();
         node_disk::check_new_on(&*options.medium.fs, &options.dir)?;
-        let ticket = Papers::of(&*options.medium.fs, &options.dir).ticket();
-        let ticket = ticket.map_err(|error| DiskError::Io { path: options.dir.join(NODE), error })?;
+        let nonce = BootstrapFiles::of(&*options.medium.fs, &options.dir).nonce();
+        let nonce = nonce.map_err(|error| DiskError::Io { path: options.dir.join(NODE), error })?;
         let (keyring, mut dial) = (keys::of_secret(&options)?, Arc::clone(&options.dial));
         if let Some(keyring) = &keyring {
             dial = Arc::new(TlsDial::new(dial, keyring.clone(), options.handshakes.clone()));
         }
-        let seat = Seat { ticket, info: options.info.clone() };
-        Ok(Self { options, backups, keyring, dial, seat, standing: watch::Sender::new(Standing::Entering) })
+        let member = InitialMember { nonce, info: options.info.clone() };
+        Ok(Self { options, backups, keyring, dial, member, standing: watch::Sender::new(Standing::Entering) })
     }
 
     /// The keys with which this server answers until it has a replica.
@@ -129,8 +129,7 @@ impl Assembly {
     }
 
     async fn enter(&self) -> Result<(), StartError> {
-        let (mut own, mut patience, mut setbacks) =
-            (self.begin_wait()?, Patience::new(), Setbacks::default());
+        let (mut own, mut rounds, mut backoff) = (self.begin_wait()?, Rounds::new(), Backoff::default());
         loop {
             if let Some(keyring) = &self.keyring {
                 keys::renew(keyring, &self.options.info, self.options.medium.blocking).await;
@@ -139,17 +138,17 @@ impl Assembly {
             let answers = self.ask_all().await;
             let attempt = if answers.iter().any(|answer| matches!(answer, Ok(Standing::Member(_)))) {
                 self.standing.send_replace(Standing::Entering);
-                self.follow(self.ask_all().await, &mut setbacks).await?
+                self.follow(self.ask_all().await, &mut backoff).await?
             } else {
-                // The wait goes on between two attempts, so that the peers see who founds the cluster.
-                match self.assess(&mut own, answers).await.and_then(|due| setbacks.check().map(|()| due)) {
-                    Ok((seats, origin)) => {
+                // The wait goes on between two attempts, so that the peers see who bootstraps the cluster.
+                match self.assess(&mut own, answers).await.and_then(|due| backoff.check().map(|()| due)) {
+                    Ok((members, origin)) => {
                         self.standing.send_replace(Standing::Entering);
-                        self.take_seat(&self.charter(seats, origin), &mut setbacks).await
+                        self.become_member(&self.initial_cluster(members, origin), &mut backoff).await
                     }
                     Err(reason) => {
                         self.standing.send_replace(Standing::Empty(Box::new(own.clone())));
-                        patience.wait(reason).await;
+                        rounds.wait(reason).await;
                         continue;
                     }
                 }
@@ -157,7 +156,7 @@ impl Assembly {
             let Err(reason) = attempt else { return Ok(()) };
             own = self.begin_wait()?;
             self.standing.send_replace(Standing::Empty(Box::new(own.clone())));
-            patience.wait(reason).await;
+            rounds.wait(reason).await;
         }
     }
 
@@ -166,21 +165,27 @@ impl Assembly {
         // An attempt may have failed after it had written the identity.
         node_disk::check_new_on(&*medium.fs, dir)?;
         let (peers, versions) = (join.clone(), registry.versions().clone());
-        Ok(Candidate { seat: self.seat.clone(), wait: WaitId(rand::random()), peers, versions, view: None })
+        Ok(Candidate {
+            member: self.member.clone(),
+            wait: WaitId(rand::random()),
+            peers,
+            versions,
+            view: None,
+        })
     }
 
     async fn ask_all(&self) -> Answers {
-        join_all(self.options.join.iter().map(|peer| self.ask(peer, self.seat.ticket))).await
+        join_all(self.options.join.iter().map(|peer| self.ask(peer, self.member.nonce))).await
     }
 
-    async fn ask(&self, peer: &str, ticket: Ticket) -> Result<Standing, String> {
+    async fn ask(&self, peer: &str, nonce: Nonce) -> Result<Standing, String> {
         // Behind NAT, a machine may not reach its own address.
         if peer == self.options.info.peer {
             return Ok(self.standing.borrow().clone());
         }
         let lane =
             Lane::new(Arc::clone(&self.dial), peer.to_owned(), Route { cluster: NO_CLUSTER, from: 0, to: 0 });
-        match lane.call(&Request::Standing(ticket), ASK).await {
+        match lane.call(&Request::Standing(nonce), ASK).await {
             Ok(Reply::Standing(standing)) => Ok(standing),
             // Only a member can be of an older build.
             Err(CallError::Peer(error)) if error.code == Code::BadRequest => Ok(Standing::Member(None)),
@@ -189,12 +194,12 @@ impl Assembly {
         }
     }
 
-    /// Updates this server's view. Returns the seats and the origin of the cluster that it must found now.
+    /// Updates this server's view. Returns the members and the origin of the cluster that it must bootstrap now.
     async fn assess(
         &self,
         own: &mut Candidate,
         answers: Answers,
-    ) -> Result<(Vec<Seat>, Option<Origin>), String> {
+    ) -> Result<(Vec<InitialMember>, Option<Origin>), String> {
         own.view = None;
         let candidates = judge::all_empty(own, answers)?;
         let origin = match &self.backups {
@@ -203,29 +208,29 @@ impl Assembly {
         };
         let view =
             own.view.insert(View { waits: candidates.iter().map(|it| it.wait).collect(), origin }).clone();
-        let origin = judge::may_found(own, &view, &candidates)?;
-        Ok((candidates.into_iter().map(|candidate| candidate.seat).collect(), origin))
+        let origin = judge::may_bootstrap(own, &view, &candidates)?;
+        Ok((candidates.into_iter().map(|candidate| candidate.member).collect(), origin))
     }
 
     /// Enters the cluster of the members among the peers. The inner error says why that has failed.
-    async fn follow(&self, answers: Answers, setbacks: &mut Setbacks) -> Result<Attempt, StartError> {
-        let (mut members, mut charter, mut causes) = (Vec::new(), None, Vec::new());
+    async fn follow(&self, answers: Answers, backoff: &mut Backoff) -> Result<Attempt, StartError> {
+        let (mut members, mut initial, mut causes) = (Vec::new(), None, Vec::new());
         for (peer, answer) in self.options.join.iter().zip(answers) {
             match answer {
                 Ok(Standing::Member(offered)) => {
                     members.push(peer);
-                    charter = charter.or(offered);
+                    initial = initial.or(offered);
                 }
                 Ok(_) => {}
                 Err(cause) => causes.push(cause),
             }
         }
-        if let Some(charter) = charter {
-            // A join would give up the seat, and leave the cluster with a voter that does not exist.
-            if let Err(cause) = setbacks.check() {
+        if let Some(initial) = initial {
+            // A join would give up the place, and leave the cluster with a voter that does not exist.
+            if let Err(cause) = backoff.check() {
                 return Ok(Err(cause));
             }
-            match self.take_seat(&charter, setbacks).await {
+            match self.become_member(&initial, backoff).await {
                 Ok(()) => return Ok(Ok(())),
                 Err(cause) => causes.push(cause),
             }

@@ -1,8 +1,8 @@
-//! Decides from the answers of one round whether a server founds a cluster. Each error says what it waits
+//! Decides from the answers of one round whether a server bootstraps a cluster. Each error says what it waits
 //! for.
 
 use super::Answers;
-use crate::message::founding::{Candidate, Origin, Standing, View};
+use crate::message::bootstrap::{Candidate, Origin, Standing, View};
 
 /// Returns all peers if they are empty, and can form one cluster with `own`.
 pub(super) fn all_empty(own: &Candidate, answers: Answers) -> Result<Vec<Candidate>, String> {
@@ -25,32 +25,36 @@ pub(super) fn all_empty(own: &Candidate, answers: Answers) -> Result<Vec<Candida
     if all.iter().all(|other| other.wait != own.wait) {
         return Err("all peers are empty, and this node is not one of --peers, so it only joins".to_owned());
     }
-    if all.iter().all(|other| other.seat.info.witness) {
+    if all.iter().all(|other| other.member.info.witness) {
         return Err("all peers are witnesses, but a cluster needs a data server".to_owned());
     }
     Ok(all)
 }
 
-/// Says why `other` cannot found a cluster with `own` and with the `earlier` peers.
+/// Says why `other` cannot bootstrap a cluster with `own` and with the `earlier` peers.
 fn misfit(own: &Candidate, other: &Candidate, earlier: &[Candidate]) -> Option<String> {
     if other.peers != own.peers {
         Some(format!("has other --peers: {}", other.peers.join(",")))
     } else if other.versions != own.versions {
         Some("runs another version of the program".to_owned())
-    } else if earlier.iter().any(|it| it.seat.ticket == other.seat.ticket) {
+    } else if earlier.iter().any(|it| it.member.nonce == other.member.nonce) {
         Some("is the same node as another peer, or has a copy of its data directory".to_owned())
-    } else if earlier.iter().any(|it| it.seat.info.name == other.seat.info.name) {
-        Some(format!("has the name {}, as another peer does; set --name", other.seat.info.name))
+    } else if earlier.iter().any(|it| it.member.info.name == other.member.info.name) {
+        Some(format!("has the name {}, as another peer does; set --name", other.member.info.name))
     } else {
         None
     }
 }
 
-/// Returns the origin of the new cluster if `own` must found it now. `view` is that of this round.
+/// Returns the origin of the new cluster if `own` must bootstrap it now. `view` is that of this round.
 ///
 /// Each candidate has sent its view of an earlier round, `own` too. The founder is the one with the
-/// lowest ticket, so peers with equal views choose the same.
-pub(super) fn may_found(own: &Candidate, view: &View, all: &[Candidate]) -> Result<Option<Origin>, String> {
+/// lowest nonce, so peers with equal views choose the same.
+pub(super) fn may_bootstrap(
+    own: &Candidate,
+    view: &View,
+    all: &[Candidate],
+) -> Result<Option<Origin>, String> {
     let origin = view.origin.as_ref().map_err(|cause| format!("cannot read --restore-from: {cause}"))?;
     let disagreement = |(peer, other): (&String, &Candidate)| match other
         .view
@@ -69,7 +73,7 @@ pub(super) fn may_found(own: &Candidate, view: &View, all: &[Candidate]) -> Resu
     if !reasons.is_empty() {
         return Err(reasons.join("; "));
     }
-    match own.peers.iter().zip(all).min_by_key(|(_, other)| other.seat.ticket) {
+    match own.peers.iter().zip(all).min_by_key(|(_, other)| other.member.nonce) {
         Some((peer, founder)) if founder.wait != own.wait => {
             Err(format!("{peer} founds the cluster; if that lasts, its log says why"))
         }
@@ -87,13 +91,16 @@ mod tests {
     use quorate_storage::raft_types::NodeInfo;
 
     use super::*;
-    use crate::message::founding::{Seat, Ticket, WaitId};
+    use crate::message::bootstrap::{InitialMember, Nonce, WaitId};
 
     /// Three peers that agree, after `change`. Returns the judgment of the one at `own`.
     fn judged(own: usize, change: impl Fn(&mut [Candidate; 3])) -> Result<Option<Origin>, String> {
         let view = View { waits: vec![WaitId(1), WaitId(2), WaitId(3)], origin: Ok(None) };
         let mut all = [1, 2, 3].map(|n| Candidate {
-            seat: Seat { ticket: Ticket(n), info: NodeInfo { name: format!("S{n}"), ..NodeInfo::default() } },
+            member: InitialMember {
+                nonce: Nonce(n),
+                info: NodeInfo { name: format!("S{n}"), ..NodeInfo::default() },
+            },
             wait: WaitId(n),
             peers: ["a", "b", "c"].map(str::to_owned).into(),
             versions: Default::default(),
@@ -102,7 +109,7 @@ mod tests {
         let own = all[own].clone();
         change(&mut all);
         let all = all_empty(&own, all.map(|it| Ok(Standing::Empty(Box::new(it)))).into())?;
-        may_found(&own, &View { waits: all.iter().map(|it| it.wait).collect(), ..view }, &all)
+        may_bootstrap(&own, &View { waits: all.iter().map(|it| it.wait).collect(), ..view }, &all)
     }
 
     #[test]
@@ -118,8 +125,8 @@ mod tests {
         let changes: [fn(&mut [Candidate; 3]); 8] = [
             |all| drop(all[2].peers.pop()),
             |all| all[2].versions.cluster += 1,
-            |all| all[2].seat.ticket = Ticket(2),
-            |all| all[2].seat.info.name = "S1".to_owned(),
+            |all| all[2].member.nonce = Nonce(2),
+            |all| all[2].member.info.name = "S1".to_owned(),
             |all| all[2].view = None,
             |all| all[2].wait = WaitId(9),
             |all| set_origin(&mut all[2], Err("denied".to_owned())),
@@ -130,6 +137,6 @@ mod tests {
             assert!(reason.split("; ").any(|it| it.starts_with("c ")), "{number}: {reason}");
         }
         assert!(judged(0, |all| all[0].wait = WaitId(9)).is_err(), "this node is not listed");
-        assert!(judged(0, |all| all.iter_mut().for_each(|it| it.seat.info.witness = true)).is_err());
+        assert!(judged(0, |all| all.iter_mut().for_each(|it| it.member.info.witness = true)).is_err());
     }
 }

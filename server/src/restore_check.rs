@@ -12,7 +12,7 @@ use quorate_tls::{ClusterSecret, KeyError};
 
 /// What a server would need to return after the loss of its disk. Its checkup tests that.
 #[derive(Debug, Clone, Default)]
-pub struct WayBack {
+pub struct RestoreCheck {
     /// The node's `--peers`, if it has any.
     pub peers: Vec<String>,
     /// The node's `--secret-file`.
@@ -21,7 +21,7 @@ pub struct WayBack {
     pub restore_from: Option<String>,
 }
 
-impl WayBack {
+impl RestoreCheck {
     /// Checks that all other clusters with backups in `survey` can be predecessors of `cluster`, which has
     /// reached `revision`. A successor's revisions begin far beyond those of its predecessor.
     ///

@@ -1,0 +1,71 @@
+//! The files of a bootstrap.
+//!
+//! ```text
+//! DIR/node/ticket   the nonce, from the first answer of an empty server until its replica starts
+//! DIR/node/charter  the initial cluster, which the other first voters fetch
+//! ```
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use quorate_service::codec;
+use quorate_storage::fence::NODE;
+use quorate_storage::files;
+use quorate_storage::fs::FileSystem;
+
+use crate::message::bootstrap::{InitialCluster, Nonce};
+
+const NONCE: &str = "ticket";
+const INITIAL_CLUSTER: &str = "charter";
+
+pub(crate) struct BootstrapFiles<'a> {
+    fs: &'a dyn FileSystem,
+    data: &'a Path,
+}
+
+impl<'a> BootstrapFiles<'a> {
+    pub(crate) fn of(fs: &'a dyn FileSystem, data: &'a Path) -> Self {
+        Self { fs, data }
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.data.join(NODE).join(name)
+    }
+
+    /// Returns the directory's nonce, and creates it if there is no intact one.
+    pub(crate) fn nonce(&self) -> io::Result<Nonce> {
+        let dir = self.data.join(NODE);
+        self.fs.create_dirs(&dir, 0o700)?;
+        files::sync_parent(self.fs, self.data)?;
+        files::sync_parent(self.fs, &dir)?;
+        let stored = match self.fs.read(&self.path(NONCE)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            read => codec::decode(&read?).ok(),
+        };
+        let nonce = stored.unwrap_or_else(|| Nonce(rand::random()));
+        // After a kill, an existing file may not be durable yet.
+        files::write_atomically(self.fs, &self.path(NONCE), &codec::encode(&nonce)).map(|()| nonce)
+    }
+
+    /// Call this before a replica votes. If it is lost later, the directory must not take its place again.
+    pub(crate) fn end_nonce(&self) -> io::Result<()> {
+        let nonce = self.path(NONCE);
+        if self.fs.exists(&nonce)? {
+            self.fs.remove_file(&nonce)?;
+            files::sync_parent(self.fs, &nonce)?;
+        }
+        Ok(())
+    }
+
+    /// Call this before the directory gets its identity.
+    pub(crate) fn store(&self, initial: &InitialCluster) -> io::Result<()> {
+        files::write_atomically(self.fs, &self.path(INITIAL_CLUSTER), &codec::encode(initial))
+    }
+
+    /// Returns the initial cluster of `cluster_id`, if it has a place for `nonce`.
+    pub(crate) fn initial_cluster_for(&self, cluster_id: &str, nonce: Nonce) -> Option<InitialCluster> {
+        let initial: InitialCluster = codec::decode(&self.fs.read(&self.path(INITIAL_CLUSTER)).ok()?).ok()?;
+        let is_member = initial.members.iter().any(|member| member.nonce == nonce);
+        (is_member && initial.cluster_id == cluster_id).then_some(initial)
+    }
+}
