@@ -40,9 +40,13 @@ pub struct Report {
     /// Why the `--secret-file` of its node would not let it join again.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub secret_error: Option<String>,
-    /// Why the `--restore-from` of its node would not restore this cluster.
+    /// Why the `--restore-from` of its node, or else the destination of the schedule, would not restore
+    /// this cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restore_error: Option<String>,
+    /// The id of the original, if this cluster was restored under another CA, and nobody has confirmed that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unconfirmed_restore_of: Option<String>,
     /// On the primary: how far the logged time is ahead of the wall clocks of a majority.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub logged_time_ahead_ms: Option<u64>,

@@ -11,6 +11,7 @@ use std::io;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use chrono::DateTime;
+use futures_util::stream::BoxStream;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -26,7 +27,9 @@ pub const PART_BYTES: usize = 8 << 20;
 /// The largest part. Its last entry may be far larger than [`PART_BYTES`].
 const MAX_PART_BYTES: u64 = 128 << 20;
 /// How many requests run at once.
-const REQUESTS: usize = 8;
+const REQUESTS: usize = 32;
+/// A replay downloads parts ahead until it has this many, or this many compressed bytes.
+const AHEAD: (usize, u64) = (512, 32 << 20);
 
 /// The archive of one cluster.
 #[derive(Clone)]
@@ -35,7 +38,7 @@ pub struct Archive {
     cluster_id: String,
 }
 
-/// What the name of a part says.
+/// What a listing says about a part.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Part {
     /// The revision of its first delta.
@@ -44,6 +47,8 @@ pub struct Part {
     pub last: u64,
     /// The latest time of its entries, in milliseconds since 1970.
     pub time_ms: u64,
+    /// Its compressed size; 0 until it is written.
+    pub bytes: u64,
 }
 
 /// What a part contains.
@@ -63,13 +68,13 @@ impl Part {
             .to_string()
     }
 
-    fn name(&self) -> String {
+    pub(crate) fn name(&self) -> String {
         format!("{:020}-{:020}-{}.zst", self.first, self.last, self.time_ms)
     }
 
-    fn parse(day: &str, name: &str) -> Option<Self> {
+    fn parse(day: &str, name: &str, bytes: u64) -> Option<Self> {
         let mut numbers = name.strip_suffix(".zst")?.split('-').map(|number| number.parse().ok());
-        let part = Self { first: numbers.next()??, last: numbers.next()??, time_ms: numbers.next()?? };
+        let part = Self { first: numbers.next()??, last: numbers.next()??, time_ms: numbers.next()??, bytes };
         Some(part)
             .filter(|part| (1..=part.last).contains(&part.first) && part.day() == day && part.name() == name)
     }
@@ -162,9 +167,40 @@ impl Archive {
     /// # Errors
     /// If it is missing or damaged, or has a later format.
     pub async fn read(&self, part: Part) -> Result<Entries, BackupError> {
+        self.decode(part, self.download(part).await?).await
+    }
+
+    /// Reads the parts in order, with many requests at once. No request is in flight while the caller has
+    /// a part, so the caller may block its thread.
+    pub fn read_all(&self, parts: Vec<Part>) -> BoxStream<'_, (Part, Result<Entries, BackupError>)> {
+        let mut batches: Vec<Vec<Part>> = Vec::new();
+        let mut bytes = 0;
+        for part in parts {
+            match batches.last_mut() {
+                Some(batch) if batch.len() < AHEAD.0 && bytes < AHEAD.1 => batch.push(part),
+                _ => {
+                    batches.push(vec![part]);
+                    bytes = 0;
+                }
+            }
+            bytes += part.bytes;
+        }
+        let download = move |part| async move { (part, self.download(part).await) };
+        let downloaded = stream::iter(batches)
+            .then(move |batch| stream::iter(batch).map(download).buffered(REQUESTS).collect::<Vec<_>>());
+        let decoded = downloaded.flat_map(stream::iter).then(move |(part, bytes)| async move {
+            (part, async { self.decode(part, bytes?).await }.await)
+        });
+        decoded.boxed()
+    }
+
+    async fn download(&self, part: Part) -> Result<Bytes, BackupError> {
         let bytes = self.location.child(&part.day()).get(&part.name(), MAX_PART_BYTES).await?;
         let cause = "it has just vanished. If the schedule's --keep has deleted it, run the command again";
-        let bytes = bytes.ok_or_else(|| self.damaged(part, cause))?;
+        bytes.ok_or_else(|| self.damaged(part, cause))
+    }
+
+    async fn decode(&self, part: Part, bytes: Bytes) -> Result<Entries, BackupError> {
         let mut checksum = self.checksum(part);
         let decoding = tokio::task::spawn_blocking(move || {
             let (stored, compressed) = bytes.strip_prefix(MAGIC)?.split_first_chunk()?;
@@ -186,6 +222,19 @@ impl Archive {
     pub async fn list(&self) -> Result<Vec<Part>, BackupError> {
         let days = stream::iter(self.days().await?).map(|day| async move { self.parts_of(&day).await });
         let mut parts = days.buffered(REQUESTS).try_concat().await?;
+        parts.sort_unstable();
+        Ok(parts)
+    }
+
+    /// Lists the parts of the last days, in order. They include all that follow `revision`.
+    pub(crate) async fn list_back_to(&self, revision: u64) -> Result<Vec<Part>, BackupError> {
+        let mut parts = Vec::new();
+        for day in self.days().await?.iter().rev() {
+            parts.extend(self.parts_of(day).await?);
+            if parts.iter().any(|part| part.last <= revision) {
+                break;
+            }
+        }
         parts.sort_unstable();
         Ok(parts)
     }
@@ -237,7 +286,7 @@ impl Archive {
 
     async fn parts_of(&self, day: &str) -> Result<Vec<Part>, BackupError> {
         let names = self.location.child(day).objects().await?;
-        Ok(names.iter().filter_map(|name| Part::parse(day, name)).collect())
+        Ok(names.iter().filter_map(|(name, bytes)| Part::parse(day, name, *bytes)).collect())
     }
 }
 
@@ -249,7 +298,7 @@ mod tests {
     const DAY_MS: u64 = 86_400_000;
 
     fn part(first: u64, last: u64) -> Part {
-        Part { first, last, time_ms: last / 10 * DAY_MS }
+        Part { first, last, time_ms: last / 10 * DAY_MS, bytes: 0 }
     }
 
     fn archive(dir: &tempfile::TempDir, cluster_id: &str) -> Archive {
@@ -283,7 +332,8 @@ mod tests {
         assert!(archive.write(parts[0], &entries("other")).await.is_err());
         assert_eq!(archive.read(parts[0]).await.unwrap(), entries("first"));
         assert_eq!(archive.prune(13).await.unwrap(), 2);
-        assert_eq!(archive.list().await.unwrap(), parts[2..]);
+        let listed = archive.list().await.unwrap().into_iter().map(|part| Part { bytes: 0, ..part });
+        assert_eq!(Vec::from_iter(listed), parts[2..]);
     }
 
     #[tokio::test]

@@ -1,20 +1,14 @@
 //! Finds, reads and deletes backups.
 
-use std::collections::BTreeMap;
-
-use futures_util::{StreamExt as _, stream};
 use quorate_api::backup::{Backup, Manifest};
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 
-use crate::archive;
 use crate::error::BackupError;
 use crate::format::{
-    BLOCK_BYTES, Block, Contents, FORMAT, MANIFEST, MAX_MANIFEST_BYTES, MAX_STORED_BLOCK_BYTES, parse_name,
+    self, Ancestry, BLOCK_BYTES, Block, Contents, FORMAT, MANIFEST, MAX_MANIFEST_BYTES,
+    MAX_STORED_BLOCK_BYTES, Name, parse_name,
 };
 use crate::location::Location;
-
-/// How many manifests are read at once.
-const READS: usize = 8;
 
 /// A backup whose manifest is intact.
 #[derive(Clone)]
@@ -26,19 +20,7 @@ pub struct Stored {
 /// A backup in a destination. It may be incomplete or damaged.
 pub struct Entry {
     location: Location,
-    name: String,
-}
-
-/// All backups in a destination.
-pub struct Survey {
-    destination: String,
-    /// The backups with an intact manifest, the newest last. Within a cluster, the revision decides,
-    /// because clocks can be wrong. Clusters are in the order of their last backups.
-    pub complete: Vec<(Entry, Stored)>,
-    /// The backups without a manifest.
-    pub incomplete: Vec<Entry>,
-    /// The backups whose manifest is damaged or cannot be read.
-    pub unreadable: Vec<(Entry, BackupError)>,
+    pub(crate) name: Name,
 }
 
 impl Location {
@@ -48,49 +30,12 @@ impl Location {
     /// If the destination does not exist, or cannot be listed.
     pub async fn list(&self) -> Result<Vec<Entry>, BackupError> {
         let mut names = self.folders().await?;
-        names.retain(|name| parse_name(name).is_some());
         names.sort();
-        Ok(names.into_iter().map(|name| Entry { location: self.child(&name), name }).collect())
+        Ok(names.iter().filter_map(|name| self.entry(name)).collect())
     }
 
-    /// Whether this destination has the archive of any cluster.
-    ///
-    /// # Errors
-    /// As [`Self::list`].
-    pub async fn has_archive(&self) -> Result<bool, BackupError> {
-        Ok(self.folders().await?.iter().any(|name| name.starts_with(archive::PREFIX)))
-    }
-
-    /// Reads the manifests of all backups in this destination.
-    ///
-    /// # Errors
-    /// As [`Self::list`].
-    pub async fn survey(&self) -> Result<Survey, BackupError> {
-        let (mut complete, mut incomplete, mut unreadable) = (Vec::new(), Vec::new(), Vec::new());
-        let reads = stream::iter(self.list().await?).map(|entry| async move { (entry.read().await, entry) });
-        let mut reads = reads.buffered(READS);
-        while let Some((read, entry)) = reads.next().await {
-            match read {
-                Ok(Some(stored)) => complete.push((entry, stored)),
-                Ok(None) => incomplete.push(entry),
-                Err(error) => unreadable.push((entry, error)),
-            }
-        }
-        let last: BTreeMap<_, _> =
-            complete.iter().enumerate().map(|(at, (entry, _))| (entry.cluster().to_owned(), at)).collect();
-        complete.sort_by_key(|(entry, stored)| (last.get(entry.cluster()), stored.manifest().revision));
-        Ok(Survey { destination: self.to_string(), complete, incomplete, unreadable })
-    }
-
-    /// Returns the backup at this location, or the newest complete one if this is a destination.
-    ///
-    /// # Errors
-    /// As [`Survey::newest`].
-    pub async fn newest(&self) -> Result<Stored, BackupError> {
-        match self.read().await? {
-            Some(stored) => Ok(stored),
-            None => Ok(self.survey().await?.newest()?.0),
-        }
+    pub(crate) fn entry(&self, name: &str) -> Option<Entry> {
+        Some(Entry { name: parse_name(name)?, location: self.child(name) })
     }
 
     /// Reads the manifest of the backup at this location; `None` if there is none.
@@ -99,32 +44,12 @@ impl Location {
     /// If the manifest is damaged or cannot be read.
     pub async fn read(&self) -> Result<Option<Stored>, BackupError> {
         let Some(bytes) = self.get(MANIFEST, MAX_MANIFEST_BYTES).await? else { return Ok(None) };
-        let contents =
-            Contents::decode(&bytes).ok_or_else(|| self.damaged("its manifest fails its checksum"))?;
+        let contents: Contents =
+            format::decode(&bytes).ok_or_else(|| self.damaged("its manifest fails its checksum"))?;
         match contents.manifest.format {
             ..=FORMAT => Ok(Some(Stored { location: self.clone(), contents })),
             later => Err(BackupError::Format(later)),
         }
-    }
-}
-
-impl Survey {
-    /// Returns the backup with the highest revision, and the errors of older ones.
-    ///
-    /// # Errors
-    /// If there is none, or an unreadable one may be newer. Only a person may choose an older one.
-    pub fn newest(mut self) -> Result<(Stored, Vec<BackupError>), BackupError> {
-        let newest = self.complete.pop();
-        let is_older = |entry: &Entry| {
-            newest.as_ref().is_some_and(|(other, stored)| {
-                let runs = entry.run_of(&stored.manifest().cluster_id).zip(stored.manifest().run);
-                runs.map_or(entry.name < other.name, |(run, newest)| run < newest)
-            })
-        };
-        let errors = self.unreadable.into_iter().rev();
-        let older = errors.map(|(entry, error)| if is_older(&entry) { Ok(error) } else { Err(error) });
-        let older = older.collect::<Result<_, _>>()?;
-        newest.map(|(_, stored)| (stored, older)).ok_or(BackupError::Missing(self.destination))
     }
 }
 
@@ -136,12 +61,18 @@ impl Entry {
 
     /// The number of its run, if it is a scheduled backup of this cluster.
     pub fn run_of(&self, cluster_id: &str) -> Option<u64> {
-        parse_name(&self.name).filter(|(cluster, _)| cluster_id.starts_with(cluster))?.1
+        self.name.run.filter(|_| cluster_id.starts_with(self.cluster()))
+    }
+
+    /// Whether its name allows that it is newer than `other`, a backup of the same cluster.
+    pub fn may_follow(&self, other: &Stored) -> bool {
+        let runs = self.name.run.zip(other.manifest().run);
+        runs.map_or(self.name.time_ms >= other.manifest().time_ms, |(own, other)| own >= other)
     }
 
     /// The beginning of its cluster's id.
     pub fn cluster(&self) -> &str {
-        parse_name(&self.name).unwrap_or_default().0
+        &self.name.cluster
     }
 
     /// Reads the manifest; `None` if the backup is incomplete.
@@ -166,6 +97,21 @@ impl Stored {
     /// What the backup contains.
     pub fn manifest(&self) -> &Manifest {
         &self.contents.manifest
+    }
+
+    /// The name that its cluster had.
+    pub fn cluster_name(&self) -> Option<&str> {
+        self.contents.cluster_name.as_deref()
+    }
+
+    /// Where its cluster came from, if the backup says so.
+    pub fn ancestry(&self) -> Option<&Ancestry> {
+        self.contents.ancestry.as_ref()
+    }
+
+    /// Its entry in the destination; `None` if somebody has renamed it.
+    pub fn entry(&self) -> Option<Entry> {
+        self.destination().entry(self.location.to_string().rsplit('/').next()?)
     }
 
     /// The destination that the backup is in.

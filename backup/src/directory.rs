@@ -48,14 +48,14 @@ pub(crate) fn read(path: &Path, limit: u64) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Returns the names of those entries of `dir` whose paths are `wanted`.
-pub(crate) fn names(dir: &Path, wanted: fn(&Path) -> bool) -> io::Result<Vec<String>> {
-    let mut names = Vec::new();
+/// Returns the names and the sizes of the `wanted` entries of `dir`. Follows symbolic links.
+pub(crate) fn entries(dir: &Path, wanted: fn(&fs::Metadata) -> bool) -> io::Result<Vec<(String, u64)>> {
+    let mut entries = Vec::new();
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
-        if wanted(&entry.path()) {
-            names.extend(entry.file_name().into_string());
+        if let Some(found) = fs::metadata(entry.path()).ok().filter(wanted) {
+            entries.extend(entry.file_name().into_string().map(|name| (name, found.len())));
         }
     }
-    Ok(names)
+    Ok(entries)
 }

@@ -45,9 +45,55 @@ pub enum BackupError {
     /// A later version of Quorate wrote the backup, in this format.
     #[error("the backup has format {0}, which this program cannot read. Use a newer version of Quorate")]
     Format(u32),
+    /// The objects in a location do not say which state is the newest.
+    #[error("{location} {cause}")]
+    Lineage {
+        /// The path or URL.
+        location: String,
+        /// What they lack, or how they contradict each other.
+        cause: LineageError,
+    },
     /// The snapshot file cannot be read or written.
     #[error("cannot use the local copy of the backup: {0}")]
     Local(#[from] io::Error),
+}
+
+/// Why a listing has no newest state. Each message continues the name of the location.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum LineageError {
+    /// No cluster has written here.
+    #[error("has no backup")]
+    Empty,
+    /// The newest cluster has only an archive, or incomplete backups.
+    #[error(
+        "has objects of cluster {0}, but there is no complete backup. Put one back. To give up that cluster's \
+         data, move the folders with its id away"
+    )]
+    NoBackup(String),
+    /// These clusters are unrelated, or one has continued beside its successor.
+    #[error(
+        "has backups of several clusters, and one does not continue the other: {}. Stop the wrong one, and \
+         move the folders with its id away",
+        .0.join(", ")
+    )]
+    Rivals(Vec<String>),
+    /// Exact copies of one cluster have both written here.
+    #[error(
+        "has two histories of cluster {cluster}: {evidence}. A copy of its disks has written there too. Stop the \
+         copy, and move its objects away. If the original runs, move all folders with that id away instead"
+    )]
+    Diverged {
+        /// The id that they share.
+        cluster: String,
+        /// Two objects that contradict each other.
+        evidence: String,
+    },
+    /// Parts of the archive follow this revision, but none continues it.
+    #[error("cannot be restored beyond revision {0}: the archive has a gap")]
+    Gap(u64),
+    /// The error of a manifest that may be newer than everything else.
+    #[error("may have its newest state in a backup that cannot be read: {0}")]
+    Unreadable(String),
 }
 
 fn remedy(location: &str) -> &'static str {

@@ -2,6 +2,7 @@
 
 use chrono::{DateTime, NaiveDateTime};
 use quorate_api::backup::Manifest;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -14,6 +15,7 @@ pub(crate) const BLOCK_BYTES: usize = 8 << 20;
 pub(crate) const MAX_STORED_BLOCK_BYTES: u64 = 9 << 20;
 /// The largest manifest. It can list the blocks of more than 1 TiB.
 pub(crate) const MAX_MANIFEST_BYTES: u64 = 16 << 20;
+const SHORT_ID: usize = 12;
 const TIME: &str = "%Y%m%dT%H%M%S%.3fZ";
 
 /// The content of the manifest's file.
@@ -21,7 +23,45 @@ const TIME: &str = "%Y%m%dT%H%M%S%.3fZ";
 pub(crate) struct Contents {
     #[serde(flatten)]
     pub(crate) manifest: Manifest,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) cluster_name: Option<String>,
+    /// Absent up to release 0.4.0, and if the cluster was restored from a snapshot file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) ancestry: Option<Ancestry>,
     pub(crate) blocks: Vec<Block>,
+}
+
+/// A revision of one cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Position {
+    /// The id of the cluster.
+    pub cluster_id: String,
+    /// The revision.
+    pub revision: u64,
+}
+
+/// Where the first state of a cluster came from.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ancestry {
+    /// The fork; `None` if the cluster began empty.
+    pub parent: Option<Position>,
+    /// The id of the original, if the cluster is a clone or an unconfirmed restore.
+    pub copy_of: Option<String>,
+}
+
+/// The record with which a cluster takes the place of another one in a location.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Takeover {
+    /// The new cluster, and its first revision.
+    pub successor: Position,
+    /// Its parent is the replaced cluster, or one of that cluster's predecessors.
+    pub ancestry: Ancestry,
+    /// The replaced cluster, and the last revision that it had written here.
+    pub replaces: Position,
+    /// The value of `--at` that has chosen the fork.
+    pub at: Option<String>,
+    /// Whether the successor is known to have begun with its parent's tokens.
+    pub keeps_tokens: bool,
 }
 
 /// The size and the checksum of a compressed block.
@@ -43,19 +83,17 @@ impl Block {
     }
 }
 
-impl Contents {
-    /// Writes JSON whose first line has the checksum of all other lines.
-    pub(crate) fn encode(&self) -> serde_json::Result<String> {
-        let json = serde_json::to_string_pretty(self)? + "\n";
-        let rest = json.trim_start_matches("{\n");
-        Ok(format!("{}\n{rest}", first_line(rest)))
-    }
+/// Writes JSON whose first line has the checksum of all other lines.
+pub(crate) fn encode(object: &impl Serialize) -> serde_json::Result<String> {
+    let json = serde_json::to_string_pretty(object)? + "\n";
+    let rest = json.trim_start_matches("{\n");
+    Ok(format!("{}\n{rest}", first_line(rest)))
+}
 
-    /// Returns `None` if any byte is damaged. Ignores fields that later builds have added.
-    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let (first, rest) = std::str::from_utf8(bytes).ok()?.split_once('\n')?;
-        serde_json::from_slice(bytes).ok().filter(|_| first == first_line(rest))
-    }
+/// Returns `None` if any byte is damaged. Ignores fields that later builds have added.
+pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    let (first, rest) = std::str::from_utf8(bytes).ok()?.split_once('\n')?;
+    serde_json::from_slice(bytes).ok().filter(|_| first == first_line(rest))
 }
 
 fn first_line(rest: &str) -> String {
@@ -74,10 +112,30 @@ pub(crate) fn name(manifest: &Manifest) -> String {
     format!("{}-{:.12}{run}", time.format(TIME), manifest.cluster_id)
 }
 
-/// Returns the beginning of the cluster id, and the run. `None` if no backup has such a name.
-pub(crate) fn parse_name(name: &str) -> Option<(&str, Option<u64>)> {
+/// The beginning of a cluster's id, as the names of its objects have it.
+pub fn short_id(cluster_id: &str) -> &str {
+    cluster_id.get(..SHORT_ID).unwrap_or(cluster_id)
+}
+
+pub(crate) fn is_short_id(text: &str) -> bool {
+    text.len() == SHORT_ID && text.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+/// What the name of a backup says.
+#[derive(Debug, Clone)]
+pub(crate) struct Name {
+    pub(crate) time_ms: u64,
+    pub(crate) cluster: String,
+    pub(crate) run: Option<u64>,
+}
+
+/// Returns `None` if no backup has such a name.
+pub(crate) fn parse_name(name: &str) -> Option<Name> {
     let mut parts = name.splitn(3, '-');
-    NaiveDateTime::parse_from_str(parts.next()?, TIME).ok()?;
-    let cluster = parts.next().filter(|cluster| cluster.len() == 12)?;
-    Some((cluster, parts.next().and_then(|run| run.parse().ok())))
+    let time = NaiveDateTime::parse_from_str(parts.next()?, TIME).ok()?;
+    Some(Name {
+        time_ms: time.and_utc().timestamp_millis().try_into().ok()?,
+        cluster: parts.next().filter(|cluster| is_short_id(cluster))?.to_owned(),
+        run: parts.next().and_then(|run| run.parse().ok()),
+    })
 }

@@ -6,6 +6,7 @@
 //! DEST/NAME/000000.zst      the snapshot file, in compressed blocks
 //! DEST/NAME/manifest.json   what the backup contains, and the checksums of its blocks
 //! DEST/archive-CLUSTER/…    the log entries between the backups
+//! DEST/lineage-CLUSTER/…    which cluster a successor has replaced
 //! ```
 //!
 //! Invariants:
@@ -29,6 +30,9 @@ mod catalog;
 mod directory;
 mod error;
 mod format;
+mod line;
+mod lineage;
+mod listing;
 mod location;
 mod s3;
 mod settings;
@@ -37,9 +41,12 @@ mod tests;
 mod upload;
 
 pub use self::archive::{Archive, Entries, PART_BYTES, Part};
-pub use self::catalog::{Entry, Stored, Survey};
-pub use self::error::BackupError;
-pub use self::format::FORMAT;
+pub use self::catalog::{Entry, Stored};
+pub use self::error::{BackupError, LineageError};
+pub use self::format::{Ancestry, FORMAT, Position, Takeover, short_id};
+pub use self::line::{Line, Point, Span};
+pub use self::lineage::{Lineage, Listing};
+pub use self::listing::Depth;
 pub use self::location::Location;
 pub use self::settings::Credentials;
 pub use self::upload::Upload;

@@ -1,6 +1,7 @@
 //! A directory, or a prefix in a bucket, and the objects in it.
 
 use std::fmt;
+use std::fs::Metadata;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -46,18 +47,9 @@ impl Location {
     /// # Errors
     /// If the text is something else, or a setting for S3 is wrong.
     pub fn open(text: &str, credentials: &Credentials) -> Result<Self, BackupError> {
-        let url = match text.starts_with('/') {
-            _ if text.len() > MAX_BYTES || text.contains(char::is_control) => None,
-            // Parsing resolves `..`.
-            true => Url::from_file_path(text).ok().and_then(|url| url.as_str().parse().ok()),
-            // The parser would read `file:backups` as `/backups`.
-            false => {
-                Url::parse(text).ok().filter(|_| text.split_once(':').is_some_and(|it| it.1.starts_with('/')))
-            }
-        };
         let is_plain =
             |url: &Url| !url.authority().contains(['@', ':']) && url.query().or(url.fragment()).is_none();
-        let url = url.filter(is_plain).ok_or(BackupError::Invalid)?;
+        let url = parse(text).filter(is_plain).ok_or(BackupError::Invalid)?;
         let prefix = Key::from_url_path(url.path()).map_err(|_| BackupError::Invalid)?;
         let store = match (url.scheme(), url.host_str()) {
             ("file", None) => Store::Directory(url.to_file_path().map_err(|()| BackupError::Invalid)?),
@@ -77,7 +69,8 @@ impl Location {
         }
     }
 
-    /// Checks that this process can write, read, list and delete objects here. `id` must be unique.
+    /// Checks that this process can write, read and list objects here. `id` must be unique. The test
+    /// object stays if the process may not delete.
     ///
     /// # Errors
     /// The first error.
@@ -90,7 +83,16 @@ impl Location {
             Ok(_) => Err(self.failed("it does not return what was written")),
             Err(error) => Err(error),
         };
-        read.and(self.delete(&name).await)
+        match self.try_delete(&name).await {
+            Err(error) if error.kind() != ErrorKind::PermissionDenied => read.and(Err(self.failed(error))),
+            _ => read,
+        }
+    }
+
+    /// Whether `text` names this location, perhaps in another spelling.
+    pub fn is_named_by(&self, text: &str) -> bool {
+        let normal = |text| parse(text).map(|url| url.as_str().trim_end_matches('/').to_owned());
+        normal(text) == normal(&self.text)
     }
 
     /// The error for a step that took longer than `limit`.
@@ -158,6 +160,10 @@ impl Location {
     }
 
     pub(crate) async fn delete(&self, name: &str) -> Result<(), BackupError> {
+        self.try_delete(name).await.map_err(|error| self.failed(error))
+    }
+
+    async fn try_delete(&self, name: &str) -> io::Result<()> {
         let mut attempt = 1;
         loop {
             let deleted = match &self.child(name).store {
@@ -166,7 +172,7 @@ impl Location {
             };
             match deleted {
                 Err(error) if error.kind() == ErrorKind::Interrupted && attempt < ATTEMPTS => attempt += 1,
-                Err(error) if error.kind() != ErrorKind::NotFound => return Err(self.failed(error)),
+                Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
                 _ => return Ok(()),
             }
         }
@@ -190,9 +196,10 @@ impl Location {
         let missing = || BackupError::Missing(self.to_string());
         match &self.store {
             Store::Directory(dir) => {
-                match blocking(dir.clone(), |dir| directory::names(&dir, Path::is_dir)).await {
+                match blocking(dir.clone(), |dir| directory::entries(&dir, Metadata::is_dir)).await {
                     Err(error) if error.kind() == ErrorKind::NotFound => Err(missing()),
-                    listed => listed.map_err(|error| self.failed(error)),
+                    Err(error) => Err(self.failed(error)),
+                    Ok(folders) => Ok(folders.into_iter().map(|(name, _)| name).collect()),
                 }
             }
             Store::S3(bucket, prefix) => {
@@ -205,16 +212,17 @@ impl Location {
         }
     }
 
-    /// Returns the names of the objects here.
-    pub(crate) async fn objects(&self) -> Result<Vec<String>, BackupError> {
+    /// Returns the names and the sizes of the objects here.
+    pub(crate) async fn objects(&self) -> Result<Vec<(String, u64)>, BackupError> {
         let listed = match &self.store {
-            Store::Directory(dir) => blocking(dir.clone(), |dir| directory::names(&dir, Path::is_file)).await,
+            Store::Directory(dir) => {
+                blocking(dir.clone(), |dir| directory::entries(&dir, Metadata::is_file)).await
+            }
             Store::S3(bucket, prefix) => bucket.list(prefix).await.map(|found| {
                 found
                     .objects
                     .iter()
-                    .filter_map(|object| object.location.filename())
-                    .map(str::to_owned)
+                    .filter_map(|object| Some((object.location.filename()?.to_owned(), object.size)))
                     .collect()
             }),
         };
@@ -236,6 +244,18 @@ impl Location {
             _ => cause.to_string(),
         };
         BackupError::Store { location: self.to_string(), cause }
+    }
+}
+
+fn parse(text: &str) -> Option<Url> {
+    match text.starts_with('/') {
+        _ if text.len() > MAX_BYTES || text.contains(char::is_control) => None,
+        // Parsing resolves `..`.
+        true => Url::from_file_path(text).ok().and_then(|url| url.as_str().parse().ok()),
+        // The parser would read `file:backups` as `/backups`.
+        false => {
+            Url::parse(text).ok().filter(|_| text.split_once(':').is_some_and(|it| it.1.starts_with('/')))
+        }
     }
 }
 

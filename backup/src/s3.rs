@@ -3,12 +3,12 @@
 use std::error::Error;
 use std::io::{self, ErrorKind};
 use std::panic::AssertUnwindSafe;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum};
 use object_store::client::{DnsFuture, DnsResolver, HttpError, HttpErrorKind};
 use object_store::path::Path as Key;
 use object_store::{ClientOptions, ListResult, ObjectStore as _, ObjectStoreExt as _, PutMode, RetryConfig};
@@ -42,6 +42,11 @@ impl DnsResolver for SharedResolver {
 pub(crate) struct Bucket {
     for_blocks: AmazonS3,
     for_others: AmazonS3,
+    /// Object Lock needs a checksum with each write, but some other services reject one. This builds a
+    /// client for those.
+    without_checksum: AmazonS3Builder,
+    /// That client, once the service has preferred it.
+    fallback: OnceLock<AmazonS3>,
     credentials: Credentials,
     /// Whether the credentials come from the machine's metadata service.
     pub(crate) uses_role: bool,
@@ -62,7 +67,7 @@ impl Bucket {
             Ok::<_, BackupError>(builder.with_bucket_name(name).with_disable_bulk_delete(true))
         };
         let build = |builder: AmazonS3Builder| {
-            builder.build().map_err(|error| {
+            builder.with_checksum_algorithm(Checksum::SHA256).build().map_err(|error| {
                 let message = describe(&error, credentials);
                 settings::wrong(
                     credentials.quoted_in(&message).unwrap_or("AWS_*"),
@@ -72,13 +77,36 @@ impl Bucket {
         };
         let first = builder(REQUEST_LIMIT)?;
         let (uses_role, for_others) = (settings::asks_metadata_service(&first), build(first)?);
-        let for_blocks = build(builder(BLOCK_LIMIT)?.with_credentials(Arc::clone(for_others.credentials())))?;
-        Ok(Self { for_blocks, for_others, credentials: credentials.clone(), uses_role })
+        let without_checksum = builder(BLOCK_LIMIT)?.with_credentials(Arc::clone(for_others.credentials()));
+        let for_blocks = build(without_checksum.clone())?;
+        Ok(Self {
+            for_blocks,
+            for_others,
+            without_checksum,
+            fallback: OnceLock::new(),
+            credentials: credentials.clone(),
+            uses_role,
+        })
     }
 
     /// Writes an object, unless it exists.
     pub(crate) async fn create(&self, key: &Key, bytes: Bytes) -> io::Result<()> {
-        self.call(self.store(key).put_opts(key, bytes.into(), PutMode::Create.into())).await.map(drop)
+        if let Some(fallback) = self.fallback.get() {
+            return self.put(fallback, key, bytes).await;
+        }
+        match self.put(self.store(key), key, bytes.clone()).await {
+            Err(error) if may_reject_checksum(&error) => {
+                let Ok(fallback) = self.without_checksum.clone().build() else { return Err(error) };
+                self.put(&fallback, key, bytes).await?;
+                self.fallback.get_or_init(|| fallback);
+                Ok(())
+            }
+            written => written,
+        }
+    }
+
+    async fn put(&self, store: &AmazonS3, key: &Key, bytes: Bytes) -> io::Result<()> {
+        self.call(store.put_opts(key, bytes.into(), PutMode::Create.into())).await.map(drop)
     }
 
     /// Reads an object of at most `limit` bytes.
@@ -112,6 +140,7 @@ impl Bucket {
             let kind = match error {
                 object_store::Error::NotFound { .. } => ErrorKind::NotFound,
                 object_store::Error::AlreadyExists { .. } => ErrorKind::AlreadyExists,
+                object_store::Error::PermissionDenied { .. } => ErrorKind::PermissionDenied,
                 _ if network.is_some_and(|error| error.kind() != HttpErrorKind::Connect) => {
                     ErrorKind::Interrupted
                 }
@@ -120,6 +149,11 @@ impl Bucket {
             io::Error::new(kind, describe(&error, &self.credentials))
         })
     }
+}
+
+/// The library has the status of such a reply only in its message.
+fn may_reject_checksum(error: &io::Error) -> bool {
+    ["400 Bad Request", "501 Not Implemented"].iter().any(|status| error.to_string().contains(status))
 }
 
 fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {

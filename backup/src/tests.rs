@@ -1,5 +1,6 @@
 //! Tests of backups in a directory.
 
+mod lineage;
 mod mock;
 mod s3;
 
@@ -8,7 +9,7 @@ use std::fs;
 use quorate_api::backup::Manifest;
 
 use crate::format::{self, BLOCK_BYTES, Block, Contents};
-use crate::{BackupError, Credentials, FORMAT, Location, Upload};
+use crate::{BackupError, Credentials, Depth, FORMAT, LineageError, Location, Upload};
 
 const CLUSTER: &str = "0123456789abcdef0123456789abcdef";
 
@@ -35,6 +36,13 @@ async fn fetch(from: &Location) -> Result<Vec<u8>, BackupError> {
     Ok(snapshot)
 }
 
+fn is_damage(error: &BackupError) -> bool {
+    matches!(
+        error,
+        BackupError::Damaged { .. } | BackupError::Lineage { cause: LineageError::Unreadable(_), .. }
+    )
+}
+
 #[tokio::test]
 async fn every_damaged_byte_is_found() {
     let (_dir, to) = destination();
@@ -47,7 +55,7 @@ async fn every_damaged_byte_is_found() {
             flipped[at] ^= 1 << (at % 8);
             for damaged in [&flipped[..], &intact[..at]] {
                 fs::write(&path, damaged).unwrap();
-                assert!(matches!(fetch(&to).await, Err(BackupError::Damaged { .. })), "{path:?}, byte {at}");
+                assert!(is_damage(&fetch(&to).await.unwrap_err()), "{path:?}, byte {at}");
             }
         }
         fs::write(&path, intact).unwrap();
@@ -69,7 +77,7 @@ async fn an_incomplete_backup_is_skipped_and_no_backup_is_overwritten() {
     let entries = to.list().await.unwrap();
     assert_eq!((entries[1].run_of(CLUSTER), entries[1].run_of(&"f".repeat(32))), (Some(2), None));
     entries[0].delete().await.unwrap();
-    assert!(matches!(fetch(&to).await, Err(BackupError::Missing(_))));
+    assert!(matches!(fetch(&to).await, Err(BackupError::Lineage { cause: LineageError::NoBackup(_), .. })));
 }
 
 #[tokio::test]
@@ -82,14 +90,15 @@ async fn the_newest_backup_has_the_highest_revision_whatever_the_clocks_say() {
         locations.push(Upload::new(&to, manifest).finish().await.unwrap().location);
     }
     assert_eq!(to.newest().await.unwrap().manifest().revision, 30);
-    let listed = to.survey().await.unwrap().complete;
-    assert_eq!(Vec::from_iter(listed.iter().map(|(_, stored)| stored.manifest().revision)), [10, 20, 30]);
+    let listing = to.listing(Depth::All).await.unwrap();
+    let listed = &listing.line(CLUSTER).unwrap().backups;
+    assert_eq!(Vec::from_iter(listed.iter().map(|stored| stored.manifest().revision)), [10, 20, 30]);
 
     let damage = |location: &str| fs::write(format!("{location}/manifest.json"), "").unwrap();
     damage(&locations[1]);
     assert_eq!(to.newest().await.unwrap().manifest().revision, 30);
     damage(&locations[2]);
-    assert!(matches!(to.newest().await, Err(BackupError::Damaged { .. })));
+    assert!(to.newest().await.is_err_and(|error| is_damage(&error)));
 }
 
 #[tokio::test]
@@ -145,6 +154,7 @@ fn the_manifest_never_changes() {
         run: Some(5),
     };
     assert_eq!(format::name(&manifest), "19700101T000000.004Z-0123456789ab-5");
-    let contents = Contents { manifest, blocks: vec![Block::of(b"rows")] };
-    assert_eq!(contents.encode().unwrap(), include_str!("testdata/manifest.json"));
+    let contents =
+        Contents { manifest, cluster_name: None, ancestry: None, blocks: vec![Block::of(b"rows")] };
+    assert_eq!(format::encode(&contents).unwrap(), include_str!("testdata/manifest.json"));
 }

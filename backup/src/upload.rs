@@ -8,7 +8,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 
 use crate::catalog::Stored;
 use crate::error::BackupError;
-use crate::format::{self, BLOCK_BYTES, Block, Contents, MANIFEST};
+use crate::format::{self, Ancestry, BLOCK_BYTES, Block, Contents, MANIFEST};
 use crate::location::Location;
 
 /// A backup that is being written.
@@ -18,7 +18,18 @@ impl Upload {
     /// Begins a backup in `destination`.
     pub fn new(destination: &Location, manifest: Manifest) -> Self {
         let location = destination.child(&format::name(&manifest));
-        Self(Stored { location, contents: Contents { manifest, blocks: Vec::new() } })
+        Self(Stored {
+            location,
+            contents: Contents { manifest, cluster_name: None, ancestry: None, blocks: Vec::new() },
+        })
+    }
+
+    /// Adds the name and the ancestry of the cluster to the manifest.
+    #[must_use]
+    pub fn of_cluster(mut self, name: Option<String>, ancestry: Option<Ancestry>) -> Self {
+        self.0.contents.cluster_name = name;
+        self.0.contents.ancestry = ancestry;
+        self
     }
 
     /// Writes the next block of `snapshot`, reads it back and compares it. Returns false at the end.
@@ -50,7 +61,7 @@ impl Upload {
     /// # Errors
     /// If the manifest cannot be written or read back. The backup may be complete all the same.
     pub async fn finish(self) -> Result<Backup, BackupError> {
-        let manifest = self.0.contents.encode().map_err(io::Error::other)?;
+        let manifest = format::encode(&self.0.contents).map_err(io::Error::other)?;
         self.0.location.create(MANIFEST, manifest.into()).await?;
         Ok(self.0.location.newest().await?.describe())
     }

@@ -42,6 +42,9 @@ tests:
       - {series: 'quorate_backup_failures_total{job="quorate", instance="a"}', values: 7x60}
       - {series: 'quorate_backup_age_seconds{job="quorate", instance="a"}', values: 7200x60}
       - {series: 'quorate_archive_age_seconds{job="quorate", instance="a"}', values: 150x60}
+      - {series: 'quorate_restore_age_seconds{job="quorate", instance="a"}', values: 300x60}
+      - {series: 'quorate_restore_conflict{job="quorate", instance="a"}', values: 0x60}
+      - {series: 'quorate_restore_unconfirmed{job="quorate", instance="a"}', values: 0x60}
       - {series: 'quorate_backup_interval_seconds{job="quorate", instance="a"}', values: 3600x60}
       # A test starts at the time 0. These are 10 and 15 days later.
       - {series: 'quorate_certificate_expiry_timestamp_seconds{job="quorate", instance="a"}', values: 864000x60}
@@ -141,6 +144,9 @@ tests:
       - {series: 'quorate_backup_failures_total{job="quorate", instance="a"}', values: 0 1x19}
       - {series: 'quorate_backup_age_seconds{job="quorate", instance="a"}', values: 7201x20}
       - {series: 'quorate_archive_age_seconds{job="quorate", instance="a"}', values: 151x20}
+      - {series: 'quorate_restore_age_seconds{job="quorate", instance="a"}', values: 301x20}
+      - {series: 'quorate_restore_conflict{job="quorate", instance="a"}', values: 1x20}
+      - {series: 'quorate_restore_unconfirmed{job="quorate", instance="a"}', values: 1x20}
       - {series: 'quorate_backup_interval_seconds{job="quorate", instance="a"}', values: 3600x20}
       - {series: 'quorate_certificate_expiry_timestamp_seconds{job="quorate", instance="a"}', values: 604800x20}
       - {series: 'quorate_http_certificate_expiry_timestamp_seconds{job="quorate", instance="a"}', values: 1209600x20}
@@ -167,6 +173,9 @@ tests:
           - {labels: '{alertname="QuorateBackupFailed"}', value: 1}
           - {labels: '{alertname="QuorateBackupTooOld"}', value: 1}
           - {labels: '{alertname="QuorateArchiveTooOld"}', value: 1}
+          - {labels: '{alertname="QuorateRestoreTooOld"}', value: 1}
+          - {labels: '{alertname="QuorateRestoreConflict"}', value: 1}
+          - {labels: '{alertname="QuorateRestoreUnconfirmed"}', value: 1}
           - {labels: '{alertname="QuorateCertificateNotRenewed"}', value: 1}
           - {labels: '{alertname="QuorateHttpCertificateExpires"}', value: 1}
           - {labels: '{alertname="QuorateDnsFails"}', value: 1}

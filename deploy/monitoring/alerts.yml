@@ -231,6 +231,39 @@ groups:
           description: >-
             Run `quorate doctor`, which tests the destination. The primary's log has the error.
 
+      - alert: QuorateRestoreTooOld
+        # The limit is 5 minutes with an archive, two intervals with a schedule, and otherwise a day.
+        expr: |
+          max by (job) (
+            (quorate_restore_age_seconds > 300 and max_over_time(quorate_archive_age_seconds[5m]) > 0)
+            or quorate_restore_age_seconds > 300 + 2 * (quorate_backup_interval_seconds > 0)
+            or (quorate_restore_age_seconds > 86400 and quorate_backup_interval_seconds == 0)
+          )
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: After a loss, {{ $labels.job }} would return with old data, or not at all.
+          description: >-
+            Run `quorate doctor`, which compares --restore-from with what the cluster has backed up.
+
+      - alert: QuorateRestoreConflict
+        expr: max by (job) (quorate_restore_conflict) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Another cluster writes to the backups of {{ $labels.job }}.
+          description: >-
+            A restore would wait for a person. `quorate doctor` names the other cluster.
+
+      - alert: QuorateRestoreUnconfirmed
+        expr: max by (job) (quorate_restore_unconfirmed) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The restore of {{ $labels.job }} is not confirmed, so its backups are suspended.
+          description: >-
+            It has another CA than its original. `quorate doctor` prints the command that confirms it.
+
       - alert: QuorateCertificateNotRenewed
         # A server renews its certificate 10 days before the end.
         expr: |

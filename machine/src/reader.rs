@@ -8,6 +8,7 @@ use quorate_service::tables::{Damage, Rows, Scratch, View};
 use quorate_service::{Context, Event, Lookup, Millis, Position, QueryContext, Refusal, Waits};
 
 use super::access::{self, Act, Authority, JoinToken, Principal};
+use super::provenance::Provenance;
 use super::registry::BadRequest;
 use super::session_row::Session;
 use super::versions::Versions;
@@ -113,6 +114,22 @@ impl<'a> Reader<'a> {
     /// [`Damage`] if a row cannot be read.
     pub fn predecessor(&self) -> Result<Option<Predecessor>, Damage> {
         self.view(system::NAMESPACE, |view| view.get(&system::PREDECESSOR, &()))
+    }
+
+    /// Whether this cluster is a successor or a copy of another one.
+    ///
+    /// # Errors
+    /// [`Damage`] if a row cannot be read.
+    pub fn provenance(&self) -> Result<Provenance, Damage> {
+        self.view(system::NAMESPACE, |view| Provenance::read(view))
+    }
+
+    /// The hash of each caller's current token, by its name.
+    ///
+    /// # Errors
+    /// [`Damage`] if a row cannot be read.
+    pub fn token_hashes(&self) -> Result<BTreeMap<String, [u8; 32]>, Damage> {
+        self.view(access::NAMESPACE, access::token_hashes)
     }
 
     /// The newest scheduled backup run. Its number is 0 if there was none.

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::checkpoints::Interval;
 use crate::backups::Schedule;
-use crate::versions::{FIRST_RELEASE, VERSION_3, VERSION_4, Versions};
+use crate::versions::{FIRST_RELEASE, VERSION_3, VERSION_4, VERSION_5, Versions};
 use crate::{number, secrets, span};
 
 const VALUES: Table<String, String> = Table::new("settings");
@@ -39,7 +39,7 @@ struct Known {
     check: fn(&str) -> Result<(), String>,
 }
 
-const KNOWN: [Known; 13] = [
+const KNOWN: [Known; 15] = [
     Known {
         name: BACKUP_CONTINUOUS,
         since: VERSION_4,
@@ -58,6 +58,7 @@ const KNOWN: [Known; 13] = [
         default: "60s",
         check: |value| Interval::parse(value).map(drop),
     },
+    Known { name: CLUSTER_NAME, since: VERSION_5, default: "", check: cluster_name },
     Known {
         name: EVENT_RETENTION,
         since: VERSION_4,
@@ -85,6 +86,7 @@ const KNOWN: [Known; 13] = [
         default: "24h",
         check: |value| remove_after(value).map(drop),
     },
+    Known { name: REPLACES, since: VERSION_5, default: "", check: cluster_id },
     Known { name: RESTART, since: 1, default: ALWAYS, check: |value| one_of(value, &[ALWAYS, "never"]) },
     Known { name: STABILIZATION, since: 1, default: "5s", check: |value| stabilization(value).map(drop) },
     Known { name: TARGET_SIZE, since: 1, default: "3", check: |value| target_size(value).map(drop) },
@@ -94,6 +96,10 @@ const KNOWN: [Known; 13] = [
 pub const BACKUP_CONTINUOUS: &str = "backup-continuous";
 /// The name of the setting whose value is a [`Schedule`], or `never`.
 pub const BACKUP_SCHEDULE: &str = "backup-schedule";
+/// The name of the setting by which people tell this cluster from others.
+pub const CLUSTER_NAME: &str = "cluster-name";
+/// The name of the setting with which a person confirms that the cluster with this id is lost.
+pub const REPLACES: &str = "replaces";
 const CHECKPOINT_INTERVAL: &str = "checkpoint-interval";
 const EVENT_RETENTION: &str = "event-retention";
 const MAX_EVENTS_SIZE: &str = "max-events-size";
@@ -112,6 +118,19 @@ const ALWAYS: &str = "always";
 
 fn one_of(value: &str, words: &[&str]) -> Result<(), String> {
     if words.contains(&value) { Ok(()) } else { Err(format!("it must be {}", words.join(" or "))) }
+}
+
+fn cluster_name(value: &str) -> Result<(), String> {
+    let is_valid = (1..=64).contains(&value.len())
+        && value.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
+    is_valid.then_some(()).ok_or_else(|| "it must be 1 to 64 letters, digits, '-', '_' or '.'".to_owned())
+}
+
+fn cluster_id(value: &str) -> Result<(), String> {
+    let is_valid = value.len() == 32 && value.chars().all(|c| c.is_ascii_hexdigit());
+    is_valid
+        .then_some(())
+        .ok_or_else(|| "it must be the 32 digits of a cluster id, as `quorate doctor` prints them".to_owned())
 }
 
 fn schedule(value: &str) -> Result<Option<Schedule>, String> {
@@ -220,7 +239,9 @@ impl Settings {
     pub fn check(name: &str, value: &str) -> Result<(), String> {
         secrets::refuse("a setting", &format!("{name} {value}"))?;
         known(name, value)?;
-        if [BACKUP_SCHEDULE, REDIS_MASTER_NAMES].contains(&name) || is_canonical(value) {
+        if [BACKUP_SCHEDULE, CLUSTER_NAME, REDIS_MASTER_NAMES, REPLACES].contains(&name)
+            || is_canonical(value)
+        {
             return Ok(());
         }
         Err(format!(
@@ -246,6 +267,11 @@ impl Settings {
     /// The names of all settings, in order.
     pub fn names() -> impl Iterator<Item = &'static str> {
         KNOWN.iter().map(|known| known.name)
+    }
+
+    /// The name of the cluster, if it has one.
+    pub fn cluster_name(&self) -> Option<&str> {
+        self.values.get(CLUSTER_NAME).map(String::as_str)
     }
 
     /// Whether the cluster is in passive mode, in which only the primary serves clients.
@@ -343,9 +369,17 @@ fn known(name: &str, value: &str) -> Result<&'static Known, String> {
 
 /// The destination of the archive, if the cluster keeps one.
 pub(super) fn archive_destination(tables: &impl Readable) -> Option<String> {
-    let value = |name: &str| tables.get(&VALUES, &name.to_owned());
-    value(BACKUP_CONTINUOUS).filter(|value| value == ON)?;
-    Some(value(BACKUP_SCHEDULE)?.parse::<Schedule>().ok()?.to)
+    get(tables, BACKUP_CONTINUOUS).filter(|value| value == ON)?;
+    backup_destination(tables)
+}
+
+pub(super) fn backup_destination(tables: &impl Readable) -> Option<String> {
+    Some(get(tables, BACKUP_SCHEDULE)?.parse::<Schedule>().ok()?.to)
+}
+
+/// The value of a setting, unless it has its default.
+pub(super) fn get(tables: &impl Readable, name: &str) -> Option<String> {
+    tables.get(&VALUES, &name.to_owned())
 }
 
 /// Returns a setting to its default.

@@ -6,6 +6,7 @@
 use quorate_service::Millis;
 use quorate_service::tables::Rows;
 
+use crate::provenance::{self, Fork};
 use crate::system::Predecessor;
 use crate::{
     ApplyError, Machine, absences, access, archive, backups, detectors, events, sessions, settings, system,
@@ -47,11 +48,27 @@ impl Machine {
         succession: Succession,
         now: Millis,
     ) -> Result<u64, ApplyError> {
+        self.succeed_at(rows, succession, None, now)
+    }
+
+    /// Like [`Self::succeed`]. Peers that restore or clone a cluster also give their `fork`.
+    ///
+    /// # Errors
+    /// As [`Self::succeed`].
+    pub fn succeed_at(
+        &mut self,
+        rows: &mut dyn Rows,
+        succession: Succession,
+        fork: Option<&Fork>,
+        now: Millis,
+    ) -> Result<u64, ApplyError> {
         self.check_build()?;
         let Succession { predecessor: cluster_id, keep_tokens, keep_schedule } = succession;
         let predecessor =
             Predecessor { cluster_id, revision: self.revision, hash: rows.hash(), time: self.time() };
-        let revision = self.revision + GAP;
+        let revision = fork.map_or(self.revision + GAP, |fork| fork.first_revision);
+        assert!(revision >= self.revision + GAP, "the new cluster could repeat revisions of the old one");
+        let gap = revision - self.revision;
         self.revision = revision;
         // The age of the state counts as uptime: what would have expired in the old cluster is gone.
         let age = now.saturating_sub(self.time());
@@ -59,6 +76,7 @@ impl Machine {
 
         let node_id = self.change(rows, system::NAMESPACE, |tables| {
             tables.put(&system::PREDECESSOR, &(), &predecessor);
+            provenance::begin(tables, fork);
             absences::clear(tables);
             archive::clear(tables);
             backups::clear(tables);
@@ -67,9 +85,12 @@ impl Machine {
                 settings::reset(tables, settings::BACKUP_CONTINUOUS);
                 settings::reset(tables, settings::BACKUP_SCHEDULE);
             }
-            system::skip_ids(tables, GAP)
+            system::skip_ids(tables, gap)
         })?;
         self.read_system(rows)?;
+        for name in fork.iter().flat_map(|fork| &fork.ended_tokens) {
+            self.end_token(rows, name)?;
+        }
         let at = self.access_at(0);
         self.change_access(rows, |tables| access::end_tokens(tables, keep_tokens, &at))?;
         for session in self.change(rows, sessions::NAMESPACE, sessions::end_all)? {

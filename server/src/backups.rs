@@ -4,7 +4,10 @@
 //! destination does not hold back flushes. Without room for that file, it copies straight from its tables.
 
 mod archive;
+mod lineage;
+mod prune;
 mod source;
+mod verdict;
 
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -15,7 +18,7 @@ use std::time::Duration;
 use quorate_api::backup::{Backup, BackupStatus, Created, Manifest};
 use quorate_api::events::EventKind;
 use quorate_api::problem::code;
-use quorate_backup::{Archive, BackupError, Credentials, FORMAT, Location, Upload};
+use quorate_backup::{BackupError, Credentials, Depth, FORMAT, Listing, Location, Upload};
 use quorate_cluster::node::{Node, ReadLevel};
 use quorate_machine::backups::{Record, Run, Schedule};
 use quorate_machine::versions::FIRST_RELEASE;
@@ -28,8 +31,8 @@ use tokio::sync::{Mutex, watch};
 
 pub use self::archive::is_record;
 use self::source::Source;
+use self::verdict::Verdict;
 use crate::pipeline::{Pipeline, deadline};
-use crate::restore_check::RestoreCheck;
 use crate::status::hex;
 
 /// Interval at which the primary checks whether a backup is due.
@@ -46,6 +49,10 @@ pub(crate) struct Backups {
     node: Node,
     pipeline: Pipeline,
     credentials: Credentials,
+    /// The `--restore-from` of this server's node.
+    restore_from: Option<String>,
+    /// The result of the last check of the location.
+    verdict: watch::Sender<Verdict>,
     /// Held during a backup, because each needs room for its snapshot file.
     writing: Mutex<()>,
 }
@@ -55,12 +62,15 @@ impl Backups {
     pub(crate) fn start(
         pipeline: Pipeline,
         credentials: Credentials,
+        restore_from: Option<String>,
         stop: watch::Receiver<bool>,
     ) -> Arc<Self> {
         let backups = Arc::new(Self {
             node: pipeline.node().clone(),
             pipeline,
             credentials,
+            restore_from,
+            verdict: watch::Sender::default(),
             writing: Mutex::default(),
         });
         let follower = Arc::clone(&backups);
@@ -71,6 +81,7 @@ impl Backups {
                     _ = stop.wait_for(|stop| *stop) => {}
                     () = backups.follow_schedule() => {}
                     () = backups.follow_log() => {}
+                    () = backups.follow_location() => {}
                 }
             }
         });
@@ -87,6 +98,7 @@ impl Backups {
                 "{to} is a directory on the server's machine, but looks like a mistyped URL. Write s3://BUCKET/PATH"
             )));
         }
+        limited(PROBE_LIMIT, &location, self.check_not_originals(&location)).await??;
         Ok(location)
     }
 
@@ -114,7 +126,12 @@ impl Backups {
             // A witness writes no backups. This error sends the client to another server.
             self.node.check_serves(Duration::ZERO).await?;
         }
+        // A deployment may repeat its schedule before a person has confirmed the restore.
+        if self.is_suspended(to)? {
+            return Ok(());
+        }
         let destination = self.destination(to).await?;
+        limited(PROBE_LIMIT, &destination, self.due_takeover(&destination)).await??;
         limited(PROBE_LIMIT, &destination, destination.probe(rand::random())).await?.map_err(failed)
     }
 
@@ -157,22 +174,12 @@ impl Backups {
         };
         let destination = self.destination(&to).await?;
         let inspecting = async {
+            self.due_takeover(&destination).await?;
             destination.probe(rand::random()).await.map_err(failed)?;
             // The primary may replace a backup between the listing and the reading.
             Ok(self.finds_newest(&destination, &to).await? || self.finds_newest(&destination, &to).await?)
         };
         Ok((!limited(PROBE_LIMIT, &destination, inspecting).await.flatten()?).then_some(to))
-    }
-
-    /// Checks that empty nodes with `--restore-from` would restore this cluster from there.
-    pub(crate) async fn check_restore(&self, from: &str) -> Result<(), ErrorResponse> {
-        let location = self.open(from).await?;
-        let survey = match limited(PROBE_LIMIT, &location, location.survey()).await? {
-            Err(BackupError::Missing(_)) if location.dir().is_none() => return Ok(()),
-            survey => survey.map_err(failed)?,
-        };
-        let revision = self.pipeline.look(|reader| Ok(reader.revision()))?;
-        RestoreCheck::check_lineage(&survey, self.node.cluster_id(), revision).map_err(refused)
     }
 
     /// Returns false if the cluster has recorded a backup to `to`, but neither that one nor a later
@@ -200,8 +207,12 @@ impl Backups {
         Ok(false)
     }
 
+    /// The schedule, unless it is suspended.
     fn schedule(&self) -> Result<Option<Schedule>, ErrorResponse> {
-        Ok(self.pipeline.look(|reader| reader.settings())?.backup_schedule())
+        match self.pipeline.look(|reader| reader.settings())?.backup_schedule() {
+            Some(schedule) if !self.is_suspended(&schedule.to)? => Ok(Some(schedule)),
+            _ => Ok(None),
+        }
     }
 
     async fn follow_schedule(&self) {
@@ -229,8 +240,8 @@ impl Backups {
     }
 
     async fn run_if_due(&self) -> Result<(), ErrorResponse> {
-        let (schedule, last) =
-            self.pipeline.look(|reader| Ok((reader.settings()?.backup_schedule(), reader.backup_run()?)))?;
+        let schedule = self.schedule()?;
+        let last = self.pipeline.look(|reader| reader.backup_run())?;
         let (holder, begun, number) = (self.node.node_id(), self.node.wall(), last.number + 1);
         let Some(schedule) = schedule.filter(|schedule| schedule.is_due(&last, holder, begun)) else {
             return Ok(());
@@ -246,7 +257,7 @@ impl Backups {
         self.node.run_system(&SystemCommand::BeginBackup(run), deadline()).await?;
         tracing::info!(run = number, to = schedule.to, "backup started");
         self.check_holds(Some(number)).await?;
-        let destination = self.open(&schedule.to).await?;
+        let destination = self.claim(&schedule.to).await?;
         // Otherwise, each retry for a broken destination would cost a snapshot.
         limited(STEP_LIMIT, &destination, destination.probe(rand::random())).await?.map_err(failed)?;
         let backup = self.write(&destination, Some(number)).await?;
@@ -292,7 +303,9 @@ impl Backups {
             Err(_) => Source::tables(&self.node).await.map_err(failed)?,
         };
 
-        let mut upload = Upload::new(destination, self.manifest(&meta, time_ms, run)?);
+        let name = self.pipeline.look(|reader| reader.settings())?.cluster_name().map(str::to_owned);
+        let mut upload =
+            Upload::new(destination, self.manifest(&meta, time_ms, run)?).of_cluster(name, self.ancestry()?);
         let copying = async {
             while limited(BLOCK_LIMIT, destination, source.copy_block(&mut upload)).await?.map_err(failed)? {
                 self.check_holds(run).await?;
@@ -356,58 +369,6 @@ impl Backups {
         let record = Record { run, time, revision, bytes: backup.bytes, to: to.to_owned() };
         Ok(self.node.run_system(&SystemCommand::EndBackup(record), deadline()).await?)
     }
-
-    /// Deletes expired backups after the run `own` has succeeded, and the archive before the oldest other
-    /// one. It only deletes earlier runs, so even a server that has lost its run without noticing cannot
-    /// delete the newest verified backup.
-    async fn prune(
-        &self,
-        destination: &Location,
-        own: u64,
-        schedule: &Schedule,
-    ) -> Result<(), ErrorResponse> {
-        let (mut complete, mut candidates, mut revisions) = (Vec::new(), Vec::new(), Vec::new());
-        let mut needed = u64::MAX;
-        for entry in destination.list().await.map_err(failed)? {
-            let Some(run) = entry.run_of(self.node.cluster_id()).filter(|run| *run <= own) else { continue };
-            match entry.read().await {
-                Ok(Some(stored)) => {
-                    complete.push((run, stored.manifest().time_ms));
-                    revisions.push((run, stored.manifest().revision));
-                }
-                Ok(None) if run + 1 < own => {}
-                // The previous holder may still be writing its manifest.
-                Ok(None) => continue,
-                Err(error) => {
-                    tracing::warn!(%error, "unreadable backup kept");
-                    // It may need any part of the archive.
-                    needed = 0;
-                    continue;
-                }
-            }
-            candidates.push((run, entry));
-        }
-        let kept = match self.pipeline.look(|reader| reader.archive_destination())? {
-            Some(_) => schedule.keep.select_for_archive(complete),
-            None => schedule.keep.select(complete),
-        };
-        for (_, entry) in candidates.iter().filter(|(run, _)| !kept.contains(run)) {
-            self.check_holds(Some(own)).await?;
-            if self.schedule()?.as_ref() != Some(schedule) {
-                return Ok(());
-            }
-            entry.delete().await.map_err(failed)?;
-            tracing::info!(location = %entry.location(), "backup deleted");
-        }
-        let oldest =
-            revisions.iter().filter(|(run, _)| kept.contains(run)).map(|(_, revision)| *revision).min();
-        let archive = Archive::new(destination, self.node.cluster_id());
-        let parts = archive.prune(needed.min(oldest.unwrap_or(0))).await.map_err(failed)?;
-        if parts > 0 {
-            tracing::info!(parts, "old parts of the archive deleted");
-        }
-        Ok(())
-    }
 }
 
 /// The longest beginning of a local destination that exists, without symbolic links, and its device.
@@ -418,6 +379,14 @@ async fn existing_part(location: &Location) -> Option<(PathBuf, u64)> {
         }
     }
     None
+}
+
+/// Lists the recent objects of a location. One that does not exist yet is empty.
+async fn list_recent(location: &Location) -> Result<Listing, ErrorResponse> {
+    match location.listing(Depth::Recent).await {
+        Err(BackupError::Missing(_)) => Ok(Listing::default()),
+        listed => listed.map_err(failed),
+    }
 }
 
 /// Limits the time of a step that uses the destination.

@@ -35,7 +35,8 @@ pub(crate) async fn report(
     certificate: Option<&HttpCertificate>,
 ) -> Result<Report, ErrorResponse> {
     let (node, mut report) = (pipeline.node(), Report::default());
-    let (checkup, inspected) = tokio::join!(measure(node), backups.inspect());
+    let (checkup, inspected, verdict) =
+        tokio::join!(measure(node), backups.inspect(), backups.check_restore());
     let dns_error = |to: &Link| Some((to.name.clone(), Resolver::system().failure(host_of(&to.peer))?));
     report.dns_errors = checkup.links.iter().filter_map(dns_error).collect();
     report.checkup = checkup;
@@ -43,6 +44,8 @@ pub(crate) async fn report(
         Ok(missing_in) => report.backup_missing_in = missing_in,
         Err(problem) => report.checkup.backup_error = Some(problem.detail()),
     }
+    report.restore_error = verdict.error;
+    report.unconfirmed_restore_of = backups.provenance()?.unconfirmed().map(str::to_owned);
     report.archive_age_ms = backups.archive_age_ms()?;
     let now = (node.wall() / 1000).cast_signed();
     report.http_certificate_secs = certificate.map(|it| it.expires().as_secs().cast_signed() - now);

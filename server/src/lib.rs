@@ -27,6 +27,7 @@ pub mod access;
 mod backups;
 mod built_in;
 mod checkup;
+mod cluster_name;
 mod cursors;
 #[doc(hidden)]
 pub mod dev;
@@ -43,6 +44,8 @@ mod pipeline;
 #[doc(hidden)]
 pub mod ports;
 mod redis;
+#[doc(hidden)]
+pub mod restore;
 mod restore_check;
 mod room;
 #[cfg_attr(not(feature = "scripts"), path = "scripts/absent.rs")]

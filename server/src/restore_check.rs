@@ -4,9 +4,7 @@ use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use quorate_backup::Survey;
 use quorate_cluster::node::Node;
-use quorate_machine::GAP;
 use quorate_resolver::Resolver;
 use quorate_tls::{ClusterSecret, KeyError};
 
@@ -22,23 +20,6 @@ pub struct RestoreCheck {
 }
 
 impl RestoreCheck {
-    /// Checks that all other clusters with backups in `survey` can be predecessors of `cluster`, which has
-    /// reached `revision`. A successor's revisions begin far beyond those of its predecessor.
-    ///
-    /// # Errors
-    /// A text that names one that cannot.
-    pub fn check_lineage(survey: &Survey, cluster: &str, revision: u64) -> Result<(), String> {
-        let mut manifests = survey.complete.iter().map(|(_, stored)| stored.manifest());
-        match manifests.find(|it| it.cluster_id != cluster && it.revision / GAP >= revision / GAP) {
-            Some(other) => Err(format!(
-                "it has backups of cluster {}, which cluster {cluster} does not continue. Move those of the wrong \
-                 one away",
-                other.cluster_id
-            )),
-            None => Ok(()),
-        }
-    }
-
     /// Returns the names of the members that the peers lack. If all peers lose their disks, they would
     /// found a second cluster beside these.
     pub(crate) async fn unlisted(&self, node: &Node) -> Vec<String> {

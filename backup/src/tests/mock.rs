@@ -18,6 +18,8 @@ pub(super) enum Fate {
     RequestLost,
     /// The reply is an error with this body.
     Forbidden(&'static str),
+    /// A write is a bad request unless it has a checksum, or with `false` unless it has none.
+    NeedsChecksum(bool),
 }
 
 pub(super) struct Mock {
@@ -62,7 +64,12 @@ impl Mock {
         stream.read_exact(&mut body)?;
         let is_conditional = header("if-none-match: ").is_some();
         let (status, body) = match (self.fate)(&format!("{method} {}", url.path())) {
-            Fate::Answered => self.perform(method, &url, is_conditional, body),
+            Fate::NeedsChecksum(needed)
+                if method == "PUT" && needed != header("x-amz-checksum-sha256: ").is_some() =>
+            {
+                (400, Vec::new())
+            }
+            Fate::Answered | Fate::NeedsChecksum(_) => self.perform(method, &url, is_conditional, body),
             Fate::ReplyLost => {
                 self.perform(method, &url, is_conditional, body);
                 return Ok(());

@@ -1,17 +1,18 @@
 //! Tests of backups in S3. No request leaves the loopback interface.
 
 use std::collections::BTreeSet;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Barrier, Mutex};
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use futures_util::StreamExt as _;
 use quorate_tls::rustls::ServerConfig;
 
 use super::mock::{Fate, Mock};
-use super::{begin, fetch, write};
+use super::{CLUSTER, begin, fetch, write};
 use crate::format::MAX_MANIFEST_BYTES;
-use crate::{BackupError, Credentials, Location};
+use crate::{Archive, BackupError, Credentials, Entries, Location, Part};
 
 const SECRET: &str = "a-dummy-secret-access-key";
 /// Nothing listens here.
@@ -175,4 +176,39 @@ async fn a_huge_object_is_refused() {
     mock.objects.lock().unwrap().insert("/bucket/x/manifest.json".to_owned(), huge);
     let error = fetch(&open(&mock.url, &[]).unwrap()).await.unwrap_err();
     assert!(error.to_string().contains("too large"), "{error}");
+}
+
+#[tokio::test]
+async fn a_bucket_may_need_or_reject_checksums_and_may_forbid_deletes() {
+    for needs_checksum in [true, false] {
+        let mock = Mock::start(None, move |request| match request.starts_with("DELETE") {
+            true => Fate::Forbidden("AccessDenied"),
+            false => Fate::NeedsChecksum(needs_checksum),
+        });
+        let to = open(&mock.url, &[]).unwrap();
+        to.probe(1).await.unwrap();
+        write(&to, 1, b"rows").await;
+        assert_eq!(fetch(&to).await.unwrap(), b"rows");
+    }
+}
+
+#[tokio::test]
+async fn a_replay_requests_32_parts_at_once_and_gets_them_in_order() {
+    let written = Mock::start(None, |_| Fate::Answered);
+    let archive = Archive::new(&open(&written.url, &[]).unwrap(), CLUSTER);
+    let entries = |part: Part| Entries { hashes: vec![(part.last, 0)], entries: Vec::new() };
+    let parts = Vec::from_iter((1..=64).map(|n| Part { first: n, last: n, time_ms: n, bytes: 0 }));
+    for part in &parts {
+        archive.write(*part, &entries(*part)).await.unwrap();
+    }
+    let barrier = Barrier::new(32);
+    let slow = Mock::start(None, move |_| {
+        barrier.wait();
+        Fate::Answered
+    });
+    slow.objects.lock().unwrap().clone_from(&written.objects.lock().unwrap());
+    let archive = Archive::new(&open(&slow.url, &[]).unwrap(), CLUSTER);
+    let reading = archive.read_all(parts.clone()).map(|(_, read)| read.unwrap()).collect::<Vec<_>>();
+    let read = tokio::time::timeout(Duration::from_secs(60), reading).await.unwrap();
+    assert_eq!(read, Vec::from_iter(parts.into_iter().map(entries)));
 }

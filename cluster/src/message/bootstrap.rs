@@ -1,6 +1,7 @@
 //! What the peers of a cluster tell each other before it exists.
 
 use quorate_machine::delta::Command;
+use quorate_machine::provenance::Fork;
 use quorate_machine::versions::Versions;
 use quorate_service::Millis;
 use quorate_storage::raft_types::NodeInfo;
@@ -39,6 +40,9 @@ pub struct Candidate {
     pub versions: Versions,
     /// What it has found in its last round, if all peers were empty.
     pub view: Option<View>,
+    /// Whether it has `--clone-from`. An extension.
+    #[serde(skip)]
+    pub clones: bool,
 }
 
 /// What a peer has found when all were empty.
@@ -50,12 +54,12 @@ pub struct View {
     pub origin: Result<Option<Origin>, String>,
 }
 
-/// The last state of an earlier cluster in its backups.
+/// A state of an earlier cluster in its backups.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Origin {
     /// The id of that cluster.
     pub cluster_id: String,
-    /// The revision at which its archive ends.
+    /// The revision of the state.
     pub revision: u64,
 }
 
@@ -81,4 +85,7 @@ pub struct InitialCluster {
     pub time: Millis,
     /// The commands to apply first.
     pub commands: Vec<Command>,
+    /// How the cluster derives from its origin. An extension: release 0.4.0 does not send it.
+    #[serde(skip)]
+    pub fork: Option<Box<Fork>>,
 }

@@ -3,6 +3,7 @@
 use quorate_service::codec::{self, CodecError};
 use serde::de::DeserializeOwned;
 
+use super::bootstrap::Standing;
 use super::{Found, OptionalPorts, Reply, Request};
 use crate::error::NodeError;
 
@@ -12,6 +13,10 @@ type Answer = Result<Reply, NodeError>;
 const PORTS: u32 = 1;
 /// The tag of [`Found::listed_in`].
 const LISTED_IN: u32 = 2;
+/// The tag of [`super::bootstrap::Candidate::clones`].
+const CLONES: u32 = 3;
+/// The tag of [`super::bootstrap::InitialCluster::fork`].
+const FORK: u32 = 4;
 
 pub(crate) fn encode_request(request: &Request) -> Vec<u8> {
     let mut record = codec::encode(request);
@@ -36,6 +41,10 @@ pub(crate) fn encode_answer(answer: &Answer) -> Vec<u8> {
             codec::extend(&mut record, PORTS, &status.ports);
         }
         Ok(Reply::Met { here, .. }) => codec::extend(&mut record, LISTED_IN, &here.listed_in),
+        Ok(Reply::Standing(Standing::Empty(peer))) => codec::extend(&mut record, CLONES, &peer.clones),
+        Ok(Reply::Standing(Standing::Member(Some(initial)))) => {
+            codec::extend(&mut record, FORK, &initial.fork)
+        }
         _ => {}
     }
     record
@@ -46,6 +55,10 @@ pub(crate) fn decode_answer(record: &[u8]) -> Result<Answer, CodecError> {
     match &mut answer {
         Ok(Reply::Status(status)) => status.ports = extension::<Answer, _>(record, PORTS)?,
         Ok(Reply::Met { here, .. }) => here.listed_in = extension::<Answer, _>(record, LISTED_IN)?,
+        Ok(Reply::Standing(Standing::Empty(peer))) => peer.clones = extension::<Answer, _>(record, CLONES)?,
+        Ok(Reply::Standing(Standing::Member(Some(initial)))) => {
+            initial.fork = extension::<Answer, _>(record, FORK)?
+        }
         _ => {}
     }
     Ok(answer)

@@ -171,6 +171,8 @@ pub enum Request {
     Candidacy,
     /// An empty peer asks whether the receiver has a replica. An older build rejects this as malformed.
     Standing(Nonce),
+    /// An empty peer asks for the id of the receiver's cluster. An older build rejects this as malformed.
+    ClusterId,
 }
 
 /// The reply to a [`Request`].
@@ -258,6 +260,8 @@ pub enum Reply {
     Candidacy(Candidacy),
     /// The reply to `Standing`.
     Standing(Standing),
+    /// The reply to `ClusterId`.
+    ClusterId([u8; 16]),
 }
 
 /// What decides which voter succeeds a dead primary.

@@ -132,6 +132,7 @@ fn requests() -> Vec<Request> {
         Request::Room,
         Request::Candidacy,
         Request::Standing(Nonce(5)),
+        Request::ClusterId,
     ]
 }
 
@@ -219,6 +220,7 @@ fn replies() -> Vec<Reply> {
         Reply::Room(Room { free: 2, reserve: 1, volume: Some("a".to_owned()) }),
         Reply::Candidacy(Candidacy { last_log_id: Some(log_id(2, 7)), is_fit: true }),
         Reply::Standing(Standing::Entering),
+        Reply::ClusterId([7; 16]),
     ]
 }
 
@@ -229,14 +231,21 @@ fn the_messages_of_a_founding_keep_their_bytes() {
         (InitialMember { nonce: Nonce(5), info }, Some(Origin { cluster_id: "c".to_owned(), revision: 9 }));
     let view = Some(View { waits: vec![WaitId(6)], origin: Ok(origin.clone()) });
     let (peers, versions) = (vec!["p".to_owned()], Versions::default());
-    let candidate =
-        Candidate { member: member.clone(), wait: WaitId(6), peers, versions: versions.clone(), view };
+    let candidate = Candidate {
+        member: member.clone(),
+        wait: WaitId(6),
+        peers,
+        versions: versions.clone(),
+        view,
+        clones: true,
+    };
     let initial = InitialCluster {
         cluster_id: "d".to_owned(),
         members: vec![member],
         origin,
         time: 7,
         commands: Vec::new(),
+        fork: None,
     };
     let (member, origin) = ((5_u8, "a", "u", "p", false), Some(("c", 9_u8)));
     assert_eq!(

@@ -125,6 +125,7 @@ impl PeerHandler {
                     parts.state.blocking().run(initial).await.ok().flatten(),
                 )))
             }
+            Request::ClusterId => Ok(Reply::ClusterId(parts.lanes.cluster())),
             Request::UseKeys(keys) => parts.ca_rotation.take(from, keys).await.map(|()| Reply::KeysUsed),
             Request::Announce { node_id, info } => match parts.core.is_leader() {
                 true => parts.joins.announced(node_id, info).await.map(|()| Reply::Announced),

@@ -317,7 +317,10 @@ fn check(route: Route, local: Local, content: &Bytes) -> Result<Request, NodeErr
             return Err(NodeError::not_applied(Code::BadRequest, format!("malformed request: {e}")));
         }
     };
-    let joins = matches!(request, Request::Join(_) | Request::JoinWithToken(_) | Request::Standing(_));
+    let joins = matches!(
+        request,
+        Request::Join(_) | Request::JoinWithToken(_) | Request::Standing(_) | Request::ClusterId
+    );
     if route.cluster != local.cluster && local.cluster == NO_CLUSTER {
         let text = "this server has no data yet, and is waiting for its peers";
         return Err(NodeError::not_applied(Code::Misdirected, text).retry_after(EMPTY_RETRY_MS));
@@ -338,6 +341,7 @@ fn check(route: Route, local: Local, content: &Bytes) -> Result<Request, NodeErr
             | Request::StillMember { .. }
             | Request::Status
             | Request::Standing(_)
+            | Request::ClusterId
             | Request::Meet(_)
             | Request::Hello(_)
     );

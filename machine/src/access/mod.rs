@@ -16,6 +16,7 @@ mod grace;
 mod grant;
 mod join_tokens;
 
+use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
 
 use quorate_service::tables::{Key, Table, Tables, View};
@@ -705,6 +706,15 @@ pub(super) fn principals(view: &View<'_>) -> Vec<Principal> {
     let mut found = Vec::new();
     view.range(&PRINCIPALS, (Bound::Unbounded, Bound::Unbounded), |id, row| {
         found.push(row.into_principal(id));
+        ControlFlow::Continue(())
+    });
+    found
+}
+
+pub(super) fn token_hashes(view: &View<'_>) -> BTreeMap<String, [u8; 32]> {
+    let mut found = BTreeMap::new();
+    view.range(&PRINCIPALS, (Bound::Unbounded, Bound::Unbounded), |_, row| {
+        found.insert(row.name, row.hash);
         ControlFlow::Continue(())
     });
     found

@@ -65,7 +65,7 @@ struct Pending {
 
 impl Pending {
     fn new(to: String, archive: Archive, after: End) -> Self {
-        let part = Part { first: after.revision + 1, last: after.revision, time_ms: 0 };
+        let part = Part { first: after.revision + 1, last: after.revision, time_ms: 0, bytes: 0 };
         let (entries, begun) = (Entries::default(), Instant::now());
         Self { to, archive, after, index: after.index, part, entries, bytes: 0, has_changes: false, begun }
     }
@@ -134,24 +134,22 @@ impl Backups {
     /// Writes the parts that are due.
     async fn archive(&self, slot: &mut Option<Pending>, last: &mut Last) -> Result<(), ErrorResponse> {
         loop {
-            let (to, end) =
-                self.pipeline.look(|reader| Ok((reader.archive_destination()?, reader.archive_end()?)))?;
+            let (to, end) = self.archive_position()?;
             let earlier = slot.take();
             let Some(to) = to.filter(|_| self.may_write()) else { return Ok(()) };
             let Some(end) = end else { return self.skip(None).await };
             let is_new_primary = earlier.is_none();
-            let mut pending = match earlier.filter(|earlier| earlier.to == to) {
+            let pending = match earlier.filter(|earlier| earlier.to == to) {
                 Some(same) if same.after == end => same,
                 Some(earlier) => Pending::new(to, earlier.archive, end),
                 None => {
-                    let archive = Archive::new(&self.open(&to).await?, self.node.cluster_id());
+                    let archive = Archive::new(&self.claim(&to).await?, self.node.cluster_id());
                     // The last part may be old, and was not written by this server.
                     Pending { begun: Instant::now() - BUSY, ..Pending::new(to, archive, end) }
                 }
             };
-            let (state, time) = (self.node.state().clone(), self.node.wall());
-            let reading = self.node.state().blocking().run(move || Ok((pending.read(&state)?, pending)));
-            let (has_all, pending) = reading.await.flatten().map_err(BackupError::Local).map_err(failed)?;
+            let time = self.node.wall();
+            let (has_all, pending) = self.fill(pending).await?;
             if !has_all && pending.part.last == end.revision {
                 let count = if last.hand_overs.0 == end.index { last.hand_overs.1 } else { 0 };
                 if !is_new_primary || count == HAND_OVERS {
@@ -166,18 +164,55 @@ impl Backups {
             if has_all && !pending.is_due() {
                 return Ok(());
             }
-            let checkpoints = self.node.checkpoints().borrow().clone();
-            let hashes = checkpoints.iter().map(|checkpoint| (checkpoint.revision, checkpoint.hash));
-            pending.entries.hashes =
-                hashes.filter(|(at, _)| (pending.part.first..=pending.part.last).contains(at)).collect();
-            let writing = pending.archive.write(pending.part, &pending.entries);
-            limited(STEP_LIMIT, pending.archive.location(), writing).await?.map_err(failed)?;
+            self.write_part(pending).await?;
             // More entries wait, so the archive is only as new as this part.
             let time = if pending.is_full() || !has_all { pending.part.time_ms } else { time };
             let to = End { index: pending.index, revision: pending.part.last, time };
             let skips = self.has_lost_backup(&pending.to, last).await;
             self.advance(Advance { from: Some(end.index), to, skips }).await?;
         }
+    }
+
+    /// Writes the applied entries that the archive lacks, when the server stops. Nothing can commit the new
+    /// end, so the next primary writes them again.
+    pub(crate) async fn archive_tail(&self) -> Result<(), ErrorResponse> {
+        let (Some(to), Some(mut end)) = self.archive_position()? else { return Ok(()) };
+        let archive = Archive::new(&self.claim(&to).await?, self.node.cluster_id());
+        loop {
+            let (_, mut pending) = self.fill(Pending::new(to.clone(), archive.clone(), end)).await?;
+            if !pending.has_changes {
+                return Ok(());
+            }
+            self.write_part(&mut pending).await?;
+            end = End { index: pending.index, revision: pending.part.last, ..end };
+            if !pending.is_full() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// The destination of the archive, unless it is suspended, and its end.
+    fn archive_position(&self) -> Result<(Option<String>, Option<End>), ErrorResponse> {
+        match self.pipeline.look(|reader| Ok((reader.archive_destination()?, reader.archive_end()?)))? {
+            (Some(to), _) if self.is_suspended(&to)? => Ok((None, None)),
+            position => Ok(position),
+        }
+    }
+
+    /// Runs [`Pending::read`] on another thread.
+    async fn fill(&self, mut pending: Pending) -> Result<(bool, Pending), ErrorResponse> {
+        let state = self.node.state().clone();
+        let reading = self.node.state().blocking().run(move || Ok((pending.read(&state)?, pending)));
+        reading.await.flatten().map_err(BackupError::Local).map_err(failed)
+    }
+
+    async fn write_part(&self, pending: &mut Pending) -> Result<(), ErrorResponse> {
+        let checkpoints = self.node.checkpoints().borrow().clone();
+        let hashes = checkpoints.iter().map(|checkpoint| (checkpoint.revision, checkpoint.hash));
+        pending.entries.hashes =
+            hashes.filter(|(at, _)| (pending.part.first..=pending.part.last).contains(at)).collect();
+        let writing = pending.archive.write(pending.part, &pending.entries);
+        limited(STEP_LIMIT, pending.archive.location(), writing).await?.map_err(failed)
     }
 
     /// Whether the newest backup has vanished, for example with a volume. The parts are useless without it.

@@ -353,9 +353,21 @@ pub(super) const WRONG_SECRET: Kind = Kind {
 pub(super) const NO_RESTORE: Kind = Kind {
     code: "no_restore",
     severity: Severity::Warning,
-    title: "--restore-from on {names} would not restore this cluster",
-    cause: "The destination cannot be read, or has backups of a cluster that this one does not continue.",
-    fix: "Correct --restore-from on {names}, or move the other cluster's backups and archive away.",
+    title: "a restore on {names} would not give this cluster's newest backed-up state",
+    cause: "--restore-from differs from the destination of the schedule, objects are missing there, or another \
+            cluster writes there.",
+    fix: "Correct --restore-from on {names}, or move the other cluster's folders away. If objects are missing: \
+            `quorate backup create DEST`",
+};
+
+/// `{names}` stands for the id of the original.
+pub(super) const UNCONFIRMED_RESTORE: Kind = Kind {
+    code: "unconfirmed_restore",
+    severity: Severity::Warning,
+    title: "this cluster was restored under another CA, and writes nothing to its original's backups",
+    cause: "It may be a rehearsal, and the original may still run.",
+    fix: "If the original is lost for good: `quorate cluster set replaces {names}`. For a copy that stays, start \
+            again with --clone-from.",
 };
 
 pub(super) const ARCHIVE_OLD: Kind = Kind {

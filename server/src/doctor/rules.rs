@@ -90,7 +90,8 @@ impl Facts {
             finding::SLOW_DISK.on(&slow),
             finding::UNLISTED_MEMBER.on(&self.each_report(unlisted_members)),
             finding::WRONG_SECRET.on(&self.each_report(|report| report.secret_error.clone())),
-            finding::NO_RESTORE.on(&self.each_report(|report| report.restore_error.clone())),
+            finding::NO_RESTORE.on(&self.each_report(no_restore)),
+            self.unconfirmed_restore(),
             self.clock_offsets(),
             finding::LOGGED_TIME_AHEAD.given(self.reports.iter().find_map(logged_time_ahead)),
             self.either(finding::TIMEOUTS, finding::TIMEOUTS_OF_NODES).given(self.timeouts()),
@@ -349,6 +350,12 @@ impl Facts {
         findings.into_iter().flatten().map(|finding| self.for_dev(finding)).collect()
     }
 
+    fn unconfirmed_restore(&self) -> Option<Finding> {
+        let original = self.reports.iter().find_map(|report| report.unconfirmed_restore_of.as_deref())?;
+        finding::UNCONFIRMED_RESTORE
+            .about(&[original], [format!("it has the data and the tokens of cluster {original}")])
+    }
+
     fn old_archive(&self) -> Option<String> {
         let age = self.reports.iter().filter_map(|report| report.archive_age_ms).min()?;
         (age > ARCHIVE_LATE_MS).then(|| format!("it ends {} minutes ago", age / 60_000))
@@ -366,6 +373,14 @@ impl Facts {
 fn certificate(server: &Checkup) -> Option<String> {
     let left = server.certificate_secs.filter(|left| *left < MIN_CERTIFICATE_SECS)?;
     Some(format!("{} hours are left", left / 3_600))
+}
+
+/// A destination that cannot be written, or that lacks the newest backup, has its own finding.
+fn no_restore(report: &Report) -> Option<String> {
+    report
+        .restore_error
+        .clone()
+        .filter(|_| report.checkup.backup_error.is_none() && report.backup_missing_in.is_none())
 }
 
 fn logged_time_ahead(report: &Report) -> Option<String> {

@@ -25,7 +25,7 @@ use quorate_control::detect::view::{Replica, Standing};
 use quorate_control::policy::{Part, Watch, missing};
 use quorate_machine::backups::Schedule;
 use quorate_machine::delta::Delta;
-use quorate_machine::{BACKUP_SCHEDULE, Settings};
+use quorate_machine::{BACKUP_SCHEDULE, REPLACES, Settings};
 use quorate_ports::input::{self, Nothing};
 use quorate_ports::views::read_view;
 use quorate_ports::{Caller, ErrorResponse};
@@ -362,6 +362,9 @@ pub(super) async fn settings(State(app): Shared, Extension(caller): Extension<Ca
     // Check all settings before the first one is changed.
     for (name, value) in &settings {
         Settings::check(name, value).map_err(ErrorResponse::bad_request)?;
+        if name == REPLACES {
+            app.backups.check_replaces(value)?;
+        }
         if name == BACKUP_SCHEDULE
             && let Ok(Schedule { to, .. }) = value.parse()
         {

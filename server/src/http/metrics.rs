@@ -14,14 +14,15 @@ use quorate_api::cluster::DetailedStatus;
 use quorate_api::status::ServerState;
 use quorate_cluster::message::NodeStatus;
 use quorate_cluster::node::Node;
-use quorate_ports::input;
 use quorate_ports::metrics::Scrape;
+use quorate_ports::{ErrorResponse, input};
 use quorate_service::Service as _;
 use quorate_services::locks::{Locks, census};
 use quorate_storage::ram::Ram;
 
 use super::cluster::detailed_status;
 use super::{Answer, App, Shared, to_json};
+use crate::backups::Backups;
 use crate::checkup::state_size;
 use crate::pipeline::{Pipeline, RequestError, failed};
 use crate::tolerance::failures_tolerated;
@@ -49,6 +50,7 @@ pub(super) async fn metrics(State(app): Shared) -> Answer {
         scrape.gauge("tables_bytes", "Bytes of the tables' files, also while max-state-size is off", bytes);
     }
     add_state(&mut scrape, &app.pipeline)?;
+    add_restore(&mut scrape, &app.backups)?;
     add_locks(&mut scrape, &app.pipeline).await?;
     add_ports(&mut scrape, &app);
     app.pipeline.metrics().add_to(&mut scrape);
@@ -193,6 +195,27 @@ fn add_state(scrape: &mut Scrape, pipeline: &Pipeline) -> Result<(), RequestErro
         pipeline
             .look(|reader| reader.archive_end())?
             .map_or(0, |end| pipeline.node().wall().abs_diff(end.time) / 1000),
+    );
+    Ok(())
+}
+
+/// Adds the result of the last check of the backup location.
+fn add_restore(scrape: &mut Scrape, backups: &Backups) -> Result<(), ErrorResponse> {
+    scrape.gauge(
+        "restore_age_seconds",
+        "How far back a restore would go now, from --restore-from or else from the schedule's destination; the \
+         time since 1970 if it would not give this cluster; 0 without either",
+        backups.restore_age_ms()?.unwrap_or(0) / 1000,
+    );
+    scrape.gauge(
+        "restore_conflict",
+        "1 if another cluster, or a copy of this one, has written there too",
+        backups.last_verdict().has_rival,
+    );
+    scrape.gauge(
+        "restore_unconfirmed",
+        "1 if the cluster was restored under another CA, and nobody has confirmed the loss of the original",
+        backups.provenance()?.unconfirmed().is_some(),
     );
     Ok(())
 }

@@ -65,9 +65,6 @@ pub(super) async fn measure(app: &App) -> Result<Report, ErrorResponse> {
     let mut report = report(&app.pipeline, &app.backups, app.options.certificate.as_ref()).await?;
     report.unlisted_members = app.options.restore_check.unlisted(&app.node).await;
     report.secret_error = app.options.restore_check.secret_error(&app.node).await;
-    if let Some(from) = app.options.restore_check.restore_from.as_ref().filter(|_| !app.node.is_witness()) {
-        report.restore_error = app.backups.check_restore(from).await.err().map(|problem| problem.detail());
-    }
     if let Some(view) = &app.options.view {
         match view.managers().await {
             Ok(managers) => report.checkup.managers = Some(managers),

@@ -9,7 +9,7 @@ use quorate_service::codec;
 use quorate_storage::FORMAT_VERSION;
 use quorate_storage::identity::Identity;
 use quorate_storage::node_disk::{self, Founding};
-use quorate_storage::offline::Successor;
+use quorate_storage::offline::Restored;
 use quorate_storage::raft_types::NodeInfo;
 
 use super::builder::Builder;
@@ -47,7 +47,8 @@ impl Builder {
     ) -> Result<String, ServerError> {
         node_disk::check_new_on(self.fs(), &self.data)?;
         let (registry, now) = (self.registry.clone(), self.host.clock.wall());
-        let successor = Successor::load(&self.data, registry, snapshot, succession, now, |_| Ok(()))?;
+        let successor = Restored::load(&self.host.medium, &self.data, registry, snapshot)?
+            .succeed(succession, None, now)?;
         let secured = self.secured || successor.was_secured;
         let info = self.clone().secured(secured).fixed_info()?;
         let (identity, founding) = self.found(successor.node_id, info, secured)?;

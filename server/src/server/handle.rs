@@ -1,5 +1,6 @@
 //! A running server: its status and its shutdown.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -10,19 +11,23 @@ use quorate_cluster::node::Node;
 use quorate_ports::threads::Threads;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::LOG_TARGET;
 use super::error::ServerError;
+use crate::backups::Backups;
 use crate::scripts::Scripts;
 use crate::status::own_status;
 
 /// A primary that shuts down waits this long for another server to take over the leadership.
 const HAND_OVER: Duration = Duration::from_secs(2);
+/// Time limit for the last part of the archive.
+const ARCHIVE_TAIL: Duration = Duration::from_secs(5);
 
 /// The node and the tasks of a server that has not been shut down.
 pub(super) struct Running {
     pub(super) node: Node,
+    pub(super) backups: Arc<Backups>,
     pub(super) pid: u32,
     /// The number of this launch by a local fault detector.
     pub(super) incarnation: u64,
@@ -88,18 +93,21 @@ impl Handle {
     }
 
     /// Shuts the server down: it accepts no new requests, transfers the leadership, finishes the
-    /// requests in progress, and flushes its state. A server that has failed skips the steps that
+    /// requests in progress, completes the archive, and flushes its state. A server that has failed skips the steps that
     /// are no longer possible.
     ///
     /// # Errors
     /// [`ServerError::Hangs`] if the shutdown takes longer than `limit`.
     pub async fn shutdown(mut self, limit: Duration) -> Result<(), ServerError> {
-        let Some(Running { node, stop, ports, scripts, threads, .. }) = self.running.take() else {
+        let Some(Running { node, backups, stop, ports, scripts, threads, .. }) = self.running.take() else {
             return Ok(());
         };
         let waited_for = watch::Sender::new("another server to take over the leadership");
         let stopping = async {
-            if node.failed().now_or_never().is_none() {
+            let begun = Instant::now();
+            let is_healthy = node.failed().now_or_never().is_none();
+            let has_led = node.leading_term().is_some();
+            if is_healthy {
                 node.drain();
                 tracing::info!(target: LOG_TARGET, "shutting down");
                 node.hand_over(HAND_OVER).await;
@@ -108,6 +116,18 @@ impl Handle {
             waited_for.send_replace("the requests in progress");
             // A panic in one of these tasks has been logged, and has stopped the node.
             join_all(ports).await;
+            // The next primary may be about to stop too.
+            if is_healthy && !node.is_witness() && (has_led || node.leading_term().is_some()) {
+                // The flush needs its share of the limit.
+                let allowed = ARCHIVE_TAIL.min((limit / 3 * 2).saturating_sub(begun.elapsed()));
+                let written = timeout(allowed, backups.archive_tail()).await;
+                if let Some(error) =
+                    written.map_or_else(|late| Some(late.to_string()), |it| Some(it.err()?.detail()))
+                {
+                    tracing::warn!(target: LOG_TARGET, error, "last writes not archived");
+                }
+            }
+            drop(backups);
             #[cfg_attr(
                 not(feature = "scripts"),
                 expect(clippy::drop_non_drop, reason = "it is empty there")

@@ -21,6 +21,12 @@ impl Builder {
         Self { secret, ..self }
     }
 
+    /// The name for a cluster that has none yet. This method is not stable.
+    #[doc(hidden)]
+    pub fn cluster_name(self, cluster_name: Option<String>) -> Self {
+        Self { cluster_name, ..self }
+    }
+
     /// This method is not stable.
     #[doc(hidden)]
     pub fn restore_check(self, restore_check: RestoreCheck) -> Self {

@@ -23,6 +23,7 @@ use super::error::ServerError;
 use super::handle::{Handle, Running};
 use super::hosts_cache::HostsCache;
 use crate::backups::Backups;
+use crate::cluster_name;
 use crate::hooks::Hooked;
 use crate::http::view::ViewSource;
 use crate::http::{self, Dashboard, HttpOptions};
@@ -133,8 +134,17 @@ impl Bound {
             let served = node.clone();
             task::spawn_vital("redis port", serving, move |cause| served.fail(cause))
         });
-        let backups = Backups::start(pipeline.clone(), options.credentials, stop.subscribe());
-        let serving = http::serve(listener, pipeline, backups, keyring, http_options, stop.subscribe());
+        let backups = Backups::start(
+            pipeline.clone(),
+            options.credentials,
+            options.restore_check.restore_from,
+            stop.subscribe(),
+        );
+        if let Some(name) = options.cluster_name {
+            tokio::spawn(cluster_name::propose(node.clone(), name, stop.subscribe()));
+        }
+        let serving =
+            http::serve(listener, pipeline, Arc::clone(&backups), keyring, http_options, stop.subscribe());
         let served = node.clone();
         let serving = async move {
             if let Err(error) = serving.await {
@@ -145,7 +155,7 @@ impl Bound {
         let http_port = task::spawn_vital("HTTP port", serving, move |cause| served.fail(cause));
         let ports = redis_port.into_iter().chain([http_port]).collect();
         let (pid, incarnation) = (options.host.pid, options.incarnation);
-        let running = Running { node, pid, incarnation, insecure, stop, ports, scripts, threads };
+        let running = Running { node, backups, pid, incarnation, insecure, stop, ports, scripts, threads };
         Ok(Handle::new(running, url, peer))
     }
 }

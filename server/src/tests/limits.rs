@@ -55,7 +55,7 @@ impl SmallPort {
             text: None,
             routes: axum::Router::new(),
         };
-        let backups = Backups::start(pipeline.clone(), Credentials::default(), stopped.clone());
+        let backups = Backups::start(pipeline.clone(), Credentials::default(), None, stopped.clone());
         tokio::spawn(http::serve(listener.into(), pipeline, backups, None, options, stopped));
         (secured, Self { address, _stop: stop })
     }

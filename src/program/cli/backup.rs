@@ -1,22 +1,24 @@
 //! `quorate backup`: creates, schedules, lists and verifies backups, and shows the archive.
 
+mod list;
+mod log;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use quorate_api::backup::Created;
 use quorate_api::settings::SettingsChange;
-use quorate_backup::{BackupError, Survey};
+use quorate_backup::Depth;
 use quorate_client::{Client, DEFAULT_TIMEOUT};
 use quorate_machine::backups::{Retention, Schedule};
 use quorate_machine::{BACKUP_CONTINUOUS, BACKUP_SCHEDULE, Registry};
+use quorate_server::restore::{Catalog, moment};
 
 use super::admin::AdminFlags;
 use super::connect::runtime;
-use super::history::{self, History, Span, log, moment};
 use super::output::{CliError, Exit, Output, Printed};
 use super::source;
-use super::status::{table, trimmed, utc};
 use super::terminal::line;
 use crate::config::Config;
 
@@ -124,11 +126,12 @@ pub(crate) fn run(arguments: BackupArgs, config: &Config, registry: &Registry) -
             Action::Verify { source, quick } => verify(&source, quick, registry).await,
             Action::Log(flags) => return log::run(&flags, registry, connection.json).await.map(|()| None),
             Action::List { from } => {
-                let (from, survey) = survey(&client, from).await?;
-                if !survey.unreadable.is_empty() {
+                let location = list::location(&client, from).await?;
+                let listing = location.listing(Depth::All).await?;
+                if listing.lines().any(|line| !line.unreadable.is_empty()) {
                     exit = Exit::Failed;
                 }
-                list(from, &survey).await
+                Ok(list::print(&location, &listing))
             }
             Action::Schedule(flags) => schedule(&client, flags).await,
         };
@@ -158,77 +161,15 @@ async fn create(client: &Client, to: &str, own: Option<String>) -> Result<Printe
     Ok(Printed { note: Some(note), ..Printed::new(line(&backup.location), reply.body) })
 }
 
-async fn verify(source: &str, quick: bool, registry: &Registry) -> Result<Printed, CliError> {
-    let (source, end) = history::verify(source, quick, registry).await?;
-    let note = end.map(|end| format!("verified the archive after it, up to revision {end}"));
-    Ok(Printed { note, ..Printed::local(format!("verified {source}"), &source.backup) })
-}
-
-async fn survey(client: &Client, from: Option<String>) -> Result<(String, Survey), CliError> {
-    let from = match from {
-        Some(from) => from,
-        None => client.backups().await?.data.to.ok_or_else(|| {
-            CliError::failed(
-                "this cluster has not written a backup yet. Name a destination: `quorate backup list DEST`",
-            )
-        })?,
+async fn verify(text: &str, quick: bool, registry: &Registry) -> Result<Printed, CliError> {
+    let location = source::location(text)?;
+    let state = match source::single(&location, text).await? {
+        Some(state) if quick => state,
+        Some(state) => state.rebuild().map(|()| state)?,
+        None => Catalog::open(&location, Depth::Recent).await?.verify(quick, registry).await?,
     };
-    let survey = source::location(&from)?.survey().await?;
-    Ok((from, survey))
-}
-
-async fn list(from: String, survey: &Survey) -> Result<Printed, CliError> {
-    for entry in &survey.incomplete {
-        Output::note(&format!("{} is incomplete", entry.location()));
-    }
-    for (_, error) in &survey.unreadable {
-        Output::note(&error.to_string());
-    }
-    let backups: Vec<_> = survey.complete.iter().map(|(_, stored)| stored.describe()).collect();
-    let mut rows = table(&["time (UTC)", "revision", "bytes", "backup"]);
-    for backup in &backups {
-        rows.add_row([
-            utc(backup.manifest.time_ms),
-            backup.manifest.revision.to_string(),
-            backup.bytes.to_string(),
-            line(&backup.location),
-        ]);
-    }
-    let spans = spans(survey).await?;
-    let mut body = serde_json::to_value(&backups).map_err(CliError::failed)?;
-    for (backup, shown) in backups.iter().zip(body.as_array_mut().into_iter().flatten()) {
-        let mut own = spans.get(&backup.manifest.cluster_id).into_iter().flatten();
-        if let Some(span) = own.find(|span| span.to.revision >= backup.manifest.revision) {
-            shown["archive_until"] = serde_json::json!(span.to);
-        }
-    }
-    let lines = spans.iter().flat_map(|(cluster, spans)| {
-        spans.iter().map(move |Span { from, to }| {
-            let [from, to] = [from, to]
-                .map(|point| format!("revision {} ({})", point.revision, moment::zoned(point.time_ms)));
-            format!("cluster {cluster:.12} can be restored from {from} to {to}")
-        })
-    });
-    let note = match backups.is_empty() {
-        true => Some(BackupError::Missing(from).to_string()),
-        false => lines.reduce(|all, line| format!("{all}\n{line}")),
-    };
-    Ok(Printed { note, ..Printed::local(trimmed(&rows), &body) })
-}
-
-/// The spans that can be restored, for each cluster with an archive.
-async fn spans(survey: &Survey) -> Result<BTreeMap<String, Vec<Span>>, BackupError> {
-    let all = || survey.complete.iter().map(|(_, stored)| stored.clone());
-    let mut spans = BTreeMap::new();
-    for (cluster, backup) in
-        BTreeMap::from_iter(all().map(|stored| (stored.manifest().cluster_id.clone(), stored)))
-    {
-        let history = History::of(&backup.destination(), backup, all()).await?;
-        if history.has_archive() {
-            spans.insert(cluster, history.spans());
-        }
-    }
-    Ok(spans)
+    let note = Some(state.notes.join("\n")).filter(|note| !note.is_empty());
+    Ok(Printed { note, ..Printed::local(format!("verified {state}"), &state.backup) })
 }
 
 async fn schedule(client: &Client, flags: ScheduleFlags) -> Result<Printed, CliError> {

@@ -8,11 +8,11 @@ use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use quorate_client::Client;
 use quorate_machine::Registry;
+use quorate_server::restore::{Moment, moment};
 use quorate_services::records::{Summary, Trailer};
 
 use super::admin::AdminFlags;
 use super::connect::runtime;
-use super::history::{self, Moment};
 use super::output::{CliError, Exit, Output};
 use super::source;
 use crate::config::Config;
@@ -25,7 +25,7 @@ Examples:
 const SILENCE: Duration = Duration::from_mins(10);
 
 #[derive(Debug, Args)]
-#[command(after_help = format!("{EXAMPLE}\n\n{}", history::moment::HELP))]
+#[command(after_help = format!("{EXAMPLE}\n\n{}", moment::HELP))]
 pub(crate) struct ExportArgs {
     #[command(flatten)]
     connect: AdminFlags,
@@ -54,8 +54,7 @@ pub(crate) fn run(arguments: ExportArgs, config: &Config, registry: &Registry) -
     }
     let written = match from {
         Some(from) => {
-            runtime.block_on(source::check_one_cluster(&from))?;
-            let source = runtime.block_on(history::state_at(&from, at, registry, false))?;
+            let source = runtime.block_on(source::state_at(&from, at, registry))?;
             quorate_server::export::write(
                 &mut File::open(&source.snapshot).map_err(source::no_room)?,
                 &prefix,

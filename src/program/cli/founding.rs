@@ -9,6 +9,7 @@ use quorate_cluster::clock::{Clock as _, SystemClock};
 use quorate_machine::access::AccessCommand;
 use quorate_machine::delta::{ACCESS_SERVICE, Command};
 use quorate_machine::{Registry, Settings, Succession};
+use quorate_server::restore::{Moment, moment};
 use quorate_service::codec;
 use quorate_storage::fence::{ADMIN_TOKEN, AUTHORITY};
 use quorate_storage::node_disk;
@@ -18,10 +19,9 @@ use quorate_tls::{JoinToken, Secret};
 use super::authority::open_keys;
 use super::connect::runtime;
 use super::handover::write_for_owner;
-use super::history::{self, Moment};
 use super::identity::IdentityFlags;
 use super::output::{CliError, Output};
-use super::source::check_one_cluster;
+use super::source::{state_at, without_ended_tokens};
 use super::token::SERVER_TTL;
 use crate::config::{Config, ConfigError};
 use crate::server::ServerError;
@@ -58,7 +58,7 @@ impl InitFlags {
 
 /// The flags of `quorate cluster restore`.
 #[derive(Debug, Args)]
-#[command(after_help = format!("{RESTORE_EXAMPLE}\n\n{}", history::moment::HELP))]
+#[command(after_help = format!("{RESTORE_EXAMPLE}\n\n{}", moment::HELP))]
 pub(super) struct RestoreFlags {
     /// A backup, a destination (for its newest backup and the archive after it), or a snapshot file
     #[arg(value_name = "SRC")]
@@ -66,7 +66,7 @@ pub(super) struct RestoreFlags {
     /// Restore the state at this moment, from the archive and the backup before it
     #[arg(long, value_name = "T")]
     at: Option<Moment>,
-    /// Keep the tokens of callers. Those that were revoked later return, unless the archive has that
+    /// Keep the tokens of callers, except those that later backups or the archive show as revoked
     #[arg(long)]
     keep_security: bool,
     #[command(flatten)]
@@ -107,10 +107,11 @@ pub(super) fn restore(flags: RestoreFlags, config: &Config, registry: &Registry)
     super::log_to_stderr("warn")?;
     node_disk::check_new(&arguments.data).map_err(CliError::failed)?;
     let (server, runtime) = (crate::server::first_server(arguments.clone(), registry)?, runtime()?);
-    runtime.block_on(check_one_cluster(&flags.source))?;
-    let source =
-        runtime.block_on(history::state_at(&flags.source, flags.at, registry, flags.keep_security))?;
+    let mut source = runtime.block_on(state_at(&flags.source, flags.at, registry))?;
     source.check_services(registry)?;
+    if flags.keep_security {
+        source = runtime.block_on(without_ended_tokens(&flags.source, source, registry))?;
+    }
     let manifest = &source.backup.manifest;
     let predecessor = Some(manifest.cluster_id.clone()).filter(|id| !id.is_empty());
     let succession = Succession { predecessor, keep_tokens: flags.keep_security, keep_schedule: false };

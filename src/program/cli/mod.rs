@@ -33,7 +33,6 @@ mod founding;
 mod handover;
 mod health;
 mod hints;
-mod history;
 mod identity;
 mod import;
 mod jobs;
@@ -333,6 +332,7 @@ fn dispatch(cli: Cli, services: Services) -> Result<Exit, CliError> {
             let (redis_scripts, slow_request) = (flags.redis_scripts(&config)?, flags.slow_request(&config)?);
             let (threads, sentinel) = (flags.threads(&config)?, flags.sentinel_listen(&config)?);
             let restore_check = flags.restore_check();
+            let cluster_name = flags.cluster_name.clone();
             // The server needs the secret only if it was removed, and must rejoin.
             let secret = restore_check.secret_file.as_deref().and_then(|file| ClusterSecret::read(file).ok());
             let arguments = flags.resolve(&config)?;
@@ -341,7 +341,7 @@ fn dispatch(cli: Cli, services: Services) -> Result<Exit, CliError> {
                 if let Some(address) = sentinel {
                     builder = builder.sentinel_listen(address);
                 }
-                builder = builder.secret(secret).restore_check(restore_check);
+                builder = builder.secret(secret).restore_check(restore_check).cluster_name(cluster_name);
                 builder.redis_scripts(redis_scripts).slow_request(slow_request).threads(threads)
             })?;
             Ok(Exit::Done)

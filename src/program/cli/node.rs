@@ -7,7 +7,6 @@ mod init;
 mod join;
 mod parts;
 mod peers;
-mod restore;
 mod secret;
 
 use std::convert::Infallible;
@@ -118,6 +117,11 @@ fn start(flags: RunFlags, file: Option<&Path>, registry: &Registry) -> Result<()
     let parts = |settings: &Settings| Parts::new(settings, &data, is_secured, &flags.log, file);
     super::role_log(&parts(&settings)?.server.log_level)?;
 
+    let at = flags.peers.at(&config, &settings)?;
+    if has_joined && at.is_some() && settings.clone_from.is_none() {
+        let hint = "remove it; a value that no restore has used yet would apply after the loss of all disks";
+        tracing::warn!(hint, "--at has no effect now, because this node has data");
+    }
     let confirmed = flags.peers.confirmed_move(&config, settings.addresses.ports.peers)?;
     if has_joined {
         copies::check(&settings, &data, secret.as_ref().and_then(|read| read.as_ref().ok()), &confirmed)?;
@@ -155,7 +159,7 @@ fn start(flags: RunFlags, file: Option<&Path>, registry: &Registry) -> Result<()
                  service QUORATE_SECRET_FILE and QUORATE_PEERS instead",
             ));
         }
-        if !peers::bootstrap(&settings, || Ok(parts(&settings)?.server), secret, registry)? {
+        if !peers::bootstrap(&settings, at, || Ok(parts(&settings)?.server), secret, registry)? {
             return Ok(());
         }
     } else {

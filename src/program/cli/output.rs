@@ -3,10 +3,11 @@
 use std::fmt::Display;
 use std::io::{self, ErrorKind, Write};
 
-use quorate_backup::BackupError;
+use quorate_backup::{BackupError, LineageError};
 use quorate_client::{BuildError, Error};
 use quorate_machine::secrets;
 use quorate_ports::outlet;
+use quorate_server::restore::RestoreError;
 
 use super::terminal;
 use crate::config::ConfigError;
@@ -69,7 +70,23 @@ impl From<ServerError> for CliError {
 
 impl From<BackupError> for CliError {
     fn from(error: BackupError) -> Self {
-        if matches!(error, BackupError::Invalid) { Self::usage(error) } else { Self::failed(error) }
+        match error {
+            BackupError::Invalid => Self::usage(error),
+            BackupError::Lineage { cause: LineageError::Rivals(_), .. } => Self::failed(format!(
+                "{error}. Or name one backup from `quorate backup list`; with `--at end`, a restore or an export also \
+                 replays its archive"
+            )),
+            _ => Self::failed(error),
+        }
+    }
+}
+
+impl From<RestoreError> for CliError {
+    fn from(error: RestoreError) -> Self {
+        match error {
+            RestoreError::Backup(error) => error.into(),
+            error => Self::failed(error),
+        }
     }
 }
 

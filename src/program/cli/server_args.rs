@@ -126,6 +126,9 @@ pub(crate) struct ServerFlags {
     /// The --restore-from of the node that launches this server
     #[arg(long, hide = true)]
     restore_from: Option<String>,
+    /// The --cluster-name of the node that launches this server
+    #[arg(long, hide = true)]
+    pub(crate) cluster_name: Option<String>,
 }
 
 fn role(text: &str) -> Result<args::Role, String> {

@@ -1,33 +1,13 @@
 //! The argument SRC of `backup verify` and `cluster restore`: a backup or a snapshot file.
 
-use std::collections::BTreeMap;
-use std::fmt;
-use std::fs::Permissions;
 use std::io;
-use std::os::unix::fs::PermissionsExt as _;
-use std::path::{Path, PathBuf};
 
-use quorate_api::backup::{Backup, Manifest};
-use quorate_backup::{BackupError, Location, Stored, Survey};
+use quorate_backup::{BackupError, Depth, Location};
 use quorate_machine::Registry;
-use quorate_storage::offline::{self, Replay};
-use quorate_storage::snapshot;
-use quorate_text::shell;
-use tempfile::TempDir;
+use quorate_server::restore::{Catalog, Moment, RestoreError, Source};
 
 use super::output::{CliError, Output};
-use super::status::utc;
 use crate::config;
-
-/// A backup whose checksums are intact, as a snapshot file on this machine.
-pub(super) struct Source {
-    /// A snapshot file has no manifest, so its cluster id and its services are empty.
-    pub(super) backup: Backup,
-    /// The logged time of the state.
-    pub(super) logged_ms: u64,
-    pub(super) snapshot: PathBuf,
-    scratch: TempDir,
-}
 
 /// Makes a path absolute, because a server has another working directory. A URL stays unchanged.
 pub(super) fn absolute(text: &str) -> Result<String, CliError> {
@@ -60,159 +40,74 @@ pub(super) fn location(text: &str) -> Result<Location, CliError> {
     Ok(Location::open(&absolute(text)?, &config::backup_credentials())?)
 }
 
-/// Creates a temporary directory that only this user can read.
-pub(super) fn scratch() -> Result<TempDir, CliError> {
-    tempfile::Builder::new()
-        .prefix("quorate-")
-        .permissions(Permissions::from_mode(0o700))
-        .tempdir()
-        .map_err(no_room)
-}
-
 pub(super) fn no_room(error: io::Error) -> CliError {
-    CliError::failed(format!(
-        "cannot use the temporary directory: {error}. Set TMPDIR to a directory with enough room"
-    ))
+    RestoreError::Scratch(error).into()
 }
 
-/// Fails if a destination has backups of several clusters. The newest one may then be the wrong one.
-pub(super) async fn check_one_cluster(text: &str) -> Result<(), CliError> {
-    let location = location(text)?;
-    if location.dir().is_some_and(Path::is_file) {
-        return Ok(());
-    }
-    let Survey { complete, unreadable, .. } = location.survey().await?;
-    let entries = unreadable.iter().map(|(entry, _)| entry).chain(complete.iter().map(|(entry, _)| entry));
-    let newest: BTreeMap<_, _> =
-        entries.map(|entry| (entry.cluster(), shell::quote(entry.location().to_string()))).collect();
-    if newest.len() <= 1 {
-        return Ok(());
-    }
-    let newest = Vec::from_iter(newest.into_values()).join("\n  ");
-    Err(CliError::failed(format!(
-        "{text} has backups of several clusters, so name one backup. With `--at end`, a restore or an \
-         export also replays its archive. The newest of each cluster:\n  {newest}"
-    )))
-}
-
-/// What SRC names.
-pub(super) enum Found {
-    /// A snapshot file.
-    File(PathBuf),
-    /// One backup.
-    Named(Stored),
-    /// A destination, with its newest backup.
-    Newest(Stored),
-}
-
-/// Looks SRC up. Warns about the backups that it cannot compare.
-pub(super) async fn find(text: &str) -> Result<Found, CliError> {
-    let location = location(text)?;
+/// Fetches the state of a snapshot file or of one backup. Returns `None` for a destination.
+pub(super) async fn single(location: &Location, text: &str) -> Result<Option<Source>, CliError> {
     if let Some(file) = location.dir().filter(|path| path.is_file()) {
-        return Ok(Found::File(file.to_owned()));
+        return Ok(Some(Source::of_file(file, text)?));
     }
-    if let Some(stored) = location.read().await? {
-        return Ok(Found::Named(stored));
+    match location.read().await? {
+        Some(backup) => Ok(Some(Source::fetch(&backup).await?)),
+        None => Ok(None),
     }
-    let (stored, skipped) = location.survey().await?.newest()?;
-    for error in skipped {
-        Output::note(&format!("warning: skipped a backup that seems to be older: {error}"));
-    }
-    Ok(Found::Newest(stored))
 }
 
-impl Source {
-    /// Checks a snapshot file that the user knows as `text`.
-    pub(super) fn of_file(file: &Path, text: &str) -> Result<Self, CliError> {
-        let backup = read_snapshot(file, text)?;
-        Ok(Self {
-            logged_ms: backup.manifest.time_ms,
-            backup,
-            snapshot: file.to_owned(),
-            scratch: scratch()?,
-        })
-    }
+pub(super) fn is_file(location: &Location) -> bool {
+    location.dir().is_some_and(|path| path.is_file())
+}
 
-    pub(super) async fn fetch(stored: &Stored) -> Result<Self, CliError> {
-        let scratch = scratch()?;
-        let snapshot = scratch.path().join("snapshot");
-        match stored.fetch(tokio::fs::File::create(&snapshot).await.map_err(no_room)?).await {
-            Err(BackupError::Local(error)) => return Err(no_room(error)),
-            fetched => fetched?,
+/// Fetches the state of SRC at a moment. Without one, that is the end of a destination's archive.
+pub(super) async fn state_at(
+    text: &str,
+    moment: Option<Moment>,
+    registry: &Registry,
+) -> Result<Source, CliError> {
+    let location = location(text)?;
+    if moment.is_none()
+        && let Some(state) = single(&location, text).await?
+    {
+        return Ok(state);
+    }
+    if is_file(&location) {
+        return Err(CliError::usage(
+            "a snapshot file has only one moment; leave out --at, or name a destination",
+        ));
+    }
+    let catalog = Catalog::open(&location, Depth::All).await?;
+    Ok(print_notes(catalog.state_at(moment.unwrap_or(Moment::End), registry).await?))
+}
+
+/// Removes the tokens from `state` that SRC shows to have ended later.
+pub(super) async fn without_ended_tokens(
+    text: &str,
+    state: Source,
+    registry: &Registry,
+) -> Result<Source, CliError> {
+    const UNKNOWN: &str = "warning: tokens that were revoked later are valid again";
+    let location = location(text)?;
+    if is_file(&location) {
+        Output::note(&format!("{UNKNOWN}: a snapshot file does not show them"));
+        return Ok(state);
+    }
+    let catalog = match Catalog::open(&location, Depth::All).await {
+        // The credentials may only allow to read one backup.
+        Err(error @ BackupError::Store { .. }) if location.read().await?.is_some() => {
+            Output::note(&format!("{UNKNOWN}: {error}"));
+            return Ok(state);
         }
-        let backup = stored.describe();
-        let found = read_snapshot(&snapshot, &backup.location)?.manifest;
-        if (found.revision, &found.state_hash) != (backup.manifest.revision, &backup.manifest.state_hash) {
-            let cause = "its data does not match its manifest".to_owned();
-            return Err(BackupError::Damaged { location: backup.location, cause }.into());
-        }
-        Ok(Self { backup, logged_ms: found.time_ms, snapshot, scratch })
-    }
-
-    /// A service of the backup that this program does not have.
-    pub(super) fn lacking_service(&self, registry: &Registry) -> Option<String> {
-        self.backup.manifest.services.keys().find(|name| registry.get(name).is_none()).cloned()
-    }
-
-    /// Fails unless this program has all services of the backup.
-    pub(super) fn check_services(&self, registry: &Registry) -> Result<(), CliError> {
-        self.lacking_service(registry).map_or(Ok(()), |name| {
-            Err(CliError::failed(format!(
-                "this program lacks the service {name}. Restore the backup with the program that the servers run"
-            )))
-        })
-    }
-
-    /// Builds the tables, and compares their hash with the manifest's.
-    pub(super) fn load(&self, registry: &Registry) -> Result<Replay, CliError> {
-        self.check_services(registry)?;
-        Replay::load(&self.scratch.path().join("tables"), registry.clone(), &self.snapshot)
-            .map_err(|error| self.cannot_build(&error))
-    }
-
-    /// Continues with the later state in `replay`, which [`Self::load`] has returned.
-    pub(super) fn replaced_by(mut self, replay: Replay) -> Result<Self, CliError> {
-        let meta = replay.save(&self.snapshot).map_err(no_room)?;
-        std::fs::remove_dir_all(self.scratch.path().join("tables")).map_err(no_room)?;
-        self.backup.location += " and its archive";
-        let manifest = &mut self.backup.manifest;
-        (manifest.revision, manifest.time_ms, manifest.state_hash) =
-            (meta.revision, meta.time, format!("{:032x}", meta.hash));
-        Ok(Self { logged_ms: meta.time, ..self })
-    }
-
-    /// Like [`Self::load`], for a program that need not have the services.
-    pub(super) fn rebuild(&self) -> Result<(), CliError> {
-        offline::rebuild(&self.snapshot, &self.scratch.path().join("tables"))
-            .map(drop)
-            .map_err(|error| self.cannot_build(&error))
-    }
-
-    fn cannot_build(&self, error: &io::Error) -> CliError {
-        CliError::failed(format!("cannot rebuild the tables of {} in TMPDIR: {error}", self.backup.location))
-    }
+        opened => opened?,
+    };
+    let hint = "Without --keep-security, a restore reads nothing after its moment";
+    let state = catalog.without_ended_tokens(state, registry).await;
+    state.map(print_notes).map_err(|error| CliError::failed(format!("{error}. {hint}")))
 }
 
-/// Checks and describes a snapshot file that the user knows as `location`.
-fn read_snapshot(file: &Path, location: &str) -> Result<Backup, CliError> {
-    let read = snapshot::verify(file).and_then(|meta| Ok((meta, file.metadata()?.len())));
-    let (meta, bytes) = read.map_err(|error| CliError::failed(format!("cannot use {location}: {error}")))?;
-    let state_hash = format!("{:032x}", meta.hash);
-    let manifest =
-        Manifest { revision: meta.revision, state_hash, time_ms: meta.time, ..Manifest::default() };
-    Ok(Backup { location: location.to_owned(), bytes, manifest })
-}
-
-impl fmt::Display for Source {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Manifest { revision, state_hash, time_ms, .. } = &self.backup.manifest;
-        write!(
-            f,
-            "{}: revision {revision} of {} UTC, state hash {state_hash}",
-            self.backup.location,
-            utc(*time_ms)
-        )
-    }
+fn print_notes(mut state: Source) -> Source {
+    state.notes.drain(..).for_each(|note| Output::note(&note));
+    state
 }
 
 #[cfg(test)]

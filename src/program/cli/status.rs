@@ -3,7 +3,6 @@
 use std::net::IpAddr;
 use std::path::Path;
 
-use chrono::{DateTime, Datelike as _, Utc};
 use comfy_table::presets::{NOTHING, UTF8_FULL_CONDENSED};
 use comfy_table::{CellAlignment, ContentArrangement, Table};
 use quorate_api::cluster::{AbsentServer, DetailedStatus};
@@ -12,7 +11,9 @@ use quorate_api::status::{Checkpoint, Role, ServerState};
 use quorate_api::tokens::Audit;
 use quorate_api::view::{Replica, Standing, View, Viewed};
 use quorate_client::{ClusterStatus, LoggedDelta, MemberStatus};
+use quorate_machine::CLUSTER_NAME;
 use quorate_server::doctor::commands::with_data;
+pub(super) use quorate_server::restore::moment::utc;
 use quorate_text::shell;
 use reqwest::Url;
 
@@ -84,6 +85,9 @@ fn head(status: &DetailedStatus, node: Option<&Path>) -> Table {
     let hint = |text: &str| node.map_or_else(|| text.to_owned(), |dir| with_data(text, dir));
     let mut head = plain_table();
     head.add_row(["cluster", &text(status.cluster_id.as_deref())]);
+    if let Some(name) = status.settings.get(CLUSTER_NAME) {
+        head.add_row(["name", &cell(name)]);
+    }
     head.add_row(["mode", status.mode.as_deref().unwrap_or(NONE)]);
     head.add_row(["primary", &primary(status)]);
     head.add_row(["voters", &names(&status.membership.voters)]);
@@ -380,14 +384,6 @@ fn yes_or_no(value: Option<bool>) -> String {
         Some(false) => "no".to_owned(),
         None => NONE.to_owned(),
     }
-}
-
-/// Formats milliseconds since 1970 as a date and a time in UTC.
-pub(super) fn utc(time_ms: u64) -> String {
-    let time = i64::try_from(time_ms).ok().and_then(DateTime::from_timestamp_millis);
-    let time = time.unwrap_or(DateTime::<Utc>::MAX_UTC);
-    // `%Y` would put a plus sign before a year after 9999.
-    format!("{}-{}", time.year(), time.format("%m-%d %H:%M:%S%.3f"))
 }
 
 #[cfg(test)]

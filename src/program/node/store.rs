@@ -48,6 +48,11 @@ pub(crate) struct Settings {
     /// The destination from which they then restore it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) restore_from: Option<String>,
+    /// The destination that they clone, unless they have backups of their own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) clone_from: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) cluster_name: Option<String>,
 }
 
 /// The directory `DIR/node`.

@@ -8,7 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use openraft::storage::RaftLogStorage as _;
-use quorate_machine::{Checkpoint, Registry};
+use quorate_machine::{Checkpoint, Registry, Settings};
 use tempfile::TempDir;
 
 use crate::fence::Fence;
@@ -38,6 +38,8 @@ pub struct Inspection {
     pub membership: StoredMembership,
     /// The last checkpoints, oldest first.
     pub checkpoints: Vec<Checkpoint>,
+    /// The settings of the cluster at the end of the log.
+    pub settings: Settings,
     state: State,
     _copy: TempDir,
     _lock: Box<dyn File>,
@@ -89,6 +91,10 @@ impl Inspection {
             last,
             membership,
             checkpoints,
+            settings: state
+                .read(|reader| reader.settings().map_err(io::Error::other))
+                .flatten()
+                .map_err(io_at(dir))?,
             state,
             _copy: copy,
             _lock: lock,

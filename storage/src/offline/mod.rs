@@ -11,4 +11,4 @@ mod successor;
 pub use self::exchange::{Exchange, OldCluster};
 pub use self::inspection::Inspection;
 pub use self::replay::Replay;
-pub use self::successor::{Successor, rebuild};
+pub use self::successor::{Restored, Successor, rebuild};

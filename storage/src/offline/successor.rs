@@ -5,20 +5,22 @@ use std::path::{Path, PathBuf};
 
 use openraft::storage::RaftLogStorage as _;
 use quorate_machine::delta::encode_entry;
+use quorate_machine::provenance::Fork;
 use quorate_machine::{ApplyError, Machine, Reader, Registry, Succession};
 use quorate_service::Millis;
-use quorate_service::tables::{Damage, Rows as _};
+use quorate_service::tables::Rows as _;
 
+use crate::NEWEST_FORMAT_VERSION;
 use crate::fs::Os;
 use crate::identity::Identity;
-use crate::log::{DeltaLog, LogOptions};
+use crate::log::{LogMark, LogOptions};
 use crate::medium::Medium;
 use crate::node_disk::{self, DiskError, Founding, io_at};
 use crate::raft_types::{NodeId, StoredMembership, Vote, log_id};
 use crate::rows::OverlaidRows;
+use crate::snapshot::Verified;
 use crate::state_machine::check_hash;
 use crate::store::{FlushMeta, SledStore, Store};
-use crate::{NEWEST_FORMAT_VERSION, snapshot};
 
 /// The first term of the new cluster, however high that of the old one was.
 const TERM: u64 = 1;
@@ -32,10 +34,22 @@ pub fn rebuild(snapshot: &Path, dir: &Path) -> io::Result<FlushMeta> {
 }
 
 pub(super) fn fill(store: &dyn Store, snapshot: &Path) -> io::Result<FlushMeta> {
-    let meta = snapshot::load(snapshot, store)?;
+    fill_from(store, &Verified::new(&Os, snapshot)?)
+}
+
+fn fill_from(store: &dyn Store, snapshot: &Verified<'_>) -> io::Result<FlushMeta> {
+    let meta = snapshot.load(store)?;
     store.sync()?;
     check_hash(store, &meta)?;
     Ok(meta)
+}
+
+/// A directory that has the tables of an old cluster, and no identity.
+pub struct Restored {
+    medium: Medium,
+    dir: PathBuf,
+    machine: Machine,
+    rows: OverlaidRows,
 }
 
 /// A directory that has the tables of a new cluster, but no identity yet.
@@ -44,48 +58,57 @@ pub struct Successor {
     pub node_id: NodeId,
     /// Whether the old cluster was secured. The new one then needs an authority, too.
     pub was_secured: bool,
-    dir: PathBuf,
-    machine: Machine,
-    rows: OverlaidRows,
+    tables: Restored,
+}
+
+impl Restored {
+    /// Loads `snapshot` into the empty directory `dir`.
+    ///
+    /// # Errors
+    /// If the directory is not empty, or the snapshot is damaged.
+    pub fn load(medium: &Medium, dir: &Path, registry: Registry, snapshot: &Path) -> Result<Self, DiskError> {
+        let verified = Verified::new(&*medium.fs, snapshot).map_err(io_at(snapshot))?;
+        let store = node_disk::begin(medium, dir)?;
+        let meta = fill_from(&*store, &verified).map_err(io_at(snapshot))?;
+        let rows = OverlaidRows::new(store, meta.hash);
+        let machine = Machine::new(registry, &rows, meta.revision, meta.time).map_err(cannot_run)?;
+        Ok(Self { medium: medium.clone(), dir: dir.to_owned(), machine, rows })
+    }
+
+    /// The last state of the old cluster.
+    pub fn reader(&self) -> Reader<'_> {
+        self.machine.reader(&self.rows)
+    }
+
+    /// See [`Machine::succeed_at`].
+    ///
+    /// # Errors
+    /// If this program cannot run the state.
+    pub fn succeed(
+        mut self,
+        succession: Succession,
+        fork: Option<&Fork>,
+        now: Millis,
+    ) -> Result<Successor, DiskError> {
+        let node_id = self.machine.succeed_at(&mut self.rows, succession, fork, now).map_err(cannot_run)?;
+        Ok(Successor { node_id, was_secured: self.reader().permissions() != 0, tables: self })
+    }
 }
 
 impl Successor {
-    /// Loads `snapshot` into the empty directory `dir`. `now` is the wall clock. `before` sees the last
-    /// state of the old cluster.
-    ///
-    /// # Errors
-    /// If the directory is not empty, the snapshot is damaged, or this program cannot run it.
-    pub fn load(
-        dir: &Path,
-        registry: Registry,
-        snapshot: &Path,
-        succession: Succession,
-        now: Millis,
-        before: impl FnOnce(&Reader<'_>) -> Result<(), Damage>,
-    ) -> Result<Self, DiskError> {
-        snapshot::read_meta(snapshot).map_err(io_at(snapshot))?;
-        let store = node_disk::begin(&Medium::default(), dir)?;
-        let meta = fill(&*store, snapshot).map_err(io_at(snapshot))?;
-        let mut rows = OverlaidRows::new(store, meta.hash);
-        let mut machine = Machine::new(registry, &rows, meta.revision, meta.time).map_err(cannot_run)?;
-        before(&machine.reader(&rows)).map_err(cannot_run)?;
-        let node_id = machine.succeed(&mut rows, succession, now).map_err(cannot_run)?;
-        let was_secured = machine.reader(&rows).permissions() != 0;
-        Ok(Self { node_id, was_secured, dir: dir.to_owned(), machine, rows })
-    }
-
     /// Applies the first commands, and completes the directory. Its log counts as purged, so that
     /// servers that join get a snapshot.
     ///
     /// # Errors
     /// I/O errors. The directory then counts as empty.
     pub async fn complete(self, identity: &Identity, founding: Founding) -> Result<(), DiskError> {
-        let (Self { node_id: first_id, dir, mut machine, mut rows, .. }, node_id) = (self, identity.node_id);
-        assert_eq!(founding.others.keys().fold(node_id, |least, id| least.min(*id)), first_id);
+        let Restored { medium, dir, mut machine, mut rows } = self.tables;
+        let node_id = identity.node_id;
+        assert_eq!(founding.others.keys().fold(node_id, |least, id| least.min(*id)), self.node_id);
         machine.apply(&mut rows, &encode_entry(0, &founding.commands)).map_err(cannot_run)?;
         let (revision, time, first) = (machine.revision(), machine.time(), log_id(TERM, 1));
         let writing = async {
-            let (mut log, _) = DeltaLog::open(&dir, &LogOptions::default())?;
+            let (mut log, _) = medium.open_log(&dir, &LogOptions::default(), &LogMark::default())?;
             log.save_vote(&Vote::new(TERM, node_id)).await?;
             log.purge(first).await?;
             let mark = log.sync().await?;
@@ -101,7 +124,7 @@ impl Successor {
         if rows.store().separates_values() {
             identity.format_version = NEWEST_FORMAT_VERSION;
         }
-        node_disk::complete(&Os, &dir, &identity)
+        node_disk::complete(&*medium.fs, &dir, &identity)
     }
 }
 

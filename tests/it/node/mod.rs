@@ -1,8 +1,10 @@
 //! `quorate node`. The scenario `nodes` runs the book's commands on separate machines.
 
 mod admin;
+mod copies;
 mod diagnosis;
 mod failover;
+mod lineage;
 mod migration;
 pub(crate) mod peers;
 mod repair;

@@ -19,16 +19,16 @@ pub(crate) async fn machines() -> Cluster {
     cluster
 }
 
-async fn new_secret(cluster: &Cluster, file: &str) {
+pub(super) async fn new_secret(cluster: &Cluster, file: &str) {
     fs::write(cluster.dir().join(file), cluster.cli("node secret").await.expect(0).stdout).expect("a file");
 }
 
-fn addresses(cluster: &Cluster, names: &[&str]) -> String {
+pub(super) fn addresses(cluster: &Cluster, names: &[&str]) -> String {
     Vec::from_iter(names.iter().map(|name| cluster.server(name).peer.address())).join(",")
 }
 
 /// The command of every machine. Later flags replace earlier ones.
-fn command(cluster: &Cluster, name: &str, flags: &[&str]) -> Command {
+pub(super) fn command(cluster: &Cluster, name: &str, flags: &[&str]) -> Command {
     let mut command = cluster.server(name).node_with_ports(&["--name", name]);
     command.current_dir(cluster.dir()).args(flags);
     command.env("QUORATE_SECRET_FILE", "secret").env("QUORATE_PEERS", addresses(cluster, &ALL));
@@ -66,7 +66,7 @@ pub(crate) async fn until_waits(node: &Server, reason: &str) {
     assert!(!node.data.join("identity.json").exists());
 }
 
-async fn findings(node: &Server) -> Vec<String> {
+pub(super) async fn findings(node: &Server) -> Vec<String> {
     let report = node.admin("doctor --json").await.json();
     let findings = report["findings"].as_array().expect("findings").iter();
     findings.map(|finding| finding["code"].as_str().expect("a code").to_owned()).collect()
@@ -158,6 +158,12 @@ async fn wrong_flags_fail_at_once_and_leave_no_replica() {
         (&["--peers", "https://db1"], "is not a HOST"),
         (&["--join", "127.0.0.1:1"], "--peers replaces --join"),
         (&["--restore-from", "s3:/bucket"], "mistyped URL"),
+        (&["--clone-from", "s3:/bucket"], "mistyped URL"),
+        (&["--at", "7"], "--at needs"),
+        (&["--restore-from", "backups", "--at", "10m"], "with its zone"),
+        (&["--restore-from", "backups", "--at", "end"], "with its zone"),
+        (&["--cluster-name", "two words"], "1 to 64 letters"),
+        (&["--confirm-move", "https://db1"], "is not a HOST"),
         (&["--no-start"], "does not work with --peers"),
     ] {
         let run = cli::run(command(&cluster, "S1", flags)).await.fails(2, cause);
@@ -270,7 +276,7 @@ async fn peers_that_have_lost_all_data_return_from_the_archive_twice() {
 }
 
 /// The entries of a directory, by name.
-fn entries(dir: &Path) -> Vec<PathBuf> {
+pub(super) fn entries(dir: &Path) -> Vec<PathBuf> {
     let paths = fs::read_dir(dir).expect("a directory").flatten().map(|entry| entry.path());
     BTreeSet::from_iter(paths).into_iter().collect()
 }

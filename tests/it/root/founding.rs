@@ -38,7 +38,11 @@ async fn until_restored(cluster: &Cluster) {
 }
 
 fn attempts(node: &Server) -> usize {
-    node.log().matches("restoring the backups").count()
+    let log = node.log();
+    // The attempt that has read the backups goes on to restore them.
+    let [reads, restores] =
+        ["reading the backups", "restoring the backups"].map(|text| log.matches(text).count());
+    reads + restores.saturating_sub(1)
 }
 
 /// The peer that restores first.

@@ -35,6 +35,8 @@ pub(super) fn all_empty(own: &Candidate, answers: Answers) -> Result<Vec<Candida
 fn misfit(own: &Candidate, other: &Candidate, earlier: &[Candidate]) -> Option<String> {
     if other.peers != own.peers {
         Some(format!("has other --peers: {}", other.peers.join(",")))
+    } else if other.clones != own.clones {
+        Some("differs in --clone-from".to_owned())
     } else if other.versions != own.versions {
         Some("runs another version of the program".to_owned())
     } else if earlier.iter().any(|it| it.member.nonce == other.member.nonce) {
@@ -46,16 +48,13 @@ fn misfit(own: &Candidate, other: &Candidate, earlier: &[Candidate]) -> Option<S
     }
 }
 
-/// Returns the origin of the new cluster if `own` must bootstrap it now. `view` is that of this round.
+/// Succeeds if `own` must bootstrap the cluster now. `view` is that of this round.
 ///
 /// Each candidate has sent its view of an earlier round, `own` too. The founder is the one with the
 /// lowest nonce, so peers with equal views choose the same.
-pub(super) fn may_bootstrap(
-    own: &Candidate,
-    view: &View,
-    all: &[Candidate],
-) -> Result<Option<Origin>, String> {
-    let origin = view.origin.as_ref().map_err(|cause| format!("cannot read --restore-from: {cause}"))?;
+pub(super) fn may_bootstrap(own: &Candidate, view: &View, all: &[Candidate]) -> Result<(), String> {
+    let flag = if own.clones { "--clone-from or --restore-from" } else { "--restore-from" };
+    let origin = view.origin.as_ref().map_err(|cause| format!("cannot read {flag}: {cause}"))?;
     let disagreement = |(peer, other): (&String, &Candidate)| match other
         .view
         .as_ref()
@@ -63,10 +62,10 @@ pub(super) fn may_bootstrap(
         .map(|theirs| &theirs.origin)
     {
         None => Some(format!("{peer} has not reached all peers yet")),
-        Some(Err(cause)) => Some(format!("{peer} cannot read --restore-from: {cause}")),
+        Some(Err(cause)) => Some(format!("{peer} cannot read {flag}: {cause}")),
         Some(Ok(theirs)) => (theirs != origin).then(|| {
             let (theirs, ours) = (describe(theirs.as_ref()), describe(origin.as_ref()));
-            format!("{peer} finds {theirs} at --restore-from, but this node finds {ours}")
+            format!("{peer} finds {theirs} at {flag}, but this node finds {ours}")
         }),
     };
     let reasons = Vec::from_iter(own.peers.iter().zip(all).filter_map(disagreement));
@@ -77,7 +76,7 @@ pub(super) fn may_bootstrap(
         Some((peer, founder)) if founder.wait != own.wait => {
             Err(format!("{peer} founds the cluster; if that lasts, its log says why"))
         }
-        _ => Ok(origin.clone()),
+        _ => Ok(()),
     }
 }
 
@@ -94,7 +93,7 @@ mod tests {
     use crate::message::bootstrap::{InitialMember, Nonce, WaitId};
 
     /// Three peers that agree, after `change`. Returns the judgment of the one at `own`.
-    fn judged(own: usize, change: impl Fn(&mut [Candidate; 3])) -> Result<Option<Origin>, String> {
+    fn judged(own: usize, change: impl Fn(&mut [Candidate; 3])) -> Result<(), String> {
         let view = View { waits: vec![WaitId(1), WaitId(2), WaitId(3)], origin: Ok(None) };
         let mut all = [1, 2, 3].map(|n| Candidate {
             member: InitialMember {
@@ -105,6 +104,7 @@ mod tests {
             peers: ["a", "b", "c"].map(str::to_owned).into(),
             versions: Default::default(),
             view: Some(view.clone()),
+            clones: false,
         });
         let own = all[own].clone();
         change(&mut all);
@@ -122,7 +122,8 @@ mod tests {
         fn set_origin(peer: &mut Candidate, origin: Result<Option<Origin>, String>) {
             peer.view.as_mut().unwrap().origin = origin;
         }
-        let changes: [fn(&mut [Candidate; 3]); 8] = [
+        let changes: [fn(&mut [Candidate; 3]); 9] = [
+            |all| all[2].clones = true,
             |all| drop(all[2].peers.pop()),
             |all| all[2].versions.cluster += 1,
             |all| all[2].member.nonce = Nonce(2),

@@ -10,58 +10,45 @@
 //! founder sees the same waits in two rounds, so they all lasted from the first to the second.
 
 mod backoff;
+mod backups;
 mod judge;
+mod loss;
 mod replica;
 
-use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::{self, BoxStream, StreamExt as _};
-use quorate_machine::Reader;
-use quorate_machine::delta::Command;
-use quorate_service::tables::Damage;
+use quorate_machine::provenance::Role;
 use quorate_storage::fence::NODE;
 use quorate_storage::node_disk::{self, DiskError};
 use quorate_storage::raft_types::NodeId;
 use quorate_tls::Keyring;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use self::backoff::{Backoff, Rounds};
+pub use self::backups::{Backups, LastState, Target};
+use self::loss::Observation;
 use super::directory::bootstrap_files::BootstrapFiles;
 use super::directory::join::{self, Proof};
 use super::directory::open::StartError;
 use super::options::NodeOptions;
 use super::security::keys;
 use crate::error::{Code, NodeError};
-use crate::message::bootstrap::{Candidate, InitialMember, Nonce, Origin, Standing, View, WaitId};
+use crate::message::bootstrap::{Candidate, InitialCluster, InitialMember, Nonce, Standing, View, WaitId};
 use crate::message::raft::{Append, AppendReply};
 use crate::message::{Hello, Reply, Request};
 use crate::transport::frame::{NO_CLUSTER, Route};
 use crate::transport::lane::{CallError, Lane};
-use crate::transport::server::{self, Handler, Local};
+use crate::transport::server::{self, Handler, Local, hex};
 use crate::transport::tls::{PeerAcceptor, TlsDial};
 use crate::transport::{Dial, Listen};
 
 /// Time limit for a peer's answer.
 const ASK: Duration = Duration::from_secs(2);
-
-/// The backups from which empty peers bootstrap their cluster. Errors are for people.
-pub trait Backups: Send + Sync {
-    /// Returns the newest state; `None` if there are no backups.
-    fn newest(&self) -> BoxFuture<'_, Result<Option<Origin>, String>>;
-
-    /// Writes a snapshot file with that state. It stays until the next call.
-    fn fetch<'a>(&'a self, origin: &'a Origin) -> BoxFuture<'a, Result<PathBuf, String>>;
-
-    /// Returns commands that the new cluster applies first, given the last state of the old one.
-    ///
-    /// # Errors
-    /// If a row cannot be read.
-    fn carry_over(&self, old: &Reader<'_>) -> Result<Vec<Command>, Damage>;
-}
 
 /// An empty server. [`NodeOptions::join`] lists all peers, usually with the server itself.
 pub struct Bootstrap {
@@ -130,6 +117,7 @@ impl Bootstrap {
 
     async fn enter(&self) -> Result<(), StartError> {
         let (mut own, mut rounds, mut backoff) = (self.begin_wait()?, Rounds::new(), Backoff::default());
+        let mut seen = None;
         loop {
             if let Some(keyring) = &self.keyring {
                 keys::renew(keyring, &self.options.info, self.options.medium.blocking).await;
@@ -141,10 +129,10 @@ impl Bootstrap {
                 self.follow(self.ask_all().await, &mut backoff).await?
             } else {
                 // The wait goes on between two attempts, so that the peers see who bootstraps the cluster.
-                match self.assess(&mut own, answers).await.and_then(|due| backoff.check().map(|()| due)) {
-                    Ok((members, origin)) => {
+                match self.assess(&mut own, answers, &mut seen, &mut backoff).await {
+                    Ok(initial) => {
                         self.standing.send_replace(Standing::Entering);
-                        self.become_member(&self.initial_cluster(members, origin), &mut backoff).await
+                        self.become_member(&initial, &mut backoff).await
                     }
                     Err(reason) => {
                         self.standing.send_replace(Standing::Empty(Box::new(own.clone())));
@@ -171,6 +159,7 @@ impl Bootstrap {
             peers,
             versions,
             view: None,
+            clones: self.backups.as_ref().is_some_and(|backups| backups.clones()),
         })
     }
 
@@ -183,9 +172,7 @@ impl Bootstrap {
         if peer == self.options.info.peer {
             return Ok(self.standing.borrow().clone());
         }
-        let lane =
-            Lane::new(Arc::clone(&self.dial), peer.to_owned(), Route { cluster: NO_CLUSTER, from: 0, to: 0 });
-        match lane.call(&Request::Standing(nonce), ASK).await {
+        match self.call(peer, &Request::Standing(nonce)).await {
             Ok(Reply::Standing(standing)) => Ok(standing),
             // Only a member can be of an older build.
             Err(CallError::Peer(error)) if error.code == Code::BadRequest => Ok(Standing::Member(None)),
@@ -194,22 +181,74 @@ impl Bootstrap {
         }
     }
 
-    /// Updates this server's view. Returns the members and the origin of the cluster that it must bootstrap now.
+    async fn call(&self, peer: &str, request: &Request) -> Result<Reply, CallError> {
+        let route = Route { cluster: NO_CLUSTER, from: 0, to: 0 };
+        Lane::new(Arc::clone(&self.dial), peer.to_owned(), route).call(request, ASK).await
+    }
+
+    /// Updates this server's view. Returns the cluster that it must bootstrap now.
     async fn assess(
         &self,
         own: &mut Candidate,
         answers: Answers,
-    ) -> Result<(Vec<InitialMember>, Option<Origin>), String> {
+        seen: &mut Option<Observation>,
+        backoff: &mut Backoff,
+    ) -> Result<InitialCluster, String> {
         own.view = None;
         let candidates = judge::all_empty(own, answers)?;
-        let origin = match &self.backups {
-            Some(backups) => backups.newest().await,
+        let target = match &self.backups {
+            Some(backups) => backups.find().await,
             None => Ok(None),
         };
+        let listed = Instant::now();
+        let origin = target.clone().map(|target| target.map(|target| target.origin));
         let view =
             own.view.insert(View { waits: candidates.iter().map(|it| it.wait).collect(), origin }).clone();
-        let origin = judge::may_bootstrap(own, &view, &candidates)?;
-        Ok((candidates.into_iter().map(|candidate| candidate.member).collect(), origin))
+        judge::may_bootstrap(own, &view, &candidates)?;
+        backoff.check()?;
+        let members = Vec::from_iter(candidates.into_iter().map(|candidate| candidate.member));
+        let Some((backups, target)) = self.backups.as_ref().zip(target?) else {
+            return Ok(self.initial_cluster(members, None));
+        };
+        let seen = match seen.take().filter(|seen| seen.is_of(&target)) {
+            Some(earlier) => seen.insert(earlier),
+            None => {
+                tracing::info!(cluster = target.end.cluster_id, "reading the backups");
+                let state = backups.inspect(&target).await.inspect_err(|cause| backoff.record(cause))?;
+                seen.insert(Observation::new(&target, state, listed))
+            }
+        };
+        let mut fork = self.fork(&target, listed, &members, seen).await?;
+        if fork.role != Role::Clone {
+            fork.ended_tokens =
+                backups.ended_tokens(&target).await.inspect_err(|cause| backoff.record(cause))?;
+        }
+        let initial = self.initial_cluster(members, Some(target.origin.clone()));
+        // Otherwise a second loss before the first backup would undo the way back in time.
+        if fork.role == Role::Successor && fork.at.is_some() {
+            backups.record(&initial.cluster_id, &target).await.inspect_err(|cause| backoff.record(cause))?;
+        }
+        Ok(InitialCluster { fork: Some(Box::new(fork)), ..initial })
+    }
+
+    /// Fails if the `members` among the peers belong to different clusters. Older builds do not say.
+    async fn check_one_cluster(&self, members: &[&String]) -> Attempt {
+        let answers = join_all(members.iter().map(|peer| self.call(peer, &Request::ClusterId))).await;
+        let mut clusters = BTreeMap::new();
+        for (peer, answer) in members.iter().zip(answers) {
+            match answer {
+                Ok(Reply::ClusterId(id)) => {
+                    drop(clusters.insert(id, format!("{peer} is in cluster {}", hex(&id))))
+                }
+                Err(CallError::Peer(error)) if error.code == Code::BadRequest => {}
+                _ => return Err(format!("{peer} does not name its cluster")),
+            }
+        }
+        if clusters.len() > 1 {
+            let clusters = Vec::from_iter(clusters.into_values()).join(", but ");
+            return Err(format!("{clusters}. Correct --peers, or stop the nodes of the wrong cluster"));
+        }
+        Ok(())
     }
 
     /// Enters the cluster of the members among the peers. The inner error says why that has failed.
@@ -224,6 +263,9 @@ impl Bootstrap {
                 Ok(_) => {}
                 Err(cause) => causes.push(cause),
             }
+        }
+        if let Err(cause) = self.check_one_cluster(&members).await {
+            return Ok(Err(cause));
         }
         if let Some(initial) = initial {
             // A join would give up the place, and leave the cluster with a voter that does not exist.

@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use quorate_machine::access::{AccessCommand, Authority};
 use quorate_machine::delta::{ACCESS_SERVICE, Command, SYSTEM_SERVICE};
+use quorate_machine::provenance::Role;
 use quorate_machine::{FIRST_NODE_ID, Settings, Succession, SystemCommand, id_base};
 use quorate_service::codec;
 use quorate_storage::FORMAT_VERSION;
 use quorate_storage::identity::Identity;
 use quorate_storage::node_disk::{self, Founding};
-use quorate_storage::offline::Successor;
+use quorate_storage::offline::{Restored, Successor};
 use quorate_tls::rustls::pki_types::UnixTime;
 
 use super::backoff::Backoff;
@@ -67,6 +68,7 @@ impl Bootstrap {
             origin,
             time: clock.wall(),
             commands,
+            fork: None,
         }
     }
 
@@ -103,9 +105,7 @@ impl Bootstrap {
         let place =
             initial.members.iter().position(is_own).ok_or("it had another name or role at the founding")?;
         let (successor, carried) = match &initial.origin {
-            Some(origin) => {
-                self.restore(origin, initial.time).await.map(|(it, commands)| (Some(it), commands))?
-            }
+            Some(origin) => self.restore(origin, initial).await.map(|(it, commands)| (Some(it), commands))?,
             None => (None, Vec::new()),
         };
         let first = successor.as_ref().map_or(FIRST_NODE_ID, |successor| successor.node_id);
@@ -137,29 +137,38 @@ impl Bootstrap {
     }
 
     /// Builds the tables of a restored cluster. Returns them with the commands that it carries over.
-    async fn restore(&self, origin: &Origin, time: u64) -> Result<(Successor, Vec<Command>), Failure> {
+    async fn restore(
+        &self,
+        origin: &Origin,
+        initial: &InitialCluster,
+    ) -> Result<(Successor, Vec<Command>), Failure> {
         let backups =
             self.backups.clone().ok_or("the peers restore a backup, but --restore-from is missing")?;
         tracing::info!(cluster = origin.cluster_id, revision = origin.revision, "restoring the backups");
-        let snapshot = backups.fetch(origin).await?;
-        let (dir, registry) = (self.options.dir.clone(), self.options.registry.clone());
+        let InitialCluster { fork, time, .. } = initial.clone();
+        let snapshot = backups.fetch(origin, fork.as_deref()).await?;
+        if let Some(fork) = fork.as_ref().filter(|fork| fork.role == Role::Unconfirmed) {
+            let hint = format!(
+                "clients need the output of `quorate node ca`. This cluster writes nothing to the original's backups. \
+                 If the original is lost for good: quorate cluster set replaces {}",
+                fork.original
+            );
+            tracing::warn!(hint, "the lost cluster had another CA than the secret");
+        }
+        let is_clone = fork.as_ref().is_some_and(|fork| fork.role == Role::Clone);
         let succession = Succession {
             predecessor: Some(origin.cluster_id.clone()),
-            keep_tokens: true,
-            keep_schedule: true,
+            keep_tokens: !is_clone,
+            keep_schedule: !is_clone,
         };
-        let own = self.options.secret.as_ref().and_then(|secret| secret.keys().authorities.first().cloned());
+        let dir = self.options.dir.clone();
+        let medium = self.options.medium.clone();
+        let registry = self.options.registry.clone();
         let load = move || {
-            let mut carried = Vec::new();
-            let loaded = Successor::load(&dir, registry, &snapshot, succession, time, |old| {
-                if old.authority()?.is_some_and(|old| old.certificates.first() != own.as_ref()) {
-                    let hint = "clients need the output of `quorate node ca`; if this secret was replaced, rotate the CA";
-                    tracing::warn!(hint, "the lost cluster had another CA than the secret");
-                }
-                backups.carry_over(old).map(|commands| carried = commands)
-            });
-            loaded.map(|successor| (successor, carried))
+            let restored = Restored::load(&medium, &dir, registry, &snapshot)?;
+            let carried = if is_clone { Vec::new() } else { backups.carry_over(&restored.reader())? };
+            Ok((restored.succeed(succession, fork.as_deref(), time)?, carried))
         };
-        Ok(self.options.medium.blocking.run(load).await??)
+        self.options.medium.blocking.run(load).await?
     }
 }

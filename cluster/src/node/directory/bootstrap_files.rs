@@ -17,6 +17,8 @@ use crate::message::bootstrap::{InitialCluster, Nonce};
 
 const NONCE: &str = "ticket";
 const INITIAL_CLUSTER: &str = "charter";
+/// The tag of the extension with [`InitialCluster::fork`].
+const FORK: u32 = 1;
 
 pub(crate) struct BootstrapFiles<'a> {
     fs: &'a dyn FileSystem,
@@ -59,12 +61,16 @@ impl<'a> BootstrapFiles<'a> {
 
     /// Call this before the directory gets its identity.
     pub(crate) fn store(&self, initial: &InitialCluster) -> io::Result<()> {
-        files::write_atomically(self.fs, &self.path(INITIAL_CLUSTER), &codec::encode(initial))
+        let mut record = codec::encode(initial);
+        codec::extend(&mut record, FORK, &initial.fork);
+        files::write_atomically(self.fs, &self.path(INITIAL_CLUSTER), &record)
     }
 
     /// Returns the initial cluster of `cluster_id`, if it has a place for `nonce`.
     pub(crate) fn initial_cluster_for(&self, cluster_id: &str, nonce: Nonce) -> Option<InitialCluster> {
-        let initial: InitialCluster = codec::decode(&self.fs.read(&self.path(INITIAL_CLUSTER)).ok()?).ok()?;
+        let record = self.fs.read(&self.path(INITIAL_CLUSTER)).ok()?;
+        let (mut initial, fork): (InitialCluster, Option<_>) = codec::decode_extended(&record, FORK).ok()?;
+        initial.fork = fork.flatten();
         let is_member = initial.members.iter().any(|member| member.nonce == nonce);
         (is_member && initial.cluster_id == cluster_id).then_some(initial)
     }

@@ -43,7 +43,11 @@ async fn cancel_all(client: &Client, selection: &Selection, then: &str) -> Resul
     let all: u64 = counts.iter().map(|(_, count)| count).sum();
     if all > 0 || !then.is_empty() {
         let list = if parts.is_empty() { String::new() } else { format!(" ({})", parts.join(", ")) };
-        let what = format!("this cancels {} of {}{list}{then}", counted(all, "job"), selection.queue);
+        let cluster = if selection.yes { None } else { cluster_name(client).await };
+        let cluster =
+            cluster.map(|name| format!("in the cluster {}, ", name.escape_debug())).unwrap_or_default();
+        let what =
+            format!("{cluster}this cancels {} of {}{list}{then}", counted(all, "job"), selection.queue);
         confirm(&what, selection.yes)?;
     }
     let mut cancelled = 0;
@@ -62,6 +66,11 @@ async fn cancel_all(client: &Client, selection: &Selection, then: &str) -> Resul
         after = page.next;
     }
     Ok(cancelled)
+}
+
+/// Returns `None` also if the caller's token may not read the status.
+async fn cluster_name(client: &Client) -> Option<String> {
+    client.cluster().await.ok()?.data.settings.remove(quorate_machine::CLUSTER_NAME)
 }
 
 async fn page(client: &Client, selection: &Selection, after: u64) -> Result<Reply<JobList>, Error> {

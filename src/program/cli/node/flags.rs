@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use quorate_machine::secrets;
+use quorate_machine::{CLUSTER_NAME, secrets};
 use quorate_storage::identity::{Identity, valid_name};
 use quorate_text::shell;
 use quorate_tls::{Keyring, Role};
@@ -33,6 +33,9 @@ pub(super) struct MachineFlags {
     /// its address if others may have that name; with --peers, the first part of a DNS name in --host]
     #[arg(long)]
     name: Option<String>,
+    /// Name for a cluster that has none yet, such as staging: 1 to 64 letters, digits, '-', '_' or '.'
+    #[arg(long, value_name = "NAME")]
+    cluster_name: Option<String>,
     /// Address to listen on [default: --host if it is an IP address, otherwise all addresses]
     #[arg(long, value_name = "IP", help_heading = PORTS)]
     bind: Option<IpAddr>,
@@ -80,6 +83,14 @@ impl MachineFlags {
             return Err(CliError::usage(text));
         }
         Ok(Some(name))
+    }
+
+    pub(super) fn cluster_name(&self, config: &Config) -> Result<Option<String>, CliError> {
+        let name = config.pick(CLUSTER_NAME, self.cluster_name.clone(), config::parsed)?;
+        name.iter()
+            .try_for_each(|name| quorate_machine::Settings::check(CLUSTER_NAME, name))
+            .map_err(CliError::usage)?;
+        Ok(name)
     }
 
     pub(super) fn is_named(&self, config: &Config) -> bool {
@@ -266,6 +277,8 @@ impl RunFlags {
             secret_file,
             founds,
             restore_from: self.peers.restore_from(config, founds)?.or_else(|| stored?.restore_from.clone()),
+            clone_from: self.peers.clone_source(config, founds)?.or_else(|| stored?.clone_from.clone()),
+            cluster_name: self.machine.cluster_name(config)?.or_else(|| stored?.cluster_name.clone()),
             witness: is_witness.unwrap_or(wants_witness || stored.is_some_and(|stored| stored.witness)),
             insecure: insecure.unwrap_or(stored.is_some_and(|stored| stored.insecure)),
             join,

@@ -66,6 +66,8 @@ pub(super) fn run(
         secret_file: None,
         founds: false,
         restore_from: None,
+        clone_from: None,
+        cluster_name: machine.cluster_name(config)?,
     };
     let store = Store::of(&data);
     let _lock = lock(&data)?;

@@ -114,6 +114,7 @@ fn server_command(settings: &Settings, data: &Path) -> Vec<OsString> {
     flags.extend(insecure.then(|| "--insecure".to_owned()));
     flags.extend(founds.then(|| format!("--peers={}", join.join(","))));
     flags.extend(restore_from.iter().map(|from| format!("--restore-from={from}")));
+    flags.extend(settings.cluster_name.iter().map(|name| format!("--cluster-name={name}")));
     let first = ["server".into(), "--data".into(), data.into()];
     let secret = secret_file.iter().flat_map(|file| ["--secret-file".into(), file.into()]);
     first.into_iter().chain(flags.into_iter().map(OsString::from)).chain(secret).collect()

@@ -4,16 +4,17 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fs, io};
 
 use clap::Args;
 use quorate_agent::node::Stage;
 use quorate_agent::process::signals::Signals;
 use quorate_cluster::node::Backups;
 use quorate_machine::Registry;
+use quorate_server::restore::{Moment, PeerBackups};
 use quorate_tls::{ClusterSecret, Keyring};
 use tokio::sync::watch;
 
-use super::restore::Destination;
 use super::{notify_systemd, unusable};
 use crate::cli::connect::runtime;
 use crate::cli::output::CliError;
@@ -40,6 +41,14 @@ pub(super) struct PeerFlags {
     /// If all --peers are empty, they restore the cluster from the backups and the archive here
     #[arg(long, value_name = "DEST")]
     restore_from: Option<String>,
+    /// If all --peers are empty, they create a separate cluster with the data of the backups here, without
+    /// tokens and without a schedule. It needs its own secret, and only reads DEST
+    #[arg(long, value_name = "DEST")]
+    clone_from: Option<String>,
+    /// Clone or restore the state at this revision, or at this time with its zone. A restore uses each
+    /// value only once
+    #[arg(long, value_name = "T", value_parser = Moment::fixed)]
+    at: Option<Moment>,
     /// Repeat --peers here to confirm that the whole cluster has moved there, and that DIR is no copy
     #[arg(long, value_name = "HOST[:PORT],…", value_delimiter = ',')]
     confirm_move: Vec<String>,
@@ -67,17 +76,35 @@ impl PeerFlags {
     }
 
     pub(super) fn restore_from(&self, config: &Config, has_peers: bool) -> Result<Option<String>, CliError> {
-        let Some(text) = config.pick("restore-from", self.restore_from.clone(), config::parsed)? else {
-            return Ok(None);
-        };
-        if !has_peers {
-            return Err(CliError::usage("--restore-from needs --peers"));
-        }
-        // A wrong URL must fail now, not on the day of the loss.
-        source::location(&text)
-            .map_err(|error| CliError::usage(format!("--restore-from: {}", error.message)))?;
-        source::absolute(&text).map(Some)
+        location(config, "restore-from", self.restore_from.clone(), has_peers)
     }
+
+    pub(super) fn clone_source(&self, config: &Config, has_peers: bool) -> Result<Option<String>, CliError> {
+        location(config, "clone-from", self.clone_from.clone(), has_peers)
+    }
+
+    pub(super) fn at(&self, config: &Config, settings: &Settings) -> Result<Option<Moment>, CliError> {
+        let at = config.pick("at", self.at, Moment::fixed)?;
+        if at.is_some() && settings.restore_from.is_none() && settings.clone_from.is_none() {
+            return Err(CliError::usage("--at needs --restore-from or --clone-from"));
+        }
+        Ok(at)
+    }
+}
+
+fn location(
+    config: &Config,
+    key: &'static str,
+    given: Option<String>,
+    has_peers: bool,
+) -> Result<Option<String>, CliError> {
+    let Some(text) = config.pick(key, given, config::parsed)? else { return Ok(None) };
+    if !has_peers {
+        return Err(CliError::usage(format!("--{key} needs --peers")));
+    }
+    // A wrong URL must fail now, not on the day of the loss.
+    source::location(&text).map_err(|error| CliError::usage(format!("--{key}: {}", error.message)))?;
+    source::absolute(&text).map(Some)
 }
 
 /// Returns the `HOST:PORT` of each peer, sorted.
@@ -116,6 +143,7 @@ pub(super) fn check_secret(secret: Result<ClusterSecret, CliError>, data: &Path)
 /// Gives an empty node a replica. Returns false if a signal has stopped it first.
 pub(super) fn bootstrap(
     settings: &Settings,
+    at: Option<Moment>,
     server: impl Fn() -> Result<ServerArgs, CliError>,
     mut secret: ClusterSecret,
     registry: &Registry,
@@ -123,9 +151,15 @@ pub(super) fn bootstrap(
     let data = server()?.data;
     let store = Store::of(&data);
     store.save(settings).map_err(unusable(&data))?;
-    let destination = settings.restore_from.as_ref().map(|from| Destination::new(from, &store, registry));
-    let backups =
-        destination.transpose().map_err(unusable(&data))?.map(|it| Arc::new(it) as Arc<dyn Backups>);
+    let open = |text: &Option<String>| text.as_deref().map(source::location).transpose();
+    let backups: Option<Arc<dyn Backups>> = match (open(&settings.restore_from)?, open(&settings.clone_from)?)
+    {
+        (None, None) => None,
+        (restore_from, clone_from) => {
+            use_for_temporary_files(&store.restore_dir()).map_err(unusable(&data))?;
+            Some(Arc::new(PeerBackups::new(restore_from, clone_from, at, registry.clone())))
+        }
+    };
     tracing::info!(
         name = settings.name,
         peers = settings.join.join(","),
@@ -159,6 +193,20 @@ pub(super) fn bootstrap(
             (never, _) = futures_util::future::join(notify_systemd(stages), pulse) => match never {},
         }
     })
+}
+
+/// From now on, this process keeps temporary files in `dir`, unless TMPDIR is set. A container may have no
+/// other place.
+fn use_for_temporary_files(dir: &Path) -> io::Result<()> {
+    if dir.exists() {
+        fs::remove_dir_all(dir)?;
+    }
+    if std::env::var_os("TMPDIR").is_none() {
+        fs::create_dir(dir)?;
+        // It fails only if it was called before.
+        let _ = tempfile::env::override_temp_dir(dir);
+    }
+    Ok(())
 }
 
 /// Returns when it has replaced `secret` by another one from `file`.

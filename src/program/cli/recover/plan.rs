@@ -3,22 +3,29 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use clap::Args;
 use futures_util::future::{join, join_all};
+use quorate_backup::Depth;
 use quorate_client::Client;
 use quorate_machine::Registry;
 use quorate_storage::node_disk::DiskError;
 use quorate_storage::offline::Inspection;
 use quorate_text::shell;
 use serde::Serialize;
+use tokio::time::timeout;
 
 use super::survivor::{Survivor, membership_id};
 use crate::cli::admin::AdminFlags;
 use crate::cli::output::{CliError, Output, Printed};
+use crate::cli::source;
 use crate::cli::status::{table, trimmed};
 use crate::cli::terminal::{cell, whole};
 use crate::config::Config;
+
+/// Time limit for the listing of the backups.
+const LIST_LIMIT: Duration = Duration::from_secs(10);
 
 const EXAMPLE: &str = "\
 Examples:
@@ -46,6 +53,9 @@ struct Plan<'a> {
     survivor: Option<&'a Survivor>,
     /// The members that were not found, or that cannot continue.
     destroyed: Vec<&'a str>,
+    /// How the scheduled backups compare with the survivor.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    backups: Option<String>,
 }
 
 pub(super) async fn run(flags: Flags, config: &Config, registry: &Registry) -> Result<(), CliError> {
@@ -81,12 +91,47 @@ pub(super) async fn run(flags: Flags, config: &Config, registry: &Registry) -> R
     let lost = best.members.iter().filter(|(id, name)| !remains(*id) && *name != best.name);
     let destroyed = Vec::from_iter(lost.map(|(_, name)| name.as_str()).collect::<BTreeSet<_>>());
     let newest = servers.iter().max_by_key(|server| server.membership).unwrap_or(best);
-    let plan =
-        Plan { servers: &servers, survivor: Some(best).filter(|_| !newest.has_quorum(remains)), destroyed };
+    let survivor = Some(best).filter(|_| !newest.has_quorum(remains));
+    let backups = match survivor.and_then(|best| best.settings.backup_schedule()) {
+        Some(schedule) => Some(compare_backups(best, &schedule.to).await),
+        None => None,
+    };
+    let plan = Plan { servers: &servers, survivor, destroyed, backups };
     let own_dir = connection.node.as_deref().filter(|_| connection.node_name().as_ref() == Some(&best.name));
     let text = format!("{}\n\n{}", plan.table(), whole(plan.advice(own_dir).join("\n")));
     connection.output().reply(&Printed::local(text, &plan))?;
     Ok(())
+}
+
+async fn compare_backups(survivor: &Survivor, to: &str) -> String {
+    let newest = async {
+        let location = source::location(to)?;
+        let listing = timeout(LIST_LIMIT, location.listing(Depth::Recent))
+            .await
+            .map_err(|_| location.timed_out(LIST_LIMIT))??;
+        let lineage = listing.lineage().map_err(|cause| location.explain(cause))?;
+        let newest = lineage.newest().map_err(|cause| location.explain(cause))?;
+        Ok::<_, CliError>(lineage.includes(&survivor.cluster_id).then_some(newest))
+    };
+    match newest.await {
+        Err(error) => format!("The backups cannot be compared: {}.", error.message),
+        Ok(None) => format!("{to} has no backup of this cluster."),
+        Ok(Some(newest)) if newest.cluster_id != survivor.cluster_id => {
+            format!(
+                "Warning: in {to}, cluster {} has replaced this one. A recovery would create a rival.",
+                newest.cluster_id
+            )
+        }
+        Ok(Some(newest)) if newest.revision > survivor.revision => {
+            format!(
+                "Warning: {to} reaches revision {}, so a restore loses less than a recovery.",
+                newest.revision
+            )
+        }
+        Ok(Some(newest)) => {
+            format!("The backups in {to} are not newer: they reach revision {}.", newest.revision)
+        }
+    }
 }
 
 /// Asks the `given` servers, and all members that any answer names. A server that was away has an old
@@ -184,6 +229,7 @@ impl Plan<'_> {
                 other.name
             ));
         }
+        lines.extend(self.backups.clone());
         let reason = if self.servers.len() == 1 {
             "it is the only server left"
         } else {

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use quorate_api::cluster::DetailedStatus;
 use quorate_api::status::{Checkpoint, OwnStatus, Role, ServerState};
+use quorate_machine::Settings;
 use quorate_storage::offline::Inspection;
 use quorate_storage::raft_types::{NodeId, term_of};
 use serde::Serialize;
@@ -18,6 +19,9 @@ pub(super) struct Survivor {
     pub(super) name: String,
     pub(super) node_id: NodeId,
     pub(super) cluster_id: String,
+    /// The settings of its cluster.
+    #[serde(skip)]
+    pub(super) settings: Settings,
     /// Its data directory; `None` if the server is running and was asked.
     pub(super) dir: Option<String>,
     pub(super) witness: bool,
@@ -74,6 +78,7 @@ impl Survivor {
             name: identity.name,
             node_id: identity.node_id,
             cluster_id: identity.cluster_id,
+            settings: found.settings.clone(),
             dir: Some(dir.display().to_string()),
             witness: membership.get_node(&identity.node_id).is_some_and(|info| info.witness),
             defect: found
@@ -106,6 +111,7 @@ impl Survivor {
             name: server.name,
             node_id: server.node_id.unwrap_or_default(),
             cluster_id: own.cluster_id,
+            settings: Settings { revision: 0, values: cluster.settings.clone() },
             dir: None,
             witness: server.role == Some(Role::Witness),
             defect: server.term.and_then(absurd),
@@ -150,8 +156,10 @@ impl Survivor {
 
     /// Says what a recovery of this server keeps and what it may lose.
     pub(super) fn promise(&self) -> String {
+        let cluster =
+            self.settings.cluster_name().map(|name| format!(" of the cluster {name}")).unwrap_or_default();
         format!(
-            "A recovery keeps everything up to revision {}, which was written at {} UTC.\n\
+            "A recovery{cluster} keeps everything up to revision {}, which was written at {} UTC.\n\
              Later writes may be lost, even if they were acknowledged.\n\
              If `quorate backup list DEST` shows a later revision, a restore loses less.",
             self.revision,

@@ -7,12 +7,13 @@ import { Stale } from "../../ui/Stale";
 
 /** Can the cluster write, and how many more failures can it bear? */
 export function Summary({ verdict, loaded }: { verdict: Verdict; loaded: Loaded<Overview> }) {
+    const name = loaded.data?.cluster.settings?.["cluster-name"];
     return (
         <section class={`summary ${verdict.tone}`} aria-label="Summary">
             <div class="verdict">
                 <Icon name={verdict.tone} />
                 <div>
-                    <h2>{verdict.headline}</h2>
+                    <h2>{name ? `${name}: ${verdict.headline}` : verdict.headline}</h2>
                     <p>
                         {verdict.detail} <Stale of={loaded} />
                     </p>

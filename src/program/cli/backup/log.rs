@@ -6,11 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 use clap::Args;
+use quorate_backup::{Depth, Point};
 use quorate_cluster::node::LoggedDelta;
 use quorate_machine::access::Level;
 use quorate_machine::delta::{Delta, DeltaResult, Outcome, decode_entry};
 use quorate_machine::{Registry, envelope, secrets};
 use quorate_server::is_archive_record;
+use quorate_server::restore::moment::zoned;
+use quorate_server::restore::{Catalog, Entry, History, Moment, RestoreError};
 use quorate_service::events::stored;
 use quorate_service::{Names, Service as _};
 use quorate_services::keyspace::Store;
@@ -18,11 +21,8 @@ use quorate_storage::offline::Replay;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::moment::zoned;
-use super::replay::cannot_replay;
-use super::{Entry, History, Moment, Point};
 use crate::cli::output::{CliError, Output};
-use crate::cli::source::{self, Found, Source};
+use crate::cli::source;
 use crate::cli::terminal::cell;
 
 /// The service of the Redis port's permissions. Most of its keys emit no events.
@@ -88,34 +88,59 @@ pub(crate) async fn run(flags: &LogFlags, registry: &Registry, json: bool) -> Re
     {
         return Err(CliError::usage("--since is later than --until; swap them"));
     }
-    source::check_one_cluster(&flags.from).await?;
-    let history = match source::find(&flags.from).await? {
-        Found::Named(backup) | Found::Newest(backup) => {
-            Some(History::around(backup).await?).filter(History::has_archive)
-        }
-        Found::File(_) => None,
-    };
-    let history = history.ok_or_else(|| {
+    let no_archive = || {
         CliError::failed(format!(
             "{} has no archive. To keep one, add --continuous to `quorate backup schedule`",
             flags.from
         ))
-    })?;
-    let (mut printer, spans) =
-        (Printer { flags, registry, service, json, printed: 0, is_done: false }, history.spans());
+    };
+    let location = source::location(&flags.from)?;
+    if source::is_file(&location) {
+        return Err(no_archive());
+    }
+    let catalog = Catalog::open(&location, Depth::All).await?;
+    let lines = catalog.lines()?;
+    if lines.iter().all(|line| line.parts.is_empty()) {
+        return Err(no_archive());
+    }
+    let mut printer = Printer { flags, registry, service, json, printed: 0, is_done: false };
+    for line in lines.iter().rev().filter(|line| !line.parts.is_empty()) {
+        if line.backups.is_empty() && lines.len() > 1 {
+            Output::note(&format!(
+                "warning: the archive of cluster {} has no backup, and is left out",
+                line.id
+            ));
+        } else if !printer.is_done {
+            print_history(&catalog.history(&line.id)?, &mut printer).await?;
+        }
+    }
+    let spans = Vec::from_iter(lines.iter().rev().flat_map(|line| line.spans()));
+    if let (0, Some(first), Some(last)) = (printer.printed, spans.first(), spans.last()) {
+        Output::note(&format!(
+            "no command matches; the archive reaches from {} to {}",
+            zoned(first.from.time_ms),
+            zoned(last.to.time_ms)
+        ));
+    }
+    Ok(())
+}
+
+async fn print_history(history: &History<'_>, printer: &mut Printer<'_>) -> Result<(), CliError> {
+    let Printer { flags, registry, .. } = *printer;
+    let spans = history.line.spans();
     for (n, span) in spans.iter().enumerate() {
-        let is_wanted = flags.since.is_none_or(|since| span.to.against(since).is_ge());
+        let is_wanted = flags.since.is_none_or(|since| since.place_of(span.to).is_ge());
         if is_wanted
             && span.from != span.to
-            && flags.until.is_none_or(|until| span.from.against(until).is_le())
+            && flags.until.is_none_or(|until| until.place_of(span.from).is_le())
         {
-            let is_early = |backup: &Point| flags.since.is_some_and(|since| backup.against(since).is_lt());
+            let is_early = |backup: &Point| flags.since.is_some_and(|since| since.place_of(*backup).is_lt());
             let earlier =
-                history.backups.iter().map(Point::of).filter(is_early).map(|backup| backup.revision);
+                history.line.backups.iter().map(Point::of).filter(is_early).map(|backup| backup.revision);
             // A backup has the time at which it began, and may contain later commands.
             let mut earlier = earlier.rev().skip(usize::from(matches!(flags.since, Some(Moment::Time(_)))));
             let start = earlier.next().unwrap_or(0).max(span.from.revision);
-            let source = Source::fetch(history.base_of(start)).await?;
+            let source = history.base(start).await?;
             history
                 .replay(&mut source.load(registry)?, span.to.revision, |replay, entry| {
                     printer.print(replay, entry)
@@ -126,20 +151,14 @@ pub(crate) async fn run(flags: &LogFlags, registry: &Registry, json: bool) -> Re
             break;
         }
         let next = spans.get(n + 1).map(|next| next.from.revision);
-        let last = history.parts.iter().map(|part| part.last).max().filter(|last| *last > span.to.revision);
+        let last =
+            history.line.parts.iter().map(|part| part.last).max().filter(|last| *last > span.to.revision);
         if let Some(through) = next.or(last) {
             Output::note(&format!(
                 "warning: the archive cannot show revisions {} to {through}",
                 span.to.revision + 1
             ));
         }
-    }
-    if let (0, Some(first), Some(last)) = (printer.printed, spans.first(), spans.last()) {
-        Output::note(&format!(
-            "no command matches; the archive reaches from {} to {}",
-            zoned(first.from.time_ms),
-            zoned(last.to.time_ms)
-        ));
     }
     Ok(())
 }
@@ -157,7 +176,7 @@ fn full_name<'a>(registry: &'a Registry, name: &'a str) -> Result<&'a str, CliEr
 
 impl Printer<'_> {
     fn print(&mut self, replay: &mut Replay, entry: &Entry) -> Result<ControlFlow<()>, CliError> {
-        let (outcomes, blocks) = replay.apply_with_events(&entry.bytes).map_err(cannot_replay)?;
+        let (outcomes, blocks) = replay.apply_with_events(&entry.bytes).map_err(RestoreError::Replay)?;
         let mut changes = BTreeMap::<u64, BTreeSet<Change>>::new();
         for event in blocks.iter().flat_map(|block| stored(block)) {
             let event = event.map_err(CliError::failed)?;
@@ -169,11 +188,11 @@ impl Printer<'_> {
         let deltas = decode_entry(&entry.bytes).map_err(CliError::failed)?;
         for ((revision, delta), outcome) in (entry.first..).zip(deltas).zip(outcomes) {
             let point = Point { revision, time_ms: entry.time_ms };
-            self.is_done |= self.flags.until.is_some_and(|until| point.against(until).is_gt());
+            self.is_done |= self.flags.until.is_some_and(|until| until.place_of(point).is_gt());
             if self.is_done {
                 return Ok(ControlFlow::Break(()));
             }
-            if self.flags.since.is_some_and(|since| point.against(since).is_lt()) || is_archive_record(delta)
+            if self.flags.since.is_some_and(|since| since.place_of(point).is_lt()) || is_archive_record(delta)
             {
                 continue;
             }

@@ -1,25 +1,51 @@
 //! The argument T: a moment in the history of a cluster.
 
+use std::cmp::Ordering;
 use std::fmt;
 use std::str::FromStr;
 
-use chrono::DateTime;
+use chrono::{DateTime, Datelike as _, Utc};
+use quorate_backup::Point;
 use quorate_cluster::clock::{Clock as _, SystemClock};
 use quorate_machine::span;
 
 /// Explains T in `--help`.
-pub(crate) const HELP: &str = "\
+pub const HELP: &str = "\
 T is a revision, a time with its zone such as 2026-12-28T14:05:00Z or '2026-12-28 15:05:00+01:00', an
 age such as 10m, or `end` for the end of the archive.";
 
+/// The argument T.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Moment {
+pub enum Moment {
     /// After the delta with this revision.
     Revision(u64),
     /// After the deltas up to this logged time, in milliseconds since 1970.
     Time(u64),
     /// The end of the archive.
     End,
+}
+
+impl Moment {
+    /// Parses a moment that means the same on every machine and at every start.
+    ///
+    /// # Errors
+    /// For an age, for `end`, and for text that is no moment.
+    pub fn fixed(text: &str) -> Result<Self, String> {
+        match text.parse() {
+            Ok(moment @ Self::Revision(_)) => Ok(moment),
+            Ok(moment @ Self::Time(_)) if span::parse(quorate_text::trim(text)).is_err() => Ok(moment),
+            _ => Err("give a revision, or a time with its zone, such as 2026-12-28T14:05:00Z".to_owned()),
+        }
+    }
+
+    /// Whether `point` is before, at or after this moment.
+    pub fn place_of(self, point: Point) -> Ordering {
+        match self {
+            Self::Revision(revision) => point.revision.cmp(&revision),
+            Self::Time(time_ms) => point.time_ms.cmp(&time_ms),
+            Self::End => Ordering::Less,
+        }
+    }
 }
 
 impl FromStr for Moment {
@@ -57,8 +83,21 @@ impl fmt::Display for Moment {
 }
 
 /// Formats a time as one word, which is valid as T.
-pub(crate) fn zoned(time_ms: u64) -> String {
-    crate::cli::status::utc(time_ms).replace(' ', "T") + "Z"
+pub fn zoned(time_ms: u64) -> String {
+    utc(time_ms).replace(' ', "T") + "Z"
+}
+
+/// Formats milliseconds since 1970 as a date and a time in UTC.
+pub fn utc(time_ms: u64) -> String {
+    let time = i64::try_from(time_ms).ok().and_then(DateTime::from_timestamp_millis);
+    let time = time.unwrap_or(DateTime::<Utc>::MAX_UTC);
+    // `%Y` would put a plus sign before a year after 9999.
+    format!("{}-{}", time.year(), time.format("%m-%d %H:%M:%S%.3f"))
+}
+
+/// Formats a revision with its time.
+pub fn show(point: &Point) -> String {
+    format!("revision {} ({})", point.revision, zoned(point.time_ms))
 }
 
 #[cfg(test)]

@@ -1,0 +1,179 @@
+//! Decides from a listing which line is the original's, and what can be restored. Nothing here does I/O.
+//!
+//! Each successor names the cluster that it replaces, and the last revision that it found of that one. So
+//! the lines form a chain. It is proof only if it includes all lines but those of copies, and if no line
+//! has grown since it was replaced. Anything else needs a person.
+
+use std::collections::BTreeMap;
+
+use crate::catalog::Stored;
+use crate::error::LineageError;
+use crate::format::{Position, Takeover, short_id};
+use crate::line::{Line, Point};
+
+/// Releases up to 0.4.0 name no parent, but their revisions jump by this much at each restore.
+const RELEASED_GAP: u64 = 1_000_000_000;
+
+/// All lines in a location.
+#[derive(Default)]
+pub struct Listing {
+    lines: BTreeMap<String, Line>,
+}
+
+/// The lines of the original and of its successors.
+pub struct Lineage<'a> {
+    /// The line of the last cluster that has written data.
+    pub head: &'a Line,
+    /// The lines with data that it has replaced, the latest first.
+    pub predecessors: Vec<&'a Line>,
+    /// The record of a successor that went back in time, and has written no data yet.
+    rewind: Option<&'a Takeover>,
+}
+
+impl Listing {
+    /// Finds the chain of successors.
+    ///
+    /// # Errors
+    /// If there is no line with data, or the lines form no chain.
+    pub fn lineage(&self) -> Result<Lineage<'_>, LineageError> {
+        let rivals =
+            Vec::from_iter(self.lines().filter(|line| line.has_data() && !self.is_beside_original(line)));
+        if rivals.is_empty() {
+            let begun = self.lines().next();
+            return Err(begun.map_or(LineageError::Empty, |line| LineageError::NoBackup(line.id.clone())));
+        }
+        let mut chains = rivals.iter().map(|head| Lineage {
+            head,
+            predecessors: self.predecessors(head),
+            rewind: self.rewind_of(head),
+        });
+        chains
+            .find(|chain| rivals.iter().all(|rival| chain.includes(&rival.id)))
+            .ok_or_else(|| LineageError::Rivals(rivals.iter().map(|line| line.title()).collect()))
+    }
+
+    /// All lines, in no useful order.
+    pub fn lines(&self) -> impl Iterator<Item = &Line> {
+        self.lines.values()
+    }
+
+    /// The line of a cluster.
+    pub fn line(&self, cluster_id: &str) -> Option<&Line> {
+        self.lines.get(short_id(cluster_id))
+    }
+
+    /// The line of a cluster, and all that claim to continue it, also if they contradict each other.
+    pub fn descendants(&self, cluster_id: &str) -> Vec<&Line> {
+        let descends = |line: &&Line| {
+            let ancestors = std::iter::successors(Some(*line), |line| Some(self.claim_of(line)?.0));
+            ancestors.take(self.lines.len()).any(|ancestor| ancestor.id == short_id(cluster_id))
+        };
+        self.lines()
+            .filter(|line| line.id == short_id(cluster_id) || !self.is_beside_original(line))
+            .filter(descends)
+            .collect()
+    }
+
+    /// The highest revision that any cluster here is known to have used.
+    pub fn highest_revision(&self) -> u64 {
+        let starts = self.takeovers().map(|takeover| takeover.successor.revision);
+        starts.chain(self.lines().map(|line| line.end().revision)).max().unwrap_or(0)
+    }
+
+    /// Whether a successor has already gone back to this value of `--at`.
+    pub fn has_used(&self, at: &str) -> bool {
+        self.takeovers().any(|takeover| takeover.at.as_deref() == Some(at))
+    }
+
+    /// Adds a backup, such as one that was renamed.
+    pub fn add(&mut self, backup: Stored) {
+        let backups = &mut self.line_mut(&backup.manifest().cluster_id).backups;
+        let place = backups.partition_point(|other| other.manifest().revision <= backup.manifest().revision);
+        backups.insert(place, backup);
+    }
+
+    /// Takes the line of a cluster out.
+    pub fn remove(&mut self, cluster_id: &str) -> Option<Line> {
+        self.lines.remove(short_id(cluster_id))
+    }
+
+    pub(crate) fn line_mut(&mut self, cluster_id: &str) -> &mut Line {
+        let id = short_id(cluster_id).to_owned();
+        self.lines.entry(id.clone()).or_insert_with(|| Line { id, ..Line::default() })
+    }
+
+    fn takeovers(&self) -> impl Iterator<Item = &Takeover> {
+        self.lines().filter_map(|line| line.takeover.as_ref())
+    }
+
+    /// Whether this is the line of a copy, in a location of its original.
+    fn is_beside_original(&self, line: &Line) -> bool {
+        line.ancestry().and_then(|ancestry| self.line(ancestry.copy_of.as_ref()?)).is_some()
+    }
+
+    fn predecessors<'a>(&'a self, head: &'a Line) -> Vec<&'a Line> {
+        let chain = std::iter::successors(self.replaced_by(head), |line| self.replaced_by(line));
+        // Records that somebody has edited may form a cycle.
+        chain.take(self.lines.len()).filter(|line| line.has_data()).collect()
+    }
+
+    /// The line that `line` has replaced, unless that has grown since.
+    fn replaced_by(&self, line: &Line) -> Option<&Line> {
+        self.claim_of(line).filter(|(_, has_grown)| !has_grown).map(|(replaced, _)| replaced)
+    }
+
+    /// The line that `line` claims to replace, and whether that has grown since.
+    fn claim_of(&self, line: &Line) -> Option<(&Line, bool)> {
+        let end = match (&line.takeover, line.ancestry()) {
+            (Some(takeover), _) => &takeover.replaces,
+            (None, Some(ancestry)) => ancestry.parent.as_ref()?,
+            (None, None) => return self.implied_claim(line.start()),
+        };
+        self.line(&end.cluster_id).map(|replaced| (replaced, replaced.end().revision > end.revision))
+    }
+
+    /// Like [`Self::claim_of`], for a line that begins at `start` and names no parent.
+    fn implied_claim(&self, start: Point) -> Option<(&Line, bool)> {
+        let is_earlier = |line: &&Line| {
+            line.has_data() && line.end().revision / RELEASED_GAP < start.revision / RELEASED_GAP
+        };
+        let replaced = self.lines().filter(is_earlier).max_by_key(|line| line.end())?;
+        Some((replaced, replaced.end().time_ms > start.time_ms))
+    }
+
+    fn rewind_of(&self, head: &Line) -> Option<&Takeover> {
+        let successors =
+            self.lines().filter(|line| self.replaced_by(line).is_some_and(|it| it.id == head.id));
+        let rewinds =
+            successors.filter_map(|line| line.takeover.as_ref()).filter(|takeover| takeover.at.is_some());
+        rewinds.max_by_key(|takeover| takeover.successor.revision)
+    }
+}
+
+impl<'a> Lineage<'a> {
+    /// The head, and then its predecessors.
+    pub fn lines(&self) -> impl DoubleEndedIterator<Item = &'a Line> {
+        std::iter::once(self.head).chain(self.predecessors.iter().copied())
+    }
+
+    /// Whether one of the lines is of this cluster.
+    pub fn includes(&self, cluster_id: &str) -> bool {
+        self.lines().any(|line| line.id == short_id(cluster_id))
+    }
+
+    /// The state with which a new successor begins.
+    ///
+    /// # Errors
+    /// As [`Line::newest`].
+    pub fn newest(&self) -> Result<Position, LineageError> {
+        match self.rewind.and_then(|rewind| rewind.ancestry.parent.clone()) {
+            Some(fork) => Ok(fork),
+            None => self.head.newest().map(|_| self.end()),
+        }
+    }
+
+    /// What a new successor replaces.
+    pub fn end(&self) -> Position {
+        Position { cluster_id: self.head.cluster_id().to_owned(), revision: self.head.end().revision }
+    }
+}

@@ -1,0 +1,118 @@
+//! Reads the listing of a location, and the records of takeovers.
+
+use std::io;
+
+use futures_util::{StreamExt as _, stream};
+
+use crate::archive::{self, Archive};
+use crate::catalog::Stored;
+use crate::error::{BackupError, LineageError};
+use crate::format::{self, Takeover, is_short_id, short_id};
+use crate::lineage::Listing;
+use crate::location::Location;
+
+/// The beginning of the name of the folder with a successor's record.
+const PREFIX: &str = "lineage-";
+const TAKEOVER: &str = "takeover.json";
+const MAX_TAKEOVER_BYTES: u64 = 64 << 10;
+/// How many manifests are read at once.
+const READS: usize = 8;
+
+/// How much of each archive a listing has. Four weeks can take 500 requests.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Depth {
+    /// All parts.
+    All,
+    /// The last days, back to the cluster's newest backup.
+    Recent,
+}
+
+impl Location {
+    /// Reads the manifests and the records here, and lists the archives.
+    ///
+    /// # Errors
+    /// If the location does not exist or cannot be listed, or a record is damaged.
+    pub async fn listing(&self, depth: Depth) -> Result<Listing, BackupError> {
+        let mut folders = self.folders().await?;
+        folders.sort();
+        let mut listing = Listing::default();
+        let entries = Vec::from_iter(folders.iter().filter_map(|name| self.entry(name)));
+        let mut reads =
+            stream::iter(entries).map(|entry| async move { (entry.read().await, entry) }).buffered(READS);
+        while let Some((read, entry)) = reads.next().await {
+            match read {
+                Ok(Some(stored)) => listing.add(stored),
+                Ok(None) => listing.line_mut(entry.cluster()).incomplete.push(entry),
+                Err(error) => listing.line_mut(entry.cluster()).unreadable.push((entry, error)),
+            }
+        }
+        for folder in &folders {
+            let cluster_after = |prefix| folder.strip_prefix(prefix).filter(|id| is_short_id(id));
+            if let Some(id) = cluster_after(PREFIX) {
+                listing.line_mut(id).takeover = self.takeover(id).await?;
+            } else if let Some(id) = cluster_after(archive::PREFIX) {
+                let line = listing.line_mut(id);
+                let archive = Archive::new(self, id);
+                line.parts = match line.backups.last().filter(|_| depth == Depth::Recent) {
+                    Some(newest) => archive.list_back_to(newest.manifest().revision).await?,
+                    None => archive.list().await?,
+                };
+            }
+        }
+        Ok(listing)
+    }
+
+    /// Returns the backup at this location. In a destination, that is the newest one of the last successor.
+    ///
+    /// # Errors
+    /// If there is none, or [`Listing::lineage`] cannot tell which.
+    pub async fn newest(&self) -> Result<Stored, BackupError> {
+        if let Some(stored) = self.read().await? {
+            return Ok(stored);
+        }
+        let listing = self.listing(Depth::Recent).await?;
+        let head = listing.lineage().map_err(|cause| self.explain(cause))?.head;
+        match head.newest() {
+            Ok(_) | Err(LineageError::Gap(_)) => {
+                head.backups.last().cloned().ok_or_else(|| self.explain(LineageError::Empty))
+            }
+            Err(cause) => Err(self.explain(cause)),
+        }
+    }
+
+    /// Adds this location to an error about its listing.
+    pub fn explain(&self, cause: LineageError) -> BackupError {
+        match cause {
+            LineageError::Empty => BackupError::Missing(self.to_string()),
+            cause => BackupError::Lineage { location: self.to_string(), cause },
+        }
+    }
+
+    /// Reads the record with which this cluster has replaced another one.
+    ///
+    /// # Errors
+    /// If it is damaged, or cannot be read.
+    pub async fn takeover(&self, cluster_id: &str) -> Result<Option<Takeover>, BackupError> {
+        let folder = self.takeover_folder(cluster_id);
+        let Some(bytes) = folder.get(TAKEOVER, MAX_TAKEOVER_BYTES).await? else { return Ok(None) };
+        let damaged = || folder.damaged("its record fails its checksum, so move the folder away");
+        format::decode(&bytes).map(Some).ok_or_else(damaged)
+    }
+
+    /// Writes the record, unless its successor has one.
+    ///
+    /// # Errors
+    /// If it cannot be written.
+    pub async fn record(&self, takeover: &Takeover) -> Result<(), BackupError> {
+        let cluster_id = &takeover.successor.cluster_id;
+        let bytes = format::encode(takeover).map_err(io::Error::other)?;
+        match self.takeover_folder(cluster_id).create(TAKEOVER, bytes.into()).await {
+            Err(error) if self.takeover(cluster_id).await?.is_none() => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    fn takeover_folder(&self, cluster_id: &str) -> Self {
+        self.child(&format!("{PREFIX}{}", short_id(cluster_id)))
+    }
+}

@@ -1,0 +1,76 @@
+//! What a bootstrap needs from a backup location.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use futures_util::future::BoxFuture;
+use quorate_machine::Reader;
+use quorate_machine::delta::Command;
+use quorate_machine::provenance::Fork;
+use quorate_service::tables::Damage;
+use quorate_storage::raft_types::NodeInfo;
+
+use crate::message::bootstrap::Origin;
+
+/// The backups from which empty peers bootstrap their cluster. Errors are for people.
+pub trait Backups: Send + Sync {
+    /// Whether this peer has `--clone-from`.
+    fn clones(&self) -> bool;
+
+    /// Finds the state to begin with; `None` for an empty cluster.
+    fn find(&self) -> BoxFuture<'_, Result<Option<Target>, String>>;
+
+    /// Reads the last state of the original. This can take long.
+    fn inspect<'a>(&'a self, target: &'a Target) -> BoxFuture<'a, Result<LastState, String>>;
+
+    /// Returns the names of the target's tokens that were revoked or rotated later.
+    fn ended_tokens<'a>(&'a self, target: &'a Target) -> BoxFuture<'a, Result<Vec<String>, String>>;
+
+    /// Records in the location that the cluster `successor` begins at the target.
+    fn record<'a>(&'a self, successor: &'a str, target: &'a Target) -> BoxFuture<'a, Result<(), String>>;
+
+    /// Writes a snapshot file with a state. It stays until the next call.
+    fn fetch<'a>(
+        &'a self,
+        origin: &'a Origin,
+        fork: Option<&'a Fork>,
+    ) -> BoxFuture<'a, Result<PathBuf, String>>;
+
+    /// Returns commands that the new cluster applies first, given the last state of the old one.
+    ///
+    /// # Errors
+    /// If a row cannot be read.
+    fn carry_over(&self, old: &Reader<'_>) -> Result<Vec<Command>, Damage>;
+}
+
+/// What a listing of the location says.
+#[derive(Debug, Clone)]
+pub struct Target {
+    /// The path or URL.
+    pub location: String,
+    /// Whether that is the one of `--clone-from`.
+    pub is_clone: bool,
+    /// The state to begin with.
+    pub origin: Origin,
+    /// The value of `--at`, if it has chosen that state.
+    pub at: Option<String>,
+    /// The *original*, which is the last cluster that has written there, and its last revision.
+    pub end: Origin,
+    /// A revision far above those of all clusters there.
+    pub first_revision: u64,
+}
+
+/// What the last state of the original says about it.
+#[derive(Debug, Clone, Default)]
+pub struct LastState {
+    /// The voters at its last backup.
+    pub voters: Vec<NodeInfo>,
+    /// The learners at its last backup.
+    pub learners: Vec<NodeInfo>,
+    /// The names of the servers that have joined since. The archive lacks their addresses.
+    pub joined: BTreeSet<String>,
+    /// The certificates of its CAs, the current one first; empty if it was not secured.
+    pub authorities: Vec<Vec<u8>>,
+    /// The destination of its schedule.
+    pub scheduled_to: Option<String>,
+}

@@ -1,0 +1,121 @@
+//! Whether a restored cluster takes the place of its original, or is only a copy (design/identity.md).
+//!
+//! The rows are written once, with the first state of a cluster, and `apply` never reads them. So they need
+//! no cluster version.
+
+use quorate_service::Readable;
+use quorate_service::tables::{Table, Tables};
+use serde::{Deserialize, Serialize};
+
+use crate::settings::{self, CLUSTER_NAME, REPLACES};
+
+const FORK: Table<(), Fork> = Table::new("fork");
+const ORIGINAL: Table<(), Original> = Table::new("original");
+
+/// What a new cluster is to the one whose backups it restores.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Role {
+    /// It takes that cluster's place.
+    Successor,
+    /// It has another CA, so it is a copy until a person confirms the loss.
+    Unconfirmed,
+    /// It is a separate cluster for good.
+    Clone,
+}
+
+/// How empty peers have derived their cluster from backups.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Fork {
+    /// The role of the new cluster.
+    pub role: Role,
+    /// The id of the last cluster that had written to the backup location.
+    pub original: String,
+    /// The last revision that it had written there.
+    pub original_end: u64,
+    /// The first revision of the new cluster.
+    pub first_revision: u64,
+    /// The value of `--at` that has chosen the state.
+    pub at: Option<String>,
+    /// The location that was read, and that of the original's schedule.
+    pub locations: Vec<String>,
+    /// The tokens of the restored state that were revoked or rotated later.
+    pub ended_tokens: Vec<String>,
+}
+
+/// The cluster that a copy must not harm. The successors of a copy inherit it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Original {
+    /// Its id.
+    pub cluster_id: String,
+    /// Whether the copy is a clone, which no confirmation makes a successor.
+    pub is_cloned: bool,
+    /// Its backup locations.
+    pub locations: Vec<String>,
+}
+
+/// Where a cluster stands towards the one that it came from.
+#[derive(Debug, Clone)]
+pub struct Provenance {
+    /// `None` unless peers have restored or cloned this very cluster.
+    pub fork: Option<Fork>,
+    original: Option<Original>,
+    /// The setting `replaces`.
+    replaces: Option<String>,
+}
+
+impl Provenance {
+    pub(crate) fn read(tables: &impl Readable) -> Self {
+        Self {
+            fork: tables.get(&FORK, &()),
+            original: tables.get(&ORIGINAL, &()),
+            replaces: settings::get(tables, REPLACES),
+        }
+    }
+
+    /// The id of the cluster whose loss a person can confirm.
+    pub fn replaceable(&self) -> Option<&str> {
+        match &self.original {
+            Some(original) if !original.is_cloned => Some(&original.cluster_id),
+            _ => self.fork.as_ref().filter(|fork| fork.role == Role::Successor).map(|fork| &*fork.original),
+        }
+    }
+
+    /// Whether a person has done so.
+    pub fn is_confirmed(&self) -> bool {
+        self.replaces.is_some() && self.replaces.as_deref() == self.replaceable()
+    }
+
+    /// The original, if this cluster is a copy.
+    pub fn copy_of(&self) -> Option<&Original> {
+        self.original.as_ref().filter(|original| original.is_cloned || !self.is_confirmed())
+    }
+
+    /// The id of the original, if this cluster is a copy until a person confirms the loss.
+    pub fn unconfirmed(&self) -> Option<&str> {
+        self.copy_of().filter(|original| !original.is_cloned).map(|original| &*original.cluster_id)
+    }
+}
+
+/// Replaces the rows of the parent with those of a new cluster.
+pub(crate) fn begin(tables: &mut Tables<'_>, fork: Option<&Fork>) {
+    let mut original = Provenance::read(tables).copy_of().cloned();
+    settings::reset(tables, REPLACES);
+    tables.remove(&FORK, &());
+    tables.remove(&ORIGINAL, &());
+    if let Some(fork) = fork {
+        tables.put(&FORK, &(), fork);
+        if fork.role != Role::Successor {
+            let mut locations = original.map(|earlier| earlier.locations).unwrap_or_default();
+            locations.extend(fork.locations.iter().cloned().chain(settings::backup_destination(tables)));
+            original = Some(Original {
+                cluster_id: fork.original.clone(),
+                is_cloned: fork.role == Role::Clone,
+                locations,
+            });
+            settings::reset(tables, CLUSTER_NAME);
+        }
+    }
+    if let Some(original) = original {
+        tables.put(&ORIGINAL, &(), &original);
+    }
+}

@@ -1,0 +1,153 @@
+//! This cluster's place in the lineage of a location (design/identity.md).
+//!
+//! Invariants:
+//! - A copy writes nothing to a location of its original.
+//! - A successor records its takeover before its first scheduled backup, and before its archive.
+
+use quorate_backup::{Ancestry, Line, LineageError, Location, Position, Takeover};
+use quorate_cluster::node::ReadLevel;
+use quorate_machine::GAP;
+use quorate_machine::provenance::{Provenance, Role};
+use quorate_ports::ErrorResponse;
+
+use super::{Backups, STEP_LIMIT, failed, limited, list_recent, refused};
+use crate::pipeline::deadline;
+
+impl Backups {
+    pub(crate) fn provenance(&self) -> Result<Provenance, ErrorResponse> {
+        Ok(self.pipeline.look(|reader| reader.provenance())?)
+    }
+
+    /// Checks a value of the setting `replaces`.
+    pub(crate) fn check_replaces(&self, cluster_id: &str) -> Result<(), ErrorResponse> {
+        match self.provenance()?.replaceable() {
+            Some(original) if original == cluster_id => Ok(()),
+            Some(original) => Err(refused(format!(
+                "this cluster was restored from cluster {original}, not from {cluster_id}"
+            ))),
+            None => Err(refused("only a cluster that --restore-from has created can replace another one")),
+        }
+    }
+
+    /// Whether a schedule with this destination waits until a person confirms the restore.
+    pub(super) fn is_suspended(&self, to: &str) -> Result<bool, ErrorResponse> {
+        let provenance = self.provenance()?;
+        Ok(provenance
+            .copy_of()
+            .is_some_and(|original| !original.is_cloned && original.locations.iter().any(|it| it == to)))
+    }
+
+    /// Returns `None` if the cluster was restored from a snapshot file, which names no cluster.
+    pub(super) fn ancestry(&self) -> Result<Option<Ancestry>, ErrorResponse> {
+        let copy_of = self.provenance()?.copy_of().map(|original| original.cluster_id.clone());
+        Ok(match self.pipeline.look(|reader| reader.predecessor())? {
+            None => Some(Ancestry::default()),
+            Some(parent) => parent.cluster_id.map(|cluster_id| Ancestry {
+                parent: Some(Position { cluster_id, revision: parent.revision }),
+                copy_of,
+            }),
+        })
+    }
+
+    /// Fails if this cluster is a copy, and the location is its original's.
+    pub(super) async fn check_not_originals(&self, location: &Location) -> Result<(), ErrorResponse> {
+        let provenance = self.provenance()?;
+        let Some(original) = provenance.copy_of() else { return Ok(()) };
+        let id = &original.cluster_id;
+        // The location may have another name here, such as another mount point.
+        if original.locations.iter().any(|text| location.is_named_by(text))
+            || list_recent(location).await?.line(id).is_some()
+        {
+            let way_out = if original.is_cloned { String::new() } else { how_to_confirm(id) };
+            return Err(refused(format!(
+                "{location} belongs to cluster {id}, of which this cluster is a copy. Choose another destination{way_out}"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Opens the destination of the schedule for writing.
+    pub(super) async fn claim(&self, to: &str) -> Result<Location, ErrorResponse> {
+        let location = self.open(to).await?;
+        let claiming = async {
+            self.check_not_originals(&location).await?;
+            if let Some(takeover) = self.due_takeover(&location).await? {
+                location.record(&takeover).await.map_err(failed)?;
+                tracing::info!(to, replaces = takeover.replaces.cluster_id, "lineage recorded");
+            }
+            Ok(())
+        };
+        limited(STEP_LIMIT, &location, claiming).await.flatten()?;
+        Ok(location)
+    }
+
+    /// Returns the record that this cluster has yet to write. Fails if the original may still run.
+    pub(super) async fn due_takeover(&self, location: &Location) -> Result<Option<Takeover>, ErrorResponse> {
+        let cluster_id = self.node.cluster_id();
+        let ancestry = self.ancestry()?.unwrap_or_default();
+        let provenance = self.provenance()?;
+        let fork = provenance.fork.as_ref();
+        let is_successor = fork.is_none_or(|fork| fork.role == Role::Successor) || provenance.is_confirmed();
+        let Some(parent) = ancestry.parent.clone().filter(|_| is_successor) else { return Ok(None) };
+        if location.takeover(cluster_id).await.map_err(failed)?.is_some() {
+            return Ok(None);
+        }
+        let known = fork.map_or(parent.clone(), |fork| Position {
+            cluster_id: fork.original.clone(),
+            revision: fork.original_end,
+        });
+        let mut listing = list_recent(location).await?;
+        let has_rival = matches!(listing.lineage(), Err(LineageError::Rivals(_)));
+        if listing
+            .remove(cluster_id)
+            .is_some_and(|own| has_rival && own.backups.iter().any(|it| it.manifest().run.is_some()))
+        {
+            // Under an older release, both have written here. A record would hide that.
+            return Ok(None);
+        }
+        let original = provenance.replaceable().unwrap_or(&known.cluster_id);
+        let replaces = match listing.lineage() {
+            Ok(lineage) if lineage.includes(&known.cluster_id) || lineage.includes(original) => lineage.end(),
+            _ => Position {
+                revision: listing.line(&known.cluster_id).map_or(known.revision, |line| line.end().revision),
+                ..known.clone()
+            },
+        };
+        let has_moved_on = replaces.revision > known.revision;
+        if has_moved_on && fork.is_some() && !provenance.is_confirmed() {
+            return Err(refused(format!(
+                "{location} has writes of cluster {} that the restore did not see, so that cluster may still run. Choose \
+                 another destination{}",
+                replaces.cluster_id,
+                how_to_confirm(original)
+            )));
+        }
+        let revision = fork.map_or(parent.revision + GAP, |fork| fork.first_revision);
+        Ok(Some(Takeover {
+            successor: Position { cluster_id: cluster_id.to_owned(), revision },
+            ancestry,
+            replaces,
+            at: fork.and_then(|fork| fork.at.clone()),
+            keeps_tokens: fork.is_some(),
+        }))
+    }
+
+    /// Says why this cluster cannot have written all objects of its `line`.
+    pub(super) async fn contradiction(&self, line: &Line) -> Result<Option<LineageError>, ErrorResponse> {
+        let end = line.end().revision;
+        let is_ahead = || self.pipeline.look(|reader| Ok(end > reader.revision()));
+        // Unless this server only lags behind.
+        if is_ahead()?
+            && self.node.read_point(ReadLevel::Linearizable, deadline()).await.is_ok()
+            && is_ahead()?
+        {
+            let evidence = format!("it has revision {end}, which this cluster has not reached");
+            return Ok(Some(LineageError::Diverged { cluster: line.id.clone(), evidence }));
+        }
+        Ok(line.check_one_history().err())
+    }
+}
+
+fn how_to_confirm(original: &str) -> String {
+    format!(". If the original is lost for good: `quorate cluster set replaces {original}`")
+}

@@ -1,0 +1,60 @@
+//! Deletes the scheduled backups that have expired, and the archive before the others.
+
+use quorate_backup::{Archive, Location};
+use quorate_machine::backups::Schedule;
+use quorate_ports::ErrorResponse;
+
+use super::{Backups, failed, list_recent};
+
+impl Backups {
+    /// Call this after the run `own` has succeeded. It only deletes earlier runs, so even a server that has
+    /// lost its run without noticing cannot delete the newest verified backup.
+    pub(super) async fn prune(
+        &self,
+        destination: &Location,
+        own: u64,
+        schedule: &Schedule,
+    ) -> Result<(), ErrorResponse> {
+        let cluster_id = self.node.cluster_id();
+        let listing = list_recent(destination).await?;
+        let Some(line) = listing.line(cluster_id) else { return Ok(()) };
+        if let Some(cause) = self.contradiction(line).await? {
+            return Err(failed(destination.explain(cause)));
+        }
+        let scheduled = Vec::from_iter(line.backups.iter().filter_map(|backup| {
+            let entry = backup.entry()?;
+            Some((entry.run_of(cluster_id).filter(|run| *run <= own)?, backup.manifest(), entry))
+        }));
+        let times = scheduled.iter().map(|(run, manifest, _)| (*run, manifest.time_ms)).collect();
+        let runs = match self.pipeline.look(|reader| reader.archive_destination())? {
+            Some(_) => schedule.keep.select_for_archive(times),
+            None => schedule.keep.select(times),
+        };
+        let (kept, expired): (Vec<_>, Vec<_>) =
+            scheduled.into_iter().partition(|(run, ..)| runs.contains(run));
+        // The previous holder may still be writing its manifest.
+        let abandoned =
+            line.incomplete.iter().filter(|entry| entry.run_of(cluster_id).is_some_and(|run| run < own - 1));
+        let deleted = Vec::from_iter(expired.iter().map(|(.., entry)| entry).chain(abandoned));
+        for entry in deleted {
+            self.check_holds(Some(own)).await?;
+            if self.schedule()?.as_ref() != Some(schedule) {
+                return Ok(());
+            }
+            entry.delete().await.map_err(failed)?;
+            tracing::info!(location = %entry.location(), "backup deleted");
+        }
+        if let Some((_, error)) = line.unreadable.iter().find(|(entry, _)| entry.run_of(cluster_id).is_some())
+        {
+            // It may need any part of the archive.
+            tracing::warn!(%error, "unreadable backup kept");
+            return Ok(());
+        }
+        let oldest = kept.iter().map(|(_, manifest, _)| manifest.revision).min();
+        let parts = Archive::new(destination, cluster_id).prune(oldest.unwrap_or(0)).await.map_err(failed)?;
+        if parts > 0 {
+            tracing::info!(parts, "old parts of the archive deleted");
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,154 @@
+//! Checks what a restore would give now. The cluster's own records only say what it has written.
+
+use std::time::Duration;
+
+use quorate_backup::{BackupError, Depth, Line, LineageError, Listing, Location, short_id};
+use quorate_ports::ErrorResponse;
+use tokio::time::{Instant, sleep};
+
+use super::{Backups, POLL, PROBE_LIMIT, failed, limited};
+
+/// The time between two checks, unless the backups or their schedule change.
+const PERIOD: Duration = Duration::from_secs(60);
+
+/// The result of a check.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Verdict {
+    /// Why a restore would not give all that this cluster has backed up.
+    pub(crate) error: Option<String>,
+    /// Whether another cluster, or a copy of this one, writes to the location.
+    pub(crate) has_rival: bool,
+    /// The time of the newest state that can be restored; 0 if there is none. `None` without a location.
+    restorable_ms: Option<u64>,
+}
+
+impl Verdict {
+    fn failed(error: String) -> Self {
+        Self { error: Some(error), has_rival: false, restorable_ms: Some(0) }
+    }
+}
+
+impl Backups {
+    pub(crate) fn last_verdict(&self) -> Verdict {
+        self.verdict.borrow().clone()
+    }
+
+    /// How far back a restore would go now; `None` without a location.
+    pub(crate) fn restore_age_ms(&self) -> Result<Option<u64>, ErrorResponse> {
+        let Verdict { error, restorable_ms, .. } = self.last_verdict();
+        let Some(time) = restorable_ms else { return Ok(None) };
+        // An intact archive has grown since the check.
+        let archived = self.archive_age_ms()?.filter(|_| error.is_none() && time > 0);
+        Ok(Some(archived.unwrap_or_else(|| self.node.wall().abs_diff(time))))
+    }
+
+    pub(super) async fn follow_location(&self) {
+        let mut checked = None;
+        let mut due = Instant::now();
+        loop {
+            sleep(POLL).await;
+            let inputs =
+                self.pipeline.look(|reader| Ok((reader.settings()?.revision, reader.last_backup()?))).ok();
+            if self.node.ready() && (inputs != checked || Instant::now() >= due) {
+                self.check_restore().await;
+                checked = inputs;
+                due = Instant::now() + PERIOD;
+            }
+        }
+    }
+
+    /// Checks the location of `--restore-from`, or else that of the schedule.
+    pub(crate) async fn check_restore(&self) -> Verdict {
+        let judge = async || self.judge().await.unwrap_or_else(|problem| Verdict::failed(problem.detail()));
+        let begun = Instant::now();
+        let mut verdict = judge().await;
+        // The primary may have replaced a backup during the listing.
+        if verdict.error.is_some() && begun.elapsed() < PROBE_LIMIT / 2 {
+            verdict = judge().await;
+        }
+        if !self.verdict.send_replace(verdict.clone()).has_rival && verdict.has_rival {
+            tracing::error!(error = verdict.error, "another cluster writes to the backup location");
+        }
+        verdict
+    }
+
+    async fn judge(&self) -> Result<Verdict, ErrorResponse> {
+        let scheduled = self.schedule()?.map(|schedule| schedule.to);
+        let from = self.restore_from.as_ref().or(scheduled.as_ref());
+        let Some(from) = from.filter(|_| !self.node.is_witness()) else { return Ok(Verdict::default()) };
+        let location = self.open(from).await?;
+        let expected = self.backed_up_revision()?;
+        let listing = match limited(PROBE_LIMIT, &location, location.listing(Depth::Recent)).await? {
+            // Peers wait for a missing directory, but the schedule creates it.
+            Err(BackupError::Missing(_)) if location.dir().is_none() || self.restore_from.is_none() => {
+                Listing::default()
+            }
+            listed => listed.map_err(failed)?,
+        };
+        let own = listing.line(self.node.cluster_id());
+        let contradiction = match own {
+            Some(own) => self.contradiction(own).await?,
+            None => None,
+        };
+        let lineage = match contradiction.map_or_else(|| listing.lineage(), Err) {
+            Err(cause @ (LineageError::Rivals(_) | LineageError::Diverged { .. })) => {
+                return Ok(Verdict {
+                    has_rival: true,
+                    ..Verdict::failed(location.explain(cause).to_string())
+                });
+            }
+            lineage => lineage.ok(),
+        };
+        let head = lineage.as_ref().map(|lineage| lineage.head);
+        if let Some(head) = head.filter(|head| head.id != short_id(self.node.cluster_id()))
+            && (expected.is_some() || !self.continues(head)?)
+        {
+            let error = format!("{location} would restore cluster {}, not this one", head.title());
+            return Ok(Verdict { has_rival: own.is_some_and(Line::has_data), ..Verdict::failed(error) });
+        }
+        let restorable = head.and_then(|head| head.spans().pop()).map(|span| span.to).unwrap_or_default();
+        let error = expected.and_then(|expected| shortfall(&location, head, expected, scheduled.as_deref()));
+        Ok(Verdict { error, has_rival: false, restorable_ms: Some(restorable.time_ms) })
+    }
+
+    /// Whether this cluster was restored from that line.
+    fn continues(&self, line: &Line) -> Result<bool, ErrorResponse> {
+        let parent = self.ancestry()?.and_then(|ancestry| Some(ancestry.parent?.cluster_id));
+        let original = self.provenance()?.fork.map(|fork| fork.original).or(parent);
+        Ok(original.is_some_and(|original| short_id(&original) == line.id))
+    }
+
+    /// The revision up to which the schedule has written everything; `None` before the first backup.
+    fn backed_up_revision(&self) -> Result<Option<u64>, ErrorResponse> {
+        Ok(self.pipeline.look(|reader| {
+            let Some(last) = reader.last_backup()? else { return Ok(None) };
+            let run = reader.backup_run()?;
+            // After a gap, the archive's end counts only when the next backup is done.
+            let archived =
+                reader.archive_end()?.filter(|_| run.is_done && run.begun > 0).map(|end| end.revision);
+            // A requested backup may be anywhere.
+            Ok(archived.max(last.run.map(|_| last.revision)).or((run.is_done || run.number > 1).then_some(0)))
+        })?)
+    }
+}
+
+/// Says why this cluster's line cannot be restored up to the `expected` revision.
+fn shortfall(
+    location: &Location,
+    own: Option<&Line>,
+    expected: u64,
+    scheduled: Option<&str>,
+) -> Option<String> {
+    let lack = match own.map(Line::newest) {
+        Some(Ok(newest)) if newest.revision >= expected => return None,
+        Some(Ok(newest)) => {
+            format!("{location} ends at revision {}, but {expected} was backed up", newest.revision)
+        }
+        Some(Err(cause)) => location.explain(cause).to_string(),
+        None => format!("{location} has no backup of this cluster"),
+    };
+    Some(match scheduled.filter(|to| !location.is_named_by(to)) {
+        Some(to) => format!("{lack}; the schedule writes to {to}"),
+        None => lack,
+    })
+}

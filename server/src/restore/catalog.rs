@@ -1,0 +1,111 @@
+//! A backup location with its listing. It finds the cluster and the revision of a moment.
+
+use quorate_backup::{BackupError, Depth, Line, Lineage, LineageError, Listing, Location, Position, Stored};
+use quorate_machine::Registry;
+
+use super::error::RestoreError;
+use super::history::History;
+use super::moment::Moment;
+use super::source::Source;
+
+/// What a location had at one time.
+pub struct Catalog {
+    /// The destination.
+    pub location: Location,
+    /// Its lines.
+    pub listing: Listing,
+    /// The backup that a person has named. It selects its cluster, whatever the lineage is.
+    named: Option<Stored>,
+}
+
+impl Catalog {
+    /// Lists a destination, or the one that contains the backup at `location`.
+    pub async fn open(location: &Location, depth: Depth) -> Result<Self, BackupError> {
+        let named = location.read().await?;
+        let location = named.as_ref().map_or_else(|| location.clone(), Stored::destination);
+        let mut listing = location.listing(depth).await?;
+        if let Some(renamed) = named.as_ref().filter(|named| named.entry().is_none()) {
+            listing.add(renamed.clone());
+        }
+        Ok(Self { location, listing, named })
+    }
+
+    /// See [`Listing::lineage`].
+    pub fn lineage(&self) -> Result<Lineage<'_>, BackupError> {
+        self.listing.lineage().map_err(|cause| self.location.explain(cause))
+    }
+
+    /// The lines in which a moment can be, the latest first. There is at least one.
+    pub fn lines(&self) -> Result<Vec<&Line>, BackupError> {
+        match &self.named {
+            Some(named) => Ok(vec![self.history(&named.manifest().cluster_id)?.line]),
+            None => Ok(self.lineage()?.lines().collect()),
+        }
+    }
+
+    /// The history of one cluster.
+    pub fn history(&self, cluster_id: &str) -> Result<History<'_>, BackupError> {
+        let missing = || self.location.explain(LineageError::NoBackup(cluster_id.to_owned()));
+        History::new(&self.location, self.listing.line(cluster_id).ok_or_else(missing)?, self.named.as_ref())
+    }
+
+    /// Finds the cluster that ran at a moment, and its revision then.
+    pub async fn position(&self, moment: Moment) -> Result<Position, RestoreError> {
+        if moment == Moment::End && self.named.is_none() {
+            match self.lineage()?.newest() {
+                // The error below names the nearest moments.
+                Err(LineageError::Gap(_)) => {}
+                newest => return Ok(newest.map_err(|cause| self.location.explain(cause))?),
+            }
+        }
+        let lines = self.lines()?;
+        let running = lines.iter().position(|line| moment.place_of(line.start()).is_le());
+        let cluster_id = lines[running.unwrap_or(lines.len() - 1)].cluster_id().to_owned();
+        Ok(Position { revision: self.history(&cluster_id)?.revision_at(moment).await?, cluster_id })
+    }
+
+    /// Rebuilds the state at a moment.
+    pub async fn state_at(&self, moment: Moment, registry: &Registry) -> Result<Source, RestoreError> {
+        let position = self.position(moment).await?;
+        let history = self.history(&position.cluster_id)?;
+        let mut state = history.state(position.revision, registry).await?;
+        if let Moment::Time(time_ms) = moment {
+            state.notes.extend(history.check_time(&state, time_ms, registry).await?);
+        }
+        Ok(state)
+    }
+
+    /// Checks the newest backup, and the archive after it. `quick` only checks checksums.
+    pub async fn verify(&self, quick: bool, registry: &Registry) -> Result<Source, RestoreError> {
+        let head = self.lineage()?.head;
+        let history = self.history(&head.id)?;
+        let newest = head.backups.last().expect("a history has a backup");
+        // A restore would get past this damage, but it must not go unnoticed.
+        if let Some((_, error)) = head.unreadable.iter().find(|(entry, _)| entry.may_follow(newest)) {
+            return Err(self.location.explain(LineageError::Unreadable(error.to_string())).into());
+        }
+        let mut source = Source::fetch(newest).await?;
+        let skipped = head.unreadable.iter().map(|(_, error)| error);
+        source.notes.extend(
+            skipped.map(|error| format!("warning: skipped a backup that seems to be older: {error}")),
+        );
+        let start = newest.manifest().revision;
+        let end = history.revision_at(Moment::End).await?;
+        match source.lacking_service(registry) {
+            _ if quick => history.check_parts(start).await?,
+            _ if start == end => source.rebuild()?,
+            Some(name) => {
+                history.check_parts(start).await?;
+                source.rebuild()?;
+                source.notes.push(format!(
+                    "warning: the archive is not replayed, because this program lacks the service {name}"
+                ));
+            }
+            None => history.apply(&mut source.load(registry)?, end).await?,
+        }
+        source
+            .notes
+            .extend((end > start).then(|| format!("verified the archive after it, up to revision {end}")));
+        Ok(source)
+    }
+}

@@ -1,0 +1,274 @@
+//! `--restore-from` and `--clone-from`: the backups from which empty peers bootstrap their cluster.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use quorate_backup::{Ancestry, BackupError, Depth, Location, Position, Takeover};
+use quorate_cluster::message::bootstrap::Origin;
+use quorate_cluster::node::{Backups, LastState, Target};
+use quorate_machine::delta::{Command, SYSTEM_SERVICE};
+use quorate_machine::provenance::{Fork, Role};
+use quorate_machine::{GAP, Reader, Registry, SystemCommand};
+use quorate_service::tables::Damage;
+use quorate_service::{Service as _, codec};
+use quorate_services::locks::{Locks, blockers};
+use quorate_storage::snapshot;
+use tokio::runtime::Handle;
+use tokio::sync::Mutex;
+
+use super::catalog::Catalog;
+use super::error::RestoreError;
+use super::moment::Moment;
+use super::source::Source;
+
+/// The flags of one peer.
+pub struct PeerBackups {
+    restore_from: Option<Location>,
+    clone_from: Option<Location>,
+    /// It refers to `clone_from` if there is one.
+    at: Option<Moment>,
+    builder: Arc<Mutex<StateBuilder>>,
+}
+
+/// Keeps the last state, because the steps of a bootstrap mostly need the same one.
+struct StateBuilder {
+    registry: Registry,
+    last: Option<(Origin, Arc<Source>)>,
+}
+
+impl PeerBackups {
+    /// Sends no request yet.
+    pub fn new(
+        restore_from: Option<Location>,
+        clone_from: Option<Location>,
+        at: Option<Moment>,
+        registry: Registry,
+    ) -> Self {
+        Self {
+            restore_from,
+            clone_from,
+            at,
+            builder: Arc::new(Mutex::new(StateBuilder { registry, last: None })),
+        }
+    }
+
+    fn location(&self, is_clone: bool) -> Result<&Location, String> {
+        match is_clone {
+            true => self
+                .clone_from
+                .as_ref()
+                .ok_or_else(|| "the peers make a clone, but --clone-from is missing".to_owned()),
+            false => self
+                .restore_from
+                .as_ref()
+                .ok_or_else(|| "the peers restore a backup, but --restore-from is missing".to_owned()),
+        }
+    }
+
+    async fn find_target(&self) -> Result<Option<Target>, String> {
+        let depth = if self.at.is_some() { Depth::All } else { Depth::Recent };
+        let Some(source) = &self.clone_from else {
+            let location = self.location(false)?;
+            return match list(location, depth).await? {
+                Some(catalog) => {
+                    let at = self.at.filter(|at| !catalog.listing.has_used(&at.to_string()));
+                    target(&catalog, at, false).await.map(Some).map_err(with_way_out)
+                }
+                None if self.at.is_some() => {
+                    Err(format!("{location} has no backup. For an empty cluster, leave out --at"))
+                }
+                None => Ok(None),
+            };
+        };
+        if let Some(own) = self.restore_from.as_ref().filter(|own| !own.is_named_by(&source.to_string()))
+            && let Some(catalog) = list(own, Depth::Recent).await?
+        {
+            let head = catalog.lineage().map_err(with_way_out)?.head;
+            if !head.backups.is_empty() && head.ancestry().is_none_or(|ancestry| ancestry.copy_of.is_none()) {
+                return Err(format!(
+                    "{own} has the backups of cluster {}, which is no clone. Give a clone its own --restore-from, or leave \
+                     out --clone-from",
+                    head.title()
+                ));
+            }
+            return target(&catalog, None, false).await.map(Some).map_err(with_way_out);
+        }
+        let catalog = list(source, depth).await?.ok_or_else(|| format!("{source} has no backup to clone"))?;
+        target(&catalog, self.at, true).await.map(Some).map_err(with_way_out)
+    }
+
+    /// Runs `work` on another thread, because a replay blocks, and the node must answer probes meanwhile.
+    fn replaying<T: Send + 'static>(
+        &self,
+        is_clone: bool,
+        work: impl AsyncFnOnce(&mut StateBuilder, &Catalog) -> Result<T, RestoreError> + Send + 'static,
+    ) -> BoxFuture<'_, Result<T, String>> {
+        Box::pin(async move {
+            let catalog = Catalog::open(self.location(is_clone)?, Depth::All).await.map_err(with_way_out)?;
+            let mut builder = Arc::clone(&self.builder).lock_owned().await;
+            let runtime = Handle::current();
+            let done =
+                tokio::task::spawn_blocking(move || runtime.block_on(work(&mut builder, &catalog))).await;
+            done.map_err(|error| error.to_string())?.map_err(with_way_out)
+        })
+    }
+}
+
+/// Returns `None` if no cluster has written to the location.
+async fn list(location: &Location, depth: Depth) -> Result<Option<Catalog>, String> {
+    match Catalog::open(location, depth).await {
+        Ok(catalog) if !location.is_named_by(&catalog.location.to_string()) => {
+            Err(format!("{location} is one backup; name the destination that contains it"))
+        }
+        Ok(catalog) => Ok(Some(catalog).filter(|catalog| catalog.listing.lines().next().is_some())),
+        // In S3, an empty path does not exist. A missing bucket is another error.
+        Err(BackupError::Missing(_)) if location.dir().is_none() => Ok(None),
+        Err(BackupError::Missing(_)) => Err(format!("{location} does not exist; mount or create it")),
+        Err(error) => Err(error.to_string()),
+    }
+}
+
+async fn target(catalog: &Catalog, at: Option<Moment>, is_clone: bool) -> Result<Target, RestoreError> {
+    let origin = |Position { cluster_id, revision }| Origin { cluster_id, revision };
+    Ok(Target {
+        location: catalog.location.to_string(),
+        is_clone,
+        origin: origin(catalog.position(at.unwrap_or(Moment::End)).await?),
+        at: at.map(|at| at.to_string()),
+        end: origin(catalog.lineage()?.end()),
+        first_revision: catalog.listing.highest_revision().saturating_add(GAP),
+    })
+}
+
+/// The usual advice is to name another backup, but the flags of a node name a destination.
+fn with_way_out(error: impl Into<RestoreError>) -> String {
+    match error.into() {
+        error if error.is_damaged_backup() || matches!(error, RestoreError::Unreachable { .. }) => format!(
+            "{error}. Without --at, the peers take only the newest state. If that is damaged, move the damaged \
+             objects away, and choose a possible moment with --at"
+        ),
+        error => error.to_string(),
+    }
+}
+
+impl StateBuilder {
+    async fn state(&mut self, catalog: &Catalog, origin: &Origin) -> Result<Arc<Source>, RestoreError> {
+        self.last.take_if(|(last, _)| last != origin);
+        if let Some((_, state)) = &self.last {
+            return Ok(Arc::clone(state));
+        }
+        let state = catalog.history(&origin.cluster_id)?.state(origin.revision, &self.registry).await?;
+        state.check_services(&self.registry)?;
+        state.notes.iter().for_each(|note| tracing::warn!(note, "restoring despite damage"));
+        Ok(Arc::clone(&self.last.insert((origin.clone(), Arc::new(state))).1))
+    }
+
+    async fn inspect(&mut self, catalog: &Catalog, target: &Target) -> Result<LastState, RestoreError> {
+        // With --at, a person may be avoiding a gap before the end.
+        let span = catalog.listing.line(&target.end.cluster_id).and_then(|line| line.spans().pop());
+        let last = match span {
+            Some(span) => {
+                Origin { revision: span.to.revision.min(target.end.revision), ..target.end.clone() }
+            }
+            None => target.origin.clone(),
+        };
+        let state = self.state(catalog, &last).await?;
+        let mut found = state.look(&self.registry, |reader| {
+            Ok(LastState {
+                authorities: reader.authority()?.map(|authority| authority.certificates).unwrap_or_default(),
+                scheduled_to: reader.settings()?.backup_schedule().map(|schedule| schedule.to),
+                ..LastState::default()
+            })
+        })?;
+        let meta = snapshot::read_meta(&state.snapshot).map_err(RestoreError::Scratch)?;
+        let membership = meta.membership.membership();
+        for (id, info) in membership.nodes() {
+            let votes = membership.voter_ids().any(|voter| voter == *id);
+            if votes { &mut found.voters } else { &mut found.learners }.push(info.clone());
+        }
+        let history = catalog.history(&last.cluster_id)?;
+        for command in history.commands_after(state.base_revision, SYSTEM_SERVICE, usize::MAX).await? {
+            if let SystemCommand::AllocateNodeId { name } = command {
+                found.joined.insert(name);
+            }
+        }
+        Ok(found)
+    }
+}
+
+impl Backups for PeerBackups {
+    fn clones(&self) -> bool {
+        self.clone_from.is_some()
+    }
+
+    fn find(&self) -> BoxFuture<'_, Result<Option<Target>, String>> {
+        Box::pin(self.find_target())
+    }
+
+    fn inspect<'a>(&'a self, target: &'a Target) -> BoxFuture<'a, Result<LastState, String>> {
+        let target = target.clone();
+        let at = self.at.filter(|_| target.at.is_some());
+        self.replaying(target.is_clone, async move |builder, catalog| {
+            let last = builder.inspect(catalog, &target).await?;
+            if let Some(Moment::Time(time_ms)) = at {
+                let state = builder.state(catalog, &target.origin).await?;
+                let history = catalog.history(&target.origin.cluster_id)?;
+                if let Some(note) = history.check_time(&state, time_ms, &builder.registry).await? {
+                    tracing::warn!(note, "--at is in a span with a wrong logged time");
+                }
+            }
+            Ok(last)
+        })
+    }
+
+    fn ended_tokens<'a>(&'a self, target: &'a Target) -> BoxFuture<'a, Result<Vec<String>, String>> {
+        if target.origin == target.end {
+            return Box::pin(async { Ok(Vec::new()) });
+        }
+        let origin = target.origin.clone();
+        self.replaying(target.is_clone, async move |builder, catalog| {
+            let state = builder.state(catalog, &origin).await?;
+            let ended = catalog.ended_tokens(&state, &builder.registry).await?;
+            ended
+                .iter()
+                .for_each(|name| tracing::info!(name, "token left out: it was revoked or rotated later"));
+            Ok(ended.into_iter().collect())
+        })
+    }
+
+    fn record<'a>(&'a self, successor: &'a str, target: &'a Target) -> BoxFuture<'a, Result<(), String>> {
+        let position =
+            |origin: &Origin| Position { cluster_id: origin.cluster_id.clone(), revision: origin.revision };
+        Box::pin(async move {
+            let location = self.location(false)?;
+            let listing = location.listing(Depth::Recent).await.map_err(with_way_out)?;
+            let copy_of =
+                listing.line(&target.origin.cluster_id).and_then(|line| line.ancestry()?.copy_of.clone());
+            let takeover = Takeover {
+                successor: Position { cluster_id: successor.to_owned(), revision: target.first_revision },
+                ancestry: Ancestry { parent: Some(position(&target.origin)), copy_of },
+                replaces: position(&target.end),
+                at: target.at.clone(),
+                keeps_tokens: true,
+            };
+            location.record(&takeover).await.map_err(|error| format!("--at must be recorded: {error}"))
+        })
+    }
+
+    fn fetch<'a>(
+        &'a self,
+        origin: &'a Origin,
+        fork: Option<&'a Fork>,
+    ) -> BoxFuture<'a, Result<PathBuf, String>> {
+        let origin = origin.clone();
+        self.replaying(fork.is_some_and(|fork| fork.role == Role::Clone), async move |builder, catalog| {
+            Ok(builder.state(catalog, &origin).await?.snapshot.clone())
+        })
+    }
+
+    fn carry_over(&self, old: &Reader<'_>) -> Result<Vec<Command>, Damage> {
+        let claims = old.view(Locks::NAME, blockers)?;
+        Ok(claims.iter().map(|claim| Command::sessionless(Locks::NAME, codec::encode(claim))).collect())
+    }
+}

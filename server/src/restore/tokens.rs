@@ -1,0 +1,84 @@
+//! Finds the tokens of a restored state that must not return.
+//!
+//! The archives show revocations. Those in a gap, in deleted parts, or in a cluster without an archive show
+//! only in a later backup, which lacks the token.
+
+use std::collections::BTreeSet;
+
+use quorate_backup::{Line, short_id};
+use quorate_machine::Registry;
+use quorate_machine::access::AccessCommand;
+use quorate_machine::delta::ACCESS_SERVICE;
+
+use super::catalog::Catalog;
+use super::error::RestoreError;
+use super::history::History;
+use super::source::Source;
+
+impl Catalog {
+    /// Removes the tokens that its cluster or a successor has ended later from `state`, and notes each.
+    pub async fn without_ended_tokens(
+        &self,
+        mut state: Source,
+        registry: &Registry,
+    ) -> Result<Source, RestoreError> {
+        let ended = self.ended_tokens(&state, registry).await?;
+        if ended.is_empty() {
+            return Ok(state);
+        }
+        let mut replay = state.load(registry)?;
+        for name in ended {
+            replay.end_token(&name).map_err(RestoreError::Replay)?;
+            state
+                .notes
+                .push(format!("the token {name} is left out, because it was revoked or rotated later"));
+        }
+        state.replaced_by(replay)
+    }
+
+    pub(super) async fn ended_tokens(
+        &self,
+        state: &Source,
+        registry: &Registry,
+    ) -> Result<BTreeSet<String>, RestoreError> {
+        let manifest = &state.backup.manifest;
+        let tokens = state.look(registry, |reader| reader.token_hashes())?;
+        let mut ended = BTreeSet::new();
+        for line in self.listing.descendants(&manifest.cluster_id) {
+            let history = History::unchecked(&self.location, line, None);
+            let is_own = line.id == short_id(&manifest.cluster_id);
+            let mut start = if is_own { manifest.revision } else { 0 };
+            let mut has_these_tokens = is_own || keeps_tokens(line);
+            if let Some(later) = newest_intact(line, start).await? {
+                let valid = later.look(registry, |reader| reader.token_hashes())?;
+                let gone = Vec::from_iter(tokens.keys().filter(|name| valid.get(*name) != tokens.get(*name)));
+                // A successor that a person has restored may have begun without any tokens.
+                has_these_tokens |= gone.len() < tokens.len();
+                if has_these_tokens {
+                    ended.extend(gone.into_iter().cloned());
+                    start = later.backup.manifest.revision;
+                }
+            }
+            let commands: Vec<AccessCommand> =
+                history.commands_after(start, ACCESS_SERVICE, usize::MAX).await?;
+            ended.extend(commands.iter().filter_map(AccessCommand::ended_token).map(str::to_owned));
+        }
+        ended.retain(|name| tokens.contains_key(name));
+        Ok(ended)
+    }
+}
+
+fn keeps_tokens(line: &Line) -> bool {
+    line.takeover.as_ref().is_some_and(|takeover| takeover.keeps_tokens)
+}
+
+/// Downloads the newest backup after `revision` that is not damaged.
+async fn newest_intact(line: &Line, revision: u64) -> Result<Option<Source>, RestoreError> {
+    for backup in line.backups.iter().rev().filter(|backup| backup.manifest().revision > revision) {
+        match Source::fetch(backup).await {
+            Err(error) if error.is_damaged_backup() => {}
+            fetched => return fetched.map(Some),
+        }
+    }
+    Ok(None)
+}

@@ -1,0 +1,111 @@
+//! Locations with damaged, missing or foreign objects, and the end of an archive.
+
+use quorate_harness::{Cluster, Setup, Signal, ensure};
+
+use super::{begin_archive, sh, until_archived, write};
+
+async fn gauge(cluster: &Cluster, name: &str) -> u64 {
+    let text = cluster.http.ok(&format!("{}/metrics", cluster.url("S1"))).await.unwrap();
+    text.lines().find_map(|line| line.strip_prefix(&format!("quorate_{name} "))).unwrap().parse().unwrap()
+}
+
+async fn finds_no_restore(cluster: &Cluster) -> bool {
+    cluster.cli("doctor --json").await.stdout.contains(r#""no_restore""#)
+}
+
+#[tokio::test]
+async fn an_orderly_stop_of_all_servers_archives_the_last_write() {
+    let cluster = Cluster::start(3).await;
+    begin_archive(&cluster).await;
+    write(&cluster, "set hits 7").await;
+    let [a, b, c] = ["S1", "S2", "S3"].map(|name| cluster.server(name).stop(Signal::TERM));
+    tokio::join!(a, b, c);
+    sh(&cluster, "quorate export --from backups").await.expect(0).says(r#""value":7"#);
+}
+
+#[tokio::test]
+async fn an_older_backup_and_the_archive_stand_in_for_a_damaged_one() {
+    let cluster = Cluster::start(1).await;
+    begin_archive(&cluster).await;
+    write(&cluster, "set hits 1").await;
+    let newest = sh(&cluster, "quorate backup create backups").await.expect(0).stdout;
+    write(&cluster, "set hits 2").await;
+    cluster.server("S1").stop(Signal::TERM).await.expect(0);
+    for file in ["000000.zst", "manifest.json"] {
+        sh(&cluster, &format!("echo >>{}/{file}", newest.trim())).await.expect(0);
+        sh(&cluster, "quorate export --from backups")
+            .await
+            .expect(0)
+            .says(r#""value":2"#)
+            .complains(&["skipped"]);
+        sh(&cluster, "quorate backup verify backups").await.fails(1, "is damaged");
+    }
+}
+
+#[tokio::test]
+async fn a_hole_in_the_archive_is_a_finding_until_the_next_backup() {
+    let cluster = Cluster::start(1).await;
+    begin_archive(&cluster).await;
+    until_archived(&cluster, write(&cluster, "set hits 1").await).await;
+    assert!(!finds_no_restore(&cluster).await);
+    sh(&cluster, "rm backups/archive-*/*/*").await.expect(0);
+    assert!(finds_no_restore(&cluster).await);
+    let is_older = async || {
+        write(&cluster, "add hits 1").await;
+        let ages =
+            [gauge(&cluster, "archive_age_seconds").await, gauge(&cluster, "restore_age_seconds").await];
+        ensure(ages[0] + 2 < ages[1], ages)
+    };
+    cluster.until("a restore would be older than the archive", is_older).await;
+    sh(&cluster, "quorate backup create backups").await.expect(0);
+    assert!(!finds_no_restore(&cluster).await);
+}
+
+/// The copy runs on the same machine, after the original.
+#[tokio::test]
+async fn an_exact_copy_deletes_no_backup_and_raises_the_alarm() {
+    let cluster = Cluster::start(1).await;
+    let server = cluster.server("S1");
+    let data = server.data.display();
+    server.stop(Signal::TERM).await.expect(0);
+    sh(&cluster, &format!("cp -a '{data}' copy")).await.expect(0);
+    cluster.restart("S1").await;
+    begin_archive(&cluster).await;
+    server.stop(Signal::TERM).await.expect(0);
+    let backup =
+        sh(&cluster, &format!("rm -r '{data}'; mv copy '{data}'; ls -d backups/2*")).await.expect(0).stdout;
+    cluster.restart("S1").await;
+    sh(&cluster, "quorate backup schedule --every 1s --keep 1 --to backups").await.expect(0);
+    let has_refused =
+        async || ensure(server.log().matches("old backups not deleted").count() > 1, "not twice");
+    cluster.until("the copy does not prune", has_refused).await;
+    assert!(finds_no_restore(&cluster).await);
+    assert_eq!(gauge(&cluster, "restore_conflict").await, 1);
+    sh(&cluster, "quorate export --from backups").await.fails(1, "two histories");
+    sh(&cluster, &format!("quorate backup verify {backup}")).await.expect(0);
+}
+
+#[tokio::test]
+async fn a_later_backup_shows_a_revocation_without_an_archive() {
+    let cluster = Cluster::with(Setup { secured: true, ..Setup::bare(1) }).await;
+    let script = "quorate token create bob --allow '*=read'
+        first=$(quorate backup create backups)
+        quorate token revoke bob
+        quorate backup create backups
+        quorate cluster restore \"$first\" --keep-security --name R --data R --listen 127.0.0.1:1 --peer-listen 127.0.0.1:2";
+    sh(&cluster, script).await.expect(0).says("the token bob is left out");
+}
+
+#[tokio::test]
+async fn the_plan_of_a_recovery_names_the_cluster_and_an_archive_that_is_further() {
+    let cluster = Cluster::start(3).await;
+    cluster.soon("cluster set cluster-name shop").await;
+    begin_archive(&cluster).await;
+    cluster.equal_hashes().await;
+    let survivor = cluster.backup().await;
+    cluster.kill9(&survivor);
+    until_archived(&cluster, write(&cluster, "set hits 1").await).await;
+    cluster.kill9_all();
+    let plan = cluster.run(&["recover", "plan", &cluster.server(&survivor).data.to_string_lossy()]).await;
+    plan.expect(0).says("cluster shop").says("a restore loses less than a recovery");
+}

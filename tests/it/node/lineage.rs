@@ -1,0 +1,252 @@
+//! Successors, rehearsals and clones, and the backups that they share with their original.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use quorate_harness::cli::{self, Run};
+use quorate_harness::{Cluster, Server, Signal, ensure, until};
+use serde_json::Value;
+
+use super::peers::{addresses, as_user, entries, findings, log_in, machines, new_secret, start, until_waits};
+
+/// A cluster of one node, with its own secret and its own backup location.
+struct Site {
+    cluster: Cluster,
+    backups: String,
+}
+
+impl Site {
+    async fn new() -> Self {
+        let cluster = machines().await;
+        let backups = cluster.dir().join("backups").display().to_string();
+        fs::create_dir(&backups).unwrap();
+        Self { cluster, backups }
+    }
+
+    /// It has an archive, and the token `app`.
+    async fn production() -> Self {
+        let site = Self::new().await;
+        site.boot(&["--restore-from", &site.backups, "--cluster-name", "production"]).await;
+        site.run("token create app --allow *=read").await.expect(0);
+        site.schedule(&site.backups).await.expect(0);
+        site.until_backed_up(&site.backups).await;
+        site
+    }
+
+    fn node(&self) -> &Server {
+        self.cluster.server("S1")
+    }
+
+    fn start(&self, flags: &[&str]) {
+        start(&self.cluster, &["S1"], &[&["--peers", &addresses(&self.cluster, &["S1"])], flags].concat());
+    }
+
+    async fn boot(&self, flags: &[&str]) {
+        self.start(flags);
+        self.until_ready().await;
+    }
+
+    async fn until_ready(&self) {
+        self.node().soon("health --ready").await;
+        log_in(&self.cluster).await;
+    }
+
+    /// The orderly stop completes the archive.
+    async fn lose_disk(&self) {
+        self.node().stop(Signal::TERM).await.expect(0);
+        self.cluster.wipe("S1");
+    }
+
+    async fn run(&self, line: &str) -> Run {
+        as_user(&self.cluster, line).await
+    }
+
+    async fn schedule(&self, to: &str) -> Run {
+        self.run(&format!("backup schedule --every 1h --continuous --to {to}")).await
+    }
+
+    /// Returns the revision.
+    async fn set(&self, value: i64) -> u64 {
+        self.run(&format!("client set balance {value} --json")).await.expect(0).json()["revision"]
+            .as_u64()
+            .unwrap()
+    }
+
+    async fn balance(&self) -> i64 {
+        self.run("client get balance").await.expect(0).parse()
+    }
+
+    async fn has_token(&self) -> bool {
+        self.run("token list --json").await.expect(0).stdout.contains(r#""app""#)
+    }
+
+    async fn id(&self) -> String {
+        self.node().status().await.unwrap().cluster_id.clone().unwrap()
+    }
+
+    async fn finds(&self, code: &str) -> bool {
+        findings(self.node()).await.iter().any(|found| found == code)
+    }
+
+    async fn until_backed_up(&self, to: &str) {
+        let id = self.id().await;
+        until("the cluster has a backup", async || {
+            let backups: Vec<Value> = self.run(&format!("backup list {to} --json")).await.ok()?.parse();
+            ensure(backups.iter().any(|backup| backup["manifest"]["cluster_id"] == id), backups)
+        })
+        .await;
+    }
+
+    /// The folders in this site's location whose names contain `text`.
+    fn folders(&self, text: &str) -> Vec<PathBuf> {
+        let mut all = entries(Path::new(&self.backups));
+        all.retain(|path| path.file_name().unwrap().to_string_lossy().contains(text));
+        all
+    }
+
+    fn take_secret_of(&self, other: &Self) {
+        fs::copy(other.cluster.dir().join("secret"), self.cluster.dir().join("secret")).unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_restore_under_another_ca_writes_to_the_backups_only_after_a_confirmation() {
+    let production = Site::production().await;
+    let original = production.id().await;
+    let staging = Site::new().await;
+    staging.boot(&["--restore-from", &production.backups]).await;
+    staging.set(1).await;
+    assert!(staging.has_token().await && staging.finds("unconfirmed_restore").await);
+    staging.schedule(&production.backups).await.expect(0);
+    std::os::unix::fs::symlink(&production.backups, staging.cluster.dir().join("alias")).unwrap();
+    staging.run("backup create alias").await.fails(1, "is a copy");
+    staging.schedule("alias").await.fails(1, "is a copy");
+    assert!(production.folders(&staging.id().await[..12]).is_empty());
+
+    production.set(777).await;
+    production.lose_disk().await;
+    production.run("export --from backups").await.expect(0).says(":777");
+    staging.run(&format!("cluster set replaces {}", "f".repeat(32))).await.fails(1, &original);
+    staging.run(&format!("cluster set replaces {original}")).await.expect(0);
+    staging.until_backed_up(&production.backups).await;
+    assert!(!staging.finds("unconfirmed_restore").await);
+    production.run("export --from backups").await.expect(0).says(r#""value":1}"#);
+}
+
+#[tokio::test]
+async fn a_clone_needs_its_own_secret_and_returns_from_its_own_backups() {
+    let production = Site::production().await;
+    let at = production.set(100).await.to_string();
+    production.set(200).await;
+    production.lose_disk().await;
+    let before = production.folders("");
+    let clone = Site::new().await;
+    clone.take_secret_of(&production);
+    let flags = [
+        "--clone-from",
+        &production.backups,
+        "--at",
+        &at,
+        "--restore-from",
+        &clone.backups,
+        "--cluster-name",
+        "staging",
+    ];
+    clone.start(&flags);
+    until_waits(clone.node(), "its own secret").await;
+    new_secret(&clone.cluster, "secret").await;
+    clone.until_ready().await;
+    assert_eq!((clone.balance().await, clone.has_token().await), (100, false));
+    clone
+        .node()
+        .until_status("it has its own name", |it| {
+            it.settings.get("cluster-name").is_some_and(|it| it == "staging")
+        })
+        .await;
+    clone.run("backup schedule").await.expect(0).says("never");
+
+    clone.schedule(&clone.backups).await.expect(0);
+    clone.until_backed_up(&clone.backups).await;
+    clone.run("backup list backups").await.expect(0).says("(staging)");
+    clone.set(1).await;
+    clone.lose_disk().await;
+    clone.boot(&flags).await;
+    assert_eq!(clone.balance().await, 1);
+    clone.schedule(&production.backups).await.fails(1, "is a copy");
+    assert_eq!(production.folders(""), before);
+}
+
+#[tokio::test]
+async fn a_restore_goes_back_in_time_only_once_and_revives_no_token() {
+    let site = Site::production().await;
+    let at = site.set(100).await.to_string();
+    site.run("token revoke app").await.expect(0);
+    let mistake = site.set(0).await;
+    let flags = ["--restore-from", &site.backups, "--at", &at];
+    site.lose_disk().await;
+    site.boot(&flags).await;
+    assert_eq!((site.balance().await, site.has_token().await), (100, false));
+    site.until_backed_up(&site.backups).await;
+    assert!(site.set(101).await > mistake + 1_000_000_000);
+
+    site.lose_disk().await;
+    site.boot(&flags).await;
+    assert_eq!((site.balance().await, site.has_token().await), (101, false));
+}
+
+#[tokio::test]
+async fn the_commands_follow_the_lineage_through_a_restore() {
+    let site = Site::production().await;
+    let flags = ["--restore-from", &site.backups];
+    let first_backup = site.folders("Z-").remove(0);
+    let early = site.set(100).await;
+    site.lose_disk().await;
+    site.boot(&flags).await;
+    site.until_backed_up(&site.backups).await;
+    site.set(200).await;
+    site.run("token revoke app").await.expect(0);
+    let successor = site.id().await;
+    site.lose_disk().await;
+
+    assert_eq!(site.run("backup log backups --prefix balance").await.expect(0).stdout.lines().count(), 2);
+    site.run(&format!("export --from backups --at {early}")).await.expect(0).says(":100");
+    site.run("export --from backups").await.expect(0).says(":200");
+    site.run("backup list backups").await.expect(0).says("is a predecessor");
+    let identity = "--name R --data restored --listen 127.0.0.1:1 --peer-listen 127.0.0.1:2";
+    let restore = format!("cluster restore {} --keep-security {identity}", first_backup.display());
+    site.run(&restore).await.expect(0).says("the token app is left out");
+
+    site.folders(&format!("Z-{successor:.12}")).iter().for_each(|backup| fs::remove_dir_all(backup).unwrap());
+    site.start(&flags);
+    until_waits(site.node(), &successor[..12]).await;
+}
+
+#[tokio::test]
+async fn a_node_with_only_itself_in_its_peers_does_not_restore_beside_a_live_member() {
+    let production = Site::production().await;
+    let rebuilt = Site::new().await;
+    rebuilt.take_secret_of(&production);
+    rebuilt.start(&["--restore-from", &production.backups]);
+    until_waits(rebuilt.node(), &production.node().peer.address()).await;
+    production.cluster.kill9_all();
+    until_waits(rebuilt.node(), "150 s").await;
+}
+
+#[tokio::test]
+async fn a_successor_from_a_stale_mirror_does_not_write_beside_newer_backups() {
+    let site = Site::production().await;
+    site.node().stop(Signal::TERM).await.expect(0);
+    let mirror = format!("{}-mirror", site.backups);
+    assert!(cli::command("cp").args(["-a", &site.backups, &mirror]).status().unwrap().success());
+    site.boot(&["--restore-from", &mirror]).await;
+    site.set(777).await;
+    until("the doctor sees that the mirror is behind", async || {
+        ensure(site.finds("no_restore").await, "it does not")
+    })
+    .await;
+    site.lose_disk().await;
+    site.boot(&["--restore-from", &mirror]).await;
+    site.cluster.until_logged("S1", "that the restore did not see").await;
+    assert!(site.finds("backup_destination").await);
+    assert!(site.folders(&site.id().await[..12]).is_empty());
+}
