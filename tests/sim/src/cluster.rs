@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use quorate_cluster::node::Node;
+use quorate_cluster::node::{Backups, Node};
 use quorate_storage::raft_types::NodeId;
 use quorate_storage::simulated::{DiskCopy, Fault, Part, SimDisk};
 use rand::RngExt as _;
@@ -141,6 +141,20 @@ struct State {
     observers: Vec<Observer>,
     /// A list of peers that differs from the cluster's.
     peers: Option<Vec<String>>,
+    provision: Provision,
+}
+
+/// Where the data of a machine's server comes from.
+#[derive(Clone, Default)]
+pub(crate) enum Provision {
+    /// From its peers.
+    #[default]
+    Peers,
+    /// Its disk is a copy of that of the server `name`. `members` are the other members on that disk, if
+    /// the server has `--peers`, and not only `--join`.
+    Copy { name: &'static str, members: Option<BTreeSet<String>> },
+    /// From these backups, if all peers are empty.
+    Restore(Arc<dyn Backups>),
 }
 
 impl Machine {
@@ -184,6 +198,14 @@ impl Machine {
     /// Gives its server another list of peers from the next start; `None` restores the right one.
     pub(crate) fn set_peers(&self, peers: Option<Vec<String>>) {
         lock(&self.state).peers = peers;
+    }
+
+    pub(crate) fn provision(&self) -> Provision {
+        lock(&self.state).provision.clone()
+    }
+
+    pub(crate) fn set_provision(&self, provision: Provision) {
+        lock(&self.state).provision = provision;
     }
 
     /// Starts the process of the server.

@@ -19,6 +19,7 @@ mod ledger;
 mod liveness;
 mod run;
 mod search;
+mod second_cluster;
 mod server;
 mod sometimes;
 #[cfg(test)]

@@ -14,7 +14,7 @@ use crate::cluster::Cluster;
 use crate::config::Config;
 use crate::faults::{self, Line};
 use crate::world::{self, Broken, Host, net, trace};
-use crate::{agent, founding, liveness};
+use crate::{agent, founding, liveness, second_cluster};
 
 /// Unoptimised futures overflow a smaller stack.
 pub(crate) const STACK: usize = 64 << 20;
@@ -141,6 +141,9 @@ impl Run {
 
     /// The script of a run. It has a host of its own, which no fault touches.
     async fn direct(self) -> Result<(), Broken> {
+        if !self.quiet && self.seed % 20 == 18 {
+            return second_cluster::run().await;
+        }
         if !self.quiet && self.seed % 10 == 9 {
             return founding::run(&self.without).await;
         }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_cluster::clock::SystemClock;
-use quorate_cluster::node::{JoinError, StartError};
+use quorate_cluster::node::{JoinError, Relocation, StartError};
 use quorate_server::{Bound, Builder, FailureKind, Handle, Host, Server, ServerError};
 use quorate_services::counter::Counter;
 use quorate_services::jobs::Jobs;
@@ -21,7 +21,7 @@ use quorate_services::redis::Redis;
 use quorate_services::register::Register;
 use tokio::sync::Notify;
 
-use crate::cluster::{Cluster, DATA, HTTP_PORT, Machine, PEER_PORT, REDIS_PORT};
+use crate::cluster::{Cluster, DATA, HTTP_PORT, Machine, PEER_PORT, Provision, REDIS_PORT};
 use crate::http;
 use crate::journal::Journal;
 use crate::world::{self, Broken, Process, net, trace};
@@ -83,6 +83,13 @@ pub(crate) fn exit_code(server: Process) -> Option<i32> {
 
 /// Runs a server until it fails or is terminated. Returns the exit code.
 async fn run(cluster: &Cluster, machine: &'static Machine, launch: Launch, terminate: &Notify) -> i32 {
+    // As `quorate node` does before it launches its server.
+    if let Provision::Copy { members: Some(members), .. } = machine.provision() {
+        let peers = machine.peers(cluster).into_iter().collect();
+        if (Relocation { members, peers, has_other_secret: true }).is_suspected_copy() {
+            return 2;
+        }
+    }
     let started = tokio::select! {
         started = Box::pin(start(cluster, machine, launch)) => started,
         () = terminate.notified() => return 0,
@@ -110,7 +117,11 @@ async fn start(cluster: &Cluster, machine: &Machine, launch: Launch) -> Result<H
     let mut bound = bind(cluster, machine, builder.clone())?;
     if cluster.config.founds {
         if bound.is_new()? {
-            bound.bootstrap(None, Box::pin(std::future::pending())).await?;
+            let backups = match machine.provision() {
+                Provision::Restore(backups) => Some(backups),
+                _ => None,
+            };
+            bound.bootstrap(backups, Box::pin(std::future::pending())).await?;
             bound = bind(cluster, machine, builder)?;
         }
     } else if machine.host == cluster.machines[0].host && !FOUNDED.get() {
@@ -121,7 +132,11 @@ async fn start(cluster: &Cluster, machine: &Machine, launch: Launch) -> Result<H
 }
 
 fn configure(cluster: &Cluster, machine: &Machine, launch: Launch) -> Builder {
-    let mut builder = Server::builder(machine.name(), DATA)
+    let name = match machine.provision() {
+        Provision::Copy { name, .. } => name,
+        _ => machine.name(),
+    };
+    let mut builder = Server::builder(name, DATA)
         .service(Counter)
         .service(Journal)
         .listen(format!("{}:{HTTP_PORT}", machine.name()))
@@ -172,6 +187,7 @@ fn bind(cluster: &Cluster, machine: &Machine, builder: Builder) -> Result<Bound,
 fn fail(machine: &Machine, error: &ServerError) -> i32 {
     trace!("the server ends: {error}");
     let is_explained = match error.failure_kind() {
+        FailureKind::Other if matches!(machine.provision(), Provision::Copy { .. }) => true,
         // No fault destroys the data of a majority.
         FailureKind::OnlyCopy => false,
         FailureKind::MustRejoin | FailureKind::Damaged | FailureKind::DirectoryLost => {

@@ -27,3 +27,9 @@ fn a_search_runs_each_seed_of_its_range() {
     let output = simulate(&["--seeds", "3..4"]);
     assert!(output.ends_with("2 seeds, 0 failed\n"), "{output}");
 }
+
+#[test]
+fn a_second_cluster_does_not_harm_the_original() {
+    let output = simulate(&["--seeds", "18..18"]);
+    assert!(output.ends_with(" 0 failed\n"), "{output}");
+}

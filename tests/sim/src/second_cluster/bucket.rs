@@ -1,0 +1,86 @@
+//! A model of a backup location: one real snapshot, and an idle archive that grows once a minute.
+//!
+//! The product's locations do real I/O. The property tests of `quorate-backup` cover their listings.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, ready};
+use quorate_cluster::message::bootstrap::Origin;
+use quorate_cluster::node::{Backups, LastState, Target};
+use quorate_machine::delta::Command;
+use quorate_machine::provenance::Fork;
+use quorate_machine::{GAP, Reader};
+use quorate_service::tables::Damage;
+use quorate_storage::files;
+use quorate_storage::raft_types::NodeInfo;
+
+use crate::cluster::Machine;
+use crate::world;
+
+pub(super) const LOCATION: &str = "s3://bucket";
+const DOWNLOAD: &str = "/snapshot";
+
+pub(super) struct Bucket {
+    pub(super) origin: Origin,
+    pub(super) snapshot: Vec<u8>,
+    pub(super) voters: Vec<NodeInfo>,
+    /// When the original was lost.
+    pub(super) lost: OnceLock<Duration>,
+}
+
+/// The `--restore-from` of one machine.
+pub(super) struct RestoreFrom {
+    pub(super) bucket: Arc<Bucket>,
+    pub(super) machine: &'static Machine,
+    pub(super) has_other_secret: bool,
+}
+
+impl Backups for RestoreFrom {
+    fn clones(&self) -> bool {
+        false
+    }
+
+    fn find(&self) -> BoxFuture<'_, Result<Option<Target>, String>> {
+        let origin = self.bucket.origin.clone();
+        let minutes = self.bucket.lost.get().copied().unwrap_or_else(world::now).as_secs() / 60;
+        let end = Origin { revision: origin.revision + minutes, ..origin.clone() };
+        let first_revision = end.revision + GAP;
+        ready(Ok(Some(Target {
+            location: LOCATION.to_owned(),
+            is_clone: false,
+            origin,
+            at: None,
+            end,
+            first_revision,
+        })))
+        .boxed()
+    }
+
+    fn inspect<'a>(&'a self, _: &'a Target) -> BoxFuture<'a, Result<LastState, String>> {
+        // Simulated servers have no CA, so any certificate differs from theirs.
+        let authorities = Vec::from_iter(self.has_other_secret.then(|| vec![1]));
+        ready(Ok(LastState { voters: self.bucket.voters.clone(), authorities, ..LastState::default() }))
+            .boxed()
+    }
+
+    fn ended_tokens<'a>(&'a self, _: &'a Target) -> BoxFuture<'a, Result<Vec<String>, String>> {
+        ready(Ok(Vec::new())).boxed()
+    }
+
+    fn record<'a>(&'a self, _: &'a str, _: &'a Target) -> BoxFuture<'a, Result<(), String>> {
+        unreachable!("without --at, a bootstrap only reads its location")
+    }
+
+    fn fetch<'a>(&'a self, _: &'a Origin, _: Option<&'a Fork>) -> BoxFuture<'a, Result<PathBuf, String>> {
+        let written =
+            files::write_atomically(&*self.machine.disk.fs(), Path::new(DOWNLOAD), &self.bucket.snapshot);
+        ready(written.map(|()| DOWNLOAD.into()).map_err(|error| error.to_string())).boxed()
+    }
+
+    fn carry_over(&self, _: &Reader<'_>) -> Result<Vec<Command>, Damage> {
+        Ok(Vec::new())
+    }
+}
