@@ -26,6 +26,7 @@ use quorate_machine::delta::{
     encode_entry_with_uptime,
 };
 use quorate_machine::detectors::{Addresses, Update};
+use quorate_machine::provenance::{self, Fork};
 use quorate_machine::versions::{ServiceVersion, VERSION_3, VERSION_4, Versions};
 use quorate_machine::{Machine, SessionCommand, Succession, SystemCommand, envelope};
 use quorate_service::codec;
@@ -321,6 +322,20 @@ fn the_bytes_of_a_slew_never_change() {
     check("slew", &applied_and_restored(vec![finalize(5, &[(SYSTEM_SERVICE, 13)]), system(slew)]));
 }
 
+#[test]
+fn the_bytes_of_a_fork_never_change() {
+    let fork = Fork {
+        role: provenance::Role::Unconfirmed,
+        original: "original".to_owned(),
+        original_end: 2,
+        first_revision: 3_000_000_000,
+        at: Some("revision 1".to_owned()),
+        locations: vec!["/backups".to_owned()],
+        ended_tokens: vec!["ada".to_owned()],
+    };
+    check("fork", &applied_and_forked(Vec::new(), Some(&fork)));
+}
+
 /// Events only get stamps while there are many.
 #[test]
 fn the_bytes_of_stamps_never_change() {
@@ -435,6 +450,10 @@ fn applied_with_new_tables(cluster: u32, entries: impl Iterator<Item = Vec<Comma
 
 /// The entries and replies of these commands, the rows after them, and the rows after a restore.
 fn applied_and_restored(commands: Vec<Command>) -> String {
+    applied_and_forked(commands, None)
+}
+
+fn applied_and_forked(commands: Vec<Command>, fork: Option<&Fork>) -> String {
     let (mut rows, mut text) = (MemRows::default(), String::new());
     let mut machine = Machine::new(registry(), &rows, 0, 0).expect("a new machine");
     for (second, command) in (1..).zip(commands) {
@@ -448,7 +467,7 @@ fn applied_and_restored(commands: Vec<Command>) -> String {
     let before: Vec<String> = rows.iter().map(|(key, value)| row(key, value)).collect();
     text += &format!("rows\n{}rows that a restore writes\n", before.concat());
     let succession = Succession { predecessor: Some(identity().cluster_id), ..Succession::default() };
-    machine.succeed(&mut rows, succession, 100_000).expect("an intact state");
+    machine.succeed_at(&mut rows, succession, fork, 100_000).expect("an intact state");
     text.extend(rows.iter().map(|(key, value)| row(key, value)).filter(|row| !before.contains(row)));
     text
 }

@@ -273,8 +273,18 @@ export interface components {
             unlisted_members?: string[];
             /** @description Why the `--secret-file` of its node would not let it join again. */
             secret_error?: string | null;
-            /** @description Why the `--restore-from` of its node would not restore this cluster. */
+            /**
+             * @description Why the `--restore-from` of its node, or else the destination of the schedule, would not restore
+             *     this cluster.
+             */
             restore_error?: string | null;
+            /** @description The id of the original, if this cluster was restored under another CA, and nobody has confirmed that. */
+            unconfirmed_restore_of?: string | null;
+            /**
+             * Format: uint64
+             * @description On the primary: how far the logged time is ahead of the wall clocks of a majority.
+             */
+            logged_time_ahead_ms?: number | null;
         };
         /** @description The body of `POST /v1/cluster/sessions`, such as `{"close":{"sessions":[17]}}`. */
         CloseSessions: {
