@@ -122,7 +122,7 @@ impl Rollout {
             let reply = self.cluster.http.post(&format!("{url}/v1/novelty/touch"), &json!({})).await?;
             return ensure(reply.status == 200, reply);
         }
-        self.cluster.cli(&format!("cluster set remove-after 12h --servers {url}")).await.ok().map(drop)
+        self.cluster.cli(&format!("cluster set cluster-name new --servers {url}")).await.ok().map(drop)
     }
 
     async fn holds_back_novelty(&self) {
