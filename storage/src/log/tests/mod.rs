@@ -129,12 +129,20 @@ fn used(file: &std::path::Path) -> u64 {
 
 /// Copies the log's files as a kill would leave them, without the mark.
 fn copy_of(dir: &TempDir) -> TempDir {
-    let copy = tempfile::tempdir().unwrap();
-    std::fs::create_dir(copy.path().join("log")).unwrap();
-    for file in files(dir) {
-        std::fs::copy(&file, copy.path().join("log").join(file.file_name().unwrap())).unwrap();
+    // The log adds and removes files in the background, but a kill leaves those of one moment.
+    loop {
+        let copy = tempfile::tempdir().unwrap();
+        let log = copy.path().join("log");
+        std::fs::create_dir(&log).unwrap();
+        let before = files(dir);
+        let copied = before
+            .iter()
+            .try_for_each(|file| std::fs::copy(file, log.join(file.file_name().unwrap())).map(drop));
+        if files(dir) == before {
+            copied.unwrap();
+            return copy;
+        }
     }
-    copy
 }
 
 #[tokio::test]
