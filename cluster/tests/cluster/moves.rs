@@ -51,3 +51,15 @@ async fn a_member_can_move_back_but_the_replica_that_it_left_behind_cannot_retur
     eventually("the member is back", async || listed(&cluster) == old).await;
     cluster.finish().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_move_to_an_address_that_the_primary_cannot_reach_can_be_undone() {
+    let (cluster, [primary, moved, _]) = Cluster::three_by_role().await;
+    let status = cluster.status(&moved);
+    cluster.kill(&moved).await;
+    let info = NodeInfo { peer: cluster.net.new_address(), ..status.info };
+    let request = Request::StillMember { node_id: status.node_id, info, membership: None, listed_in: None };
+    cluster.lane(&primary, status.node_id).call(&request, PATIENCE).await.unwrap_err();
+    cluster.start_ready(&moved).await;
+    cluster.finish().await;
+}

@@ -57,7 +57,8 @@ pub(crate) fn check_not_left_behind(core: &Core, found: &Found) -> Result<(), No
         Some(current) if is_outdated && *current != found.info.peer => {
             let text = format!(
                 "{} (node {}) has moved to {current}, so the server at {} has an old copy of its data \
-                 directory. Stop that server, or let it join with an empty directory",
+                 directory. Stop that server, or let it join with an empty directory. If it is the directory \
+                 that has moved, start it at the new address once more",
                 found.info.name, found.node_id, found.info.peer
             );
             Err(NodeError::not_applied(Code::Refused, text))

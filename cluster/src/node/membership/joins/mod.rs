@@ -34,7 +34,7 @@ use self::conflicts::Conflicts;
 use self::removed_servers::RemovedServers;
 use super::changes::{CHANGE_TIMEOUT, Change, Changes};
 use crate::error::{Code, NodeError};
-use crate::message::{Found, JoinReply, JoinRequest, JoinWithToken, Removal};
+use crate::message::{Found, JoinReply, JoinRequest, JoinWithToken, Removal, Request};
 use crate::node::directory::join::check_name;
 use crate::node::peers::moves;
 use crate::node::requests::proposer::Proposer;
@@ -47,6 +47,8 @@ use crate::transport::server::note_refused;
 
 /// A server that was just removed asks about its membership within this time.
 const REPORT_WAIT: Duration = Duration::from_secs(2);
+/// Time limit for the first answer from a new address.
+const REACH: Duration = Duration::from_secs(3);
 
 type Result<T> = std::result::Result<T, NodeError>;
 
@@ -261,6 +263,14 @@ impl Joins {
             let others = voters.iter().filter(|voter| **voter != id && self.core.alive(**voter));
             others.count() <= voters.len() / 2
         });
+        if !is_needed && id != self.core.id && known.peer != info.peer {
+            // Otherwise the member would never learn of its move, and could not return to the old address.
+            let answer = self.lanes.dial_anew(id, info.peer.clone()).call(&Request::Clock, REACH).await;
+            if let Err(error) = answer {
+                let text = format!("the primary cannot reach the new address of {}: {error}", info.name);
+                return Err(NodeError::not_applied(Code::Failed, text).retry_after(500));
+            }
+        }
         // Recording an unchanged address lets the existing link follow a later one.
         let meanwhile = if is_needed { info.peer.clone() } else { self.lanes.address_of(id, known) };
         self.lanes.found(id, known, &meanwhile);
