@@ -11,6 +11,7 @@ use std::io;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use chrono::DateTime;
+use futures_util::future::try_join;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use xxhash_rust::xxh3::Xxh3;
@@ -96,6 +97,12 @@ impl Part {
 }
 
 impl Entries {
+    /// Whether `later`, which begins among these entries, has the same ones where both overlap.
+    fn agree_with(&self, later: &Self) -> bool {
+        (0..self.entries.len())
+            .any(|start| self.entries[start..].iter().zip(&later.entries).all(|(own, other)| own == other))
+    }
+
     fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         bytes.put_u32_le(self.hashes.len() as u32);
@@ -224,6 +231,26 @@ impl Archive {
         let mut parts = days.buffered(REQUESTS).try_concat().await?;
         parts.sort_unstable();
         Ok(parts)
+    }
+
+    /// Reads those of the sorted `parts` that overlap, and returns the first two whose entries differ.
+    /// Overlaps are rare: a change of the primary causes at most a few.
+    pub(crate) async fn find_conflict(&self, parts: &[Part]) -> Result<Option<[Part; 2]>, BackupError> {
+        let Some((&(mut furthest), later)) = parts.split_first() else { return Ok(None) };
+        for &part in later {
+            if part.first <= furthest.last {
+                match try_join(self.read(furthest), self.read(part)).await {
+                    Ok((before, after)) if !before.agree_with(&after) => return Ok(Some([furthest, part])),
+                    // A replay reports damage if it needs that part.
+                    Ok(_) | Err(BackupError::Damaged { .. }) => {}
+                    Err(error) => return Err(error),
+                }
+            }
+            if part.last > furthest.last {
+                furthest = part;
+            }
+        }
+        Ok(None)
     }
 
     /// Lists the parts of the last days, in order. They include all that follow `revision`.

@@ -80,7 +80,8 @@ pub enum LineageError {
     /// Exact copies of one cluster have both written here.
     #[error(
         "has two histories of cluster {cluster}: {evidence}. A copy of its disks has written there too. Stop the \
-         copy, and move its objects away. If the original runs, move all folders with that id away instead"
+         copy, and move its objects away. If the original runs, move all folders with that id away instead, \
+         and then run `quorate backup create DEST`"
     )]
     Diverged {
         /// The id that they share.

@@ -25,6 +25,8 @@ pub struct Line {
     pub unreadable: Vec<(Entry, BackupError)>,
     /// The parts of its archive, in order.
     pub parts: Vec<Part>,
+    /// Two parts that have different entries for one revision.
+    pub(crate) conflict: Option<[Part; 2]>,
     /// Its record, if it has replaced another cluster.
     pub takeover: Option<Takeover>,
 }
@@ -147,7 +149,7 @@ impl Line {
     }
 
     /// Checks that one cluster can have written all objects: it has one state for each revision and one
-    /// backup for each run, and its logged time grows with the revision.
+    /// backup for each run, and its runs and its logged time grow with the revision.
     ///
     /// # Errors
     /// [`LineageError::Diverged`].
@@ -168,12 +170,14 @@ impl Line {
                 return diverged(format!("two backups are of run {run}"));
             }
         }
-        let mut ends = Vec::from_iter(&self.parts);
+        if !runs.values().is_sorted_by_key(|manifest| manifest.revision) {
+            return diverged("the backup of a later run has an earlier revision".to_owned());
+        }
+        let mut ends = self.parts.clone();
         ends.sort_by_key(|part| (part.last, std::cmp::Reverse(part.time_ms)));
-        match ends
-            .array_windows()
-            .find(|[before, after]| before.time_ms.saturating_sub(after.time_ms) > TIME_TOLERANCE_MS)
-        {
+        let goes_back =
+            |[before, after]: &[Part; 2]| before.time_ms.saturating_sub(after.time_ms) > TIME_TOLERANCE_MS;
+        match self.conflict.or_else(|| ends.array_windows().copied().find(goes_back)) {
             Some([before, after]) => {
                 diverged(format!("the parts {} and {} contradict each other", before.name(), after.name()))
             }

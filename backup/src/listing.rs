@@ -52,11 +52,12 @@ impl Location {
                 listing.line_mut(id).takeover = self.takeover(id).await?;
             } else if let Some(id) = cluster_after(archive::PREFIX) {
                 let line = listing.line_mut(id);
-                let archive = Archive::new(self, id);
+                let archive = Archive::new(self, line.cluster_id());
                 line.parts = match line.backups.last().filter(|_| depth == Depth::Recent) {
                     Some(newest) => archive.list_back_to(newest.manifest().revision).await?,
                     None => archive.list().await?,
                 };
+                line.conflict = archive.find_conflict(&line.parts).await?;
             }
         }
         Ok(listing)

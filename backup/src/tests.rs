@@ -9,7 +9,9 @@ use std::fs;
 use quorate_api::backup::Manifest;
 
 use crate::format::{self, BLOCK_BYTES, Block, Contents};
-use crate::{BackupError, Credentials, Depth, FORMAT, LineageError, Location, Upload};
+use crate::{
+    Archive, BackupError, Credentials, Depth, Entries, FORMAT, LineageError, Location, Part, Upload,
+};
 
 const CLUSTER: &str = "0123456789abcdef0123456789abcdef";
 
@@ -157,4 +159,38 @@ fn the_manifest_never_changes() {
     let contents =
         Contents { manifest, cluster_name: None, ancestry: None, blocks: vec![Block::of(b"rows")] };
     assert_eq!(format::encode(&contents).unwrap(), include_str!("testdata/manifest.json"));
+}
+
+async fn has_two_histories(location: &Location) -> bool {
+    matches!(location.newest().await, Err(BackupError::Lineage { cause: LineageError::Diverged { .. }, .. }))
+}
+
+#[tokio::test]
+async fn parts_may_overlap_only_with_equal_entries() {
+    for (second, differs) in [("abcd", false), ("aXYZ", true), ("abcZ", true)] {
+        let (_dir, to) = destination();
+        write(&to, 1, b"rows").await;
+        // Each letter is an entry with one revision.
+        for (first, letters) in [(1, "ab"), (1, second), (3, "cdef")] {
+            let last = first + letters.len() as u64 - 1;
+            let entries =
+                Entries { hashes: Vec::new(), entries: letters.bytes().map(|it| vec![it].into()).collect() };
+            Archive::new(&to, CLUSTER)
+                .write(Part { first, last, time_ms: last, bytes: 0 }, &entries)
+                .await
+                .unwrap();
+        }
+        assert_eq!(has_two_histories(&to).await, differs, "{second}");
+    }
+}
+
+#[tokio::test]
+async fn an_earlier_run_with_a_later_revision_is_that_of_a_copy() {
+    let (_dir, to) = destination();
+    for (run, revision) in [(13, 32), (5, 75)] {
+        let manifest =
+            Manifest { cluster_id: CLUSTER.to_owned(), revision, run: Some(run), ..Manifest::default() };
+        Upload::new(&to, manifest).finish().await.unwrap();
+    }
+    assert!(has_two_histories(&to).await);
 }
