@@ -8,6 +8,7 @@ mod lineage;
 mod prune;
 mod source;
 mod verdict;
+mod voters;
 
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -32,6 +33,7 @@ use tokio::sync::{Mutex, watch};
 pub use self::archive::is_record;
 use self::source::Source;
 use self::verdict::Verdict;
+use self::voters::BackedUpVoters;
 use crate::pipeline::{Pipeline, deadline};
 use crate::status::hex;
 
@@ -216,10 +218,13 @@ impl Backups {
     }
 
     async fn follow_schedule(&self) {
+        let mut voters = BackedUpVoters::default();
         loop {
             tokio::time::sleep(POLL).await;
+            let run = self.pipeline.look(|reader| reader.backup_run());
+            let has_new_voter = run.is_ok_and(|run| voters.lack_one(&self.node, run.number));
             if self.may_write()
-                && let Err(problem) = self.run_if_due().await
+                && let Err(problem) = self.run_if_due(has_new_voter).await
             {
                 tracing::error!(error = problem.detail(), "scheduled backup failed, retrying");
                 self.record_failure("scheduled");
@@ -239,11 +244,15 @@ impl Backups {
         self.node.record_event(EventKind::BackupFailed.as_str(), &cause);
     }
 
-    async fn run_if_due(&self) -> Result<(), ErrorResponse> {
+    async fn run_if_due(&self, has_new_voter: bool) -> Result<(), ErrorResponse> {
         let schedule = self.schedule()?;
         let last = self.pipeline.look(|reader| reader.backup_run())?;
         let (holder, begun, number) = (self.node.node_id(), self.node.wall(), last.number + 1);
-        let Some(schedule) = schedule.filter(|schedule| schedule.is_due(&last, holder, begun)) else {
+        // An archive shows who has joined.
+        let is_outdated =
+            has_new_voter && self.pipeline.look(|reader| reader.archive_destination())?.is_none();
+        let Some(schedule) = schedule.filter(|schedule| is_outdated || schedule.is_due(&last, holder, begun))
+        else {
             return Ok(());
         };
         if self

@@ -109,3 +109,17 @@ async fn the_plan_of_a_recovery_names_the_cluster_and_an_archive_that_is_further
     let plan = cluster.run(&["recover", "plan", &cluster.server(&survivor).data.to_string_lossy()]).await;
     plan.expect(0).says("cluster shop").says("a restore loses less than a recovery");
 }
+
+/// Otherwise the first machine, rebuilt with its first flags, would take the cluster for lost.
+#[tokio::test]
+async fn without_an_archive_a_new_voter_causes_a_backup() {
+    let mut cluster = Cluster::start(1).await;
+    sh(&cluster, "quorate backup schedule --every 1h --to backups").await.expect(0);
+    cluster.until_logged("S1", "backup written").await;
+    cluster.add("S2");
+    cluster.restart("S2").await;
+    cluster.soon("cluster promote S2").await;
+    cluster
+        .until("a second run is done", async || sh(&cluster, "ls backups/*-2/manifest.json").await.ok())
+        .await;
+}
