@@ -48,11 +48,27 @@ fn misfit(own: &Candidate, other: &Candidate, earlier: &[Candidate]) -> Option<S
     }
 }
 
+/// What all peers must have found in the backups.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Agreement {
+    /// Enough for a copy of the newest state, whose original may go on writing.
+    Cluster,
+    Revision,
+}
+
 /// Succeeds if `own` must bootstrap the cluster now. `view` is that of this round.
 ///
 /// Each candidate has sent its view of an earlier round, `own` too. The founder is the one with the
 /// lowest nonce, so peers with equal views choose the same.
-pub(super) fn may_bootstrap(own: &Candidate, view: &View, all: &[Candidate]) -> Result<(), String> {
+pub(super) fn may_bootstrap(
+    own: &Candidate,
+    view: &View,
+    all: &[Candidate],
+    agreement: Agreement,
+) -> Result<(), String> {
+    let key = |origin: &Origin| {
+        (origin.cluster_id.clone(), (agreement == Agreement::Revision).then_some(origin.revision))
+    };
     let flag = if own.clones { "--clone-from or --restore-from" } else { "--restore-from" };
     let origin = view.origin.as_ref().map_err(|cause| format!("cannot read {flag}: {cause}"))?;
     let disagreement = |(peer, other): (&String, &Candidate)| match other
@@ -63,7 +79,7 @@ pub(super) fn may_bootstrap(own: &Candidate, view: &View, all: &[Candidate]) -> 
     {
         None => Some(format!("{peer} has not reached all peers yet")),
         Some(Err(cause)) => Some(format!("{peer} cannot read {flag}: {cause}")),
-        Some(Ok(theirs)) => (theirs != origin).then(|| {
+        Some(Ok(theirs)) => (theirs.as_ref().map(key) != origin.as_ref().map(key)).then(|| {
             let (theirs, ours) = (describe(theirs.as_ref()), describe(origin.as_ref()));
             format!("{peer} finds {theirs} at {flag}, but this node finds {ours}")
         }),
@@ -92,10 +108,8 @@ mod tests {
     use super::*;
     use crate::message::bootstrap::{InitialMember, Nonce, WaitId};
 
-    /// Three peers that agree, after `change`. Returns the judgment of the one at `own`.
-    fn judged(own: usize, change: impl Fn(&mut [Candidate; 3])) -> Result<(), String> {
-        let view = View { waits: vec![WaitId(1), WaitId(2), WaitId(3)], origin: Ok(None) };
-        let mut all = [1, 2, 3].map(|n| Candidate {
+    fn peers(view: &View) -> [Candidate; 3] {
+        [1, 2, 3].map(|n| Candidate {
             member: InitialMember {
                 nonce: Nonce(n),
                 info: NodeInfo { name: format!("S{n}"), ..NodeInfo::default() },
@@ -105,11 +119,34 @@ mod tests {
             versions: Default::default(),
             view: Some(view.clone()),
             clones: false,
-        });
+        })
+    }
+
+    #[test]
+    fn the_peers_of_a_copy_may_see_different_ends_of_the_archive() {
+        let view = |revision| View {
+            waits: Vec::new(),
+            origin: Ok(Some(Origin { cluster_id: "x".to_owned(), revision })),
+        };
+        let all = peers(&view(7));
+        let judged = [Agreement::Cluster, Agreement::Revision]
+            .map(|it| may_bootstrap(&all[0], &view(9), &all, it).is_ok());
+        assert_eq!(judged, [true, false]);
+    }
+
+    /// Three peers that agree, after `change`. Returns the judgment of the one at `own`.
+    fn judged(own: usize, change: impl Fn(&mut [Candidate; 3])) -> Result<(), String> {
+        let view = View { waits: vec![WaitId(1), WaitId(2), WaitId(3)], origin: Ok(None) };
+        let mut all = peers(&view);
         let own = all[own].clone();
         change(&mut all);
         let all = all_empty(&own, all.map(|it| Ok(Standing::Empty(Box::new(it)))).into())?;
-        may_bootstrap(&own, &View { waits: all.iter().map(|it| it.wait).collect(), ..view }, &all)
+        may_bootstrap(
+            &own,
+            &View { waits: all.iter().map(|it| it.wait).collect(), ..view },
+            &all,
+            Agreement::Revision,
+        )
     }
 
     #[test]

@@ -31,6 +31,7 @@ use tokio::time::Instant;
 
 use self::backoff::{Backoff, Rounds};
 pub use self::backups::{Backups, LastState, Target};
+use self::judge::Agreement;
 use self::loss::Observation;
 use super::directory::bootstrap_files::BootstrapFiles;
 use super::directory::join::{self, Proof};
@@ -204,9 +205,9 @@ impl Bootstrap {
         let origin = target.clone().map(|target| target.map(|target| target.origin));
         let view =
             own.view.insert(View { waits: candidates.iter().map(|it| it.wait).collect(), origin }).clone();
-        judge::may_bootstrap(own, &view, &candidates)?;
+        judge::may_bootstrap(own, &view, &candidates, Agreement::Cluster)?;
         backoff.check()?;
-        let members = Vec::from_iter(candidates.into_iter().map(|candidate| candidate.member));
+        let members = Vec::from_iter(candidates.iter().map(|candidate| candidate.member.clone()));
         let Some((backups, target)) = self.backups.as_ref().zip(target?) else {
             return Ok(self.initial_cluster(members, None));
         };
@@ -219,6 +220,9 @@ impl Bootstrap {
             }
         };
         let mut fork = self.fork(&target, listed, &members, seen).await?;
+        if fork.role == Role::Successor || fork.at.is_some() {
+            judge::may_bootstrap(own, &view, &candidates, Agreement::Revision)?;
+        }
         if fork.role != Role::Clone {
             fork.ended_tokens =
                 backups.ended_tokens(&target).await.inspect_err(|cause| backoff.record(cause))?;
