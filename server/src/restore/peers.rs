@@ -146,7 +146,8 @@ fn with_way_out(error: impl Into<RestoreError>) -> String {
     match error.into() {
         error if error.is_damaged_backup() || matches!(error, RestoreError::Unreachable { .. }) => format!(
             "{error}. Without --at, the peers take only the newest state. If that is damaged, move the damaged \
-             objects away, and choose a possible moment with --at"
+             objects away, and choose a possible moment with --at. If --at is left from an earlier restore, \
+             remove it"
         ),
         error => error.to_string(),
     }
@@ -165,7 +166,7 @@ impl StateBuilder {
     }
 
     async fn inspect(&mut self, catalog: &Catalog, target: &Target) -> Result<LastState, RestoreError> {
-        // With --at, a person may be avoiding a gap before the end.
+        // With --at, a person may be avoiding a gap or damage before the end.
         let span = catalog.listing.line(&target.end.cluster_id).and_then(|line| line.spans().pop());
         let last = match span {
             Some(span) => {
@@ -173,7 +174,13 @@ impl StateBuilder {
             }
             None => target.origin.clone(),
         };
-        let state = self.state(catalog, &last).await?;
+        let history = catalog.history(&last.cluster_id)?;
+        let state = match self.state(catalog, &last).await {
+            Err(RestoreError::Unreachable { .. } | RestoreError::Replay(_)) if last != target.origin => {
+                Arc::new(history.base(last.revision).await?)
+            }
+            state => state?,
+        };
         let mut found = state.look(&self.registry, |reader| {
             Ok(LastState {
                 authorities: reader.authority()?.map(|authority| authority.certificates).unwrap_or_default(),
@@ -187,12 +194,12 @@ impl StateBuilder {
             let votes = membership.voter_ids().any(|voter| voter == *id);
             if votes { &mut found.voters } else { &mut found.learners }.push(info.clone());
         }
-        let history = catalog.history(&last.cluster_id)?;
-        for command in history.commands_after(state.base_revision, SYSTEM_SERVICE, usize::MAX).await? {
-            if let SystemCommand::AllocateNodeId { name } = command {
-                found.joined.insert(name);
-            }
-        }
+        let name = |command| match command {
+            SystemCommand::AllocateNodeId { name } => Some(name),
+            _ => None,
+        };
+        let commands = history.commands_after(state.base_revision, SYSTEM_SERVICE, usize::MAX).await;
+        found.joined = commands.ok().map(|commands| commands.into_iter().filter_map(name).collect());
         Ok(found)
     }
 }
@@ -209,6 +216,10 @@ impl Backups for PeerBackups {
     fn inspect<'a>(&'a self, target: &'a Target) -> BoxFuture<'a, Result<LastState, String>> {
         let target = target.clone();
         let at = self.at.filter(|_| target.at.is_some());
+        if at != self.at && !self.clones() {
+            let hint = "to return there again, give the moment's time for its revision, or the reverse";
+            tracing::warn!(hint, "--at ignored: an earlier restore has used this value");
+        }
         self.replaying(target.is_clone, async move |builder, catalog| {
             let last = builder.inspect(catalog, &target).await?;
             if let Some(Moment::Time(time_ms)) = at {

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use quorate_api::backup::Manifest;
 use quorate_backup::{Line, short_id};
 use quorate_machine::Registry;
 use quorate_machine::access::AccessCommand;
@@ -49,7 +50,9 @@ impl Catalog {
             let is_own = line.id == short_id(&manifest.cluster_id);
             let mut start = if is_own { manifest.revision } else { 0 };
             let mut has_these_tokens = is_own || keeps_tokens(line);
-            if let Some(later) = newest_intact(line, start).await? {
+            if !self.forks_before(line, manifest)
+                && let Some(later) = newest_intact(line, start).await?
+            {
                 let valid = later.look(registry, |reader| reader.token_hashes())?;
                 let gone = Vec::from_iter(tokens.keys().filter(|name| valid.get(*name) != tokens.get(*name)));
                 // A successor that a person has restored may have begun without any tokens.
@@ -65,6 +68,16 @@ impl Catalog {
         }
         ended.retain(|name| tokens.contains_key(name));
         Ok(ended)
+    }
+
+    /// Whether the line went back to before `state`. It may then never have had a token that it lacks.
+    fn forks_before(&self, line: &Line, state: &Manifest) -> bool {
+        let parent_of = |cluster_id: &str| {
+            let line = self.listing.line(cluster_id).filter(|line| line.id != short_id(&state.cluster_id))?;
+            line.ancestry()?.parent.as_ref()
+        };
+        let forks = std::iter::successors(parent_of(&line.id), |fork| parent_of(&fork.cluster_id));
+        forks.take(self.listing.lines().count()).any(|fork| fork.revision < state.revision)
     }
 }
 

@@ -139,6 +139,12 @@ async fn a_clone_needs_its_own_secret_and_returns_from_its_own_backups() {
     let at = production.set(100).await.to_string();
     production.set(200).await;
     production.lose_disk().await;
+    // Damage after the moment does not matter.
+    let day = entries(&production.folders("archive-")[0]).pop().unwrap();
+    let last = entries(&day).pop().unwrap().file_name().unwrap().to_string_lossy().into_owned();
+    let [_, end, time] = Vec::from_iter(last.split('-'))[..] else { panic!("{last}") };
+    let next = end.parse::<u64>().unwrap() + 1;
+    fs::write(day.join(format!("{next:020}-{next:020}-{time}")), "damaged").unwrap();
     let before = production.folders("");
     let clone = Site::new().await;
     clone.take_secret_of(&production);
@@ -181,6 +187,7 @@ async fn a_restore_goes_back_in_time_only_once_and_revives_no_token() {
     let site = Site::production().await;
     let at = site.set(100).await.to_string();
     site.run("token revoke app").await.expect(0);
+    site.run("token create later --allow *=read").await.expect(0);
     let mistake = site.set(0).await;
     let flags = ["--restore-from", &site.backups, "--at", &at];
     site.lose_disk().await;
@@ -192,6 +199,13 @@ async fn a_restore_goes_back_in_time_only_once_and_revives_no_token() {
     site.lose_disk().await;
     site.boot(&flags).await;
     assert_eq!((site.balance().await, site.has_token().await), (101, false));
+    assert!(site.node().log().contains("--at ignored"));
+
+    // The successors never had the later token, so they have not revoked it.
+    site.until_backed_up(&site.backups).await;
+    site.lose_disk().await;
+    site.boot(&["--restore-from", &site.backups, "--at", &mistake.to_string()]).await;
+    site.run("token list").await.expect(0).says("later");
 }
 
 #[tokio::test]

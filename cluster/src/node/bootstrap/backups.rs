@@ -67,8 +67,9 @@ pub struct LastState {
     pub voters: Vec<NodeInfo>,
     /// The learners at its last backup.
     pub learners: Vec<NodeInfo>,
-    /// The names of the servers that have joined since. The archive lacks their addresses.
-    pub joined: BTreeSet<String>,
+    /// The names of the servers that have joined since. The archive lacks their addresses. `None` if it
+    /// cannot be read.
+    pub joined: Option<BTreeSet<String>>,
     /// The certificates of its CAs, the current one first; empty if it was not secured.
     pub authorities: Vec<Vec<u8>>,
     /// The destination of its schedule.

@@ -106,8 +106,9 @@ impl Bootstrap {
         let is_empty = |old: &NodeInfo| {
             self.options.join.contains(&old.peer) || members.iter().any(|member| member.info.peer == old.peer)
         };
-        let has_all_voters = voters.iter().all(is_empty)
-            && joined.iter().all(|name| members.iter().any(|member| member.info.name == *name));
+        let is_named = |name: &String| members.iter().any(|member| member.info.name == *name);
+        let has_all_voters =
+            voters.iter().all(is_empty) && joined.as_ref().is_some_and(|names| names.iter().all(is_named));
         let others = Vec::from_iter(voters.iter().chain(learners).filter(|old| !is_empty(old)));
         let answers = join_all(others.iter().map(|old| self.has_primary(&id, &old.peer))).await;
         // A learner may have survived its voters, or may have been promoted since the backup.

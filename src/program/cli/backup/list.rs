@@ -67,9 +67,10 @@ pub(super) fn print(location: &Location, listing: &Listing) -> Printed {
             ));
         }
     }
-    notes.extend(
-        lineage.iter().flat_map(|lineage| &lineage.predecessors).map(|line| predecessor(location, line)),
-    );
+    for lineage in lineage.iter().filter(|lineage| lineage.newest().is_ok()) {
+        let oldest_first = lineage.predecessors.iter().rev().enumerate();
+        notes.extend(oldest_first.map(|(place, line)| predecessor(location, line, place == 0)));
+    }
     notes.extend(
         lineage.and_then(|lineage| lineage.newest()).err().map(|cause| location.explain(cause).to_string()),
     );
@@ -90,9 +91,10 @@ pub(super) fn print(location: &Location, listing: &Listing) -> Printed {
 }
 
 /// The command keeps the cluster's record, which links the clusters before and after it.
-fn predecessor(location: &Location, line: &Line) -> String {
+fn predecessor(location: &Location, line: &Line, is_oldest: bool) -> String {
     let id = shell::quote(&line.id);
     let command = match location.dir().map(shell::path) {
+        _ if line.takeover.is_none() && !is_oldest => "first remove the older ones".to_owned(),
         Some(dir) => format!("rm -rf {dir}/*Z-{id}* {dir}/archive-{id}"),
         None => format!(
             "aws s3 rm {} --recursive --exclude '*' --include '*Z-'{id}'*' --include archive-{id}'/*'",

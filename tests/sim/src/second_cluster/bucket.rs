@@ -62,8 +62,13 @@ impl Backups for RestoreFrom {
     fn inspect<'a>(&'a self, _: &'a Target) -> BoxFuture<'a, Result<LastState, String>> {
         // Simulated servers have no CA, so any certificate differs from theirs.
         let authorities = Vec::from_iter(self.has_other_secret.then(|| vec![1]));
-        ready(Ok(LastState { voters: self.bucket.voters.clone(), authorities, ..LastState::default() }))
-            .boxed()
+        ready(Ok(LastState {
+            voters: self.bucket.voters.clone(),
+            authorities,
+            joined: Some([].into()),
+            ..LastState::default()
+        }))
+        .boxed()
     }
 
     fn ended_tokens<'a>(&'a self, _: &'a Target) -> BoxFuture<'a, Result<Vec<String>, String>> {
