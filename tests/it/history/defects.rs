@@ -5,8 +5,12 @@ use quorate_harness::{Cluster, Setup, Signal, ensure};
 use super::{begin_archive, sh, until_archived, write};
 
 async fn gauge(cluster: &Cluster, name: &str) -> u64 {
-    let text = cluster.http.ok(&format!("{}/metrics", cluster.url("S1"))).await.unwrap();
-    text.lines().find_map(|line| line.strip_prefix(&format!("quorate_{name} "))).unwrap().parse().unwrap()
+    let text = cluster.http.ok(&format!("{}/metrics", cluster.url("S1"))).await.expect("metrics");
+    text.lines()
+        .find_map(|line| line.strip_prefix(&format!("quorate_{name} ")))
+        .expect(name)
+        .parse()
+        .expect("a number")
 }
 
 async fn finds_no_restore(cluster: &Cluster) -> bool {

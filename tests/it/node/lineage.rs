@@ -19,7 +19,7 @@ impl Site {
     async fn new() -> Self {
         let cluster = machines().await;
         let backups = cluster.dir().join("backups").display().to_string();
-        fs::create_dir(&backups).unwrap();
+        fs::create_dir(&backups).expect("a directory");
         Self { cluster, backups }
     }
 
@@ -69,7 +69,7 @@ impl Site {
     async fn set(&self, value: i64) -> u64 {
         self.run(&format!("client set balance {value} --json")).await.expect(0).json()["revision"]
             .as_u64()
-            .unwrap()
+            .expect("a revision")
     }
 
     async fn balance(&self) -> i64 {
@@ -81,7 +81,7 @@ impl Site {
     }
 
     async fn id(&self) -> String {
-        self.node().status().await.unwrap().cluster_id.clone().unwrap()
+        self.node().status().await.expect("a status").cluster_id.clone().expect("an id")
     }
 
     async fn finds(&self, code: &str) -> bool {
@@ -100,12 +100,12 @@ impl Site {
     /// The folders in this site's location whose names contain `text`.
     fn folders(&self, text: &str) -> Vec<PathBuf> {
         let mut all = entries(Path::new(&self.backups));
-        all.retain(|path| path.file_name().unwrap().to_string_lossy().contains(text));
+        all.retain(|path| path.file_name().expect("a name").to_string_lossy().contains(text));
         all
     }
 
     fn take_secret_of(&self, other: &Self) {
-        fs::copy(other.cluster.dir().join("secret"), self.cluster.dir().join("secret")).unwrap();
+        fs::copy(other.cluster.dir().join("secret"), self.cluster.dir().join("secret")).expect("a secret");
     }
 }
 
