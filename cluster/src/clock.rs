@@ -15,7 +15,7 @@ use crate::sometimes;
 const MAX_AHEAD: Millis = 3_600_000;
 /// Two wall clocks that differ by at most this much are considered equal.
 pub(crate) const SAME_TIME: Millis = 60_000;
-/// A smaller lead of the logged time over the wall clocks is not corrected.
+/// A smaller difference between the logged time and the wall clocks is not corrected.
 pub(crate) const MIN_LEAD: Millis = 1_000;
 
 /// A wall clock. Tests bring their own. Monotonic time comes from tokio.
@@ -37,9 +37,10 @@ impl Clock for SystemClock {
 /// The time that a primary writes into the log.
 ///
 /// A new primary starts at the later of the last logged time and its wall clock, and then follows
-/// its monotonic clock. So a wall clock that jumps has no effect until the next election. A wall
+/// its monotonic clock. So one wall clock that jumps has no effect until the next election. A wall
 /// clock that is more than an hour ahead is ignored until a majority of the servers shows the same
-/// time. A logged time that is ahead of a majority's clocks slows down: see [`Slew`].
+/// time. A logged time that is ahead of a majority's clocks slows down: see [`Slew`]. One that stays
+/// behind them jumps forward.
 #[derive(Debug, Default)]
 pub struct LoggedClock {
     anchor: Mutex<Option<Anchor>>,
@@ -107,6 +108,18 @@ impl LoggedClock {
                     tracing::warn!(ahead_ms, "logged time is ahead of the wall clocks, slowing it down")
                 }
             }
+        }
+    }
+
+    /// Moves the logged time forward to `wall`, which a majority of the wall clocks shows.
+    pub(crate) fn catch_up(&self, term: u64, wall: Millis) {
+        let at = Instant::now();
+        let mut lock = self.anchor.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(anchor) = lock.as_mut().filter(|anchor| anchor.term == term && anchor.time(at) < wall) {
+            let behind_ms = wall - anchor.time(at);
+            *anchor = Anchor { logged: wall, at, slew: Slew::default(), ..*anchor };
+            drop(lock);
+            tracing::warn!(behind_ms, "logged time was behind the wall clocks, moving it forward");
         }
     }
 

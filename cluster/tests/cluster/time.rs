@@ -152,3 +152,36 @@ async fn clocks_that_were_behind_for_a_while_leave_no_lag() {
     assert!(logged(&node).await.abs_diff(node.wall()) < 1_000);
     cluster.finish().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_logged_time_catches_up_if_the_clock_of_its_primary_was_behind() {
+    let cluster = Cluster::start_with(Options { servers: 3, ..Options::plain() }).await;
+    cluster.finalize().await;
+    cluster.change(MemberOp::Transfer, "S1").await;
+    logged(&cluster.node("S1")).await;
+    for name in ["S1", "S3"] {
+        cluster.clock(name).set_offset(HOUR / 2);
+    }
+    cluster.change(MemberOp::Transfer, "S2").await;
+    let primary = cluster.node("S2");
+    let is_right = async || logged(&primary).await.abs_diff(cluster.node("S3").wall()) < 1_000;
+    eventually("the logged time follows the majority", is_right).await;
+    check_log(&primary).await;
+    cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_single_server_follows_a_step_of_its_clock_only_if_that_lasts() {
+    let cluster = Cluster::single(Options::plain()).await;
+    cluster.finalize().await;
+    let node = cluster.node("S1");
+    logged(&node).await;
+    for (offset, secs) in [(HOUR / 2, 5), (0, 20), (HOUR / 2, 5), (0, 0)] {
+        cluster.clock("S1").set_offset(offset);
+        tokio::time::sleep(Duration::from_secs(secs)).await;
+    }
+    assert!(logged(&node).await.abs_diff(node.wall()) < 1_000);
+    cluster.clock("S1").set_offset(HOUR / 2);
+    eventually("the logged time follows", async || logged(&node).await.abs_diff(node.wall()) < 1_000).await;
+    cluster.finish().await;
+}
