@@ -20,6 +20,8 @@ const LAST: Table<(), Record> = Table::new("backup_last");
 
 /// The longest pause before a failed run is repeated.
 const RETRY: Duration = Duration::from_secs(60);
+/// The value of the setting if there is no [`Schedule`].
+pub const NEVER: &str = "never";
 const HOUR: Millis = 3_600_000;
 /// The units of [`Retention`], with the lengths of their periods.
 const PERIODS: [(&str, Millis); 4] = [("", 1), ("h", HOUR), ("d", 24 * HOUR), ("w", 7 * 24 * HOUR)];

@@ -82,7 +82,9 @@ pub use self::replies::{MAX_REPLIES, MAX_REPLY_BYTES};
 pub use self::sessions::{
     DEFAULT_TTL, MAX_SESSIONS, RESERVED_SESSIONS, SessionCommand, SessionInfo, SessionReply, TTL_BOUNDS,
 };
-pub use self::settings::{BACKUP_CONTINUOUS, BACKUP_SCHEDULE, CLUSTER_NAME, REPLACES, Settings, Share};
+pub use self::settings::{
+    BACKUP_CONTINUOUS, BACKUP_KEEP, BACKUP_SCHEDULE, CLUSTER_NAME, REPLACES, Settings, Share,
+};
 pub use self::slew::Slew;
 pub use self::succession::{GAP, Succession};
 pub use self::system::{FIRST_NODE_ID, Predecessor, SystemCommand, SystemReply, id_base};

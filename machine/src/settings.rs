@@ -12,7 +12,7 @@ use quorate_service::{Readable, Refusal};
 use serde::{Deserialize, Serialize};
 
 use super::checkpoints::Interval;
-use crate::backups::Schedule;
+use crate::backups::{NEVER, Retention, Schedule};
 use crate::versions::{FIRST_RELEASE, VERSION_3, VERSION_4, VERSION_5, Versions};
 use crate::{number, secrets, span};
 
@@ -39,12 +39,18 @@ struct Known {
     check: fn(&str) -> Result<(), String>,
 }
 
-const KNOWN: [Known; 15] = [
+const KNOWN: [Known; 16] = [
     Known {
         name: BACKUP_CONTINUOUS,
         since: VERSION_4,
         default: "",
         check: |value| one_of(value, &[ON, OFF]),
+    },
+    Known {
+        name: BACKUP_KEEP,
+        since: VERSION_5,
+        default: "",
+        check: |value| value.parse::<Retention>().map(drop),
     },
     Known {
         name: BACKUP_SCHEDULE,
@@ -94,6 +100,8 @@ const KNOWN: [Known; 15] = [
 
 /// The name of the setting that is `on` if the primary archives the log beside the scheduled backups.
 pub const BACKUP_CONTINUOUS: &str = "backup-continuous";
+/// The name of the setting with the [`Retention`] of the last schedule that was turned off.
+pub const BACKUP_KEEP: &str = "backup-keep";
 /// The name of the setting whose value is a [`Schedule`], or `never`.
 pub const BACKUP_SCHEDULE: &str = "backup-schedule";
 /// The name of the setting by which people tell this cluster from others.
@@ -134,7 +142,7 @@ fn cluster_id(value: &str) -> Result<(), String> {
 }
 
 fn schedule(value: &str) -> Result<Option<Schedule>, String> {
-    (value != "never").then(|| value.parse()).transpose()
+    (value != NEVER).then(|| value.parse()).transpose()
 }
 
 fn target_size(value: &str) -> Result<usize, String> {
@@ -239,7 +247,7 @@ impl Settings {
     pub fn check(name: &str, value: &str) -> Result<(), String> {
         secrets::refuse("a setting", &format!("{name} {value}"))?;
         known(name, value)?;
-        if [BACKUP_SCHEDULE, CLUSTER_NAME, REDIS_MASTER_NAMES, REPLACES].contains(&name)
+        if [BACKUP_KEEP, BACKUP_SCHEDULE, CLUSTER_NAME, REDIS_MASTER_NAMES, REPLACES].contains(&name)
             || is_canonical(value)
         {
             return Ok(());

@@ -23,9 +23,9 @@ use quorate_cluster::message::{MemberOp, MembersReply, MembersRequest, OptionalP
 use quorate_cluster::node::{self, ReadLevel};
 use quorate_control::detect::view::{Replica, Standing};
 use quorate_control::policy::{Part, Watch, missing};
-use quorate_machine::backups::Schedule;
+use quorate_machine::backups::{NEVER, Schedule};
 use quorate_machine::delta::Delta;
-use quorate_machine::{BACKUP_SCHEDULE, REPLACES, Settings};
+use quorate_machine::{BACKUP_KEEP, BACKUP_SCHEDULE, REPLACES, Settings};
 use quorate_ports::input::{self, Nothing};
 use quorate_ports::views::read_view;
 use quorate_ports::{Caller, ErrorResponse};
@@ -357,7 +357,7 @@ pub(super) async fn settings(State(app): Shared, Extension(caller): Extension<Ca
         Value::String(text) => text,
         number => number.to_string(),
     };
-    let settings: Vec<(String, String)> =
+    let mut settings: Vec<(String, String)> =
         settings.into_iter().map(|(name, value)| (name, text(value))).collect();
     // Check all settings before the first one is changed.
     for (name, value) in &settings {
@@ -379,6 +379,9 @@ pub(super) async fn settings(State(app): Shared, Extension(caller): Extension<Ca
     }
     let set: Vec<String> = settings.iter().map(|(name, value)| format!("{name} {value}")).collect();
     app.pipeline.note(&caller, "set", &set.join(", ")).await?;
+    if settings.iter().any(|(name, value)| name == BACKUP_SCHEDULE && value == NEVER) {
+        settings.splice(..0, kept_retention(&app)?);
+    }
     for (before, (name, value)) in settings.iter().enumerate() {
         let set = app.node.set(name, value, deadline()).await;
         set.map_err(|e| if before == 0 { e } else { e.after_a_part() })?;
@@ -386,6 +389,16 @@ pub(super) async fn settings(State(app): Shared, Extension(caller): Extension<Ca
     let status = app.node.cluster_status().await.map_err(NodeError::after_a_part)?;
     let (settings, settings_revision) = (status.settings.values, status.settings.revision);
     to_json(&quorate_api::settings::Settings { settings, settings_revision })
+}
+
+/// The setting that preserves the retention of the schedule. Otherwise, a schedule that is turned off and on
+/// would get the default, and delete backups.
+fn kept_retention(app: &App) -> Result<Option<(String, String)>, ErrorResponse> {
+    let (version, settings) =
+        app.pipeline.look(|reader| Ok((reader.versions().cluster, reader.settings()?)))?;
+    let schedule =
+        settings.backup_schedule().filter(|_| Settings::check_version(BACKUP_KEEP, version).is_ok());
+    Ok(schedule.map(|schedule| (BACKUP_KEEP.to_owned(), schedule.keep.to_string())))
 }
 
 fn check_version(app: &App, settings: &[(String, String)]) -> Result<(), ErrorResponse> {

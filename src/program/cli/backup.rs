@@ -11,8 +11,8 @@ use quorate_api::backup::Created;
 use quorate_api::settings::SettingsChange;
 use quorate_backup::Depth;
 use quorate_client::{Client, DEFAULT_TIMEOUT};
-use quorate_machine::backups::{Retention, Schedule};
-use quorate_machine::{BACKUP_CONTINUOUS, BACKUP_SCHEDULE, Registry};
+use quorate_machine::backups::{NEVER, Retention, Schedule};
+use quorate_machine::{BACKUP_CONTINUOUS, BACKUP_KEEP, BACKUP_SCHEDULE, Registry};
 use quorate_server::restore::{Catalog, moment};
 
 use super::admin::AdminFlags;
@@ -32,7 +32,6 @@ own AWS_* variables and to paths on their own machines. `list`, `verify` and `qu
 restore` read them directly.";
 
 /// The value of the setting without a schedule.
-const NEVER: &str = "never";
 /// The default of `--keep` for the first schedule.
 const KEEP: &str = "24h,7d,4w";
 
@@ -188,6 +187,7 @@ async fn schedule(client: &Client, flags: ScheduleFlags) -> Result<Printed, CliE
     value(KEEP).parse::<Schedule>().map_err(CliError::usage)?;
     let settings = client.cluster().await?.data.settings;
     let stored = schedule_of(&settings).parse().ok().map(|stored: Schedule| stored.keep);
+    let stored = stored.or_else(|| settings.get(BACKUP_KEEP)?.parse().ok());
     let keep = flags.keep.or(stored).map_or(KEEP.to_owned(), |keep| keep.to_string());
     let printed = set_schedule(client, &settings, &value(&keep), flags.continuous).await?;
     let note = match to.starts_with("s3://") {
@@ -215,6 +215,12 @@ async fn set_schedule(
         change.0.insert(BACKUP_CONTINUOUS.to_owned(), if continuous { "on" } else { "off" }.into());
     }
     let reply = client.set_settings(&change).await?;
+    if let Ok(Schedule { keep, .. }) = schedule_of(settings).parse()
+        && value == NEVER
+        && !reply.data.settings.contains_key(BACKUP_KEEP)
+    {
+        Output::note(&format!("to resume with the same retention, give --keep {keep}"));
+    }
     if ends_archive {
         Output::note(
             "the archive has ended, up to 5 s before now; its parts stay for as long as the backups before them",

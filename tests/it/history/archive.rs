@@ -263,4 +263,8 @@ async fn a_schedule_without_keep_has_the_retention_of_the_previous_one() {
         .await
         .expect(0)
         .says("keep 52w ");
+    for off in ["backup schedule --off", "cluster set backup-schedule never"] {
+        let resume = format!("quorate {off}; quorate backup schedule --every 1h --to backups");
+        sh(&cluster, &resume).await.expect(0).says("keep 52w ");
+    }
 }
