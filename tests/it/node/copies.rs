@@ -24,6 +24,10 @@ async fn copied_directories_start_only_when_a_person_confirms_their_peers() {
     for flags in [&[][..], &[], &["--confirm-move", &addresses(&original, &ALL)]] {
         cli::run(command(&copy, "S1", flags)).await.fails(2, "--confirm-move");
     }
+    // Without an entry for this machine in the list, the node keeps its stored address.
+    let mut unchanged = original.server("S1").node(&["--peers", &peers]);
+    unchanged.current_dir(copy.dir()).env("QUORATE_SECRET_FILE", "secret");
+    cli::run(unchanged).await.fails(2, "--confirm-move");
     start(&copy, &ALL, &["--confirm-move", &peers]);
     assert_eq!(until_settled(copy.server("S1")).await.cluster_id, id);
 }

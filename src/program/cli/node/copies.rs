@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::slice;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
@@ -29,7 +30,8 @@ pub(super) fn check(
     }
     let store = Store::of(data);
     let Ok(Some(stored)) = store.settings() else { return Ok(()) };
-    if !settings.founds || !has_moved(&stored, settings) || confirmed == settings.join {
+    let has_moved = has_moved(&stored, settings);
+    if !settings.founds || !has_moved && stored.join == settings.join || confirmed == settings.join {
         return Ok(());
     }
     let before = stored.addresses.public(stored.addresses.ports.peers);
@@ -37,8 +39,14 @@ pub(super) fn check(
     let mut members = Vec::from_iter(members.map(|member| member.peer).chain(stored.join));
     members.retain(|peer| *peer != before);
     let keyring = Keyring::open(data).ok().flatten();
-    let (members, peers) =
-        runtime()?.block_on(async { tokio::join!(spellings(&members), spellings(&settings.join)) });
+    let (members, peers, own) = runtime()?.block_on(async {
+        tokio::join!(spellings(&members), spellings(&settings.join), spellings(slice::from_ref(&before)))
+    });
+    // A copy keeps the stored host if its unit names that, or if DNS lacks its new name. Only its new list of
+    // peers then shows the move.
+    if !has_moved && !own.is_disjoint(&peers) {
+        return Ok(());
+    }
     let has_other_secret = secret.zip(keyring).is_some_and(|(secret, keyring)| !secret.is_current(&keyring));
     if !(Relocation { members, peers, has_other_secret }).is_suspected_copy() {
         return Ok(());
