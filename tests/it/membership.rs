@@ -376,3 +376,19 @@ async fn a_copy_of_a_data_directory_is_rejected() {
     let shown = overview(&cluster, &primary).await.expect("the cluster");
     assert_eq!(server(&shown, &original).expect("the original")["peer"], *peer);
 }
+
+/// The clone of a virtual machine has another IP address, but its host name still leads to the original.
+#[tokio::test]
+async fn a_copy_under_the_same_host_name_is_rejected() {
+    let mut cluster = Cluster::start(1).await;
+    cluster.kill9("S1");
+    cluster.add("copy");
+    let (from, to) = (cluster.server("S1").data.clone(), cluster.server("copy").data.clone());
+    assert!(cli::command("cp").arg("-r").args([&from, &to]).status().unwrap().success());
+    cluster.restart("S1").await;
+    let (url, peer) = (cluster.url("S1"), cluster.server("S1").peer.address());
+    cluster.server_mut("copy").name = "S1".to_owned();
+    cluster.server("copy").serve("", &["--advertise", &url, "--peer-advertise", &peer].map(String::from));
+    cluster.server("copy").finish().await.fails(1, "has a copy of its data directory");
+    cluster.until_writable("S1").await;
+}

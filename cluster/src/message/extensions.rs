@@ -17,11 +17,16 @@ const LISTED_IN: u32 = 2;
 const CLONES: u32 = 3;
 /// The tag of [`super::bootstrap::InitialCluster::fork`].
 const FORK: u32 = 4;
+/// The tag of [`super::NodeStatus::boot_id`].
+const BOOT_ID: u32 = 5;
 
 pub(crate) fn encode_request(request: &Request) -> Vec<u8> {
     let mut record = codec::encode(request);
     if let Request::Meet(Found { listed_in, .. }) | Request::StillMember { listed_in, .. } = request {
         codec::extend(&mut record, LISTED_IN, listed_in);
+    }
+    if let Request::StillMember { boot_id: boot_id @ Some(_), .. } = request {
+        codec::extend(&mut record, BOOT_ID, boot_id);
     }
     record
 }
@@ -31,14 +36,22 @@ pub(crate) fn decode_request(record: &[u8]) -> Result<Request, CodecError> {
     if let Request::Meet(Found { listed_in, .. }) | Request::StillMember { listed_in, .. } = &mut request {
         *listed_in = extension::<Request, _>(record, LISTED_IN)?;
     }
+    if let Request::StillMember { boot_id, .. } = &mut request {
+        *boot_id = extension::<Request, _>(record, BOOT_ID)?;
+    }
     Ok(request)
 }
 
 pub(crate) fn encode_answer(answer: &Answer) -> Vec<u8> {
     let mut record = codec::encode(answer);
     match answer {
-        Ok(Reply::Status(status)) if status.ports != OptionalPorts::default() => {
-            codec::extend(&mut record, PORTS, &status.ports);
+        Ok(Reply::Status(status)) => {
+            if status.ports != OptionalPorts::default() {
+                codec::extend(&mut record, PORTS, &status.ports);
+            }
+            if status.boot_id.is_some() {
+                codec::extend(&mut record, BOOT_ID, &status.boot_id);
+            }
         }
         Ok(Reply::Met { here, .. }) => codec::extend(&mut record, LISTED_IN, &here.listed_in),
         Ok(Reply::Standing(Standing::Empty(peer))) => codec::extend(&mut record, CLONES, &peer.clones),
@@ -53,7 +66,10 @@ pub(crate) fn encode_answer(answer: &Answer) -> Vec<u8> {
 pub(crate) fn decode_answer(record: &[u8]) -> Result<Answer, CodecError> {
     let mut answer = codec::decode(record)?;
     match &mut answer {
-        Ok(Reply::Status(status)) => status.ports = extension::<Answer, _>(record, PORTS)?,
+        Ok(Reply::Status(status)) => {
+            status.ports = extension::<Answer, _>(record, PORTS)?;
+            status.boot_id = extension::<Answer, _>(record, BOOT_ID)?;
+        }
         Ok(Reply::Met { here, .. }) => here.listed_in = extension::<Answer, _>(record, LISTED_IN)?,
         Ok(Reply::Standing(Standing::Empty(peer))) => peer.clones = extension::<Answer, _>(record, CLONES)?,
         Ok(Reply::Standing(Standing::Member(Some(initial)))) => {

@@ -84,6 +84,9 @@ pub enum Request {
         /// An extension, as [`Found::listed_in`].
         #[serde(skip)]
         listed_in: Option<LogId>,
+        /// An extension, as [`NodeStatus::boot_id`].
+        #[serde(skip)]
+        boot_id: Option<BootId>,
     },
     /// Asks for the receiver's wall clock.
     Clock,
@@ -262,6 +265,9 @@ pub enum Reply {
     Standing(Standing),
     /// The reply to `ClusterId`.
     ClusterId([u8; 16]),
+    /// The reply to `Superseded` or `StillMember` if the sender is a copy: another process answers as its
+    /// member, at this peer address.
+    OriginalRuns(String),
 }
 
 /// What decides which voter succeeds a dead primary.
@@ -538,7 +544,15 @@ pub struct NodeStatus {
     /// An extension of the reply. Release 0.3.0 does not send it.
     #[serde(skip)]
     pub ports: OptionalPorts,
+    /// An extension of the reply. Release 0.4.0 does not send it.
+    #[serde(skip)]
+    pub boot_id: Option<BootId>,
 }
+
+/// A random number that a server draws at each start. Nothing else distinguishes it from the clone of its
+/// machine, which has the same disk and the same host name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BootId(pub u64);
 
 /// Where a server listens besides the addresses in the membership. A restart can change this.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

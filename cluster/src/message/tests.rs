@@ -93,7 +93,13 @@ fn requests() -> Vec<Request> {
         Request::Members(members),
         Request::Join(JoinRequest { info: info(), services: vec!["counter".to_owned()] }),
         Request::Announce { node_id: 2, info: info() },
-        Request::StillMember { node_id: 2, info: info(), membership: Some(log_id(1, 2)), listed_in: None },
+        Request::StillMember {
+            node_id: 2,
+            info: info(),
+            membership: Some(log_id(1, 2)),
+            listed_in: None,
+            boot_id: None,
+        },
         Request::Clock,
         Request::Removed,
         Request::Offer(5),
@@ -162,6 +168,7 @@ fn status() -> NodeStatus {
         checkpoints: vec![Checkpoint { number: 17, revision: 18, time: 19, hash: 20 }],
         differs_at: Some(21),
         ports: OptionalPorts::default(),
+        boot_id: None,
     }
 }
 
@@ -221,6 +228,7 @@ fn replies() -> Vec<Reply> {
         Reply::Candidacy(Candidacy { last_log_id: Some(log_id(2, 7)), is_fit: true }),
         Reply::Standing(Standing::Entering),
         Reply::ClusterId([7; 16]),
+        Reply::OriginalRuns("a:1".to_owned()),
     ]
 }
 
@@ -377,6 +385,15 @@ fn the_optional_ports_are_an_extension_of_the_status() {
     assert_eq!(plain, codec::encode(&answer(status())));
     assert_eq!(extended, [&plain[..], &[b'+', 1, 8, 0, 1, 0, 10, 0, 0, 1, 7]].concat());
     assert!(matches!(decode_answer(&extended), Ok(Ok(Reply::Status(status))) if status.ports == ports));
+}
+
+#[test]
+fn the_boot_id_is_an_extension_of_the_status() {
+    let boot_id = Some(BootId(7));
+    let answer = |status| Ok(Reply::Status(Box::new(status)));
+    let extended = encode_answer(&answer(NodeStatus { boot_id, ..status() }));
+    assert_eq!(extended, [&codec::encode(&answer(status()))[..], &[b'+', 5, 2, 1, 7]].concat());
+    assert!(matches!(decode_answer(&extended), Ok(Ok(Reply::Status(status))) if status.boot_id == boot_id));
 }
 
 proptest! {

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use super::Node;
 use super::directory::bootstrap_files::BootstrapFiles;
 use super::events::primary::Handover;
+use super::peers::moves;
 use crate::error::{Code, NodeError};
 use crate::message::bootstrap::Standing;
 use crate::message::raft::{Append, AppendReply};
@@ -131,14 +132,19 @@ impl PeerHandler {
                 true => parts.joins.announced(node_id, info).await.map(|()| Reply::Announced),
                 false => self.pass_on(Request::Announce { node_id, info }).await,
             },
-            Request::StillMember { node_id, info, membership, listed_in } => match parts.core.is_leader() {
-                true => parts
-                    .joins
-                    .still_member(Found { node_id, info, listed_in }, membership)
-                    .await
-                    .map(Reply::StillMember),
-                false => self.pass_on(Request::StillMember { node_id, info, membership, listed_in }).await,
-            },
+            Request::StillMember { node_id, ref info, membership, listed_in, boot_id } => {
+                if let Some(boot_id) = boot_id
+                    && moves::is_clone(&parts.core, &parts.lanes, node_id, info, boot_id).await
+                {
+                    tracing::warn!(member = %info, "refused a copy of a member under the same address");
+                    return Ok(Reply::OriginalRuns(info.peer.clone()));
+                }
+                if !parts.core.is_leader() {
+                    return self.pass_on(request).await;
+                }
+                let sender = Found { node_id, info: info.clone(), listed_in };
+                parts.joins.still_member(sender, membership).await.map(Reply::StillMember)
+            }
             Request::Removed => {
                 // This message proves nothing. It only makes this server ask whether it is still a
                 // member, as it does when it hears no primary.
@@ -175,7 +181,7 @@ impl PeerHandler {
             Request::Events(cursor) => Ok(Reply::Events(parts.journal.page_for_peer(cursor).await)),
             Request::Room => Ok(Reply::Room(self.node.room())),
             Request::Build => Ok(Reply::Build(self.node.build())),
-            Request::Superseded { by } => parts.fencing.superseded(from, by).await.map(|()| Reply::Fenced),
+            Request::Superseded { by } => parts.fencing.superseded(from, by).await,
             Request::Clock => Ok(Reply::Clock(parts.clock.wall())),
             Request::Services => Ok(Reply::Services(parts.state.registry().names())),
             Request::Hello(hello) => {

@@ -19,6 +19,7 @@ use super::consensus::leadership::{self, Leadership};
 use super::consensus::low_disk::LowDisk;
 use super::consensus::succession::Succession;
 use super::consensus::{closed_port, watchdog};
+use super::directory::copy_mark::CopyMark;
 use super::directory::file_watch::{self, FileWatch};
 use super::directory::join::parse_cluster_id;
 use super::directory::open::{self, StartError};
@@ -128,7 +129,12 @@ impl Node {
         let lanes = Arc::new(Lanes::new(network));
         let lifecycle = Arc::new(Lifecycle::new(core.clone()));
         if let Some(predecessor) = predecessor {
-            lifecycle.run("stopping the old cluster", predecessor.stop_servers(core.clone(), cluster));
+            let (core, own, state) = (core.clone(), lifecycle.clone(), state.clone());
+            lifecycle.run("stopping the old cluster", async move {
+                if let Some(original) = predecessor.stop_servers(&core, cluster).await {
+                    own.fail(CopyMark::set(&state, core.id, original).await);
+                }
+            });
         }
         let clock = Arc::new(LeaderClock::new(core.timing, options.clock));
         let space = DiskSpace::new(core.info.name.clone(), state.clone(), options.disk_reserve);

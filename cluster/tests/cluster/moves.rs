@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_cluster::error::Code;
-use quorate_cluster::message::Request;
+use quorate_cluster::message::{BootId, Reply, Request};
 use quorate_cluster::transport::lane::CallError;
 use quorate_storage::raft_types::NodeInfo;
 
@@ -16,10 +16,31 @@ async fn the_primary_refuses_a_second_address_for_itself_and_for_a_live_follower
     for name in [&primary, &follower] {
         let status = cluster.status(name);
         let info = NodeInfo { peer: cluster.net.new_address(), ..status.info };
-        let request =
-            Request::StillMember { node_id: status.node_id, info, membership: None, listed_in: None };
+        let request = Request::StillMember {
+            node_id: status.node_id,
+            info,
+            membership: None,
+            listed_in: None,
+            boot_id: None,
+        };
         let answer = cluster.lane(&primary, status.node_id).call(&request, PATIENCE).await;
         assert!(matches!(&answer, Err(CallError::Peer(error)) if error.code == Code::Refused), "{answer:?}");
+    }
+    cluster.finish().await;
+}
+
+/// On the clone of a machine, the host name can lead to the clone itself.
+#[tokio::test(start_paused = true)]
+async fn every_server_recognises_a_second_process_under_the_address_of_a_member() {
+    let (cluster, [primary, follower, other]) = Cluster::three_by_role().await;
+    for (member, asked) in [(&primary, &follower), (&follower, &primary), (&follower, &other)] {
+        let status = cluster.status(member);
+        for (boot_id, is_clone) in [(Some(BootId(0)), true), (status.boot_id, false), (None, false)] {
+            let (node_id, info) = (status.node_id, status.info.clone());
+            let request = Request::StillMember { node_id, info, membership: None, listed_in: None, boot_id };
+            let answer = cluster.lane(asked, node_id).call(&request, PATIENCE).await.unwrap();
+            assert_eq!(matches!(answer, Reply::OriginalRuns(_)), is_clone, "{answer:?}");
+        }
     }
     cluster.finish().await;
 }
@@ -58,7 +79,13 @@ async fn a_move_to_an_address_that_the_primary_cannot_reach_can_be_undone() {
     let status = cluster.status(&moved);
     cluster.kill(&moved).await;
     let info = NodeInfo { peer: cluster.net.new_address(), ..status.info };
-    let request = Request::StillMember { node_id: status.node_id, info, membership: None, listed_in: None };
+    let request = Request::StillMember {
+        node_id: status.node_id,
+        info,
+        membership: None,
+        listed_in: None,
+        boot_id: None,
+    };
     cluster.lane(&primary, status.node_id).call(&request, PATIENCE).await.unwrap_err();
     cluster.start_ready(&moved).await;
     cluster.finish().await;

@@ -214,7 +214,13 @@ async fn a_removed_server_may_only_ask_whether_it_is_a_member_and_needs_a_token_
             Route { cluster: id, from, to: 1 },
         );
         lane.call(
-            &Request::StillMember { node_id, info: info.clone(), membership: None, listed_in: None },
+            &Request::StillMember {
+                node_id,
+                info: info.clone(),
+                membership: None,
+                listed_in: None,
+                boot_id: None,
+            },
             PATIENCE,
         )
         .await

@@ -21,8 +21,8 @@ use crate::transport::lane::Lane;
 
 /// How long the archive must stand still if all voters of the original are among the empty peers.
 const SHORT_SILENCE: Duration = Duration::from_secs(6);
-/// The same in all other cases.
-const LONG_SILENCE: Duration = Duration::from_secs(150);
+/// How long an archive must stand still before its cluster counts as lost, unless more is known.
+pub const LONG_SILENCE: Duration = Duration::from_secs(150);
 const IF_IT_LIVES: &str = "To join it, list its members in --peers. For a separate cluster, use --clone-from";
 
 /// What this server has seen of the original.

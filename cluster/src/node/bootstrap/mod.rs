@@ -32,6 +32,7 @@ use tokio::time::Instant;
 use self::backoff::{Backoff, Rounds};
 pub use self::backups::{Backups, LastState, Target};
 use self::judge::Agreement;
+pub use self::loss::LONG_SILENCE;
 use self::loss::Observation;
 use super::directory::bootstrap_files::BootstrapFiles;
 use super::directory::join::{self, Proof};

@@ -169,10 +169,15 @@ impl Fencing {
 
     /// Stops this server for good, because the member `from` was recovered as the cluster `by`. Otherwise,
     /// servers that were believed destroyed could form a majority and serve clients beside it.
-    pub(crate) async fn superseded(&self, from: NodeId, by: ClusterId) -> Result<()> {
+    pub(crate) async fn superseded(&self, from: NodeId, by: ClusterId) -> Result<Reply> {
         let Some(survivor) = self.core.member(from) else {
             return Err(NodeError::not_applied(Code::Refused, format!("node {from} is not a member")));
         };
+        // A recovery replaces the survivor's directory. So if that member still runs, a copy was recovered.
+        if self.lanes.status(from, &survivor).await.is_ok() {
+            tracing::warn!(member = %survivor, "request to stop ignored: it comes from a recovered copy");
+            return Ok(Reply::OriginalRuns(survivor.peer));
+        }
         self.lifecycle.fence();
         let cause = format!(
             "`quorate recover` has replaced its cluster with cluster {}, which continues from the data of {survivor}",
@@ -188,7 +193,7 @@ impl Fencing {
         };
         self.write(fence).await;
         self.lifecycle.fail_as(Failure::new(FailureKind::OnlyCopy, cause));
-        Ok(())
+        Ok(Reply::Fenced)
     }
 
     /// Writes the fence file and syncs it. Returns its content even if it cannot be written.

@@ -12,6 +12,7 @@ use quorate_storage::files;
 use quorate_storage::fs::FileSystem;
 use quorate_storage::node_disk::DiskError;
 use quorate_storage::raft_types::NodeId;
+use quorate_storage::state_machine::State;
 
 /// The mark of one replica. It need not exist.
 #[derive(Clone)]
@@ -38,14 +39,24 @@ impl CopyMark {
         }
     }
 
-    /// `original` is the peer address at which the original has answered.
-    pub(crate) fn write(&self, original: &str) -> io::Result<()> {
+    /// Marks the directory of a running server, and returns the reason why that must stop. `original` is the
+    /// peer address at which the original has answered.
+    pub(crate) async fn set(state: &State, node_id: NodeId, original: String) -> String {
+        let mark = Self::of(Arc::clone(state.fs()), state.dir(), node_id);
+        let cause = mark.explain(&original);
+        if let Err(error) = state.blocking().run(move || mark.write(&original)).await.flatten() {
+            tracing::error!(%error, "cannot mark the data directory as a copy, do not start it again");
+        }
+        cause
+    }
+
+    fn write(&self, original: &str) -> io::Result<()> {
         self.fs.create_dirs(&self.dir, 0o700)?;
         files::sync_parent(&*self.fs, &self.dir)?;
         files::write_atomically(&*self.fs, &self.file, format!("{original}\n").as_bytes())
     }
 
-    pub(crate) fn explain(&self, original: &str) -> String {
+    fn explain(&self, original: &str) -> String {
         format!(
             "the same member has answered at {original:?}, so this server has a copy of its data directory. Start \
              with an empty directory: to join the cluster, or with `quorate node --clone-from DEST` for a \

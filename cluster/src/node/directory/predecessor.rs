@@ -15,7 +15,7 @@ use quorate_tls::KeyError;
 use super::join::parse_cluster_id;
 use crate::clock::Clock;
 use crate::error::Code;
-use crate::message::Request;
+use crate::message::{Reply, Request};
 use crate::node::options::NodeOptions;
 use crate::node::security::keys;
 use crate::node::shared::core::Core;
@@ -71,9 +71,11 @@ impl Predecessor {
     }
 
     /// Asks the old servers to stop. Skips addresses that members of the new cluster `by` use.
-    pub(crate) async fn stop_servers(self, core: Arc<Core>, by: ClusterId) {
+    ///
+    /// Returns the address of this server's original, if an old server says that a copy was recovered.
+    pub(crate) async fn stop_servers(self, core: &Core, by: ClusterId) -> Option<String> {
         let mut lanes =
-            self.lanes(&core).await.inspect_err(|error| warn(&self.kept, error)).unwrap_or_default();
+            self.lanes(core).await.inspect_err(|error| warn(&self.kept, error)).unwrap_or_default();
         let refusals = Repeated::every(LOG_PERIOD);
         while self.is_recent() && !lanes.is_empty() {
             let members = core.members();
@@ -82,6 +84,7 @@ impl Predecessor {
             let answers = join_all(lanes.iter().map(|lane| lane.call(&request, ASK))).await;
             for (peer, answer) in lanes.iter().map(Lane::peer).zip(answers) {
                 match answer {
+                    Ok(Reply::OriginalRuns(original)) => return Some(original),
                     Ok(_) => tracing::warn!(peer, "stopped a server of the old cluster"),
                     Err(CallError::Peer(error))
                         if error.code != Code::Misdirected && refusals.note().is_some() =>
@@ -93,6 +96,7 @@ impl Predecessor {
             }
             core.pace(PAUSE).await;
         }
+        None
     }
 }
 

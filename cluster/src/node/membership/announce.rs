@@ -15,7 +15,7 @@ use crate::node::directory::copy_mark::CopyMark;
 use crate::node::peers::member_search::MemberSearch;
 use crate::node::peers::moves;
 use crate::node::shared::core::Core;
-use crate::node::shared::lanes::{ASK, Lanes};
+use crate::node::shared::lanes::Lanes;
 use crate::node::shared::lifecycle::Lifecycle;
 use crate::transport::lane::CallError;
 
@@ -96,23 +96,12 @@ impl Announcer {
     /// Returns this member's address in the membership, if another process answers there as this member.
     async fn find_original(&self) -> Option<String> {
         let listed = self.core.member(self.core.id)?.peer;
-        let uptime = || self.core.started.elapsed().as_secs();
-        let before = uptime();
-        let answer = self.lanes.dial_anew(self.core.id, listed.clone()).call(&Request::Status, ASK).await;
-        let Ok(Reply::Status(status)) = answer else { return None };
-        // The clone of a virtual machine may have the host name of the original.
-        let is_own =
-            status.info.peer == self.core.info.peer && (before..=uptime()).contains(&status.uptime_secs);
-        (!is_own).then_some(listed)
+        let lane = self.lanes.dial_anew(self.core.id, listed.clone());
+        moves::has_other_process(&lane, self.core.boot_id).await.then_some(listed)
     }
 
     async fn stop_as_copy(&self, original: String) {
-        let mark = CopyMark::of(Arc::clone(self.state.fs()), self.state.dir(), self.core.id);
-        let cause = mark.explain(&original);
-        if let Err(error) = self.state.blocking().run(move || mark.write(&original)).await.flatten() {
-            tracing::error!(%error, "cannot mark the data directory as a copy, do not start it again");
-        }
-        self.lifecycle.fail(cause);
+        self.lifecycle.fail(CopyMark::set(&self.state, self.core.id, original).await);
     }
 
     fn standing(&self) -> Standing {
@@ -143,9 +132,11 @@ impl Announcer {
         }
         let membership = *self.core.metrics.borrow_watched().membership_config.log_id();
         let Found { node_id, info, listed_in } = moves::here(&self.core);
-        let request = Request::StillMember { node_id, info, membership, listed_in };
+        let request =
+            Request::StillMember { node_id, info, membership, listed_in, boot_id: Some(self.core.boot_id) };
         match self.ask_anybody(&request).await? {
             Reply::StillMember(removal) => self.core.note_removal(removal),
+            Reply::OriginalRuns(original) => self.stop_as_copy(original).await,
             _ => return Err(another_question()),
         }
         Ok(())

@@ -1,16 +1,18 @@
 //! Tells a member that has moved from a copy of its data directory (design/identity.md).
 //!
 //! A directory says which member it was, but not that it is the only one. These rules use what else is
-//! known: the list of peers, and the committed membership.
+//! known: the list of peers, who answers at a member's address, and the committed membership.
 
 use std::collections::BTreeSet;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
-use quorate_storage::raft_types::{NodeId, StoredMembership};
+use quorate_storage::raft_types::{NodeId, NodeInfo, StoredMembership};
 
 use crate::error::{Code, NodeError};
-use crate::message::Found;
+use crate::message::{BootId, Found, Reply, Request};
 use crate::node::shared::core::Core;
+use crate::node::shared::lanes::{ASK, Lanes};
+use crate::transport::lane::Lane;
 
 /// The start of a data directory on another host than before.
 #[derive(Debug)]
@@ -45,6 +47,30 @@ pub(crate) fn here(core: &Core) -> Found {
         .iter()
         .all(|membership| address_in(membership, core.id) == Some(&core.info.peer));
     Found { node_id: core.id, info: core.info.clone(), listed_in: committed.log_id().filter(|_| is_listed) }
+}
+
+/// Whether a process other than `boot_id` answers as the member to which `lane` leads.
+pub(crate) async fn has_other_process(lane: &Lane, boot_id: BootId) -> bool {
+    matches!(lane.call(&Request::Status, ASK).await, Ok(Reply::Status(status)) if status.boot_id != Some(boot_id))
+}
+
+/// Whether the process `boot_id` has the address of the member `id` only by name. On the clone of a machine,
+/// that name can lead to the clone itself, so it needs another server to find its original.
+///
+/// A restart is no clone: the question follows the request of the new process, so the old one has exited.
+pub(crate) async fn is_clone(
+    core: &Core,
+    lanes: &Lanes,
+    id: NodeId,
+    info: &NodeInfo,
+    boot_id: BootId,
+) -> bool {
+    match core.member(id).filter(|known| known.peer == info.peer) {
+        None => false,
+        Some(_) if id == core.id => boot_id != core.boot_id,
+        // This connection is usually open, so it leads to the original even if DNS has the clone by now.
+        Some(known) => has_other_process(&lanes.control(id, &known), boot_id).await,
+    }
 }
 
 /// Refuses a replica that knows nothing of its member's committed move. It lacks what that member has

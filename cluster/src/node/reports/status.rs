@@ -162,6 +162,7 @@ impl Node {
         let metrics = core.metrics.borrow_watched();
         let heard = metrics.heartbeat.clone().unwrap_or_default();
         Ok(NodeStatus {
+            boot_id: Some(core.boot_id),
             node_id: core.id,
             info: core.info.clone(),
             term: metrics.current_term,

@@ -21,7 +21,7 @@ use super::missing_members::LastSearch;
 use crate::acknowledged::Acknowledged;
 use crate::confirmations::Confirmations;
 use crate::error::{Code, NodeError};
-use crate::message::Removal;
+use crate::message::{BootId, Removal};
 use crate::node::options::Timing;
 use crate::raft_network::PeerNetwork;
 use crate::stages::{self, Stage};
@@ -48,6 +48,7 @@ pub(crate) struct Core {
     /// slower than reading.
     pub(crate) metrics: WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
     pub(crate) started: Instant,
+    pub(crate) boot_id: BootId,
     /// When this server last heard the primary.
     heard: Mutex<Option<Instant>>,
     /// Set when the cluster has confirmed that this server was removed from the membership.
@@ -86,6 +87,7 @@ impl Core {
             raft,
             standby: network.standby.clone(),
             started,
+            boot_id: BootId(rand::random()),
             heard: Mutex::default(),
             removed: watch::Sender::new(None),
             last_search: LastSearch::default(),

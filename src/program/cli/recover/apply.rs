@@ -3,14 +3,17 @@
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
 use quorate_cluster::clock::{Clock as _, SystemClock};
+use quorate_cluster::node::CopyMark;
 use quorate_machine::{Registry, Succession};
 use quorate_resolver::Resolver;
 use quorate_server::Server;
 use quorate_server::restore::scratch;
+use quorate_storage::fs::Os;
 use quorate_storage::identity;
 use quorate_storage::offline::{Exchange, Inspection, OldCluster};
 use quorate_storage::raft_types::NodeInfo;
@@ -92,6 +95,7 @@ async fn recover(dir: &Path, destroyed: &[String], registry: &Registry) -> Resul
 
     let found = Inspection::of(dir, registry.clone()).await.map_err(CliError::failed)?;
     let survivor = Survivor::stopped(dir, &found)?;
+    CopyMark::of(Arc::new(Os), dir, survivor.node_id).check_absent().map_err(CliError::failed)?;
     let membership = found.membership.membership();
     let own = membership.get_node(&survivor.node_id).cloned().ok_or_else(|| {
         CliError::failed(format!(
