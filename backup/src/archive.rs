@@ -29,6 +29,8 @@ pub const PART_BYTES: usize = 8 << 20;
 const MAX_PART_BYTES: u64 = 128 << 20;
 /// How many requests run at once.
 const REQUESTS: usize = 32;
+/// How many days are listed at once. The listing of a busy day takes about 4 MiB.
+const DAYS: usize = 8;
 /// A replay downloads parts ahead until it has this many, or this many compressed bytes.
 const AHEAD: (usize, u64) = (512, 32 << 20);
 
@@ -228,7 +230,7 @@ impl Archive {
     /// If the destination cannot be listed.
     pub async fn list(&self) -> Result<Vec<Part>, BackupError> {
         let days = stream::iter(self.days().await?).map(|day| async move { self.parts_of(&day).await });
-        let mut parts = days.buffered(REQUESTS).try_concat().await?;
+        let mut parts = days.buffered(DAYS).try_concat().await?;
         parts.sort_unstable();
         Ok(parts)
     }

@@ -3,13 +3,14 @@
 //! The rows are written once, with the first state of a cluster, and `apply` never reads them. So they need
 //! no cluster version.
 
-use quorate_service::Readable;
 use quorate_service::tables::{Table, Tables};
+use quorate_service::{Millis, Readable};
 use serde::{Deserialize, Serialize};
 
 use crate::settings::{self, CLUSTER_NAME, REPLACES};
 
 const FORK: Table<(), Fork> = Table::new("fork");
+const MANUAL_FORK: Table<(), ManualFork> = Table::new("manual_fork");
 const ORIGINAL: Table<(), Original> = Table::new("original");
 
 /// What a new cluster is to the one whose backups it restores.
@@ -42,6 +43,17 @@ pub struct Fork {
     pub ended_tokens: Vec<String>,
 }
 
+/// How `cluster restore` or `recover apply` has derived a cluster. Neither checks that the original is lost.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ManualFork {
+    /// The id of the cluster whose state it took.
+    pub original: String,
+    /// The wall-clock time of that command.
+    pub time: Millis,
+    /// Whether the new cluster has inherited the original's schedule.
+    pub keeps_schedule: bool,
+}
+
 /// The cluster that a copy must not harm. The successors of a copy inherit it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Original {
@@ -58,6 +70,8 @@ pub struct Original {
 pub struct Provenance {
     /// `None` unless peers have restored or cloned this very cluster.
     pub fork: Option<Fork>,
+    /// `None` unless a person has created this very cluster from another one.
+    pub manual_fork: Option<ManualFork>,
     original: Option<Original>,
     /// The setting `replaces`.
     replaces: Option<String>,
@@ -67,6 +81,7 @@ impl Provenance {
     pub(crate) fn read(tables: &impl Readable) -> Self {
         Self {
             fork: tables.get(&FORK, &()),
+            manual_fork: tables.get(&MANUAL_FORK, &()),
             original: tables.get(&ORIGINAL, &()),
             replaces: settings::get(tables, REPLACES),
         }
@@ -74,9 +89,10 @@ impl Provenance {
 
     /// The id of the cluster whose loss a person can confirm.
     pub fn replaceable(&self) -> Option<&str> {
-        match &self.original {
-            Some(original) if !original.is_cloned => Some(&original.cluster_id),
-            _ => self.fork.as_ref().filter(|fork| fork.role == Role::Successor).map(|fork| &*fork.original),
+        match (&self.original, &self.fork) {
+            (Some(original), _) if !original.is_cloned => Some(&original.cluster_id),
+            (_, Some(fork)) => (fork.role == Role::Successor).then_some(&fork.original),
+            (_, None) => self.manual_fork.as_ref().map(|fork| &*fork.original),
         }
     }
 
@@ -97,11 +113,15 @@ impl Provenance {
 }
 
 /// Replaces the rows of the parent with those of a new cluster.
-pub(crate) fn begin(tables: &mut Tables<'_>, fork: Option<&Fork>) {
+pub(crate) fn begin(tables: &mut Tables<'_>, fork: Option<&Fork>, manual_fork: Option<ManualFork>) {
     let mut original = Provenance::read(tables).copy_of().cloned();
     settings::reset(tables, REPLACES);
     tables.remove(&FORK, &());
+    tables.remove(&MANUAL_FORK, &());
     tables.remove(&ORIGINAL, &());
+    if let Some(manual_fork) = manual_fork {
+        tables.put(&MANUAL_FORK, &(), &manual_fork);
+    }
     if let Some(fork) = fork {
         tables.put(&FORK, &(), fork);
         if fork.role != Role::Successor {

@@ -6,7 +6,7 @@
 use quorate_service::Millis;
 use quorate_service::tables::Rows;
 
-use crate::provenance::{self, Fork};
+use crate::provenance::{self, Fork, ManualFork};
 use crate::system::Predecessor;
 use crate::{
     ApplyError, Machine, absences, access, archive, backups, detectors, events, sessions, settings, system,
@@ -64,6 +64,9 @@ impl Machine {
     ) -> Result<u64, ApplyError> {
         self.check_build()?;
         let Succession { predecessor: cluster_id, keep_tokens, keep_schedule } = succession;
+        let manual_fork = cluster_id.clone().filter(|_| fork.is_none());
+        let manual_fork =
+            manual_fork.map(|original| ManualFork { original, time: now, keeps_schedule: keep_schedule });
         let predecessor =
             Predecessor { cluster_id, revision: self.revision, hash: rows.hash(), time: self.time() };
         let revision = fork.map_or(self.revision + GAP, |fork| fork.first_revision);
@@ -76,7 +79,7 @@ impl Machine {
 
         let node_id = self.change(rows, system::NAMESPACE, |tables| {
             tables.put(&system::PREDECESSOR, &(), &predecessor);
-            provenance::begin(tables, fork);
+            provenance::begin(tables, fork, manual_fork);
             absences::clear(tables);
             archive::clear(tables);
             backups::clear(tables);

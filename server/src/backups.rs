@@ -133,7 +133,9 @@ impl Backups {
             return Ok(());
         }
         let destination = self.destination(to).await?;
-        limited(PROBE_LIMIT, &destination, self.due_takeover(&destination)).await??;
+        if self.schedule()?.is_none_or(|current| current.to != to) {
+            limited(PROBE_LIMIT, &destination, self.due_takeover(&destination)).await??;
+        }
         limited(PROBE_LIMIT, &destination, destination.probe(rand::random())).await?.map_err(failed)
     }
 
@@ -390,9 +392,9 @@ async fn existing_part(location: &Location) -> Option<(PathBuf, u64)> {
     None
 }
 
-/// Lists the recent objects of a location. One that does not exist yet is empty.
-async fn list_recent(location: &Location) -> Result<Listing, ErrorResponse> {
-    match location.listing(Depth::Recent).await {
+/// Lists a location. One that does not exist yet is empty.
+async fn list(location: &Location, depth: Depth) -> Result<Listing, ErrorResponse> {
+    match location.listing(depth).await {
         Err(BackupError::Missing(_)) => Ok(Listing::default()),
         listed => listed.map_err(failed),
     }

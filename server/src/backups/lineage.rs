@@ -4,13 +4,16 @@
 //! - A copy writes nothing to a location of its original.
 //! - A successor records its takeover before its first scheduled backup, and before its archive.
 
-use quorate_backup::{Ancestry, Line, LineageError, Location, Position, Takeover};
-use quorate_cluster::node::ReadLevel;
+use std::time::Duration;
+
+use quorate_backup::{Ancestry, Depth, Line, LineageError, Location, Position, Takeover};
+use quorate_cluster::node::{LONG_SILENCE, ReadLevel};
 use quorate_machine::GAP;
 use quorate_machine::provenance::{Provenance, Role};
 use quorate_ports::ErrorResponse;
+use quorate_service::Millis;
 
-use super::{Backups, STEP_LIMIT, failed, limited, list_recent, refused};
+use super::{Backups, STEP_LIMIT, failed, limited, list, refused};
 use crate::pipeline::deadline;
 
 impl Backups {
@@ -25,7 +28,7 @@ impl Backups {
             Some(original) => Err(refused(format!(
                 "this cluster was restored from cluster {original}, not from {cluster_id}"
             ))),
-            None => Err(refused("only a cluster that --restore-from has created can replace another one")),
+            None => Err(refused("only a restored or recovered cluster can replace another one")),
         }
     }
 
@@ -56,7 +59,7 @@ impl Backups {
         let id = &original.cluster_id;
         // The location may have another name here, such as another mount point.
         if original.locations.iter().any(|text| location.is_named_by(text))
-            || list_recent(location).await?.line(id).is_some()
+            || list(location, Depth::Recent).await?.line(id).is_some()
         {
             let way_out = if original.is_cloned { String::new() } else { how_to_confirm(id) };
             return Err(refused(format!(
@@ -96,7 +99,7 @@ impl Backups {
             cluster_id: fork.original.clone(),
             revision: fork.original_end,
         });
-        let mut listing = list_recent(location).await?;
+        let mut listing = list(location, Depth::Recent).await?;
         let has_rival = matches!(listing.lineage(), Err(LineageError::Rivals(_)));
         if listing
             .remove(cluster_id)
@@ -113,11 +116,13 @@ impl Backups {
                 ..known.clone()
             },
         };
-        let has_moved_on = replaces.revision > known.revision;
-        if has_moved_on && fork.is_some() && !provenance.is_confirmed() {
+        let last_write = listing.line(&replaces.cluster_id).map_or(0, |line| line.end().time_ms);
+        if replaces.revision > known.revision
+            && let Some(way_out) = doubt(&provenance, last_write, self.node.wall())
+        {
             return Err(refused(format!(
-                "{location} has writes of cluster {} that the restore did not see, so that cluster may still run. Choose \
-                 another destination{}",
+                "{location} has writes of cluster {} that the restore did not see, so that cluster may still run. \
+                 {way_out}{}",
                 replaces.cluster_id,
                 how_to_confirm(original)
             )));
@@ -145,6 +150,26 @@ impl Backups {
             return Ok(Some(LineageError::Diverged { cluster: line.id.clone(), evidence }));
         }
         Ok(line.check_one_history().err())
+    }
+}
+
+/// Returns `None` if a cluster may replace an original that has written more than this cluster took over.
+/// Otherwise it says what can be done. `last_write` is the time of the original's newest object.
+fn doubt(provenance: &Provenance, last_write: Millis, now: Millis) -> Option<String> {
+    if provenance.is_confirmed() {
+        return None;
+    }
+    let for_good = || "Choose another destination".to_owned();
+    match &provenance.manual_fork {
+        None => provenance.fork.is_some().then(for_good),
+        Some(fork) if last_write > fork.time => Some(for_good()),
+        // A survivor that went down early looks like an old copy of a volume. Without an inherited
+        // schedule, a person has chosen the destination.
+        Some(fork) => {
+            let is_silent = Duration::from_millis(now.saturating_sub(last_write)) >= LONG_SILENCE;
+            (fork.keeps_schedule && !is_silent)
+                .then(|| format!("Backups resume when it has been silent for {} s", LONG_SILENCE.as_secs()))
+        }
     }
 }
 

@@ -4,7 +4,7 @@ use quorate_backup::{Archive, Location};
 use quorate_machine::backups::Schedule;
 use quorate_ports::ErrorResponse;
 
-use super::{Backups, failed, list_recent};
+use super::{Backups, failed, list};
 
 impl Backups {
     /// Call this after the run `own` has succeeded. It only deletes earlier runs, so even a server that has
@@ -16,7 +16,7 @@ impl Backups {
         schedule: &Schedule,
     ) -> Result<(), ErrorResponse> {
         let cluster_id = self.node.cluster_id();
-        let listing = list_recent(destination).await?;
+        let listing = list(destination, self.depth_for(destination)).await?;
         let Some(line) = listing.line(cluster_id) else { return Ok(()) };
         if let Some(cause) = self.contradiction(line).await? {
             return Err(failed(destination.explain(cause)));

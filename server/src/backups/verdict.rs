@@ -20,17 +20,28 @@ pub(crate) struct Verdict {
     pub(crate) has_rival: bool,
     /// The time of the newest state that can be restored; 0 if there is none. `None` without a location.
     restorable_ms: Option<u64>,
+    /// The location, if the checks have seen all its objects, and found no rival.
+    cleared: Option<String>,
 }
 
 impl Verdict {
     fn failed(error: String) -> Self {
-        Self { error: Some(error), has_rival: false, restorable_ms: Some(0) }
+        Self { error: Some(error), restorable_ms: Some(0), ..Self::default() }
     }
 }
 
 impl Backups {
     pub(crate) fn last_verdict(&self) -> Verdict {
         self.verdict.borrow().clone()
+    }
+
+    /// How much of a location a check must list. A restore lists all of it, so an old conflict blocks it too.
+    /// But a new conflict is always among the recent objects.
+    pub(super) fn depth_for(&self, location: &Location) -> Depth {
+        match self.verdict.borrow().cleared == Some(location.to_string()) {
+            true => Depth::Recent,
+            false => Depth::All,
+        }
     }
 
     /// How far back a restore would go now; `None` without a location.
@@ -50,7 +61,7 @@ impl Backups {
             let inputs =
                 self.pipeline.look(|reader| Ok((reader.settings()?.revision, reader.last_backup()?))).ok();
             if self.node.ready() && (inputs != checked || Instant::now() >= due) {
-                self.check_restore().await;
+                self.check_within(PERIOD).await;
                 checked = inputs;
                 due = Instant::now() + PERIOD;
             }
@@ -59,7 +70,13 @@ impl Backups {
 
     /// Checks the location of `--restore-from`, or else that of the schedule.
     pub(crate) async fn check_restore(&self) -> Verdict {
-        let judge = async || self.judge().await.unwrap_or_else(|problem| Verdict::failed(problem.detail()));
+        self.check_within(PROBE_LIMIT).await
+    }
+
+    /// `limit` is the time limit for a listing.
+    async fn check_within(&self, limit: Duration) -> Verdict {
+        let judge =
+            async || self.judge(limit).await.unwrap_or_else(|problem| Verdict::failed(problem.detail()));
         let begun = Instant::now();
         let mut verdict = judge().await;
         // The primary may have replaced a backup during the listing.
@@ -72,13 +89,13 @@ impl Backups {
         verdict
     }
 
-    async fn judge(&self) -> Result<Verdict, ErrorResponse> {
+    async fn judge(&self, limit: Duration) -> Result<Verdict, ErrorResponse> {
         let scheduled = self.schedule()?.map(|schedule| schedule.to);
         let from = self.restore_from.as_ref().or(scheduled.as_ref());
         let Some(from) = from.filter(|_| !self.node.is_witness()) else { return Ok(Verdict::default()) };
         let location = self.open(from).await?;
         let expected = self.backed_up_revision()?;
-        let listing = match limited(PROBE_LIMIT, &location, location.listing(Depth::Recent)).await? {
+        let listing = match limited(limit, &location, location.listing(self.depth_for(&location))).await? {
             // Peers wait for a missing directory, but the schedule creates it.
             Err(BackupError::Missing(_)) if location.dir().is_none() || self.restore_from.is_none() => {
                 Listing::default()
@@ -108,7 +125,8 @@ impl Backups {
         }
         let restorable = head.and_then(|head| head.spans().pop()).map(|span| span.to).unwrap_or_default();
         let error = expected.and_then(|expected| shortfall(&location, head, expected, scheduled.as_deref()));
-        Ok(Verdict { error, has_rival: false, restorable_ms: Some(restorable.time_ms) })
+        let cleared = Some(location.to_string());
+        Ok(Verdict { error, has_rival: false, restorable_ms: Some(restorable.time_ms), cleared })
     }
 
     /// Whether this cluster was restored from that line.

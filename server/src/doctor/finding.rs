@@ -382,9 +382,10 @@ pub(super) const BACKUP_DESTINATION: Kind = Kind {
     code: "backup_destination",
     severity: Severity::Error,
     title: "{names} cannot write the scheduled backups",
-    cause: "Its credentials or permissions are wrong, or the destination is full or unreachable.",
-    fix: "Correct the destination, or, for S3, the AWS_* variables of the server. To test \
-            it: `quorate backup create DEST --servers URL`",
+    cause: "Its credentials or permissions are wrong, the destination is full or unreachable, or another \
+            cluster may still use it.",
+    fix: "If the evidence names no step, correct the destination, or, for S3, the AWS_* variables of the \
+            server. To test it: `quorate backup create DEST --servers URL`",
 };
 
 pub(super) const BACKUP_MISSING: Kind = Kind {

@@ -127,3 +127,46 @@ async fn without_an_archive_a_new_voter_causes_a_backup() {
         .until("a second run is done", async || sh(&cluster, "ls backups/*-2/manifest.json").await.ok())
         .await;
 }
+
+#[tokio::test]
+async fn a_conflict_from_before_the_newest_backup_is_a_finding_because_it_blocks_a_restore() {
+    let cluster = Cluster::start(1).await;
+    begin_archive(&cluster).await;
+    until_archived(&cluster, write(&cluster, "set hits 1").await).await;
+    sh(&cluster, "quorate backup create backups").await.expect(0);
+    cluster.kill9("S1");
+    // On the first day of 1970, revision 2 was written before revision 1.
+    let [first, second] = [(1, 9_000), (2, 1_000)].map(|(at, time)| format!("{at:020}-{at:020}-{time}.zst"));
+    let script = format!("cd backups/archive-*; mkdir 19700101; touch 19700101/{{{first},{second}}}");
+    sh(&cluster, &script).await.expect(0);
+    sh(&cluster, "quorate export --from backups").await.fails(1, "two histories");
+    cluster.restart("S1").await;
+    for _ in 0..2 {
+        assert!(finds_no_restore(&cluster).await);
+    }
+    sh(&cluster, "rm -r backups/archive-*/19700101").await.expect(0);
+    assert!(!finds_no_restore(&cluster).await);
+}
+
+#[tokio::test]
+async fn a_time_at_which_the_logged_time_was_ahead_gets_a_warning() {
+    let mut cluster = Cluster::start(1).await;
+    begin_archive(&cluster).await;
+    let before = sh(&cluster, "date -u +%FT%T.%3NZ").await.expect(0).text();
+    write(&cluster, "set hits 1").await;
+    let faults = cluster.compile_preload("tests/harness/scenarios/faults.c");
+    cluster.server_mut("S1").env.push(("LD_PRELOAD".to_owned(), faults));
+    // The right time is 10 s ahead from now on, so that `before` is far from the span.
+    for ahead in [10, 600, 10] {
+        cluster.kill9("S1");
+        cluster.server_mut("S1").env.push(("AHEAD_SECS".to_owned(), ahead.to_string()));
+        cluster.restart("S1").await;
+        write(&cluster, "add hits 1").await;
+    }
+    cluster.until_logged("S1", "slowing it down").await;
+    let within = sh(&cluster, "date -u +%FT%TZ -d '1 minute'").await.expect(0).text();
+    until_archived(&cluster, write(&cluster, "add hits 1").await).await;
+    let export = async |at| sh(&cluster, &format!("quorate export --from backups --at {at}")).await.expect(0);
+    export(within).await.complains(&["ahead of the clocks"]);
+    assert!(!export(before).await.stderr.contains("ahead of the clocks"));
+}

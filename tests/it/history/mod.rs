@@ -1,6 +1,7 @@
 //! The archive and what it is for: restores to a moment, `backup log`, exports and imports.
 
 mod archive;
+mod copies;
 mod defects;
 mod transfer;
 
