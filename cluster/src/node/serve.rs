@@ -134,10 +134,11 @@ impl PeerHandler {
             },
             Request::StillMember { node_id, ref info, membership, listed_in, boot_id } => {
                 if let Some(boot_id) = boot_id
-                    && moves::is_clone(&parts.core, &parts.lanes, node_id, info, boot_id).await
+                    && let Some(original) =
+                        moves::find_original(&parts.core, &parts.lanes, node_id, info, boot_id).await
                 {
-                    tracing::warn!(member = %info, "refused a copy of a member under the same address");
-                    return Ok(Reply::OriginalRuns(info.peer.clone()));
+                    tracing::warn!(member = %info, original, "refused a copy of a member");
+                    return Ok(Reply::OriginalRuns(original));
                 }
                 if !parts.core.is_leader() {
                     return self.pass_on(request).await;

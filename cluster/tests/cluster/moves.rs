@@ -46,6 +46,21 @@ async fn every_server_recognises_a_second_process_under_the_address_of_a_member(
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_primary_names_the_original_to_a_copy_at_another_address() {
+    let (cluster, [primary, follower, _]) = Cluster::three_by_role().await;
+    let status = cluster.status(&follower);
+    let (node_id, boot_id) = (status.node_id, Some(BootId(0)));
+    let info = NodeInfo { peer: cluster.net.new_address(), ..status.info };
+    let request = Request::StillMember { node_id, info, membership: None, listed_in: None, boot_id };
+    let answer = cluster.lane(&primary, node_id).call(&request, PATIENCE).await.unwrap();
+    assert!(
+        matches!(&answer, Reply::OriginalRuns(peer) if *peer == cluster.address(&follower)),
+        "{answer:?}"
+    );
+    cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_member_can_move_back_but_the_replica_that_it_left_behind_cannot_return() {
     let (mut cluster, [primary, moved, _]) = Cluster::three_by_role().await;
     let id = cluster.status(&moved).node_id;

@@ -54,23 +54,26 @@ pub(crate) async fn has_other_process(lane: &Lane, boot_id: BootId) -> bool {
     matches!(lane.call(&Request::Status, ASK).await, Ok(Reply::Status(status)) if status.boot_id != Some(boot_id))
 }
 
-/// Whether the process `boot_id` has the address of the member `id` only by name. On the clone of a machine,
-/// that name can lead to the clone itself, so it needs another server to find its original.
+/// Returns the address of the member `id`, if another process than the asking one answers there. A copy cannot
+/// always find that out itself: its record of the address may be old, and on the clone of a machine, the
+/// host name can lead to the clone.
 ///
-/// A restart is no clone: the question follows the request of the new process, so the old one has exited.
-pub(crate) async fn is_clone(
+/// A restart is no copy: the question follows the request of the new process, so the old one has exited.
+pub(crate) async fn find_original(
     core: &Core,
     lanes: &Lanes,
     id: NodeId,
     info: &NodeInfo,
     boot_id: BootId,
-) -> bool {
-    match core.member(id).filter(|known| known.peer == info.peer) {
-        None => false,
-        Some(_) if id == core.id => boot_id != core.boot_id,
+) -> Option<String> {
+    // A follower may have missed a move, and would then take the replica that was left behind for the original.
+    let known = core.member(id).filter(|known| known.peer == info.peer || core.is_leader())?;
+    let is_copy = match id == core.id {
+        true => boot_id != core.boot_id,
         // This connection is usually open, so it leads to the original even if DNS has the clone by now.
-        Some(known) => has_other_process(&lanes.control(id, &known), boot_id).await,
-    }
+        false => has_other_process(&lanes.control(id, &known), boot_id).await,
+    };
+    is_copy.then_some(known.peer)
 }
 
 /// Refuses a replica that knows nothing of its member's committed move. It lacks what that member has
