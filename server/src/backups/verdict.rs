@@ -91,8 +91,9 @@ impl Backups {
 
     async fn judge(&self, limit: Duration) -> Result<Verdict, ErrorResponse> {
         let scheduled = self.schedule()?.map(|schedule| schedule.to);
-        let from = self.restore_from.as_ref().or(scheduled.as_ref());
-        let Some(from) = from.filter(|_| !self.node.is_witness()) else { return Ok(Verdict::default()) };
+        // A witness writes no backups, but as an empty peer it must read them.
+        let from = self.restore_from.as_ref().or(scheduled.as_ref().filter(|_| !self.node.is_witness()));
+        let Some(from) = from else { return Ok(Verdict::default()) };
         let location = self.open(from).await?;
         let expected = self.backed_up_revision()?;
         let listing = match limited(limit, &location, location.listing(self.depth_for(&location))).await? {

@@ -236,6 +236,18 @@ async fn the_commands_follow_the_lineage_through_a_restore() {
 }
 
 #[tokio::test]
+async fn the_doctor_reports_a_witness_that_would_block_a_restore() {
+    let site = Site::production().await;
+    let peers = addresses(&site.cluster, &["S1", "S2"]);
+    start(&site.cluster, &["S2"], &["--peers", &peers, "--witness", "--restore-from", "unmounted"]);
+    until("the doctor names the location of the witness", async || {
+        let report = site.node().admin("doctor --json").await.stdout;
+        ensure(report.contains("no_restore") && report.contains("unmounted"), report)
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn a_node_with_only_itself_in_its_peers_does_not_restore_beside_a_live_member() {
     let production = Site::production().await;
     let rebuilt = Site::new().await;
