@@ -1,5 +1,6 @@
 //! Reads an export of Quorate, of `consul kv export`, or of `etcdctl get --prefix -w json`.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{BufRead, BufReader};
 
@@ -99,6 +100,8 @@ struct Pair {
     flags: Option<u64>,
     /// A number, or a text with `--hex`.
     lease: Option<Value>,
+    #[serde(flatten)]
+    other_fields: BTreeMap<String, IgnoredAny>,
 }
 
 /// A list of [`Pair`]s, which are added to the spool one by one.
@@ -109,8 +112,9 @@ struct Pairs<'a> {
 
 impl Pairs<'_> {
     fn add(&mut self, pair: Pair) -> Result<(), String> {
+        let may_have_other_value = pair.value.is_none() && !pair.other_fields.is_empty();
         // Plain values such as `8080` are valid base64 too.
-        if !self.is_etcd && pair.flags.is_none() {
+        if !self.is_etcd && (pair.flags.is_none() || may_have_other_value) {
             return Err("this is not the output of `consul kv export`, which has `flags` and values in base64. \
                         For plain values, use CSV, or lines such as {\"register\":\"port\",\"value\":\"8080\"}".to_owned());
         }
@@ -170,16 +174,31 @@ impl<'de> Visitor<'de> for Range<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<(), A::Error> {
+        let mut has_keys = false;
+        // Etcd leaves out `kvs` only for an empty range.
+        let mut looks_empty = true;
         while let Some(field) = fields.next_key::<String>()? {
             match field.as_str() {
-                "kvs" => fields.next_value_seed(Pairs { spool: self.0, is_etcd: true })?,
+                "kvs" => {
+                    fields.next_value_seed(Pairs { spool: self.0, is_etcd: true })?;
+                    has_keys = true;
+                }
                 "more" if fields.next_value()? => {
                     return Err(A::Error::custom("etcd has more keys; run etcdctl without --limit"));
                 }
                 "more" => {}
-                _ => fields.next_value::<IgnoredAny>().map(drop)?,
+                "count" => looks_empty &= fields.next_value::<Value>()? == 0,
+                other => {
+                    fields.next_value::<IgnoredAny>()?;
+                    looks_empty &= other == "header";
+                }
             }
         }
-        Ok(())
+        match has_keys || looks_empty {
+            true => Ok(()),
+            false => {
+                Err(A::Error::custom("it lacks `kvs`, so it is not the output of `etcdctl get -w json`"))
+            }
+        }
     }
 }

@@ -121,6 +121,18 @@ fn consul_and_etcd_give_registers() {
 #[test]
 fn json_that_only_resembles_that_of_consul_is_refused() {
     refused(r#"[{"key":"port","value":"8080"}]"#, "consul kv export");
+    refused(r#"[{"key":"port","flags":0,"val":"8080"}]"#, "consul kv export");
+    refused(r#"[["port","8080",0,0]]"#, "sequence");
+}
+
+#[test]
+fn json_without_the_keys_of_etcd_is_refused_unless_the_range_is_empty() {
+    for text in [r#"{"count":2,"items":[]}"#, r#"{"header":"x","rows":[1]}"#, r#"{"header":{},"count":5}"#] {
+        refused(text, "`kvs`");
+    }
+    for text in [r#"{"header":{"revision":4}}"#, r#"{"header":{},"count":0}"#] {
+        assert_eq!(read(text, ""), Ok((json!([]), json!({}))));
+    }
 }
 
 #[test]
