@@ -16,7 +16,7 @@ const PREFIX: &str = "lineage-";
 const TAKEOVER: &str = "takeover.json";
 const MAX_TAKEOVER_BYTES: u64 = 64 << 10;
 /// How many manifests are read at once.
-const READS: usize = 8;
+const READS: usize = 32;
 
 /// How much of each archive a listing has. Four weeks can take 500 requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
