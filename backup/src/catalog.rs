@@ -1,5 +1,7 @@
 //! Finds, reads and deletes backups.
 
+use std::path::Path;
+
 use quorate_api::backup::{Backup, Manifest};
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 
@@ -9,6 +11,7 @@ use crate::format::{
     MAX_STORED_BLOCK_BYTES, Name, parse_name,
 };
 use crate::location::Location;
+use crate::settings::Credentials;
 
 /// A backup whose manifest is intact.
 #[derive(Clone)]
@@ -32,6 +35,18 @@ impl Location {
         let mut names = self.folders().await?;
         names.sort();
         Ok(names.iter().filter_map(|name| self.entry(name)).collect())
+    }
+
+    /// Like [`Self::read`]. A symbolic link gives the backup in its real destination.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub async fn read_through_link(&self) -> Result<Option<Stored>, BackupError> {
+        let target = self.dir().filter(|dir| dir.is_symlink()).and_then(|link| link.canonicalize().ok());
+        match target.as_deref().and_then(Path::to_str) {
+            Some(target) => Self::open(target, &Credentials::default())?.read().await,
+            None => self.read().await,
+        }
     }
 
     pub(crate) fn entry(&self, name: &str) -> Option<Entry> {

@@ -22,7 +22,7 @@ pub struct Succession {
     pub predecessor: Option<String>,
     /// Whether the tokens of callers stay valid.
     pub keep_tokens: bool,
-    /// Whether scheduled backups continue.
+    /// Whether scheduled backups continue, and the cluster's name stays.
     pub keep_schedule: bool,
 }
 
@@ -85,6 +85,8 @@ impl Machine {
             backups::clear(tables);
             detectors::clear(tables);
             if !keep_schedule {
+                // Such a cluster may be a rehearsal, so it must not pass for its original.
+                settings::reset(tables, settings::CLUSTER_NAME);
                 settings::reset(tables, settings::BACKUP_CONTINUOUS);
                 settings::reset(tables, settings::BACKUP_SCHEDULE);
             }

@@ -21,13 +21,21 @@ pub struct Catalog {
 impl Catalog {
     /// Lists a destination, or the one that contains the backup at `location`.
     pub async fn open(location: &Location, depth: Depth) -> Result<Self, BackupError> {
-        let named = location.read().await?;
+        let named = location.read_through_link().await?;
         let location = named.as_ref().map_or_else(|| location.clone(), Stored::destination);
         let mut listing = location.listing(depth).await?;
         if let Some(renamed) = named.as_ref().filter(|named| named.entry().is_none()) {
             listing.add(renamed.clone());
         }
         Ok(Self { location, listing, named })
+    }
+
+    /// Whether a person has named a backup that nothing here follows, such as a downloaded one.
+    pub fn ends_with_named(&self) -> bool {
+        self.named.as_ref().map(Stored::manifest).is_some_and(|named| {
+            let lines = self.listing.descendants(&named.cluster_id);
+            lines.iter().all(|line| line.end().revision <= named.revision)
+        })
     }
 
     /// See [`Listing::lineage`].

@@ -100,6 +100,9 @@ pub(super) async fn without_ended_tokens(
         }
         opened => opened?,
     };
+    if catalog.ends_with_named() {
+        Output::note(&format!("{UNKNOWN}: {} has nothing after this backup", catalog.location));
+    }
     let hint = "Without --keep-security, a restore reads nothing after its moment";
     let state = catalog.without_ended_tokens(state, registry).await;
     state.map(print_notes).map_err(|error| CliError::failed(format!("{error}. {hint}")))

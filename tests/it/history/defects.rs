@@ -101,6 +101,37 @@ async fn a_later_backup_shows_a_revocation_without_an_archive() {
 }
 
 #[tokio::test]
+async fn a_linked_backup_finds_a_revocation_and_a_downloaded_one_warns() {
+    let cluster = Cluster::with(Setup { secured: true, ..Setup::bare(1) }).await;
+    let script = "quorate token create bob --allow '*=read'
+        ln -s \"$(quorate backup create backups)\" linked
+        cp -rL linked downloaded
+        quorate token revoke bob
+        quorate backup create backups";
+    sh(&cluster, script).await.expect(0);
+    for (backup, note) in [("linked", "the token bob is left out"), ("downloaded", "are valid again")] {
+        let identity = format!("--name R --data R-{backup} --listen 127.0.0.1:1 --peer-listen 127.0.0.1:2");
+        let restore = format!("quorate cluster restore {backup} --keep-security {identity}");
+        sh(&cluster, &restore).await.expect(0).says(note);
+    }
+}
+
+#[tokio::test]
+async fn a_restore_by_hand_leaves_out_the_name_of_the_original() {
+    let mut cluster = Cluster::start(1).await;
+    sh(&cluster, "quorate cluster set cluster-name production; quorate backup create backups")
+        .await
+        .expect(0);
+    cluster.add("R");
+    let identity = cluster.server("R").identity().join(" ");
+    sh(&cluster, &format!("quorate cluster restore backups {identity}")).await.expect(0);
+    cluster.server("R").serve("", &[]);
+    cluster.wait_ready("R").await;
+    let status = sh(&cluster, &format!("quorate cluster status --json --servers {}", cluster.url("R"))).await;
+    assert_eq!(status.expect(0).json()["settings"].get("cluster-name"), None);
+}
+
+#[tokio::test]
 async fn the_plan_of_a_recovery_names_the_cluster_and_an_archive_that_is_further() {
     let cluster = Cluster::start(3).await;
     cluster.soon("cluster set cluster-name shop").await;
