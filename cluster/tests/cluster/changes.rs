@@ -125,6 +125,18 @@ async fn the_next_change_finishes_one_that_was_left_half_done() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_server_joins_while_a_change_is_half_done() {
+    let (mut cluster, node, name) = half_replaced().await;
+    cluster.join("S5").await;
+    let status = node.cluster_status().await.unwrap();
+    assert!(status.joint, "a new learner changes no voters");
+    let reply = change(&node, MemberOp::Demote, &name, &status.membership).await.unwrap();
+    assert_eq!((reply.voters.len(), reply.learners), (3, vec![name, "S5".to_owned()]));
+    drop(node);
+    cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_half_done_removal_can_be_reversed() {
     let (cluster, node, name) = half_replaced().await;
     let joint = node.cluster_status().await.unwrap().membership;

@@ -69,6 +69,8 @@ impl Changes {
             .map(|id| Precondition::LastMembershipLogId { last_membership_log_id: Some(id) })
             .into_iter()
             .collect();
+        // A change of learners or addresses leaves a half-done change of the voters as it is.
+        let changes_voters = matches!(change, Change::ReplaceAllVoters(_) | Change::Batch(_));
         sometimes::CHANGE.reach();
         let (raft, before) = (self.core.raft.clone(), Before::new(self.journal.clone()));
         // This task waits for the first step and then sends the second. It is spawned so that the
@@ -97,7 +99,7 @@ impl Changes {
         match timeout(CHANGE_TIMEOUT, making).await {
             Ok(Ok(Ok(done))) => {
                 let is_joint = done.membership.is_some_and(|new| new.get_joint_config().len() > 1);
-                assert!(!is_joint, "a change is reported as done after its first step");
+                assert!(!(changes_voters && is_joint), "a change is reported as done after its first step");
                 Ok(done.log_id)
             }
             Ok(Ok(Err(e))) => Err(self.change_error(e, condition)),

@@ -6,6 +6,7 @@ pub(crate) mod client;
 pub(crate) mod clock;
 pub(crate) mod disk;
 pub(crate) mod net;
+mod panics;
 pub(crate) mod sessions;
 pub(crate) mod tally;
 pub(crate) mod watch;

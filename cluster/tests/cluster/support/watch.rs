@@ -1,5 +1,5 @@
 //! Watches a running cluster for violations: two primaries in one term (invariant 4), two state
-//! hashes at one revision (invariant 5), or logged time that goes backwards.
+//! hashes at one revision (invariant 5), logged time that goes backwards, or a panic.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex};
@@ -10,7 +10,7 @@ use quorate_service::Millis;
 use quorate_storage::raft_types::NodeId;
 use tokio::task::JoinHandle;
 
-use super::Nodes;
+use super::{Nodes, panics};
 
 #[derive(Default)]
 struct Seen {
@@ -30,6 +30,7 @@ pub(crate) struct Watch {
 
 impl Watch {
     pub(crate) fn start(nodes: Nodes) -> Self {
+        panics::record();
         let seen = Arc::<Mutex<Seen>>::default();
         let noting = Arc::clone(&seen);
         let task = tokio::spawn(async move {
@@ -52,6 +53,7 @@ impl Watch {
     pub(crate) async fn stop(self) {
         self.task.abort();
         let _ = self.task.await;
+        panics::assert_none();
         let seen = self.seen.lock().unwrap();
         if let Some(broken) = &seen.violation {
             panic!("{broken}");
