@@ -4,6 +4,9 @@ use std::collections::BTreeSet;
 
 use crate::architecture::cargo;
 
+/// The features of `scripts/lib/features.sh`. The crates that other features need may not be downloaded.
+const FEATURES: &str = "--no-default-features --features quorate/scripts";
+
 /// Returns `NAME VERSION [FEATURES]` for each crate that `cargo tree` lists with these flags.
 fn built(flags: &str) -> BTreeSet<String> {
     let words = ["tree", "--prefix", "none", "--format", "{p} [{f}]"].into_iter().chain(flags.split(' '));
@@ -16,9 +19,9 @@ fn package(line: &str) -> &str {
 
 #[test]
 fn the_tests_compile_no_library_of_the_demo_again() {
-    let program = built("--package quorate --edges no-dev");
-    let demo = built("--workspace --edges no-dev");
-    let tests = built("--workspace");
+    let program = built(&format!("--package quorate --edges no-dev {FEATURES}"));
+    let demo = built(&format!("--workspace --edges no-dev {FEATURES}"));
+    let tests = built(&format!("--workspace {FEATURES}"));
     let is_in_program = |line: &&String| program.iter().any(|other| package(other) == package(line));
     let again = Vec::from_iter(demo.difference(&tests).filter(is_in_program));
     assert!(again.is_empty(), "a dev-dependency adds features to {again:?}; add them in tests/harness");
@@ -26,7 +29,7 @@ fn the_tests_compile_no_library_of_the_demo_again() {
 
 #[test]
 fn neither_a_release_nor_a_bench_has_the_test_clock_of_tokio() {
-    let crates = built("--package quorate");
+    let crates = built(&format!("--package quorate {FEATURES}"));
     let tokio = crates.iter().find(|line| line.starts_with("tokio v")).unwrap();
     assert!(!tokio.contains("test-util"), "{tokio}");
 }
