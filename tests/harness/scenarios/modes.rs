@@ -44,8 +44,8 @@ impl Demo {
         let setup = Setup::dev(3).flags(&["--mode", mode]);
         // A busy machine must not change the primary.
         let cluster = Cluster::with(setup.env("QUORATE_ELECTION_TIMEOUT", "600ms")).await;
-        // Repairs begin earlier than by default, so that the scenario is short.
-        cluster.soon("cluster set stabilization 1s").await;
+        // However slowly the first server restarts, it keeps its vote.
+        cluster.soon("cluster set stabilization 10m").await;
         cluster.until_status("the mode is set", |status| status.mode.as_deref() == Some(mode)).await;
         ok!("{} vote; the primary is {}", cluster.urls().join(", "), cluster.primary().await);
         let clients = ["C1", "C2", "C3"].map(|name| {
@@ -79,6 +79,8 @@ impl Demo {
 
     async fn shrink_and_recover(&self, [first, second]: [&str; 2], survivor: &str) {
         step!("Kill {first} again, and keep it down");
+        // Repairs begin earlier than by default, so that the scenario is short.
+        self.cluster.soon("cluster set stabilization 1s").await;
         self.cluster.kill9(first);
         self.works_with(&[second, survivor, "W"]).await;
 
