@@ -74,14 +74,17 @@ async fn a_command_without_the_lock_does_not_run() {
 async fn a_waiter_that_is_interrupted_leaves_the_queue() {
     let cluster = Cluster::start(1).await;
     let _holder = holder(&cluster, "lock run x --ttl 1h", HOLD).await;
-    // In the background of a script, the tests inherit that SIGINT is ignored.
-    let mut command = quorate_harness::cli::command("env");
-    command.arg("--default-signal").arg(quorate_harness::program());
-    command.args(words(&cluster, "lock run x --ttl 1h --timeout 40s", Some("echo ran")));
-    let waiter = Process::spawn("waiter", command);
+    // In the background of a script or under nohup, the tests inherit that these signals are ignored.
+    let start_waiter = || {
+        let mut command = quorate_harness::cli::command("env");
+        command.arg("--default-signal").arg(program());
+        command.args(words(&cluster, "lock run x --ttl 1h --timeout 40s", Some("echo ran")));
+        Process::spawn("waiter", command)
+    };
+    let waiter = start_waiter();
     until_shown(&cluster, "1 held, 1 waiting").await;
     assert_eq!(waiter.stop(Signal::INT).await.expect(-Signal::INT.as_raw()).stdout, "");
-    let waiter = start(&cluster, "lock run x --ttl 1h --timeout 40s", Some("echo ran"));
+    let waiter = start_waiter();
     until_shown(&cluster, "1 held, 1 waiting").await;
     waiter.signal(Signal::USR1);
     waiter.stop(Signal::HUP).await.expect(129);

@@ -77,23 +77,26 @@ async fn a_server_out_of_connections_refuses_clients_but_answers_its_detector() 
     let cluster = with_open_files(1, 400).await;
     let address = cluster.server("S1").listen.address();
     let mut slow = Vec::new();
-    let open = async || {
+    // Until the server has read its request, a connection is idle, and gives way to the next one. The
+    // answer `100 Continue` shows that it has.
+    let mut fill = async || loop {
         let mut client = Connection::open(&address).await.expect("a connection");
-        let head = b"POST /v1/counter/add HTTP/1.1\r\nhost: localhost\r\ncontent-length: 10\r\n\r\n{";
-        client.send(head).await.expect("sent");
-        client
+        let head = "POST /v1/counter/add HTTP/1.1\r\nhost: localhost\r\ncontent-length: 10\r\n\
+                    expect: 100-continue\r\n\r\n";
+        client.send(head.as_bytes()).await.expect("sent");
+        if !client.head().await.expect("an answer").starts_with("HTTP/1.1 100") {
+            break;
+        }
+        slow.push(client);
     };
-    for _ in 0..120 {
-        slow.push(open().await);
-    }
     // Each request needs a new connection, because the server still serves existing ones.
     let get = async |path: &str| {
         let request = format!("GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n");
         wire::exchange(&address, request.as_bytes()).await.map_err(|e| e.to_string())
     };
     let refused = until("a client is refused", async || {
-        // The server closed some of the first connections before it had read their requests.
-        slow.push(open().await);
+        // On a busy machine, the first requests may have timed out.
+        fill().await;
         let answer = get("/v1/counter/get").await?;
         if answer.status == 503 { Ok(answer) } else { Err(format!("{answer:?}")) }
     });
