@@ -115,6 +115,18 @@ fn one_behind_the_proxy_hangs(name: &str, now: Duration) -> Host {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_renewal_leaves_a_dead_server_behind_a_proxy_as_quickly_the_second_time() {
+    let hangs =
+        |_: &str, now| if (FAULT..FAULT + 1_500 * MS).contains(&now) { Host::Firewalled } else { Host::Up };
+    let network = Network::new(hangs);
+    let client = network.client("proxy", false);
+    client.counter("hits").add(1).await.unwrap();
+    sleep(network.until_fault()).await;
+    client.locks().renew_lease(7).await.unwrap();
+    assert!(network.since_fault() < 2_500 * MS, "{:?}", network.since_fault());
+}
+
+#[tokio::test(start_paused = true)]
 async fn firewalled_members_do_not_prolong_the_hiccup_of_a_proxy() {
     for discovers in [true, false] {
         let network = Network::new(|name, now| match name {

@@ -142,6 +142,14 @@ def test_servers_that_point_to_each_other_cause_pauses():
     assert pauses[:3] == [0, 0, 0] and pauses[3] > 0
 
 
+def test_the_time_limit_of_a_renewal_grows_late():
+    retries, limits = Retries(Servers([A], None), 1, is_urgent=True), []
+    for _ in range(4):
+        retries.after(SLOW)
+        limits.append(retries.attempt_timeout)
+    assert limits == [1, 1, 2, 4]
+
+
 def test_a_slow_attempt_gets_more_time_and_overload_keeps_its_server():
     servers = Servers([A, B], None)
     retries = Retries(servers, 1)

@@ -143,7 +143,7 @@ export class Connection {
     /** Sends an idempotent command of `locks`, such as a renewal. It waits behind no other request. */
     async urgent<T>(name: string, fields: Fields, options?: CallOptions): Promise<T> {
         const request = { method: "POST", path: servicePath("quorate-locks", name), body: toJson(fields) };
-        return this.request<T>(request, { effect: "once" }, options);
+        return this.request<T>(request, { effect: "once", urgent: true }, options);
     }
 
     /** Sends a request outside the session. */
@@ -285,12 +285,12 @@ export class Connection {
     }
 
     /** Runs a command for which `close` waits. */
-    #track<T>(options: CallOptions, send: Send): Promise<T> {
-        const reply = this.begin(options, (patience) => this.#inSession(patience, send));
+    #track<T>(options: CallOptions & { urgent?: boolean }, send: Send): Promise<T> {
+        const reply = this.begin(options, (patience) => this.#inSession(patience, send, options.urgent));
         return track(this.#commands, reply) as Promise<T>;
     }
 
-    async #inSession(patience: Patience, send: Send): Promise<unknown> {
+    async #inSession(patience: Patience, send: Send, urgent?: boolean): Promise<unknown> {
         for (;;) {
             const numbered = await this.#sessions.take(patience);
             const { session, sequence } = numbered;
@@ -299,6 +299,7 @@ export class Connection {
                 return await this.transport.send({
                     ...patience,
                     effect: "once",
+                    urgent,
                     attempt: async (server, limit) => {
                         const attempt = await send(numbered, server, limit);
                         if (attempt.kind === "session") session.isLost = true;

@@ -21,6 +21,8 @@ export interface Call<T> extends Patience {
     attempt(server: string, limit: Limit): Promise<Attempt<T>>;
     /** Until when a server may take to answer, as for a long poll. Time limits begin only then. */
     slowUntil?: number;
+    /** Whether it keeps or ends a lease. */
+    urgent?: boolean | undefined;
     /** The only server to ask. It gets one attempt. */
     server?: string | undefined;
     /** With false, each known server gets one attempt, also one that has never answered. */
@@ -103,10 +105,11 @@ export class Retries<T> {
     async #attempt(server: string): Promise<Attempt<T>> {
         const [servers, call, first] = [this.#servers, this.#call, this.#servers.first];
         this.#checkSignal();
-        // A wait must move soon, and a proxy may pass it to the same hung server again.
+        // A wait or a renewal must move soon, and a proxy may pass it to the same hung server again.
+        const doublings = call.urgent ? Math.max(0, this.#timeouts - 2) : this.#timeouts;
         const limitMs =
             call.slowUntil === undefined
-                ? Math.max(ATTEMPT_MS * 2 ** this.#timeouts, servers.connectMs(server))
+                ? Math.max(ATTEMPT_MS * 2 ** doublings, servers.connectMs(server))
                 : msUntil(call.slowUntil) + ATTEMPT_MS * 2 ** Math.max(0, this.#timeouts - 1);
         const ms = Math.min(limitMs, msUntil(call.deadline));
         const mustStay = call.server || call.retry === false || call.effect === "each";

@@ -53,6 +53,8 @@ class Request:
     headers: Mapping[str, str] = field(default_factory=dict)
     # Whether a lost reply makes the outcome unknown.
     is_change: bool = False
+    # Whether it keeps or ends a lease.
+    is_urgent: bool = False
     # Whether the response is a stream of events.
     is_stream: bool = False
     # For a long poll, the seconds for which the server may hold it. `target` then has a query.
@@ -90,4 +92,4 @@ def urgent(service: str, name: str, fields: Mapping[str, object], fences: Sequen
     """
     # With `?fenced`, the server refuses the command if a proxy has dropped the header.
     marker, headers = ("?fenced", {"Quorate-Fence": ",".join(map(str, fences))}) if fences else ("", {})
-    return Request("POST", f"/v1/{service}/{name}{marker}", encode(fields), headers, is_change=True)
+    return Request("POST", f"/v1/{service}/{name}{marker}", encode(fields), headers, is_change=True, is_urgent=True)

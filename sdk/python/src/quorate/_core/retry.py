@@ -12,8 +12,8 @@ _BACKOFF_FIRST = 0.015
 _BACKOFF_MAX = 0.25
 # So that two servers that point to each other cannot keep a client busy.
 _HINTS_WITHOUT_PAUSE = 3
-# Behind a proxy, a poll can meet the same hung server again. It must leave as quickly then.
-_POLL_TIMEOUTS_WITHOUT_GROWTH = 2
+# Behind a proxy, a poll or a renewal can meet the same hung server again. It must leave as quickly then.
+_TIMEOUTS_WITHOUT_GROWTH = 2
 _SESSION_CODES = ("sequence_acked", "sequence_reused", "session_expired")
 _ADDRESS_CODES = ("peer_port", "wrong_host", "not_a_server", "tls_required")
 _LASTING_CODES = ("wrong_cluster", "forbidden", "unauthenticated")
@@ -105,9 +105,12 @@ def foreign(ours: str | None, theirs: str, *, maybe_applied: bool) -> Failure:
 class Retries:
     """The state of one request between its attempts."""
 
-    def __init__(self, servers: Servers, attempt_timeout: float, *, is_poll: bool = False) -> None:
+    def __init__(
+        self, servers: Servers, attempt_timeout: float, *, is_poll: bool = False, is_urgent: bool = False
+    ) -> None:
         self._servers = servers
         self.is_poll = is_poll
+        self._grows_late = is_poll or is_urgent
         self.attempt_timeout = attempt_timeout
         # Where the last attempt went.
         self.server = servers.given[0]
@@ -151,7 +154,7 @@ class Retries:
             return self._after_busy(failure)
         if failure.kind is Kind.SLOW:
             self._timeouts += 1
-            if not self.is_poll or self._timeouts > _POLL_TIMEOUTS_WITHOUT_GROWTH:
+            if not self._grows_late or self._timeouts > _TIMEOUTS_WITHOUT_GROWTH:
                 # More requests do not help a slow cluster, so give the next attempt more time.
                 self.attempt_timeout *= 2
         self._servers.avoid(server, is_silent=failure.kind is Kind.SLOW)

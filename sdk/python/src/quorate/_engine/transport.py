@@ -48,8 +48,8 @@ class Transport:
         self._looked = Flag(runtime)
         self._looked_at = -math.inf
 
-    def retries(self, *, is_poll: bool = False) -> Retries:
-        return Retries(self.servers, self._attempt_timeout, is_poll=is_poll)
+    def retries(self, *, is_poll: bool = False, is_urgent: bool = False) -> Retries:
+        return Retries(self.servers, self._attempt_timeout, is_poll=is_poll, is_urgent=is_urgent)
 
     async def query(self, request: Request, timeout: float) -> Any:
         """Like `call`, but waits for a connection slot first. A long poll needs none."""
@@ -67,7 +67,7 @@ class Transport:
         return await self._call(request, time.monotonic() + timeout, retries)
 
     async def _call(self, request: Request, deadline: float, retries: Retries | None = None) -> Any:
-        retries = retries or self.retries()
+        retries = retries or self.retries(is_urgent=request.is_urgent)
         maybe_applied = False
         while time.monotonic() < deadline:
             answer = await self.attempt(request, retries, deadline)
