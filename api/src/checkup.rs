@@ -31,6 +31,12 @@ pub struct Report {
     pub state_bytes: Option<u64>,
     /// The value of `max-state-size`.
     pub state_limit_bytes: Option<u64>,
+    /// The memory that the rows take, by an estimate.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub data_memory_bytes: Option<u64>,
+    /// The memory that they may take: the cluster's limit, or less if this server has less memory.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub data_memory_limit_bytes: Option<u64>,
     /// Why the last DNS look-up of a member has failed, by the member's name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub dns_errors: BTreeMap<String, String>,

@@ -11,6 +11,9 @@ use crate::settings::as_text;
 use crate::status::{ServerStatus, Sought};
 use crate::view::View;
 
+/// The entry in [`ClusterStatus::missing`] while the cluster refuses new data for lack of memory.
+pub const MEMORY_FULL: &str = "the data has filled its share of the memory";
+
 /// The answer to `GET /v1/cluster`: the cluster as the server that answers sees it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]

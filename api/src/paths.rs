@@ -25,7 +25,7 @@ pub const API: &str = "/v1/";
 pub const OPENAPI: &str = "/v1/openapi.json";
 /// The commands and queries of all services. See [`service`].
 pub const SERVICE: &str = "/v1/{service}/{name}";
-/// Runs several commands as one log entry.
+/// Runs several commands in order, as one log entry if they fit into one.
 pub const BATCH: &str = "/v1/batch";
 /// Writes the keys of an import.
 pub const IMPORT: &str = "/v1/import";

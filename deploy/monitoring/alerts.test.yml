@@ -31,6 +31,8 @@ tests:
       - {series: 'quorate_memory_limit_bytes{job="quorate", instance="a"}', values: 100x60}
       - {series: 'quorate_state_size_bytes{job="quorate", instance="a"}', values: 80x60}
       - {series: 'quorate_state_size_limit_bytes{job="quorate", instance="a"}', values: 100x60}
+      - {series: 'quorate_data_memory_bytes{job="quorate", instance="a"}', values: 80x60}
+      - {series: 'quorate_data_memory_limit_bytes{job="quorate", instance="a"}', values: 100x60}
       - {series: 'quorate_lfd_exits_total{job="quorate", instance="lfd", server="S1"}', values: 0x50 1x9}
       - {series: 'quorate_lfd_watched{job="quorate", instance="lfd"}', values: 1x60}
       - {series: 'quorate_rm_acting{job="quorate", instance="rm1"}', values: 1x60}
@@ -134,6 +136,8 @@ tests:
       - {series: 'quorate_memory_limit_bytes{job="quorate", instance="a"}', values: 100x20}
       - {series: 'quorate_state_size_bytes{job="quorate", instance="a"}', values: 81x20}
       - {series: 'quorate_state_size_limit_bytes{job="quorate", instance="a"}', values: 100x20}
+      - {series: 'quorate_data_memory_bytes{job="quorate", instance="a"}', values: 81x20}
+      - {series: 'quorate_data_memory_limit_bytes{job="quorate", instance="a"}', values: 100x20}
       - {series: 'quorate_lfd_exits_total{job="quorate", instance="lfd", server="S1"}', values: 0x15 4x4}
       - {series: 'quorate_lfd_watched{job="quorate", instance="lfd"}', values: 0x20}
       - {series: 'quorate_rm_acting{job="quorate", instance="rm1"}', values: 1x20}
@@ -166,6 +170,7 @@ tests:
           - {labels: '{alertname="QuorateDiskLow"}', value: 1}
           - {labels: '{alertname="QuorateMemoryHigh"}', value: 1}
           - {labels: '{alertname="QuorateStateAlmostFull"}', value: 1}
+          - {labels: '{alertname="QuorateDataMemoryAlmostFull"}', value: 1}
           - {labels: '{alertname="QuorateServerRestarts"}', value: 1}
           - {labels: '{alertname="QuorateDetectorUnwatched"}', value: 1}
           - {labels: '{alertname="QuorateNoManagerActs"}', value: 1}

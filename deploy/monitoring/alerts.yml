@@ -149,7 +149,18 @@ groups:
           summary: The server at {{ $labels.instance }} uses {{ $value | humanizePercentage }} of the memory.
           description: >-
             It needs the other half to install a snapshot, and all servers hold the same data. Add
-            memory, or delete data and set `max-state-size`.
+            memory, or delete data.
+
+      - alert: QuorateDataMemoryAlmostFull
+        expr: |
+          max by (job) (quorate_data_memory_bytes) > 0.8 * max by (job) (quorate_data_memory_limit_bytes > 0)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The data of {{ $labels.job }} exceeds 80 % of its share of the memory.
+          description: >-
+            At the limit, writes that add data fail. Delete data, or restart the servers with more
+            memory, one at a time.
 
       - alert: QuorateStateAlmostFull
         expr: |

@@ -7,8 +7,10 @@ use quorate_service::tables::{Damage, Rows, Tables};
 use quorate_service::{Context, Moment, POSTPONED, Refusal};
 
 use super::access::{self, AccessCommand};
+use super::bounds::Bounds;
 use super::budget::{self, Budget};
 use super::limits::Call;
+use super::meter::{Meter, MeteredRows, Usage};
 use super::replies::{self, Admission};
 use super::sessions::{self, SessionCommand, SessionReply};
 use super::system::{self, SystemCommand, SystemReply};
@@ -16,7 +18,7 @@ use super::uptime::Clocks;
 use super::versions::{FIRST_RELEASE, ServiceVersion, VERSION_3, VERSION_4};
 use super::{ApplyError, ErasedService, Machine, Registry, checkpoints, events, fence, state_size};
 use crate::delta::{
-    ACCESS_SERVICE, BATCH_SERVICE, Delta, DeltaResult, EntryReader, MAX_DELTAS_PER_ENTRY, Outcome,
+    ACCESS_SERVICE, BATCH_SERVICE, Delta, DeltaResult, EntryReader, Header, MAX_DELTAS_PER_ENTRY, Outcome,
     SESSION_SERVICE, SYSTEM_SERVICE,
 };
 use crate::envelope::{self, Part};
@@ -89,9 +91,14 @@ impl Machine {
         self.at_checkpoint = false;
         self.budget = Budget::default();
         let deltas = EntryReader::new(entry).map_err(ApplyError::Entry)?;
+        let Header { time, uptime, bounds } = deltas.header();
+        let Bounds { entry_bytes, full_at } = bounds.unwrap_or(Bounds::NONE);
+        self.meter = Meter::new(entry_bytes);
+        self.full_at = full_at;
         // An entry without deltas has no revision of its own, so it must not change the rows.
         if deltas.left() > 0 {
-            self.advance_clocks(rows, deltas.time(), deltas.uptime())?;
+            self.advance_clocks(rows, time, uptime)?;
+            self.renew_reserve(rows)?;
         }
         let mut outcomes = Vec::with_capacity(deltas.left().min(MAX_DELTAS_PER_ENTRY));
         let mut last: Option<Resolved<'_>> = None;
@@ -342,10 +349,16 @@ impl Machine {
         access::At { revision: self.revision, time: self.time(), principal, is_version_3, is_version_4 }
     }
 
-    /// Runs a command that is not part of an atomic batch, if the entry's budget allows it.
+    /// Whether the entry has no room for this call.
+    #[inline]
+    fn postpones(&self, call: &Call<'_>) -> bool {
+        self.budget.postpones(call.spender()) || self.meter.postpones(call.sender())
+    }
+
+    /// Runs a command that is not part of an atomic batch, if the entry has room for it.
     #[inline(always)]
     fn run_service(&mut self, rows: &mut dyn Rows, call: Call<'_>) -> Result<DeltaResult, ApplyError> {
-        if self.budget.postpones(call.spender()) {
+        if self.postpones(&call) {
             return Ok(DeltaResult::Refused(budget::refusal().into()));
         }
         let result = self.run_command(rows, call)?;
@@ -355,7 +368,7 @@ impl Machine {
         Ok(result)
     }
 
-    /// Runs a command, and charges its work to the entry's budget. Without inlining, each add would copy
+    /// Runs a command, and charges its work and its memory to the entry. Without inlining, each add would copy
     /// its call and its result twice more.
     #[inline(always)]
     fn run_command(&mut self, rows: &mut dyn Rows, call: Call<'_>) -> Result<DeltaResult, ApplyError> {
@@ -366,8 +379,18 @@ impl Machine {
             // A refusal is large, so it is boxed before the result is passed on.
             Some(result.map_or_else(|refusal| DeltaResult::Refused(refusal.into()), DeltaResult::Reply))
         };
-        let result = self.call(rows, call, apply)?.unwrap_or_else(|full| Some(DeltaResult::Refused(full)));
+        let mut rows = MeteredRows::new(rows);
+        let events = self.emitted.bytes();
+        let result =
+            self.call(&mut rows, call, apply)?.unwrap_or_else(|full| Some(DeltaResult::Refused(full)));
         self.budget.spend(call.spender(), spent);
+        let reply = match &result {
+            Some(DeltaResult::Reply(reply)) => reply.len(),
+            Some(DeltaResult::Refused(refusal)) => refusal.current.as_ref().map_or(0, |json| json.len()),
+            _ => 0,
+        };
+        let usage = Usage { rows: rows.written(), events: self.emitted.bytes() - events, reply };
+        self.meter.charge(call.sender(), usage);
         result.ok_or_else(|| ApplyError::Unsupported(self.registry.at(call.place).name().to_owned()))
     }
 
@@ -469,14 +492,16 @@ pub fn supports(registry: &Registry, service: &str, body: &[u8]) -> bool {
     }
 }
 
-/// Whether an overloaded server must still accept the command: it is a tick, or it keeps or releases
-/// what a client holds.
+/// Whether an overloaded server must still accept the command: it is a tick, it administers the
+/// cluster, or it keeps or releases what a client holds.
 pub fn passes_overload(registry: &Registry, service: &str, body: &[u8]) -> bool {
     match service {
         SESSION_SERVICE => {
             matches!(codec::decode(body), Ok(SessionCommand::KeepAlive { .. } | SessionCommand::Close { .. }))
         }
-        SYSTEM_SERVICE => matches!(codec::decode(body), Ok(SystemCommand::Tick)),
+        ACCESS_SERVICE => true,
+        // A checkpoint makes all servers flush.
+        SYSTEM_SERVICE => !matches!(codec::decode(body), Ok(SystemCommand::Checkpoint)),
         name => all_services(registry, name, body, |service, body| service.passes_overload(body)),
     }
 }

@@ -3,10 +3,11 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use quorate_service::Millis;
-use quorate_service::Refusal;
 use quorate_service::codec::{self, CodecError, SmallBytes};
+use quorate_service::{Millis, POSTPONED, Refusal};
 use serde::{Deserialize, Serialize};
+
+use crate::bounds::Bounds;
 
 /// Maximum number of deltas in a log entry.
 pub const MAX_DELTAS_PER_ENTRY: usize = 4096;
@@ -116,7 +117,26 @@ where
     encode_entry_with_uptime(time, None, commands)
 }
 
-/// Encodes `commands` as one log entry with the primary's `time` and `uptime`.
+/// Encodes `commands` as one log entry with the primary's `time` and `uptime`, and without bounds.
+pub fn encode_entry_with_uptime<'a, I>(time: Millis, uptime: Option<Millis>, commands: I) -> Bytes
+where
+    I: IntoIterator<Item = &'a Command, IntoIter: Clone>,
+{
+    encode_entry_with(Header { time, uptime, bounds: None }, commands)
+}
+
+/// What the primary adds to the commands of an entry.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Header {
+    /// See [`Delta::time`].
+    pub time: Millis,
+    /// The primary's uptime; `None` before cluster version 3.
+    pub uptime: Option<Millis>,
+    /// `None` before cluster version 5.
+    pub bounds: Option<Bounds>,
+}
+
+/// Encodes `commands` as one log entry.
 ///
 /// Consecutive commands of one session, such as those of a batch, form a run, which stores their
 /// common fields once. An entry contains a version, the time, the number of deltas, and the runs. A
@@ -129,11 +149,13 @@ where
 /// | mark | precedes |
 /// |---|---|
 /// | uptime | the first run |
+/// | bounds | the first run, after the uptime |
 /// | author | a run whose author differs from that of the run before it (nobody, for the first run) |
 /// | fence | each run with a fence |
 ///
-/// Release 0.2.0 knows only authors, and stops at the other marks. So they need cluster version 3.
-pub fn encode_entry_with_uptime<'a, I>(time: Millis, uptime: Option<Millis>, commands: I) -> Bytes
+/// Release 0.2.0 knows only authors, and stops at the other marks. So they need cluster version 3, and
+/// the bounds need version 5.
+pub fn encode_entry_with<'a, I>(Header { time, uptime, bounds }: Header, commands: I) -> Bytes
 where
     I: IntoIterator<Item = &'a Command, IntoIter: Clone>,
 {
@@ -143,6 +165,9 @@ where
     codec::encode_into(&(time, commands.clone().count()), &mut entry);
     if let Some(uptime) = uptime {
         push_mark(UPTIME_MARK, (uptime, 0), &mut entry);
+    }
+    if let Some(Bounds { entry_bytes, full_at }) = bounds {
+        push_mark(BOUNDS_MARK, (entry_bytes, full_at.unwrap_or(0)), &mut entry);
     }
     while let Some(first) = commands.next() {
         let more = commands.clone().zip(1..).take_while(|(command, nth)| first.is_followed_by(command, *nth));
@@ -186,14 +211,25 @@ fn take_head<'a>(rest: &mut &'a [u8], known: &'a str) -> Result<Head<'a>, CodecE
 }
 
 /// Room for what precedes the first run of an entry.
-const HEADER_BYTES: usize = 32;
+const HEADER_BYTES: usize = 56;
 
 const AUTHOR_MARK: u64 = 0;
 const FENCE_MARK: u64 = 1;
 const UPTIME_MARK: u64 = 2;
+const BOUNDS_MARK: u64 = 3;
 
 fn push_mark(kind: u64, values: (u64, u64), entry: &mut Vec<u8>) {
     push_head((values.0, values.1, kind, "", 0), entry);
+}
+
+/// Takes a mark of this kind from the front of `rest`, if there is one, and returns its values.
+fn take_mark(kind: u64, rest: &mut &[u8]) -> Option<(u64, u64)> {
+    let mut after = *rest;
+    let Ok((first, second, found, "", 0)) = take_head(&mut after, "") else { return None };
+    (found == kind).then(|| {
+        *rest = after;
+        (first, second)
+    })
 }
 
 /// The sequence of the `nth` delta (from 0) of a run.
@@ -204,8 +240,7 @@ fn sequence_in_run(session: u64, first: u64, nth: u64) -> Option<u64> {
 /// Iterates over the deltas of an encoded log entry. Ends after an error.
 pub struct EntryReader<'a> {
     rest: &'a [u8],
-    time: Millis,
-    uptime: Option<Millis>,
+    header: Header,
     /// The number of remaining deltas.
     left: usize,
     head: Head<'a>,
@@ -223,23 +258,22 @@ impl<'a> EntryReader<'a> {
     pub fn new(entry: &'a [u8]) -> Result<Self, CodecError> {
         let mut rest = codec::body(entry)?;
         let (time, left) = codec::take(&mut rest)?;
-        let mut after_mark = rest;
-        let (uptime, rest) = match take_head(&mut after_mark, "") {
-            Ok((uptime, 0, UPTIME_MARK, "", 0)) => (Some(uptime), after_mark),
-            _ => (None, rest),
-        };
+        let uptime = take_mark(UPTIME_MARK, &mut rest).map(|(uptime, _)| uptime);
+        let bounds = take_mark(BOUNDS_MARK, &mut rest)
+            .map(|(entry_bytes, full_at)| Bounds { entry_bytes, full_at: (full_at > 0).then_some(full_at) });
+        let header = Header { time, uptime, bounds };
         let (head, author) = ((0, 0, 0, "", 0), Author::default());
-        Ok(Self { rest, time, uptime, left, head, nth: 0, author, fence: None })
+        Ok(Self { rest, header, left, head, nth: 0, author, fence: None })
     }
 
     /// See [`Delta::time`].
     pub fn time(&self) -> Millis {
-        self.time
+        self.header.time
     }
 
-    /// The primary's uptime when it proposed the entry; `None` before cluster version 3.
-    pub fn uptime(&self) -> Option<Millis> {
-        self.uptime
+    /// What the primary has added to the commands.
+    pub fn header(&self) -> Header {
+        self.header
     }
 
     /// The number of remaining deltas according to the header, which may be damaged.
@@ -277,7 +311,7 @@ impl<'a> EntryReader<'a> {
         if self.left == 0 && codec::extensions(self.rest).is_err() {
             return Err(CodecError::Malformed("the entry continues after its last delta".to_owned()));
         }
-        let Self { time, author, fence, .. } = *self;
+        let Self { header: Header { time, .. }, author, fence, .. } = *self;
         Ok(Delta { session, sequence, acked, time, service, body, author, fence })
     }
 }
@@ -306,19 +340,20 @@ pub fn decode_entry(entry: &[u8]) -> Result<Vec<Delta<'_>>, CodecError> {
     EntryReader::new(entry)?.collect()
 }
 
-/// Encodes the first `count` deltas of an entry as an entry of their own, with the same clocks.
+/// Encodes the first `count` deltas of an entry as an entry of their own, with the same header.
 ///
 /// # Errors
 /// As [`decode_entry`].
 pub fn shorten_entry(entry: &[u8], count: usize) -> Result<Bytes, CodecError> {
     let deltas = EntryReader::new(entry)?;
-    let (time, uptime, mut commands) = (deltas.time(), deltas.uptime(), Vec::new());
+    let header = deltas.header();
+    let mut commands = Vec::new();
     for delta in deltas.take(count) {
         let Delta { session, sequence, acked, service, body, author, fence, .. } = delta?;
         let (service, body) = (service.to_owned().into(), Bytes::copy_from_slice(body));
         commands.push(Command { session, sequence, acked, service, body, author, fence });
     }
-    Ok(encode_entry_with_uptime(time, uptime, &commands))
+    Ok(encode_entry_with(header, &commands))
 }
 
 /// The outcome of one delta.
@@ -358,6 +393,15 @@ pub enum DeltaResult {
     PermissionsChanged,
 }
 
+impl DeltaResult {
+    /// Whether the entry had no room for the command. Nothing was applied, and the session does not
+    /// remember it.
+    #[inline]
+    pub fn is_postponed(&self) -> bool {
+        matches!(self, Self::Refused(refusal) if refusal.code == POSTPONED)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -380,6 +424,23 @@ mod tests {
         assert!(
             deltas.iter().all(|delta| delta.service == "counter" && delta.time == 250 && delta.acked == 1)
         );
+    }
+
+    #[test]
+    fn the_encoding_of_bounds_is_pinned_and_survives_shortening() {
+        for (full_at, mark) in [(None, b"\x09\x00\x03\x00\x00"), (Some(7), b"\x09\x07\x03\x00\x00")] {
+            let header =
+                Header { time: 250, uptime: Some(40), bounds: Some(Bounds { entry_bytes: 9, full_at }) };
+            let entry = encode_entry_with(header, &[command(3, 2, 1, 7), command(3, 3, 1, 8)]);
+            let wanted = [&[1, 250, 1, 40, 0, 2, 0, 0][..], mark, b"\x03\x02\x01\x07counter\x01\x01\x07"];
+            let short = shorten_entry(&entry, 1).unwrap();
+            assert_eq!(
+                short.as_ref(),
+                wanted.concat(),
+                "the log format has changed, so old logs cannot be read"
+            );
+            assert_eq!(EntryReader::new(&short).unwrap().header(), header);
+        }
     }
 
     #[test]
@@ -418,7 +479,7 @@ mod tests {
             b"\x00\x00\x01\x00\x00\x03\x05\x01\x07counter\x01\x01\x05",
         ];
         assert_eq!(entry.as_ref(), wanted.concat(), "the log format has changed, so old logs cannot be read");
-        assert_eq!(EntryReader::new(&entry).unwrap().uptime(), Some(40));
+        assert_eq!(EntryReader::new(&entry).unwrap().header().uptime, Some(40));
         let fences: Vec<_> = decode_entry(&entry).unwrap().iter().map(|delta| delta.fence).collect();
         assert_eq!(fences, commands.map(|command| command.fence));
         for length in 1..entry.len() {

@@ -32,6 +32,7 @@ pub mod access;
 mod apply;
 pub mod archive;
 pub mod backups;
+pub mod bounds;
 mod budget;
 mod checkpoints;
 pub mod delta;
@@ -41,6 +42,7 @@ mod events;
 mod fence;
 mod last_events;
 mod limits;
+mod meter;
 pub mod number;
 mod owners;
 pub mod provenance;
@@ -69,11 +71,13 @@ use quorate_service::tables::{Damage, Rows, Scratch};
 pub use quorate_service::{Position, Waits};
 
 pub use self::apply::{passes_low_disk, passes_overload, supports};
+use self::bounds::Bounds;
 use self::budget::Budget;
 pub use self::checkpoints::{Checkpoint, Interval};
 pub use self::events::{Compacted, MAX_EVENTS, NAMESPACE as EVENTS_NAMESPACE};
 pub use self::fence::LOCKS_SERVICE;
 pub use self::last_events::EventFilter;
+use self::meter::Meter;
 use self::owners::Owners;
 pub use self::reader::{QueryError, Reader};
 pub use self::registry::{BadRequest, ErasedService, Registry};
@@ -149,6 +153,12 @@ pub struct Machine {
     max_state_size: Option<u64>,
     /// The size of the state, if it has a limit. A copy of its row.
     state_size: Option<state_size::Count>,
+    /// How far locks and leases have grown beyond a limit. A copy of its row.
+    reserve_used: u64,
+    /// A copy of the setting `limit-by-memory`.
+    limit_by_memory: bool,
+    /// [`Bounds::full_at`] of the current entry.
+    full_at: Option<u64>,
     /// See [`Reader::data_hash`].
     data_hash: Option<(u64, u128)>,
     events: events::Kept,
@@ -157,6 +167,7 @@ pub struct Machine {
     /// The events of the current entry; empty between entries.
     emitted: Emitted,
     budget: Budget,
+    meter: Meter,
     sessions: Live,
     scratch: Scratch,
     /// Whether the last tick has changed a row.
@@ -190,11 +201,15 @@ impl Machine {
             share: Share::default(),
             max_state_size: None,
             state_size: None,
+            reserve_used: 0,
+            limit_by_memory: false,
+            full_at: None,
             data_hash: None,
             events,
             retention: events::Retention::default(),
             emitted: Emitted::default(),
             budget: Budget::default(),
+            meter: Meter::new(Bounds::NONE.entry_bytes),
             sessions: Live::default(),
             scratch,
             tick_did_work: false,
@@ -216,6 +231,8 @@ impl Machine {
             (self.share, self.max_state_size) = (settings.principal_share(), settings.max_state_size());
             self.retention = events::Retention::of(&settings, self.versions.cluster);
             self.state_size = state_size::Count::read(view);
+            self.reserve_used = state_size::reserve_used(view);
+            self.limit_by_memory = settings.limit_by_memory();
         })?;
         self.lacks = self.versions.beyond(self.registry.versions());
         Ok(())

@@ -1,4 +1,4 @@
-//! Enforces the limits of cluster version 3: on the size of the state, and on what a principal holds.
+//! Enforces the limits on the size of the state, and on what a principal holds.
 //!
 //! Some work is too large for one log entry: the first count of the state, and the end of a token's
 //! sessions. It takes one step after each entry, and a tick is due until it is done.
@@ -10,9 +10,9 @@ use quorate_service::{Context, Refusal};
 use crate::budget::Spender;
 use crate::fence::LOCKS_SERVICE;
 use crate::sessions::{self, MAX_SESSIONS, Sender};
-use crate::state_size::{self, Count};
+use crate::state_size::{self, Count, Growth};
 use crate::versions::{VERSION_3, VERSION_4};
-use crate::{ApplyError, ErasedService, Machine, access, reader, system};
+use crate::{ApplyError, ErasedService, Machine, access, meter, reader, system};
 
 /// Maximum number of sessions that end after one entry, because their tokens have ended.
 const ORPHANS_PER_ENTRY: usize = 1_024;
@@ -36,6 +36,10 @@ impl Call<'_> {
     pub(super) fn spender(&self) -> Spender {
         (self.place, self.principal.unwrap_or(0))
     }
+
+    pub(super) fn sender(&self) -> meter::Sender {
+        (self.principal.unwrap_or(0), self.session)
+    }
 }
 
 impl Machine {
@@ -52,41 +56,75 @@ impl Machine {
             let mut tables = Tables::new(rows, &self.scratch, service.name()).at_uptime(at.uptime);
             let mut context = Context::new(service.name(), at, call.session, emitted)
                 .with_extra_ids(self.extra_ids)
+                .with_max_written(self.meter.limit())
                 .with_atomic(call.is_atomic);
             let result = work(service, &mut tables, &mut context);
             tables.damage().map_or(Ok(result), Err)
         };
-        let (Some(count), Some(limit)) = (&mut self.state_size, self.max_state_size) else {
+        if self.state_size.is_none() && self.full_at.is_none() {
             return run(rows, &mut self.emitted).map(Ok);
-        };
+        }
         let (mut draft, mark) = (Draft { rows, changes: Changes::new() }, self.emitted.mark());
         let result = run(&mut draft, &mut self.emitted)?;
         let changes = draft.changes;
-        let growth = count.after(rows, &changes)?;
-        let is_beyond = count.bytes.saturating_add_signed(growth.total) > limit;
-        let mut reserve_used = None;
-        if growth.of_locks != 0 && self.versions.cluster >= VERSION_4 {
-            let used = reader::view(rows, &self.scratch, system::NAMESPACE, state_size::reserve_used)?;
-            // Locks from before the state was full free more than the reserve has given.
-            reserve_used = Some(if is_beyond { used.saturating_add_signed(growth.of_locks) } else { 0 });
+        let committed = self.commit_within_limits(rows, call, &changes)?;
+        if committed.is_err() {
+            self.emitted.rewind(mark);
         }
-        let fits_reserve = reserve_used
-            .is_some_and(|used| service.name() == LOCKS_SERVICE && used <= state_size::reserve(limit));
+        Ok(committed.map(|()| result))
+    }
+
+    /// Writes the `changes` of a call, unless a limit forbids their growth.
+    #[inline(never)]
+    fn commit_within_limits(
+        &mut self,
+        rows: &mut dyn Rows,
+        call: Call<'_>,
+        changes: &Changes,
+    ) -> Result<Result<(), Box<Refusal>>, Damage> {
+        let service = self.registry.at(call.place);
+        let growth = Growth::of(rows, changes, self.state_size.as_ref())?;
+        let bytes = self.state_size.as_ref().map_or(0, |count| count.bytes);
+        let exceeded = self.max_state_size.filter(|limit| bytes.saturating_add_signed(growth.total) > *limit);
+        let reached = exceeded.into_iter().chain(self.full_at).min();
+        let uses_reserve = growth.of_locks != 0 && self.versions.cluster >= VERSION_4;
+        // Locks from before the state was full free more than the reserve has given.
+        let reserve_used = reached.map_or(0, |_| self.reserve_used.saturating_add_signed(growth.of_locks));
+        let fits_reserve = uses_reserve
+            && service.name() == LOCKS_SERVICE
+            && reached.is_some_and(|limit| reserve_used <= state_size::reserve(limit));
         let may_grow = |body: &[u8]| {
             service.runs_when_full(body) || self.versions.cluster >= VERSION_4 && service.frees_space(body)
         };
-        if is_beyond && growth.total > 0 && !fits_reserve && !call.command.is_none_or(may_grow) {
-            self.emitted.rewind(mark);
-            return Ok(Err(state_size::refusal(count.bytes, limit).into()));
+        let is_exempt = || fits_reserve || call.command.is_none_or(may_grow);
+        if let Some(limit) = exceeded.filter(|_| growth.total > 0 && !is_exempt()) {
+            return Ok(Err(state_size::refusal(bytes, limit).into()));
         }
-        draft::commit(rows, &changes)?;
-        if std::mem::replace(&mut count.bytes, growth.count) != growth.count {
+        if let Some(limit) = self.full_at.filter(|_| growth.memory > 0 && !is_exempt()) {
+            return Ok(Err(state_size::memory_refusal(limit).into()));
+        }
+        draft::commit(rows, changes)?;
+        if let Some(count) = self.state_size.as_mut().filter(|_| growth.counted != 0) {
+            count.add(&growth)?;
             self.store_state_size(rows)?;
         }
-        if let Some(used) = reserve_used {
-            self.change(rows, system::NAMESPACE, |tables| state_size::set_reserve_used(tables, used))?;
+        if uses_reserve {
+            self.store_reserve_used(rows, reserve_used)?;
         }
-        Ok(Ok(result))
+        Ok(Ok(()))
+    }
+
+    /// Gives locks and leases their whole reserve back if no limit applies.
+    pub(super) fn renew_reserve(&mut self, rows: &mut dyn Rows) -> Result<(), Damage> {
+        if self.reserve_used > 0 && self.state_size.is_none() && self.full_at.is_none() {
+            self.store_reserve_used(rows, 0)?;
+        }
+        Ok(())
+    }
+
+    fn store_reserve_used(&mut self, rows: &mut dyn Rows, bytes: u64) -> Result<(), Damage> {
+        self.reserve_used = bytes;
+        self.change(rows, system::NAMESPACE, |tables| state_size::set_reserve_used(tables, bytes))
     }
 
     /// Begins or ends the count of the state, after the setting `max-state-size` may have changed.
@@ -95,6 +133,7 @@ impl Machine {
             return Ok(());
         }
         self.state_size = self.max_state_size.map(|_| Count::begin());
+        self.renew_reserve(rows)?;
         self.store_state_size(rows)
     }
 

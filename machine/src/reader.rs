@@ -11,11 +11,14 @@ use super::access::{self, Act, Authority, JoinToken, Principal};
 use super::provenance::Provenance;
 use super::registry::BadRequest;
 use super::session_row::Session;
-use super::versions::Versions;
+use super::versions::{VERSION_5, Versions};
 use super::{
     ApplyError, Checkpoint, Compacted, ErasedService, EventFilter, Machine, Predecessor, SessionInfo,
     Settings, Slew, absences, archive, backups, checkpoints, detectors, events, sessions, settings, system,
 };
+
+/// The service that removes expired counters and registers.
+const KEYS_SERVICE: &str = "quorate-keys";
 
 /// A view of one replica's state at one revision.
 pub struct Reader<'a> {
@@ -73,6 +76,22 @@ impl<'a> Reader<'a> {
     pub fn next_uptime_deadline(&self) -> Result<Option<Millis>, Damage> {
         let sessions = self.view(sessions::NAMESPACE, sessions::next_deadline)?;
         self.earliest(sessions, |service, view| service.next_uptime_deadline(view))
+    }
+
+    /// If the next tick would only remove expired keys: how long ago the first of them has expired.
+    ///
+    /// # Errors
+    /// [`Damage`] if a row cannot be read.
+    pub fn expiry_backlog(&self) -> Result<Option<Millis>, Damage> {
+        let sessions = self.view(sessions::NAMESPACE, sessions::next_deadline)?;
+        let of_others = self.earliest(sessions, |service, view| {
+            (service.name() != KEYS_SERVICE).then(|| service.next_uptime_deadline(view))?
+        })?;
+        let is_due = |deadline: Option<Millis>, now| deadline.is_some_and(|deadline| deadline <= now);
+        if is_due(of_others, self.uptime()) || is_due(self.next_deadline()?, self.time()) {
+            return Ok(None);
+        }
+        Ok(self.next_uptime_deadline()?.and_then(|deadline| self.uptime().checked_sub(deadline)))
     }
 
     /// Whether ticks get work done. A faulty service can have a deadline that no tick removes.
@@ -331,6 +350,11 @@ impl<'a> Reader<'a> {
     /// the first seconds after it was set, this may be only a part of the size.
     pub fn state_size(&self) -> Option<u64> {
         self.machine.state_size.as_ref().map(|count| count.bytes)
+    }
+
+    /// Whether the primary may refuse growth when the rows fill their share of the memory.
+    pub fn is_limited_by_memory(&self) -> bool {
+        self.machine.limit_by_memory && self.versions().cluster >= VERSION_5
     }
 
     /// The number of the last checkpoint, and the hash at it of all rows but those of sessions and

@@ -39,7 +39,7 @@ struct Known {
     check: fn(&str) -> Result<(), String>,
 }
 
-const KNOWN: [Known; 16] = [
+const KNOWN: [Known; 17] = [
     Known {
         name: BACKUP_CONTINUOUS,
         since: VERSION_4,
@@ -71,6 +71,7 @@ const KNOWN: [Known; 16] = [
         default: "20s",
         check: |value| span::parse_in(value, &EVENT_RETENTIONS).map(drop),
     },
+    Known { name: LIMIT_BY_MEMORY, since: VERSION_5, default: "", check: |value| one_of(value, &[ON, OFF]) },
     Known {
         name: MAX_EVENTS_SIZE,
         since: VERSION_4,
@@ -110,6 +111,7 @@ pub const CLUSTER_NAME: &str = "cluster-name";
 pub const REPLACES: &str = "replaces";
 const CHECKPOINT_INTERVAL: &str = "checkpoint-interval";
 const EVENT_RETENTION: &str = "event-retention";
+const LIMIT_BY_MEMORY: &str = "limit-by-memory";
 const MAX_EVENTS_SIZE: &str = "max-events-size";
 const MAX_STATE_SIZE: &str = "max-state-size";
 const MODE: &str = "mode";
@@ -327,6 +329,11 @@ impl Settings {
     /// add data. `None` if there is no limit.
     pub fn max_state_size(&self) -> Option<u64> {
         self.parsed(MAX_STATE_SIZE, state_size)
+    }
+
+    /// Whether the cluster refuses growth before the memory of its voters ends.
+    pub(super) fn limit_by_memory(&self) -> bool {
+        self.values.get(LIMIT_BY_MEMORY).is_none_or(|value| value != OFF)
     }
 
     /// The part of each shared limit that one principal may use.

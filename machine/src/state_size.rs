@@ -1,4 +1,5 @@
-//! Counts the bytes in the rows of services, for the setting `max-state-size`.
+//! Counts the bytes in the rows of services, for the setting `max-state-size`, and measures how a command
+//! would grow them.
 //!
 //! The count exists only while the setting is on. A large state cannot be read at once, so the first
 //! count takes one step with each log entry.
@@ -15,6 +16,7 @@ use quorate_service::tables::{Damage, Rows, Table, View, end_of};
 use quorate_service::{Refusal, Tables};
 use serde::{Deserialize, Serialize};
 
+use crate::bounds::footprint;
 use crate::fence::LOCKS_SERVICE;
 use crate::{access, events, sessions, system};
 
@@ -31,8 +33,9 @@ const ROW_COST: u64 = 512;
 
 const UNCOUNTED: [&str; 4] = [access::NAMESPACE, events::NAMESPACE, sessions::NAMESPACE, system::NAMESPACE];
 
-/// The key of the refusal. The text is not part of the state.
+/// The keys of the refusals. Their texts are not part of the state.
 const STATE_FULL: &str = "state_full.limit";
+const MEMORY_FULL: &str = "state_full.memory";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Count {
@@ -53,10 +56,7 @@ impl Count {
     pub(super) fn write(count: Option<&Self>, tables: &mut Tables<'_>) {
         match count {
             Some(count) => tables.put(&COUNT, &(), count),
-            None => {
-                tables.remove(&COUNT, &());
-                set_reserve_used(tables, 0);
-            }
+            None => tables.remove(&COUNT, &()),
         }
     }
 
@@ -83,33 +83,46 @@ impl Count {
         Ok(())
     }
 
-    /// What `changes` would do.
-    pub(super) fn after(&self, rows: &dyn Rows, changes: &Changes) -> Result<Growth, Damage> {
-        let (mut total, mut of_locks, mut counted) = (0, 0, 0);
-        for (key, value) in changes.iter().filter(|(key, _)| uncounted_prefix(key).is_none()) {
-            let old = rows.get(key).map_err(|error| Damage::row(key, error))?;
-            let more = size(key, value.as_deref()).cast_signed() - size(key, old.as_deref()).cast_signed();
-            total += more;
-            if matches!(key.strip_prefix(LOCKS_SERVICE.as_bytes()), Some([0, ..])) {
-                of_locks += more;
-            }
-            if self.next.as_ref().is_none_or(|next| key < next) {
-                counted += more;
-            }
-        }
+    /// Adds the growth of the rows that are counted already.
+    pub(super) fn add(&mut self, growth: &Growth) -> Result<(), Damage> {
         let negative =
             Damage::Count { service: system::NAMESPACE, count: "the size of the state", value: self.bytes };
-        Ok(Growth { total, of_locks, count: self.bytes.checked_add_signed(counted).ok_or(negative)? })
+        self.bytes = self.bytes.checked_add_signed(growth.counted).ok_or(negative)?;
+        Ok(())
     }
 }
 
 /// By how many bytes a command would grow the state.
+#[derive(Default)]
 pub(super) struct Growth {
     pub(super) total: i64,
     /// The part in the rows of locks and leases.
     pub(super) of_locks: i64,
-    /// The new [`Count::bytes`].
-    pub(super) count: u64,
+    /// The part in the rows that the [`Count`] has reached.
+    pub(super) counted: i64,
+    /// The change of the rows' [`footprint`].
+    pub(super) memory: i64,
+}
+
+impl Growth {
+    pub(super) fn of(rows: &dyn Rows, changes: &Changes, count: Option<&Count>) -> Result<Self, Damage> {
+        let mut growth = Self::default();
+        for (key, value) in changes.iter().filter(|(key, _)| uncounted_prefix(key).is_none()) {
+            let old = rows.get(key).map_err(|error| Damage::row(key, error))?;
+            let change = |measure: fn(&[u8], Option<&[u8]>) -> u64| {
+                measure(key, value.as_deref()).cast_signed() - measure(key, old.as_deref()).cast_signed()
+            };
+            growth.total += change(size);
+            growth.memory += change(footprint);
+            if matches!(key.strip_prefix(LOCKS_SERVICE.as_bytes()), Some([0, ..])) {
+                growth.of_locks += change(size);
+            }
+            if count.is_some_and(|count| count.next.as_ref().is_none_or(|next| key < next)) {
+                growth.counted += change(size);
+            }
+        }
+        Ok(growth)
+    }
 }
 
 /// By how many bytes locks and leases may grow while the state is beyond `limit`. They have their own
@@ -134,12 +147,23 @@ pub(super) fn refusal(bytes: u64, limit: u64) -> Refusal {
     Refusal::of(STATE_FULL).with("bytes", bytes).with("limit", limit).with_status(507).rendered(refusal_text)
 }
 
+pub(super) fn memory_refusal(limit: u64) -> Refusal {
+    Refusal::of(MEMORY_FULL).with("limit", limit).with_status(507).rendered(refusal_text)
+}
+
 pub(super) fn refusal_text(key: &str) -> Option<&'static str> {
-    (key == STATE_FULL).then_some(
-        "the cluster's data takes {bytes} bytes, and this command would take it beyond max-state-size \
-         ({limit} bytes): nothing was changed. Delete data, or raise the limit with `quorate cluster set \
-         max-state-size SIZE`",
-    )
+    match key {
+        STATE_FULL => Some(
+            "the cluster's data takes {bytes} bytes, and this command would take it beyond max-state-size \
+             ({limit} bytes): nothing was changed. Delete data, or raise the limit with `quorate cluster set \
+             max-state-size SIZE`",
+        ),
+        MEMORY_FULL => Some(
+            "the cluster's data has filled the {limit} bytes of memory that the servers have for it, and this \
+             command would add more: nothing was changed. Delete data, or give the servers more memory",
+        ),
+        _ => None,
+    }
 }
 
 fn size(key: &[u8], value: Option<&[u8]>) -> u64 {

@@ -98,6 +98,7 @@ queue_drill() {
 queue_ignored_tests() {
     # These keep a core busy, or need the default ports.
     ignored heavy 'root ip curl' it::root::names::
+    ignored heavy root it::root::memory::
     ignored heavy curl it::book::console::
 
     ignored others 'root ip' it::root:: storage::{power_cut,rules}::root::

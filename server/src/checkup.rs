@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate_api::checkup::{Checkup, Link, Report};
-use quorate_cluster::node::Node;
+use quorate_cluster::node::{MemoryUse, Node};
 use quorate_cluster::open_files::Budget;
 use quorate_ports::ErrorResponse;
 use quorate_resolver::{Resolver, host_of};
@@ -15,7 +15,7 @@ use quorate_tls::HttpCertificate;
 use tokio::time::Instant;
 
 use crate::backups::Backups;
-use crate::pipeline::{Pipeline, RequestError};
+use crate::pipeline::{Pipeline, RequestError, failed};
 
 /// How long the disk is measured.
 const PERIOD: Duration = Duration::from_secs(2);
@@ -53,7 +53,17 @@ pub(crate) async fn report(
     report.no_majority_at = node.no_majority_at();
     (report.memory_bytes, report.memory_limit_bytes) = Ram::read().map(|ram| (ram.used, ram.limit)).unzip();
     (report.state_bytes, report.state_limit_bytes) = state_size(pipeline)?.unzip();
+    let memory = memory_use(pipeline)?;
+    report.data_memory_bytes = Some(memory.data);
+    report.data_memory_limit_bytes = memory.limit.into_iter().chain(memory.own_limit).min();
+    if let Some(damage) = &*node.state().damage().borrow() {
+        report.checkup.disk_error = Some(damage.clone());
+    }
     Ok(report)
+}
+
+pub(crate) fn memory_use(pipeline: &Pipeline) -> Result<MemoryUse, RequestError> {
+    pipeline.node().memory_use().map_err(|error| failed(pipeline.node(), error))
 }
 
 /// Returns the size of the state and its limit, if `max-state-size` is set.

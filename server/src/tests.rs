@@ -9,6 +9,7 @@ mod holdings;
 mod inputs;
 mod limits;
 mod local;
+mod memory;
 mod metrics;
 mod needs;
 mod nodes;

@@ -38,6 +38,7 @@ pub struct Context<'a> {
     at: Moment,
     session: u64,
     spent: usize,
+    max_written: usize,
     extra_ids: u64,
     is_atomic: bool,
     pub(crate) emitted: &'a mut Emitted,
@@ -56,7 +57,16 @@ impl<'a> Context<'a> {
     /// Creates a context for `service`. `emitted` collects the published events.
     #[doc(hidden)]
     pub fn new(service: &'static str, at: Moment, session: u64, emitted: &'a mut Emitted) -> Self {
-        Self { service, at, session, spent: 0, extra_ids: 0, is_atomic: false, emitted }
+        Self {
+            service,
+            at,
+            session,
+            spent: 0,
+            max_written: usize::MAX,
+            extra_ids: 0,
+            is_atomic: false,
+            emitted,
+        }
     }
 
     /// Sets how many commands have shared the revision of an earlier one, in atomic batches.
@@ -64,6 +74,13 @@ impl<'a> Context<'a> {
     #[must_use]
     pub fn with_extra_ids(self, extra_ids: u64) -> Self {
         Self { extra_ids, ..self }
+    }
+
+    /// Sets [`Self::max_written`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_max_written(self, max_written: usize) -> Self {
+        Self { max_written, ..self }
     }
 
     /// Sets [`Self::is_atomic`].
@@ -144,6 +161,13 @@ impl<'a> Context<'a> {
     #[doc(hidden)]
     pub fn spend(&mut self, bytes: usize) {
         self.spent += bytes;
+    }
+
+    /// How many bytes one command may write. The machine counts them only when the command has ended, so
+    /// one that could write far more must check this itself.
+    #[doc(hidden)]
+    pub fn max_written(&self) -> usize {
+        self.max_written
     }
 
     /// The sum of what was passed to [`Self::spend`].

@@ -148,3 +148,28 @@ pub(crate) fn when_unlocked<R>(mut open: impl FnMut() -> io::Result<R>) -> io::R
     }
     open()
 }
+
+/// The size of some files, in bytes.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct TreeSize {
+    /// The sum of their lengths.
+    pub len: u64,
+    /// What they take on the disk.
+    pub allocated: u64,
+}
+
+/// Measures the files below `path`. Those that are removed meanwhile count as empty.
+///
+/// # Errors
+/// I/O errors.
+pub fn tree_size(fs: &dyn FileSystem, path: &Path) -> io::Result<TreeSize> {
+    match fs.metadata(path) {
+        Ok(found) if found.is_dir => fs.names(path)?.try_fold(TreeSize::default(), |sum, name| {
+            let TreeSize { len, allocated } = tree_size(fs, &path.join(name?))?;
+            Ok(TreeSize { len: sum.len + len, allocated: sum.allocated + allocated })
+        }),
+        Ok(found) => Ok(TreeSize { len: found.len, allocated: found.allocated }),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(TreeSize::default()),
+        Err(error) => Err(error),
+    }
+}

@@ -23,6 +23,7 @@
 //! }
 //! ```
 
+pub mod data_size;
 pub mod fence;
 pub mod files;
 pub mod fs;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use crate::fs::{FileSystem, Os};
 use crate::log::{DeltaLog, LogMark, LogOptions, TornTail};
+use crate::ram::Memory;
 use crate::store::{FlatStore, SledStore, Store};
 use crate::task::Blocking;
 
@@ -17,6 +18,8 @@ pub struct Medium {
     pub fs: Arc<dyn FileSystem>,
     /// Where blocking disk operations run.
     pub blocking: Blocking,
+    /// The memory for caches and rows. With a simulated disk, it is unknown.
+    pub memory: Memory,
 }
 
 impl Default for Medium {
@@ -29,7 +32,8 @@ impl Medium {
     /// Keeps the files on `fs`.
     pub fn new(fs: Arc<dyn FileSystem>) -> Self {
         let blocking = Blocking::of(&*fs);
-        Self { fs, blocking }
+        let memory = if fs.is_simulated() { Memory::default() } else { Memory::of_process() };
+        Self { fs, blocking, memory }
     }
 
     /// Whether the disk is simulated. sled cannot use such a disk.
@@ -63,6 +67,7 @@ impl Medium {
         options: &LogOptions,
         flushed: &LogMark,
     ) -> io::Result<(DeltaLog, Vec<TornTail>)> {
-        DeltaLog::open_on(Arc::clone(&self.fs), dir, options, flushed)
+        let options = LogOptions { cache_bytes: self.memory.scale(options.cache_bytes), ..*options };
+        DeltaLog::open_on(Arc::clone(&self.fs), dir, &options, flushed)
     }
 }

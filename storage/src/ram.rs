@@ -9,6 +9,38 @@ use std::path::Path;
 /// snapshot install, which holds the old and the new tables at once.
 pub const WARN_PERCENT: u64 = 50;
 
+/// From this limit on, caches and buffers have their full size.
+const AMPLE_BYTES: u64 = 2 << 30;
+/// They shrink no further than for this limit.
+const LEAST_BYTES: u64 = 128 << 20;
+
+/// The memory that a server plans with. By default, it is unknown.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Memory(Option<u64>);
+
+impl Memory {
+    /// A limit of this many bytes.
+    pub fn of(bytes: u64) -> Self {
+        Self(Some(bytes))
+    }
+
+    /// The limit of this process.
+    pub fn of_process() -> Self {
+        Self(Ram::read().map(|ram| ram.limit))
+    }
+
+    /// The limit in bytes, if it is known.
+    pub fn limit(self) -> Option<u64> {
+        self.0
+    }
+
+    /// The size for a cache or a buffer that has `full` bytes on a large machine.
+    pub fn scale(self, full: usize) -> usize {
+        let limit = self.0.map_or(AMPLE_BYTES, |limit| limit.clamp(LEAST_BYTES, AMPLE_BYTES));
+        (full as u64 * limit / AMPLE_BYTES) as usize
+    }
+}
+
 /// The memory of this process, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Ram {

@@ -18,6 +18,7 @@ use quorate_machine::versions::{VERSION_3, Versions};
 use quorate_service::codec;
 use quorate_service::tables::{Table, row_hash};
 
+use crate::data_size::DataSize;
 use crate::files;
 use crate::fs::{FileSystem, Open, Os};
 use crate::store::{FlushMeta, Store};
@@ -170,6 +171,7 @@ pub(crate) struct Verified<'a> {
     fs: &'a dyn FileSystem,
     path: &'a Path,
     pub(crate) meta: FlushMeta,
+    pub(crate) size: DataSize,
     /// Its cluster has finalized version 3, so its tables keep large values apart.
     pub(crate) separates_values: bool,
 }
@@ -178,13 +180,15 @@ impl<'a> Verified<'a> {
     /// Checks the file, as [`verify`] does.
     pub(crate) fn new(fs: &'a dyn FileSystem, path: &'a Path) -> io::Result<Self> {
         let (wanted, mut separates_values) = (VERSIONS.prefix(SYSTEM_SERVICE), false);
+        let mut size = DataSize::default();
         let meta = read_rows(fs.open(path, Open::READ)?, |rows| {
+            size = rows.iter().map(|(key, value)| DataSize::of(key, Some(value))).fold(size, DataSize::plus);
             if let Some((_, row)) = rows.iter().find(|(key, _)| *key == wanted) {
                 separates_values = codec::decode(row).is_ok_and(|own: Versions| own.cluster >= VERSION_3);
             }
             Ok(())
         })?;
-        Ok(Self { fs, path, meta, separates_values })
+        Ok(Self { fs, path, meta, size, separates_values })
     }
 
     /// Fills the empty `store`, as [`load`] does.

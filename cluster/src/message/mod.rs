@@ -147,8 +147,8 @@ pub enum Request {
     DataHash,
     /// Asks the primary which commands each voter has on disk. It is sent only from cluster version 3.
     Synced,
-    /// Asks whether the receiver's disk has room and does not hang. An older build rejects this as
-    /// malformed.
+    /// Asks whether the receiver's disk has room, and is neither slow nor damaged. An older build rejects
+    /// this as malformed.
     DiskWorks,
     /// A primary that cannot write asks whether the receiver reaches a quorum with working disks that
     /// does not need the primary. An older build rejects this as malformed.
@@ -176,6 +176,8 @@ pub enum Request {
     Standing(Nonce),
     /// An empty peer asks for the id of the receiver's cluster. An older build rejects this as malformed.
     ClusterId,
+    /// Asks how much memory the receiver may use. An older build rejects this as malformed.
+    Memory,
 }
 
 /// The reply to a [`Request`].
@@ -268,6 +270,8 @@ pub enum Reply {
     /// The reply to `Superseded` or `StillMember` if the sender is a copy: another process answers as its
     /// member, at this peer address.
     OriginalRuns(String),
+    /// The reply to `Memory`, in bytes; `None` if the server does not know it.
+    Memory(Option<u64>),
 }
 
 /// What decides which voter succeeds a dead primary.
@@ -284,7 +288,7 @@ pub struct Candidacy {
 pub struct Room {
     /// The free space, in bytes.
     pub free: u64,
-    /// The part of it that must stay free.
+    /// The part of it that must stay free, including the room for a flush and a snapshot.
     pub reserve: u64,
     /// Equal for servers that share a file system on one machine; `None` if unknown.
     pub volume: Option<String>,

@@ -139,6 +139,7 @@ fn requests() -> Vec<Request> {
         Request::Candidacy,
         Request::Standing(Nonce(5)),
         Request::ClusterId,
+        Request::Memory,
     ]
 }
 
@@ -229,6 +230,7 @@ fn replies() -> Vec<Reply> {
         Reply::Standing(Standing::Entering),
         Reply::ClusterId([7; 16]),
         Reply::OriginalRuns("a:1".to_owned()),
+        Reply::Memory(Some(9)),
     ]
 }
 

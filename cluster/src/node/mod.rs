@@ -79,6 +79,8 @@ pub use self::reports::peers::PeerReport;
 pub use self::reports::status::{ClusterStatus, MemberStatus};
 pub use self::reports::survey::Ping;
 use self::requests::admission::Admission;
+use self::requests::capacity::Capacity;
+pub use self::requests::capacity::MemoryUse;
 use self::requests::copies::Copies;
 pub use self::requests::copies::{CopyWait, TooFewCopies};
 use self::requests::leader_clock::LeaderClock;
@@ -121,6 +123,7 @@ struct Parts {
     state: State,
     clock: Arc<LeaderClock>,
     admission: Arc<Admission>,
+    capacity: Arc<Capacity>,
     proposer: Arc<Proposer>,
     scripts: Scripts,
     copies: Arc<Copies>,
@@ -226,6 +229,14 @@ impl Node {
         deadline: impl Into<Instant>,
     ) -> impl Future<Output = Result<Vec<Outcome>>> {
         self.parts.proposer.propose_all(commands.into(), deadline.into())
+    }
+
+    /// Checks that this server is not shedding load. So a large request can be refused before it is parsed.
+    ///
+    /// # Errors
+    /// `Overloaded`.
+    pub fn check_wait(&self) -> Result<()> {
+        self.parts.proposer.check_wait()
     }
 
     /// Has the primary's [`ScriptRunner`] answer a request, with the errors of [`Self::propose`].

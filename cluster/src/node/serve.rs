@@ -174,13 +174,17 @@ impl PeerHandler {
 
             Request::Status => self.node.status().map(|status| Reply::Status(Box::new(status))),
             Request::WhyNotReady => Ok(Reply::WhyNotReady(self.node.check_ready().err().map(|e| e.detail))),
-            Request::DiskWorks => Ok(Reply::DiskWorks(parts.admission.disk_works())),
+            Request::DiskWorks => {
+                let disk = &parts.admission;
+                Ok(Reply::DiskWorks(disk.disk_works() && !disk.has_slow_reads() && !disk.is_damaged()))
+            }
             Request::CanReplace => parts.leadership.can_replace(from).await.map(Reply::CanReplace),
             Request::DataHash => {
                 Ok(Reply::DataHash(super::maintenance::refusal_texts::own_hash(&parts.state)))
             }
             Request::Events(cursor) => Ok(Reply::Events(parts.journal.page_for_peer(cursor).await)),
             Request::Room => Ok(Reply::Room(self.node.room())),
+            Request::Memory => Ok(Reply::Memory(parts.state.memory().limit())),
             Request::Build => Ok(Reply::Build(self.node.build())),
             Request::Superseded { by } => parts.fencing.superseded(from, by).await,
             Request::Clock => Ok(Reply::Clock(parts.clock.wall())),

@@ -45,6 +45,7 @@ use super::peers::senders::{self, Senders};
 use super::peers::{reachability, round_trips};
 use super::reports::log_view::LogView;
 use super::requests::admission::{self, Admission};
+use super::requests::capacity::Capacity;
 use super::requests::copies::{self, Copies};
 use super::requests::disk_space::DiskSpace;
 use super::requests::leader_clock::LeaderClock;
@@ -139,6 +140,7 @@ impl Node {
         let clock = Arc::new(LeaderClock::new(core.timing, options.clock));
         let space = DiskSpace::new(core.info.name.clone(), state.clone(), options.disk_reserve);
         let admission = Arc::new(Admission::new(core.clone(), lifecycle.clone(), state.clone(), space));
+        let capacity = Arc::new(Capacity::new(state.clone()));
         let (proposer, commands) = Proposer::new(
             core.clone(),
             lifecycle.clone(),
@@ -146,6 +148,7 @@ impl Node {
             lanes.clone(),
             clock.clone(),
             admission.clone(),
+            capacity.clone(),
         );
         let scripts = Scripts::new(core.clone(), lifecycle.clone(), proposer.clone());
         let (copies, waits) = Copies::new(core.clone(), lifecycle.clone(), state.clone(), lanes.clone());
@@ -224,6 +227,7 @@ impl Node {
                 state,
                 clock,
                 admission,
+                capacity,
                 proposer,
                 scripts,
                 copies,
@@ -365,9 +369,10 @@ impl Node {
         lifecycle.run("comparing wall clocks", wall_clocks.watch());
     }
 
-    /// Starts the tasks that watch the disk space, and give it back.
+    /// Starts the tasks that watch the memory and the disk space, and give that back.
     fn manage_space(&self, log_keep: u64) {
-        let Parts { core, lanes, lifecycle, state, admission, leadership, .. } = &*self.parts;
+        let Parts { core, lanes, lifecycle, state, admission, capacity, leadership, .. } = &*self.parts;
+        lifecycle.run("watching the voters' memory", capacity.clone().watch(core.clone(), lanes.clone()));
         let low_disk = LowDisk {
             core: core.clone(),
             lanes: lanes.clone(),

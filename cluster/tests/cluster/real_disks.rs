@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use quorate_cluster::error::{Attempt, Code};
 use quorate_cluster::node::ReadLevel;
-use quorate_storage::state_machine::OVERLOADED_BYTES;
 
 use crate::support::{Cluster, Options, PATIENCE, eventually, tally, throughout, within};
 
@@ -200,14 +199,15 @@ async fn writes_are_rejected_while_a_flush_stalls_and_accepted_after_it() {
     let node = cluster.node("S1");
     let hang = Hang::of(&cluster, "state");
     let (mut written, mut refused) = (0, None);
-    while refused.is_none() && written * TEXT < 2 * OVERLOADED_BYTES {
+    let overloaded = node.state().dirty_limits().overloaded;
+    while refused.is_none() && written * TEXT < 2 * overloaded {
         refused = node.propose(tally::put(&format!("text{written}"), TEXT), within(20_000)).await.err();
         written += usize::from(refused.is_none());
     }
     let refused = refused.expect("nothing limits the number of dirty rows");
     assert_eq!((refused.code, refused.attempt), (Code::Overloaded, Attempt::NotApplied), "{refused:?}");
     assert!(refused.retry_after_ms.is_some() && refused.detail.contains("the disk"), "{refused:?}");
-    assert!(written * TEXT >= OVERLOADED_BYTES - 2 * TEXT, "rejected after only {written} texts");
+    assert!(written * TEXT >= overloaded - 2 * TEXT, "rejected after only {written} texts");
     node.read_point(ReadLevel::Linearizable, within(5000)).await.unwrap();
     drop(hang);
     tally::await_commit(&node, tally::add("hits")).await;

@@ -118,20 +118,22 @@ async fn the_primary_writes_no_snapshot_for_a_dead_voter_and_one_for_a_voter_wit
 
 #[tokio::test(start_paused = true)]
 async fn a_snapshot_uses_the_reserve_only_when_the_quorum_needs_it() {
-    // The sender, and then the receiver.
-    for tight in [0, 2] {
+    // Both possible senders, and then the receiver.
+    for tight in [0..2, 2..3] {
         let (cluster, names) = start_with_a_server_behind().await;
+        let set_free =
+            |free| names[tight.clone()].iter().for_each(|name| cluster.disk(name).sim().set_free(free));
         // The second round makes up for what the log has given back.
         for _ in 0..2 {
-            cluster.disk(&names[tight]).sim().set_free(Some(RESERVE + MIB / 2));
+            set_free(Some(RESERVE + MIB / 2));
             sleep(10 * SECOND).await;
         }
         cluster.start(&names[2]).await;
         sleep(20 * SECOND).await;
-        assert!(cluster.status(&names[2]).last_log < 150, "server {tight} has used its reserve");
+        assert!(cluster.status(&names[2]).last_log < 150, "servers {tight:?} have used their reserve");
         cluster.kill(&names[1]).await;
         tally::await_commit(&cluster.node(&names[0]), tally::plan(0, 0)).await;
-        cluster.disk(&names[tight]).sim().set_free(None);
+        set_free(None);
         cluster.start(&names[1]).await;
         cluster.finish().await;
     }
@@ -179,5 +181,26 @@ async fn a_slow_follower_does_not_keep_the_log_beyond_its_limit() {
     tally::await_commit(&primary, tally::add("hits")).await;
     assert!(!cluster.disk(&names[0]).list("snapshots").is_empty());
     eventually("it catches up", async || tally::held(&cluster.node(&names[1]), "hits") == 1).await;
+    cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn writes_stop_while_a_snapshot_of_the_data_still_fits() {
+    let (cluster, names) = start(1).await;
+    let node = cluster.node(&names[0]);
+    cluster.put_texts(20, MIB as usize).await;
+    node.state().flush().await.unwrap();
+    let sim = cluster.disk(&names[0]).sim();
+    // The second round makes up for what the log has given back.
+    for _ in 0..2 {
+        sim.set_free(Some(RESERVE + 10 * MIB));
+        sleep(10 * SECOND).await;
+    }
+    assert_eq!(node.propose(tally::add("hits"), within(5000)).await.unwrap_err().code, Code::DiskFull);
+    sim.set_free(Some(RESERVE + 30 * MIB));
+    tally::await_commit(&node, tally::add("hits")).await;
+    node.state().snapshot_file().await.unwrap();
+    sleep(SECOND).await;
+    node.propose(tally::add("hits"), within(5000)).await.expect("the file has taken its own room");
     cluster.finish().await;
 }

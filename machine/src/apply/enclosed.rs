@@ -20,8 +20,9 @@ const MAX_ROWS: usize = 32_768;
 /// an entry, it cannot postpone its later commands.
 const MAX_BYTES: usize = 4 << 20;
 
-/// The key of the refusal. The text is not part of the state.
+/// The keys of the refusals. Their texts are not part of the state.
 const TOO_LARGE: &str = "batch_too_large.atomic";
+const BEYOND_MEMORY: &str = "batch_too_large.memory";
 
 impl Machine {
     /// Executes an envelope if its fences allow it. Calls `step` before each command of a batch.
@@ -60,10 +61,11 @@ impl Machine {
         calls: &[Call<'_>],
         step: &dyn Fn(),
     ) -> Result<DeltaResult, ApplyError> {
-        if calls.iter().any(|call| self.budget.postpones(call.spender())) {
+        if calls.iter().any(|call| self.postpones(call)) {
             return Ok(DeltaResult::Refused(budget::refusal().into()));
         }
         let (mark, state_size, extra_ids) = (self.emitted.mark(), self.state_size.clone(), self.extra_ids);
+        let reserve_used = self.reserve_used;
         let mut draft = Draft { rows: &*rows, changes: Changes::new() };
         let result = self.run_on_draft(&mut draft, calls, step)?;
         let changes = draft.changes;
@@ -78,6 +80,7 @@ impl Machine {
         } else {
             self.emitted.rewind(mark);
             (self.state_size, self.extra_ids) = (state_size, extra_ids);
+            self.reserve_used = reserve_used;
         }
         Ok(result)
     }
@@ -90,6 +93,7 @@ impl Machine {
         step: &dyn Fn(),
     ) -> Result<DeltaResult, ApplyError> {
         let (mut replies, mut reply_bytes, spent) = (Vec::with_capacity(calls.len()), 0, self.budget.total());
+        let metered = self.meter.total();
         for (index, call) in calls.iter().enumerate() {
             step();
             self.extra_ids += u64::from(index > 0);
@@ -102,6 +106,9 @@ impl Machine {
             reply_bytes += reply.len();
             if draft.changes.len() > MAX_ROWS || reply_bytes + (self.budget.total() - spent) > MAX_BYTES {
                 return Ok(refused(too_large()));
+            }
+            if self.meter.total() - metered > self.meter.limit() {
+                return Ok(refused(beyond_memory(self.meter.limit())));
             }
             replies.push(reply);
         }
@@ -127,9 +134,20 @@ fn too_large() -> Refusal {
         .rendered(refusal_text)
 }
 
+fn beyond_memory(limit: usize) -> Refusal {
+    Refusal::of(BEYOND_MEMORY).with("bytes", limit).with_status(413).rendered(refusal_text)
+}
+
 pub(super) fn refusal_text(key: &str) -> Option<&'static str> {
-    (key == TOO_LARGE).then_some(
-        "an atomic batch may change {rows} rows and return {bytes} bytes, and this command takes it beyond \
-         that: nothing was changed. Split the batch",
-    )
+    match key {
+        TOO_LARGE => Some(
+            "an atomic batch may change {rows} rows and return {bytes} bytes, and this command takes it beyond \
+             that: nothing was changed. Split the batch",
+        ),
+        BEYOND_MEMORY => Some(
+            "with the memory of these servers, an atomic batch may write {bytes} bytes, and this command takes \
+             it beyond that: nothing was changed. Split the batch. A new TTL writes the whole value again",
+        ),
+        _ => None,
+    }
 }

@@ -11,7 +11,7 @@ use quorate_service::{Context, POSTPONED, QueryContext, Refusal, Service, Table,
 use quorate_testing::Replicas;
 use serde::{Deserialize, Serialize};
 
-use self::Change::{IsAtomic, Refuse, Spend, Write};
+use self::Change::{Clear, IsAtomic, Refuse, Spend, Write};
 use super::script::open;
 use super::{reply, system};
 
@@ -20,7 +20,7 @@ struct Notes;
 const NOTES: Table<(u64, u32), String> = Table::new("notes");
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
-enum Change {
+pub(super) enum Change {
     /// Writes rows under a new id, emits their text, and replies with the id.
     Write {
         rows: u32,
@@ -30,6 +30,8 @@ enum Change {
     Refuse,
     Spend(usize),
     IsAtomic,
+    /// Removes the first row under this id.
+    Clear(u64),
 }
 
 const NOTE: Change = Write { rows: 1, bytes: 100 };
@@ -58,6 +60,10 @@ impl Service for Notes {
                 Ok(0)
             }
             IsAtomic => Ok(context.is_atomic().into()),
+            Clear(id) => {
+                tables.remove(&NOTES, &(id, 0));
+                Ok(id)
+            }
         }
     }
 
@@ -74,15 +80,15 @@ impl Service for Notes {
     }
 }
 
-fn registry() -> Registry {
+pub(super) fn registry() -> Registry {
     Registry::new().with(Notes)
 }
 
-fn single(change: &Change) -> Command {
+pub(super) fn single(change: &Change) -> Command {
     Command::sessionless(Notes::NAME, codec::encode(change))
 }
 
-fn batch(changes: &[Change]) -> Command {
+pub(super) fn batch(changes: &[Change]) -> Command {
     atomic(&Vec::from_iter(changes.iter().map(single)), &[])
 }
 
@@ -99,7 +105,7 @@ fn numbers(result: &DeltaResult) -> Vec<u64> {
     replies(reply).expect("a list").iter().map(|reply| codec::decode(reply).expect("a number")).collect()
 }
 
-fn refused(result: &DeltaResult) -> (usize, Refusal) {
+pub(super) fn refused(result: &DeltaResult) -> (usize, Refusal) {
     let DeltaResult::Refused(refusal) = result else { panic!("{result:?}") };
     split_refusal(refusal).expect("the refusal of one command")
 }

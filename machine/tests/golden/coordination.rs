@@ -247,11 +247,12 @@ fn the_short_name_is_an_alias_unless_a_users_service_has_it() {
 }
 
 #[test]
-fn only_ticks_renewals_and_releases_pass_overload() {
+fn only_ticks_settings_renewals_and_releases_pass_overload() {
     let session = |command: SessionCommand| Command::sessionless(SESSION_SERVICE, codec::encode(&command));
     let passes = |command: Command| passes_overload(&registry(), &command.service, &command.body);
     let (renew, close) = (SessionCommand::KeepAlive { session: 1 }, SessionCommand::Close { session: 1 });
-    assert_eq!([tick(), session(renew), session(close), hold(OURS, 1)].map(passes), [true; 4]);
+    let set = system(SystemCommand::Set { name: "mode".to_owned(), value: "active".to_owned() });
+    assert_eq!([tick(), set, session(renew), session(close), hold(OURS, 1)].map(passes), [true; 5]);
     assert_eq!([system(SystemCommand::Checkpoint), open(None, None), identify()].map(passes), [false; 3]);
 }
 

@@ -4,6 +4,7 @@
 //! the diff.
 
 mod atomic;
+mod bounds;
 mod coordination;
 mod limits;
 mod script;

@@ -265,6 +265,16 @@ export interface components {
              * @description The value of `max-state-size`.
              */
             state_limit_bytes: number | null;
+            /**
+             * Format: uint64
+             * @description The memory that the rows take, by an estimate.
+             */
+            data_memory_bytes?: number | null;
+            /**
+             * Format: uint64
+             * @description The memory that they may take: the cluster's limit, or less if this server has less memory.
+             */
+            data_memory_limit_bytes?: number | null;
             /** @description Why the last DNS look-up of a member has failed, by the member's name. */
             dns_errors?: {
                 [key: string]: string;

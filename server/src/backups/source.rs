@@ -10,7 +10,6 @@ use std::time::Duration;
 use quorate_backup::{BackupError, Upload};
 use quorate_cluster::node::Node;
 use quorate_storage::snapshot;
-use quorate_storage::state_machine::FLUSH_BYTES;
 use quorate_storage::store::FlushMeta;
 use tokio::fs::File;
 use tokio::net::UnixStream;
@@ -83,7 +82,7 @@ async fn flush_needed(node: &Node, max_log_bytes: u64) -> io::Error {
     while Instant::now() < deadline
         && !node.draining()
         && state.log().disk_bytes() <= max_log_bytes
-        && state.dirty_bytes().is_ok_and(|dirty| dirty < 2 * FLUSH_BYTES)
+        && state.dirty_bytes().is_ok_and(|dirty| dirty < 2 * state.dirty_limits().flush)
     {
         sleep(POLL).await;
     }

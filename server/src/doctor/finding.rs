@@ -258,6 +258,22 @@ pub(super) const LOW_MEMORY: Kind = Kind {
     fix: "Add memory, delete data, or stop the growth with `quorate cluster set max-state-size SIZE`.",
 };
 
+pub(super) const DATA_MEMORY: Kind = Kind {
+    code: "data_memory",
+    severity: Severity::Warning,
+    title: "the data is near its share of the memory on {names}",
+    cause: "When it fills that share on a majority of the voters, the cluster refuses writes that add data. A \
+            server with less memory than the others can be killed before that.",
+    fix: "Delete data, or restart the servers with more memory, one at a time.",
+};
+
+pub(super) const MEMORY_FULL: Kind = Kind {
+    severity: Severity::Error,
+    title: "the cluster refuses new data",
+    cause: "The servers need the rest of their memory to run. Reads and deletions still work.",
+    ..DATA_MEMORY
+};
+
 pub(super) const STATE_SIZE: Kind = Kind {
     code: "state_size",
     severity: Severity::Warning,

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use quorate_api::checkup::{Checkup, Report};
+use quorate_api::cluster::MEMORY_FULL;
 use quorate_api::doctor::{Finding, Severity};
 use quorate_api::status::ServerState;
 use quorate_api::version::ClusterVersion;
@@ -34,7 +35,7 @@ const MIN_CERTIFICATE_SECS: u64 = 9 * DAY_SECS;
 const BACKUP_GRACE_MS: u64 = 60_000;
 /// The archive gets a part at least once a minute, and is late after this time.
 const ARCHIVE_LATE_MS: u64 = 150_000;
-/// The share of `max-state-size` from which the doctor warns.
+/// The share of a limit on the data from which the doctor warns.
 const STATE_WARN_PERCENT: u64 = 80;
 
 impl Facts {
@@ -79,7 +80,8 @@ impl Facts {
             findings.extend(finding::NOT_READY.on(&self.not_ready(|name| all_wait || is_faulty(name))));
         }
         if self.can_commit() {
-            findings.extend(finding::STATE_FULL.given(self.full_state()));
+            findings.extend(finding::STATE_FULL.given(self.missing(STATE_FULL)));
+            findings.extend(finding::MEMORY_FULL.given(self.missing(MEMORY_FULL)));
             findings.extend(self.redundancy(&outage, !findings.is_empty()));
         }
         let risks = [
@@ -121,10 +123,13 @@ impl Facts {
             false => finding::NOT_FINALIZED,
         };
         let can_back_up = self.checkups().all(|server| server.backup_error.is_none());
-        let nearly_full = self.reports.iter().find_map(state_size).filter(|_| self.full_state().is_none());
+        let nearly_full =
+            self.reports.iter().find_map(state_size).filter(|_| self.missing(STATE_FULL).is_none());
+        let is_full = self.missing(MEMORY_FULL).is_some();
         let findings = [
             finding::BACKUP_MISSING.on(&self.each_report(backup_missing)),
             finding::LOW_MEMORY.on(&self.each_report(low_memory)),
+            finding::DATA_MEMORY.on(&self.each_report(data_memory)).filter(|_| !is_full),
             finding::STATE_SIZE.given(nearly_full),
             finding::MIXED_VERSIONS.given(self.mixed_versions()),
             not_finalized.given(self.not_finalized()),
@@ -253,8 +258,8 @@ impl Facts {
         full
     }
 
-    fn full_state(&self) -> Option<String> {
-        self.cluster.missing.iter().find(|missing| *missing == STATE_FULL).cloned()
+    fn missing(&self, entry: &str) -> Option<String> {
+        self.cluster.missing.iter().find(|missing| *missing == entry).cloned()
     }
 
     /// Finds running servers whose names do not resolve. A container loses its name when it stops.
@@ -406,6 +411,10 @@ fn http_certificate(server: &Report) -> Option<String> {
 
 fn low_memory(server: &Report) -> Option<String> {
     usage(server.memory_bytes?, server.memory_limit_bytes?, ram::WARN_PERCENT)
+}
+
+fn data_memory(server: &Report) -> Option<String> {
+    usage(server.data_memory_bytes?, server.data_memory_limit_bytes?, STATE_WARN_PERCENT)
 }
 
 fn state_size(server: &Report) -> Option<String> {

@@ -1,4 +1,4 @@
-//! Handles batches: commands that share a request and a log entry.
+//! Handles batches: commands that share a request, and a log entry if they fit into one.
 //!
 //! Normally, `Quorate-Sequence` is the number of the first command, and a command that is malformed or
 //! forbidden rejects the whole batch. If the header lists all numbers, the commands are *independent*:
@@ -9,7 +9,7 @@ mod atomic;
 use std::collections::BTreeMap;
 use std::pin::pin;
 
-use axum::body::Bytes;
+use axum::body::{Bytes, HttpBody as _};
 use axum::extract::{Extension, Request, State};
 use axum::http::HeaderMap;
 use quorate_api::batch::{self, Sequences};
@@ -29,7 +29,7 @@ use super::items::{self, Item};
 use super::{Answer, App, Shared, json};
 use crate::access::User;
 use crate::metrics::SeriesId;
-use crate::pipeline::{MAX_SEQUENCE, Rejects, RequestError, Results, find_service, no_outcome};
+use crate::pipeline::{MAX_SEQUENCE, Rejects, RequestError, Results, find_service, no_outcome, reply_bytes};
 
 /// A batch with a larger body, in bytes, is converted on a blocking thread.
 const LARGE: usize = 16 << 10;
@@ -44,6 +44,12 @@ pub(super) async fn post(
         Ok(user) => user,
         Err(error) => return Err(Bodies::refuse(request.into_body(), error.into())),
     };
+    // To parse a large batch takes a good part of the work for which there is no time.
+    if request.body().size_hint().lower() > LARGE as u64
+        && let Err(error) = app.pipeline.check_wait()
+    {
+        return Err(Bodies::refuse(request.into_body(), error.into()));
+    }
     let mut series = SeriesId::default();
     let (answer, stages) = stages::timed(pin!(run(&app, &caller, &user, request, &mut series))).await;
     app.pipeline.metrics().requests.finished(series, "batch", &stages);
@@ -114,7 +120,7 @@ struct Encoded {
     fences: BTreeMap<usize, Fences>,
 }
 
-/// Runs the commands in one log entry. Sets the `series` for the metrics.
+/// Runs the commands. Sets the `series` for the metrics.
 async fn run(app: &App, caller: &Caller, user: &User, request: Request, series: &mut SeriesId) -> Answer {
     if atomic::is_wanted(request.headers())? {
         return Box::pin(atomic::run(app, caller, user, request, series)).await;
@@ -139,9 +145,9 @@ async fn run(app: &App, caller: &Caller, user: &User, request: Request, series: 
             transcribe(app, &envelope::unwrapped(command), outcome);
         }
     }
-    let node = app.node.clone();
+    let (node, large) = (app.node.clone(), large || reply_bytes(results.iter().flatten()) > LARGE);
     let answers = gateway::aside(app, large, move || to_json(&node, items, results, rejects)).await;
-    let answers = answers.map_err(ErrorResponse::unknown)?;
+    let answers = answers.and_then(|json| app.responses.admit(json)).map_err(ErrorResponse::unknown)?;
     awaited.respond(|| json(answers)).await
 }
 

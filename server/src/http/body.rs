@@ -12,6 +12,7 @@ use futures_util::StreamExt as _;
 use futures_util::future::poll_immediate;
 use quorate_api::problem::code;
 use quorate_ports::{ErrorResponse, input};
+use quorate_storage::ram::Memory;
 use quorate_storage::task::Blocking;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
@@ -21,7 +22,8 @@ use tokio::time::timeout;
 const MAX_BODY: usize = 8 << 20;
 /// The time limit from the end of a request's head to the end of its body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum number of bytes in all bodies that are being read, without [`SMALL`] ones.
+/// Maximum number of bytes in all bodies that are being read or parsed, without [`SMALL`] ones. It is less
+/// on a small machine.
 const MAX_BODIES: usize = 192 << 20;
 /// A body up to this size is not counted: the number of connections limits the memory of small
 /// bodies.
@@ -36,9 +38,21 @@ pub(super) struct Bodies {
     blocking: Blocking,
 }
 
+/// A body that keeps its room until it is dropped.
+struct Counted {
+    bytes: Bytes,
+    _room: OwnedSemaphorePermit,
+}
+
+impl AsRef<[u8]> for Counted {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
 impl Bodies {
-    pub(super) fn new(blocking: Blocking) -> Self {
-        Self { room: Arc::new(Semaphore::new(MAX_BODIES)), blocking }
+    pub(super) fn new(blocking: Blocking, memory: Memory) -> Self {
+        Self { room: Arc::new(Semaphore::new(memory.scale(MAX_BODIES))), blocking }
     }
 
     /// Returns the body in UTF-8, without a byte order mark.
@@ -54,7 +68,7 @@ impl Bodies {
             discard(stream);
             return Err(too_large());
         }
-        let Ok(_room) = self.room_for(size.upper().unwrap_or(MAX_BODY as u64)) else {
+        let Ok(room) = self.room_for(size.upper().unwrap_or(MAX_BODY as u64)) else {
             discard(stream);
             let text = "this server is already reading too many large bodies; retry later";
             return Err(ErrorResponse::new(429, code::OVERLOADED, text).retry_after(200));
@@ -68,7 +82,11 @@ impl Bodies {
             }
         };
         match collected {
-            Ok(Ok(Some(bytes))) => Ok(bytes),
+            // A body of unknown length has taken room for the longest one.
+            Ok(Ok(Some(bytes))) => Ok(match room.and_then(|mut room| room.split(bytes.len())) {
+                Some(_room) => Bytes::from_owner(Counted { bytes, _room }),
+                None => bytes,
+            }),
             Ok(Ok(None)) => {
                 discard(stream);
                 Err(too_large())

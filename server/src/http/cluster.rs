@@ -10,7 +10,9 @@ use axum::body::Body;
 use axum::extract::{Extension, State};
 use axum::http::Uri;
 use axum::response::{AppendHeaders, IntoResponse as _, Response};
-use quorate_api::cluster::{AbsentServer, ClusterStatus, DetailedStatus, MemberStatus, Membership, Snapshot};
+use quorate_api::cluster::{
+    AbsentServer, ClusterStatus, DetailedStatus, MEMORY_FULL, MemberStatus, Membership, Snapshot,
+};
 use quorate_api::headers;
 use quorate_api::log::{DetailedDelta, DetailedPage, LogQuery, LoggedDelta};
 use quorate_api::membership::{self, Members, MembersChange, Transfer};
@@ -20,7 +22,7 @@ use quorate_api::status::{CONFIRM, ServerState, ServerStatus};
 use quorate_api::view::Health;
 use quorate_cluster::error::{Code, NodeError};
 use quorate_cluster::message::{MemberOp, MembersReply, MembersRequest, OptionalPorts};
-use quorate_cluster::node::{self, ReadLevel};
+use quorate_cluster::node::{self, MemoryUse, ReadLevel};
 use quorate_control::detect::view::{Replica, Standing};
 use quorate_control::policy::{Part, Watch, missing};
 use quorate_machine::backups::{NEVER, Schedule};
@@ -117,6 +119,7 @@ pub(super) async fn detailed_status(app: &App) -> Result<DetailedStatus, NodeErr
     let mut missing = missing_redundancy(&status, strays.as_deref().unwrap_or_default(), view.as_ref());
     missing.extend(hash_difference(&status));
     missing.extend(is_state_full(&app.pipeline).then(|| STATE_FULL.to_owned()));
+    missing.extend(app.node.memory_use().is_ok_and(MemoryUse::is_full).then(|| MEMORY_FULL.to_owned()));
     let servers = status.members.iter().map(|member| MemberStatus {
         server: server(member, leader),
         lag: member.status.as_ref().map(|status| head.saturating_sub(status.applied)),

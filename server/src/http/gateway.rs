@@ -147,6 +147,7 @@ async fn execute(
     if app.options.transcript.on {
         transcribe(app, session, &reply);
     }
+    let reply = app.responses.admit(reply).map_err(ErrorResponse::unknown)?;
     awaited.note([&outcome]);
     awaited.respond(|| json_for(request, reply)).await
 }

@@ -23,7 +23,7 @@ use quorate_storage::ram::Ram;
 use super::cluster::detailed_status;
 use super::{Answer, App, Shared, to_json};
 use crate::backups::Backups;
-use crate::checkup::state_size;
+use crate::checkup::{memory_use, state_size};
 use crate::pipeline::{Pipeline, RequestError, failed};
 use crate::tolerance::failures_tolerated;
 
@@ -141,7 +141,7 @@ fn add_machine(scrape: &mut Scrape, status: &NodeStatus) {
     scrape.gauge("disk_free_bytes", "Free bytes on the disk", status.disk_free);
     scrape.gauge(
         "disk_low",
-        "1 when the disk has less free space than disk-reserve, so that a primary rejects writes",
+        "1 when the disk has less free space than its reserve, so that a primary rejects writes",
         status.disk_low,
     );
     let ahead_ms = status.clock_ahead_ms.unwrap_or(0);
@@ -165,6 +165,13 @@ fn add_state(scrape: &mut Scrape, pipeline: &Pipeline) -> Result<(), RequestErro
     let (size, limit) = state_size(pipeline)?.unwrap_or_default();
     scrape.gauge("state_size_bytes", "Bytes of data that max-state-size counts; 0 while it is off", size);
     scrape.gauge("state_size_limit_bytes", "The setting max-state-size; 0 while it is off", limit);
+    let memory = memory_use(pipeline)?;
+    scrape.gauge("data_memory_bytes", "Memory that the rows take, by an estimate", memory.data);
+    scrape.gauge(
+        "data_memory_limit_bytes",
+        "Memory of the rows from which on the cluster refuses to add data; 0 if it never does",
+        memory.limit.unwrap_or(0),
+    );
     let (version, sessions) =
         pipeline.look(|reader| Ok((reader.versions().cluster, reader.session_count()?)))?;
     scrape.gauge("cluster_version", "The cluster version that was finalized", version);

@@ -1,6 +1,6 @@
 //! The HTTP API on `--listen`. docs/book/src/reference/http.md describes it.
 //!
-//! Every wait has a time limit, and connections, bodies and watches are bounded in number and size.
+//! Every wait has a time limit, and connections, bodies, responses and watches are bounded in number and size.
 //! The node bounds the number of commands that wait to be proposed.
 
 mod batch;
@@ -24,6 +24,7 @@ mod operations;
 mod options;
 mod query;
 mod renewals;
+mod responses;
 mod route;
 pub(crate) mod routes;
 mod session_admin;
@@ -70,6 +71,7 @@ use tokio::time::Instant;
 use self::body::Bodies;
 pub use self::dashboard::Dashboard;
 pub use self::local::LocalCall;
+use self::responses::Responses;
 use self::view::ViewSource;
 use self::watch::Hub;
 use crate::backups::Backups;
@@ -152,6 +154,7 @@ struct App {
     /// The routes of local calls, with their full paths.
     local: Router,
     bodies: Bodies,
+    responses: Responses,
     /// The OpenAPI description as JSON, once a client has asked for it.
     openapi: OnceCell<Bytes>,
     hub: Arc<Hub>,
@@ -199,7 +202,8 @@ pub(crate) async fn serve(
     let slots = Slots::with_reserve(limits, pipeline.is_secured());
     let app = Arc::new(App {
         cluster,
-        bodies: Bodies::new(node.state().blocking()),
+        bodies: Bodies::new(node.state().blocking(), node.state().memory()),
+        responses: Responses::new(node.state().memory()),
         openapi: OnceCell::new(),
         node,
         pipeline,
@@ -266,7 +270,7 @@ fn release_head(request: &mut Request<Body>) {
 
 /// A JSON response that reuses the memory of the request's headers. hyper then reuses it for the next
 /// request.
-fn json_for(request: &mut Request<Body>, body: Vec<u8>) -> Response {
+fn json_for(request: &mut Request<Body>, body: impl Into<Body>) -> Response {
     let mut headers = std::mem::take(request.headers_mut());
     headers.clear();
     json_with(headers, body.into())

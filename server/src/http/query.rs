@@ -63,7 +63,7 @@ pub(super) async fn ask(
         // Boxed, so that it does not make the future of other queries larger.
         (point, (_, Some(wait))) => Box::pin(long_poll::hold(&query, point, wait, is_http2)).await,
     };
-    Ok(json_for(request, answer?))
+    Ok(json_for(request, app.responses.admit(answer?)?))
 }
 
 /// The answer to a query.

@@ -72,7 +72,7 @@ fn service_routes() -> Vec<Route> {
         route(POST, paths::BATCH, Checked, Refuses::Params, batch::post)
             .about(
                 "runBatch",
-                "Runs up to 4,096 commands as one log entry. The body is a list such as \
+                "Runs up to 4,096 commands in order. The body is a list such as \
                  `[{\"counter\":{\"add\":{\"amount\":1}}}]`.",
             )
             .body::<Batch>()
@@ -134,9 +134,9 @@ fn status_routes() -> Vec<Route> {
         ),
         route(GET, paths::READY, Needs::Nothing, Refuses::Nothing, cluster::readyz).about(
             "checkReadiness",
-            "Answers 200 when the server has caught up and a primary is known. The headers `Quorate-Redis` and \
-             `Quorate-Sentinel` then name the addresses of these ports, if it has them. In a secured cluster, \
-             other responses do not give the reason.",
+            "Answers 200 when the server has caught up and a primary is known. A node that is to become a voter \
+             must also have its vote. The headers `Quorate-Redis` and `Quorate-Sentinel` then name the \
+             addresses of these ports, if it has them. In a secured cluster, other responses do not give the reason.",
         ),
         route(GET, paths::METRICS, READ, Refuses::Nothing, metrics::metrics)
             .about("getMetrics", "Returns the metrics for Prometheus. With `--metrics-open`, it needs no token.")

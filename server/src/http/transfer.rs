@@ -17,7 +17,7 @@ use quorate_api::problem::code;
 use quorate_cluster::node::ReadLevel;
 use quorate_machine::delta::{Command, DeltaResult};
 use quorate_ports::{Caller, ErrorResponse, input};
-use quorate_service::{POSTPONED, Service as _};
+use quorate_service::Service as _;
 use quorate_services::keys::Keys;
 use quorate_services::records::{self, Action, Import, Imported, MAX_IMPORTED_KEYS, Summary, Trailer};
 use schemars::JsonSchema;
@@ -167,7 +167,7 @@ async fn write(
                     actions[at] = Action::Keep
                 }
                 DeltaResult::Reply(_) => {}
-                DeltaResult::Refused(refusal) if refusal.code == POSTPONED => due.push(at),
+                result if result.is_postponed() => due.push(at),
                 DeltaResult::Refused(refusal) => return Err((*refusal).into()),
                 other => {
                     let error = RequestError::of_result(&other);

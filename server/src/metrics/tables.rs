@@ -1,11 +1,9 @@
 //! Measures the size of the tables on disk. Unlike the size of the rows, it is known without reading any.
 
-use std::io;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_storage::fs::FileSystem;
+use quorate_storage::files::tree_size;
 use quorate_storage::state_machine::State;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
@@ -31,20 +29,10 @@ impl Tables {
             let turn = Arc::clone(&self.turn).lock_owned().await;
             let measure = move || {
                 let _turn = turn;
-                tree_bytes(&*fs, &dir)
+                tree_size(&*fs, &dir).map(|size| size.len)
             };
             self.state.blocking().run(measure).await
         };
         timeout(LIMIT, measuring).await.ok()?.flatten().ok()
-    }
-}
-
-fn tree_bytes(fs: &dyn FileSystem, path: &Path) -> io::Result<u64> {
-    match fs.metadata(path) {
-        Ok(found) if found.is_dir => fs.names(path)?.map(|name| tree_bytes(fs, &path.join(name?))).sum(),
-        Ok(found) => Ok(found.len),
-        // A flush has just removed it.
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
-        Err(error) => Err(error),
     }
 }

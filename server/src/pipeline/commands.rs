@@ -54,7 +54,7 @@ pub(super) struct Screening {
 }
 
 impl Pipeline {
-    /// Executes commands in one log entry, and calls the hooks before and after each. `user` is what
+    /// Executes commands, in one log entry if they fit, and calls the hooks before and after each. `user` is what
     /// [`Self::identify`] has returned for `caller`.
     ///
     /// # Errors
@@ -75,13 +75,18 @@ impl Pipeline {
         // Before the commands are shared, so that no attempt has to copy them.
         commands.iter_mut().for_each(|command| command.author = user.author());
         let commands = Arc::new(commands);
-        let results = match self.propose_until(caller, user, Arc::clone(&commands), end_preparing()).await {
+        let results = match self.propose_to_the_end(caller, user, &commands, end_preparing()).await {
             Err(error) if rejects == Rejects::Command && error.lacks_space() => {
                 Box::pin(self.propose_remedies(caller, user, &commands, error)).await
             }
             outcomes => outcomes.map(|outcomes| outcomes.into_iter().map(Ok).collect()),
         };
         Ok(self.merge(screening, results.inspect_err(note(count))?))
+    }
+
+    /// Fails if this server is shedding load. Renewals would pass, so ask only for a large request.
+    pub(crate) fn check_wait(&self) -> Result<(), RequestError> {
+        self.node.check_wait().map_err(RequestError::from).inspect_err(|error| self.refusals.note(error, 1))
     }
 
     /// Whether a cluster that is short of disk space accepts the command.
@@ -102,7 +107,7 @@ impl Pipeline {
         if remedies.is_empty() || remedies.len() == commands.len() {
             return Err(full);
         }
-        let outcomes = self.propose_until(caller, user, Arc::new(remedies), deadline()).await?;
+        let outcomes = self.propose_to_the_end(caller, user, &Arc::new(remedies), deadline()).await?;
         let mut results = vec![Err(full); commands.len()];
         for (place, outcome) in places.into_iter().zip(outcomes) {
             results[place] = Ok(outcome);
@@ -238,14 +243,14 @@ impl Pipeline {
         Ok(())
     }
 
-    /// Like [`Self::propose_until`], for one command and with the usual time limit.
+    /// Like [`Self::propose_to_the_end`], for one command and with the usual time limit.
     pub(super) async fn propose_one(
         &self,
         caller: &Caller,
         user: &User,
         command: Command,
     ) -> Result<Outcome, RequestError> {
-        let outcomes = self.propose_until(caller, user, Arc::new(vec![command]), end_preparing()).await;
+        let outcomes = self.propose_to_the_end(caller, user, &Arc::new(vec![command]), end_preparing()).await;
         outcomes?.pop().ok_or_else(no_outcome)
     }
 

@@ -15,6 +15,7 @@
 //! | `lookups` | checks permissions for objects that a request names by id |
 //! | `commands` | checks and proposes the commands of services |
 //! | `atomic` | proposes several commands as one delta |
+//! | `postponed` | proposes the commands again for which their entry had no room |
 //! | `copies` | waits until more servers than a majority have a command |
 //! | `sessions` | opens, extends and closes sessions |
 //! | `admin` | changes tokens, and records administrative acts |
@@ -31,6 +32,7 @@ mod copies;
 mod error;
 mod failover;
 pub(crate) mod lookups;
+mod postponed;
 mod reads;
 mod refusals;
 mod sessions;
@@ -50,6 +52,7 @@ pub(crate) use self::commands::{Activation, Rejects, Results, no_outcome, only, 
 pub(crate) use self::copies::PendingCopies;
 pub(crate) use self::error::{ErrorKind, RequestError};
 use self::failover::Failover;
+pub(crate) use self::postponed::reply_bytes;
 use self::refusals::Refusals;
 pub(crate) use self::sessions::{MAX_SEQUENCE, check_session_name};
 use crate::access::Known;

@@ -39,6 +39,7 @@ impl SmallPort {
         let (secured, pipeline, listener) = Self::server(share).await;
         let (address, (stop, stopped)) = (listener.local_addr().unwrap().to_string(), watch::channel(false));
         let options = HttpOptions {
+            is_managed: false,
             restore_check: Default::default(),
             name: "S1".to_owned(),
             pid: std::process::id(),

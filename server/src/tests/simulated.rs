@@ -14,6 +14,7 @@ use quorate_ports::socket::Listener;
 use quorate_service::Millis;
 use quorate_storage::fs::Part;
 use quorate_storage::medium::Medium;
+use quorate_storage::ram::Memory;
 use quorate_storage::simulated::SimDisk;
 use quorate_storage::task::Blocking;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex};
@@ -88,15 +89,24 @@ impl Simulated {
 
 /// Starts the servers. `blocking` says whether blocking work runs on threads.
 pub(crate) async fn start(blocking: Blocking, configure: impl Fn(Builder) -> Builder) -> [Simulated; 3] {
+    start_within(Default::default(), blocking, configure).await
+}
+
+/// Like [`start`], with the memory of each server.
+pub(crate) async fn start_within(
+    memory: [Memory; 3],
+    blocking: Blocking,
+    configure: impl Fn(Builder) -> Builder,
+) -> [Simulated; 3] {
     let (network, mut members) = (Arc::new(Network::default()), Vec::<Simulated>::new());
     let clock = Arc::new(Wall(Instant::now()));
-    for number in 1..=3 {
+    for (number, memory) in (1..).zip(memory) {
         let (name, disk) = (format!("S{number}"), SimDisk::new(number));
         let (http, peer) = (format!("127.0.0.{number}:1"), format!("127.0.0.{number}:2"));
         let (listener, peer_listener) = (network.listen(&http), network.listen(&peer));
         let builder = Server::builder(&name, "/data").listen(http).peer_listen(peer).disk_reserve(0);
         let builder = configure(builder).join(members.first().map(|first| first.handle.peer().to_owned()));
-        let medium = Medium { blocking, ..disk.boot() };
+        let medium = Medium { blocking, memory, ..disk.boot() };
         let host = Host { dial: network.clone(), clock: clock.clone(), medium, ..Host::default() };
         let bound = builder.bind_simulated(host, listener, peer_listener).unwrap();
         if members.is_empty() {

@@ -167,6 +167,12 @@ impl Emitted {
         (self.extent, self.last) = (mark.extent, mark.last);
     }
 
+    /// The size of the events since the last [`Self::finish`], in bytes.
+    #[inline]
+    pub fn bytes(&self) -> usize {
+        self.full.iter().map(|(extent, _)| extent.bytes).sum::<usize>() + self.encoded.len()
+    }
+
     /// Whether a block is complete, so that it should be written before the end of the log entry.
     pub fn is_much(&self) -> bool {
         !self.full.is_empty()

@@ -44,9 +44,14 @@ impl Meter {
 
     pub(super) fn check(&self) -> Result<(), Refusal> {
         if self.work() > MAX_WORK || self.pages > MAX_PAGES {
-            return Err(Refusal::of("too_large.work").with_status(413));
+            return Err(too_large());
         }
         Ok(())
+    }
+
+    /// Like [`Self::check`], for a command that may write `max_written` bytes.
+    pub(super) fn check_write(&self, max_written: usize) -> Result<(), Refusal> {
+        if self.written > max_written { Err(too_large()) } else { self.check() }
     }
 
     pub(super) fn row<'a>(&mut self, tables: &impl Extended, name: &'a Name) -> Result<Row<'a>, Refusal> {
@@ -87,4 +92,8 @@ impl Meter {
         self.steps += steps;
         self.check()
     }
+}
+
+fn too_large() -> Refusal {
+    Refusal::of("too_large.work").with_status(413)
 }

@@ -20,7 +20,7 @@ impl Writing<'_, '_, '_> {
         if let Some(Value::Bytes(bytes)) = &value {
             self.meter.written += bytes.len();
         }
-        self.meter.check()?;
+        self.meter.check_write(self.context.max_written())?;
         self.meter.read += row.write(self.tables, self.context, value, end);
         Ok(())
     }

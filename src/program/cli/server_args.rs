@@ -52,7 +52,8 @@ pub(crate) struct ServerFlags {
     /// no clients [default: data]
     #[arg(long, value_name = "ROLE", value_parser = role, help_heading = IDENTITY)]
     role: Option<args::Role>,
-    /// Reject writes while the disk has less free space than this, such as 1GB [default: 256MiB]
+    /// Reject writes while the disk has less free space than this, such as 1GB, besides the room for a
+    /// flush and a snapshot [default: 256MiB]
     #[arg(long, value_name = "BYTES", value_parser = config::bytes, help_heading = DISK)]
     disk_reserve: Option<u64>,
     /// Number of log entries to keep after a flush. A server that needs older ones gets a snapshot

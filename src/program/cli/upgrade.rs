@@ -4,7 +4,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use clap::Subcommand;
-use quorate_api::cluster::{ClusterStatus, MemberStatus};
+use quorate_api::cluster::{ClusterStatus, MEMORY_FULL, MemberStatus};
 use quorate_api::status::Role;
 use quorate_api::version::ClusterVersion;
 use quorate_client::{Client, Error};
@@ -31,9 +31,23 @@ impl UpgradeAction {
     pub(super) async fn perform(&self, client: &Client) -> Result<Printed, Error> {
         let reply = match self {
             Self::Status => client.version().await?,
-            Self::Finalize => client.finalize_upgrade().await?,
+            Self::Finalize => {
+                let reply = client.finalize_upgrade().await?;
+                warn_if_full(client).await;
+                reply
+            }
         };
         Ok(Printed::new(render(&reply), reply.body))
+    }
+}
+
+/// Cluster version 5 limits the data by the memory, which older data may exceed.
+async fn warn_if_full(client: &Client) {
+    if client.cluster().await.is_ok_and(|status| status.data.missing.iter().any(|it| it == MEMORY_FULL)) {
+        Output::note(&format!(
+            "warning: {MEMORY_FULL}, so the cluster refuses to add more. Add memory, or run `quorate cluster set \
+             limit-by-memory off`"
+        ));
     }
 }
 

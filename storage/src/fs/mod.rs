@@ -160,6 +160,8 @@ pub struct Metadata {
     pub id: FileId,
     /// The length in bytes.
     pub len: u64,
+    /// The bytes that it takes on the disk. A file with holes takes less than its length.
+    pub allocated: u64,
     /// False for a file.
     pub is_dir: bool,
     /// The time of the last change.

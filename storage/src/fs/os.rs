@@ -42,7 +42,8 @@ impl FileSystem for Os {
     fn metadata(&self, path: &Path) -> io::Result<Metadata> {
         let found = path.metadata()?;
         let id = FileId { device: found.dev(), inode: found.ino() };
-        Ok(Metadata { id, len: found.len(), is_dir: found.is_dir(), modified: found.modified()? })
+        let allocated = found.blocks() * 512;
+        Ok(Metadata { id, len: found.len(), allocated, is_dir: found.is_dir(), modified: found.modified()? })
     }
 
     fn names(&self, dir: &Path) -> io::Result<Names> {

@@ -8,9 +8,10 @@ use quorate_machine::{Machine, Reader, Registry};
 use quorate_service::tables::Rows as _;
 
 use super::successor::fill;
+use crate::ram::Memory;
 use crate::rows::OverlaidRows;
 use crate::snapshot;
-use crate::state_machine::FLUSH_BYTES;
+use crate::state_machine::DirtyLimits;
 use crate::store::{FlushMeta, SledStore};
 
 /// A replica without a log and without a cluster. After an error, it must be discarded.
@@ -18,6 +19,7 @@ pub struct Replay {
     machine: Machine,
     rows: OverlaidRows,
     flushed: FlushMeta,
+    flush_bytes: usize,
 }
 
 impl Replay {
@@ -32,7 +34,7 @@ impl Replay {
         let machine =
             Machine::new(registry, &rows, flushed.revision, flushed.time).map_err(io::Error::other)?;
         machine.reader(&rows).check_build().map_err(io::Error::other)?;
-        Ok(Self { machine, rows, flushed })
+        Ok(Self { machine, rows, flushed, flush_bytes: DirtyLimits::within(Memory::of_process()).flush })
     }
 
     /// The state after the last entry.
@@ -47,7 +49,7 @@ impl Replay {
     pub fn apply(&mut self, entry: &[u8]) -> io::Result<Vec<Outcome>> {
         let outcomes = self.machine.apply(&mut self.rows, entry).map_err(io::Error::other)?;
         self.rows.cache_reads();
-        if self.rows.dirty_bytes() >= FLUSH_BYTES {
+        if self.rows.dirty_bytes() >= self.flush_bytes {
             self.flush()?;
         }
         Ok(outcomes)

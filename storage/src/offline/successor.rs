@@ -70,7 +70,7 @@ impl Restored {
         let verified = Verified::new(&*medium.fs, snapshot).map_err(io_at(snapshot))?;
         let store = node_disk::begin(medium, dir)?;
         let meta = fill_from(&*store, &verified).map_err(io_at(snapshot))?;
-        let rows = OverlaidRows::new(store, meta.hash);
+        let rows = OverlaidRows::within(medium.memory, store, meta.hash);
         let machine = Machine::new(registry, &rows, meta.revision, meta.time).map_err(cannot_run)?;
         Ok(Self { medium: medium.clone(), dir: dir.to_owned(), machine, rows })
     }

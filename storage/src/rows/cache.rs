@@ -16,7 +16,7 @@ use super::map::RowMap;
 use super::row::{Dirty, Key, Row, Value};
 use crate::store::Change;
 
-/// The memory for clean rows, and for the short dirty ones, in bytes.
+/// The memory for clean rows, and for the short dirty ones, in bytes. It is less on a small machine.
 pub(super) const CACHE_BYTES: usize = 128 << 20;
 /// A longer value is dropped when it is clean.
 const MAX_CLEAN_VALUE: usize = 256;
@@ -91,6 +91,10 @@ impl RowCache {
 
     pub(super) fn get(&self, key: &[u8]) -> Option<&Row> {
         self.find(key).map(|slot| &self.rows[slot])
+    }
+
+    pub(super) fn value(&self, slot: usize) -> Option<&[u8]> {
+        self.rows[slot].value()
     }
 
     /// The keys that the store may lack. Some belong to rows that were removed since.

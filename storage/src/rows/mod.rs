@@ -10,6 +10,7 @@ mod cache;
 mod key_count;
 mod map;
 mod row;
+mod slow_reads;
 
 #[cfg(test)]
 mod model_test;
@@ -26,6 +27,9 @@ use self::cache::{CACHE_BYTES, RowCache};
 use self::key_count::KeyCount;
 pub use self::key_count::{Classify, Counts};
 use self::row::Row;
+pub(crate) use self::slow_reads::SlowReads;
+use crate::data_size::DataSize;
+use crate::ram::Memory;
 use crate::store::Store;
 
 /// Maximum number of rows that were read from the store and wait for the cache.
@@ -39,6 +43,9 @@ pub struct OverlaidRows {
     reads: RefCell<Vec<Row>>,
     store: Box<dyn Store>,
     hash: u128,
+    /// How the size of the rows has changed since they were created.
+    growth: DataSize,
+    slow_reads: SlowReads,
     /// One for each set of tables that [`Self::count_keys`] was called for.
     key_counts: Vec<KeyCount>,
 }
@@ -46,8 +53,32 @@ pub struct OverlaidRows {
 impl OverlaidRows {
     /// Creates the rows over `store`, whose rows have the hash `hash`.
     pub fn new(store: Box<dyn Store>, hash: u128) -> Self {
-        let cache = RowCache::new(CACHE_BYTES);
-        Self { cache, reads: RefCell::default(), store, hash, key_counts: Vec::new() }
+        Self::within(Memory::of_process(), store, hash)
+    }
+
+    /// Like [`Self::new`], with a cache that suits this `memory`.
+    pub(crate) fn within(memory: Memory, store: Box<dyn Store>, hash: u128) -> Self {
+        let cache = RowCache::new(memory.scale(CACHE_BYTES));
+        let growth = DataSize::default();
+        Self {
+            cache,
+            reads: RefCell::default(),
+            store,
+            hash,
+            growth,
+            slow_reads: SlowReads::default(),
+            key_counts: Vec::new(),
+        }
+    }
+
+    /// How the size of the rows has changed since they were created.
+    pub(crate) fn growth(&self) -> DataSize {
+        self.growth
+    }
+
+    /// From now on, adds the time of slow reads to this sum.
+    pub(crate) fn report_to(&mut self, slow_reads: SlowReads) {
+        self.slow_reads = slow_reads;
     }
 
     /// The store below.
@@ -106,12 +137,16 @@ impl OverlaidRows {
         self.cache.release_frozen(most)
     }
 
+    fn stored(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
+        self.slow_reads.time(|| self.store.get(key))
+    }
+
     /// Sets or removes a row. Calls `stored` for its old value, unless that is in memory.
     fn write(
         &mut self,
         key: &[u8],
         value: Option<&[u8]>,
-        stored: impl FnOnce(&dyn Store) -> io::Result<Option<Vec<u8>>>,
+        stored: impl FnOnce(&Self) -> io::Result<Option<Vec<u8>>>,
     ) -> io::Result<()> {
         for count in &self.key_counts {
             count.before_change(self, key, value)?;
@@ -124,10 +159,12 @@ impl OverlaidRows {
                 self.cache_reads();
                 match read {
                     Some(row) => (self.cache.insert(row), false),
-                    None => (self.cache.insert(Row::clean(key, stored(&*self.store)?.as_deref())), true),
+                    None => (self.cache.insert(Row::clean(key, stored(self)?.as_deref())), true),
                 }
             }
         };
+        let old = DataSize::of(key, self.cache.value(slot));
+        self.growth = self.growth.plus(DataSize::of(key, value)).minus(old);
         self.hash = self.hash.wrapping_add(self.cache.set(slot, value, is_blind));
         Ok(())
     }
@@ -138,7 +175,7 @@ impl Rows for OverlaidRows {
         if let Some(row) = self.cache.get(key) {
             return Ok(row.value().map(Cow::Borrowed));
         }
-        let value = self.store.get(key)?;
+        let value = self.stored(key)?;
         let mut reads = self.reads.borrow_mut();
         reads.truncate(MAX_READS - 1);
         reads.push(Row::clean(key, value.as_deref()));
@@ -152,7 +189,7 @@ impl Rows for OverlaidRows {
         let [mut live, mut frozen] =
             self.cache.added().map(|keys| keys.range::<[u8], _>((from, to)).map(|key| &**key).peekable());
         let mut store = self.store.scan(from, to);
-        let mut stored = store.next().transpose()?;
+        let mut stored = self.slow_reads.time(|| store.next()).transpose()?;
         loop {
             let keys = [live.peek().copied(), frozen.peek().copied(), stored.as_ref().map(|(key, _)| &**key)];
             let Some(key) = keys.into_iter().flatten().min() else { return Ok(()) };
@@ -163,7 +200,7 @@ impl Rows for OverlaidRows {
             let value = match (self.cache.get(key), in_store) {
                 (Some(row), _) => row.value().map(Cow::Borrowed),
                 // Only now, because a scan may pass any number of removed rows with large values.
-                (None, Some(None)) => self.store.get(key)?.map(Cow::Owned),
+                (None, Some(None)) => self.stored(key)?.map(Cow::Owned),
                 (None, short) => short.flatten().map(Cow::Borrowed),
             };
             if value.is_some_and(|value| each(key, &value).is_break()) {
@@ -176,7 +213,7 @@ impl Rows for OverlaidRows {
     }
 
     fn put(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
-        self.write(key, Some(value), |store| store.get(key))
+        self.write(key, Some(value), |rows| rows.stored(key))
     }
 
     fn put_new(&mut self, key: &[u8], value: &[u8]) {
@@ -188,7 +225,7 @@ impl Rows for OverlaidRows {
     }
 
     fn remove(&mut self, key: &[u8]) -> io::Result<()> {
-        self.write(key, None, |store| store.get(key))
+        self.write(key, None, |rows| rows.stored(key))
     }
 
     fn hash(&self) -> u128 {

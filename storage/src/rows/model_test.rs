@@ -80,8 +80,10 @@ struct Run<'a> {
     model: Model,
     /// All keys that have ever had a row.
     used: BTreeSet<Key>,
-    /// The hash and the model at the start of the running flush, until it has written its rows.
-    frozen: Option<(u128, Model)>,
+    /// The size of the rows at the last start.
+    first_size: DataSize,
+    /// The hash, the size and the model at the start of the running flush, until it has written its rows.
+    frozen: Option<(u128, DataSize, Model)>,
     /// The model as of the last written flush.
     flushed: Model,
     neighbours: u128,
@@ -108,6 +110,7 @@ impl<'a> Run<'a> {
             scratch,
             model: Model::new(),
             used: BTreeSet::new(),
+            first_size: DataSize::default(),
             frozen: None,
             flushed: Model::new(),
             neighbours,
@@ -161,15 +164,16 @@ impl<'a> Run<'a> {
     fn freeze(&mut self) {
         if !self.rows.is_frozen() {
             self.rows.freeze();
-            self.frozen = Some((self.rows.hash(), self.model.clone()));
+            self.frozen =
+                Some((self.rows.hash(), self.first_size.plus(self.rows.growth()), self.model.clone()));
         }
     }
 
     fn continue_flush(&mut self, rows: usize) {
-        if let Some((hash, model)) = self.frozen.take_if(|_| self.rows.copy_frozen(rows)) {
+        if let Some((hash, size, model)) = self.frozen.take_if(|_| self.rows.copy_frozen(rows)) {
             let (mut changes, meta) = (self.rows.take_frozen(), FlushMeta { hash, ..FlushMeta::default() });
             self.rows.store().flush(&mut changes.sorted(), &meta).unwrap();
-            check_hash(self.rows.store(), &meta).unwrap();
+            assert_eq!(check_hash(self.rows.store(), &meta).unwrap(), size);
             self.flushed = model;
         } else if self.frozen.is_none() && self.rows.is_frozen() {
             self.rows.release_frozen(rows);
@@ -188,6 +192,7 @@ impl<'a> Run<'a> {
         self.rows = OverlaidRows::new(self.nothing.handle(), 0);
         let store = self.medium.open_store(self.dir).unwrap();
         let meta = store.meta().unwrap().unwrap();
+        self.first_size = check_hash(&*store, &meta).unwrap();
         self.rows = cramped(store, meta.hash);
         self.frozen = None;
         self.model = self.flushed.clone();

@@ -124,9 +124,11 @@ impl FileSystem for Process {
 
     fn metadata(&self, path: &Path) -> io::Result<Metadata> {
         let inode = self.find(path)?;
+        let len = inode.file().map_or(0, |contents| contents.length());
         Ok(Metadata {
             id: FileId { device: 0, inode: inode.number },
-            len: inode.file().map_or(0, |contents| contents.length()),
+            len,
+            allocated: len,
             is_dir: inode.is_dir(),
             // The disk has no clock. Files are ordered by their creation.
             modified: SystemTime::UNIX_EPOCH + Duration::from_secs(inode.number),

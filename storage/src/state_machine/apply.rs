@@ -7,7 +7,7 @@ use quorate_machine::delta::Outcome;
 use tokio::time::Instant;
 
 use super::progress::Progress;
-use super::{Applied, FULL_BYTES, State, damaged};
+use super::{Applied, State, damaged};
 use crate::raft_types::{Entry, LogId, Payload};
 
 impl State {
@@ -29,7 +29,7 @@ impl State {
             let room = self.shared.room.notified();
             let (has_room, wants_flush) = {
                 let replica = self.replica()?;
-                (replica.rows().dirty_bytes() < FULL_BYTES, replica.wants_flush())
+                (replica.rows().dirty_bytes() < self.dirty_limits().full, replica.wants_flush())
             };
             if wants_flush {
                 self.shared.flush_wanted.notify_one();

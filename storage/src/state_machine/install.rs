@@ -10,6 +10,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{Applied, Positions, Replica, State, damaged, to_the_end};
+use crate::data_size::DataSize;
 use crate::files;
 use crate::fs::FileSystem;
 use crate::identity::Identity;
@@ -33,7 +34,8 @@ impl State {
     /// file is written at disk speed, and slow peers read the file.
     ///
     /// # Errors
-    /// I/O errors; `StorageFull` if the file would take the disk below its reserve.
+    /// I/O errors; `StorageFull` if the file would take the disk below its reserve. If the tables are
+    /// damaged, [`Self::damage`] says so afterwards.
     pub async fn snapshot_file(&self) -> io::Result<(PathBuf, FlushMeta)> {
         let state = self.clone();
         self.read_flushed(move |store, meta| {
@@ -46,11 +48,21 @@ impl State {
                 return Ok((path, meta));
             }
             remove_all_but(fs, &dir, &path)?;
-            state.check_room(snapshot::size(store)?)?;
-            snapshot::write_on(fs, &path, store, &meta)?;
+            let written = snapshot::size(store)
+                .and_then(|size| state.check_room(size))
+                .and_then(|()| snapshot::write_on(fs, &path, store, &meta));
+            written.inspect_err(|error| state.note_damage(error))?;
             Ok((path, meta))
         })
         .await
+    }
+
+    /// Records an error of a snapshot if it means that the tables are damaged.
+    fn note_damage(&self, error: &io::Error) {
+        let is_damage = matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof);
+        if is_damage && self.shared.damage.send_replace(Some(error.to_string())).is_none() {
+            tracing::error!(%error, "tables damaged, no snapshot can be written; fetching another server's copy");
+        }
     }
 
     /// Flushes, and runs `read` on the tables of that flush. It may block, but flushes wait for it.
@@ -157,6 +169,7 @@ impl State {
         let built = Built {
             fs: Arc::clone(self.fs()),
             meta: Box::new(verified.meta.clone()),
+            size: verified.size,
             dir,
             separates_values: verified.separates_values,
         };
@@ -258,9 +271,12 @@ impl State {
         let dir = &self.shared.dir;
         let old_dir = dir.join(self.fs().read_link(&dir.join("state"))?);
         let state = self.clone();
+        let size = built.size;
         self.shared.switches.fetch_add(1, Ordering::SeqCst);
         let (store, meta) = self.run(move || state.switch(&built, mark)).await?;
-        let replica = Replica::new(self.shared.registry.clone(), store, meta.clone())?.installed();
+        let mut replica =
+            Replica::new(self.shared.registry.clone(), store, meta.clone(), size, self.memory())?.installed();
+        replica.rows_mut().report_to(self.shared.slow_reads.clone());
         replica.reader().check_build().map_err(io::Error::other)?;
         let checkpoints = replica.checkpoints()?;
         let old = {
@@ -278,6 +294,7 @@ impl State {
         }
         self.shared.applied.send_replace(applied);
         self.shared.checkpoints.send_replace(checkpoints);
+        self.shared.damage.send_replace(None);
         self.shared.room.notify_waiters();
         let fs = Arc::clone(self.fs());
         self.run(move || {
@@ -362,6 +379,7 @@ pub struct Built {
     fs: Arc<dyn FileSystem>,
     dir: PathBuf,
     meta: Box<FlushMeta>,
+    size: DataSize,
     separates_values: bool,
 }
 

@@ -16,6 +16,7 @@ mod install;
 mod positions;
 mod progress;
 mod replica;
+mod room;
 
 #[cfg(test)]
 mod tests;
@@ -38,25 +39,38 @@ use self::positions::Positions;
 pub use self::positions::RevisionLocation;
 use self::progress::Progress;
 use self::replica::Replica;
+pub use self::room::Peak;
+use crate::data_size::DataSize;
 use crate::files;
 use crate::fs::{File, FileSystem, Part};
 use crate::log::DeltaLog;
 use crate::medium::Medium;
 use crate::raft_types::{LogId, StoredMembership};
-use crate::rows::{Classify, Counts};
+use crate::ram::Memory;
+use crate::rows::{Classify, Counts, SlowReads};
 use crate::standby;
 use crate::store::{FlushMeta, Store};
 use crate::task::Blocking;
 
-/// Dirty bytes at which a flush is requested. A flush of a large table writes nearly all of its
-/// pages, so few large flushes cost less than many small ones.
-pub const FLUSH_BYTES: usize = 40 << 20;
-/// At this many dirty bytes, new writes are rejected and the client must retry later.
-pub const OVERLOADED_BYTES: usize = 128 << 20;
-/// Dirty bytes at which apply waits for a flush, because committed entries cannot be rejected.
-pub const FULL_BYTES: usize = 224 << 20;
+/// The numbers of dirty bytes at which something happens.
+#[derive(Debug, Clone, Copy)]
+pub struct DirtyLimits {
+    /// A flush is requested. A flush of a large table writes nearly all of its pages, so few large
+    /// flushes cost less than many small ones.
+    pub flush: usize,
+    /// New writes are rejected, and the client must retry later.
+    pub overloaded: usize,
+    /// Apply waits for a flush, because committed entries cannot be rejected.
+    pub full: usize,
+}
 
-const _: () = assert!(FLUSH_BYTES < OVERLOADED_BYTES && OVERLOADED_BYTES < FULL_BYTES);
+impl DirtyLimits {
+    /// The limits that suit this memory.
+    pub fn within(memory: Memory) -> Self {
+        let [flush, overloaded, full] = [40, 128, 224].map(|mib| memory.scale(mib << 20));
+        Self { flush, overloaded, full }
+    }
+}
 
 /// How far this replica has applied.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -108,6 +122,7 @@ pub struct Flushed {
     medium: Medium,
     store: Box<dyn Store>,
     meta: FlushMeta,
+    size: DataSize,
     lock: Box<dyn File>,
 }
 
@@ -139,8 +154,8 @@ impl Flushed {
         // Opened by its real name, because a later install points the link at another directory.
         let store = medium.open_store(&dir.join(link(fs, dir)?))?;
         let meta = store.meta()?.unwrap_or_default();
-        check_hash(&*store, &meta)?;
-        Ok(Self { medium: medium.clone(), store, meta, lock })
+        let size = check_hash(&*store, &meta)?;
+        Ok(Self { medium: medium.clone(), store, meta, size, lock })
     }
 
     /// The position of the last flush.
@@ -164,6 +179,9 @@ struct Shared {
     replica: Mutex<Replica>,
     /// See [`Activity::steps`].
     steps: AtomicU64,
+    slow_reads: SlowReads,
+    /// Why no snapshot can be written from these tables.
+    damage: watch::Sender<Option<String>>,
     /// Held while an entry is applied and while the state is replaced.
     applying: tokio::sync::Mutex<()>,
     /// While the state is being replaced, entries are skipped and applied later. Apply must not
@@ -200,10 +218,12 @@ impl State {
     /// # Errors
     /// `InvalidData` if they are damaged.
     pub fn new(dir: &Path, registry: Registry, log: DeltaLog, flushed: Flushed) -> io::Result<Self> {
-        let Flushed { medium, store, meta, lock } = flushed;
+        let Flushed { medium, store, meta, size, lock } = flushed;
         let applied = Applied { log_id: meta.applied, revision: meta.revision };
         applied.log_id.into_iter().for_each(|id| log.note_applied(id));
-        let replica = Replica::new(registry.clone(), store, meta.clone())?;
+        let mut replica = Replica::new(registry.clone(), store, meta.clone(), size, medium.memory)?;
+        let slow_reads = SlowReads::default();
+        replica.rows_mut().report_to(slow_reads.clone());
         let checkpoints = replica.checkpoints()?;
         let permissions = AtomicU64::new(replica.reader().permissions());
         let positions = Mutex::new(Positions::at(&applied));
@@ -216,6 +236,8 @@ impl State {
                 registry,
                 replica: Mutex::new(replica),
                 steps: AtomicU64::new(0),
+                slow_reads,
+                damage: watch::Sender::new(None),
                 applying: tokio::sync::Mutex::default(),
                 skipping: Mutex::default(),
                 offered: AtomicBool::new(false),
@@ -247,6 +269,15 @@ impl State {
         let result = read(&replica.reader());
         replica.rows_mut().cache_reads();
         Ok(result)
+    }
+
+    /// Like [`Self::read`], but also passes the size of the rows.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub fn read_sized<R>(&self, read: impl FnOnce(&Reader<'_>, DataSize) -> R) -> io::Result<R> {
+        let replica = self.replica()?;
+        Ok(read(&replica.reader(), replica.size()))
     }
 
     /// Like [`Self::read`], but also passes the state hash at that revision.
@@ -327,6 +358,16 @@ impl State {
         Activity { steps: self.steps(), is_locked }
     }
 
+    /// How long commands and queries have waited for slow reads of the tables, in all. Does not wait.
+    pub fn slow_reads(&self) -> Duration {
+        self.shared.slow_reads.total()
+    }
+
+    /// Subscribes to the damage that a snapshot has met in the tables. An install ends it.
+    pub fn damage(&self) -> watch::Receiver<Option<String>> {
+        self.shared.damage.subscribe()
+    }
+
     /// Whether both handles share one replica.
     pub(super) fn is(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.shared, &other.shared)
@@ -345,6 +386,16 @@ impl State {
     /// The file system of the server's directory.
     pub fn fs(&self) -> &Arc<dyn FileSystem> {
         &self.shared.medium.fs
+    }
+
+    /// The memory that this server plans with.
+    pub fn memory(&self) -> Memory {
+        self.shared.medium.memory
+    }
+
+    /// The limits for [`Self::dirty_bytes`].
+    pub fn dirty_limits(&self) -> DirtyLimits {
+        DirtyLimits::within(self.memory())
     }
 
     /// Where blocking disk operations run.
@@ -433,9 +484,11 @@ impl State {
 }
 
 /// Compares the hash of all rows with the hash of the last flush, to detect lost and damaged rows.
-pub(crate) fn check_hash(store: &dyn Store, meta: &FlushMeta) -> io::Result<()> {
+/// Returns the size of the rows.
+pub(crate) fn check_hash(store: &dyn Store, meta: &FlushMeta) -> io::Result<DataSize> {
     use std::ops::Bound::Unbounded;
     let (mut hash, mut progress) = (0u128, Progress::start());
+    let mut size = DataSize::default();
     for (rows, row) in store.range(Unbounded, Unbounded).enumerate() {
         // To read the clock for each row would slow the start down.
         if rows % 256 == 0 && progress.is_due() {
@@ -443,9 +496,10 @@ pub(crate) fn check_hash(store: &dyn Store, meta: &FlushMeta) -> io::Result<()> 
         }
         let (key, value) = row?;
         hash = hash.wrapping_add(quorate_service::tables::row_hash(&key, &value));
+        size = size.plus(DataSize::of(&key, Some(&value)));
     }
     if hash == meta.hash {
-        return Ok(());
+        return Ok(size);
     }
     Err(damaged("the hash of the tables differs from the hash that the last flush recorded"))
 }

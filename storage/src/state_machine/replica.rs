@@ -7,9 +7,11 @@ use quorate_machine::delta::Outcome;
 use quorate_machine::{Checkpoint, Machine, Reader, Registry};
 use quorate_service::tables::Rows as _;
 
-use super::{FLUSH_BYTES, damaged};
+use super::{DirtyLimits, damaged};
+use crate::data_size::DataSize;
 use crate::log::LogMark;
 use crate::raft_types::{LogId, Payload, StoredMembership};
+use crate::ram::Memory;
 use crate::rows::OverlaidRows;
 use crate::sometimes;
 use crate::store::{FlushMeta, Store};
@@ -18,6 +20,9 @@ use crate::store::{FlushMeta, Store};
 pub(super) struct Replica {
     machine: Machine,
     rows: OverlaidRows,
+    /// The size of the rows when they were loaded.
+    first_size: DataSize,
+    flush_bytes: usize,
     applied: Option<LogId>,
     membership: StoredMembership,
     /// The last entry set a checkpoint, which [`Self::take_checkpoint`] has not seen yet.
@@ -29,12 +34,28 @@ pub(super) struct Replica {
 }
 
 impl Replica {
-    /// Loads the replica from `store`, whose last flush is `meta`.
-    pub(super) fn new(registry: Registry, store: Box<dyn Store>, meta: FlushMeta) -> io::Result<Self> {
+    /// Loads the replica from `store`, whose last flush is `meta`, and whose rows have this `size`.
+    pub(super) fn new(
+        registry: Registry,
+        store: Box<dyn Store>,
+        meta: FlushMeta,
+        size: DataSize,
+        memory: Memory,
+    ) -> io::Result<Self> {
         let FlushMeta { applied, membership, revision, time, hash, .. } = meta;
-        let rows = OverlaidRows::new(store, hash);
+        let rows = OverlaidRows::within(memory, store, hash);
         let machine = Machine::new(registry, &rows, revision, time).map_err(damaged)?;
-        Ok(Self { machine, rows, applied, membership, at_checkpoint: false, held: None, installed: None })
+        Ok(Self {
+            machine,
+            rows,
+            first_size: size,
+            flush_bytes: DirtyLimits::within(memory).flush,
+            applied,
+            membership,
+            at_checkpoint: false,
+            held: None,
+            installed: None,
+        })
     }
 
     /// Records that the rows came from a snapshot.
@@ -104,6 +125,10 @@ impl Replica {
         &self.rows
     }
 
+    pub(super) fn size(&self) -> DataSize {
+        self.first_size.plus(self.rows.growth())
+    }
+
     /// For flushes and counts. Only the machine may change rows.
     pub(super) fn rows_mut(&mut self) -> &mut OverlaidRows {
         &mut self.rows
@@ -140,7 +165,7 @@ impl Replica {
 
     /// Whether a checkpoint is waiting for its flush, or many bytes are dirty and no flush is running.
     pub(super) fn wants_flush(&self) -> bool {
-        let is_large = !self.rows.is_frozen() && self.rows.dirty_bytes() >= FLUSH_BYTES;
+        let is_large = !self.rows.is_frozen() && self.rows.dirty_bytes() >= self.flush_bytes;
         self.held.is_some() || is_large
     }
 

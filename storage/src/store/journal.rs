@@ -98,19 +98,26 @@ pub(super) fn missing(dir: &Path) -> io::Result<Option<PathBuf>> {
 }
 
 /// Checks the journal of the store in `dir`, and prepares it for sled. Does nothing for a new
-/// store.
+/// store. Calls `make_room` after the check, and before it writes anything.
 ///
 /// # Errors
 /// `InvalidData` if a part of it is missing or damaged; `WouldBlock` if another process has it
 /// open.
-pub(super) fn make_ready(dir: &Path) -> io::Result<()> {
+pub(super) fn make_ready(dir: &Path, make_room: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
     if !dir.try_exists()? || std::fs::read_dir(dir)?.next().is_none() {
         return Ok(());
     }
     // sled takes the same lock. Without it, another process could be writing to the journal.
     let store = File::open(dir)?;
     store.try_lock()?;
-    intact(dir)?.merge(dir)
+    let journal = intact(dir)?;
+    make_room()?;
+    journal.merge(dir)
+}
+
+/// Makes the journal of the closed store in `dir` durable. A killed process may not have done that.
+pub(super) fn sync(dir: &Path) -> io::Result<()> {
+    files::sync_tree(&dir.join(DIR))
 }
 
 /// The pages of the store in `dir`. Can fail while sled merges a log.

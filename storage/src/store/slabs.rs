@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 
 use super::compaction::MIN_WASTE;
 use super::journal;
+use crate::files::tree_size;
+use crate::fs::{Os, free_bytes};
 
 /// The number of slabs. The journal names each by its rank in size, from 1.
 const SLABS: usize = 78;
@@ -47,6 +49,20 @@ pub(super) fn wasteful(dir: &Path, free: u64) -> io::Result<Option<Vec<Slab>>> {
     let used: u64 = slabs.iter().map(|slab| slab.used).sum();
     // Flushes need free slots for the new versions of pages. A disk with room keeps them.
     Ok((length > used + MIN_WASTE + (2 * used).min(free / 16)).then_some(slabs))
+}
+
+/// Frees the space of a flush that has failed or was interrupted. The store in `dir` must be closed.
+pub(super) fn trim_closed(dir: &Path) -> io::Result<()> {
+    // If the slabs cannot be read, sled reports that better.
+    let Ok(Some(slabs)) = wasteful(dir, free_bytes(dir)?) else { return Ok(()) };
+    // After a power cut, an older journal could point to the slots that are cut off.
+    journal::sync(dir)?;
+    slabs.iter().try_for_each(Slab::trim)
+}
+
+/// Whether a copy of all slabs might not fit on the disk.
+pub(super) fn are_cramped(dir: &Path) -> io::Result<bool> {
+    Ok(free_bytes(dir)? / 2 < tree_size(&Os, &dir.join("slabs"))?.len)
 }
 
 impl Slab {

@@ -17,7 +17,7 @@ use sled::{InlineArray, Tree};
 
 use super::values::{self, Pointer, ValueFile};
 use super::writer::Writer;
-use super::{Change, Db, FlushMeta, LazyRow, META_ROW, Store, journal};
+use super::{Change, Db, FlushMeta, LazyRow, META_ROW, Store, journal, slabs};
 use crate::files;
 use crate::ram::{Ram, WARN_PERCENT};
 use crate::task::panic_text;
@@ -88,7 +88,7 @@ impl SledStore {
             // scan would wait for the disk.
             .flush_every_ms(Some(usize::MAX))
             .zstd_compression_level(1);
-        journal::make_ready(dir)?;
+        journal::make_ready(dir, || slabs::trim_closed(dir))?;
         // sled panics on some kinds of damage instead of returning an error.
         let db: Db = catching(dir, "open", || config.open())?;
         let (tree, values) = (Tree::clone(&db), Arc::default());
@@ -177,7 +177,7 @@ impl Store for SledStore {
     }
 
     fn flush(&self, changes: &mut dyn Iterator<Item = Change<'_>>, meta: &FlushMeta) -> io::Result<()> {
-        self.write("write", |writer| writer.write(changes)?.commit(meta))
+        self.write("write", |writer| writer.make_room(&self.shared.reads)?.write(changes)?.commit(meta))
     }
 
     fn fill(&self, rows: &[(&[u8], &[u8])]) -> io::Result<()> {

@@ -327,3 +327,21 @@ fn compaction_shrinks_the_files_of_pages() {
     put(&store, &rows);
     assert!(on_disk(dir.path()) == rows);
 }
+
+#[test]
+fn a_start_frees_the_slots_of_a_failed_flush() {
+    let dir = tempfile::tempdir().unwrap();
+    let rows = rows_of(5_000, 100, 1);
+    put(&separated(dir.path()), &rows);
+    let slabs = || std::fs::read_dir(dir.path().join("slabs")).unwrap().map(|slab| slab.unwrap().path());
+    let length = || slabs().map(|slab| slab.metadata().unwrap().len()).sum::<u64>();
+    let before = length();
+    // A failed flush leaves pages that the journal does not know.
+    for slab in slabs().filter(|slab| slab.metadata().unwrap().len() > 0) {
+        let file = std::fs::File::options().write(true).open(slab).unwrap();
+        file.set_len(file.metadata().unwrap().len() + (8 << 20)).unwrap();
+    }
+    let store = SledStore::open(dir.path()).unwrap();
+    assert!(length() <= before, "{} bytes, and {before} before", length());
+    assert_eq!(store.range(Unbounded, Unbounded).collect::<io::Result<Rows>>().unwrap(), rows);
+}

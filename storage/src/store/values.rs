@@ -28,7 +28,7 @@ use crate::fs::Os;
 pub(super) const FILE: &str = "values";
 
 /// Maximum length of a value that stays in its page. A page then has at most 256 KiB of values.
-pub(super) const MAX_SHORT: usize = 256;
+pub(super) const MAX_SHORT: usize = quorate_machine::bounds::MAX_SHORT_VALUE;
 /// Values take multiples of this many bytes, so that one of a similar length fits into their place.
 const UNIT: u64 = 64;
 /// Free ranges of at least this size are returned to the file system.

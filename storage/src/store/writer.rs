@@ -134,6 +134,14 @@ impl Writer {
         }
     }
 
+    /// Returns the spare slots of the last flush to a disk that is short of space. The next flush may need
+    /// slots of other sizes, and under load no compaction runs between two flushes.
+    pub(super) fn make_room(self, reads: &RwLock<()>) -> io::Result<Self> {
+        let is_due =
+            !self.has_unsynced && !self.slabs_checked && slabs::are_cramped(&self.dir).unwrap_or(false);
+        if is_due { self.trim_slabs(0, reads) } else { Ok(self) }
+    }
+
     fn trim_slabs(mut self, free: u64, reads: &RwLock<()>) -> io::Result<Self> {
         // An error has changed nothing, and the next flush leads to another attempt.
         let wasteful = |dir: &Path, free| slabs::wasteful(dir, free).ok().flatten();

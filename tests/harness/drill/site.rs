@@ -51,7 +51,7 @@ impl Site {
             self.cluster.use_disks(DISK);
         }
         if plan.kinds.contains(&Kind::SlowDisk) {
-            self.cluster.use_slow_syncs();
+            self.cluster.use_preloaded_faults();
         }
         for name in self.cluster.names() {
             self.cluster.server_mut(&name).program = self.cluster.dir().join(format!("quorate-{name}"));

@@ -282,7 +282,7 @@ fn without_random_parts(text: &str) -> String {
                     r#"("(?:pid|version|build|location|age_ms|fsync_p99_us|inodes_free|descriptors_free"#,
                     r#"|round_trip_us|clock_offset_ms|file|bytes|time_ms|silent_ms|uptime_secs|flushed|dirty_bytes|log_bytes"#,
                     r#"|disk_free|last_log|committed|applied|heartbeats|gfd_silent_ms|steady_ms|since_ms"#,
-                    r#"|memory_bytes|memory_limit_bytes|view_revision|host|boot|dir|left_ms|hits|misses|pushes)":)[^,}]+"#
+                    r#"|(?:data_)?memory_(?:limit_)?bytes|view_revision|host|boot|dir|left_ms|hits|misses|pushes)":)[^,}]+"#
                 ),
                 "${1}_",
             ),

@@ -89,7 +89,7 @@ fn partitions_before_and_during_a_restore_give_one_cluster() {
     net::enter("root::founding::partitions_before_and_during_a_restore_give_one_cluster", async || {
         let mut cluster = machines().await;
         cluster.use_namespaces();
-        cluster.use_slow_syncs();
+        cluster.use_preloaded_faults();
         back_up(&cluster).await;
         let delay_syncs = |delay| ALL.iter().for_each(|name| cluster.delay_syncs(name, delay));
 

@@ -4,6 +4,7 @@
 mod disk_full;
 mod founding;
 mod init;
+mod memory;
 mod names;
 mod partitions;
 mod tables;

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver as _;
-use quorate_storage::state_machine::{OVERLOADED_BYTES, State};
+use quorate_storage::state_machine::State;
 use tokio::time::{Instant, timeout};
 
 use super::leadership::{DISK_POLL, HAND_OVER_LIMIT, Leadership};
@@ -149,7 +149,8 @@ impl HungDisk {
         if !self.core.is_leader() {
             return None;
         }
-        (self.state.dirty_bytes().ok()? >= OVERLOADED_BYTES).then(|| self.state.last_flush().revision + 1)
+        (self.state.dirty_bytes().ok()? >= self.state.dirty_limits().overloaded)
+            .then(|| self.state.last_flush().revision + 1)
     }
 
     /// Whether another voter that could lead has flushed `revision`, and has room for writes.
@@ -158,9 +159,8 @@ impl HungDisk {
         let others =
             members.iter().filter(|(id, info)| **id != self.core.id && voters.contains(id) && !info.witness);
         let statuses = join_all(others.map(|(id, info)| self.lanes.status(*id, info))).await;
-        statuses
-            .into_iter()
-            .flatten()
-            .any(|status| status.flushed >= revision && status.dirty_bytes < OVERLOADED_BYTES as u64 / 2)
+        statuses.into_iter().flatten().any(|status| {
+            status.flushed >= revision && status.dirty_bytes < self.state.dirty_limits().overloaded as u64 / 2
+        })
     }
 }

@@ -169,6 +169,12 @@ impl Leadership {
         self.target("", &BTreeSet::new()).await.is_ok()
     }
 
+    /// Returns a server that could take over now, and says that its disk works.
+    pub(crate) async fn healthy_target(&self) -> Option<NodeId> {
+        let target = self.target("", &BTreeSet::new()).await.ok()?;
+        self.disk_works(target).await?.then_some(target)
+    }
+
     /// Whether the disk of a member works. Returns `None` if it does not say.
     async fn disk_works(&self, id: NodeId) -> Option<bool> {
         if id == self.core.id {

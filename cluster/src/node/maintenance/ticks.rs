@@ -11,7 +11,7 @@ use quorate_machine::{Reader, SystemCommand};
 use quorate_service::tables::Damage;
 use quorate_service::{Millis, codec};
 use quorate_storage::raft_types::term_of;
-use quorate_storage::state_machine::{FLUSH_BYTES, State};
+use quorate_storage::state_machine::State;
 use tokio::time::Instant;
 
 use crate::node::requests::admission::Admission;
@@ -31,6 +31,8 @@ const LOG_TIME: Millis = 600_000;
 const LOG_UPTIME: Millis = 600;
 /// If the next deadline is far away, a tick is due after this fraction of the time until then.
 const LOG_UPTIME_FRACTION: Millis = 160;
+/// When a key has expired this many milliseconds ago, the removal no longer gives way to clients.
+const MAX_BACKLOG: Millis = 120_000;
 
 /// The part that advances the logged clocks.
 #[derive(Clone)]
@@ -101,7 +103,27 @@ impl Ticker {
             let (schedule, now) =
                 self.read(|machine| Ok((Schedule::read(machine)?, self.clock.stamp(term, machine))))?;
             if schedule.is_due(now, inherits_deadline.then(|| elected.elapsed())) {
-                while self.tick().await && self.must_continue()? {}
+                self.work_off().await?;
+            }
+        }
+    }
+
+    /// Logs ticks until they have done all that is due. Expired keys are invisible already, so while clients
+    /// write, their removal gets only a third of the time.
+    async fn work_off(&self) -> Result<(), String> {
+        let revision = || self.state.applied().borrow().revision;
+        let mut expected = revision() + 1;
+        loop {
+            let begun = Instant::now();
+            if !self.tick().await || !self.must_continue()? {
+                return Ok(());
+            }
+            let has_clients = std::mem::replace(&mut expected, revision() + 1) < revision();
+            if has_clients
+                && self.read(|machine| machine.expiry_backlog())?.is_some_and(|age| age < MAX_BACKLOG)
+            {
+                // No longer than a tick may be late in any case.
+                tokio::time::sleep((2 * begun.elapsed()).min(TICK)).await;
             }
         }
     }
@@ -118,7 +140,7 @@ impl Ticker {
     fn must_continue(&self) -> Result<bool, String> {
         // Ticks can remove rows faster than a flush writes that, and the primary would then have to
         // reject the writes of clients.
-        if self.state.dirty_bytes().is_ok_and(|dirty| dirty >= 2 * FLUSH_BYTES) {
+        if self.state.dirty_bytes().is_ok_and(|dirty| dirty >= 2 * self.state.dirty_limits().flush) {
             return Ok(false);
         }
         self.read(|machine| Ok(machine.ticks_make_progress() && Schedule::read(machine)?.has_work_left()))

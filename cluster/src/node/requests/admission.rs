@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
-use quorate_storage::state_machine::{OVERLOADED_BYTES, State};
+use quorate_storage::state_machine::State;
 use tokio::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::time::Instant;
 
@@ -31,6 +31,9 @@ pub(crate) const HANG_LIMIT: Duration = Duration::from_secs(5);
 /// For this long after a stalled sync, the disk does not count as working. It must outlast the pauses
 /// between the syncs of a cluster whose disks are all slow.
 const PROBATION: Duration = Duration::from_secs(10);
+/// For this long after its reads were slow, a server is no better choice than a primary with slow reads.
+/// Followers read less, so they could otherwise take turns on disks that are all slow.
+const READ_PROBATION: Duration = Duration::from_secs(300);
 
 type Result<T> = std::result::Result<T, NodeError>;
 
@@ -45,14 +48,16 @@ pub(crate) struct Admission {
     stalled: AtomicBool,
     /// When a sync of the log was last seen stalled.
     last_hang: Mutex<Option<Instant>>,
+    /// When the reads of the tables were last seen slow.
+    last_slow_reads: Mutex<Option<Instant>>,
     /// Held shared while an entry is written here, and exclusively during a transfer of leadership.
     writing: RwLock<()>,
 }
 
 impl Admission {
     pub(crate) fn new(core: Arc<Core>, lifecycle: Arc<Lifecycle>, state: State, disk: DiskSpace) -> Self {
-        let (stalled, last_hang, writing) = Default::default();
-        Self { core, lifecycle, state, disk, stalled, last_hang, writing }
+        let (stalled, last_hang, last_slow_reads, writing) = Default::default();
+        Self { core, lifecycle, state, disk, stalled, last_hang, last_slow_reads, writing }
     }
 
     /// Enters the gate. The guard is held while an entry is written here.
@@ -86,7 +91,7 @@ impl Admission {
     /// Checks that the flushes keep up with the writes.
     pub(crate) fn check_load(&self) -> Result<()> {
         match self.state.dirty_bytes() {
-            Ok(dirty) if dirty < OVERLOADED_BYTES => Ok(()),
+            Ok(dirty) if dirty < self.state.dirty_limits().overloaded => Ok(()),
             Ok(_) => {
                 let text = "the disk is too slow for the current writes; retry later";
                 Err(NodeError::not_applied(Code::Overloaded, text).retry_after(200))
@@ -138,6 +143,21 @@ impl Admission {
         let time = self.state.log().sync_time().filter(|time| *time >= HANG)?;
         *self.last_hang.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
         Some(time)
+    }
+
+    pub(crate) fn note_slow_reads(&self) {
+        *self.last_slow_reads.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+    }
+
+    /// Whether the reads of the tables have been slow lately.
+    pub(crate) fn has_slow_reads(&self) -> bool {
+        let last = *self.last_slow_reads.lock().unwrap_or_else(PoisonError::into_inner);
+        last.is_some_and(|at| at.elapsed() < READ_PROBATION)
+    }
+
+    /// Whether a snapshot has met damage in this server's tables.
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.state.damage().borrow().is_some()
     }
 
     /// Whether this server's disk is fit for a primary: it has room, no write of the tables hangs, and

@@ -3,6 +3,9 @@
 //! The reserve exists for the *remedies*: deletes, ticks, renewals and the like ([`passes_low_disk`]).
 //! A job that cleans up may need a lock, so a primary also accepts [`MAX_CLAIMS`] new ones.
 //!
+//! The free space in this table is without the *headroom*: what the next flush and a snapshot may take.
+//! Only the floor ignores it, so that a disk that others have filled still takes deletes.
+//!
 //! | free space | a primary accepts | a follower accepts |
 //! |---|---|---|
 //! | below the reserve, on the primary or on too many voters | remedies | everything |
@@ -32,8 +35,10 @@ pub(crate) struct DiskSpace {
     /// This server's name. Its errors also reach the clients of its followers.
     name: String,
     state: State,
-    /// Minimum free space in bytes.
+    /// Minimum free space in bytes, besides the headroom. With 0, nothing is reserved.
     reserve: u64,
+    /// The headroom at the last check, in bytes.
+    headroom: AtomicU64,
     /// Free space at the last check, in bytes.
     free: AtomicU64,
     /// While the disk is nearly full: the part of `free` that accepted entries will still take.
@@ -55,6 +60,7 @@ impl DiskSpace {
             name,
             state,
             reserve,
+            headroom: AtomicU64::new(0),
             free: AtomicU64::new(u64::MAX),
             promised,
             allowance_used,
@@ -76,8 +82,13 @@ impl DiskSpace {
                 return;
             }
         };
-        match (self.free.swap(free, Ordering::Relaxed) < reserve, free < reserve) {
-            (false, true) => tracing::warn!(free, reserve, "disk almost full, rejecting writes"),
+        let was_low = self.is_low();
+        self.headroom.store(self.measure_headroom(free), Ordering::Relaxed);
+        self.free.store(free, Ordering::Relaxed);
+        match (was_low, self.is_low()) {
+            (false, true) => {
+                tracing::warn!(free, reserve = self.reserve(), "disk almost full, rejecting writes")
+            }
             (true, false) => tracing::info!(free, "disk space recovered, accepting writes"),
             _ => {}
         }
@@ -96,13 +107,25 @@ impl DiskSpace {
         self.state.keep_free(if is_remedy { (free / 2).clamp(self.floor(), reserve) } else { reserve });
     }
 
+    /// Returns the headroom. With plenty of `free` space, an upper bound is enough, which reads no directory.
+    fn measure_headroom(&self, free: u64) -> u64 {
+        // If the state cannot be read, the server stops anyway.
+        let Some(peak) = self.state.peak().ok().filter(|_| self.reserve > 0) else { return 0 };
+        if free / 2 >= self.reserve.saturating_add(peak.total()) {
+            return peak.total();
+        }
+        // An install may have just replaced the tables.
+        self.state.missing_for(peak).unwrap_or_else(|_| self.headroom.load(Ordering::Relaxed))
+    }
+
     /// Free space at the last check, in bytes.
     pub(crate) fn free(&self) -> u64 {
         self.free.load(Ordering::Relaxed)
     }
 
+    /// The free space at which writes stop, in bytes: the reserve and the headroom.
     pub(crate) fn reserve(&self) -> u64 {
-        self.reserve
+        self.reserve.saturating_add(self.headroom.load(Ordering::Relaxed))
     }
 
     fn floor(&self) -> u64 {
@@ -111,12 +134,12 @@ impl DiskSpace {
 
     /// Whether the free space is below the reserve.
     pub(crate) fn is_low(&self) -> bool {
-        self.free() < self.reserve
+        self.free() < self.reserve()
     }
 
     /// Whether the free space is below half of the reserve.
     pub(crate) fn is_nearly_full(&self) -> bool {
-        self.free() < self.reserve / 2
+        self.free() < self.reserve() - self.reserve.div_ceil(2)
     }
 
     /// Whether there is no room even for remedies.
@@ -198,9 +221,12 @@ impl DiskSpace {
 
     /// The error for what this server does not accept.
     pub(crate) fn error(&self) -> NodeError {
-        let (name, free, reserve) = (&self.name, self.free() >> 20, self.reserve >> 20);
+        let (name, free, reserve) = (&self.name, self.free() >> 20, self.reserve() >> 20);
         let cause = if self.is_low() {
-            format!("the disk of {name} has {free} MiB free, less than its reserve of {reserve} MiB")
+            format!(
+                "the disk of {name} has {free} MiB free, less than its reserve of {reserve} MiB, which \
+                     grows with the data"
+            )
         } else {
             "too many voters have less free disk space than their reserve".to_owned()
         };

@@ -40,6 +40,16 @@ impl<T: Send + Sync + 'static> Group<T> {
         deadline.max(self.deadline) - deadline.min(self.deadline) <= SLACK && !self.answer.initialized()
     }
 
+    pub(super) fn deadline(&self) -> Instant {
+        self.deadline
+    }
+
+    /// Whether all requests that have joined are gone.
+    pub(super) fn is_empty(&self) -> bool {
+        // The group and its task hold the answer, too.
+        Arc::strong_count(&self.answer) <= 2
+    }
+
     /// Returns the answer, to wait for.
     pub(super) fn join(&self) -> Arc<SetOnce<T>> {
         Arc::clone(&self.answer)

@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | `mode` | decides which servers serve clients | the mode |
 //! | `admission`, `disk_space` | decide whether a primary accepts writes | free disk space, the gate that a transfer closes |
+//! | `capacity` | the bounds that a primary logs | the memory of the voters |
 //! | `leader_clock` | the time and the uptime that a primary logs | the clocks |
 //! | `group` | lets requests that arrive together share a timer and an answer | |
 //! | `proposer`, `queue` | combine commands into entries, or forward them to the primary; give scripts their turn | the queues of commands |
@@ -12,6 +13,7 @@
 //! | `reader` | decides when the state may be read | the queue of ReadIndex rounds |
 
 pub(super) mod admission;
+pub(super) mod capacity;
 pub(super) mod copies;
 pub(super) mod disk_space;
 mod group;

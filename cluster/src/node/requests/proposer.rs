@@ -4,7 +4,7 @@
 //! On a follower, the proposer sends its batches to the primary, which combines them with its own
 //! commands.
 //!
-//! Renewals and releases pass overload. They use a second queue if the first one is long, or if their
+//! Renewals, releases and administration pass overload. They use a second queue if the first one is long, or if their
 //! batch was rejected. So do deletes and other remedies whose batch was rejected for lack of disk space.
 
 pub(crate) mod turn;
@@ -21,7 +21,7 @@ use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader, RaftErr
 use quorate_machine as machine;
 use quorate_machine::SystemCommand;
 use quorate_machine::delta::{
-    self, Author, Command, DeltaResult, MAX_DELTAS_PER_ENTRY, Outcome, SYSTEM_SERVICE,
+    self, Author, Command, DeltaResult, Header, MAX_DELTAS_PER_ENTRY, Outcome, SYSTEM_SERVICE,
 };
 use quorate_machine::versions;
 use quorate_service::codec;
@@ -31,6 +31,7 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout_at};
 
 use super::admission::Admission;
+use super::capacity::Capacity;
 use super::leader_clock::{LeaderClock, Stamp};
 pub(crate) use super::queue::Inbox;
 use super::queue::{Batch, Queue, Size, Submission};
@@ -58,6 +59,7 @@ pub(crate) struct Proposer {
     lanes: Arc<Lanes>,
     clock: Arc<LeaderClock>,
     admission: Arc<Admission>,
+    capacity: Arc<Capacity>,
     queue: Arc<Queue>,
     /// Takes only commands that pass overload or a low disk.
     express: Arc<Queue>,
@@ -74,11 +76,12 @@ impl Proposer {
         lanes: Arc<Lanes>,
         clock: Arc<LeaderClock>,
         admission: Arc<Admission>,
+        capacity: Arc<Capacity>,
     ) -> (Arc<Self>, [Inbox; 2]) {
-        let ((queue, first), (express, second)) = (Queue::new(), Queue::new());
+        let ((queue, first), (express, second)) = (Queue::new(state.memory()), Queue::new(state.memory()));
         let (version, turn) = (AtomicU32::new(1), Arc::default());
         let proposer =
-            Self { core, lifecycle, state, lanes, clock, admission, queue, express, version, turn };
+            Self { core, lifecycle, state, lanes, clock, admission, capacity, queue, express, version, turn };
         (Arc::new(proposer), [first, second])
     }
 
@@ -101,6 +104,11 @@ impl Proposer {
             self.check_version(needed)?;
         }
         self.retry(deadline, || self.attempt(&commands, deadline, false)).await
+    }
+
+    /// See [`Queue::check_wait`].
+    pub(crate) fn check_wait(&self) -> Result<()> {
+        self.queue.check_wait()
     }
 
     /// Repeats `attempt` until it reaches a primary that is ready.
@@ -271,12 +279,14 @@ impl Proposer {
         }
     }
 
-    /// Has a batch applied, and passes the outcomes to the waiting requests. Returns its size.
-    async fn dispatch(&self, batch: Batch) -> Size {
+    /// Has a batch applied, and passes the outcomes to the waiting requests. Returns its size, and
+    /// how long it took.
+    async fn dispatch(&self, batch: Batch) -> (Size, Duration) {
+        let begun = Instant::now();
         let (outcomes, times) = stages::timed(pin!(self.send(&batch))).await;
         let size = batch.size();
         batch.answer(outcomes, times);
-        size
+        (size, begun.elapsed())
     }
 
     /// Writes a batch to the log if this server leads; otherwise forwards it to the primary.
@@ -321,9 +331,11 @@ impl Proposer {
     {
         let term = self.core.term();
         self.caught_up_with(term).await?;
-        let stamp = self.state.read(|machine| self.clock.stamp(term, machine));
-        let Stamp { time, uptime } = stamp.map_err(|e| self.lifecycle.broken(&e))?;
-        let entry = delta::encode_entry_with_uptime(time, uptime, commands);
+        let header = self.state.read_sized(|machine, size| {
+            let Stamp { time, uptime } = self.clock.stamp(term, machine);
+            Header { time, uptime, bounds: self.capacity.bounds(machine, size) }
+        });
+        let entry = delta::encode_entry_with(header.map_err(|e| self.lifecycle.broken(&e))?, commands);
         let _in_flight = self.clock.uptime.begin_entry();
         sometimes::ENTRY.reach();
         stages::end(Stage::Queue);
@@ -436,17 +448,20 @@ pub(crate) async fn run(proposer: Arc<Proposer>, mut inbox: Inbox) {
         let room = in_flight.is_empty() || hurry && in_flight.len() < IN_FLIGHT;
         if room && waiting.requests > 0 {
             let batch = inbox.gather(is_primary).await;
+            if batch.size().requests == 0 {
+                continue;
+            }
             in_flight.push(proposer.dispatch(batch));
             assert!(in_flight.len() <= IN_FLIGHT, "too many batches are in flight");
             // Poll the new future once, so that the batch is sent before the loop waits.
-            if let Some(Some(size)) = in_flight.next().now_or_never() {
-                inbox.done(size);
+            if let Some(Some((size, flight))) = in_flight.next().now_or_never() {
+                inbox.done(size, flight);
             }
             continue;
         }
         tokio::select! {
             biased;
-            Some(size) = in_flight.next(), if !in_flight.is_empty() => inbox.done(size),
+            Some((size, flight)) = in_flight.next(), if !in_flight.is_empty() => inbox.done(size, flight),
             () = inbox.changed() => {}
         }
     }

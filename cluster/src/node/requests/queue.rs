@@ -2,6 +2,10 @@
 //!
 //! Requests add themselves to the last [`Group`] under one lock. The proposer is woken for a new group,
 //! and when the next entry is worth sending, but not for each request.
+//!
+//! The queue is limited by waiting time. It takes any burst until it has to refuse a request that could no
+//! longer be answered in time. From then on it *sheds*: it refuses new requests at once while the oldest
+//! one has waited for [`SHORT_WAIT`].
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -10,6 +14,7 @@ use std::time::Duration;
 
 use quorate_machine::delta::{Command, MAX_DELTAS_PER_ENTRY, Outcome};
 use quorate_machine::envelope;
+use quorate_storage::ram::Memory;
 use tokio::sync::{Notify, SetOnce, oneshot, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -19,8 +24,14 @@ use crate::stages::Stages;
 
 /// Maximum number of requests that wait for an entry, and of those that are held back.
 const MAX_WAITING: usize = 16_384;
-/// Maximum total size of the commands that have no outcome yet, in bytes.
+/// Maximum total size of the commands that have no outcome yet, in bytes. It is less on a small machine.
 const MAX_WAITING_BYTES: usize = 64 << 20;
+/// Without overload, no request waits this long for its entry.
+const SHORT_WAIT: Duration = Duration::from_millis(200);
+/// The queue expects no entry to take longer. One that did has probably met a fault that is over.
+const MAX_FLIGHT: Duration = Duration::from_secs(1);
+/// The queue sheds for this long after its last refusal.
+const SHED_TIME: Duration = Duration::from_secs(2);
 /// Maximum size of an entry in bytes. A single request may exceed it.
 const MAX_ENTRY_BYTES: usize = 1 << 20;
 /// An entry with at least this many commands does not wait for the entry in flight. A smaller entry
@@ -123,6 +134,7 @@ struct Waiting {
     requests: Vec<Arc<Vec<Command>>>,
     size: Size,
     forwarded: bool,
+    opened: Instant,
     group: Group<Done>,
     reply: oneshot::Sender<Done>,
     _epoch: watch::Receiver<()>,
@@ -145,6 +157,7 @@ impl Waiting {
             requests: Vec::new(),
             size: Size::default(),
             forwarded,
+            opened: Instant::now(),
             group,
             reply,
             _epoch: epoch.subscribe(),
@@ -155,6 +168,16 @@ impl Waiting {
         self.forwarded == request.forwarded
             && self.size.plus(size).fits_entry()
             && self.group.suits(request.deadline)
+    }
+
+    /// Whether the group has waited so long that an entry which takes `flight` would end too late for it.
+    fn is_late(&self, now: Instant, flight: Duration) -> bool {
+        self.group.deadline() <= now + flight.min(now - self.opened)
+    }
+
+    /// Whether its clients have stopped waiting. One that does not wait at all still gets its command applied.
+    fn is_abandoned(&self, now: Instant) -> bool {
+        !self.forwarded && now - self.opened >= SHORT_WAIT && self.group.is_empty()
     }
 }
 
@@ -225,10 +248,24 @@ impl Batch {
         Ok(Pending { done: last.group.join(), range })
     }
 
-    /// Takes the first groups, up to the limits of an entry. A single group may exceed them.
-    fn take_entry(&mut self) -> Self {
-        let mut entry = Self::default();
+    /// Whether the oldest group has waited for [`SHORT_WAIT`].
+    fn is_slow(&self) -> bool {
+        self.groups.front().is_some_and(|oldest| oldest.opened.elapsed() >= SHORT_WAIT)
+    }
+
+    /// Takes the first groups, up to the limits of an entry. A single group may exceed them. Refuses those
+    /// on the way that are not worth an entry which takes `flight`, and returns whether any was late.
+    fn take_entry(&mut self, flight: Duration) -> (Self, bool) {
+        let (mut entry, mut was_late) = (Self::default(), false);
+        let now = Instant::now();
         while let Some(group) = self.groups.pop_front() {
+            let is_late = group.is_late(now, flight);
+            if is_late || group.is_abandoned(now) {
+                was_late |= is_late;
+                self.size = self.size.minus(group.size);
+                let _ = group.reply.send(Err(overloaded()));
+                continue;
+            }
             if !entry.groups.is_empty() && !entry.size.plus(group.size).fits_entry() {
                 self.groups.push_front(group);
                 break;
@@ -236,7 +273,7 @@ impl Batch {
             entry.push(group);
         }
         self.size = self.size.minus(entry.size);
-        entry
+        (entry, was_late)
     }
 }
 
@@ -254,6 +291,8 @@ struct Contents {
     /// The number of concurrent requests: those that were in flight or waiting when the last entry
     /// was done. It decays when there are fewer.
     crowd: usize,
+    /// Until when the queue sheds.
+    sheds_until: Option<Instant>,
     /// Whether the proposer has stopped.
     is_closed: bool,
 }
@@ -261,6 +300,20 @@ struct Contents {
 impl Contents {
     fn bytes(&self) -> usize {
         self.waiting.size.bytes + self.held.size.bytes + self.in_flight.bytes
+    }
+
+    /// Whether a new request must be refused because of the waiting time. A refusal prolongs that state.
+    fn sheds(&mut self) -> bool {
+        self.sheds_until.take_if(|until| *until <= Instant::now());
+        let sheds = self.sheds_until.is_some() && self.waiting.is_slow();
+        if sheds {
+            self.begin_shedding();
+        }
+        sheds
+    }
+
+    fn begin_shedding(&mut self) {
+        self.sheds_until = Some(Instant::now() + SHED_TIME);
     }
 
     /// Whether 7/8 of the crowd have sent their next request.
@@ -275,22 +328,30 @@ impl Contents {
 }
 
 /// The side of the queue that requests use.
-#[derive(Default)]
 pub(super) struct Queue {
     contents: Mutex<Contents>,
+    max_bytes: usize,
     changed: Notify,
 }
 
 impl Queue {
-    pub(super) fn new() -> (Arc<Self>, Inbox) {
-        let queue = Arc::<Self>::default();
-        (Arc::clone(&queue), Inbox { queue, expected: 0 })
+    pub(super) fn new(memory: Memory) -> (Arc<Self>, Inbox) {
+        let max_bytes = memory.scale(MAX_WAITING_BYTES);
+        let queue = Arc::new(Self { contents: Mutex::default(), max_bytes, changed: Notify::new() });
+        (Arc::clone(&queue), Inbox { queue, expected: 0, flight: Duration::ZERO })
     }
 
-    /// Whether a new request would have to wait for several entries.
+    /// Whether a new request would have to wait for several entries, or for slow ones.
     pub(super) fn is_long(&self) -> bool {
         let contents = self.lock();
-        contents.bytes() > MAX_ENTRY_BYTES || contents.waiting.size.work > 2 * MAX_DELTAS_PER_ENTRY
+        contents.bytes() > MAX_ENTRY_BYTES
+            || contents.waiting.size.work > 2 * MAX_DELTAS_PER_ENTRY
+            || contents.waiting.is_slow()
+    }
+
+    /// Fails if [`Self::submit`] would refuse any request now, because of the waiting time.
+    pub(super) fn check_wait(&self) -> Result<()> {
+        if self.lock().sheds() { Err(overloaded()) } else { Ok(()) }
     }
 
     /// Queues a request. `admit` decides for its whole group, so only the first request calls it.
@@ -317,7 +378,8 @@ impl Queue {
                 "this server has stopped; use another server",
             ));
         }
-        if contents.bytes() + size.bytes > MAX_WAITING_BYTES {
+        let is_full = contents.bytes() > 0 && contents.bytes() + size.bytes > self.max_bytes;
+        if is_full || contents.sheds() {
             return Err(overloaded());
         }
         if !request.passes_hold && contents.blocks.as_ref().is_some_and(|blocks| commands.iter().any(blocks))
@@ -374,6 +436,8 @@ pub(crate) struct Inbox {
     /// The expected size of the next entry: the number of commands in the previous one. It decays
     /// when the entries get smaller.
     expected: usize,
+    /// How long the last entry took.
+    flight: Duration,
 }
 
 impl Inbox {
@@ -386,7 +450,8 @@ impl Inbox {
         self.queue.changed.notified().await;
     }
 
-    /// Takes the requests for the next entry. On the primary it may pause for a crowd.
+    /// Takes the requests for the next entry. On the primary it may pause for a crowd. The batch is
+    /// empty if all were refused.
     pub(super) async fn gather(&mut self, primary: bool) -> Batch {
         let (crowd, in_flight) = {
             let contents = self.queue.lock();
@@ -401,14 +466,19 @@ impl Inbox {
             let _ = timeout(CROWD_PAUSE, self.await_crowd()).await;
         }
         let mut contents = self.queue.lock();
-        let batch = contents.waiting.take_entry();
+        // The next entry may be slower than the last one.
+        let (batch, was_late) = contents.waiting.take_entry(MAX_FLIGHT.min(2 * self.flight));
+        if was_late {
+            contents.begin_shedding();
+        }
         contents.in_flight = contents.in_flight.plus(batch.size);
         self.expected = batch.size.commands.max(self.expected * 7 / 8);
         batch
     }
 
-    /// Records that a batch of this size is done.
-    pub(super) fn done(&self, size: Size) {
+    /// Records that a batch of this size is done, and has taken the time `flight`.
+    pub(super) fn done(&mut self, size: Size, flight: Duration) {
+        self.flight = flight;
         let mut contents = self.queue.lock();
         assert!(size.requests <= contents.in_flight.requests, "more requests are done than were in flight");
         let concurrent = contents.in_flight.requests + contents.waiting.size.requests;
@@ -445,7 +515,7 @@ impl Drop for Inbox {
 
 fn overloaded() -> NodeError {
     let text = "too many commands are waiting on this server; retry later";
-    NodeError::not_applied(Code::Overloaded, text).retry_after(50)
+    NodeError::not_applied(Code::Overloaded, text).retry_after(100)
 }
 
 /// The error for queued commands that have no outcome at their deadline.

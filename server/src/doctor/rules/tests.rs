@@ -29,6 +29,7 @@ fn findings(change: impl FnOnce(&mut Facts)) -> Vec<Finding> {
     report.checkup = Checkup { managers: Some(1), election_timeout_ms: 150, links, ..Checkup::default() };
     (report.memory_bytes, report.memory_limit_bytes) = (Some(499), Some(1_000));
     (report.state_bytes, report.state_limit_bytes) = (Some(799), Some(1_000));
+    (report.data_memory_bytes, report.data_memory_limit_bytes) = (Some(799), Some(1_000));
     report.http_certificate_secs = Some(14 * 24 * 3_600);
     facts.reports.push(report);
     change(&mut facts);
@@ -54,6 +55,7 @@ fn a_finding_appears_only_beyond_its_limit() {
     assert_eq!(codes(|it| it.checkup.links[0].round_trip_us = Some(1_000)), ["clock_offset"]);
     assert_eq!(codes(|it| it.memory_bytes = Some(500)), ["low_memory"]);
     assert_eq!(codes(|it| it.state_bytes = Some(800)), ["state_size"]);
+    assert_eq!(codes(|it| it.data_memory_bytes = Some(800)), ["data_memory"]);
     for left in [14 * 24 * 3_600 - 1, 0, -1] {
         assert_eq!(codes(|it| it.http_certificate_secs = Some(left)), ["http_certificate"]);
     }

@@ -6,7 +6,7 @@ use quorate_api::batch::{FailedCommand, MAX_ATOMIC_COMMANDS};
 use quorate_api::headers;
 use quorate_api::problem::code;
 use quorate_cluster::node::Node;
-use quorate_machine::delta::{Command, DeltaResult};
+use quorate_machine::delta::Command;
 use quorate_ports::{Caller, ErrorResponse};
 
 use super::{LARGE, Numbers, encode_item, text_of, to_json};
@@ -16,7 +16,7 @@ use crate::http::fences::Fences;
 use crate::http::gateway::{self, CommandHeaders};
 use crate::http::{Answer, App, items, json};
 use crate::metrics::SeriesId;
-use crate::pipeline::{Rejects, RequestError};
+use crate::pipeline::{Rejects, RequestError, reply_bytes};
 
 /// Reads the header.
 pub(super) fn is_wanted(headers: &HeaderMap) -> Result<bool, ErrorResponse> {
@@ -62,11 +62,10 @@ pub(super) async fn run(
     let results = app.pipeline.run_atomic(caller, user, commands, &fences).await;
     let results = results.map_err(|error| with_cause(error, &names))?;
     awaited.note(results.iter().flatten());
-    let size = |result: &DeltaResult| if let DeltaResult::Reply(reply) = result { reply.len() } else { 0 };
-    let large = results.iter().flatten().map(|outcome| size(&outcome.result)).sum::<usize>() > LARGE;
+    let large = reply_bytes(results.iter().flatten()) > LARGE;
     let (node, items) = (app.node.clone(), services.into_iter().map(Ok).collect());
     let answers = gateway::aside(app, large, move || to_json(&node, items, results, Rejects::Batch)).await;
-    let answers = answers.map_err(ErrorResponse::unknown)?;
+    let answers = answers.and_then(|json| app.responses.admit(json)).map_err(ErrorResponse::unknown)?;
     awaited.respond(|| json(answers)).await
 }
 

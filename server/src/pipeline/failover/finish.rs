@@ -12,7 +12,7 @@ use quorate_cluster::message::Stamp;
 use quorate_cluster::stages::{self, Stage};
 use quorate_machine::delta::{Command, DeltaResult, Outcome, SESSION_SERVICE};
 use quorate_machine::{SessionCommand, SessionReply};
-use quorate_service::{POSTPONED, codec};
+use quorate_service::codec;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::pool::{Pool, ROUND, Reservation};
@@ -162,7 +162,7 @@ impl<L: Log> Run<'_, L> {
 
     fn judge(&self, outcome: &Outcome, reservation: Option<&mut Reservation<'_>>) -> Next {
         match (&outcome.result, reservation.map(|reservation| &mut reservation.seen)) {
-            (DeltaResult::Refused(refusal), _) if refusal.code == POSTPONED => Next::Repeat,
+            (result, _) if result.is_postponed() => Next::Repeat,
             (DeltaResult::PermissionsChanged, _) => Next::Repeat,
             (DeltaResult::SessionFull, Some(seen)) => {
                 seen.is_full = true;

@@ -186,6 +186,8 @@ Settings:
                        number of revisions, or never [default: 60s]
   event-retention      how long events stay at least, so that watches can resume, 0s to 24h
                        [default: 20s]
+  limit-by-memory      whether the cluster refuses to add data before the servers' memory ends:
+                       on or off [default: on]
   max-events-size      size of those events at most, 16MiB to 1GiB [default: 32MiB]
   max-state-size       size of the data from which on the cluster refuses to add more, such as
                        2GiB, or off [default: off]

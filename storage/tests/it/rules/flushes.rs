@@ -40,7 +40,7 @@ async fn a_replay_applies_committed_entries_and_flushes_meanwhile() {
         "the replay did not end at the last committed entry"
     );
     assert_eq!(disk.state.read(|machine| machine.revision()).unwrap(), model_at(10).revision + 48);
-    assert!(disk.state.dirty_bytes().unwrap() <= FLUSH_BYTES + (2 << 20), "nothing was flushed");
+    assert!(disk.state.dirty_bytes().unwrap() <= limits().flush + (2 << 20), "nothing was flushed");
     let replayed = hash(&disk);
     disk.state.replay().await.unwrap();
     assert_eq!(hash(&disk), replayed, "the second replay changed the state");
@@ -232,7 +232,7 @@ async fn a_flush_finishes_even_if_its_caller_is_dropped() {
 async fn many_dirty_bytes_cause_only_one_flush() {
     let (_dir, disk, mut machine) = server(1).await;
     let long =
-        |index: u64| entry_of(1, index, &[(format!("long-{index}"), Some("x".repeat(FLUSH_BYTES / 10)))]);
+        |index: u64| entry_of(1, index, &[(format!("long-{index}"), Some("x".repeat(limits().flush / 10)))]);
     apply(&mut machine, (2..=12).map(long)).await;
     assert!(disk.state.flush_wanted().now_or_never().is_some());
     apply(&mut machine, vec![entry(1, 13)]).await;
@@ -244,15 +244,19 @@ async fn many_dirty_bytes_cause_only_one_flush() {
 #[tokio::test]
 async fn apply_waits_for_a_flush_while_too_many_bytes_are_dirty() {
     let (_dir, disk, mut machine) = server(1).await;
-    let (more, room) = (FULL_BYTES + (16 << 20), 4 << 20);
+    let (more, room) = (limits().full + (16 << 20), 4 << 20);
     let long = |index: u64| entry_of(1, index, &[(format!("long-{index}"), Some("x".repeat(room)))]);
     let last = 1 + (more / room) as u64;
     let mut applying = Box::pin(apply(&mut machine, (2..=last).map(long)));
     assert!((&mut applying).now_or_never().is_none(), "apply did not wait");
     let dirty = disk.state.dirty_bytes().unwrap();
-    assert!((FULL_BYTES..FULL_BYTES + 2 * room).contains(&dirty), "{dirty}");
+    assert!((limits().full..limits().full + 2 * room).contains(&dirty), "{dirty}");
     assert!((&mut applying).now_or_never().is_none(), "nothing was flushed");
     disk.state.flush().await.unwrap();
     applying.await;
     assert_eq!(disk.state.applied().borrow().log_id, Some(log_id(1, last)));
+}
+
+fn limits() -> DirtyLimits {
+    DirtyLimits::within(quorate_storage::ram::Memory::of_process())
 }

@@ -49,20 +49,35 @@ impl Cluster {
         library
     }
 
-    /// Prepares [`Cluster::delay_syncs`]. Needs a C compiler, but not root. A frozen file system
-    /// would be more realistic, but would outlast a killed test.
-    pub fn use_slow_syncs(&mut self) {
+    /// Prepares [`Cluster::delay_syncs`], [`Cluster::delay_reads`] and [`Cluster::advance_clock`]. Needs a C
+    /// compiler, but not root. A frozen file system would be more realistic, but would outlast a killed test.
+    pub fn use_preloaded_faults(&mut self) {
         let dir = self.dir().display().to_string();
-        let library = self.compile_preload("tests/harness/src/cluster/slow_sync.c");
+        let library = self.compile_preload("tests/harness/src/cluster/faults.c");
         for (name, server) in &mut self.servers {
             server.env.push(("LD_PRELOAD".to_owned(), library.clone()));
             server.env.push(("SYNC_DELAY".to_owned(), format!("{dir}/{name}.delay")));
+            server.env.push(("READ_DELAY".to_owned(), format!("{dir}/{name}.read-delay")));
+            server.env.push(("CLOCK_AHEAD".to_owned(), format!("{dir}/{name}.ahead")));
         }
     }
 
     /// Also applies to the syncs that are waiting.
     pub fn delay_syncs(&self, name: &str, delay: Duration) {
-        let file = File::create(self.dir().join(format!("{name}.delay")));
+        self.set_delay(&format!("{name}.delay"), delay);
+    }
+
+    pub fn delay_reads(&self, name: &str, delay: Duration) {
+        self.set_delay(&format!("{name}.read-delay"), delay);
+    }
+
+    /// Steps the machine's wall clock to this far ahead of the true time, in whole seconds.
+    pub fn advance_clock(&self, name: &str, ahead: Duration) {
+        self.set_delay(&format!("{name}.ahead"), ahead);
+    }
+
+    fn set_delay(&self, file: &str, delay: Duration) {
+        let file = File::create(self.dir().join(file));
         file.and_then(|file| file.set_len(delay.as_millis() as u64)).expect("a file");
     }
 

@@ -5,6 +5,7 @@ mod commands;
 mod control;
 mod dev;
 mod faults;
+mod memory;
 mod nodes;
 mod requests;
 mod setup;

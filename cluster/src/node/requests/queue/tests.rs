@@ -35,11 +35,11 @@ fn bodies(batch: &Batch) -> Vec<u8> {
 
 /// Creates a queue in the state after an entry of `crowd` requests.
 async fn after(crowd: usize) -> (Arc<Queue>, Inbox) {
-    let (queue, mut inbox) = Queue::new();
+    let (queue, mut inbox) = Queue::new(Memory::default());
     arrive(&queue, crowd);
     let size = inbox.gather(true).await.size();
     assert_eq!(size.requests, crowd);
-    inbox.done(size);
+    inbox.done(size, Duration::ZERO);
     (queue, inbox)
 }
 
@@ -52,7 +52,7 @@ async fn gather(inbox: &mut Inbox, primary: bool) -> (Duration, Size) {
 
 #[tokio::test(start_paused = true)]
 async fn requests_that_arrive_together_are_admitted_once_and_get_their_own_outcomes() {
-    let (queue, mut inbox) = Queue::new();
+    let (queue, mut inbox) = Queue::new(Memory::default());
     let checks = Cell::new(0);
     let submit = |bodies| {
         let admit = || {
@@ -77,7 +77,7 @@ async fn requests_that_arrive_together_are_admitted_once_and_get_their_own_outco
 
 #[tokio::test(start_paused = true)]
 async fn each_request_times_out_at_its_own_deadline() {
-    let (queue, _inbox) = Queue::new();
+    let (queue, _inbox) = Queue::new(Memory::default());
     let (begun, one) = (Instant::now(), commands(&[1]));
     let slow = send(&queue, &request(&one));
     let quick = send(&queue, &Submission { deadline: begun + LIMIT / 5, ..request(&one) });
@@ -89,7 +89,7 @@ async fn each_request_times_out_at_its_own_deadline() {
 
 #[tokio::test(start_paused = true)]
 async fn requests_end_when_the_proposer_stops() {
-    let (queue, inbox) = Queue::new();
+    let (queue, inbox) = Queue::new(Memory::default());
     let one = commands(&[1]);
     let pending = send(&queue, &request(&one));
     drop(inbox);
@@ -104,23 +104,23 @@ async fn the_queue_and_its_entries_are_limited() {
     let is_full = |queue: &Queue, commands: &Arc<Vec<Command>>| {
         queue.submit(&request(commands), || Ok(())).is_err_and(|error| error.code == Code::Overloaded)
     };
-    let (queue, mut inbox) = Queue::new();
+    let (queue, mut inbox) = Queue::new(Memory::default());
     arrive(&queue, MAX_WAITING);
     assert!(queue.is_long() && is_full(&queue, &commands(&[1])));
     assert_eq!(inbox.gather(true).await.size().commands, MAX_DELTAS_PER_ENTRY);
 
-    let (queue, mut inbox) = Queue::new();
+    let (queue, mut inbox) = Queue::new(Memory::default());
     let huge = Arc::new(vec![Command::sessionless("none", vec![1; MAX_WAITING_BYTES / 3])]);
     assert_eq!([(); 3].map(|()| is_full(&queue, &huge)), [false, false, true]);
     let size = inbox.gather(true).await.size();
     assert!(size.requests == 1 && is_full(&queue, &huge), "commands in flight count");
-    inbox.done(size);
+    inbox.done(size, Duration::ZERO);
     assert!(!is_full(&queue, &huge));
 }
 
 #[tokio::test(start_paused = true)]
 async fn own_and_forwarded_commands_share_an_entry() {
-    let (queue, mut inbox) = Queue::new();
+    let (queue, mut inbox) = Queue::new(Memory::default());
     for (body, forwarded) in [(1, false), (2, true), (3, false), (4, true)] {
         send(&queue, &Submission { forwarded, ..request(&commands(&[body])) });
     }
@@ -130,7 +130,7 @@ async fn own_and_forwarded_commands_share_an_entry() {
 
 #[tokio::test(start_paused = true)]
 async fn held_requests_follow_the_others_in_their_order() {
-    let (queue, mut inbox) = Queue::new();
+    let (queue, mut inbox) = Queue::new(Memory::default());
     queue.hold(Box::new(|command| command.body[0] % 2 == 1));
     (1..=4).for_each(|body| drop(send(&queue, &request(&commands(&[body])))));
     send(&queue, &Submission { passes_hold: true, ..request(&commands(&[5])) });
@@ -168,7 +168,7 @@ async fn the_wait_for_a_crowd_is_limited() {
     for _ in 0..3 {
         arrive(&queue, 1);
         let (time, size) = gather(&mut inbox, true).await;
-        inbox.done(size);
+        inbox.done(size, Duration::ZERO);
         pauses.push(time);
     }
     // When the requests do not come back, the crowd decays.
@@ -200,9 +200,70 @@ async fn a_large_entry_does_not_wait_for_the_crowd() {
 
 #[tokio::test(start_paused = true)]
 async fn an_atomic_batch_fills_an_entry_with_all_its_commands() {
-    let (queue, mut inbox) = Queue::new();
+    let (queue, mut inbox) = Queue::new(Memory::default());
     let batch = Arc::new(vec![envelope::atomic(&commands(&[1; MAX_DELTAS_PER_ENTRY / 4]), &[])]);
     (0..9).for_each(|_| drop(send(&queue, &request(&batch))));
     assert!(queue.is_long());
     assert_eq!(inbox.gather(true).await.size().requests, 4);
+}
+
+/// Sends full entries at `load` times the capacity for `seconds`. An entry takes 100 ms. Returns each
+/// request's error, if it has one, and the time until its answer.
+async fn offer(load: u32, seconds: u32) -> Vec<(Option<NodeError>, Duration)> {
+    const ENTRY: Duration = Duration::from_millis(100);
+    let (queue, mut inbox) = Queue::new(Memory::default());
+    tokio::spawn(async move {
+        loop {
+            let (batch, times) = stages::timed(pin!(inbox.gather(true))).await;
+            let size = batch.size();
+            sleep(ENTRY).await;
+            let outcome = Outcome { revision: 1, result: DeltaResult::SessionFull };
+            batch.answer(Ok(vec![outcome; size.commands]), times);
+            inbox.done(size, ENTRY);
+        }
+    });
+    let full = Arc::new(vec![Command::sessionless("none", vec![1; MAX_ENTRY_BYTES * 2 / 3])]);
+    let mut answers = Vec::new();
+    for _ in 0..10 * load * seconds {
+        let (begun, pending) = (Instant::now(), queue.submit(&request(&full), || Ok(())));
+        answers.push(tokio::spawn(async move {
+            let answer = async { pending?.outcomes().await.map(drop) };
+            (answer.await.err(), begun.elapsed())
+        }));
+        sleep(ENTRY / load).await;
+    }
+    futures_util::future::try_join_all(answers).await.unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_burst_that_can_be_answered_in_time_is_served() {
+    let answers = offer(3, 2).await;
+    assert!(answers.iter().all(|(error, _)| error.is_none()), "{answers:?}");
+    assert!(answers.last().unwrap().1 > LIMIT * 3 / 4);
+}
+
+#[tokio::test(start_paused = true)]
+async fn lasting_overload_is_refused_at_once_and_costs_no_work() {
+    let answers = offer(3, 30).await;
+    let errors = || answers.iter().filter_map(|(error, time)| Some((error.as_ref()?, *time)));
+    assert!(
+        errors().all(|(error, _)| (error.code, error.attempt) == (Code::Overloaded, Attempt::NotApplied))
+    );
+    assert!(answers.len() - errors().count() >= 290, "{} errors", errors().count());
+    let later = &answers[answers.len() / 2..];
+    assert!(
+        later.iter().all(|(error, time)| *time <= if error.is_some() { Duration::ZERO } else { LIMIT / 5 })
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_waiting_request_whose_client_has_left_is_not_applied() {
+    let (queue, mut inbox) = Queue::new(Memory::default());
+    drop(send(&queue, &request(&commands(&[1]))));
+    sleep(SHORT_WAIT).await;
+    let _waiting = send(&queue, &request(&commands(&[2])));
+    sleep(SHORT_WAIT).await;
+    drop(send(&queue, &request(&commands(&[3]))));
+    assert_eq!(bodies(&inbox.gather(true).await), [2, 3]);
+    assert!(queue.check_wait().is_ok(), "an impatient client proves no overload");
 }

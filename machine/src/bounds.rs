@@ -1,0 +1,32 @@
+//! The limits that follow from the voters' memory. From cluster version 5, each log entry carries
+//! them, so all replicas refuse the same commands, whatever memory they have.
+
+use serde::{Deserialize, Serialize};
+
+/// Maximum length of a value that the tables keep in memory. Longer ones are in a file.
+pub const MAX_SHORT_VALUE: usize = 256;
+/// What the tables need for a row besides its key and a short value, in bytes.
+const ROW_OVERHEAD: usize = 100;
+/// What a long value leaves in memory, in bytes.
+const POINTER_BYTES: usize = 50;
+
+/// What the primary allows an entry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Bounds {
+    /// The memory for the rows, events and replies of one entry, in bytes.
+    pub entry_bytes: u64,
+    /// Set while the rows fill the memory that they may take: that amount, in bytes.
+    pub full_at: Option<u64>,
+}
+
+impl Bounds {
+    /// The bounds of an entry that carries none.
+    pub(crate) const NONE: Self = Self { entry_bytes: u64::MAX, full_at: None };
+}
+
+/// The memory that a row takes once it is flushed, in bytes.
+#[inline]
+pub fn footprint(key: &[u8], value: Option<&[u8]>) -> u64 {
+    let kept = |value: &[u8]| if value.len() <= MAX_SHORT_VALUE { value.len() } else { POINTER_BYTES };
+    value.map_or(0, |value| (key.len() + kept(value) + ROW_OVERHEAD) as u64)
+}

@@ -1,0 +1,113 @@
+//! Servers with little memory, on simulated time.
+
+use quorate_storage::ram::Memory;
+use quorate_storage::task::Blocking;
+
+use super::simulated::{self, Simulated};
+use super::*;
+
+const MIB: u64 = 1 << 20;
+
+async fn start(mib: [u64; 3]) -> [Simulated; 3] {
+    let services = |builder: crate::Builder| coordinating(builder.service(Counter).service(Register));
+    let servers =
+        simulated::start_within(mib.map(|mib| Memory::of(mib * MIB)), Blocking::Inline, services).await;
+    // They ask each other for their memory.
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    servers
+}
+
+async fn post(server: &Simulated, path: &str, body: &Value) -> (u16, Value) {
+    let (status, text) = server.ask(&format!("POST /v1/{path}"), &body.to_string()).await;
+    (status, serde_json::from_str(&text).unwrap())
+}
+
+async fn set_documents(server: &Simulated, count: usize, bytes: usize) {
+    for n in 0..count {
+        let set = json!({ "name": format!("doc{n}"), "text": "x".repeat(bytes) });
+        assert_eq!(post(server, "register/set", &set).await.0, 200);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_batch_that_needs_several_entries_is_applied_whole_and_in_order() {
+    let [_primary, follower, _] = &start([32; 3]).await;
+    set_documents(follower, 20, 250_000).await;
+    let expire = |n| json!({ "keys": { "expire": { "register": format!("doc{n}"), "ttl_ms": 60_000 } } });
+    let add = json!({ "counter": { "add": { "amount": 1 } } });
+    let batch = Value::from_iter((0..20).flat_map(|n| [expire(n), add.clone()]));
+    let (status, items) = post(follower, "batch", &batch).await;
+    assert_eq!(status, 200, "{items}");
+    let revisions =
+        Vec::from_iter(items.as_array().unwrap().iter().map(|item| item["revision"].as_u64().unwrap()));
+    assert!(revisions.is_sorted() && revisions[39] - revisions[0] > 39, "{revisions:?}");
+    assert_eq!(items[39]["value"], 20);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_replies_of_a_batch_are_bounded() {
+    let [primary, ..] = &start([128; 3]).await;
+    set_documents(primary, 1, 32_000).await;
+    let (status, items) =
+        post(primary, "batch", &json!(vec![json!({ "keys": { "get": { "register": "doc0" } } }); 1_000]))
+            .await;
+    let items = items.as_array().unwrap();
+    let read = items.iter().take_while(|item| item["refused"].is_null()).count();
+    assert!(status == 200 && (130..200).contains(&read), "{status}, {read} replies");
+    assert!(items[read..].iter().all(|item| item["refused"]["refusal"] == quorate_service::POSTPONED));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_memory_of_a_majority_limits_the_data_until_some_is_deleted() {
+    let [primary, follower, _] = &start([1_024, 2, 1]).await;
+    let keys = |command: &str, first: usize, mut fields: Value| {
+        Value::from_iter((first..first + 100).map(|n| {
+            fields["name"] = json!(format!("key{n}"));
+            json!({ "counter": { command: fields } })
+        }))
+    };
+    let add = async |first| post(primary, "batch", &keys("add", first, json!({ "amount": 1 }))).await.1;
+    let mut count = 0;
+    while add(count).await[0]["refused"].is_null() {
+        count += 100;
+        assert!(count < 5_000, "the data grows without a limit");
+    }
+    assert!(count >= 3_000, "only {count} keys fit into half a MiB");
+    let (status, problem) = post(follower, "counter/add", &json!({ "name": "new", "amount": 1 })).await;
+    assert_eq!((status, &problem["refusal"]), (507, &json!("state_full")));
+    assert_eq!(add(0).await[0]["value"], 2, "existing keys still change");
+    assert_eq!(post(follower, "locks/acquire", &json!({ "name": "x" })).await.0, 200);
+    assert!(follower.ask("GET /v1/cluster", "").await.1.contains(quorate_api::cluster::MEMORY_FULL));
+
+    post(primary, "cluster/settings", &json!({ "limit-by-memory": "off" })).await;
+    assert_eq!(add(count).await[0]["value"], 1);
+    post(primary, "cluster/settings", &json!({ "limit-by-memory": "on" })).await;
+    assert_eq!(add(count + 100).await[0]["refused"]["refusal"], "state_full");
+    for first in (0..1_000).step_by(100) {
+        post(follower, "batch", &keys("delete", first, json!({}))).await;
+    }
+    assert_eq!(add(count + 100).await[0]["value"], 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn clients_keep_most_of_the_time_while_many_keys_expire() {
+    let [primary, ..] = &start([1_024; 3]).await;
+    for first in (0..20_000).step_by(4_000) {
+        let set =
+            |n| json!({ "keys": { "set": { "counter": format!("key{n}"), "value": 1, "ttl_ms": 5_000 } } });
+        post(primary, "batch", &Value::from_iter((first..first + 4_000).map(set))).await;
+    }
+    let state = primary.handle.node().state();
+    let backlog = || state.read(|machine| machine.expiry_backlog()).unwrap().unwrap();
+    let add = async || post(primary, "counter/add", &json!({ "amount": 1 })).await;
+    while backlog().is_none() {
+        add().await;
+    }
+    let (first, mut adds) = (state.applied().borrow().revision, 0);
+    while backlog().is_some() {
+        add().await;
+        adds += 1;
+    }
+    let ticks = state.applied().borrow().revision - first - adds;
+    assert!(ticks >= 30 && adds >= 2 * ticks, "{adds} adds beside {ticks} ticks");
+}

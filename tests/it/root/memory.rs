@@ -1,0 +1,104 @@
+//! The most expensive legal requests, several at a time, against a server with 256 MiB of memory.
+
+use futures_util::future::join_all;
+use quorate_harness::http::Request;
+use quorate_harness::wire::Connection;
+use quorate_harness::{Cluster, Setup, seed};
+use rand::rngs::StdRng;
+use rand::seq::SliceRandom as _;
+use rand::{RngExt as _, SeedableRng as _};
+use serde_json::{Value, json};
+
+const MEMORY: u64 = 256 << 20;
+/// Together, they are larger than the memory.
+const DOCUMENTS: usize = 1_200;
+const DOCUMENT_BYTES: usize = 250_000;
+
+/// The number of commands in a batch, and each of them.
+type Costly = (usize, fn(usize) -> Value);
+
+const COSTLY: [Costly; 11] = [
+    (4_096, |n| json!({"keys": {"expire": {"register": document(n), "ttl_ms": 86_400_000}}})),
+    (4_096, |_| json!({"keys": {"get": {"register": "read"}}})),
+    (4_096, |n| {
+        let expire = |k| json!({"expire": {"register": document(4 * n + k), "ttl_ms": 86_400_000}});
+        json!({"keys": {"transaction": {"then": Value::from_iter((0..4).map(expire))}}})
+    }),
+    (4_096, |n| json!({"register": {"append": {"name": document(n), "text": "x"}}})),
+    (32, |n| json!({"register": {"set": {"name": document(n), "text": "x".repeat(DOCUMENT_BYTES)}}})),
+    (4_096, |n| json!({"counter": {"add": {"name": format!("{n:0250}"), "amount": 1}}})),
+    (120, |_| json!({"jobs": {"submit": {"queue": "q", "payload": "x".repeat(65_000)}}})),
+    (4_096, |n| json!({"locks": {"acquire": {"name": format!("{n:0200}"), "value": "x".repeat(1_000)}}})),
+    (4_096, |n| json!({"limits": {"take": {"name": format!("{n:0200}"), "rate": 1, "per_ms": 60_000}}})),
+    (4_096, |n| json!({"exchange": {"add_stock": {"name": format!("S{n}"), "price": 1, "quantity": 1}}})),
+    (4_096, |n| json!({"chat": {"retain": {"messages": 100 + n}}})),
+];
+
+fn document(n: usize) -> String {
+    format!("doc{}", n % DOCUMENTS)
+}
+
+async fn send(cluster: &Cluster, (count, command): Costly, is_atomic: bool) {
+    let commands = (0..if is_atomic { count.min(1_024) } else { count }).map(command).collect();
+    let request = Request::new("POST", &format!("{}/v1/batch", cluster.url("S1")));
+    let request = request.header("Quorate-Atomic", &is_atomic.to_string()).body(&commands);
+    let answer = cluster.http.raw(&request).await;
+    // Any of them may be refused or time out, but not because it is malformed.
+    assert!(
+        [200, 409, 413, 429, 503, 504].contains(&answer.status),
+        "{} {:.300}",
+        answer.status,
+        answer.body
+    );
+}
+
+/// Gives 190 documents a TTL in one transaction, which is nearly as much work as Redis commands may do.
+async fn send_transaction(cluster: &Cluster) {
+    let port = cluster.server("S1").redis.as_ref().expect("a Redis port");
+    let expires = String::from_iter((0..190).map(|n| format!("EXPIRE {} 86400\r\n", document(n))));
+    let mut connection = Connection::open(&port.address()).await.expect("a connection");
+    connection.send(format!("MULTI\r\n{expires}EXEC\r\nPING\r\n").as_bytes()).await.expect("sent");
+    connection.read_until("+PONG").await.expect("the replies");
+}
+
+/// Asks for a document many times, and reads none of the answers.
+async fn stall_readers(cluster: &Cluster) -> Vec<Connection> {
+    let request = format!("GET /v1/register/get?name={} HTTP/1.1\r\nhost: localhost\r\n\r\n", document(0));
+    let mut readers = Vec::new();
+    for _ in 0..50 {
+        let mut reader =
+            Connection::open(&cluster.server("S1").listen.address()).await.expect("a connection");
+        reader.send(request.repeat(40).as_bytes()).await.expect("sent");
+        readers.push(reader);
+    }
+    readers
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
+async fn no_request_takes_a_server_beyond_its_memory() {
+    let mut cluster = Cluster::new(Setup { redis: true, secured: false, ..Setup::bare(1) }).await;
+    cluster.use_memory(MEMORY);
+    cluster.launch().await;
+    let set = async |name: String, bytes| {
+        let body = json!({"name": name, "text": "x".repeat(bytes)});
+        crate::support::until_applied(&cluster, "S1", "register/set", body).await;
+    };
+    set("read".to_owned(), 32_000).await;
+    for n in 0..DOCUMENTS {
+        set(document(n), DOCUMENT_BYTES).await;
+    }
+    let mut random = StdRng::seed_from_u64(seed());
+    let mut requests = [COSTLY, COSTLY].concat();
+    requests.shuffle(&mut random);
+    let work = async {
+        for some in requests.chunks(4) {
+            let batches = join_all(some.iter().map(|costly| send(&cluster, *costly, random.random())));
+            tokio::join!(batches, send_transaction(&cluster), stall_readers(&cluster));
+        }
+        cluster.check_serves().await;
+    };
+    let peak = cluster.peak_memory(work).await;
+    assert!((1..=MEMORY).contains(&peak), "the server has used {} MiB", peak >> 20);
+    println!("the server has used {} MiB", peak >> 20);
+}
