@@ -26,6 +26,7 @@ mod losses;
 mod members;
 mod moves;
 mod overload;
+mod packet_sizes;
 mod panics;
 mod partitions;
 mod proposer;

@@ -6,7 +6,7 @@
 //! transfers leadership to one of them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -36,6 +36,8 @@ pub(crate) const HAND_OVER_LIMIT: Duration = Duration::from_secs(2);
 pub(crate) const DISK_POLL: Duration = Duration::from_millis(400);
 /// Pause before a witness, or a server whose state differs, tries again to transfer leadership.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// For this long after it has stepped down, a server lets the others stand for election first.
+const RESTRAINT: Duration = Duration::from_secs(10);
 
 type Result<T> = std::result::Result<T, NodeError>;
 
@@ -47,6 +49,7 @@ pub(crate) struct Leadership {
     admission: Arc<Admission>,
     fencing: Arc<Fencing>,
     pub(crate) callers: Callers,
+    stepped_down: Mutex<Option<Instant>>,
 }
 
 impl Leadership {
@@ -57,7 +60,15 @@ impl Leadership {
         admission: Arc<Admission>,
         fencing: Arc<Fencing>,
     ) -> Self {
-        Self { core, lifecycle, lanes, admission, fencing, callers: Callers::default() }
+        Self {
+            core,
+            lifecycle,
+            lanes,
+            admission,
+            fencing,
+            callers: Callers::default(),
+            stepped_down: Mutex::default(),
+        }
     }
 
     /// Transfers leadership to `name`, or to the best voter if the name is empty, and waits until
@@ -302,10 +313,18 @@ impl Leadership {
     pub(crate) async fn step_down(&self, successor: NodeId, reason: &str) {
         let to = self.core.name_of(successor);
         tracing::warn!(to, reason, "stepping down");
+        // openraft would let it stand before the others, and with the longest log it would win.
+        *self.stepped_down.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        self.core.raft.runtime_config().elect(false);
         match self.transfer_to(successor).await {
             Ok(()) => tracing::info!(to, "leadership transferred"),
             Err(error) => tracing::warn!(%error, "leadership transfer failed"),
         }
+    }
+
+    fn has_stepped_down(&self) -> bool {
+        let at = *self.stepped_down.lock().unwrap_or_else(PoisonError::into_inner);
+        at.is_some_and(|at| at.elapsed() < RESTRAINT)
     }
 
     /// Transfers leadership if this server is among `leaving`, the servers that a change removes.
@@ -350,16 +369,17 @@ async fn end_transfer(raft: Raft, own: NodeId, target: NodeId, term: u64) {
     }
 }
 
-/// Keeps a witness, and a server whose state differs, from leading as long as another server can
-/// lead. A server that is stuck, or whose disk does not work, lets the others stand for election first.
+/// Keeps a witness, and a server whose state differs or is damaged, from leading as long as another server
+/// can lead. A server that is stuck, has stepped down, or whose disk does not work, lets the others stand for
+/// election first.
 pub(crate) async fn avoid_leading(leadership: Arc<Leadership>) {
     let Leadership { core, lifecycle, admission, .. } = &*leadership;
     let mut leaderless: Option<Instant> = None;
     let mut restricted = false;
     let mut logged = false;
     loop {
-        let may_lead = !core.info.witness && lifecycle.differs().is_none();
-        if may_lead && admission.disk_works() && !lifecycle.is_stuck() {
+        let may_lead = !core.info.witness && lifecycle.differs().is_none() && !admission.is_damaged();
+        if may_lead && admission.disk_works() && !lifecycle.is_stuck() && !leadership.has_stepped_down() {
             if std::mem::take(&mut restricted) {
                 core.raft.runtime_config().elect(lifecycle.check_fence().is_ok());
             }

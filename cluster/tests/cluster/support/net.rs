@@ -32,6 +32,8 @@ struct Link {
     delay: Duration,
     /// Bytes per second and connection.
     rate: Option<u64>,
+    /// A write of more bytes is lost, and so holds back the rest of its connection.
+    mtu: Option<usize>,
     /// Counts how often existing connections were broken.
     breaks: u64,
 }
@@ -158,6 +160,11 @@ impl Net {
     /// Limits each connection from `from` to `to` to this many bytes per second.
     pub(crate) fn limit(&self, from: &str, to: &str, bytes_per_second: u64) {
         self.change(from, to, |link| link.rate = Some(bytes_per_second));
+    }
+
+    /// Loses the packets from `from` to `to` that have more than `bytes`.
+    pub(crate) fn limit_packets(&self, from: &str, to: &str, bytes: usize) {
+        self.change(from, to, |link| link.mtu = Some(bytes));
     }
 
     /// Delays all data from `from` to `to`.
@@ -298,6 +305,10 @@ where
                 let cost = Duration::from_micros(chunk.len() as u64 * 1_000_000 / rate);
                 free = free.max(sent) + cost;
                 sleep_until(free).await;
+            }
+            let fits = |link: Link| link.mtu.is_none_or(|mtu| chunk.len() <= mtu);
+            if !fits(link.now()) {
+                link.until(fits).await;
             }
             link.passable().await;
             if to.write_all(&chunk).await.is_err() {
