@@ -65,10 +65,12 @@ impl Link {
         }
         let _keeps_log = self.network.snapshots.subscribe();
         let written = state.snapshot_file().await;
-        if let Err(e) = &written
-            && e.kind() == io::ErrorKind::StorageFull
-        {
-            tracing::warn!(to = self.target, error = %e, "no room to write a snapshot, retrying");
+        if let Err(e) = &written {
+            if e.kind() == io::ErrorKind::StorageFull {
+                tracing::warn!(to = self.target, error = %e, "no room to write a snapshot, retrying");
+            } else {
+                tracing::warn!(to = self.target, error = %e, "cannot write a snapshot, retrying");
+            }
             tokio::time::sleep(NO_ROOM_PAUSE).await;
         }
         let (path, meta) = written.map_err(unreadable)?;

@@ -3,6 +3,7 @@
 
 use std::ffi::c_int;
 use std::os::fd::BorrowedFd;
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::Duration;
@@ -225,5 +226,25 @@ async fn the_size_of_the_log_is_limited() {
     }
     eventually("the oldest entries are gone", async || node.state().log().disk_bytes() <= 256 << 20).await;
     assert!(node.state().log().range().unwrap().0 > 1);
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_primary_with_a_flipped_bit_hands_over_and_gets_a_new_copy() {
+    let mut cluster =
+        Cluster::start_with(Options { real_disks: true, log_keep: 1, ..Options::default() }).await;
+    cluster.finalize().await;
+    cluster.put_texts(20, 10_000).await;
+    let damaged = cluster.primary().await;
+    let (node, last) = (cluster.node(&damaged), cluster.status(&damaged).last_log);
+    let is_flushed = async || node.state().log().purged().is_some_and(|purged| purged.index + 1 >= last);
+    eventually("the texts are only in the tables", is_flushed).await;
+    let values = std::fs::File::options().write(true).open(cluster.dir(&damaged).join("state/values"));
+    values.unwrap().write_all_at(b"y", 5_000).unwrap();
+    cluster.join("S4").await;
+    assert_ne!(cluster.primary().await, damaged);
+    eventually("it has a new copy", async || node.state().damage().borrow().is_none()).await;
+    assert!(node.is_voter() && node.state().snapshot_file().await.is_ok());
+    drop(node);
     cluster.finish().await;
 }

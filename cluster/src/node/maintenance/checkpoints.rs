@@ -5,6 +5,8 @@
 //! entries, and no majority is lost. But it serves no requests, and leads only while no other
 //! server can.
 //!
+//! A server whose tables are damaged does the same, but keeps serving: it never returns a damaged row.
+//!
 //! If no hash has a majority, no server is judged wrong. All stay ready, so that the manager removes
 //! none of them, and a person must decide.
 //!
@@ -262,7 +264,7 @@ impl Checkpoints {
     /// Receives a piece of the state that this server has requested. After the last piece, it
     /// builds the tables and keeps them for [`Self::fetch_state`].
     pub(crate) async fn take_state(&self, chunk: SnapshotChunk) -> Result<Option<Vote>> {
-        if self.lifecycle.differs().is_none() {
+        if self.lifecycle.differs().is_none() && self.state.damage().borrow().is_none() {
             let text = "this server did not request the state, or already has it";
             return Err(NodeError::not_applied(Code::Refused, text));
         }
@@ -306,25 +308,30 @@ impl Node {
 }
 
 /// Compares this server's state with the others after each checkpoint, and repairs it if it
-/// differs.
+/// differs or is damaged.
 pub(crate) async fn watch(checkpoints: Arc<Checkpoints>) {
     let mut kept = checkpoints.state.checkpoints();
+    let mut damage = checkpoints.state.damage();
     loop {
         let own = kept.borrow_and_update().clone();
-        match checkpoints.compare(&own).await {
-            Verdict::Agrees => {
-                if kept.changed().await.is_err() {
-                    return;
-                }
-                continue;
+        let verdict = checkpoints.compare(&own).await;
+        let is_damaged = damage.borrow_and_update().is_some();
+        // A damaged primary first leaves its role, if it can.
+        if matches!(verdict, Verdict::Differs(_)) || is_damaged && !checkpoints.core.is_leader() {
+            if let Err(error) = checkpoints.replace_state().await {
+                tracing::warn!(%error, "fetching the state failed, retrying");
+                tokio::time::sleep(REPLACE_RETRY_INTERVAL).await;
             }
-            Verdict::Differs(_) => {
-                if let Err(error) = checkpoints.replace_state().await {
-                    tracing::warn!(%error, "fetching the state failed, retrying");
-                    tokio::time::sleep(REPLACE_RETRY_INTERVAL).await;
-                }
+        } else if verdict == Verdict::Agrees && !is_damaged {
+            let changed = tokio::select! {
+                biased;
+                changed = kept.changed() => changed,
+                changed = damage.changed() => changed,
+            };
+            if changed.is_err() {
+                return;
             }
-            Verdict::NoMajority(_) | Verdict::Undecided(_) | Verdict::Open => {}
+            continue;
         }
         let _ = tokio::time::timeout(RETRY_INTERVAL, kept.changed()).await;
     }
