@@ -40,6 +40,7 @@ mod root;
 mod search_path;
 mod secured;
 mod shutdown;
+mod slow_reads;
 mod support;
 mod text_port;
 mod texts;

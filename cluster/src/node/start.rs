@@ -18,7 +18,7 @@ use super::consensus::hung_disk::HungDisk;
 use super::consensus::leadership::{self, Leadership};
 use super::consensus::low_disk::LowDisk;
 use super::consensus::succession::Succession;
-use super::consensus::{closed_port, watchdog};
+use super::consensus::{closed_port, slow_reads, watchdog};
 use super::directory::copy_mark::CopyMark;
 use super::directory::file_watch::{self, FileWatch};
 use super::directory::join::parse_cluster_id;
@@ -321,6 +321,9 @@ impl Node {
         lifecycle.run("watching for a closed port", closed_port::watch(core.clone(), leadership.clone()));
         let watchdog = watchdog::watch(core.clone(), lifecycle.clone(), state.clone(), leadership.clone());
         lifecycle.cover("watching for a stuck server", watchdog);
+        let slow_reads =
+            slow_reads::watch(core.clone(), state.clone(), admission.clone(), leadership.clone());
+        lifecycle.cover("watching disk reads", slow_reads);
         lifecycle.run("measuring round trips", round_trips::watch(core.clone(), lanes.clone()));
         lifecycle.run("watching peers", reachability::watch(core.clone(), lanes.clone()));
         lifecycle.run("recording absent servers", parts.membership.absences.clone().watch());
