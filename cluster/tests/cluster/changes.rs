@@ -137,6 +137,22 @@ async fn a_server_joins_while_a_change_is_half_done() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_replacement_awaits_its_vote_but_a_spare_does_not() {
+    let (mut cluster, [.., name]) = Cluster::three_by_role().await;
+    cluster.join("S4").await;
+    let awaits = |cluster: &Cluster, name: &str| cluster.node(name).awaits_vote().unwrap();
+    assert!(!awaits(&cluster, "S4") && !awaits(&cluster, &name));
+    cluster.wipe(&name).await;
+    cluster.start_ready(&name).await;
+    assert!(awaits(&cluster, &name));
+    cluster.change(MemberOp::Promote, &name).await;
+    eventually("it knows that it votes", async || !awaits(&cluster, &name)).await;
+    cluster.change(MemberOp::Demote, &name).await;
+    eventually("a learner sees the vacancy", async || awaits(&cluster, "S4")).await;
+    cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_half_done_removal_can_be_reversed() {
     let (cluster, node, name) = half_replaced().await;
     let joint = node.cluster_status().await.unwrap().membership;

@@ -438,10 +438,10 @@ pub(super) async fn healthz(State(app): Shared, uri: Uri) -> Response {
     app.options.alive(&uri, Some(Replica { node_id, cluster_id, standing }), app.node.leading_term())
 }
 
-/// `GET /readyz`: the server has caught up and knows a primary. The other servers learn its Redis
-/// and Sentinel ports from the answer.
+/// `GET /readyz`: the server has caught up and knows a primary, and a node has its vote. The other servers
+/// learn its Redis and Sentinel ports from the answer.
 pub(super) async fn readyz(State(app): Shared) -> Answer {
-    app.node.check_ready().map_err(|reason| match app.pipeline.is_secured() {
+    check_ready(&app).map_err(|reason| match app.pipeline.is_secured() {
         // Strangers may ask, too, and the reason can contain the names and addresses of servers.
         true => ErrorResponse::new(
             503,
@@ -454,6 +454,17 @@ pub(super) async fn readyz(State(app): Shared) -> Answer {
     let header =
         |name: &'static str, port: Option<SocketAddr>| AppendHeaders(port.map(|at| (name, at.to_string())));
     Ok((header(headers::REDIS, redis), header(headers::SENTINEL, sentinel), "ready\n").into_response())
+}
+
+fn check_ready(app: &App) -> Result<(), NodeError> {
+    app.node.check_ready()?;
+    // A roll-out stops the next node when this one is ready.
+    if app.options.is_managed && app.node.awaits_vote()? {
+        let text = "this server has caught up, but does not vote yet. The manager promotes it; do not stop \
+                    another server until then";
+        return Err(NodeError::not_applied(Code::NotReady, text));
+    }
+    Ok(())
 }
 
 pub(super) async fn parse<T: DeserializeOwned>(app: &App, body: Body) -> Result<T, ErrorResponse> {

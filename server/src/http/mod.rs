@@ -118,6 +118,8 @@ pub struct HttpOptions {
     pub text: Option<String>,
     /// The embedding program's own routes.
     pub routes: Router,
+    /// Whether the server is part of a node, whose manager gives it a vote.
+    pub is_managed: bool,
     /// What the checkup tests of the node's flags.
     pub restore_check: crate::restore_check::RestoreCheck,
 }

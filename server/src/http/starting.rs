@@ -126,6 +126,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let options = HttpOptions {
+            is_managed: false,
             restore_check: Default::default(),
             name: "S1".to_owned(),
             pid: std::process::id(),

@@ -27,6 +27,12 @@ impl Builder {
         Self { cluster_name, ..self }
     }
 
+    /// Whether the server is part of a node. `/readyz` then waits for its vote. This method is not stable.
+    #[doc(hidden)]
+    pub fn managed(self, is_managed: bool) -> Self {
+        Self { is_managed, ..self }
+    }
+
     /// This method is not stable.
     #[doc(hidden)]
     pub fn restore_check(self, restore_check: RestoreCheck) -> Self {

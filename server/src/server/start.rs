@@ -215,6 +215,7 @@ impl Builder {
             insecure,
             text,
             routes: self.routes.clone(),
+            is_managed: self.is_managed,
             restore_check: self.restore_check.clone(),
         })
     }

@@ -333,6 +333,7 @@ fn dispatch(cli: Cli, services: Services) -> Result<Exit, CliError> {
             let (threads, sentinel) = (flags.threads(&config)?, flags.sentinel_listen(&config)?);
             let restore_check = flags.restore_check();
             let cluster_name = flags.cluster_name.clone();
+            let in_node = flags.in_node;
             // The server needs the secret only if it was removed, and must rejoin.
             let secret = restore_check.secret_file.as_deref().and_then(|file| ClusterSecret::read(file).ok());
             let arguments = flags.resolve(&config)?;
@@ -342,7 +343,11 @@ fn dispatch(cli: Cli, services: Services) -> Result<Exit, CliError> {
                     builder = builder.sentinel_listen(address);
                 }
                 builder = builder.secret(secret).restore_check(restore_check).cluster_name(cluster_name);
-                builder.redis_scripts(redis_scripts).slow_request(slow_request).threads(threads)
+                builder
+                    .managed(in_node)
+                    .redis_scripts(redis_scripts)
+                    .slow_request(slow_request)
+                    .threads(threads)
             })?;
             Ok(Exit::Done)
         }

@@ -131,6 +131,25 @@ impl Node {
         }
     }
 
+    /// Returns whether this data server lacks a vote that it is meant to get: its old replica still has it,
+    /// or too few servers vote. Until then, no other server may stop.
+    ///
+    /// # Errors
+    /// When the settings cannot be read.
+    pub fn awaits_vote(&self) -> Result<bool, NodeError> {
+        let Parts { core, state, .. } = &*self.parts;
+        let voter_sets = core.voter_sets();
+        if core.info.witness || voter_sets.iter().all(|voters| voters.contains(&core.id)) {
+            return Ok(false);
+        }
+        let (members, target) = (core.members(), settings(state)?.target_size());
+        let has_vacancy = |voters: &BTreeSet<NodeId>| {
+            let others = voters.iter().filter(|id| **id != core.id).filter_map(|id| members.get(id));
+            others.filter(|info| !info.witness && info.name != core.info.name).count() < target
+        };
+        Ok(voter_sets.iter().any(has_vacancy))
+    }
+
     /// Adds the server's optional ports to its status. Only the first call counts.
     pub fn publish_ports(&self, ports: OptionalPorts) {
         self.parts.ports.get_or_init(|| ports);

@@ -202,7 +202,16 @@ pub fn plan(seen: &Seen) -> Plan {
     if !seen.view {
         plan.waits.push("the view is not available; without it, no server counts as dead".to_owned());
     }
-    let rules = [replace_dead, forget_dead, lead_without_witness, spare_witness, fill, shrink, take_back];
+    let rules = [
+        replace_wiped,
+        replace_dead,
+        forget_dead,
+        lead_without_witness,
+        spare_witness,
+        fill,
+        shrink,
+        take_back,
+    ];
     let mut turn = Turn { seen, primary, waits: Vec::new(), notes: Vec::new() };
     plan.change = rules.iter().find_map(|rule| {
         let (change, why) = rule(&mut turn)?;
@@ -318,10 +327,11 @@ impl<'a> Turn<'a> {
 
     /// Whether the member has been ready long enough to become a voter.
     fn steady(&self, member: &Member) -> bool {
-        !member.fenced
-            && member.silent.is_none()
-            && member.view_dead.is_none()
-            && member.steady.is_some_and(|time| time >= self.seen.settings.stabilization)
+        self.has_caught_up(member) && member.steady >= Some(self.seen.settings.stabilization)
+    }
+
+    fn has_caught_up(&self, member: &Member) -> bool {
+        !member.fenced && member.silent.is_none() && member.view_dead.is_none() && member.steady.is_some()
     }
 
     /// Adds the reasons why the learners, or the witness, cannot become voters yet.
@@ -428,6 +438,15 @@ fn wait_for_suspects(turn: &mut Turn<'_>) {
         };
         turn.waits.push(why);
     }
+}
+
+/// Gives the vote of a lost replica to its successor, as soon as that has caught up. The old one cannot
+/// return, so waiting would only prolong the time without redundancy.
+fn replace_wiped(turn: &mut Turn<'_>) -> Decision {
+    let lost = turn.voters().filter(|old| !old.witness && old.silent.is_some());
+    let mut successors = lost.filter_map(|old| Some((old, turn.newer(old)?)));
+    let (old, new) = successors.find(|(_, new)| !new.voter && !new.witness && turn.has_caught_up(new))?;
+    replace(turn, old, new)
 }
 
 /// Replaces or removes a dead voter. Those that cannot return come first.
