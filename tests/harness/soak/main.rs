@@ -5,10 +5,12 @@
 mod client_speed;
 mod endurance;
 mod failover;
+mod fill;
 mod history;
 mod idle;
 mod jobs;
 mod managed;
+mod overload;
 mod power_cuts;
 mod recovery;
 mod repair;
@@ -41,6 +43,14 @@ enum Soak {
         #[arg(default_value = "11")]
         rounds: NonZeroU32,
     },
+    /// Fills three nodes with 256 MiB of memory and 1 GiB of disk until they refuse. Needs root and loop devices
+    ///
+    /// With each kind of data, they must then survive `kill -9` of all, take a backup, refill a wiped node,
+    /// and delete everything.
+    Fill {
+        #[arg(default_values = ["small-keys", "large-values", "jobs"])]
+        data: Vec<fill::Data>,
+    },
     /// Tests and measures archives, exports and imports
     History {
         #[command(subcommand)]
@@ -69,6 +79,15 @@ enum Soak {
     LargeTables {
         #[command(subcommand)]
         table: tables::Table,
+    },
+    /// Measures the batches that are answered at three times the capacity, and the adds while keys expire
+    ///
+    /// Fails below 80 % and 60 % of the usual rate.
+    Overload {
+        #[arg(default_value = "40")]
+        seconds: NonZeroU32,
+        #[arg(default_value = "1000000")]
+        keys: NonZeroU32,
     },
     /// Tests that power cuts lose no data; records in target/soak/power-cuts.md
     ///
@@ -105,14 +124,16 @@ fn main() -> ExitCode {
             story::run(client_speed::run(rounds.get(), adds.get(), story::number("BASE_PORT", 64_000)))
         }
         Soak::Failover { rounds } => story::run(failover::run(rounds.get())),
+        Soak::Fill { .. } | Soak::PowerCuts { .. } if !rustix::process::geteuid().is_root() => {
+            story::usage("this must run as root, because it mounts a file system")
+        }
+        Soak::Fill { data } => story::run(fill::run(&data)),
         Soak::History { part } => story::run(history::run(part)),
         Soak::Idle { seconds } => story::run(idle::run(seconds.get())),
         Soak::Jitter { minutes } => story::run(endurance::jitter(minutes.get())),
         Soak::Jobs { rounds } => story::run(jobs::run(rounds.get())),
         Soak::LargeTables { table } => story::run(tables::run(table)),
-        Soak::PowerCuts { .. } if !rustix::process::geteuid().is_root() => {
-            story::usage("power-cuts must run as root, because it mounts a file system")
-        }
+        Soak::Overload { seconds, keys } => story::run(overload::run(seconds.get(), keys.get())),
         Soak::PowerCuts { cuts } => story::run(power_cuts::run(cuts.get())),
         Soak::Recovery { only } => story::run(recovery::run(only.unwrap_or(recovery::Measurement::All))),
         Soak::Repair { rounds, failure } => story::run(repair::run(rounds.get(), failure)),
