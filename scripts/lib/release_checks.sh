@@ -26,6 +26,9 @@ queue_soaks() {
     check others '' short_form soak/history costs 1
     check others '' short_form soak/history transfer 2000
     check heavy git short_form soak/recovery
+    check heavy root short_form soak/fill large-values
+    check heavy '' short_form soak/overload 4 20000
+    LIMIT=900 check heavy 'root ip nginx' short_form drill --hard --minutes 1.5 --seed 1 --only clock-step,copy,wrong-mtu
     check clients pip-packages short_form soak/gunicorn 4
     check clients 'pip-packages npm-packages' short_form soak/client-speed 1 64
     check clients npm-packages short_form soak/express

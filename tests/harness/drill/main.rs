@@ -3,9 +3,11 @@
 //! The [`schedule`] draws rounds of one or two faults, and the [`nemesis`] injects and heals them.
 //! The [`load`] checks the data, the [`checks`] judge the cluster, and all write one [`timeline`].
 
+mod ballast;
 mod checks;
 mod load;
 mod nemesis;
+mod nginx;
 mod operator;
 mod plan;
 mod report;
@@ -79,7 +81,14 @@ async fn drill(site: &mut Site, plan: &Plan) {
             loads.after(site).await;
         }
     };
+    let hard_parts = async {
+        match &site.ballast {
+            Some(ballast) => _ = tokio::join!(ballast.press(site), checks.watch_memory(site)),
+            None => std::future::pending().await,
+        }
+    };
     tokio::select! {
+        () = hard_parts => {}
         () = rounds => {}
         _ = checks.watch(site) => {}
         () = nemesis.tend() => {}
@@ -94,6 +103,7 @@ fn conclude(mut site: Site, plan: &Plan) -> bool {
     let (record, dir) = (site.timeline.record(), site.cluster.dir().to_owned());
     let page = dir.with_extension("html");
     report::write(&record, plan.nodes, &plan.command(), &page).expect("the report");
+    record.excuses.iter().for_each(|(excuse, times)| println!("Excused {times} times: {excuse}"));
     println!("Report: {}", page.display());
     let has_failed = !record.violations.is_empty();
     if has_failed {

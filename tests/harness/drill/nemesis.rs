@@ -2,16 +2,20 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_harness::dns::{Answers, Dns};
 use quorate_harness::net::Congestion;
-use quorate_harness::{Cluster, POLL, Signal, process};
+use quorate_harness::{Cluster, POLL, Server, Signal, process};
 use tokio::time::sleep;
 
-use crate::operator::Operator;
-use crate::schedule::{Fault, Kind, Round, Severity};
+use crate::ballast::Ballast;
+use crate::operator::{self, Operator};
+use crate::schedule::{Fault, Kind, LONGEST_PAUSE, Round, Severity};
 use crate::site::{HOLDER_TTL, Site};
 use crate::timeline::{OPEN, Span, Trouble};
 
@@ -27,6 +31,8 @@ pub(crate) struct Nemesis<'a> {
     /// The free bytes at which each full disk is kept.
     full: RefCell<BTreeMap<String, u64>>,
     congested: RefCell<Vec<Congestion>>,
+    /// The node that runs on a copy of a disk.
+    copy: RefCell<Option<Server>>,
     is_passive: Cell<bool>,
     /// When the rotation that has begun can be finished.
     rotation: Cell<Option<Duration>>,
@@ -34,9 +40,9 @@ pub(crate) struct Nemesis<'a> {
 
 impl<'a> Nemesis<'a> {
     pub(crate) fn new(site: &'a Site) -> Self {
-        let (full, congested, is_passive, rotation) = Default::default();
+        let (full, congested, copy, is_passive, rotation) = Default::default();
         let (cluster, operator) = (&site.cluster, Operator::new(site));
-        Self { site, cluster, operator, full, congested, is_passive, rotation }
+        Self { site, cluster, operator, full, congested, copy, is_passive, rotation }
     }
 
     /// Keeps full disks full, and nodes running. Never returns.
@@ -96,6 +102,7 @@ impl<'a> Nemesis<'a> {
             Kind::SlowLink => span.severity.of([", 12 Mbit/s", ", 6 Mbit/s", ", 2 Mbit/s"]),
             Kind::FullDisk => span.severity.of([", below the reserve", ", 512 KiB left", ", no space"]),
             Kind::SlowDisk => span.severity.of([", 60 ms", ", 400 ms", ", hung"]),
+            Kind::ClockStep => span.severity.of([", 2 s", ", 5 s", ", 15 s"]),
             Kind::Kill => span.severity.of([", only the server", "", ""]),
             _ => "",
         }
@@ -127,7 +134,7 @@ impl<'a> Nemesis<'a> {
             }
             Kind::RestartProxy => {
                 for (runs, millis) in [(false, severity.of([300, 600, 1_000])), (true, 1_500)].repeat(3) {
-                    site.proxy_runs.send_replace(runs);
+                    site.run_proxy(runs).await;
                     sleep(Duration::from_millis(millis)).await;
                 }
             }
@@ -154,7 +161,7 @@ impl<'a> Nemesis<'a> {
             Kind::FullDisk => {
                 // With 512 KiB, a large write fails, and a small one after it succeeds.
                 let left = severity.of([100 << 20, 512 << 10, 0]);
-                self.burst().await;
+                self.write_large_values().await;
                 fail(Trouble::DiskFull, &|name| cluster.disk(name).leave(left));
                 self.full.replace(machines.iter().map(|name| (name.clone(), left)).collect());
                 sleep(HOUSEKEEPING).await;
@@ -162,6 +169,29 @@ impl<'a> Nemesis<'a> {
             Kind::SlowDisk => {
                 let delay = Duration::from_millis(severity.of([60, 400, 3_600_000]));
                 fail(Trouble::Degraded, &|name| cluster.delay_syncs(name, delay));
+            }
+            Kind::Burst => self.ballast().burst(site).await,
+            Kind::Growth => self.ballast().grow(site).await,
+            Kind::SlowReads => {
+                fail(Trouble::Degraded, &|name| cluster.delay_reads(name, Duration::from_millis(700)));
+                sleep(LONGEST_PAUSE).await;
+            }
+            Kind::FlippedBit => {
+                fail(Trouble::Damaged, &|name| flip_bits(&cluster.server(name).data.join("state/values")));
+                sleep(HOUSEKEEPING).await;
+            }
+            Kind::WrongMtu => {
+                fail(Trouble::Degraded, &|name| {
+                    cluster.net().drop_large_packets(cluster.machine(name), true)
+                });
+            }
+            Kind::ClockStep => {
+                let ahead = Duration::from_secs(severity.of([2, 5, 15]));
+                machines.iter().for_each(|name| cluster.advance_clock(name, ahead));
+            }
+            Kind::Copy => {
+                self.copy.replace(Some(operator.start_copy(&machines[0]).await));
+                sleep(HOUSEKEEPING).await;
             }
             Kind::Kill if severity == Severity::Mild => fail(Trouble::Degraded, &|name| {
                 // A full disk may have stopped it already.
@@ -203,22 +233,39 @@ impl<'a> Nemesis<'a> {
                     self.full.borrow_mut().remove(name);
                     cluster.disk(name).empty();
                 }
+                Kind::SlowReads => cluster.delay_reads(name, Duration::ZERO),
+                Kind::WrongMtu => cluster.net().drop_large_packets(cluster.machine(name), false),
+                Kind::ClockStep => cluster.advance_clock(name, Duration::ZERO),
+                Kind::Copy => self.copy.take().into_iter().for_each(operator::remove_copy),
+                // The server may not have read a damaged value yet.
+                Kind::FlippedBit => {
+                    cluster.wipe(operator.keep_down(name));
+                    operator.rejoin(name).await;
+                }
                 Kind::Wipe => operator.rejoin(name).await,
                 _ => operator.start(kind, name),
             }
         }
         match kind {
             Kind::DnsSlow | Kind::DnsDown => self.dns().answer(Answers::Promptly),
-            Kind::DnsLate => sleep(HOUSEKEEPING).await,
+            Kind::DnsLate => {
+                self.site.reload_proxy();
+                sleep(HOUSEKEEPING).await;
+            }
+            Kind::Growth => self.ballast().shrink(self.site).await,
             _ => {}
         }
     }
 
     /// Writes large values, so that the next flush needs new blocks. The other fault may prevent that.
-    async fn burst(&self) {
+    async fn write_large_values(&self) {
         let client = self.site.client().timeout(Duration::from_secs(3)).build().expect("a client");
         let text = "x".repeat(250_000);
         join_all((0..8).map(async |n| client.register(format!("burst/{n}")).set(&text).await)).await;
+    }
+
+    fn ballast(&self) -> &Ballast {
+        self.site.ballast.as_ref().expect("a hard drill")
     }
 
     fn dns(&self) -> &Dns {
@@ -232,5 +279,16 @@ impl<'a> Nemesis<'a> {
                 self.cluster.mute(name, other, cut);
             }
         }
+    }
+}
+
+/// Flips one bit in each 64 KiB of a file.
+fn flip_bits(path: &Path) {
+    let file = File::options().read(true).write(true).open(path).expect("a file");
+    let mut byte = [0];
+    for at in (0..file.metadata().expect("a length").len()).step_by(64 << 10) {
+        file.read_exact_at(&mut byte, at)
+            .and_then(|()| file.write_all_at(&[byte[0] ^ 1], at))
+            .expect("a byte");
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_api::status::{OwnStatus, Role};
-use quorate_harness::{ensure, program, until};
+use quorate_harness::{Server, cli, ensure, program, until};
 
 use crate::schedule::Kind;
 use crate::site::Site;
@@ -84,6 +84,21 @@ impl<'a> Operator<'a> {
         self.site.finalize().await;
     }
 
+    /// Copies the disk of a paused node, and starts the copy with the same flags on the drill's own machine.
+    pub(crate) async fn start_copy(&self, name: &str) -> Server {
+        let Site { timeline, cluster, .. } = self.site;
+        let mut copy = Server::new("copy", cluster.dir());
+        copy.flags.clone_from(&cluster.server(name).flags);
+        timeline.failed(Kind::Copy, name, Trouble::Away);
+        cluster.pause(self.keep_down(name));
+        let mut command = cli::command("cp");
+        command.arg("-a").args([&cluster.server(name).data, &copy.data]);
+        cli::run(command).await.expect(0);
+        self.start(Kind::Copy, name);
+        copy.start(copy.node(&[]));
+        copy
+    }
+
     pub(crate) async fn rejoin(&self, name: &str) {
         self.site.cluster.join(name, &self.site.healthy()[0]).await;
         self.until_votes(name).await;
@@ -100,4 +115,11 @@ impl<'a> Operator<'a> {
         })
         .await;
     }
+}
+
+/// Ends the processes of [`Operator::start_copy`], and deletes its data.
+pub(crate) fn remove_copy(copy: Server) {
+    let data = copy.data.clone();
+    drop(copy);
+    std::fs::remove_dir_all(data).expect("the copy's directory");
 }

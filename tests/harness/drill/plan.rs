@@ -4,12 +4,13 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use clap::Parser;
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
-use clap::{Parser, ValueEnum as _};
 use quorate_harness::disk::Disk;
 use quorate_harness::story::usage;
 use quorate_harness::{cli, net, program};
 
+use crate::nginx;
 use crate::schedule::{Kind, Schedule};
 
 const RELEASE: &str = "QUORATE_OLD_BIN";
@@ -38,6 +39,10 @@ pub(crate) struct Plan {
     /// Number of machines
     #[arg(long, default_value = "3", value_parser = PossibleValuesParser::new(["3", "5"]).try_map(|n| n.parse::<usize>()))]
     pub(crate) nodes: usize,
+    /// Add a million keys, a memory limit, nginx, a load that does not back off, more faults and tighter
+    /// limits. Needs root
+    #[arg(long)]
+    pub(crate) hard: bool,
     /// Draw only these faults
     #[arg(long = "only", value_name = "FAULT,…", value_delimiter = ',')]
     pub(crate) kinds: Vec<Kind>,
@@ -77,8 +82,15 @@ impl Plan {
     /// As root, this returns in new namespaces.
     pub(crate) fn from_arguments() -> Self {
         let mut plan = Self::parse();
+        let possible = Kind::all(plan.hard);
+        if let Some(kind) = plan.kinds.iter().find(|kind| !possible.contains(kind)) {
+            usage(format!(
+                "the fault {kind} is drawn only {} --hard",
+                if plan.hard { "without" } else { "with" }
+            ));
+        }
         let is_wanted = |kind: &Kind| plan.kinds.is_empty() || plan.kinds.contains(kind);
-        plan.kinds = Kind::value_variants().iter().copied().filter(is_wanted).collect();
+        plan.kinds = possible.into_iter().filter(is_wanted).collect();
         if plan.list {
             for round in Schedule::new(plan.seed, plan.nodes, &plan.kinds).take(20) {
                 let faults =
@@ -92,6 +104,11 @@ impl Plan {
         checked("QUORATE_BIN", &program());
         let network = net::available().inspect(|()| net::isolate());
         let disks = network.clone().and_then(|()| Disk::try_new(8 << 20));
+        if plan.hard
+            && let Some(why) = disks.as_ref().err().cloned().or_else(nginx::missing)
+        {
+            usage(format!("--hard cannot run here: {why}"));
+        }
         plan.has_network =
             plan.require("network namespaces and host names", network, Kind::needs_network).is_some();
         plan.has_disks = plan.require("a disk for each node", disks, Kind::needs_disks).is_some();
@@ -126,13 +143,14 @@ impl Plan {
 
     /// The command that repeats the schedule, also on a machine that could run more faults.
     pub(crate) fn command(&self) -> String {
-        let Self { minutes, jobs, seed, nodes, kinds, .. } = self;
+        let Self { minutes, jobs, seed, nodes, hard, kinds, .. } = self;
         let length = jobs.map_or_else(|| format!("--minutes {minutes}"), |jobs| format!("--jobs {jobs}"));
         let only =
-            if kinds == Kind::value_variants() { String::new() } else { format!(" --only {}", list(kinds)) };
+            if *kinds == Kind::all(*hard) { String::new() } else { format!(" --only {}", list(kinds)) };
         let set = |name, path: &Path| format!("{name}='{}' ", path.to_string_lossy().replace('\'', r"'\''"));
         let new = set("QUORATE_BIN", &program());
         let old = String::from_iter(self.release.as_ref().map(|path| set(RELEASE, path)));
-        format!("{new}{old}scripts/drill.sh {length} --seed {seed} --nodes {nodes}{only}")
+        let hard = if *hard { "--hard " } else { "" };
+        format!("{new}{old}scripts/drill.sh {hard}{length} --seed {seed} --nodes {nodes}{only}")
     }
 }

@@ -12,6 +12,11 @@ use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rand::{RngExt as _, SeedableRng as _};
 
+/// A primary that is stuck needs about half of this to hand over.
+pub(crate) const LONGEST_PAUSE: Duration = Duration::from_secs(15);
+/// Enough for an election, and for a client to leave a server that does not answer.
+pub(crate) const FAILOVER: Duration = Duration::from_millis(2_500);
+
 /// Two faults strike in this order: commands need a whole cluster, and a failover should meet the
 /// other fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
@@ -40,6 +45,20 @@ pub(crate) enum Kind {
     FullDisk,
     /// Syncs take 60 ms or 400 ms longer, or hang
     SlowDisk,
+    /// Three times the capacity arrives for 15 s (--hard)
+    Burst,
+    /// Keys are added until the cluster refuses them (--hard)
+    Growth,
+    /// Each read of a disk takes 0.7 s (--hard)
+    SlowReads,
+    /// Bits flip in the large values on a disk (--hard)
+    FlippedBit,
+    /// A machine's packets above 1,400 bytes are lost (--hard)
+    WrongMtu,
+    /// A wall clock steps ahead by 2 to 15 s, and back (--hard)
+    ClockStep,
+    /// A copy of a machine's disk starts on another machine (--hard)
+    Copy,
     /// SIGKILL for servers, or for their nodes too
     Kill,
     /// SIGSTOP for nodes and their servers
@@ -61,6 +80,37 @@ impl Display for Kind {
 }
 
 impl Kind {
+    /// The kinds of a drill. The hard one has no last release, and its nginx cannot serve passive mode.
+    pub(crate) fn all(is_hard: bool) -> Vec<Self> {
+        let is_drawn =
+            |kind: &Self| if is_hard { !matches!(kind, Self::Upgrade | Self::Mode) } else { !kind.is_hard() };
+        Self::value_variants().iter().copied().filter(is_drawn).collect()
+    }
+
+    fn is_hard(self) -> bool {
+        (Self::Burst..=Self::Copy).contains(&self)
+    }
+
+    /// For how long writes may pause in the hard drill, if this fault strikes a minority.
+    pub(crate) fn pause_limit(self) -> Duration {
+        match self {
+            Self::Upgrade | Self::Mode | Self::StaggeredShutdown => LONGEST_PAUSE,
+            // The primary must notice that it is sick, and hand over.
+            Self::FullDisk | Self::SlowDisk | Self::SlowReads | Self::WrongMtu => LONGEST_PAUSE,
+            Self::DnsLate | Self::Partition | Self::SlowLink | Self::Burst => Duration::from_secs(8),
+            Self::RotateCa | Self::RotateToken | Self::RestartProxy | Self::DnsSlow | Self::DnsDown => {
+                FAILOVER
+            }
+            Self::Growth | Self::FlippedBit | Self::ClockStep | Self::Copy => FAILOVER,
+            Self::Kill | Self::Pause | Self::Reboot | Self::PowerCut | Self::Wipe => FAILOVER,
+        }
+    }
+
+    /// Whether the machine gets a new replica.
+    pub(crate) fn loses_data(self) -> bool {
+        matches!(self, Self::Wipe | Self::FlippedBit)
+    }
+
     pub(crate) fn needs_network(self) -> bool {
         (Self::DnsSlow..=Self::SlowLink).contains(&self)
     }
@@ -79,7 +129,7 @@ impl Kind {
     }
 
     fn may_end_servers(self) -> bool {
-        self == Self::FullDisk || self.stops_servers() && self != Self::Pause
+        matches!(self, Self::FullDisk | Self::FlippedBit) || self.stops_servers() && self != Self::Pause
     }
 
     /// Whether both can hold at once, and be healed one after the other.
@@ -87,6 +137,7 @@ impl Kind {
         match (self.min(other), self.max(other)) {
             (Self::DnsSlow | Self::DnsDown, Self::DnsDown | Self::DnsLate)
             | (Self::DnsLate, Self::Partition) => false,
+            (first, second) if first.is_hard() || second.is_hard() => false,
             // Any other fault would explain a lost lock.
             (first, second) if first.strikes_clients() != second.strikes_clients() => false,
             (first, Self::StaggeredShutdown) => !first.stops_servers(),
@@ -147,7 +198,8 @@ impl Schedule {
         let strikes_all = may_strike_all && self.random.random_bool(0.4);
         let count = match kind {
             Kind::Upgrade | Kind::StaggeredShutdown => self.nodes,
-            Kind::RotateCa | Kind::Mode | Kind::DnsSlow | Kind::DnsDown => 0,
+            Kind::RotateCa | Kind::Mode | Kind::DnsSlow | Kind::DnsDown | Kind::Burst | Kind::Growth => 0,
+            Kind::Copy => 1,
             _ if kind.strikes_clients() => 0,
             Kind::DnsLate if severity == Severity::Harsh => 2,
             Kind::FullDisk | Kind::SlowDisk | Kind::Kill | Kind::Reboot | Kind::PowerCut if strikes_all => {

@@ -1,23 +1,31 @@
-//! The cluster of a drill: secured nodes with default settings and scheduled backups.
+//! The cluster of a drill: secured nodes with default settings, scheduled backups and a proxy.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use quorate_client::ClientBuilder;
 use quorate_harness::cli::Run;
 use quorate_harness::dns::Dns;
 use quorate_harness::http::{Http, Keys};
-use quorate_harness::{Cluster, Setup, program, until};
+use quorate_harness::{Cluster, Port, Setup, program, until};
 use tokio::sync::watch;
 
+use crate::ballast::Ballast;
+use crate::nginx::{self, Nginx};
 use crate::plan::Plan;
 use crate::schedule::Kind;
 use crate::timeline::{Timeline, Trouble};
 
 /// Enough for the longest log, and for the free space below which the doctor warns.
 const DISK: u64 = 2 << 30;
+/// The memory of each server in the hard drill. Its keys fill about half of the data's share.
+pub(crate) const MEMORY: u64 = 1 << 30;
+/// The files with the proxy's self-signed certificate and its key.
+pub(crate) const PROXY_CA: &str = "proxy.pem";
+pub(crate) const PROXY_KEY: &str = "proxy.key";
 /// The file with the token that rotates. The programs that hold locks and jobs share it.
 pub(crate) const HOLDER_TOKEN_FILE: &str = "holder.token";
 /// The TTL of their locks, and the lease of their workers.
@@ -30,19 +38,37 @@ pub(crate) struct Site {
     pub(crate) timeline: Timeline,
     /// All machines share this directory.
     pub(crate) backups: PathBuf,
-    /// The clients' proxy stops and starts with this.
+    pub(crate) proxy: Port,
+    /// The proxy of the hard drill.
+    pub(crate) nginx: Option<Nginx>,
+    /// The other drill's proxy stops and starts with this.
     pub(crate) proxy_runs: watch::Sender<bool>,
+    /// The data and the load of the hard drill.
+    pub(crate) ballast: Option<Ballast>,
     upgrading: AtomicBool,
 }
 
 impl Site {
     pub(crate) async fn new(plan: &Plan) -> Self {
-        let cluster =
-            Cluster::new(Setup { redis: true, ..Setup::nodes(plan.nodes).production_timing() }).await;
+        let setup = Setup::nodes(plan.nodes).production_timing().env("QUORATE_ALLOW_HOST", nginx::NAME);
+        let cluster = Cluster::new(Setup { redis: true, has_secret: plan.hard, ..setup }).await;
         let (backups, upgrading) = (cluster.dir().join("backups"), plan.release.is_some().into());
         let (timeline, proxy_runs) = (Timeline::start(), watch::Sender::new(true));
         timeline.record().left_out.clone_from(&plan.left_out);
-        Self { cluster, dns: None, timeline, backups, proxy_runs, upgrading }
+        timeline.record().is_hard = plan.hard;
+        let proxy = Port::reserve();
+        create_certificate(&proxy.host, cluster.dir());
+        Self {
+            cluster,
+            dns: None,
+            timeline,
+            backups,
+            proxy,
+            nginx: None,
+            proxy_runs,
+            ballast: None,
+            upgrading,
+        }
     }
 
     pub(crate) async fn launch(&mut self, plan: &Plan) {
@@ -50,7 +76,10 @@ impl Site {
         if plan.has_disks {
             self.cluster.use_disks(DISK);
         }
-        if plan.kinds.contains(&Kind::SlowDisk) {
+        if plan.hard {
+            self.cluster.use_memory(MEMORY);
+        }
+        if plan.hard || plan.kinds.contains(&Kind::SlowDisk) {
             self.cluster.use_preloaded_faults();
         }
         for name in self.cluster.names() {
@@ -59,8 +88,26 @@ impl Site {
         }
         self.cluster.launch().await;
         self.cluster.settled().await;
+        if plan.hard {
+            self.nginx = Some(Nginx::new(self.cluster.dir()));
+            self.run_proxy(true).await;
+            self.ballast = Some(Ballast::load(self).await);
+        }
         self.schedule_backups().await;
         self.issue_token("create holder --allow locks:holder*=write --allow jobs:holder*=write").await;
+    }
+
+    pub(crate) async fn run_proxy(&self, runs: bool) {
+        match &self.nginx {
+            Some(nginx) if runs => nginx.start(self),
+            Some(nginx) => nginx.stop().await,
+            None => _ = self.proxy_runs.send_replace(runs),
+        }
+    }
+
+    /// Tells the proxy about new addresses or a new CA.
+    pub(crate) fn reload_proxy(&self) {
+        self.nginx.iter().for_each(|nginx| nginx.reload(self));
     }
 
     /// Whether the cluster's version has an archive.
@@ -72,7 +119,8 @@ impl Site {
 
     async fn schedule_backups(&self) {
         let keep = if self.has_archive().await { "3,2h --continuous" } else { "3" };
-        self.must(&format!("backup schedule --every 15s --to {} --keep {keep}", self.backups.display()))
+        let every = if self.ballast.is_some() { "1m" } else { "15s" };
+        self.must(&format!("backup schedule --every {every} --to {} --keep {keep}", self.backups.display()))
             .await;
     }
 
@@ -111,6 +159,7 @@ impl Site {
         let copy = self.ca().with_extension("new");
         fs::copy(self.cluster.server("S1").data.join("ca.pem"), &copy).expect("the new certificate");
         fs::rename(copy, self.ca()).expect("the clients' file");
+        self.reload_proxy();
     }
 
     pub(crate) fn http(&self) -> Http {
@@ -141,4 +190,16 @@ impl Site {
             async || self.cluster.admin(&machines.next().ok_or("all have failed")?, line).await.ok();
         until(&format!("`{line}` succeeds"), attempt).await
     }
+}
+
+/// Writes [`PROXY_CA`] and [`PROXY_KEY`].
+fn create_certificate(host: &str, dir: &Path) {
+    let own = rcgen::generate_simple_self_signed([host.to_owned()]).expect("a certificate");
+    let write = |file, label, der: &[u8]| {
+        let pem =
+            format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", BASE64_STANDARD.encode(der));
+        fs::write(dir.join(file), pem).expect("a file");
+    };
+    write(PROXY_CA, "CERTIFICATE", own.cert.der());
+    write(PROXY_KEY, "PRIVATE KEY", &own.signing_key.serialize_der());
 }

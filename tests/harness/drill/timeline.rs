@@ -1,7 +1,7 @@
 //! The record of a drill. Faults and loads write it, and checks and the report read it. All times
 //! count from the start of the drill.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Display};
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -44,6 +44,8 @@ pub(crate) enum Trouble {
     Away,
     /// It has less than its reserve. Its server may have stopped.
     DiskFull,
+    /// Bits have flipped on its disk. It may replace its replica.
+    Damaged,
     /// It is slow, restarts, or has lost some links. The cluster need not notice.
     Degraded,
 }
@@ -85,11 +87,23 @@ pub(crate) struct Record {
     pub(crate) violations: Vec<Violation>,
     /// The times in which the host did not run the drill.
     pub(crate) stalls: Vec<Range<Duration>>,
+    /// How often each excuse has kept an event from counting as a violation.
+    pub(crate) excuses: BTreeMap<&'static str, usize>,
+    pub(crate) is_hard: bool,
     pub(crate) left_out: Vec<String>,
     pub(crate) is_interrupted: bool,
 }
 
 impl Record {
+    /// Counts the excuse that `find` returns. Returns whether there is one.
+    pub(crate) fn excuse(&mut self, find: impl FnOnce(&Self) -> Option<&'static str>) -> bool {
+        find(self).map(|excuse| *self.excuses.entry(excuse).or_default() += 1).is_some()
+    }
+
+    pub(crate) fn spans_after(&self, since: Duration) -> impl Iterator<Item = &Span> {
+        self.spans.iter().filter(move |span| span.end > since)
+    }
+
     pub(crate) fn failures_at(&self, at: Duration) -> impl Iterator<Item = &Failure> {
         self.failures.iter().filter(move |failure| (failure.begin..failure.end).contains(&at))
     }

@@ -154,6 +154,13 @@ impl Net {
         must(&format!("ip -n {name} neigh {what} {host} dev eth0 lladdr 02:00:00:00:00:00"));
     }
 
+    /// Drops the packets above 1,400 bytes that machine `n` sends, or stops dropping them.
+    pub fn drop_large_packets(&self, n: u8, drop: bool) {
+        let (what, filter) =
+            if drop { ("add", " tbf rate 200mbit burst 1400 limit 4mb") } else { ("del", "") };
+        must(&format!("tc -n {} qdisc {what} dev eth0 root{filter}", self.name(n)));
+    }
+
     /// Limits the link to machine `n` to `mbit` per second. Other traffic keeps a socket's buffer of
     /// about 100 KB in its queue. That delays each packet, also on kernels without netem.
     pub fn congest(&self, n: u8, mbit: u32) -> Congestion {

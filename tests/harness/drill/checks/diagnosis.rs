@@ -28,6 +28,7 @@ pub(super) enum Symptom {
     SlowDisk(Option<f64>),
     BadLink,
     Dns,
+    Clock,
 }
 
 /// What an operator sees on the machine `observer`.
@@ -97,6 +98,7 @@ impl Sight {
                 is_lost || found("timeouts"),
                 is_down || any_link("round_trip_seconds", |time| time > 0.03),
             ],
+            Symptom::Clock => [true, found("clock_offset"), true],
             Symptom::Dns => {
                 [!self.status.unresolved.is_empty(), found("dns"), own("unresolved_members") > Some(0.0)]
             }
@@ -194,6 +196,7 @@ impl Diagnosis {
                     (Kind::SlowDisk, _) => Symptom::SlowDisk(self.last_clean.borrow().slow_syncs(name)),
                     (Kind::SlowLink | Kind::Partition, _) if open.len() == 1 => Symptom::BadLink,
                     (Kind::DnsSlow | Kind::DnsDown, _) => Symptom::Dns,
+                    (Kind::ClockStep, _) => Symptom::Clock,
                     _ => continue,
                 };
                 symptoms.push((symptom, name.clone()));

@@ -7,11 +7,9 @@ use std::thread;
 use std::time::Duration;
 
 use crate::load::PROBE;
-use crate::schedule::Kind;
-use crate::timeline::{Failure, Record, Sample, Timeline, Trouble};
+use crate::schedule::{FAILOVER, Kind, LONGEST_PAUSE};
+use crate::timeline::{Failure, Record, Sample, Span, Timeline, Trouble};
 
-/// A primary that is stuck needs about half of this to hand over.
-pub(super) const COMMIT_LIMIT: Duration = Duration::from_secs(15);
 /// A failure explains an election for this long after its end, because the machine must still start.
 const AFTER_FAILURE: Duration = Duration::from_secs(5);
 const AFTER_STALL: Duration = Duration::from_secs(1);
@@ -45,7 +43,20 @@ pub(super) fn last_commit(record: &Record) -> Option<Sample> {
     record.samples.iter().rfind(|sample| sample.load == PROBE && sample.ok).copied()
 }
 
-/// Whether the same majority has been healthy for [`COMMIT_LIMIT`] without a commit.
+/// How long the present pause of the writes may last.
+pub(super) fn pause_limit(record: &Record, machines: usize) -> Duration {
+    if !record.is_hard {
+        return LONGEST_PAUSE;
+    }
+    let since = last_commit(record).map(|add| add.end).unwrap_or_default();
+    let limit = |span: &Span| {
+        if span.machines.len() * 2 > machines { LONGEST_PAUSE } else { span.kind.pause_limit() }
+    };
+    let limits = record.spans_after(since.saturating_sub(AFTER_FAILURE)).map(limit);
+    limits.sum::<Duration>().clamp(FAILOVER, LONGEST_PAUSE)
+}
+
+/// Whether the same majority has been healthy for the [`pause_limit`] without a commit.
 pub(super) fn is_stuck(record: &Record, machines: usize, now: Duration) -> bool {
     let changes = record.failures.iter().flat_map(|failure| [failure.begin, failure.end]);
     let since = changes
@@ -54,18 +65,22 @@ pub(super) fn is_stuck(record: &Record, machines: usize, now: Duration) -> bool 
         .max()
         .unwrap_or_default();
     let stalled = record.stalls.iter().map(|stall| stall.end.saturating_sub(stall.start.max(since)));
-    record.unhealthy_at(now).len() * 2 < machines && now > since + COMMIT_LIMIT + stalled.sum::<Duration>()
+    record.unhealthy_at(now).len() * 2 < machines
+        && now > since + pause_limit(record, machines) + stalled.sum::<Duration>()
 }
 
 /// Faults of DNS, a rotation of the CA and a change of the mode explain no election.
-pub(super) fn explains_election(record: &Record, time: &Range<Duration>) -> bool {
+pub(super) fn excuse_for_election(record: &Record, time: &Range<Duration>) -> Option<&'static str> {
     let covers = |begin, end: Duration, grace| begin <= time.end && time.start <= end.saturating_add(grace);
     // A server that a full disk has stopped stays down until the next attempt of its detector.
     let end = |it: &Failure| if it.trouble == Trouble::DiskFull { it.back } else { it.end };
-    record.failures.iter().any(|failure| covers(failure.begin, end(failure), AFTER_FAILURE))
-        || record
-            .spans
-            .iter()
-            .any(|span| span.kind == Kind::Upgrade && covers(span.begin, span.end, AFTER_FAILURE))
-        || record.stalls.iter().any(|stall| covers(stall.start, stall.end, AFTER_STALL))
+    let is_upgrade = |span: &Span| span.kind == Kind::Upgrade && covers(span.begin, span.end, AFTER_FAILURE);
+    if record.failures.iter().any(|failure| covers(failure.begin, end(failure), AFTER_FAILURE)) {
+        Some("an election: a machine has failed")
+    } else if record.spans.iter().any(is_upgrade) {
+        Some("an election: the upgrade")
+    } else {
+        let has_stalled = record.stalls.iter().any(|stall| covers(stall.start, stall.end, AFTER_STALL));
+        has_stalled.then_some("an election: the host has stalled")
+    }
 }

@@ -28,16 +28,20 @@ impl Logs {
 
 pub(super) fn broken_rule(line: &str, troubles: &[Trouble]) -> Option<&'static str> {
     let was_stopped = !troubles.is_empty() && (line.contains("SIGKILL") || line.contains("exit status: 0"));
-    let may_end = was_stopped || troubles.contains(&Trouble::DiskFull);
-    let rules = [
+    let is_damaged = troubles.contains(&Trouble::Damaged);
+    let may_end = was_stopped || is_damaged || troubles.contains(&Trouble::DiskFull);
+    let losses = [
         ("is damaged", "damaged files"),
         ("server fenced", "lost replica"),
         ("this replica is lost", "lost replica"),
+    ];
+    let rules = [
         ("state hash differs", "hashes differ"),
         ("panicked", "panic"),
         ("server hangs", "server hangs"),
         ("did not stop in time", "server hangs"),
     ];
-    let mut rules = rules.into_iter().chain((!may_end).then_some(("server exited", "server ended")));
+    let rules = losses.into_iter().filter(|_| !is_damaged).chain(rules);
+    let mut rules = rules.chain((!may_end).then_some(("server exited", "server ended")));
     rules.find(|(text, _)| line.contains(text)).map(|(_, rule)| rule)
 }

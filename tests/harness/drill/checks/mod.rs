@@ -24,11 +24,10 @@ use tokio::time::{sleep, timeout};
 
 use self::diagnosis::Diagnosis;
 use self::growth::Growth;
-use self::liveness::COMMIT_LIMIT;
 use self::logs::Logs;
 use self::replicas::Replicas;
 use crate::load::Loads;
-use crate::site::Site;
+use crate::site::{MEMORY, Site};
 
 const POLL: Duration = Duration::from_millis(500);
 const ANSWER_LIMIT: Duration = Duration::from_secs(2);
@@ -57,9 +56,20 @@ impl Checks {
             let statuses = self.poll(site).await;
             if liveness::is_stuck(&site.timeline.record(), site.cluster.names().len(), site.timeline.now()) {
                 let reason = |it: OwnStatus| Some(format!("\n{}: {}", it.server.name, it.reason?));
-                let mut detail = format!("{:?} have been healthy for {COMMIT_LIMIT:?}", site.healthy());
+                let limit = liveness::pause_limit(&site.timeline.record(), site.cluster.names().len());
+                let mut detail = format!("{:?} have been healthy for {limit:?}", site.healthy());
                 detail.extend(statuses.into_iter().filter_map(reason));
                 self.report(site, "no commit", detail);
+            }
+        }
+    }
+
+    /// Checks that the servers of the hard drill keep their memory limit. Never returns.
+    pub(crate) async fn watch_memory(&self, site: &Site) {
+        loop {
+            let peak = site.cluster.peak_memory(sleep(POLL)).await;
+            if peak > MEMORY {
+                self.report(site, "out of memory", format!("a server had {} MiB", peak >> 20));
             }
         }
     }
@@ -136,7 +146,7 @@ impl Checks {
             self.report(site, rule, line);
         }
         for (term, time) in self.replicas.borrow_mut().elections.drain(..) {
-            if !liveness::explains_election(&site.timeline.record(), &time) {
+            if !site.timeline.record().excuse(|record| liveness::excuse_for_election(record, &time)) {
                 self.report(site, "election without a fault", format!("term {term} began in {time:.1?}"));
             }
         }

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use quorate_api::status::{Role, ServerStatus};
 
-use crate::schedule::Kind;
 use crate::timeline::Record;
 
 #[derive(Default)]
@@ -60,7 +59,7 @@ pub(super) fn check_voters(
     voters: &[String],
     asked: Duration,
 ) -> Result<(), String> {
-    let wipes = record.spans.iter().filter(|span| span.kind == Kind::Wipe && span.end >= asked);
+    let wipes = record.spans.iter().filter(|span| span.kind.loses_data() && span.end >= asked);
     let wiped = Vec::from_iter(wipes.flat_map(|span| &span.machines));
     match machines.iter().find(|name| !voters.contains(name) && !wiped.contains(name)) {
         Some(name) => Err(format!("{name} was not wiped, but only {} vote", voters.join(" "))),

@@ -4,8 +4,8 @@ use quorate_api::status::ServerStatus;
 
 use super::diagnosis::{Sight, Symptom};
 use super::*;
-use crate::schedule::Kind;
-use crate::timeline::{Failure, OPEN, Record, Trouble};
+use crate::schedule::{Kind, Severity};
+use crate::timeline::{Failure, OPEN, Record, Span, Trouble};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -28,8 +28,23 @@ fn a_healthy_majority_must_commit_and_keep_its_primary() {
     let is_stuck = |down, at: u32| liveness::is_stuck(&outage(down), 3, at * SECOND);
     assert_eq!([24, 26].map(|at| is_stuck(&["S1"], at)), [false, true]);
     assert_eq!([99, 114, 116].map(|at| is_stuck(&["S1", "S2"], at)), [false, false, true]);
-    let may_elect = |at: u32| liveness::explains_election(&outage(&["S1"]), &(at * SECOND..at * SECOND));
+    let may_elect =
+        |at: u32| liveness::excuse_for_election(&outage(&["S1"]), &(at * SECOND..at * SECOND)).is_some();
     assert_eq!([9, 11, 104, 106].map(may_elect), [false, true, true, false]);
+}
+
+#[test]
+fn in_the_hard_drill_each_fault_has_its_own_limit_for_a_pause() {
+    let limit = |faults: &[(Kind, usize)]| {
+        let span = |&(kind, count): &(Kind, usize)| {
+            let machines = vec![String::new(); count];
+            Span { kind, severity: Severity::Mild, machines, begin: SECOND, end: OPEN }
+        };
+        let record = Record { spans: faults.iter().map(span).collect(), is_hard: true, ..Record::default() };
+        liveness::pause_limit(&record, 3).as_millis()
+    };
+    assert_eq!([limit(&[]), limit(&[(Kind::Kill, 1)]), limit(&[(Kind::Kill, 3)])], [2_500, 2_500, 15_000]);
+    assert_eq!(limit(&[(Kind::SlowLink, 1), (Kind::Kill, 1)]), 10_500);
 }
 
 #[test]
@@ -39,7 +54,7 @@ fn a_full_disk_explains_elections_until_its_server_is_back() {
     for (machine, at) in [("S1", 99), ("S2", 101), ("S1", 110), ("S1", 112)] {
         record.answered(machine, at * SECOND);
     }
-    let may_elect = |at: u32| liveness::explains_election(&record, &(at * SECOND..at * SECOND));
+    let may_elect = |at: u32| liveness::excuse_for_election(&record, &(at * SECOND..at * SECOND)).is_some();
     assert_eq!([114, 116].map(may_elect), [true, false]);
 }
 

@@ -13,16 +13,15 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use quorate_client::{Client, Error};
 use quorate_harness::cli::quorate_command;
-use quorate_harness::{Port, story};
+use quorate_harness::story;
 use tokio::sync::watch;
 
 use super::probe::Probe;
 use super::{GUARANTEES, PROBE, Round, Route, Verdict};
-use crate::site::Site;
-use crate::timeline::Timeline;
+use crate::schedule::Kind;
+use crate::site::{PROXY_CA, Site};
+use crate::timeline::{Record, Timeline};
 
-/// The file with the proxy's self-signed certificate.
-pub(super) const PROXY_CA: &str = "proxy.pem";
 /// Shorter than many faults, so that requests fail, and must say truly whether they were applied.
 const TIMEOUT: Duration = Duration::from_secs(3);
 const BRIEF: Duration = Duration::from_secs(1);
@@ -50,7 +49,8 @@ pub(super) struct Shared {
     pub(super) timeline: Timeline,
     pub(super) dir: PathBuf,
     pub(super) servers: Vec<Endpoint>,
-    pub(super) proxy: Port,
+    /// The proxy, as `HOST:PORT`.
+    pub(super) proxy: String,
     /// Each running load holds a receiver.
     pub(super) stop: watch::Sender<bool>,
     pub(super) jobs: JobCount,
@@ -69,7 +69,7 @@ impl Shared {
             timeline: site.timeline.clone(),
             dir: site.cluster.dir().to_owned(),
             servers: site.cluster.names().into_iter().map(endpoint).collect(),
-            proxy: Port::reserve(),
+            proxy: site.proxy.address(),
             stop: watch::Sender::new(false),
             jobs: JobCount { wanted: jobs, ..JobCount::default() },
             probe: Mutex::default(),
@@ -125,7 +125,7 @@ impl Actor {
             .expect("a file");
         let (urls, ca) = match route {
             Route::Direct => (site.cluster.urls(), "ca.pem"),
-            Route::Proxied => (vec![format!("https://{}", shared.proxy.address())], PROXY_CA),
+            Route::Proxied => (vec![format!("https://{}", shared.proxy)], PROXY_CA),
         };
         // Each retry costs a TLS handshake. If all loads hurried, they could overload a small machine.
         let first_attempt = if name == PROBE { BRIEF } else { TIMEOUT / 2 };
@@ -138,11 +138,14 @@ impl Actor {
         let (stop, mut violations) = (self.shared.stop.subscribe(), 0);
         while !*stop.borrow() {
             self.round += 1;
+            let begun = self.now();
             let verdict = AssertUnwindSafe(round(&self)).catch_unwind().await;
             if let Err(evidence) = verdict.unwrap_or_else(|_| Err("it has panicked".to_owned())) {
                 self.log(&evidence);
-                violations += 1;
-                if violations <= MAX_VIOLATIONS {
+                let is_excused =
+                    self.shared.timeline.record().excuse(|it| excuse_for_refusal(it, begun, &evidence));
+                violations += usize::from(!is_excused);
+                if !is_excused && violations <= MAX_VIOLATIONS {
                     self.shared.timeline.violation(GUARANTEES, format!("{}: {evidence}", self.key()));
                 }
                 pause(1_000).await;
@@ -228,6 +231,17 @@ impl Actor {
             }
             pause(200).await;
         }
+    }
+}
+
+/// Why the hard drill's cluster may have refused a round that has begun at `since`.
+fn excuse_for_refusal(record: &Record, since: Duration, evidence: &str) -> Option<&'static str> {
+    let mut faults = record.spans_after(since).filter(|_| record.is_hard);
+    if evidence.contains("Delete data") {
+        faults.any(|span| span.kind == Kind::Growth).then_some("a refusal: the cluster is full")
+    } else {
+        let is_compacted = evidence.contains("compacted") && faults.any(|span| !span.machines.is_empty());
+        is_compacted.then_some("a compacted watch: a machine has failed")
     }
 }
 

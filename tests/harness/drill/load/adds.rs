@@ -74,8 +74,8 @@ pub(super) async fn forbidden(actor: &Actor) -> Verdict {
     Ok(())
 }
 
-/// Follows the probe's counter. The cluster keeps the events of minutes at this pace, so the watch
-/// must never be compacted.
+/// Follows the probe's counter. The cluster keeps the events of minutes at the usual pace, so the watch
+/// must not be compacted.
 pub(super) async fn watch(actor: &Actor) -> Verdict {
     let CounterValue { mut value, revision } = actor.insist(|| read_probe(&actor.client)).await?.data;
     let mut watch = actor.client.watch("counter", &[COUNTER], Some(Position::after(revision)));

@@ -10,8 +10,9 @@ use quorate_services::jobs::State;
 
 use super::actor::{Actor, pause};
 use super::{PROBE, Verdict};
+use crate::schedule::Kind;
 use crate::site::{HOLDER_TOKEN_FILE, HOLDER_TTL as TTL};
-use crate::timeline::Record;
+use crate::timeline::{Record, Span};
 
 /// The name of a load is this, and then that of its client.
 pub(super) const PREFIX: &str = "holder-";
@@ -81,8 +82,9 @@ async fn observe(actor: &Actor, name: &str, id: u64) -> Verdict {
         let held = Held { lock, job: (job.state == State::Running).then_some(job.token) };
         if let Some(first) = first.filter(|first| *first != held) {
             let loss = format!("{first:?} has become {held:?}");
-            if !explains_loss(&actor.shared.timeline.record(), last_seen.saturating_sub(AFTERMATH)) {
-                return Err(format!("a lock is lost or a job repeated in a healthy cluster: {loss}"));
+            let since = last_seen.saturating_sub(AFTERMATH);
+            if !actor.shared.timeline.record().excuse(|record| excuse_for_loss(record, since)) {
+                return Err(format!("a lock is lost or a job repeated without an excuse: {loss}"));
             }
             actor.log(loss);
             break;
@@ -95,29 +97,48 @@ async fn observe(actor: &Actor, name: &str, id: u64) -> Verdict {
     Ok(())
 }
 
-/// Whether the cluster or the host has had trouble after `since`.
-fn explains_loss(record: &Record, since: Duration) -> bool {
+/// The trouble of the cluster or the host after `since` that explains a loss.
+fn excuse_for_loss(record: &Record, since: Duration) -> Option<&'static str> {
     let stalled = record.stalls.iter().map(|stall| stall.end.saturating_sub(stall.start.max(since)));
     let mut recent = record.samples.iter().rev().take_while(|sample| sample.end > since);
-    record.spans.iter().any(|span| span.end > since && !span.kind.strikes_clients())
-        || stalled.sum::<Duration>() > TTL / 4
-        || recent.any(|sample| sample.load == PROBE && sample.end - sample.begin > TTL / 4)
+    let faults = Vec::from_iter(record.spans_after(since).filter(|span| !span.kind.strikes_clients()));
+    let is_long = |span: &&Span| 3 * span.kind.pause_limit() > TTL && span.kind != Kind::Burst;
+    if faults.iter().map(|span| span.machines.len()).sum::<usize>() > 1 {
+        Some("a lost lock or job: several machines have failed")
+    } else if faults.iter().any(is_long) {
+        Some("a lost lock or job: the fault may pause writes for over a third of the TTL")
+    } else if stalled.sum::<Duration>() > TTL / 4 {
+        Some("a lost lock or job: the host has stalled")
+    } else if record.is_hard {
+        None
+    } else if !faults.is_empty() {
+        Some("a lost lock or job: another fault")
+    } else {
+        let is_slow = recent.any(|sample| sample.load == PROBE && sample.end - sample.begin > TTL / 4);
+        is_slow.then_some("a lost lock or job: a slow commit")
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::schedule::{Kind, Severity};
-    use crate::timeline::Span;
+    use crate::schedule::Severity;
+
+    fn explains(kind: Kind, machines: usize, is_hard: bool, since: Duration) -> bool {
+        let machines = vec![String::new(); machines];
+        let span = Span { kind, severity: Severity::Mild, machines, begin: TTL, end: 2 * TTL };
+        excuse_for_loss(&Record { spans: vec![span], is_hard, ..Record::default() }, since).is_some()
+    }
 
     #[test]
     fn only_a_recent_fault_of_the_cluster_explains_a_loss() {
-        let explains = |kind, since| {
-            let span =
-                Span { kind, severity: Severity::Mild, machines: Vec::new(), begin: TTL, end: 2 * TTL };
-            explains_loss(&Record { spans: vec![span], ..Record::default() }, since)
-        };
-        assert!(explains(Kind::Kill, TTL) && !explains(Kind::Kill, 3 * TTL));
-        assert!(!explains(Kind::RotateToken, TTL) && !explains(Kind::RestartProxy, TTL));
+        assert!(explains(Kind::Kill, 1, false, TTL) && !explains(Kind::Kill, 1, false, 3 * TTL));
+        assert!(!explains(Kind::RotateToken, 0, false, TTL) && !explains(Kind::RestartProxy, 0, false, TTL));
+    }
+
+    #[test]
+    fn in_the_hard_drill_neither_one_dead_machine_nor_a_burst_explains_a_loss() {
+        assert!(!explains(Kind::Kill, 1, true, TTL) && !explains(Kind::Burst, 0, true, TTL));
+        assert!(explains(Kind::Kill, 2, true, TTL) && explains(Kind::SlowDisk, 1, true, TTL));
     }
 }

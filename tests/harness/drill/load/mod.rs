@@ -93,8 +93,10 @@ impl Loads {
     pub(crate) async fn start(site: &Site, jobs: Option<u64>) -> Self {
         let (shared, mut tasks) = (Arc::new(Shared::new(site, jobs)), JoinSet::new());
         registers::fill(&site.client().build().expect("a client")).await;
-        let proxy = Actor::new(site, &shared, "proxy", &[], Direct).await;
-        tasks.spawn(proxy::prepare(proxy, site.proxy_runs.subscribe()));
+        if site.nginx.is_none() {
+            let proxy = Actor::new(site, &shared, "proxy", &[], Direct).await;
+            tasks.spawn(proxy::prepare(proxy, site.proxy_runs.subscribe()));
+        }
         let mut loads = Self { shared, names: BTreeSet::new(), postponed: Some(NEWER_LOADS), tasks };
         for load in LOADS {
             loads.add(site, load, driver::missing(load.0).await).await;

@@ -1,36 +1,34 @@
-//! A load balancer that ends TLS. Its clients trust only its certificate, so they cannot bypass it
-//! when they learn the members' addresses.
+//! A load balancer that ends TLS, and can serve passive mode, unlike nginx. Its clients trust only its
+//! certificate, so they cannot bypass it when they learn the members' addresses.
 
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base64::prelude::{BASE64_STANDARD, Engine as _};
-use quorate_tls::rustls::pki_types::PrivateKeyDer;
+use quorate_tls::rustls::pki_types::pem::PemObject as _;
+use quorate_tls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use quorate_tls::rustls::{NamedGroup, ServerConfig};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use super::actor::{Actor, Endpoint, PROXY_CA, pause};
+use super::actor::{Actor, Endpoint, pause};
 use super::probe::read_probe;
+use crate::site::{PROXY_CA, PROXY_KEY};
 
 pub(super) type Tls = tokio_rustls::client::TlsStream<TcpStream>;
 
-/// Writes [`PROXY_CA`], and returns the proxy's task. Its port is open while `runs` is true.
+/// Returns the proxy's task. Its port is open while `runs` is true.
 pub(super) fn prepare(actor: Actor, mut runs: watch::Receiver<bool>) -> impl Future<Output = ()> {
-    let own = rcgen::generate_simple_self_signed([actor.shared.proxy.host.clone()]).expect("a certificate");
-    let encoded = BASE64_STANDARD.encode(own.cert.der());
-    let pem = format!("-----BEGIN CERTIFICATE-----\n{encoded}\n-----END CERTIFICATE-----\n");
-    std::fs::write(actor.shared.dir.join(PROXY_CA), pem).expect("a file");
-    let key = PrivateKeyDer::Pkcs8(own.signing_key.serialize_der().into());
+    let own = CertificateDer::from_pem_file(actor.shared.dir.join(PROXY_CA)).expect("a certificate");
+    let key = PrivateKeyDer::from_pem_file(actor.shared.dir.join(PROXY_KEY)).expect("a key");
     // As nginx would. rustls prefers P-384, and after a restart that saturates two cores.
     let mut provider = quorate_tls::provider();
     Arc::make_mut(&mut provider).kx_groups.retain(|group| group.name() == NamedGroup::X25519);
     let builder = ServerConfig::builder_with_provider(provider);
     let builder = builder.with_safe_default_protocol_versions().expect("TLS 1.3");
-    let config = builder.with_no_client_auth().with_single_cert(vec![own.cert.into()], key);
+    let config = builder.with_no_client_auth().with_single_cert(vec![own], key);
     let acceptor = TlsAcceptor::from(Arc::new(config.expect("a key that fits")));
     async move {
         let mut server = actor.any_server();
@@ -46,7 +44,7 @@ pub(super) fn prepare(actor: Actor, mut runs: watch::Receiver<bool>) -> impl Fut
 /// Uses one server while it answers reads, as the book advises for passive mode. Then it closes all
 /// connections, and tries another one.
 async fn serve<'a>(actor: &'a Actor, server: &mut &'a Endpoint, acceptor: &TlsAcceptor) {
-    let listener = TcpListener::bind(actor.shared.proxy.address()).await.expect("a free port");
+    let listener = TcpListener::bind(&actor.shared.proxy).await.expect("a free port");
     loop {
         let mut connections = JoinSet::new();
         let client = actor.client.node(&server.name);

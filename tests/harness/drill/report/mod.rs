@@ -33,6 +33,9 @@ pub(crate) fn write(record: &Record, machines: usize, command: &str, path: &Path
         chart = chart::draw(record, &kinds, times.max().unwrap_or_default()),
         violations = String::from_iter(violations),
         pauses = String::from_iter(kinds.iter().map(|kind| pause_row(record, machines, *kind))),
+        excuses = String::from_iter(
+            record.excuses.iter().map(|(why, times)| format!("<tr><td>{why}<td>{times}\n"))
+        ),
     );
     std::fs::write(path, page)
 }

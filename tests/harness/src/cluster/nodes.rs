@@ -7,12 +7,16 @@ use quorate_api::cluster::DetailedStatus;
 
 use super::Cluster;
 use crate::cli::{self, Run};
+use crate::http::Keys;
 use crate::{Server, ensure, until};
 
 const PORT_FLAGS: [&str; 5] = ["--port", "--peer-port", "--lfd-port", "--gfd-port", "--rm-port"];
 
 impl Cluster {
     pub(super) async fn launch_nodes(&mut self) {
+        if self.setup.has_secret {
+            return self.launch_peers().await;
+        }
         let names = self.names();
         let first = &names[0];
         self.server(first).init_node().await.expect(0);
@@ -26,8 +30,32 @@ impl Cluster {
         }
     }
 
-    /// Starts a new or wiped node, with a fresh token from the node `through`.
+    async fn launch_peers(&mut self) {
+        let (names, secret) = (self.names(), self.dir().join("cluster.secret"));
+        let text = self.cli("node secret").await.expect(0).stdout;
+        quorate_tls::write_private(&secret, text.as_bytes()).expect("a file");
+        let peers = Vec::from_iter(self.servers.values().map(|server| server.peer.address())).join(",");
+        for server in self.servers.values_mut() {
+            server.flags.extend([format!("--secret-file={}", secret.display()), format!("--peers={peers}")]);
+        }
+        names.iter().for_each(|name| self.start_peer(name));
+        let first = self.server(&names[0]);
+        let token = first.soon("token create harness --allow *=admin").await.stdout.trim().to_owned();
+        let ca = std::fs::read_to_string(first.data.join("ca.pem")).expect("a certificate");
+        self.use_keys(Keys { ca, token });
+    }
+
+    fn start_peer(&self, name: &str) {
+        let mut command = self.server(name).node_with_ports(&["--name", name]);
+        command.args(&self.setup.flags);
+        self.server(name).start(command);
+    }
+
+    /// Starts a new or wiped node. Without a secret, it gets a fresh token from the node `through`.
     pub async fn join(&self, name: &str, through: &str) {
+        if self.setup.has_secret {
+            return self.start_peer(name);
+        }
         let printed = self.server(through).soon("node token").await.stdout;
         let after =
             |word| printed.split(' ').skip_while(|other| *other != word).nth(1).expect("a join command");

@@ -35,6 +35,8 @@ pub struct Setup {
     pub redis: bool,
     /// Whether the cluster is secured. Its clients and commands then act as its administrator.
     pub secured: bool,
+    /// Whether nodes find each other by a secret and a list of peers, and not by join tokens.
+    pub has_secret: bool,
     /// Servers with their data in another directory: the parent directory, by server name.
     pub places: BTreeMap<String, PathBuf>,
     /// The program to run instead of [`program`](crate::program).
@@ -60,6 +62,7 @@ impl Setup {
             redis: false,
             // scripts/test.sh repeats some tests with this variable.
             secured: std::env::var_os("QUORATE_TEST_TLS").is_some(),
+            has_secret: false,
             places: BTreeMap::new(),
             program: None,
             sink: Sink::Log,

@@ -1,0 +1,167 @@
+//! The weight of the hard drill: a million keys, large values, and batches at a rate that does not back off.
+
+use std::cell::Cell;
+use std::ops::Range;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quorate_harness::http::{self, Keys};
+use quorate_harness::{story, until};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, interval};
+
+use crate::site::Site;
+
+const BATCH: u64 = 1_000;
+const LARGE_VALUES: u64 = 200;
+/// A client gives up after this time.
+const PATIENCE: Duration = Duration::from_secs(5);
+const MEASUREMENT: Duration = Duration::from_secs(6);
+const BURST: Duration = Duration::from_secs(15);
+/// The share of the capacity that arrives at all times.
+const STEADY: f64 = 1.0 / 3.0;
+/// At most this share of a burst may get neither a result nor a refusal in time.
+const MAX_LATE: f64 = 0.1;
+
+pub(crate) struct Ballast {
+    keys: u64,
+    /// Batches per second.
+    capacity: f64,
+    /// The keys beyond the first ones that may exist.
+    grown: Cell<u64>,
+}
+
+impl Ballast {
+    /// Writes the data, and measures the capacity.
+    pub(crate) async fn load(site: &Site) -> Self {
+        let (keys, client) = (if story::quick() { 50_000 } else { 1_000_000 }, client(site));
+        let mut ballast = Self { keys, capacity: 0.0, grown: Cell::new(0) };
+        for first in (0..keys).step_by(BATCH as usize) {
+            assert!(insist(site, &client, &batch(first..first + BATCH, add)).await, "no room for the keys");
+        }
+        let text = "x".repeat(250_000);
+        let set = |n| format!(r#"{{"register":{{"set":{{"name":"ballast/{n}","text":"{text}"}}}}}}"#);
+        for n in 0..LARGE_VALUES {
+            assert!(insist(site, &client, &batch(n..n + 1, set)).await, "no room for the large values");
+        }
+        let end = Instant::now() + MEASUREMENT;
+        let closed_loop = async || {
+            let mut done = 0_u32;
+            while Instant::now() < end {
+                done += u32::from(send(request(site, &client, ballast.adds())).await.0 == 200);
+            }
+            done
+        };
+        let done = join_all((0..12).map(|_| closed_loop())).await.into_iter().sum::<u32>();
+        ballast.capacity = f64::from(done) / MEASUREMENT.as_secs_f64();
+        let adds = ballast.capacity * BATCH as f64;
+        site.timeline.say(format_args!("with {keys} keys, the capacity is {adds:.0} adds a second"));
+        ballast
+    }
+
+    /// Never returns.
+    pub(crate) async fn press(&self, site: &Site) {
+        let mut answers = JoinSet::new();
+        loop {
+            // The CA may have changed.
+            self.offer(site, STEADY, BURST, &mut answers).await;
+            while answers.try_join_next().is_some() {}
+        }
+    }
+
+    /// Raises the load to three times the capacity.
+    pub(crate) async fn burst(&self, site: &Site) {
+        let mut answers = JoinSet::new();
+        self.offer(site, 3.0 - STEADY, BURST, &mut answers).await;
+        let statuses = answers.join_all().await;
+        let [done, refused] = [200, 429].map(|wanted| statuses.iter().filter(|it| **it == wanted).count());
+        let late = statuses.len() - done - refused;
+        let summary = format!("{done} batches were done, {refused} refused, and {late} not answered in time");
+        if late as f64 > MAX_LATE * statuses.len() as f64 {
+            site.timeline.violation("overload", summary);
+        } else {
+            site.timeline.say(format_args!("  {summary}"));
+        }
+    }
+
+    /// Adds keys until the cluster refuses them.
+    pub(crate) async fn grow(&self, site: &Site) {
+        let client = client(site);
+        // So many keys exceed the memory.
+        while self.grown.get() < 8_000_000 {
+            let first = self.keys + self.grown.replace(self.grown.get() + BATCH);
+            if !insist(site, &client, &batch(first..first + BATCH, add)).await {
+                return site.timeline.say(format_args!("  full with {first} keys"));
+            }
+        }
+        site.timeline.violation("out of memory", "the cluster refuses no key");
+    }
+
+    /// Deletes what [`Ballast::grow`] has added.
+    pub(crate) async fn shrink(&self, site: &Site) {
+        let client = client(site);
+        let delete = |n| format!(r#"{{"counter":{{"delete":{{"name":"{}"}}}}}}"#, name(n));
+        for first in (self.keys..self.keys + self.grown.take()).step_by(BATCH as usize) {
+            assert!(insist(site, &client, &batch(first..first + BATCH, delete)).await, "a delete is refused");
+        }
+    }
+
+    /// Sends batches at a `share` of the capacity, whatever their answers are.
+    async fn offer(&self, site: &Site, share: f64, time: Duration, answers: &mut JoinSet<u16>) {
+        let (client, end) = (client(site), Instant::now() + time);
+        let mut due = interval(Duration::from_secs_f64(1.0 / (share * self.capacity)));
+        while due.tick().await < end {
+            let request = request(site, &client, self.adds());
+            answers.spawn(async { send(request).await.0 });
+        }
+    }
+
+    fn adds(&self) -> String {
+        let first = rand::random_range(0..self.keys - BATCH);
+        batch(first..first + BATCH, add)
+    }
+}
+
+/// Names in no order, so that each flush changes nearly all pages.
+fn name(n: u64) -> String {
+    format!("{:016x}", n.wrapping_mul(0x9e37_79b9_7f4a_7c15))
+}
+
+fn add(n: u64) -> String {
+    format!(r#"{{"counter":{{"add":{{"name":"{}","amount":1}}}}}}"#, name(n))
+}
+
+/// Writes JSON directly. In an unoptimised build, serde would take the servers' CPU time.
+fn batch(numbers: Range<u64>, command: impl Fn(u64) -> String) -> String {
+    format!("[{}]", Vec::from_iter(numbers.map(command)).join(","))
+}
+
+fn client(site: &Site) -> reqwest::Client {
+    http::trusting(&Keys::read(site.cluster.dir()).ca).timeout(PATIENCE).build().expect("a client")
+}
+
+/// Chooses a healthy machine by chance. It uses the address, because DNS may be down.
+fn request(site: &Site, client: &reqwest::Client, body: String) -> reqwest::RequestBuilder {
+    let (cluster, healthy) = (&site.cluster, site.healthy());
+    let name = rand::seq::IndexedRandom::choose(&healthy[..], &mut rand::rng()).map_or("S1", String::as_str);
+    let (host, port) = (cluster.net().host(cluster.machine(name)), cluster.server(name).listen.number);
+    let token = &cluster.keys.as_ref().expect("a secured cluster").token;
+    client.post(format!("https://{host}:{port}/v1/batch")).bearer_auth(token).body(body)
+}
+
+/// Returns the status and the body; the status is 0 without an answer.
+async fn send(request: reqwest::RequestBuilder) -> (u16, String) {
+    let Ok(response) = request.send().await else { return (0, String::new()) };
+    let status = response.status().as_u16();
+    response.text().await.map_or_else(|_| (0, String::new()), |body| (status, body))
+}
+
+/// Repeats a batch until it has a result. Returns whether the cluster had room for all of it.
+async fn insist(site: &Site, client: &reqwest::Client, body: &str) -> bool {
+    let attempt = async || match send(request(site, client, body.to_owned())).await {
+        (200, replies) => Ok(!replies.contains("state_full")),
+        (507, _) => Ok(false),
+        other => Err(format!("{other:?}")),
+    };
+    until("a batch is answered", attempt).await
+}
