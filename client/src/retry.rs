@@ -19,8 +19,8 @@ use super::servers::{self, Route, Servers};
 const BACKOFF_FIRST: Duration = Duration::from_millis(15);
 const BACKOFF_MAX: Duration = Duration::from_millis(250);
 
-/// The time limit for an attempt to wait or to renew, after a number of time-outs. It grows late, because a
-/// load balancer may choose a hung server again.
+/// The time limit for an attempt to wait, after a number of time-outs. It grows late, because a load
+/// balancer may choose a hung server again.
 pub(super) fn limit_of_wait(first: Duration, timeouts: u32) -> Duration {
     first.saturating_mul(1 << timeouts.saturating_sub(2).min(2))
 }
@@ -162,7 +162,10 @@ impl<'a> Retries<'a> {
         }
         let end = match self.wait_until {
             Some(until) => until.max(now) + limit_of_wait(self.attempt_timeout, self.timeouts),
-            None if self.is_urgent => now + limit_of_wait(self.attempt_timeout, self.timeouts),
+            // A load balancer may choose a dead server again, and a lease cannot wait for that.
+            None if self.is_urgent => {
+                now + self.attempt_timeout * 2u32.saturating_pow(self.timeouts.saturating_sub(1))
+            }
             // More requests do not help a slow cluster, so each attempt gets more time.
             None => now + self.attempt_timeout * 2u32.saturating_pow(self.timeouts),
         };

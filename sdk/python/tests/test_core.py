@@ -147,7 +147,7 @@ def test_the_time_limit_of_a_renewal_grows_late():
     for _ in range(4):
         retries.after(SLOW)
         limits.append(retries.attempt_timeout)
-    assert limits == [1, 1, 2, 4]
+    assert limits == [1, 2, 4, 8]
 
 
 def test_a_slow_attempt_gets_more_time_and_overload_keeps_its_server():

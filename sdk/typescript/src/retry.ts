@@ -106,7 +106,7 @@ export class Retries<T> {
         const [servers, call, first] = [this.#servers, this.#call, this.#servers.first];
         this.#checkSignal();
         // A wait or a renewal must move soon, and a proxy may pass it to the same hung server again.
-        const doublings = call.urgent ? Math.max(0, this.#timeouts - 2) : this.#timeouts;
+        const doublings = call.urgent ? Math.max(0, this.#timeouts - 1) : this.#timeouts;
         const limitMs =
             call.slowUntil === undefined
                 ? Math.max(ATTEMPT_MS * 2 ** doublings, servers.connectMs(server))

@@ -13,7 +13,9 @@ _BACKOFF_MAX = 0.25
 # So that two servers that point to each other cannot keep a client busy.
 _HINTS_WITHOUT_PAUSE = 3
 # Behind a proxy, a poll or a renewal can meet the same hung server again. It must leave as quickly then.
-_TIMEOUTS_WITHOUT_GROWTH = 2
+_POLL_TIMEOUTS_WITHOUT_GROWTH = 2
+# Fewer, because a slow cluster must answer before the lease ends.
+_RENEWAL_TIMEOUTS_WITHOUT_GROWTH = 1
 _SESSION_CODES = ("sequence_acked", "sequence_reused", "session_expired")
 _ADDRESS_CODES = ("peer_port", "wrong_host", "not_a_server", "tls_required")
 _LASTING_CODES = ("wrong_cluster", "forbidden", "unauthenticated")
@@ -110,7 +112,11 @@ class Retries:
     ) -> None:
         self._servers = servers
         self.is_poll = is_poll
-        self._grows_late = is_poll or is_urgent
+        self._timeouts_without_growth = 0
+        if is_poll:
+            self._timeouts_without_growth = _POLL_TIMEOUTS_WITHOUT_GROWTH
+        elif is_urgent:
+            self._timeouts_without_growth = _RENEWAL_TIMEOUTS_WITHOUT_GROWTH
         self.attempt_timeout = attempt_timeout
         # Where the last attempt went.
         self.server = servers.given[0]
@@ -154,7 +160,7 @@ class Retries:
             return self._after_busy(failure)
         if failure.kind is Kind.SLOW:
             self._timeouts += 1
-            if not self._grows_late or self._timeouts > _TIMEOUTS_WITHOUT_GROWTH:
+            if self._timeouts > self._timeouts_without_growth:
                 # More requests do not help a slow cluster, so give the next attempt more time.
                 self.attempt_timeout *= 2
         self._servers.avoid(server, is_silent=failure.kind is Kind.SLOW)
