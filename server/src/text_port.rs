@@ -103,10 +103,10 @@ impl TextPort {
     pub(crate) fn new(pipeline: Pipeline, caller: Caller, transcript: Transcript) -> Self {
         Self {
             finder: Finder::new(pipeline.node()),
+            backlogs: Quota::new(pipeline.node().state().memory().scale(BLOCKS_OF_PORT)),
             pipeline,
             caller,
             transcript,
-            backlogs: Quota::new(BLOCKS_OF_PORT),
             sessions: Mutex::default(),
         }
     }

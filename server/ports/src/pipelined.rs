@@ -25,7 +25,7 @@ use crate::stream::Stream;
 
 /// The unit in which backlogs grow, in bytes.
 const BLOCK: usize = 64 << 10;
-/// Maximum number of blocks in the backlogs of a port: 256 MiB.
+/// Maximum number of blocks in the backlogs of a port: 256 MiB. A small machine allows fewer.
 pub const BLOCKS_OF_PORT: usize = 4_096;
 /// Maximum number of blocks in the backlog of a connection: 128 MiB.
 const BLOCKS: usize = BLOCKS_OF_PORT / 2;

@@ -50,7 +50,7 @@ impl Shared {
         Self {
             limits,
             slots: Slots::with_reserve(limits, pipeline.is_secured()),
-            memory: Quota::new(BLOCKS_OF_PORT),
+            memory: Quota::new(pipeline.node().state().memory().scale(BLOCKS_OF_PORT)),
             large: Semaphore::new(MAX_LARGE),
             bulk: Semaphore::new(MAX_BULK),
             reads: Reads::new(pipeline.clone()),

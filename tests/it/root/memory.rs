@@ -61,6 +61,17 @@ async fn send_transaction(cluster: &Cluster) {
     connection.read_until("+PONG").await.expect("the replies");
 }
 
+/// Sends a Redis pipeline of half the memory, and reads none of the replies.
+async fn send_long_pipeline(cluster: &Cluster) -> Connection {
+    let port = cluster.server("S1").redis.as_ref().expect("a Redis port");
+    let mut connection = Connection::open(&port.address()).await.expect("a connection");
+    let part = "GET read\r\n".repeat(100_000);
+    for _ in 0..MEMORY as usize / 2 / part.len() {
+        connection.send(part.as_bytes()).await.expect("sent");
+    }
+    connection
+}
+
 /// Asks for a document many times, and reads none of the answers.
 async fn stall_readers(cluster: &Cluster) -> Vec<Connection> {
     let request = format!("GET /v1/register/get?name={} HTTP/1.1\r\nhost: localhost\r\n\r\n", document(0));
@@ -96,6 +107,7 @@ async fn no_request_takes_a_server_beyond_its_memory() {
             let batches = join_all(some.iter().map(|costly| send(&cluster, *costly, random.random())));
             tokio::join!(batches, send_transaction(&cluster), stall_readers(&cluster));
         }
+        tokio::join!(send_long_pipeline(&cluster), send_long_pipeline(&cluster));
         cluster.check_serves().await;
     };
     let peak = cluster.peak_memory(work).await;
