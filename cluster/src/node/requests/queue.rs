@@ -134,6 +134,8 @@ struct Waiting {
     requests: Vec<Arc<Vec<Command>>>,
     size: Size,
     forwarded: bool,
+    /// Whether it must follow all earlier groups, because the holder of a turn relies on that.
+    is_barrier: bool,
     opened: Instant,
     group: Group<Done>,
     reply: oneshot::Sender<Done>,
@@ -157,6 +159,7 @@ impl Waiting {
             requests: Vec::new(),
             size: Size::default(),
             forwarded,
+            is_barrier: false,
             opened: Instant::now(),
             group,
             reply,
@@ -243,6 +246,7 @@ impl Batch {
         }
         let last = self.groups.back_mut().expect("a group takes the request");
         let range = last.size.commands..last.size.commands + size.commands;
+        last.is_barrier |= request.passes_hold;
         last.requests.push(Arc::clone(request.commands));
         (last.size, self.size) = (last.size.plus(size), self.size.plus(size));
         Ok(Pending { done: last.group.join(), range })
@@ -253,27 +257,47 @@ impl Batch {
         self.groups.front().is_some_and(|oldest| oldest.opened.elapsed() >= SHORT_WAIT)
     }
 
-    /// Takes the first groups, up to the limits of an entry. A single group may exceed them. Refuses those
-    /// on the way that are not worth an entry which takes `flight`, and returns whether any was late.
-    fn take_entry(&mut self, flight: Duration) -> (Self, bool) {
-        let (mut entry, mut was_late) = (Self::default(), false);
-        let now = Instant::now();
-        while let Some(group) = self.groups.pop_front() {
+    /// Refuses the groups that are not worth an entry which takes `flight`. Returns whether any was late.
+    fn refuse_hopeless(&mut self, flight: Duration) -> bool {
+        let (now, mut was_late) = (Instant::now(), false);
+        for _ in 0..self.groups.len() {
+            let Some(group) = self.groups.pop_front() else { break };
             let is_late = group.is_late(now, flight);
+            was_late |= is_late;
             if is_late || group.is_abandoned(now) {
-                was_late |= is_late;
                 self.size = self.size.minus(group.size);
                 let _ = group.reply.send(Err(overloaded()));
-                continue;
+            } else {
+                self.groups.push_back(group);
             }
+        }
+        was_late
+    }
+
+    /// The place of the first forwarded group, unless that is a barrier.
+    fn first_that_overtakes(&self) -> Option<usize> {
+        self.groups.iter().position(|group| group.forwarded).filter(|at| !self.groups[*at].is_barrier)
+    }
+
+    /// Takes the first groups, up to the limits of an entry. A single group may exceed them.
+    ///
+    /// In a slow queue, forwarded groups come first. Their requests have waited on a follower already, and
+    /// its other requests wait for them.
+    fn take_entry(&mut self) -> Self {
+        let (mut entry, mut prefers_forwarded) = (Self::default(), self.is_slow());
+        loop {
+            let forwarded = prefers_forwarded.then(|| self.first_that_overtakes()).flatten();
+            prefers_forwarded = forwarded.is_some();
+            let at = forwarded.unwrap_or(0);
+            let Some(group) = self.groups.remove(at) else { break };
             if !entry.groups.is_empty() && !entry.size.plus(group.size).fits_entry() {
-                self.groups.push_front(group);
+                self.groups.insert(at, group);
                 break;
             }
             entry.push(group);
         }
         self.size = self.size.minus(entry.size);
-        (entry, was_late)
+        entry
     }
 }
 
@@ -467,10 +491,10 @@ impl Inbox {
         }
         let mut contents = self.queue.lock();
         // The next entry may be slower than the last one.
-        let (batch, was_late) = contents.waiting.take_entry(MAX_FLIGHT.min(2 * self.flight));
-        if was_late {
+        if contents.waiting.refuse_hopeless(MAX_FLIGHT.min(2 * self.flight)) {
             contents.begin_shedding();
         }
+        let batch = contents.waiting.take_entry();
         contents.in_flight = contents.in_flight.plus(batch.size);
         self.expected = batch.size.commands.max(self.expected * 7 / 8);
         batch

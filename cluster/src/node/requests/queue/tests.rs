@@ -267,3 +267,14 @@ async fn a_waiting_request_whose_client_has_left_is_not_applied() {
     assert_eq!(bodies(&inbox.gather(true).await), [2, 3]);
     assert!(queue.check_wait().is_ok(), "an impatient client proves no overload");
 }
+
+#[tokio::test(start_paused = true)]
+async fn forwarded_commands_overtake_in_a_slow_queue_but_those_of_a_turn_do_not() {
+    let (queue, mut inbox) = Queue::new(Memory::default());
+    let _waiting = [(1, false), (2, true), (3, false), (4, true)]
+        .map(|(body, forwarded)| send(&queue, &Submission { forwarded, ..request(&commands(&[body])) }));
+    let _direct = send(&queue, &request(&commands(&[5])));
+    send(&queue, &Submission { forwarded: true, passes_hold: true, ..request(&commands(&[6])) });
+    sleep(SHORT_WAIT).await;
+    assert_eq!(bodies(&inbox.gather(true).await), [2, 4, 1, 3, 5, 6]);
+}
