@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use futures_util::{StreamExt as _, stream};
 use quorate_harness::http::{self, Keys};
 use quorate_harness::{story, until};
 use tokio::task::JoinSet;
@@ -13,10 +14,13 @@ use tokio::time::{Instant, interval};
 use crate::site::Site;
 
 const BATCH: u64 = 1_000;
+/// The batches in flight, unless they are sent at a fixed rate.
+const CLIENTS: usize = 6;
+const GROWTH_STEP: u64 = 50_000;
 const LARGE_VALUES: u64 = 200;
 /// A client gives up after this time.
 const PATIENCE: Duration = Duration::from_secs(5);
-const MEASUREMENT: Duration = Duration::from_secs(6);
+const MEASUREMENT: Duration = Duration::from_secs(12);
 const BURST: Duration = Duration::from_secs(15);
 /// The share of the capacity that arrives at all times.
 const STEADY: f64 = 1.0 / 3.0;
@@ -26,37 +30,38 @@ const MAX_LATE: f64 = 0.1;
 pub(crate) struct Ballast {
     keys: u64,
     /// Batches per second.
-    capacity: f64,
+    capacity: Cell<f64>,
     /// The keys beyond the first ones that may exist.
     grown: Cell<u64>,
 }
 
 impl Ballast {
-    /// Writes the data, and measures the capacity.
+    /// Writes the data.
     pub(crate) async fn load(site: &Site) -> Self {
-        let (keys, client) = (if story::quick() { 50_000 } else { 1_000_000 }, client(site));
-        let mut ballast = Self { keys, capacity: 0.0, grown: Cell::new(0) };
-        for first in (0..keys).step_by(BATCH as usize) {
-            assert!(insist(site, &client, &batch(first..first + BATCH, add)).await, "no room for the keys");
-        }
-        let text = "x".repeat(250_000);
+        let keys = if story::quick() { 50_000 } else { 1_000_000 };
+        assert!(send_all(site, 0..keys, add).await, "no room for the keys");
+        let (client, text) = (client(site), "x".repeat(250_000));
         let set = |n| format!(r#"{{"register":{{"set":{{"name":"ballast/{n}","text":"{text}"}}}}}}"#);
         for n in 0..LARGE_VALUES {
             assert!(insist(site, &client, &batch(n..n + 1, set)).await, "no room for the large values");
         }
-        let end = Instant::now() + MEASUREMENT;
+        Self { keys, capacity: Cell::new(0.0), grown: Cell::new(0) }
+    }
+
+    /// Measures the capacity. The other loads and the backups must run, because they take a part of it.
+    pub(crate) async fn measure(&self, site: &Site) {
+        let (client, end) = (client(site), Instant::now() + MEASUREMENT);
         let closed_loop = async || {
             let mut done = 0_u32;
             while Instant::now() < end {
-                done += u32::from(send(request(site, &client, ballast.adds())).await.0 == 200);
+                done += u32::from(send(request(site, &client, self.adds())).await.0 == 200);
             }
             done
         };
-        let done = join_all((0..12).map(|_| closed_loop())).await.into_iter().sum::<u32>();
-        ballast.capacity = f64::from(done) / MEASUREMENT.as_secs_f64();
-        let adds = ballast.capacity * BATCH as f64;
-        site.timeline.say(format_args!("with {keys} keys, the capacity is {adds:.0} adds a second"));
-        ballast
+        let done = join_all((0..CLIENTS).map(|_| closed_loop())).await.into_iter().sum::<u32>();
+        self.capacity.set(f64::from(done) / MEASUREMENT.as_secs_f64());
+        let adds = self.capacity.get() * BATCH as f64;
+        site.timeline.say(format_args!("with {} keys, the capacity is {adds:.0} adds a second", self.keys));
     }
 
     /// Never returns.
@@ -86,12 +91,11 @@ impl Ballast {
 
     /// Adds keys until the cluster refuses them.
     pub(crate) async fn grow(&self, site: &Site) {
-        let client = client(site);
         // So many keys exceed the memory.
         while self.grown.get() < 8_000_000 {
-            let first = self.keys + self.grown.replace(self.grown.get() + BATCH);
-            if !insist(site, &client, &batch(first..first + BATCH, add)).await {
-                return site.timeline.say(format_args!("  full with {first} keys"));
+            let first = self.keys + self.grown.replace(self.grown.get() + GROWTH_STEP);
+            if !send_all(site, first..first + GROWTH_STEP, add).await {
+                return site.timeline.say(format_args!("  full with about {first} keys"));
             }
         }
         site.timeline.violation("out of memory", "the cluster refuses no key");
@@ -99,17 +103,17 @@ impl Ballast {
 
     /// Deletes what [`Ballast::grow`] has added.
     pub(crate) async fn shrink(&self, site: &Site) {
-        let client = client(site);
         let delete = |n| format!(r#"{{"counter":{{"delete":{{"name":"{}"}}}}}}"#, name(n));
-        for first in (self.keys..self.keys + self.grown.take()).step_by(BATCH as usize) {
-            assert!(insist(site, &client, &batch(first..first + BATCH, delete)).await, "a delete is refused");
-        }
+        assert!(
+            send_all(site, self.keys..self.keys + self.grown.take(), delete).await,
+            "a delete is refused"
+        );
     }
 
     /// Sends batches at a `share` of the capacity, whatever their answers are.
     async fn offer(&self, site: &Site, share: f64, time: Duration, answers: &mut JoinSet<u16>) {
         let (client, end) = (client(site), Instant::now() + time);
-        let mut due = interval(Duration::from_secs_f64(1.0 / (share * self.capacity)));
+        let mut due = interval(Duration::from_secs_f64(1.0 / (share * self.capacity.get())));
         while due.tick().await < end {
             let request = request(site, &client, self.adds());
             answers.spawn(async { send(request).await.0 });
@@ -164,4 +168,12 @@ async fn insist(site: &Site, client: &reqwest::Client, body: &str) -> bool {
         other => Err(format!("{other:?}")),
     };
     until("a batch is answered", attempt).await
+}
+
+/// Runs a command for each number. Returns whether the cluster had room for all.
+async fn send_all(site: &Site, numbers: Range<u64>, command: fn(u64) -> String) -> bool {
+    let client = client(site);
+    let batches = stream::iter(numbers.step_by(BATCH as usize));
+    let send = async |first| insist(site, &client, &batch(first..first + BATCH, command)).await;
+    !batches.map(send).buffer_unordered(CLIENTS).collect::<Vec<_>>().await.contains(&false)
 }

@@ -59,6 +59,9 @@ async fn drill(site: &mut Site, plan: &Plan) {
     let site = &*site;
     let mut loads = load::Loads::start(site, plan.jobs).await;
     let checks = checks::Checks::start(site);
+    if let Some(ballast) = &site.ballast {
+        ballast.measure(site).await;
+    }
     let (nemesis, end) = (Nemesis::new(site), site.timeline.now() + plan.length());
     site.timeline.say(format!("the load runs; the logs are in {}", site.cluster.dir().display()));
     let sleep_until = |time: Duration| sleep(time.saturating_sub(site.timeline.now()));

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_api::status::{OwnStatus, Role};
-use quorate_harness::{Server, cli, ensure, program, until};
+use quorate_harness::{PATIENCE, Server, cli, ensure, program, within};
 
 use crate::schedule::Kind;
 use crate::site::Site;
@@ -13,6 +13,9 @@ use crate::timeline::Trouble;
 
 /// `RestartSec` of the systemd unit.
 const RESTART: Duration = Duration::from_secs(2);
+
+/// The time for a wiped machine to fetch a million keys, while the load goes on.
+const HARD_CATCH_UP: Duration = Duration::from_mins(3);
 
 pub(crate) struct Operator<'a> {
     site: &'a Site,
@@ -108,12 +111,13 @@ impl<'a> Operator<'a> {
     /// Asks the server itself, because a wiped machine's old replica keeps its vote for a while.
     async fn until_votes(&self, name: &str) {
         let (http, url) = (self.site.http(), format!("{}/v1/status", self.site.cluster.url(name)));
-        until(&format!("{name} votes again"), async || {
+        let limit = if self.site.ballast.is_some() { HARD_CATCH_UP } else { PATIENCE };
+        let votes = within(limit, async || {
             let server = http.typed::<OwnStatus>(&url).await?.server;
             let votes = matches!(server.role, Some(Role::Primary | Role::Backup));
             ensure(votes && server.ready == Some(true), server)
-        })
-        .await;
+        });
+        votes.await.unwrap_or_else(|seen| panic!("{name} does not vote after {limit:?}: {seen}"));
     }
 }
 

@@ -95,8 +95,8 @@ async fn beyond_capacity(cluster: &Cluster, primary: &str, time: Duration) -> f6
 
 async fn during_expiry(cluster: &Cluster, primary: &str, time: Duration, keys: u32) -> f64 {
     step!("Add with 64 clients while {keys} keys expire");
-    // Enough time to create the keys with an unoptimised build.
-    let end = Instant::now() + time / 2 + Duration::from_micros(200) * keys;
+    // Enough time to create the keys. The short form runs an unoptimised build.
+    let end = Instant::now() + time / 2 + Duration::from_micros(if story::quick() { 200 } else { 40 }) * keys;
     for first in (0..keys).step_by(4_096) {
         let ttl = end.duration_since(Instant::now()).as_millis() as u64;
         let set = |n| json!({"keys": {"set": {"counter": format!("k{n}"), "value": 1, "ttl_ms": ttl}}});
