@@ -117,25 +117,35 @@ async fn the_primary_writes_no_snapshot_for_a_dead_voter_and_one_for_a_voter_wit
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_uses_the_reserve_only_when_the_quorum_needs_it() {
-    // Both possible senders, and then the receiver.
-    for tight in [0..2, 2..3] {
-        let (cluster, names) = start_with_a_server_behind().await;
-        let set_free =
-            |free| names[tight.clone()].iter().for_each(|name| cluster.disk(name).sim().set_free(free));
-        // The second round makes up for what the log has given back.
-        for _ in 0..2 {
-            set_free(Some(RESERVE + MIB / 2));
-            sleep(10 * SECOND).await;
-        }
-        cluster.start(&names[2]).await;
-        sleep(20 * SECOND).await;
-        assert!(cluster.status(&names[2]).last_log < 150, "servers {tight:?} have used their reserve");
-        cluster.kill(&names[1]).await;
-        tally::await_commit(&cluster.node(&names[0]), tally::plan(0, 0)).await;
-        set_free(None);
-        cluster.start(&names[1]).await;
-        cluster.finish().await;
+async fn a_snapshot_uses_the_receivers_reserve_only_when_the_quorum_needs_it() {
+    let (cluster, names) = start_with_a_server_behind().await;
+    leave_half_a_snapshot(&cluster, &names[2..]).await;
+    cluster.start(&names[2]).await;
+    sleep(20 * SECOND).await;
+    assert!(cluster.status(&names[2]).last_log < 150, "it has used its reserve");
+    cluster.kill(&names[1]).await;
+    tally::await_commit(&cluster.node(&names[0]), tally::plan(0, 0)).await;
+    cluster.disk(&names[2]).sim().set_free(None);
+    cluster.start(&names[1]).await;
+    cluster.finish().await;
+}
+
+/// Writes stop a moment too late, so the room that was kept for a snapshot is not quite there.
+#[tokio::test(start_paused = true)]
+async fn a_cluster_that_its_own_data_has_filled_sends_a_snapshot() {
+    let (cluster, names) = start_with_a_server_behind().await;
+    leave_half_a_snapshot(&cluster, &names[..2]).await;
+    cluster.start(&names[2]).await;
+    eventually("it catches up", async || tally::held(&cluster.node(&names[2]), "hits") == 150).await;
+    names.iter().for_each(|name| cluster.disk(name).sim().set_free(None));
+    cluster.finish().await;
+}
+
+async fn leave_half_a_snapshot(cluster: &Cluster, names: &[String]) {
+    // The second round makes up for what the log has given back.
+    for _ in 0..2 {
+        names.iter().for_each(|name| cluster.disk(name).sim().set_free(Some(RESERVE + MIB / 2)));
+        sleep(10 * SECOND).await;
     }
 }
 

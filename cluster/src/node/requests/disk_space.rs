@@ -103,8 +103,8 @@ impl DiskSpace {
         }
         // A snapshot must not cause a shortage, but it can end one: a follower may need it to get deletes.
         // It can also end an outage, which is worse than a shortage.
-        let is_remedy = free < reserve || self.is_stalled.load(Ordering::Relaxed);
-        self.state.keep_free(if is_remedy { (free / 2).clamp(self.floor(), reserve) } else { reserve });
+        let is_remedy = self.is_low() || self.is_stalled.load(Ordering::Relaxed);
+        self.state.keep_free(if is_remedy { self.floor().max(free.min(reserve) / 2) } else { reserve });
     }
 
     /// Returns the headroom. With plenty of `free` space, an upper bound is enough, which reads no directory.
