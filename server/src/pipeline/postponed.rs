@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_cluster::error::{Attempt, Code};
+use quorate_cluster::error::{Attempt, Code, NodeError};
 use quorate_machine::MAX_REPLY_BYTES;
 use quorate_machine::delta::{Command, DeltaResult, Outcome};
 use quorate_ports::Caller;
@@ -56,6 +56,11 @@ impl Pipeline {
                 // For the whole request, this error would deny that the earlier commands were applied.
                 Err(_) => break,
             }
+        }
+        // Clients take a refusal for final, and would give up a lease whose renewal has met one.
+        if outcomes.iter().all(|outcome| outcome.result.is_postponed()) {
+            let text = "the log had no room for the request in time; retry later";
+            return Err(NodeError::not_applied(Code::Overloaded, text).retry_after(100).into());
         }
         Ok(())
     }
