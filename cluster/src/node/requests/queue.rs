@@ -5,7 +5,7 @@
 //!
 //! The queue is limited by waiting time. It takes any burst until it has to refuse a request that could no
 //! longer be answered in time. From then on it *sheds*: it refuses new requests at once while the oldest
-//! one has waited for [`SHORT_WAIT`].
+//! one has waited for [`SHORT_WAIT`], or for two entries if those take longer.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -252,9 +252,13 @@ impl Batch {
         Ok(Pending { done: last.group.join(), range })
     }
 
-    /// Whether the oldest group has waited for [`SHORT_WAIT`].
+    /// How long the oldest group has waited.
+    fn longest_wait(&self) -> Duration {
+        self.groups.front().map_or(Duration::ZERO, |oldest| oldest.opened.elapsed())
+    }
+
     fn is_slow(&self) -> bool {
-        self.groups.front().is_some_and(|oldest| oldest.opened.elapsed() >= SHORT_WAIT)
+        self.longest_wait() >= SHORT_WAIT
     }
 
     /// Refuses the groups that are not worth an entry which takes `flight`. Returns whether any was late.
@@ -315,6 +319,8 @@ struct Contents {
     /// The number of concurrent requests: those that were in flight or waiting when the last entry
     /// was done. It decays when there are fewer.
     crowd: usize,
+    /// How long the next entry may take, judged by the last one.
+    flight: Duration,
     /// Until when the queue sheds.
     sheds_until: Option<Instant>,
     /// Whether the proposer has stopped.
@@ -329,7 +335,7 @@ impl Contents {
     /// Whether a new request must be refused because of the waiting time. A refusal prolongs that state.
     fn sheds(&mut self) -> bool {
         self.sheds_until.take_if(|until| *until <= Instant::now());
-        let sheds = self.sheds_until.is_some() && self.waiting.is_slow();
+        let sheds = self.sheds_until.is_some() && self.waiting.longest_wait() >= SHORT_WAIT.max(self.flight);
         if sheds {
             self.begin_shedding();
         }
@@ -362,7 +368,7 @@ impl Queue {
     pub(super) fn new(memory: Memory) -> (Arc<Self>, Inbox) {
         let max_bytes = memory.scale(MAX_WAITING_BYTES);
         let queue = Arc::new(Self { contents: Mutex::default(), max_bytes, changed: Notify::new() });
-        (Arc::clone(&queue), Inbox { queue, expected: 0, flight: Duration::ZERO })
+        (Arc::clone(&queue), Inbox { queue, expected: 0 })
     }
 
     /// Whether a new request would have to wait for several entries, or for slow ones.
@@ -460,8 +466,6 @@ pub(crate) struct Inbox {
     /// The expected size of the next entry: the number of commands in the previous one. It decays
     /// when the entries get smaller.
     expected: usize,
-    /// How long the last entry took.
-    flight: Duration,
 }
 
 impl Inbox {
@@ -490,8 +494,8 @@ impl Inbox {
             let _ = timeout(CROWD_PAUSE, self.await_crowd()).await;
         }
         let mut contents = self.queue.lock();
-        // The next entry may be slower than the last one.
-        if contents.waiting.refuse_hopeless(MAX_FLIGHT.min(2 * self.flight)) {
+        let flight = contents.flight;
+        if contents.waiting.refuse_hopeless(flight) {
             contents.begin_shedding();
         }
         let batch = contents.waiting.take_entry();
@@ -501,9 +505,10 @@ impl Inbox {
     }
 
     /// Records that a batch of this size is done, and has taken the time `flight`.
-    pub(super) fn done(&mut self, size: Size, flight: Duration) {
-        self.flight = flight;
+    pub(super) fn done(&self, size: Size, flight: Duration) {
         let mut contents = self.queue.lock();
+        // The next entry may be slower.
+        contents.flight = MAX_FLIGHT.min(2 * flight);
         assert!(size.requests <= contents.in_flight.requests, "more requests are done than were in flight");
         let concurrent = contents.in_flight.requests + contents.waiting.size.requests;
         contents.crowd = concurrent.max(contents.crowd * 7 / 8);

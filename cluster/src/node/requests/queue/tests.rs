@@ -278,3 +278,16 @@ async fn forwarded_commands_overtake_in_a_slow_queue_but_those_of_a_turn_do_not(
     sleep(SHORT_WAIT).await;
     assert_eq!(bodies(&inbox.gather(true).await), [2, 4, 1, 3, 5, 6]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_wait_for_one_slow_entry_is_no_overload() {
+    const ENTRY: Duration = Duration::from_millis(400);
+    let (queue, inbox) = Queue::new(Memory::default());
+    inbox.done(Size::default(), ENTRY);
+    queue.lock().begin_shedding();
+    let _waiting = send(&queue, &request(&commands(&[1])));
+    sleep(ENTRY).await;
+    assert!(queue.check_wait().is_ok());
+    sleep(ENTRY).await;
+    assert!(queue.check_wait().is_err());
+}
