@@ -5,7 +5,8 @@
 //! entries, and no majority is lost. But it serves no requests, and leads only while no other
 //! server can.
 //!
-//! A server whose tables are damaged does the same, but keeps serving: it never returns a damaged row.
+//! A server whose tables are damaged does the same, but serves until its fetch begins: it never returns a
+//! damaged row.
 //!
 //! If no hash has a majority, no server is judged wrong. All stay ready, so that the manager removes
 //! none of them, and a person must decide.
@@ -230,6 +231,7 @@ impl Checkpoints {
         let failed = |text: String| NodeError::not_applied(Code::Failed, text);
         // Stop applying entries: they do not help a wrong state, and the new state must be from a
         // later entry.
+        self.lifecycle.note_fetch(true);
         let above = self.state.skip().await.map_or(0, |id| id.index);
         let result = self.fetch_state(id, &info, above).await;
         // Resume even after a failure, because entries that wait to be applied keep the log from
@@ -237,6 +239,7 @@ impl Checkpoints {
         if let Err(e) = self.state.resume().await {
             self.lifecycle.fail(&e);
         }
+        self.lifecycle.note_fetch(false);
         result.map_err(failed)
     }
 

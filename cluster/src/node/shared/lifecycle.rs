@@ -27,6 +27,8 @@ pub(crate) struct Lifecycle {
     draining: AtomicBool,
     /// Whether this server has caught up with the cluster since its start.
     recovered: AtomicBool,
+    /// Whether it applies no entries, because it fetches another server's state.
+    fetches_state: AtomicBool,
     /// Whether this server is fenced: it lost entries that it had acknowledged, so it no longer
     /// votes or serves.
     fenced: AtomicBool,
@@ -45,6 +47,7 @@ impl Lifecycle {
             failed: watch::Sender::new(None),
             draining: AtomicBool::new(false),
             recovered: AtomicBool::new(false),
+            fetches_state: AtomicBool::new(false),
             fenced: AtomicBool::new(false),
             stuck: AtomicBool::new(false),
             differs_at: AtomicU64::new(0),
@@ -146,6 +149,11 @@ impl Lifecycle {
         self.recovered.store(true, Ordering::Relaxed);
     }
 
+    /// Records whether this server fetches another one's state. It answers no reads meanwhile.
+    pub(crate) fn note_fetch(&self, fetches: bool) {
+        self.fetches_state.store(fetches, Ordering::Relaxed);
+    }
+
     pub(crate) fn is_stuck(&self) -> bool {
         self.stuck.load(Ordering::Relaxed)
     }
@@ -208,7 +216,7 @@ impl Lifecycle {
             return Err(removed);
         }
         self.check_agrees()?;
-        if self.recovered.load(Ordering::Relaxed) {
+        if self.recovered.load(Ordering::Relaxed) && !self.fetches_state.load(Ordering::Relaxed) {
             return Ok(());
         }
         let text = match (self.core.working_leader(), self.core.why_no_primary()) {
