@@ -218,9 +218,15 @@ impl Handler for Behind {
 async fn while_behind(cluster: &Cluster, name: &str, test: impl AsyncFnOnce()) {
     // Its last acknowledgement may not have arrived yet, but earlier ones have.
     let status = NodeStatus { last_log: 1, ..cluster.status(name) };
-    let id = parse_cluster_id(cluster.node(name).cluster_id()).unwrap();
-    let local = Local { cluster: id, node: status.node_id };
     cluster.kill(name).await;
+    while_reporting(cluster, name, status, test).await;
+    cluster.start(name).await;
+}
+
+/// Runs `test` while this status is the answer at the address of the stopped server `name`.
+async fn while_reporting(cluster: &Cluster, name: &str, status: NodeStatus, test: impl AsyncFnOnce()) {
+    let id = parse_cluster_id(cluster.node(&cluster.others(name)[0]).cluster_id()).unwrap();
+    let local = Local { cluster: id, node: status.node_id };
     let listener = cluster.net.listen(name, &cluster.address(name));
     let stop = watch::Sender::new(false);
     let behind =
@@ -228,7 +234,6 @@ async fn while_behind(cluster: &Cluster, name: &str, test: impl AsyncFnOnce()) {
     test().await;
     stop.send_replace(true);
     behind.await.unwrap();
-    cluster.start(name).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -352,4 +357,21 @@ async fn the_cluster_still_works_after_a_failed_transfer() {
     cluster.start(&down).await;
     cluster.converge_on("hits", 2).await;
     cluster.finish().await;
+}
+
+/// A snapshot that is under way when the loss is noticed makes the log whole again.
+#[tokio::test(start_paused = true)]
+async fn a_change_does_not_count_on_a_fenced_voter_whose_log_is_whole() {
+    let cluster = Cluster::start_with(Options::plain()).await;
+    let [primary, sound, fenced] = cluster.roles().await;
+    let status = NodeStatus { last_log: u64::MAX, ..cluster.status(&fenced) };
+    revert(&cluster, &fenced, async || ()).await;
+    check_fenced(&cluster, &fenced, status.node_id).await;
+    while_reporting(&cluster, &fenced, status, async || {
+        let request = MembersRequest::new(MemberOp::Remove, sound.clone());
+        let error = cluster.node(&primary).change_members(request, within(30_000)).await.unwrap_err();
+        assert!(error.detail.contains("the cluster would stop"), "{error}");
+    })
+    .await;
+    tally::await_commit(&cluster.node(&primary), tally::add("hits")).await;
 }

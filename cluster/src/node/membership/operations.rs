@@ -437,6 +437,10 @@ impl Membership {
     /// Whether a member answers now, and has the entries that it acknowledged. Otherwise it is dead,
     /// or about to be fenced.
     async fn is_sound(&self, id: NodeId, info: &NodeInfo) -> bool {
+        // A snapshot that was under way may have filled the gap, but the member gets no more entries.
+        if self.core.acknowledged.is_reverted(id) {
+            return false;
+        }
         let term = self.core.metrics.borrow_watched().current_term;
         let acknowledged = self.core.acknowledged.upto(id, term);
         id == self.core.id
