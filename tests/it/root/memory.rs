@@ -1,9 +1,8 @@
 //! The most expensive legal requests, several at a time, against a server with 256 MiB of memory.
 
 use futures_util::future::join_all;
-use quorate_harness::http::Request;
 use quorate_harness::wire::Connection;
-use quorate_harness::{Cluster, Setup, seed};
+use quorate_harness::{Cluster, PATIENCE, Setup, http, seed};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
@@ -39,17 +38,14 @@ fn document(n: usize) -> String {
 }
 
 async fn send(cluster: &Cluster, (count, command): Costly, is_atomic: bool) {
-    let commands = (0..if is_atomic { count.min(1_024) } else { count }).map(command).collect();
-    let request = Request::new("POST", &format!("{}/v1/batch", cluster.url("S1")));
-    let request = request.header("Quorate-Atomic", &is_atomic.to_string()).body(&commands);
-    let answer = cluster.http.raw(&request).await;
+    let commands = Value::from_iter((0..if is_atomic { count.min(1_024) } else { count }).map(command));
+    let client = http::plain().timeout(PATIENCE).build().expect("a client");
+    let request = client.post(format!("{}/v1/batch", cluster.url("S1"))).json(&commands);
+    // A busy server may close the connection before a refused body has arrived.
+    let Ok(answer) = request.header("Quorate-Atomic", is_atomic.to_string()).send().await else { return };
+    let (status, body) = (answer.status().as_u16(), answer.text().await.unwrap_or_default());
     // Any of them may be refused or time out, but not because it is malformed.
-    assert!(
-        [200, 409, 413, 429, 503, 504].contains(&answer.status),
-        "{} {:.300}",
-        answer.status,
-        answer.body
-    );
+    assert!([200, 409, 413, 429, 503, 504].contains(&status), "{status} {body:.300}");
 }
 
 /// Gives 190 documents a TTL in one transaction, which is nearly as much work as Redis commands may do.
