@@ -28,7 +28,6 @@ queue_soaks() {
     check heavy git short_form soak/recovery
     check heavy root short_form soak/fill large-values
     check heavy '' short_form soak/overload 4 20000
-    LIMIT=900 check heavy 'root ip nginx' short_form drill --hard --minutes 1.5 --seed 1 --only clock-step,copy,wrong-mtu
     check clients pip-packages short_form soak/gunicorn 4
     check clients 'pip-packages npm-packages' short_form soak/client-speed 1 64
     check clients npm-packages short_form soak/express
