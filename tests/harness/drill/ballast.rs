@@ -1,4 +1,4 @@
-//! The weight of the hard drill: a million keys, large values, and batches at a rate that does not back off.
+//! The data and the load of the hard drill: a million keys, large values, and batches at a fixed rate.
 
 use std::cell::Cell;
 use std::ops::Range;

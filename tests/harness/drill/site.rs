@@ -41,7 +41,7 @@ pub(crate) struct Site {
     pub(crate) proxy: Port,
     /// The proxy of the hard drill.
     pub(crate) nginx: Option<Nginx>,
-    /// The other drill's proxy stops and starts with this.
+    /// Without nginx, this stops and starts the drill's own proxy.
     pub(crate) proxy_runs: watch::Sender<bool>,
     /// The data and the load of the hard drill.
     pub(crate) ballast: Option<Ballast>,

@@ -134,7 +134,7 @@ struct Waiting {
     requests: Vec<Arc<Vec<Command>>>,
     size: Size,
     forwarded: bool,
-    /// Whether it must follow all earlier groups, because the holder of a turn relies on that.
+    /// Whether it must not overtake earlier groups. A script relies on that order while it blocks other commands.
     is_barrier: bool,
     opened: Instant,
     group: Group<Done>,
@@ -261,7 +261,7 @@ impl Batch {
         self.longest_wait() >= SHORT_WAIT
     }
 
-    /// Refuses the groups that are not worth an entry which takes `flight`. Returns whether any was late.
+    /// Refuses the groups that are late or abandoned. Returns whether any was late.
     fn refuse_hopeless(&mut self, flight: Duration) -> bool {
         let (now, mut was_late) = (Instant::now(), false);
         for _ in 0..self.groups.len() {
@@ -278,7 +278,7 @@ impl Batch {
         was_late
     }
 
-    /// The place of the first forwarded group, unless that is a barrier.
+    /// Returns the index of the first forwarded group, unless that group is a barrier.
     fn first_that_overtakes(&self) -> Option<usize> {
         self.groups.iter().position(|group| group.forwarded).filter(|at| !self.groups[*at].is_barrier)
     }
