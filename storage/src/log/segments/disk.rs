@@ -19,6 +19,9 @@ use crate::sometimes;
 const SUFFIX: &str = ".wal";
 /// Maximum size of one write to a file, in bytes.
 const PIECE: usize = 1 << 20;
+/// The zeros of a file take at most this fraction of the free space. They only make writes faster, while
+/// a flush or a compaction that finds the disk full stops the server.
+const ZEROS_FRACTION: u64 = 4;
 
 /// The name of the file `number`. Names sort by age.
 pub(super) fn name(number: u64) -> String {
@@ -74,7 +77,9 @@ pub(super) fn prepare(
     }
     // Without DSYNC, so that the zeros need one sync in all.
     let mut segment = SegmentFile::open(fs, path.clone(), OFlags::empty())?;
-    segment.extend(size, pause)?;
+    // If the free space is unknown, the writes show whether the zeros fit.
+    let room = fs.free_bytes(dir).map_or(u64::MAX, |free| free / ZEROS_FRACTION);
+    segment.extend(size, room, pause)?;
     segment.file.sync_all()?;
     files::sync_dir(&**fs, dir)?;
     SegmentFile::open(fs, path, OFlags::DSYNC)
@@ -104,12 +109,13 @@ impl SegmentFile {
         }
     }
 
-    /// Fills the file with zeros up to `size`. If the disk is too full, the file keeps its length,
-    /// and grows with the writes.
-    fn extend(&mut self, size: u64, pause: impl Fn()) -> io::Result<()> {
+    /// Fills the file with zeros up to `size`. If they need more than `room` bytes, or the disk
+    /// fills up, the file keeps its length, and grows with the writes.
+    fn extend(&mut self, size: u64, room: u64, pause: impl Fn()) -> io::Result<()> {
         // An incomplete last block can contain the end of a batch.
         let length = padded(self.file.size()?);
-        match self.fill(length, size, pause) {
+        let fits = size.saturating_sub(length) <= room;
+        match if fits { self.fill(length, size, pause) } else { Err(ErrorKind::StorageFull.into()) } {
             Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
                 tracing::warn!(%error, file = %self.path.display(), "no room to prepare a file for the log");
                 self.file.set_len(length)

@@ -59,13 +59,24 @@ fn fill_up_when_building(dir: &Path) {
 #[tokio::test]
 #[ignore = "needs root, loop devices and mkfs.ext4"]
 async fn the_log_continues_without_room_for_a_whole_file() {
+    continue_without_zeros(1 << 20).await;
+}
+
+/// The zeros would fit, but a compaction of the tables would then find the disk full.
+#[tokio::test]
+#[ignore = "needs root, loop devices and mkfs.ext4"]
+async fn the_next_file_of_the_log_leaves_the_last_space_to_the_tables() {
+    continue_without_zeros(3 << 20).await;
+}
+
+async fn continue_without_zeros(free: u64) {
     let mount = Disk::new(32 << 20);
     let dir = mount.path().join("S1");
     std::fs::create_dir(&dir).unwrap();
     let options = LogOptions { chunk_bytes: 8 << 20, cache_bytes: 1 << 20 };
     let (mut log, _) = DeltaLog::open(&dir, &options).unwrap();
     // The first file has 1 MiB. The next one would have 2 MiB.
-    mount.fill(1 << 20);
+    mount.fill(free);
     let value = Some("v".repeat(100_000));
     let entries: Vec<_> =
         (0..14).map(|index| entry_of(1, index, &[("key".to_owned(), value.clone())])).collect();
@@ -74,7 +85,7 @@ async fn the_log_continues_without_room_for_a_whole_file() {
     }
     assert_eq!(log.files().len(), 2);
     let second = dir.join("log").join(&log.files()[1]);
-    assert!(second.metadata().unwrap().len() < 1 << 20, "there was room for a whole file");
+    assert!(second.metadata().unwrap().len() < 1 << 20, "the file was filled with zeros");
     drop(log);
     let (log, _) = DeltaLog::open(&dir, &options).unwrap();
     assert_eq!(read_all(&log), entries);
