@@ -4,7 +4,8 @@
 //! and when the next entry is worth sending, but not for each request.
 //!
 //! The queue is limited by waiting time. It takes any burst until it has to refuse a request that could no
-//! longer be answered in time. From then on it *sheds*: it refuses new requests at once while the oldest
+//! longer be answered in time. Those behind it would be just as late, so it refuses them too, except for
+//! the newest entry's worth. From then on it *sheds*: it refuses new requests at once while the oldest
 //! one has waited for [`SHORT_WAIT`], or for two entries if those take longer.
 
 use std::collections::VecDeque;
@@ -269,13 +270,28 @@ impl Batch {
             let is_late = group.is_late(now, flight);
             was_late |= is_late;
             if is_late || group.is_abandoned(now) {
-                self.size = self.size.minus(group.size);
-                let _ = group.reply.send(Err(overloaded()));
+                self.refuse(group);
             } else {
                 self.groups.push_back(group);
             }
         }
         was_late
+    }
+
+    /// Refuses the oldest groups until the others fit into one entry.
+    fn refuse_backlog(&mut self) {
+        while !self.size.fits_entry()
+            && self.groups.len() > 1
+            && let Some(group) = self.groups.pop_front()
+        {
+            self.refuse(group);
+        }
+    }
+
+    /// Answers a group that was just taken out.
+    fn refuse(&mut self, group: Waiting) {
+        self.size = self.size.minus(group.size);
+        let _ = group.reply.send(Err(overloaded()));
     }
 
     /// Returns the index of the first forwarded group, unless that group is a barrier.
@@ -496,6 +512,7 @@ impl Inbox {
         let mut contents = self.queue.lock();
         let flight = contents.flight;
         if contents.waiting.refuse_hopeless(flight) {
+            contents.waiting.refuse_backlog();
             contents.begin_shedding();
         }
         let batch = contents.waiting.take_entry();

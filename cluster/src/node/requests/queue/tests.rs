@@ -257,6 +257,13 @@ async fn lasting_overload_is_refused_at_once_and_costs_no_work() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_backlog_of_an_overload_does_not_wait_for_its_deadlines() {
+    let answers = offer(3, 15).await;
+    let slow = answers.iter().filter(|(_, time)| *time > LIMIT * 9 / 10).count();
+    assert!(slow < answers.len() / 20, "{slow} of {}", answers.len());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_waiting_request_whose_client_has_left_is_not_applied() {
     let (queue, mut inbox) = Queue::new(Memory::default());
     drop(send(&queue, &request(&commands(&[1]))));
