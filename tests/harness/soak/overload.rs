@@ -95,20 +95,16 @@ async fn beyond_capacity(cluster: &Cluster, primary: &str, time: Duration) -> f6
 
 async fn during_expiry(cluster: &Cluster, primary: &str, time: Duration, keys: u32) -> f64 {
     step!("Add with 64 clients while {keys} keys expire");
-    // Enough time to create the keys. The short form runs an unoptimised build.
-    let end = Instant::now() + time / 2 + Duration::from_micros(if story::quick() { 200 } else { 40 }) * keys;
-    for first in (0..keys).step_by(4_096) {
-        let ttl = end.duration_since(Instant::now()).as_millis() as u64;
-        let set = |n| json!({"keys": {"set": {"counter": format!("k{n}"), "value": 1, "ttl_ms": ttl}}});
-        let (url, batch) =
-            (format!("{primary}/v1/batch"), (first..keys.min(first + 4_096)).map(set).collect());
-        let reply = cluster.until("keys are set", async || cluster.http.post(&url, &batch).await?.if_final());
-        assert_eq!(reply.await.status, 200);
-    }
+    // The first round shows how long it takes to give all keys the same end.
+    let begun = Instant::now();
+    set_keys(cluster, primary, keys, begun + Duration::from_hours(1)).await;
+    let end = Instant::now() + 3 * begun.elapsed() + time / 2;
+    set_keys(cluster, primary, keys, end).await;
+    let full = row_memory(cluster, primary).await;
+    assert!(Instant::now() + time / 4 < end, "the second round took three times as long as the first");
     let sender = Sender::new(primary, "counter/add", &json!({"amount": 1}));
     tokio::time::sleep_until((end - time / 4).into()).await;
     let before = sender.rate(64, tokio::time::sleep_until(end.into())).await;
-    let full = row_memory(cluster, primary).await;
     let removed = async {
         // The events of the adds take some of it.
         while row_memory(cluster, primary).await > full / 4 {
@@ -118,6 +114,17 @@ async fn during_expiry(cluster: &Cluster, primary: &str, time: Duration, keys: u
     let share = 100.0 * sender.rate(64, removed).await / before;
     ok!("{share:.0} % of {before:.0} adds a second; most keys were removed after {:.0?}", end.elapsed());
     share
+}
+
+async fn set_keys(cluster: &Cluster, primary: &str, keys: u32, end: Instant) {
+    for first in (0..keys).step_by(4_096) {
+        let ttl = end.duration_since(Instant::now()).as_millis().max(1) as u64;
+        let set = |n| json!({"keys": {"set": {"counter": format!("k{n}"), "value": 1, "ttl_ms": ttl}}});
+        let (url, batch) =
+            (format!("{primary}/v1/batch"), (first..keys.min(first + 4_096)).map(set).collect());
+        let reply = cluster.until("keys are set", async || cluster.http.post(&url, &batch).await?.if_final());
+        assert_eq!(reply.await.status, 200);
+    }
 }
 
 async fn row_memory(cluster: &Cluster, primary: &str) -> u64 {
