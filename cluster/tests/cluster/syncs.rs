@@ -17,6 +17,20 @@ use crate::support::client::Client;
 use crate::support::{Cluster, Options, PATIENCE, eventually, tally, throughout, within};
 
 #[tokio::test(start_paused = true)]
+async fn a_server_stops_before_failed_installs_use_up_its_descriptors() {
+    let cluster = Cluster::single(Options::plain()).await;
+    let node = cluster.primary_node().await;
+    let (file, _) = node.state().snapshot_file().await.unwrap();
+    cluster.disk(node.name()).sim().set_failing(Part::Tables, true);
+    for builds in 1..=3 {
+        assert!(node.state().build(file.clone()).await.is_err());
+        let failure = tokio::time::timeout(Duration::from_secs(1), node.failed()).await.ok();
+        let has_stopped = failure.map(|failure| failure.cause.contains("3 snapshots could not be installed"));
+        assert_eq!(has_stopped, (builds == 3).then_some(true));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_cluster_continues_without_a_primary_whose_log_sync_fails() {
     let cluster = Cluster::start_three().await;
     let mut client = Client::open(&cluster.nodes, "hits").await;

@@ -26,6 +26,9 @@ const MIB: u64 = 1 << 20;
 /// How long [`State::replace`] waits for the log to reach the received state.
 const LOG_PATIENCE: Duration = Duration::from_secs(10);
 const LOG_POLL: Duration = Duration::from_millis(20);
+/// sled cannot close tables whose flush has failed. Each such build keeps about 80 descriptors and its
+/// pages until the process ends, so the server stops at this many.
+const MAX_FAILED_BUILDS: usize = 3;
 
 impl State {
     /// Returns a snapshot file of the last flush: an existing one, or a new one.
@@ -173,15 +176,31 @@ impl State {
             dir,
             separates_values: verified.separates_values,
         };
-        let store = self.shared.medium.open_store(&built.dir)?;
-        let filled = verified.load(&*store).and_then(|meta| store.flush(&mut std::iter::empty(), &meta));
-        match filled.and_then(|()| store.settle()) {
-            Ok(()) => Ok(built),
-            Err(e) => {
-                store.abandon();
-                Err(e)
-            }
-        }
+        let note =
+            |error: &io::Error| self.failed_builds().push(io::Error::new(error.kind(), error.to_string()));
+        self.write_tables(&verified, &built.dir).inspect_err(note)?;
+        Ok(built)
+    }
+
+    fn write_tables(&self, snapshot: &Verified<'_>, dir: &Path) -> io::Result<()> {
+        let store = self.shared.medium.open_store(dir)?;
+        let filled = snapshot.load(&*store).and_then(|meta| store.flush(&mut std::iter::empty(), &meta));
+        filled.and_then(|()| store.settle()).inspect_err(|_| store.abandon())
+    }
+
+    /// Checks that failed calls of [`Self::build`] have not left too much behind. Call it regularly.
+    ///
+    /// # Errors
+    /// That of a build, if several could not write their tables. The node must then stop.
+    pub fn check_builds(&self) -> io::Result<()> {
+        self.failed_builds().get(MAX_FAILED_BUILDS - 1).map_or(Ok(()), |error| {
+            let text = format!("{MAX_FAILED_BUILDS} snapshots could not be installed: {error}");
+            Err(io::Error::new(error.kind(), text))
+        })
+    }
+
+    fn failed_builds(&self) -> MutexGuard<'_, Vec<io::Error>> {
+        self.shared.failed_builds.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn skipping(&self) -> MutexGuard<'_, Skipping> {

@@ -193,6 +193,8 @@ struct Shared {
     gate: tokio::sync::Mutex<()>,
     /// Counts up before an install changes the link, and again when `replica` has the new tables.
     switches: AtomicU64,
+    /// The errors of the builds that could not write their tables.
+    failed_builds: Mutex<Vec<io::Error>>,
     last_flush: Mutex<FlushMeta>,
     /// How long the last flush took, in milliseconds.
     flush_ms: AtomicU64,
@@ -243,6 +245,7 @@ impl State {
                 offered: AtomicBool::new(false),
                 gate: tokio::sync::Mutex::new(()),
                 switches: AtomicU64::new(0),
+                failed_builds: Mutex::default(),
                 last_flush: Mutex::new(meta),
                 flush_ms: AtomicU64::new(0),
                 writing: Mutex::default(),

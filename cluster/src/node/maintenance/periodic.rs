@@ -70,6 +70,9 @@ pub(crate) async fn flush(periodic: Arc<Periodic>) {
             () = state.flush_wanted() => true,
             () = core.pace(POLL) => false,
         };
+        if let Err(e) = state.check_builds() {
+            return lifecycle.fail(e);
+        }
         // In this order, because both only grow.
         let purged = state.log().purged().map_or(0, |id| id.index);
         let flushed = state.last_flush().applied.map_or(0, |id| id.index);
