@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorate_cluster::error::{Attempt, Code};
 use quorate_storage::simulated::Part;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use crate::support::{Cluster, Options, eventually, sessions, tally, within};
 
@@ -54,5 +54,26 @@ async fn ticks_and_renewals_pass_while_the_flush_lags() {
     assert!(planned.elapsed() >= Duration::from_millis(200), "the ticks left the flush no time");
     assert_eq!(tally::held(&primary, "hits"), 0);
     drop(hangs);
+    cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_renewal_does_not_wait_for_the_entry_of_another_one() {
+    let cluster = Cluster::single(Options::default()).await;
+    let node = cluster.node("S1");
+    let session = sessions::open(&node, TTL).await;
+    let (hang, first) = (cluster.disk("S1").hang(Part::Log), cluster.status("S1").last_log);
+    let puts = (0..8).map(|_| node.propose(tally::put("text", 1 << 20), within(30_000)));
+    let renewals = (1..=2).map(async |n| {
+        sleep(n * Duration::from_millis(10)).await;
+        node.propose(sessions::keep_alive(session), within(30_000)).await
+    });
+    let look = async {
+        sleep(Duration::from_millis(150)).await;
+        assert_eq!(cluster.status("S1").last_log - first, 4 + 2, "four puts and both renewals");
+        drop(hang);
+    };
+    let (puts, renewals, ()) = tokio::join!(join_all(puts), join_all(renewals), look);
+    assert!(puts.iter().chain(&renewals).all(Result::is_ok));
     cluster.finish().await;
 }

@@ -3,10 +3,12 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
+use tokio::time::{Instant, sleep};
 
 use super::{Built, State};
 use crate::fs::Open;
@@ -20,6 +22,11 @@ type Snapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotHan
 /// From this many commands on, applying an entry takes close to a millisecond, and apply yields
 /// afterwards.
 const LONG: u64 = 256;
+/// After an entry that took this long, a yield is not enough: a request needs many polls, and each would
+/// wait for another entry. So apply pauses for a fraction of that time, up to a limit.
+const SLOW: Duration = Duration::from_millis(20);
+const PAUSE_FRACTION: u32 = 8;
+const MAX_PAUSE: Duration = Duration::from_millis(50);
 
 /// The data of a snapshot, as openraft passes it on.
 pub enum SnapshotHandle {
@@ -75,16 +82,14 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         panic_to_error("apply", async {
             while let Some((entry, responder)) = entries.try_next().await? {
                 // Unlike the outcomes, the steps count each command of an atomic batch.
-                let steps = self.state.steps();
+                let (steps, begun) = (self.state.steps(), Instant::now());
                 let outcomes = self.state.apply(entry.log_id, &entry.payload).await?;
                 let long = self.state.steps() - steps >= LONG;
                 if let Some(responder) = responder {
                     responder.send(Outcomes(outcomes));
                 }
                 if long {
-                    // Heartbeats, replies and commit notifications must not wait for the following
-                    // entries.
-                    tokio::task::yield_now().await;
+                    give_way(begun.elapsed()).await;
                 }
             }
             Ok(())
@@ -120,5 +125,14 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         let last = self.state.last_flush();
         Ok(last.applied.is_some().then(|| self.snapshot_of(last)))
+    }
+}
+
+/// Lets heartbeats, requests and replies run after a long entry, which has taken the time `took`.
+async fn give_way(took: Duration) {
+    if took >= SLOW {
+        sleep(MAX_PAUSE.min(took / PAUSE_FRACTION)).await;
+    } else {
+        tokio::task::yield_now().await;
     }
 }

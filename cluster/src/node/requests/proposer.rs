@@ -46,6 +46,10 @@ use crate::transport::lane::CallError;
 
 /// Maximum number of entries, or of messages to the primary, in flight.
 const IN_FLIGHT: usize = 4;
+/// The same while entries wait for apply longer than for their commit, and at least [`SLOW_APPLY`]. More
+/// would not be faster, but renewals and reads would wait for all of them.
+const IN_FLIGHT_IF_SLOW: usize = 2;
+const SLOW_APPLY: Duration = Duration::from_millis(50);
 /// Time limit for the primary's reply to forwarded commands.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -78,7 +82,9 @@ impl Proposer {
         admission: Arc<Admission>,
         capacity: Arc<Capacity>,
     ) -> (Arc<Self>, [Inbox; 2]) {
-        let ((queue, first), (express, second)) = (Queue::new(state.memory()), Queue::new(state.memory()));
+        let ((queue, first), (express, mut second)) =
+            (Queue::new(state.memory()), Queue::new(state.memory()));
+        second.is_express = true;
         let (version, turn) = (AtomicU32::new(1), Arc::default());
         let proposer =
             Self { core, lifecycle, state, lanes, clock, admission, capacity, queue, express, version, turn };
@@ -279,14 +285,14 @@ impl Proposer {
         }
     }
 
-    /// Has a batch applied, and passes the outcomes to the waiting requests. Returns its size, and
-    /// how long it took.
-    async fn dispatch(&self, batch: Batch) -> (Size, Duration) {
+    /// Has a batch applied, and passes the outcomes to the waiting requests.
+    async fn dispatch(&self, batch: Batch) -> Flight {
         let begun = Instant::now();
         let (outcomes, times) = stages::timed(pin!(self.send(&batch))).await;
         let size = batch.size();
         batch.answer(outcomes, times);
-        (size, begun.elapsed())
+        let is_slow = times.of(Stage::Apply) >= SLOW_APPLY.max(times.of(Stage::Commit));
+        Flight { size, time: begun.elapsed(), window: if is_slow { IN_FLIGHT_IF_SLOW } else { IN_FLIGHT } }
     }
 
     /// Writes a batch to the log if this server leads; otherwise forwards it to the primary.
@@ -438,15 +444,34 @@ pub(crate) fn no_outcome() -> NodeError {
     NodeError::unknown(Code::Failed, "the command has no outcome")
 }
 
+/// A batch that is done.
+struct Flight {
+    size: Size,
+    time: Duration,
+    /// How many batches may be in flight from now on.
+    window: usize,
+}
+
+impl Flight {
+    /// Tells the queue, and returns the window.
+    fn land(self, inbox: &Inbox) -> usize {
+        inbox.done(self.size, self.time);
+        self.window
+    }
+}
+
 /// Runs the proposer's loop for one queue.
 pub(crate) async fn run(proposer: Arc<Proposer>, mut inbox: Inbox) {
-    let mut in_flight = FuturesUnordered::new();
+    let (mut in_flight, mut window) = (FuturesUnordered::new(), IN_FLIGHT);
     loop {
         let (waiting, is_primary) = (inbox.waiting(), proposer.core.is_leader());
         // A follower sends its batch immediately, because the primary combines it with others anyway.
-        let hurry = waiting.is_large() || !is_primary;
-        let room = in_flight.is_empty() || hurry && in_flight.len() < IN_FLIGHT;
-        if room && waiting.requests > 0 {
+        let limit = match waiting.is_large() || !is_primary {
+            _ if inbox.is_express => IN_FLIGHT,
+            true => window,
+            false => 1,
+        };
+        if in_flight.len() < limit && waiting.requests > 0 {
             let batch = inbox.gather(is_primary).await;
             if batch.size().requests == 0 {
                 continue;
@@ -454,14 +479,14 @@ pub(crate) async fn run(proposer: Arc<Proposer>, mut inbox: Inbox) {
             in_flight.push(proposer.dispatch(batch));
             assert!(in_flight.len() <= IN_FLIGHT, "too many batches are in flight");
             // Poll the new future once, so that the batch is sent before the loop waits.
-            if let Some(Some((size, flight))) = in_flight.next().now_or_never() {
-                inbox.done(size, flight);
+            if let Some(Some(flight)) = in_flight.next().now_or_never() {
+                window = flight.land(&inbox);
             }
             continue;
         }
         tokio::select! {
             biased;
-            Some((size, flight)) = in_flight.next(), if !in_flight.is_empty() => inbox.done(size, flight),
+            Some(flight) = in_flight.next(), if !in_flight.is_empty() => window = flight.land(&inbox),
             () = inbox.changed() => {}
         }
     }

@@ -384,14 +384,14 @@ impl Queue {
     pub(super) fn new(memory: Memory) -> (Arc<Self>, Inbox) {
         let max_bytes = memory.scale(MAX_WAITING_BYTES);
         let queue = Arc::new(Self { contents: Mutex::default(), max_bytes, changed: Notify::new() });
-        (Arc::clone(&queue), Inbox { queue, expected: 0 })
+        (Arc::clone(&queue), Inbox { queue, expected: 0, is_express: false })
     }
 
     /// Whether a new request would have to wait for several entries, or for slow ones.
     pub(super) fn is_long(&self) -> bool {
         let contents = self.lock();
         contents.bytes() > MAX_ENTRY_BYTES
-            || contents.waiting.size.work > 2 * MAX_DELTAS_PER_ENTRY
+            || contents.waiting.size.work + contents.in_flight.work > MAX_DELTAS_PER_ENTRY
             || contents.waiting.is_slow()
     }
 
@@ -482,6 +482,8 @@ pub(crate) struct Inbox {
     /// The expected size of the next entry: the number of commands in the previous one. It decays
     /// when the entries get smaller.
     expected: usize,
+    /// Whether its requests wait neither for each other nor for the entry in flight.
+    pub(super) is_express: bool,
 }
 
 impl Inbox {
@@ -502,10 +504,10 @@ impl Inbox {
             (contents.crowd, contents.in_flight.requests)
         };
         // A lone client has nobody to wait for.
-        if crowd + in_flight > 1 {
+        if crowd + in_flight > 1 && !self.is_express {
             self.await_ready().await;
         }
-        if primary && in_flight == 0 && crowd >= CROWD {
+        if primary && in_flight == 0 && crowd >= CROWD && !self.is_express {
             // If the crowd does not arrive in time, the entry is sent without it.
             let _ = timeout(CROWD_PAUSE, self.await_crowd()).await;
         }

@@ -264,6 +264,26 @@ async fn the_backlog_of_an_overload_does_not_wait_for_its_deadlines() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn entries_in_flight_make_the_queue_long() {
+    let (queue, mut inbox) = Queue::new(Memory::default());
+    for is_long in [false, true] {
+        let _waiting = send(&queue, &request(&commands(&[1; MAX_DELTAS_PER_ENTRY])));
+        inbox.gather(true).await;
+        assert_eq!(queue.is_long(), is_long);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_express_request_waits_for_no_crowd() {
+    for (is_express, pause) in [(false, CROWD_PAUSE), (true, Duration::ZERO)] {
+        let (queue, mut inbox) = after(CROWD).await;
+        inbox.is_express = is_express;
+        arrive(&queue, 1);
+        assert_eq!(gather(&mut inbox, true).await.0, pause);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_waiting_request_whose_client_has_left_is_not_applied() {
     let (queue, mut inbox) = Queue::new(Memory::default());
     drop(send(&queue, &request(&commands(&[1]))));
