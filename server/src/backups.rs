@@ -431,7 +431,7 @@ pub(crate) async fn snapshot_file(node: &Node) -> Result<(PathBuf, FlushMeta), E
     if status.disk_low {
         let text = "the disk of this server has less free space than its reserve, so no snapshot was \
                     written; free some space there, or use another server";
-        return Err(ErrorResponse::new(507, code::DISK_FULL, text));
+        return Err(ErrorResponse::new(507, code::DISK_FULL, text).retry_after(1000));
     }
     node.state().snapshot_file().await.map_err(|e| match e.kind() {
         io::ErrorKind::StorageFull => {

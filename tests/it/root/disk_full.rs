@@ -47,6 +47,11 @@ async fn until_refused(cluster: &Cluster, name: &str) {
     check_problem(&until_answers(cluster, 507, &url, one()).await);
 }
 
+async fn until_low(cluster: &Cluster) {
+    let is_low = async || ensure(cluster.status("S1").await?["disk_low"] == true, "it has room");
+    cluster.until("the disk of S1 is low", is_low).await;
+}
+
 /// Waits until `name` accepts writes. Returns the value of the counter.
 async fn accepted(cluster: &Cluster, name: &str) -> i64 {
     until_applied(cluster, name, "counter/add", one()).await["value"].as_i64().expect("a value")
@@ -230,11 +235,13 @@ async fn a_snapshot_that_does_not_fit_waits_for_space() {
     let value = accepted(&cluster, "S1").await;
     // The server does not write its own snapshot either, but accepts writes.
     disk.fill(room);
+    // The room for a snapshot is a part of the reserve, and the server looks at its disk only now and then.
+    until_low(&cluster).await;
     let url = format!("{}/v1/cluster/snapshot", cluster.url("S1"));
     let answer = cluster.http.post(&url, &json!({})).await.expect("an answer");
     assert_eq!(answer.status, 507, "{answer:?}");
     check_problem(&answer.json());
-    assert!(format!("{answer:?}").contains("no room for a snapshot"), "{answer:?}");
+    assert!(format!("{answer:?}").contains("no snapshot was written"), "{answer:?}");
     assert_eq!(snapshot_files(&cluster), [] as [String; 0]);
     assert_eq!(accepted(&cluster, "S1").await, value + 1);
     disk.empty();
@@ -306,8 +313,7 @@ async fn a_disk_that_fills_during_a_backup_loses_nothing() {
     own.fill(RESERVE - 44 * MIB);
     let beside = json!({"to": own.path().join("backups")});
     let url = format!("{}/v1/cluster/backups", cluster.url("S1"));
-    let is_low = async || ensure(cluster.status("S1").await?["disk_low"] == true, "it has room");
-    cluster.until("the disk is low", is_low).await;
+    until_low(&cluster).await;
     check_problem(&cluster.http.post(&url, &beside).await.expect("an answer").json());
     target.fill(2 * MIB);
     client.create_backup(&to).await.expect_err("a full destination");
