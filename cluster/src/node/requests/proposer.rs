@@ -46,9 +46,9 @@ use crate::transport::lane::CallError;
 
 /// Maximum number of entries, or of messages to the primary, in flight.
 const IN_FLIGHT: usize = 4;
-/// The same while entries wait for apply longer than for their commit, and at least [`SLOW_APPLY`]. More
-/// would not be faster, but renewals and reads would wait for all of them.
+/// The limit while apply is slow. More entries would add no throughput, and would delay renewals and reads.
 const IN_FLIGHT_IF_SLOW: usize = 2;
+/// Apply is slow if an entry waits for it at least this long, and no shorter than for its commit.
 const SLOW_APPLY: Duration = Duration::from_millis(50);
 /// Time limit for the primary's reply to forwarded commands.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(10);

@@ -4,9 +4,9 @@
 //! and when the next entry is worth sending, but not for each request.
 //!
 //! The queue is limited by waiting time. It takes any burst until it has to refuse a request that could no
-//! longer be answered in time. Those behind it would be just as late, so it refuses them too, except for
-//! the newest entry's worth. From then on it *sheds*: it refuses new requests at once while the oldest
-//! one has waited for [`SHORT_WAIT`], or for two entries if those take longer.
+//! longer be answered in time. It then refuses the backlog too, and keeps only the newest requests that fit
+//! into one entry. From then on it *sheds*: it refuses new requests at once while the oldest one has waited
+//! for [`SHORT_WAIT`], or for two entries if those take longer.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -135,7 +135,7 @@ struct Waiting {
     requests: Vec<Arc<Vec<Command>>>,
     size: Size,
     forwarded: bool,
-    /// Whether it must not overtake earlier groups. A script relies on that order while it blocks other commands.
+    /// Keeps this group behind all earlier ones. A script needs that order while it blocks other commands.
     is_barrier: bool,
     opened: Instant,
     group: Group<Done>,
@@ -288,7 +288,7 @@ impl Batch {
         }
     }
 
-    /// Answers a group that was just taken out.
+    /// Refuses a group that the caller has removed from `groups`.
     fn refuse(&mut self, group: Waiting) {
         self.size = self.size.minus(group.size);
         let _ = group.reply.send(Err(overloaded()));
@@ -482,7 +482,7 @@ pub(crate) struct Inbox {
     /// The expected size of the next entry: the number of commands in the previous one. It decays
     /// when the entries get smaller.
     expected: usize,
-    /// Whether its requests wait neither for each other nor for the entry in flight.
+    /// An express queue sends each request at once if fewer than four of its entries are in flight.
     pub(super) is_express: bool,
 }
 
