@@ -151,6 +151,15 @@ impl Stored {
         Ok(out.flush().await?)
     }
 
+    /// Returns the beginning of the snapshot file, which has its header.
+    ///
+    /// # Errors
+    /// If the block is missing or damaged.
+    pub async fn first_block(&self) -> Result<Vec<u8>, BackupError> {
+        let block = self.contents.blocks.first().ok_or_else(|| self.location.damaged("it has no block"))?;
+        self.read_block(0, block).await
+    }
+
     pub(crate) async fn read_block(&self, number: usize, block: &Block) -> Result<Vec<u8>, BackupError> {
         let name = Block::name(number);
         let damaged = |how: &str| self.location.damaged(format!("its block {name} {how}"));

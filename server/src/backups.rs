@@ -223,10 +223,8 @@ impl Backups {
         let mut voters = BackedUpVoters::default();
         loop {
             tokio::time::sleep(POLL).await;
-            let run = self.pipeline.look(|reader| reader.backup_run());
-            let has_new_voter = run.is_ok_and(|run| voters.lack_one(&self.node, run.number));
             if self.may_write()
-                && let Err(problem) = self.run_if_due(has_new_voter).await
+                && let Err(problem) = self.run_if_due(&mut voters).await
             {
                 tracing::error!(error = problem.detail(), "scheduled backup failed, retrying");
                 self.record_failure("scheduled");
@@ -246,17 +244,13 @@ impl Backups {
         self.node.record_event(EventKind::BackupFailed.as_str(), &cause);
     }
 
-    async fn run_if_due(&self, has_new_voter: bool) -> Result<(), ErrorResponse> {
-        let schedule = self.schedule()?;
+    async fn run_if_due(&self, voters: &mut BackedUpVoters) -> Result<(), ErrorResponse> {
+        let Some(schedule) = self.schedule()? else { return Ok(()) };
         let last = self.pipeline.look(|reader| reader.backup_run())?;
-        let (holder, begun, number) = (self.node.node_id(), self.node.wall(), last.number + 1);
-        // An archive shows who has joined.
-        let is_outdated =
-            has_new_voter && self.pipeline.look(|reader| reader.archive_destination())?.is_none();
-        let Some(schedule) = schedule.filter(|schedule| is_outdated || schedule.is_due(&last, holder, begun))
-        else {
+        let holder = self.node.node_id();
+        if !schedule.is_due(&last, holder, self.node.wall()) && !self.lacks_a_voter(&last, voters).await? {
             return Ok(());
-        };
+        }
         if self
             .pipeline
             .look(|reader| Ok(reader.archive_destination()?.is_some() && reader.archive_end()?.is_none()))?
@@ -264,7 +258,8 @@ impl Backups {
             // The archive is about to begin, and needs a backup from after that.
             return Ok(());
         }
-        let run = Run { number, holder, begun, to: schedule.to.clone(), is_done: false };
+        let number = last.number + 1;
+        let run = Run { number, holder, begun: self.node.wall(), to: schedule.to.clone(), is_done: false };
         self.node.run_system(&SystemCommand::BeginBackup(run), deadline()).await?;
         tracing::info!(run = number, to = schedule.to, "backup started");
         self.check_holds(Some(number)).await?;

@@ -138,6 +138,14 @@ pub fn read_meta(path: &Path) -> io::Result<FlushMeta> {
     Reader::new(File::open(path)?).map(|reader| reader.meta)
 }
 
+/// Like [`read_meta`], for the first bytes of a snapshot.
+///
+/// # Errors
+/// As [`read_meta`].
+pub fn parse_meta(beginning: &[u8]) -> io::Result<FlushMeta> {
+    Reader::new(beginning).map(|reader| reader.meta)
+}
+
 /// Checks a whole snapshot, and returns its position.
 ///
 /// # Errors

@@ -159,6 +159,26 @@ async fn without_an_archive_a_new_voter_causes_a_backup() {
         .await;
 }
 
+/// The first backup takes the second one's place, as if all had stopped before they wrote that.
+#[tokio::test]
+async fn a_restart_of_all_does_not_skip_the_backup_for_a_new_voter() {
+    let mut cluster = Cluster::start(1).await;
+    sh(&cluster, "quorate backup schedule --every 1h --keep 1 --to backups").await.expect(0);
+    cluster.until_logged("S1", "backup written").await;
+    sh(&cluster, "cp -r backups first").await.expect(0);
+    cluster.add("S2");
+    cluster.restart("S2").await;
+    cluster.soon("cluster promote S2").await;
+    let is_pruned = async || sh(&cluster, "! ls backups/*-1/manifest.json").await.ok();
+    cluster.until("the second run has replaced the first", is_pruned).await;
+    cluster.kill9_all();
+    sh(&cluster, "rm -r backups && mv first backups").await.expect(0);
+    cluster.restart_all().await;
+    cluster
+        .until("a third run is done", async || sh(&cluster, "ls backups/*-3/manifest.json").await.ok())
+        .await;
+}
+
 #[tokio::test]
 async fn a_conflict_from_before_the_newest_backup_is_a_finding_because_it_blocks_a_restore() {
     let cluster = Cluster::start(1).await;
