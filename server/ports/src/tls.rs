@@ -15,6 +15,7 @@ use quorate_cluster::repeated::Repeated;
 use quorate_cluster::transport::socket::Socket;
 use quorate_storage::task::Blocking;
 use quorate_tls::{HttpCertificate, Keyring, Subject, subject_of};
+use tokio::io::Interest;
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
@@ -139,6 +140,10 @@ impl Tls {
         }
         let (keyring, certificate) = (self.keyring.clone(), self.certificate.clone());
         let accept = async move {
+            // A client that has waited too long tries again, and would queue behind its own old handshakes.
+            if stream.ready(Interest::READABLE).await?.is_read_closed() {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
             let stream = StallDetector { stream: Socket::new(stream), stall };
             let begun = LazyConfigAcceptor::new(Default::default(), stream).await?;
             let config = keyring.port_config_for(&begun.client_hello());
@@ -216,8 +221,8 @@ mod tests {
     use std::net::{IpAddr, Ipv4Addr};
 
     use axum::response::Response;
-    use quorate_tls::rustls::ClientConfig;
     use quorate_tls::rustls::pki_types::{ServerName, UnixTime};
+    use quorate_tls::rustls::{ClientConfig, ClientConnection};
     use quorate_tls::{Authority, Joining, Role, SealingKey, client_config};
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
@@ -338,6 +343,23 @@ mod tests {
         let mut answer = String::new();
         client.read_to_string(&mut answer).await.unwrap();
         assert!(answer.starts_with("HTTP/1.1 400 ") && answer.contains("tls_required"), "{answer}");
+    }
+
+    #[tokio::test]
+    async fn a_client_that_has_left_gets_no_handshake() {
+        let (keyring, _dir) = keyring();
+        let tls = Tls::http(keyring.clone(), "test", Threads::default());
+        let any = ServerName::from(IpAddr::from(Ipv4Addr::UNSPECIFIED));
+        let mut hello = Vec::new();
+        ClientConnection::new(keyring.caller_config(), any).unwrap().write_tls(&mut hello).unwrap();
+        let (mut client, server) = connection().await;
+        client.write_all(&hello).await.unwrap();
+        client.shutdown().await.unwrap();
+        while !server.ready(Interest::READABLE).await.unwrap().is_read_closed() {
+            tokio::task::yield_now().await;
+        }
+        assert!(tls.accept(server, Arc::default()).await.is_none());
+        assert_eq!(client.read_u8().await.ok(), None);
     }
 
     #[tokio::test]
