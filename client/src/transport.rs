@@ -53,7 +53,7 @@ const CONNECTIONS_MAX: usize = 256;
 /// that is being closed.
 const IDLE_MAX: Duration = Duration::from_secs(30);
 
-/// The time between two long polls that try again. Each opens a connection, and the handshakes of thousands
+/// The least time between two long polls that try again. Each opens a connection, and the handshakes of thousands
 /// would delay the renewals of their leases.
 const POLL_SPACING: Duration = Duration::from_millis(1);
 
@@ -85,7 +85,7 @@ pub(crate) struct Transport {
     /// The last server that was found to hang. Long polls leave it.
     hung: watch::Sender<Option<Url>>,
     /// When the next long poll may try again.
-    next_poll: Mutex<Option<Instant>>,
+    next_poll: tokio::sync::Mutex<Option<Instant>>,
     lookout: Lookout,
 }
 
@@ -120,7 +120,7 @@ impl Transport {
             looked: watch::Sender::default(),
             probes: Mutex::default(),
             hung: watch::Sender::default(),
-            next_poll: Mutex::default(),
+            next_poll: tokio::sync::Mutex::default(),
             lookout: Lookout::default(),
         }))
     }
@@ -311,7 +311,9 @@ impl Transport {
         connection: &mut Option<SemaphorePermit<'t>>,
     ) -> Option<Attempt> {
         if request.wait_until.is_some() && retries.history.attempts() > 0 {
-            now = Box::pin(self.await_poll_turn(now, retries.deadline)).await;
+            // After the deadline, the attempt fails at once.
+            let _ = Box::pin(timeout_at(retries.deadline, self.await_poll_turn())).await;
+            now = Instant::now();
         }
         let extra = self.http.extra_time(server).unwrap_or_default();
         let until = retries.attempt_deadline(now, extra);
@@ -332,18 +334,14 @@ impl Transport {
         Some(self.attempt(request, server, retries.attempt_deadline(Instant::now(), extra)).await)
     }
 
-    /// Waits until a long poll may try again, and returns that time.
-    async fn await_poll_turn(&self, now: Instant, deadline: Instant) -> Instant {
-        let turn = {
-            let mut next = self.next_poll.lock().unwrap_or_else(PoisonError::into_inner);
-            let turn = next.map_or(now, |next| next.max(now));
-            *next = Some(turn + POLL_SPACING);
-            turn.min(deadline)
-        };
-        if turn > now {
+    /// Waits until a long poll may try again. Each waits for the one before it, and not for a fixed time, so
+    /// the polls slow down if their handshakes keep this process busy.
+    async fn await_poll_turn(&self) {
+        let mut next = self.next_poll.lock().await;
+        if let Some(turn) = next.filter(|turn| *turn > Instant::now()) {
             tokio::time::sleep_until(turn).await;
         }
-        turn
+        *next = Some(Instant::now() + POLL_SPACING);
     }
 
     /// Makes one attempt of a long poll. If one poll finds that the server hangs, all leave it.

@@ -28,6 +28,7 @@ queue_soaks() {
     check heavy git short_form soak/recovery
     check heavy root short_form soak/fill large-values
     check heavy '' short_form soak/overload 4 20000
+    check heavy '' short_form soak/waiters 200 1
     check clients pip-packages short_form soak/gunicorn 4
     check clients 'pip-packages npm-packages' short_form soak/client-speed 1 64
     check clients npm-packages short_form soak/express

@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout_at};
 use tracing::{debug, warn};
 
 use super::clock::Moment;
-use super::renewals;
+use super::renewals::{self, Combined};
 use super::requests::{insist, millis, plain, urgent};
 use crate::error::History;
 use crate::waiting::{is_final, pause};
@@ -254,8 +254,13 @@ impl LeaseState {
             let (now, due_in) = (Moment::now(), (self.ttl / 3).saturating_sub(self.lock().at.elapsed()));
             if !due_in.is_zero() {
                 sleep(due_in.min(LONGEST_SLEEP)).await;
-            } else if renewals::combine(client, self.id, self.ttl).await {
+                continue;
+            }
+            let combined = renewals::combine(client, self.id, self.ttl).await;
+            if combined == Combined::Renewed {
                 self.renewed(now);
+            } else if combined == Combined::Unanswered && self.timer().remaining > self.ttl / 3 {
+                debug!(lease = self.id, "combined renewal unanswered, retrying");
             } else if let Err(error) = self.renew(client).await {
                 self.failed(&error);
                 if is_final(client, &error) {

@@ -1,7 +1,8 @@
 //! Combines the renewals of a client with many leases into batches.
 //!
 //! A batch is only a short cut. It does not pass a server's overload, and reports no errors: a lease
-//! that it has not renewed in time sends a renewal of its own.
+//! that it has not renewed in time sends a renewal of its own. But thousands of those would overwhelm a
+//! cluster that is just recovering, so a lease first tries further batches.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
@@ -9,6 +10,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorate_api::batch::{Command, Outcome};
 use quorate_api::paths;
+use quorate_api::problem::code;
 use quorate_service::Service as _;
 use quorate_services::locks::Locks;
 use serde_json::{Value, json};
@@ -18,7 +20,7 @@ use tracing::debug;
 
 use super::requests::plain;
 use crate::request::{Repeat, Request};
-use crate::{Client, Reply, Result, decode, encode};
+use crate::{Client, Error, Reply, Result, decode, encode};
 
 /// A client that renews at most this many leases sends no batches.
 const ALONE_MAX: usize = 100;
@@ -29,8 +31,18 @@ const PATIENCE: Duration = Duration::from_millis(500);
 /// Maximum number of renewals in a batch.
 const BATCH_MAX: usize = 256;
 
-/// A lease's id, and the channel that says that it was renewed.
-type Waiting = (u64, oneshot::Sender<()>);
+/// A lease's id, and the channel for the result.
+type Waiting = (u64, oneshot::Sender<Combined>);
+
+/// The result of a renewal in a batch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Combined {
+    Renewed,
+    /// The next batch may succeed.
+    Unanswered,
+    /// The client sends no batches, or the cluster has refused this one or the renewal.
+    Unavailable,
+}
 
 /// The renewals of one client.
 #[derive(Debug, Default)]
@@ -41,11 +53,11 @@ pub(crate) struct Renewals {
     gathering: Mutex<Weak<Mutex<Vec<Waiting>>>>,
 }
 
-/// Renews a lease together with others, if the client has many. Returns whether that has succeeded.
-pub(super) async fn combine(client: &Client, id: u64, ttl: Duration) -> bool {
+/// Renews a lease together with others, if the client has many.
+pub(super) async fn combine(client: &Client, id: u64, ttl: Duration) -> Combined {
     let renewals = &client.inner.renewals;
     if Arc::strong_count(&renewals.leases) - 1 <= ALONE_MAX {
-        return false;
+        return Combined::Unavailable;
     }
     let (done, renewed) = oneshot::channel();
     {
@@ -58,7 +70,10 @@ pub(super) async fn combine(client: &Client, id: u64, ttl: Duration) -> bool {
         });
         lock(&list).push((id, done));
     }
-    timeout(GATHER + PATIENCE.min(ttl / 10), renewed).await == Ok(Ok(()))
+    match timeout(GATHER + PATIENCE.min(ttl / 10), renewed).await {
+        Ok(result) => result.unwrap_or(Combined::Unavailable),
+        Err(_) => Combined::Unanswered,
+    }
 }
 
 async fn gather(client: Client, list: Arc<Mutex<Vec<Waiting>>>) {
@@ -69,24 +84,30 @@ async fn gather(client: Client, list: Arc<Mutex<Vec<Waiting>>>) {
     while !waiting.is_empty() {
         batches.push(send(&client, waiting.split_off(waiting.len().saturating_sub(BATCH_MAX))));
     }
-    for error in join_all(batches).await.into_iter().filter_map(Result::err) {
-        debug!(%error, "combined renewals failed, sending each alone");
+    join_all(batches).await;
+}
+
+async fn send(client: &Client, batch: Vec<Waiting>) {
+    let outcomes =
+        renew(client, &batch).await.inspect_err(|error| debug!(%error, "combined renewals failed"));
+    for (index, (id, done)) in batch.into_iter().enumerate() {
+        let result = match outcomes.as_ref().map(|outcomes| outcomes.get(index)) {
+            Ok(Some(Outcome::Reply(reply))) if reply["lease"] == id => Combined::Renewed,
+            Err(error) if error.code() == Some(code::OVERLOADED) => Combined::Unavailable,
+            Err(Error::NotApplied(_) | Error::Unknown(_)) => Combined::Unanswered,
+            _ => Combined::Unavailable,
+        };
+        // The lease may have stopped waiting.
+        let _ = done.send(result);
     }
 }
 
-async fn send(client: &Client, batch: Vec<Waiting>) -> Result<()> {
+async fn renew(client: &Client, batch: &[Waiting]) -> Result<Vec<Outcome<Value>>> {
     let renewal = |(id, _): &Waiting| Command::new(Locks::NAME, "renew_lease", json!({"lease": id}));
     let body = encode(&batch.iter().map(renewal).collect::<Vec<_>>())?;
     let request = Request { is_urgent: true, ..Request::post(paths::BATCH, body, Repeat::Harmless) };
     let answer = client.call(&request, client.with_timeout(PATIENCE).deadline()).await?;
-    let outcomes: Reply<Vec<Outcome<Value>>> = decode(answer, true)?;
-    for ((id, done), outcome) in batch.into_iter().zip(outcomes.data) {
-        if matches!(outcome, Outcome::Reply(reply) if reply["lease"] == id) {
-            // The lease may have stopped waiting.
-            let _ = done.send(());
-        }
-    }
-    Ok(())
+    decode(answer, true).map(|outcomes: Reply<_>| outcomes.data)
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

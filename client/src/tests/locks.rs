@@ -423,6 +423,27 @@ async fn many_leases_are_renewed_in_batches_or_alone_if_those_fail() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn many_leases_stay_in_batches_during_a_failover() {
+    let world = World::new();
+    let (client, link) = world.linked_client();
+    let mut leases = Vec::new();
+    for _ in 0..300 {
+        leases.push(client.lease(DEFAULT_TTL).await.unwrap());
+    }
+    link.lock().unwrap().refuses = Some(("", 503, "no_primary"));
+    sleep(DEFAULT_TTL / 2).await;
+    link.lock().unwrap().refuses = None;
+    sleep(SECOND).await;
+    assert!(leases.iter().all(|lease| lease.remaining() > DEFAULT_TTL / 2));
+    assert_eq!(world.applied("renew_lease"), 0);
+
+    // A proxy may not pass batches.
+    link.lock().unwrap().refuses = Some(("batch", 503, "no_primary"));
+    sleep(2 * DEFAULT_TTL).await;
+    assert!(leases.iter().all(|lease| lease.remaining() > DEFAULT_TTL / 5));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_cluster_without_enqueue_gets_acquires() {
     for (status, code) in [(400, "bad_request"), (404, "unknown_service")] {
         let world = World::new();

@@ -16,6 +16,7 @@ mod recovery;
 mod repair;
 mod report;
 mod tables;
+mod waiters;
 
 use std::num::NonZeroU32;
 use std::process::ExitCode;
@@ -116,6 +117,13 @@ enum Soak {
         #[arg(default_value = "100")]
         times: NonZeroU32,
     },
+    /// Tests that the waiters of one Rust client, each with a lease of 10 s, keep their leases in a failover with TLS
+    Waiters {
+        #[arg(default_value = "2000")]
+        count: NonZeroU32,
+        #[arg(default_value = "2")]
+        rounds: NonZeroU32,
+    },
 }
 
 fn main() -> ExitCode {
@@ -138,5 +146,6 @@ fn main() -> ExitCode {
         Soak::Recovery { only } => story::run(recovery::run(only.unwrap_or(recovery::Measurement::All))),
         Soak::Repair { rounds, failure } => story::run(repair::run(rounds.get(), failure)),
         Soak::Replacements { times } => story::run(endurance::replacements(times.get() as usize)),
+        Soak::Waiters { count, rounds } => story::run(waiters::run(count.get(), rounds.get())),
     }
 }
