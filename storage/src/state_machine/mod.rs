@@ -52,6 +52,9 @@ use crate::standby;
 use crate::store::{FlushMeta, Store};
 use crate::task::Blocking;
 
+/// The first count of the keys takes turns with the other work. It runs as long as that has, up to this time.
+const MAX_COUNT_TURN: Duration = Duration::from_millis(10);
+
 /// The numbers of dirty bytes at which something happens.
 #[derive(Debug, Clone, Copy)]
 pub struct DirtyLimits {
@@ -299,11 +302,17 @@ impl State {
     /// # Errors
     /// As [`Self::read_hashed`].
     pub async fn count_keys(&self, tables: &[Vec<u8>], classify: Classify) -> io::Result<Counts> {
+        let mut turn_end = Instant::now();
         loop {
             if let Some(keys) = self.replica()?.rows_mut().count_keys(tables, classify)? {
                 return Ok(keys);
             }
-            tokio::task::yield_now().await;
+            let paused = Instant::now();
+            if paused >= turn_end {
+                tokio::task::yield_now().await;
+                // With one step for each turn, the count would take the longer, the busier the server is.
+                turn_end = Instant::now() + paused.elapsed().min(MAX_COUNT_TURN);
+            }
         }
     }
 

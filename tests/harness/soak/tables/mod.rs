@@ -11,7 +11,7 @@ use quorate_harness::family::read_proc;
 use quorate_harness::{Cluster, Setup, ok, step, story};
 use tokio::time::sleep;
 
-use self::redis::{PacedLoad, Redis, Write, benchmark, fill};
+use self::redis::{PacedLoad, Redis, Write, benchmark, count_keys, fill};
 use crate::idle::cpu_ticks;
 use crate::report::field;
 
@@ -25,7 +25,7 @@ pub(crate) enum Table {
         #[arg(default_value = "1000000")]
         count: NonZeroU64,
     },
-    /// Counters: the CPU time of an add, pauses of writes, memory, and the join of a wiped server
+    /// Counters: the CPU time of an add, the first DBSIZE, pauses of writes, memory, and the join of a wiped server
     Counters {
         #[arg(default_value = "10000000")]
         count: NonZeroU64,
@@ -106,6 +106,8 @@ async fn counters(cluster: &Cluster, redis: Redis, count: u64) {
     step!("Write at 5,000 a second, with checkpoints and a backup");
     cluster.set("checkpoint-interval", &format!("{}s", flush_cycle().as_secs())).await;
     let load = PacedLoad::start(&redis_address(cluster).await, count, &add);
+    let address = redis_address(cluster).await;
+    ok!("the first DBSIZE: {:.1?}", timed(count_keys(&address)).await);
     sleep(flush_cycle()).await;
     let backups = cluster.dir().join("backups");
     cluster.run(&["backup", "create", backups.to_str().expect("a plain path")]).await.expect(0);

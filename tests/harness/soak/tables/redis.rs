@@ -58,6 +58,12 @@ pub(super) async fn fill(address: &str, keys: u64, write: &Write) {
     filling.await.expect("a full table");
 }
 
+/// Waits for the answer to `DBSIZE`.
+pub(super) async fn count_keys(address: &str) {
+    let mut connection = Connection::open(address);
+    spawn_blocking(move || connection.send(vec!["DBSIZE\r\n".to_owned()])).await.expect("a size");
+}
+
 /// 5,000 writes a second to random keys, whether or not the server keeps up.
 pub(super) struct PacedLoad {
     stop: Arc<AtomicBool>,
