@@ -70,8 +70,10 @@ pub(super) async fn combine(client: &Client, id: u64, ttl: Duration) -> Combined
         });
         lock(&list).push((id, done));
     }
-    match timeout(GATHER + PATIENCE.min(ttl / 10), renewed).await {
+    match timeout(GATHER + ttl / 10, renewed).await {
         Ok(result) => result.unwrap_or(Combined::Unavailable),
+        // The lease is too short to wait for the end of a batch.
+        Err(_) if ttl / 10 <= PATIENCE => Combined::Unavailable,
         Err(_) => Combined::Unanswered,
     }
 }
