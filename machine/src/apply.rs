@@ -92,9 +92,10 @@ impl Machine {
         self.budget = Budget::default();
         let deltas = EntryReader::new(entry).map_err(ApplyError::Entry)?;
         let Header { time, uptime, bounds } = deltas.header();
-        let Bounds { entry_bytes, full_at } = bounds.unwrap_or(Bounds::NONE);
+        let Bounds { entry_bytes, full_at, rations_replies } = bounds.unwrap_or(Bounds::NONE);
         self.meter = Meter::new(entry_bytes);
         self.full_at = full_at;
+        self.rations_replies = rations_replies;
         // An entry without deltas has no revision of its own, so it must not change the rows.
         if deltas.left() > 0 {
             self.advance_clocks(rows, time, uptime)?;
@@ -183,6 +184,9 @@ impl Machine {
                     **refusal = refusal.clone().rendered(text);
                 }
                 Ok(outcome)
+            }
+            Admission::Apply if self.rations_replies && self.sessions.exceeds_ration(delta) => {
+                Ok(Outcome { revision: self.revision, result: DeltaResult::SessionFull })
             }
             Admission::Apply => {
                 let outcome =
@@ -390,7 +394,11 @@ impl Machine {
             _ => 0,
         };
         let usage = Usage { rows: rows.written(), events: self.emitted.bytes() - events, reply };
+        let has_only_read = usage.rows == 0 && usage.events == 0;
         self.meter.charge(call.sender(), usage);
+        if self.rations_replies && has_only_read && call.session != 0 && reply > replies::RATIONED_READ {
+            return Ok(DeltaResult::Refused(state_size::reply_refusal().into()));
+        }
         result.ok_or_else(|| ApplyError::Unsupported(self.registry.at(call.place).name().to_owned()))
     }
 

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 /// Maximum length of a value that the tables keep in memory. Longer ones are in a file.
 pub const MAX_SHORT_VALUE: usize = 256;
 /// What the tables need for a row besides its key and a short value, in bytes.
-const ROW_OVERHEAD: usize = 100;
+pub(crate) const ROW_OVERHEAD: usize = 100;
 /// What a long value leaves in memory, in bytes.
 const POINTER_BYTES: usize = 50;
 
@@ -17,11 +17,19 @@ pub struct Bounds {
     pub entry_bytes: u64,
     /// Set while the rows fill the memory that they may take: that amount, in bytes.
     pub full_at: Option<u64>,
+    /// Set while the data has grown well beyond a full disk or memory. Sessions then store few replies.
+    pub rations_replies: bool,
 }
 
 impl Bounds {
     /// The bounds of an entry that carries none.
-    pub(crate) const NONE: Self = Self { entry_bytes: u64::MAX, full_at: None };
+    pub(crate) const NONE: Self = Self { entry_bytes: u64::MAX, full_at: None, rations_replies: false };
+}
+
+/// By how many bytes commands that pass a full memory may grow it. With long names, a TTL on each key
+/// would double the data.
+pub fn memory_reserve(limit: u64) -> u64 {
+    limit / 4
 }
 
 /// The memory that a row takes once it is flushed, in bytes.

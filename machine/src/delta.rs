@@ -166,8 +166,11 @@ where
     if let Some(uptime) = uptime {
         push_mark(UPTIME_MARK, (uptime, 0), &mut entry);
     }
-    if let Some(Bounds { entry_bytes, full_at }) = bounds {
+    if let Some(Bounds { entry_bytes, full_at, rations_replies }) = bounds {
         push_mark(BOUNDS_MARK, (entry_bytes, full_at.unwrap_or(0)), &mut entry);
+        if rations_replies {
+            push_mark(RATION_MARK, (0, 0), &mut entry);
+        }
     }
     while let Some(first) = commands.next() {
         let more = commands.clone().zip(1..).take_while(|(command, nth)| first.is_followed_by(command, *nth));
@@ -217,6 +220,7 @@ const AUTHOR_MARK: u64 = 0;
 const FENCE_MARK: u64 = 1;
 const UPTIME_MARK: u64 = 2;
 const BOUNDS_MARK: u64 = 3;
+const RATION_MARK: u64 = 4;
 
 fn push_mark(kind: u64, values: (u64, u64), entry: &mut Vec<u8>) {
     push_head((values.0, values.1, kind, "", 0), entry);
@@ -259,8 +263,11 @@ impl<'a> EntryReader<'a> {
         let mut rest = codec::body(entry)?;
         let (time, left) = codec::take(&mut rest)?;
         let uptime = take_mark(UPTIME_MARK, &mut rest).map(|(uptime, _)| uptime);
-        let bounds = take_mark(BOUNDS_MARK, &mut rest)
-            .map(|(entry_bytes, full_at)| Bounds { entry_bytes, full_at: (full_at > 0).then_some(full_at) });
+        let bounds = take_mark(BOUNDS_MARK, &mut rest).map(|(entry_bytes, full_at)| Bounds {
+            entry_bytes,
+            full_at: (full_at > 0).then_some(full_at),
+            rations_replies: take_mark(RATION_MARK, &mut rest).is_some(),
+        });
         let header = Header { time, uptime, bounds };
         let (head, author) = ((0, 0, 0, "", 0), Author::default());
         Ok(Self { rest, header, left, head, nth: 0, author, fence: None })
@@ -428,9 +435,16 @@ mod tests {
 
     #[test]
     fn the_encoding_of_bounds_is_pinned_and_survives_shortening() {
-        for (full_at, mark) in [(None, b"\x09\x00\x03\x00\x00"), (Some(7), b"\x09\x07\x03\x00\x00")] {
-            let header =
-                Header { time: 250, uptime: Some(40), bounds: Some(Bounds { entry_bytes: 9, full_at }) };
+        for (full_at, rations_replies, mark) in [
+            (None, false, &b"\x09\x00\x03\x00\x00"[..]),
+            (Some(7), false, b"\x09\x07\x03\x00\x00"),
+            (Some(7), true, b"\x09\x07\x03\x00\x00\x00\x00\x04\x00\x00"),
+        ] {
+            let header = Header {
+                time: 250,
+                uptime: Some(40),
+                bounds: Some(Bounds { entry_bytes: 9, full_at, rations_replies }),
+            };
             let entry = encode_entry_with(header, &[command(3, 2, 1, 7), command(3, 3, 1, 8)]);
             let wanted = [&[1, 250, 1, 40, 0, 2, 0, 0][..], mark, b"\x03\x02\x01\x07counter\x01\x01\x07"];
             let short = shorten_entry(&entry, 1).unwrap();

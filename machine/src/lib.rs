@@ -153,12 +153,14 @@ pub struct Machine {
     max_state_size: Option<u64>,
     /// The size of the state, if it has a limit. A copy of its row.
     state_size: Option<state_size::Count>,
-    /// How far locks and leases have grown beyond a limit. A copy of its row.
-    reserve_used: u64,
+    /// A copy of its rows.
+    overdraft: state_size::Overdraft,
     /// A copy of the setting `limit-by-memory`.
     limit_by_memory: bool,
     /// [`Bounds::full_at`] of the current entry.
     full_at: Option<u64>,
+    /// [`Bounds::rations_replies`] of the current entry.
+    rations_replies: bool,
     /// See [`Reader::data_hash`].
     data_hash: Option<(u64, u128)>,
     events: events::Kept,
@@ -201,9 +203,10 @@ impl Machine {
             share: Share::default(),
             max_state_size: None,
             state_size: None,
-            reserve_used: 0,
+            overdraft: state_size::Overdraft::default(),
             limit_by_memory: false,
             full_at: None,
+            rations_replies: false,
             data_hash: None,
             events,
             retention: events::Retention::default(),
@@ -231,7 +234,7 @@ impl Machine {
             (self.share, self.max_state_size) = (settings.principal_share(), settings.max_state_size());
             self.retention = events::Retention::of(&settings, self.versions.cluster);
             self.state_size = state_size::Count::read(view);
-            self.reserve_used = state_size::reserve_used(view);
+            self.overdraft = state_size::Overdraft::read(view);
             self.limit_by_memory = settings.limit_by_memory();
         })?;
         self.lacks = self.versions.beyond(self.registry.versions());

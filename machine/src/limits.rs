@@ -7,10 +7,11 @@ use quorate_service::tables::draft::{self, Changes, Draft};
 use quorate_service::tables::{Damage, Rows, Tables};
 use quorate_service::{Context, Refusal};
 
+use crate::bounds::{ROW_OVERHEAD, memory_reserve};
 use crate::budget::Spender;
 use crate::fence::LOCKS_SERVICE;
 use crate::sessions::{self, MAX_SESSIONS, Sender};
-use crate::state_size::{self, Count, Growth};
+use crate::state_size::{self, Count, Growth, Overdraft};
 use crate::versions::{VERSION_3, VERSION_4};
 use crate::{ApplyError, ErasedService, Machine, access, meter, reader, system};
 
@@ -88,43 +89,61 @@ impl Machine {
         let exceeded = self.max_state_size.filter(|limit| bytes.saturating_add_signed(growth.total) > *limit);
         let reached = exceeded.into_iter().chain(self.full_at).min();
         let uses_reserve = growth.of_locks != 0 && self.versions.cluster >= VERSION_4;
-        // Locks from before the state was full free more than the reserve has given.
-        let reserve_used = reached.map_or(0, |_| self.reserve_used.saturating_add_signed(growth.of_locks));
+        let mut overdraft = self.overdraft;
+        if uses_reserve {
+            // Locks from before the state was full free more than the reserve has given.
+            overdraft.of_locks =
+                reached.map_or(0, |_| overdraft.of_locks.saturating_add_signed(growth.of_locks));
+        }
+        if self.full_at.is_some() {
+            overdraft.memory = overdraft.memory.saturating_add_signed(growth.memory);
+        }
         let fits_reserve = uses_reserve
             && service.name() == LOCKS_SERVICE
-            && reached.is_some_and(|limit| reserve_used <= state_size::reserve(limit));
-        let may_grow = |body: &[u8]| {
-            service.runs_when_full(body) || self.versions.cluster >= VERSION_4 && service.frees_space(body)
-        };
-        let is_exempt = || fits_reserve || call.command.is_none_or(may_grow);
-        if let Some(limit) = exceeded.filter(|_| growth.total > 0 && !is_exempt()) {
-            return Ok(Err(state_size::refusal(bytes, limit).into()));
-        }
-        if let Some(limit) = self.full_at.filter(|_| growth.memory > 0 && !is_exempt()) {
-            return Ok(Err(state_size::memory_refusal(limit).into()));
+            && reached.is_some_and(|limit| overdraft.of_locks <= state_size::reserve(limit));
+        if let Some(body) = call.command.filter(|_| !fits_reserve) {
+            let may_grow = || {
+                service.runs_when_full(body)
+                    || self.versions.cluster >= VERSION_4 && service.frees_space(body)
+            };
+            if let Some(limit) = exceeded.filter(|_| growth.total > 0 && !may_grow()) {
+                return Ok(Err(state_size::refusal(bytes, limit).into()));
+            }
+            // Without a new row, or within what a client already holds, growth has a natural end.
+            let has_room = |limit| {
+                overdraft.memory <= memory_reserve(limit)
+                    || growth.memory < ROW_OVERHEAD as i64
+                    || service.passes_overload(body)
+            };
+            if let Some(limit) =
+                self.full_at.filter(|limit| growth.memory > 0 && !(may_grow() && has_room(*limit)))
+            {
+                return Ok(Err(state_size::memory_refusal(limit).into()));
+            }
         }
         draft::commit(rows, changes)?;
         if let Some(count) = self.state_size.as_mut().filter(|_| growth.counted != 0) {
             count.add(&growth)?;
             self.store_state_size(rows)?;
         }
-        if uses_reserve {
-            self.store_reserve_used(rows, reserve_used)?;
-        }
+        self.store_overdraft(rows, overdraft)?;
         Ok(Ok(()))
     }
 
-    /// Gives locks and leases their whole reserve back if no limit applies.
+    /// Gives each reserve back if its limit no longer applies.
     pub(super) fn renew_reserve(&mut self, rows: &mut dyn Rows) -> Result<(), Damage> {
-        if self.reserve_used > 0 && self.state_size.is_none() && self.full_at.is_none() {
-            self.store_reserve_used(rows, 0)?;
+        if self.full_at.is_some() {
+            return Ok(());
         }
-        Ok(())
+        let of_locks = if self.state_size.is_some() { self.overdraft.of_locks } else { 0 };
+        self.store_overdraft(rows, Overdraft { of_locks, memory: 0 })
     }
 
-    fn store_reserve_used(&mut self, rows: &mut dyn Rows, bytes: u64) -> Result<(), Damage> {
-        self.reserve_used = bytes;
-        self.change(rows, system::NAMESPACE, |tables| state_size::set_reserve_used(tables, bytes))
+    fn store_overdraft(&mut self, rows: &mut dyn Rows, overdraft: Overdraft) -> Result<(), Damage> {
+        if std::mem::replace(&mut self.overdraft, overdraft) == overdraft {
+            return Ok(());
+        }
+        self.change(rows, system::NAMESPACE, |tables| overdraft.write(tables))
     }
 
     /// Begins or ends the count of the state, after the setting `max-state-size` may have changed.

@@ -27,6 +27,10 @@ use crate::sometimes;
 pub const MAX_REPLIES: u32 = 1024;
 /// Size of unacknowledged replies above which a session accepts no more requests, in bytes.
 pub const MAX_REPLY_BYTES: u64 = 4 << 20;
+/// While replies are rationed, a session may keep this many bytes from the current entry, and no rows.
+const RATION_BYTES: u64 = 64 << 10;
+/// While replies are rationed, a command that changes nothing may have a reply of this many bytes.
+pub(super) const RATIONED_READ: usize = 4 << 10;
 /// Maximum number and total size of the replies that are stored in the row of the session.
 const INLINE: (u32, usize) = (4, 512);
 
@@ -124,6 +128,14 @@ impl Live {
             }
             _ => answer(DeltaResult::SessionFull),
         }
+    }
+
+    /// Whether an admitted delta must wait while replies are rationed. The oldest command of a session never
+    /// waits, because its client can acknowledge nothing until that has a reply.
+    pub(super) fn exceeds_ration(&self, delta: &Delta<'_>) -> bool {
+        self.open.as_ref().is_some_and(|(_, session)| {
+            delta.sequence > session.acked + 1 && (session.rows > 0 || session.reply_bytes >= RATION_BYTES)
+        })
     }
 
     /// Stores the outcome of an admitted delta, for retries. Only cluster version 1 stores a refusal

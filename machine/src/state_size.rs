@@ -25,6 +25,8 @@ const COUNT: Table<(), Count> = Table::new("state_size");
 /// By how many bytes the rows of locks and leases have grown beyond the limit. Absent if by none, and
 /// before cluster version 4.
 const RESERVE_USED: Table<(), u64> = Table::new("state_reserve");
+/// By how many bytes the memory of the rows has grown since it was full. Absent if by none.
+const EXCESS: Table<(), u64> = Table::new("memory_excess");
 
 /// One step of the first count reads about this many bytes.
 const STEP_BYTES: u64 = 4 << 20;
@@ -36,6 +38,7 @@ const UNCOUNTED: [&str; 4] = [access::NAMESPACE, events::NAMESPACE, sessions::NA
 /// The keys of the refusals. Their texts are not part of the state.
 const STATE_FULL: &str = "state_full.limit";
 const MEMORY_FULL: &str = "state_full.memory";
+const NO_ROOM_FOR_REPLY: &str = "state_full.reply";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Count {
@@ -131,15 +134,29 @@ pub(super) fn reserve(limit: u64) -> u64 {
     (limit / 16).clamp(1 << 20, 64 << 20)
 }
 
-pub(super) fn reserve_used(view: &View<'_>) -> u64 {
-    view.get(&RESERVE_USED, &()).unwrap_or(0)
+/// How far the state has grown beyond its limits, in bytes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Overdraft {
+    /// What locks and leases have used of their [`reserve`].
+    pub(super) of_locks: u64,
+    /// What all rows have used of the [`memory_reserve`](crate::bounds::memory_reserve).
+    pub(super) memory: u64,
 }
 
-pub(super) fn set_reserve_used(tables: &mut Tables<'_>, bytes: u64) {
-    if bytes > 0 {
-        tables.put(&RESERVE_USED, &(), &bytes);
-    } else if tables.get(&RESERVE_USED, &()).is_some() {
-        tables.remove(&RESERVE_USED, &());
+impl Overdraft {
+    pub(super) fn read(view: &View<'_>) -> Self {
+        let read = |table| view.get(table, &()).unwrap_or(0);
+        Self { of_locks: read(&RESERVE_USED), memory: read(&EXCESS) }
+    }
+
+    pub(super) fn write(self, tables: &mut Tables<'_>) {
+        for (table, bytes) in [(&RESERVE_USED, self.of_locks), (&EXCESS, self.memory)] {
+            if bytes > 0 {
+                tables.put(table, &(), &bytes);
+            } else if tables.get(table, &()).is_some() {
+                tables.remove(table, &());
+            }
+        }
     }
 }
 
@@ -149,6 +166,10 @@ pub(super) fn refusal(bytes: u64, limit: u64) -> Refusal {
 
 pub(super) fn memory_refusal(limit: u64) -> Refusal {
     Refusal::of(MEMORY_FULL).with("limit", limit).with_status(507).rendered(refusal_text)
+}
+
+pub(super) fn reply_refusal() -> Refusal {
+    Refusal::of(NO_ROOM_FOR_REPLY).with_status(507).rendered(refusal_text)
 }
 
 pub(super) fn refusal_text(key: &str) -> Option<&'static str> {
@@ -161,6 +182,10 @@ pub(super) fn refusal_text(key: &str) -> Option<&'static str> {
         MEMORY_FULL => Some(
             "the cluster's data has filled the {limit} bytes of memory that the servers have for it, and this \
              command would add more: nothing was changed. Delete data, or give the servers more memory",
+        ),
+        NO_ROOM_FOR_REPLY => Some(
+            "the cluster's disks or memory are full, so the session cannot store this long reply: nothing was \
+             changed. Read with a query or without a session, or delete data",
         ),
         _ => None,
     }

@@ -186,7 +186,9 @@ pub trait Service: Send + Sync + 'static {
     }
 
     /// Whether an overloaded server still accepts a command. Return true only for small commands
-    /// that keep or release what a client already holds, such as the renewal of a lease.
+    /// that keep or release what a client already holds, such as the renewal of a lease. If such a command
+    /// also [runs when full](Self::runs_when_full), no limit stops its growth, so the answer for it may
+    /// only change with the service's version.
     fn passes_overload(&self, _command: &Self::Command) -> bool {
         false
     }

@@ -21,9 +21,10 @@ use quorate_machine::absences::Absence;
 use quorate_machine::access::{AccessCommand, Authority};
 use quorate_machine::archive::{Advance, End};
 use quorate_machine::backups::{Record, Run};
+use quorate_machine::bounds::Bounds;
 use quorate_machine::delta::{
-    ACCESS_SERVICE, Author, Command, DeltaResult, SESSION_SERVICE, SYSTEM_SERVICE, encode_entry,
-    encode_entry_with_uptime,
+    ACCESS_SERVICE, Author, Command, DeltaResult, Header, SESSION_SERVICE, SYSTEM_SERVICE, encode_entry,
+    encode_entry_with, encode_entry_with_uptime,
 };
 use quorate_machine::detectors::{Addresses, Update};
 use quorate_machine::provenance::{self, Fork};
@@ -410,6 +411,19 @@ fn the_bytes_of_the_reserve_for_locks_never_change() {
     let finalize = finalize(4, &[(SYSTEM_SERVICE, 9), ("quorate-locks", 1)]);
     let lease = parse(r#"1 locks/create_lease {"ttl_ms":600000}"#).remove(0);
     check("reserve", &applied_and_restored(vec![finalize, set("max-state-size", "10"), lease]));
+}
+
+#[test]
+fn the_bytes_of_growth_beyond_a_full_memory_never_change() {
+    let mut replicas = Replicas::new(registry());
+    replicas.apply(0, &parse(r#"1 counter/add {"name":"hits","amount":5}"#));
+    let bounds = Some(Bounds { entry_bytes: 1 << 20, full_at: Some(10_000), rations_replies: true });
+    let expire = parse(r#"1 keys/expire {"counter":"hits","ttl_ms":1000}"#);
+    let entry = encode_entry_with(Header { bounds, ..Header::default() }, &expire);
+    replicas.apply_entry(&entry).expect("an entry");
+    let rows = replicas.rows().iter().map(|(key, value)| row(key, value));
+    let excess = String::from_iter(rows.filter(|row| row.contains("memory_excess")));
+    check("excess", &format!("{}\n{excess}", entry.escape_ascii()));
 }
 
 #[test]

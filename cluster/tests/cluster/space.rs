@@ -65,6 +65,29 @@ async fn remedies_and_expiry_work_whichever_disks_are_low() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn remedies_that_bring_data_get_a_part_of_the_reserve_in_each_shortage() {
+    let (cluster, names) = start(1).await;
+    let primary = cluster.node(&names[0]);
+    let put = async |number: u64, bytes: u64| {
+        primary.propose(tally::put(&format!("{}{number}", tally::RESULT), bytes as usize), within(5000)).await
+    };
+    for first in [0, 100] {
+        cluster.disk(&names[0]).sim().set_free(Some(RESERVE - MIB));
+        sleep(5 * SECOND).await;
+        for number in first..first + 8 {
+            put(number, MIB).await.unwrap();
+        }
+        let error = put(first + 8, MIB).await.unwrap_err();
+        assert_eq!((error.code, error.attempt), (Code::DiskFull, Attempt::NotApplied));
+        put(first, 100).await.unwrap();
+        put(first + 8, MIB).await.expect("the small text has made room");
+        cluster.disk(&names[0]).sim().set_free(None);
+        sleep(5 * SECOND).await;
+    }
+    cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_nearly_full_follower_takes_large_writes_only_when_the_quorum_needs_it() {
     let (cluster, names) = start(3).await;
     let primary = cluster.node(&names[0]);

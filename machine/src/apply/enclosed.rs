@@ -65,7 +65,7 @@ impl Machine {
             return Ok(DeltaResult::Refused(budget::refusal().into()));
         }
         let (mark, state_size, extra_ids) = (self.emitted.mark(), self.state_size.clone(), self.extra_ids);
-        let reserve_used = self.reserve_used;
+        let overdraft = self.overdraft;
         let mut draft = Draft { rows: &*rows, changes: Changes::new() };
         let result = self.run_on_draft(&mut draft, calls, step)?;
         let changes = draft.changes;
@@ -80,7 +80,7 @@ impl Machine {
         } else {
             self.emitted.rewind(mark);
             (self.state_size, self.extra_ids) = (state_size, extra_ids);
-            self.reserve_used = reserve_used;
+            self.overdraft = overdraft;
         }
         Ok(result)
     }

@@ -11,7 +11,7 @@ use quorate_service::{Context, POSTPONED, QueryContext, Refusal, Service, Table,
 use quorate_testing::Replicas;
 use serde::{Deserialize, Serialize};
 
-use self::Change::{Clear, IsAtomic, Refuse, Spend, Write};
+use self::Change::{Clear, IsAtomic, Refuse, Show, Spend, Write};
 use super::script::open;
 use super::{reply, system};
 
@@ -32,8 +32,12 @@ pub(super) enum Change {
     IsAtomic,
     /// Removes the first row under this id.
     Clear(u64),
+    /// Changes nothing, and refuses with a current value of this length.
+    Show(usize),
 }
 
+/// A note of this length passes a full state, as a TTL does.
+pub(super) const EXEMPT_BYTES: usize = 77;
 const NOTE: Change = Write { rows: 1, bytes: 100 };
 
 impl Service for Notes {
@@ -59,6 +63,7 @@ impl Service for Notes {
                 context.spend(bytes);
                 Ok(0)
             }
+            Show(bytes) => Err(Refusal::of("no").with("who", "ada").with_current("x".repeat(bytes))),
             IsAtomic => Ok(context.is_atomic().into()),
             Clear(id) => {
                 tables.remove(&NOTES, &(id, 0));
@@ -73,6 +78,10 @@ impl Service for Notes {
 
     fn refusal_text(&self, _: &str) -> Option<&'static str> {
         Some("{who} may not")
+    }
+
+    fn runs_when_full(&self, change: &Change) -> bool {
+        matches!(change, Write { bytes: EXEMPT_BYTES, .. })
     }
 
     fn passes_overload(&self, change: &Change) -> bool {

@@ -5,12 +5,12 @@ use quorate_machine::delta::{Command, DeltaResult, Header, encode_entry_with};
 use quorate_service::tables::Rows as _;
 use quorate_testing::Replicas;
 
-use super::atomic::Change::{Clear, IsAtomic, Write};
-use super::atomic::{batch, refused, registry, single};
+use super::atomic::Change::{Clear, IsAtomic, Show, Write};
+use super::atomic::{EXEMPT_BYTES, batch, refused, registry, single};
 use super::script::open;
 
 const MIB: usize = 1 << 20;
-const ROOMY: Bounds = Bounds { entry_bytes: 4 * MIB as u64, full_at: None };
+const ROOMY: Bounds = Bounds { entry_bytes: 4 * MIB as u64, full_at: None, rations_replies: false };
 const FULL: Bounds = Bounds { full_at: Some(1_000), ..ROOMY };
 
 fn apply(replicas: &mut Replicas, bounds: Option<Bounds>, commands: &[Command]) -> Vec<DeltaResult> {
@@ -75,4 +75,53 @@ fn a_full_memory_refuses_only_growth() {
     assert!(matches!(apply(&mut replicas, Some(FULL), &[single(&Clear(1))])[0], DeltaResult::Reply(_)));
     assert_ne!(replicas.rows().hash(), before);
     assert!(matches!(apply(&mut replicas, Some(ROOMY), &[single(&note)])[0], DeltaResult::Reply(_)));
+}
+
+#[test]
+fn commands_that_pass_a_full_memory_grow_it_by_a_quarter_at_most() {
+    let mut replicas = Replicas::new(registry());
+    let full = Bounds { full_at: Some(4_000), ..ROOMY };
+    let note = Write { rows: 1, bytes: EXEMPT_BYTES };
+    let accepted = |replicas: &mut Replicas, bounds, command: Command| {
+        let results = apply(replicas, Some(bounds), &vec![command; 20]);
+        results.iter().filter(|result| matches!(result, DeltaResult::Reply(_))).count()
+    };
+    assert_eq!(accepted(&mut replicas, full, batch(&[note; 6])), 0, "a refused batch uses no reserve");
+    assert_eq!(accepted(&mut replicas, full, single(&note)), 4);
+    accepted(&mut replicas, full, single(&Clear(21)));
+    assert_eq!(accepted(&mut replicas, full, single(&note)), 1, "a delete makes room");
+    assert_eq!(accepted(&mut replicas, ROOMY, single(&note)), 20);
+    assert_eq!(accepted(&mut replicas, full, single(&note)), 4, "the next shortage has a new reserve");
+}
+
+#[test]
+fn with_rationed_replies_a_session_continues_only_if_it_acknowledges() {
+    let mut replicas = Replicas::new(registry());
+    let rationed = Some(Bounds { rations_replies: true, ..ROOMY });
+    apply(&mut replicas, None, &[open(None, None)]);
+    let command = |sequence, acked| Command { acked, ..in_session(1, sequence, single(&IsAtomic)) };
+    let mut passes = |commands: &[Command]| {
+        apply(&mut replicas, rationed, commands).iter().all(|result| *result != DeltaResult::SessionFull)
+    };
+    assert!(passes(&Vec::from_iter((2..100).map(|sequence| command(sequence, 0)))));
+    assert!(!passes(&[command(100, 0)]));
+    assert!(passes(&[command(50, 0)]), "a retry gets its reply");
+    assert!(passes(&[command(1, 0)]), "the client waits for this one");
+    assert!(passes(&[command(100, 99), command(101, 99)]));
+}
+
+#[test]
+fn with_rationed_replies_a_session_stores_no_long_read() {
+    let mut replicas = Replicas::new(registry());
+    apply(&mut replicas, None, &vec![open(None, None); 3]);
+    for (session, bytes, rations_replies, code) in [
+        (0, 5_000, true, "no"),
+        (1, 100, true, "no"),
+        (2, 5_000, false, "no"),
+        (3, 5_000, true, "state_full"),
+    ] {
+        let command = in_session(session, session.min(1), single(&Show(bytes)));
+        let results = apply(&mut replicas, Some(Bounds { rations_replies, ..ROOMY }), &[command]);
+        assert!(matches!(&results[0], DeltaResult::Refused(refusal) if refusal.code == code), "{results:?}");
+    }
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_machine::Reader;
-use quorate_machine::bounds::Bounds;
+use quorate_machine::bounds::{Bounds, memory_reserve};
 use quorate_machine::versions::VERSION_5;
 use quorate_storage::data_size::DataSize;
 use quorate_storage::raft_types::NodeId;
@@ -69,12 +69,19 @@ impl Capacity {
     }
 
     /// The bounds for the next entry. Older builds cannot read them, so they need cluster version 5.
-    pub(crate) fn bounds(&self, machine: &Reader<'_>, size: DataSize) -> Option<Bounds> {
+    pub(crate) fn bounds(
+        &self,
+        machine: &Reader<'_>,
+        size: DataSize,
+        is_disk_overgrown: bool,
+    ) -> Option<Bounds> {
         let memory = self.memory().filter(|_| machine.versions().cluster >= VERSION_5)?;
         let usage = self.usage_of(machine, size);
         Some(Bounds {
             entry_bytes: memory / ENTRY_FRACTION,
             full_at: usage.limit.filter(|_| usage.is_full()),
+            rations_replies: is_disk_overgrown
+                || usage.limit.is_some_and(|limit| usage.data >= limit + memory_reserve(limit)),
         })
     }
 

@@ -1,7 +1,9 @@
 //! Decides what a server accepts while disks are short of space.
 //!
 //! The reserve exists for the *remedies*: deletes, ticks, renewals and the like ([`passes_low_disk`]).
-//! A job that cleans up may need a lock, so a primary also accepts [`MAX_CLAIMS`] new ones.
+//! A job that cleans up may need a lock, so a primary also accepts [`MAX_CLAIMS`] new ones. Remedies
+//! can also bring data: the results of jobs, or replies that a session keeps. That would fill the disk for
+//! good, so it stops when the data has grown by a part of the reserve.
 //!
 //! The free space in this table is without the *headroom*: what the next flush and a snapshot may take.
 //! Only the floor ignores it, so that a disk that others have filled still takes deletes.
@@ -17,6 +19,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use quorate_machine::delta::{Command, EntryReader};
 use quorate_machine::envelope::{self, Part};
 use quorate_machine::{LOCKS_SERVICE, passes_low_disk};
+use quorate_storage::data_size::DataSize;
 use quorate_storage::state_machine::State;
 
 use crate::error::{Code, NodeError};
@@ -29,6 +32,10 @@ pub(crate) const FLOOR: u64 = 8 << 20;
 const ALLOWANCE_FRACTION: u64 = 16;
 /// The new claims and leases that a primary accepts during one shortage.
 const MAX_CLAIMS: u64 = 10_000;
+/// A longer remedy brings data, unless it frees space.
+const SMALL_COMMAND: usize = 256;
+/// During one shortage, the data may grow by this fraction of the reserve.
+const GROWTH_FRACTION: u64 = 8;
 
 /// The free disk space here, and whether it is low on the other voters.
 pub(crate) struct DiskSpace {
@@ -47,6 +54,8 @@ pub(crate) struct DiskSpace {
     allowance_used: AtomicU64,
     /// How many of [`MAX_CLAIMS`] are used.
     claims: AtomicU64,
+    /// The size of the data at the beginning of this shortage, in bytes; `u64::MAX` without one.
+    first_data: AtomicU64,
     /// Whether no quorum can commit without a server whose disk is low.
     quorum_is_low: AtomicBool,
     /// Whether the primary cannot commit. Its quorum may be waiting for a snapshot.
@@ -65,6 +74,7 @@ impl DiskSpace {
             promised,
             allowance_used,
             claims,
+            first_data: AtomicU64::new(u64::MAX),
             quorum_is_low,
             is_stalled,
         };
@@ -100,6 +110,7 @@ impl DiskSpace {
         }
         if !self.is_short() {
             self.claims.store(0, Ordering::Relaxed);
+            self.first_data.store(u64::MAX, Ordering::Relaxed);
         }
         // A snapshot must not cause a shortage, but it can end one: a follower may need it to get deletes.
         // It can also end an outage, which is worse than a shortage.
@@ -172,8 +183,12 @@ impl DiskSpace {
     /// Whether all commands are remedies. This decodes them, so ask only in a shortage.
     pub(crate) fn are_remedies<'a>(&self, commands: impl IntoIterator<Item = &'a Command>) -> bool {
         let takes_claims = self.claims.load(Ordering::Relaxed) < MAX_CLAIMS;
-        let is_remedy =
-            |part: Part<'_>| takes_claims && part.service == LOCKS_SERVICE || self.always_passes(part);
+        // If the state cannot be read, the server stops anyway.
+        let takes_data = || !self.state.read_sized(|_, size| self.is_overgrown(size)).unwrap_or(true);
+        let is_remedy = |part: Part<'_>| {
+            takes_claims && part.service == LOCKS_SERVICE
+                || self.always_passes(part) && (!self.brings_data(part) || takes_data())
+        };
         commands.into_iter().all(|command| envelope::all_parts(&command.service, &command.body, is_remedy))
     }
 
@@ -184,6 +199,23 @@ impl DiskSpace {
             let claims: usize = claims.map(envelope::count_parts).sum();
             self.claims.fetch_add(claims as u64, Ordering::Relaxed);
         }
+    }
+
+    /// Whether the data, which now has this `size`, has grown too much during the shortage.
+    pub(crate) fn is_overgrown(&self, size: DataSize) -> bool {
+        if !self.is_short() {
+            return false;
+        }
+        let bytes = size.snapshot_bytes();
+        // Only the first call of a shortage sets it.
+        let _ = self.first_data.compare_exchange(u64::MAX, bytes, Ordering::Relaxed, Ordering::Relaxed);
+        bytes.saturating_sub(self.first_data.load(Ordering::Relaxed)) > self.reserve / GROWTH_FRACTION
+    }
+
+    fn brings_data(&self, Part { service, body }: Part<'_>) -> bool {
+        body.len() > SMALL_COMMAND
+            && service != LOCKS_SERVICE
+            && self.state.registry().get(service).is_some_and(|service| !service.frees_space(body))
     }
 
     fn always_passes(&self, part: Part<'_>) -> bool {

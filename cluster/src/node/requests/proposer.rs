@@ -339,7 +339,8 @@ impl Proposer {
         self.caught_up_with(term).await?;
         let header = self.state.read_sized(|machine, size| {
             let Stamp { time, uptime } = self.clock.stamp(term, machine);
-            Header { time, uptime, bounds: self.capacity.bounds(machine, size) }
+            let is_disk_overgrown = self.admission.disk.is_overgrown(size);
+            Header { time, uptime, bounds: self.capacity.bounds(machine, size, is_disk_overgrown) }
         });
         let entry = delta::encode_entry_with(header.map_err(|e| self.lifecycle.broken(&e))?, commands);
         let _in_flight = self.clock.uptime.begin_entry();

@@ -18,6 +18,8 @@ const PLAN: Table<(), (Millis, u64)> = Table::new("plan");
 
 /// The key that counts the steps of ticks.
 pub(crate) const STEPS: &str = "steps";
+/// A text under a key with this prefix passes a full disk, as the result of a job does.
+pub(crate) const RESULT: &str = "result";
 /// A plan with this many steps stays due, but ticks take none of them.
 pub(crate) const STUCK: u64 = u64::MAX;
 
@@ -67,6 +69,10 @@ impl Service for Tally {
                 Ok(0)
             }
         }
+    }
+
+    fn runs_when_full(&self, command: &TallyCommand) -> bool {
+        matches!(command, TallyCommand::Put { key, .. } if key.starts_with(RESULT))
     }
 
     fn passes_overload(&self, command: &TallyCommand) -> bool {
