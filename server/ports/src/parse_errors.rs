@@ -113,6 +113,18 @@ impl<S: AsyncWrite + AsyncRead + Unpin> AsyncWrite for ErrorExplainer<'_, S> {
         Poll::Ready(Ok(bytes.len()))
     }
 
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        parts: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        match parts {
+            // Hyper writes a head only after the earlier bodies, and its own responses have none.
+            [only] => self.poll_write(context, only),
+            _ => Pin::new(&mut self.stream).poll_write_vectored(context, parts),
+        }
+    }
+
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_flush(context)
     }

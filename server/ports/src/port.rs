@@ -228,8 +228,8 @@ impl Port {
         let _ = hyper::server::conn::http1::Builder::new()
             // `Slots` enforces this limit. Hyper would set a timer for each request.
             .header_read_timeout(None)
-            // Responses are small, so one copy costs less than a vectored write.
-            .writev(false)
+            // Otherwise each connection would keep a buffer as large as its largest response.
+            .writev(true)
             .serve_connection(TokioIo::new(stream), service)
             .await;
     }

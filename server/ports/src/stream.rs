@@ -66,6 +66,14 @@ impl AsyncWrite for Stream {
         of_stream!(self, poll_write(context, bytes))
     }
 
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        parts: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        of_stream!(self, poll_write_vectored(context, parts))
+    }
+
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         of_stream!(self, poll_flush(context))
     }
