@@ -25,6 +25,7 @@ mod info;
 mod listeners;
 mod port;
 mod reads;
+mod reply_room;
 mod request;
 mod sentinel;
 mod shared;

@@ -242,8 +242,14 @@ impl Linearized<'_> {
     }
 }
 
-fn memory_of(value: &Reply) -> usize {
-    size_of::<Reply>() + if let Reply::Bulk(bytes) = value { bytes.len() } else { 0 }
+/// About the memory that a reply to a read takes, in bytes.
+pub(super) fn memory_of(reply: &Reply) -> usize {
+    let content = match reply {
+        Reply::Bulk(bytes) => bytes.len(),
+        Reply::Array(values) => values.iter().map(memory_of).sum(),
+        _ => 0,
+    };
+    size_of::<Reply>() + content
 }
 
 fn check_keys<'a>(user: &User, mut keys: impl Iterator<Item = &'a [u8]>) -> Result<(), Missing> {

@@ -13,6 +13,7 @@ use tokio::sync::Semaphore;
 
 use super::clients::Clients;
 use super::reads::Reads;
+use super::reply_room::ReplyRoom;
 use super::sentinel::Sentinel;
 use super::stats::Stats;
 use super::writes::Writes;
@@ -20,7 +21,7 @@ use crate::metrics::SeriesId;
 use crate::pipeline::{Pipeline, RequestError};
 use crate::scripts::Scripts;
 
-/// Maximum number of large requests that are being read at the same time.
+/// Maximum number of large requests that are being read at the same time. A small machine allows fewer.
 const MAX_LARGE: usize = 64;
 /// How many of them may exceed the limits of an ordinary request.
 const MAX_BULK: usize = 4;
@@ -35,6 +36,7 @@ pub(super) struct Shared {
     pub(super) large: Semaphore,
     /// Has a further permit for each bulk request that may be read or carried out.
     pub(super) bulk: Semaphore,
+    pub(super) replies: ReplyRoom,
     pub(super) reads: Reads,
     pub(super) writes: Writes,
     pub(super) scripts: Scripts,
@@ -47,12 +49,14 @@ pub(super) struct Shared {
 
 impl Shared {
     pub(super) fn new(pipeline: Pipeline, limits: Limits, client: Option<Client>, scripts: Scripts) -> Self {
+        let memory = pipeline.node().state().memory();
         Self {
             limits,
             slots: Slots::with_reserve(limits, pipeline.is_secured()),
-            memory: Quota::new(pipeline.node().state().memory().scale(BLOCKS_OF_PORT)),
-            large: Semaphore::new(MAX_LARGE),
-            bulk: Semaphore::new(MAX_BULK),
+            memory: Quota::new(memory.scale(BLOCKS_OF_PORT)),
+            large: Semaphore::new(memory.scale(MAX_LARGE).max(1)),
+            bulk: Semaphore::new(memory.scale(MAX_BULK).max(1)),
+            replies: ReplyRoom::new(memory),
             reads: Reads::new(pipeline.clone()),
             writes: Writes::new(pipeline.clone()),
             scripts,

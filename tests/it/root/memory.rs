@@ -81,12 +81,53 @@ async fn stall_readers(cluster: &Cluster) -> Vec<Connection> {
     readers
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs root"]
-async fn no_request_takes_a_server_beyond_its_memory() {
+async fn start() -> Cluster {
     let mut cluster = Cluster::new(Setup { redis: true, secured: false, ..Setup::bare(1) }).await;
     cluster.use_memory(MEMORY);
     cluster.launch().await;
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
+async fn many_connections_with_long_replies_stay_within_the_memory() {
+    let cluster = start().await;
+    let body = json!({"name": "long", "text": "x".repeat(DOCUMENT_BYTES) + "END"});
+    crate::support::until_applied(&cluster, "S1", "register/set", body).await;
+    let server = cluster.server("S1");
+    let ask = async |address: String, request: &str| {
+        let mut connection = Connection::open(&address).await.expect("a connection");
+        connection.send(request.as_bytes()).await.expect("sent");
+        connection
+    };
+    let batch = json!(vec![json!({"keys": {"get": {"register": "long"}}}); 8]).to_string();
+    let post = format!(
+        "POST /v1/batch HTTP/1.1\r\nhost: localhost\r\ncontent-length: {}\r\n\r\n{batch}",
+        batch.len()
+    );
+    let work = async {
+        // A pool of idle connections, each of which has had one long response.
+        let mut pool = Vec::new();
+        for _ in 0..150 {
+            let mut connection = ask(server.listen.address(), &post).await;
+            connection.read_until("}]").await.expect("the response");
+            pool.push(connection);
+        }
+        // More than the sockets hold.
+        let reads = "MGET long long long long long long long long\r\n".repeat(4);
+        let port = server.redis.as_ref().expect("a Redis port");
+        let _readers = join_all((0..150).map(|_| ask(port.address(), &reads))).await;
+        ask(port.address(), "STRLEN long\r\n").await.read_until(":250003").await.expect("a short reply");
+        cluster.check_serves().await;
+    };
+    let peak = cluster.peak_memory(work).await;
+    assert!((1..=MEMORY).contains(&peak), "the server has used {} MiB", peak >> 20);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
+async fn no_request_takes_a_server_beyond_its_memory() {
+    let cluster = start().await;
     let set = async |name: String, bytes| {
         let body = json!({"name": name, "text": "x".repeat(bytes)});
         crate::support::until_applied(&cluster, "S1", "register/set", body).await;

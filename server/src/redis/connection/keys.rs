@@ -12,7 +12,7 @@ use super::batch::{Batch, Job, Jobs, WriteJobs};
 use crate::pipeline::RequestError;
 use crate::redis::command::Command;
 use crate::redis::errors::{NOT_ONCE, lacks_primary};
-use crate::redis::reads::check_call;
+use crate::redis::reads::{check_call, memory_of};
 use crate::redis::writes::Write;
 use crate::scripts::Item;
 
@@ -138,8 +138,16 @@ impl Connection<'_> {
             }
         };
         for call in &calls {
-            let reply = state.answer(call).await.unwrap_or_else(Reply::from);
+            let mut reply = state.answer(call).await.unwrap_or_else(Reply::from);
+            let bytes = memory_of(&reply);
+            if !self.wire.try_make_room(bytes) {
+                drop(reply);
+                Box::pin(self.wire.make_room(bytes)).await?;
+                reply = Box::pin(state.answer(call)).await.unwrap_or_else(Reply::from);
+            }
             self.answer_job(&mut batch, &reply);
+            // The wait for the client must not keep a second copy.
+            drop(reply);
             if self.wire.is_full() {
                 self.wire.send().await?;
             }

@@ -12,6 +12,7 @@ use tokio::io::AsyncReadExt as _;
 use tokio::sync::SemaphorePermit;
 use tokio::time::{Instant, timeout_at};
 
+use crate::redis::reply_room::Held;
 use crate::redis::request::RequestReader;
 use crate::redis::shared::Shared;
 use crate::redis::stats::Tally;
@@ -33,6 +34,8 @@ pub(super) struct Wire<'a> {
     pub(super) tally: Tally,
     /// The encoded replies.
     out: Vec<u8>,
+    /// The room for them, as far as they answer reads.
+    held: Held<'a>,
     port: &'a Shared,
     /// The permit for the current request, and until when the request must have arrived.
     large: Option<(SemaphorePermit<'a>, Instant)>,
@@ -42,8 +45,8 @@ pub(super) struct Wire<'a> {
 
 impl<'a> Wire<'a> {
     pub(super) fn new(stream: Pipelined, port: &'a Shared) -> Self {
-        let (protocol, tally, out) = Default::default();
-        Self { stream, protocol, tally, out, port, large: None, bulk: None }
+        let (protocol, tally, out, held) = Default::default();
+        Self { stream, protocol, tally, out, held, port, large: None, bulk: None }
     }
 
     /// Waits for more input. Returns false at its end. No input is lost if this is cancelled.
@@ -103,6 +106,18 @@ impl<'a> Wire<'a> {
         reply.write(self.protocol, secrets::redact, &mut self.out);
     }
 
+    /// Takes room for a further reply of about this many bytes, if that needs no wait.
+    pub(super) fn try_make_room(&mut self, bytes: usize) -> bool {
+        self.port.replies.try_extend(&mut self.held, self.out.len() + bytes)
+    }
+
+    /// Sends the collected replies, and then waits for room for the next one.
+    pub(super) async fn make_room(&mut self, bytes: usize) -> io::Result<()> {
+        self.send().await?;
+        self.held = self.port.replies.take(bytes).await?;
+        Ok(())
+    }
+
     /// Whether the replies should be sent before more are added.
     pub(super) fn is_full(&self) -> bool {
         self.out.len() >= MAX_UNSENT
@@ -114,6 +129,7 @@ impl<'a> Wire<'a> {
         self.tally.output_bytes += self.out.len();
         self.out.clear();
         self.out.shrink_to(SMALL);
+        self.held = Held::default();
         Ok(())
     }
 
