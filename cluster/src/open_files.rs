@@ -4,6 +4,7 @@
 //! come first, then connections of the other servers, because nothing is committed without them.
 //! Clients get the rest.
 
+use quorate_storage::ram::Memory;
 use rustix::process::{Resource, getrlimit};
 
 /// The server's own files: its tables (78 files), the log, the runtimes, and connections to the
@@ -16,6 +17,8 @@ const PEERS: u64 = 24;
 const MAX_PEERS: u64 = 512;
 /// The minimum number of connections for clients.
 const CLIENTS: u64 = 6;
+/// The memory of a server that allows one such connection. With TLS, it takes a third of that.
+const MEMORY_PER_CLIENT: u64 = 64 << 10;
 /// The minimum limit. Below it, a server does not start, because it would soon fail to open a file.
 const LEAST: u64 = OWN + PEERS + CLIENTS;
 /// The recommended limit. Below it, a server may be unable to install a snapshot.
@@ -36,7 +39,13 @@ impl Budget {
     /// Divides the limit of the process. If several servers share a process, each one assumes the
     /// whole limit.
     pub fn of_process() -> Self {
-        Self::of(getrlimit(Resource::Nofile).current)
+        Self::of(getrlimit(Resource::Nofile).current).within(Memory::of_process())
+    }
+
+    /// Allows only as many connections from clients as fit into the memory.
+    fn within(self, memory: Memory) -> Self {
+        let fit = memory.limit().and_then(|bytes| usize::try_from(bytes / MEMORY_PER_CLIENT).ok());
+        Self { clients: self.clients.min(fit.unwrap_or(usize::MAX)), ..self }
     }
 
     fn of(limit: Option<u64>) -> Self {
@@ -74,6 +83,13 @@ impl Budget {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_small_memory_lowers_the_number_of_clients() {
+        let clients = |memory| Budget::of(Some(20_000)).within(memory).clients;
+        assert_eq!(clients(Memory::of(256 << 20)), 4_096);
+        assert_eq!(clients(Memory::of(2 << 30)), clients(Memory::default()));
+    }
 
     #[test]
     fn peers_come_before_clients_and_the_budget_stays_within_the_limit() {
