@@ -434,8 +434,7 @@ pub(crate) async fn snapshot_file(node: &Node) -> Result<(PathBuf, FlushMeta), E
                 .retry_after(1000)
         }
         io::ErrorKind::InvalidData => {
-            node.fail(&e);
-            ErrorResponse::new(503, code::SHUTTING_DOWN, e.to_string())
+            ErrorResponse::new(503, code::NOT_READY, format!("{e}; use another server"))
         }
         _ => ErrorResponse::new(500, code::FAILED, format!("cannot write the snapshot: {e}")),
     })

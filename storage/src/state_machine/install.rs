@@ -37,8 +37,7 @@ impl State {
     /// file is written at disk speed, and slow peers read the file.
     ///
     /// # Errors
-    /// I/O errors; `StorageFull` if the file would take the disk below its reserve. If the tables are
-    /// damaged, [`Self::damage`] says so afterwards.
+    /// Those of [`Self::read_flushed`]; `StorageFull` if the file would take the disk below its reserve.
     pub async fn snapshot_file(&self) -> io::Result<(PathBuf, FlushMeta)> {
         let state = self.clone();
         self.read_flushed(move |store, meta| {
@@ -51,16 +50,14 @@ impl State {
                 return Ok((path, meta));
             }
             remove_all_but(fs, &dir, &path)?;
-            let written = snapshot::size(store)
-                .and_then(|size| state.check_room(size))
-                .and_then(|()| snapshot::write_on(fs, &path, store, &meta));
-            written.inspect_err(|error| state.note_damage(error))?;
+            state.check_room(snapshot::size(store)?)?;
+            snapshot::write_on(fs, &path, store, &meta)?;
             Ok((path, meta))
         })
         .await
     }
 
-    /// Records an error of a snapshot if it means that the tables are damaged.
+    /// Records an error of a read if it means that the tables are damaged.
     fn note_damage(&self, error: &io::Error) {
         let is_damage = matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof);
         if is_damage && self.shared.damage.send_replace(Some(error.to_string())).is_none() {
@@ -71,7 +68,7 @@ impl State {
     /// Flushes, and runs `read` on the tables of that flush. It may block, but flushes wait for it.
     ///
     /// # Errors
-    /// Those of [`Self::flush`] and of `read`.
+    /// Those of [`Self::flush`] and of `read`. If the tables are damaged, [`Self::damage`] says so afterwards.
     pub async fn read_flushed<R: Send + 'static>(
         &self,
         read: impl FnOnce(&dyn Store, FlushMeta) -> io::Result<R> + Send + 'static,
@@ -82,7 +79,7 @@ impl State {
             let _gate = state.shared.gate.lock().await;
             let meta = state.flush_gated().await?;
             let store = state.store()?;
-            state.run(move || read(&*store, meta)).await
+            state.run(move || read(&*store, meta)).await.inspect_err(|error| state.note_damage(error))
         })
         .await
     }

@@ -1,6 +1,10 @@
 //! Locations with damaged, missing or foreign objects, and the end of an archive.
 
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+
 use quorate_harness::{Cluster, Setup, Signal, ensure};
+use serde_json::json;
 
 use super::{begin_archive, sh, until_archived, write};
 
@@ -220,4 +224,24 @@ async fn a_time_at_which_the_logged_time_was_ahead_gets_a_warning() {
     let export = async |at| sh(&cluster, &format!("quorate export --from backups --at {at}")).await.expect(0);
     export(within).await.complains(&["ahead of the clocks"]);
     assert!(!export(before).await.stderr.contains("ahead of the clocks"));
+}
+
+#[tokio::test]
+async fn a_server_whose_backup_meets_a_flipped_bit_runs_on_and_gets_a_new_copy() {
+    let cluster = Cluster::start(3).await;
+    let damaged = cluster.primary().await;
+    let backup = format!("quorate backup create backups --servers {}", cluster.url(&damaged));
+    write(&cluster, &format!("register set {}", "x".repeat(10_000))).await;
+    sh(&cluster, &backup).await.expect(0);
+    write(&cluster, "set hits 1").await;
+    let values = File::options().write(true).open(cluster.server(&damaged).data.join("state/values"));
+    values.unwrap().write_all_at(b"y", 5_000).unwrap();
+    sh(&cluster, &backup).await;
+    cluster.until_logged(&damaged, "tables damaged").await;
+    let snapshot = format!("{}/v1/cluster/snapshot", cluster.url(&damaged));
+    let has_new_copy = async || {
+        let reply = cluster.http.post(&snapshot, &json!({})).await?;
+        ensure(reply.status == 200, reply.status)
+    };
+    cluster.until("it has a new copy", has_new_copy).await;
 }
