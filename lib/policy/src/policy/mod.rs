@@ -276,11 +276,16 @@ impl<'a> Turn<'a> {
         self.seen.members.iter().find(|member| member.name == old.name && member.id > old.id)
     }
 
-    /// Whether a fenced data server has rejoined as a new node, which will replace it after
+    /// Whether a data server has rejoined as a new node, which will replace it after
     /// catching up. At first, neither the view nor the primary has had contact with the new node.
     /// So it only counts as failed once it is dead.
     fn rejoins(&self, member: &Member) -> bool {
-        member.fenced && !member.witness && self.newer(member).is_some_and(|newer| !self.dead(newer))
+        // Then the quorum is the same with it and without it.
+        let is_only_loss = self.voters().count() % 2 == 1
+            && self.voters().all(|voter| voter.id == member.id || voter.silent.is_none() && !voter.fenced);
+        (member.fenced || is_only_loss)
+            && !member.witness
+            && self.newer(member).is_some_and(|newer| !self.dead(newer))
     }
 
     /// Whether the member has been dead for long enough to act on it.
