@@ -128,7 +128,10 @@ impl<'a> Wire<'a> {
         self.stream.send(&self.out).await?;
         self.tally.output_bytes += self.out.len();
         self.out.clear();
-        self.out.shrink_to(SMALL);
+        if self.out.capacity() > 2 * SMALL {
+            // A buffer that shrinks in place leaves a hole, which is too small for another connection's reply.
+            self.out = Vec::new();
+        }
         self.held = Held::default();
         Ok(())
     }
