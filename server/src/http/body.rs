@@ -22,6 +22,7 @@ use tokio::time::timeout;
 const MAX_BODY: usize = 8 << 20;
 /// The time limit from the end of a request's head to the end of its body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
+const TIMEOUT_STEPS: u32 = 50;
 /// Maximum number of bytes in all bodies that are being read or parsed, without [`SMALL`] ones. It is less
 /// on a small machine.
 const MAX_BODIES: usize = 192 << 20;
@@ -77,22 +78,22 @@ impl Bodies {
             let mut collecting = pin!(collect(&mut stream));
             // Most bodies arrive with their head, and need no timer.
             match poll_immediate(&mut collecting).await {
-                Some(collected) => Ok(collected),
-                None => Box::pin(timeout(BODY_TIMEOUT, collecting)).await,
+                collected @ Some(_) => collected,
+                None => Box::pin(in_time(collecting)).await,
             }
         };
         match collected {
             // A body of unknown length has taken room for the longest one.
-            Ok(Ok(Some(bytes))) => Ok(match room.and_then(|mut room| room.split(bytes.len())) {
+            Some(Ok(Some(bytes))) => Ok(match room.and_then(|mut room| room.split(bytes.len())) {
                 Some(_room) => Bytes::from_owner(Counted { bytes, _room }),
                 None => bytes,
             }),
-            Ok(Ok(None)) => {
+            Some(Ok(None)) => {
                 discard(stream);
                 Err(too_large())
             }
-            Ok(Err(e)) => Err(ErrorResponse::bad_request(format!("the body cannot be read: {e}"))),
-            Err(_) => {
+            Some(Err(e)) => Err(ErrorResponse::bad_request(format!("the body cannot be read: {e}"))),
+            None => {
                 let text = format!(
                     "the body did not arrive within {BODY_TIMEOUT:?}; send it faster, or send less at once"
                 );
@@ -124,6 +125,18 @@ async fn in_utf8(body: Bytes, blocking: Blocking) -> Result<Bytes, ErrorResponse
     }
     let converted = blocking.run(move || input::in_utf8(&body).map(Cow::into_owned)).await;
     converted.map_err(|error| ErrorResponse::new(500, code::FAILED, error.to_string()))?.map(Bytes::from)
+}
+
+/// Runs `work` for at most [`BODY_TIMEOUT`]. That passes in steps, and a stall of this server takes only
+/// one of them, because the client could not send meanwhile.
+async fn in_time<T>(work: impl Future<Output = T>) -> Option<T> {
+    let mut work = pin!(work);
+    for _ in 0..TIMEOUT_STEPS {
+        if let Ok(result) = timeout(BODY_TIMEOUT / TIMEOUT_STEPS, &mut work).await {
+            return Some(result);
+        }
+    }
+    None
 }
 
 /// Reads the whole body. Returns `None` if it is too large.
@@ -166,4 +179,27 @@ fn too_large() -> ErrorResponse {
         code::TOO_LARGE,
         format!("a body may have at most {MAX_BODY} bytes; send less at once"),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::oneshot;
+    use tokio::time::{Instant, advance};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stall_of_the_server_does_not_count_against_a_body() {
+        let (send, body) = oneshot::channel();
+        let mut reading = pin!(in_time(body));
+        assert!(poll_immediate(&mut reading).await.is_none());
+        advance(2 * BODY_TIMEOUT).await;
+        assert!(poll_immediate(&mut reading).await.is_none());
+        send.send(7).unwrap();
+        assert_eq!(reading.await, Some(Ok(7)));
+
+        let begun = Instant::now();
+        assert_eq!(in_time(std::future::pending::<()>()).await, None);
+        assert_eq!(begun.elapsed().as_secs(), BODY_TIMEOUT.as_secs());
+    }
 }
