@@ -17,7 +17,7 @@ const PEERS: u64 = 24;
 const MAX_PEERS: u64 = 512;
 /// The minimum number of connections for clients.
 const CLIENTS: u64 = 6;
-/// The memory of a server that allows one such connection. With TLS, it takes a third of that.
+/// A server allows one client connection per this many bytes of memory. With TLS, one takes a third of that.
 const MEMORY_PER_CLIENT: u64 = 64 << 10;
 /// The minimum limit. Below it, a server does not start, because it would soon fail to open a file.
 const LEAST: u64 = OWN + PEERS + CLIENTS;

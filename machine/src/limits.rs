@@ -109,7 +109,7 @@ impl Machine {
             if let Some(limit) = exceeded.filter(|_| growth.total > 0 && !may_grow()) {
                 return Ok(Err(state_size::refusal(bytes, limit).into()));
             }
-            // Without a new row, or within what a client already holds, growth has a natural end.
+            // A command cannot grow the data for ever if it adds no row, or only changes what a client holds.
             let has_room = |limit| {
                 overdraft.memory <= memory_reserve(limit)
                     || growth.memory < ROW_OVERHEAD as i64

@@ -2,8 +2,8 @@
 //!
 //! The reserve exists for the *remedies*: deletes, ticks, renewals and the like ([`passes_low_disk`]).
 //! A job that cleans up may need a lock, so a primary also accepts [`MAX_CLAIMS`] new ones. Remedies
-//! can also bring data: the results of jobs, or replies that a session keeps. That would fill the disk for
-//! good, so it stops when the data has grown by a part of the reserve.
+//! can also bring data: the results of jobs, or replies that a session keeps. Those could fill the disk
+//! for good, so a primary limits them once the data has grown by a part of the reserve.
 //!
 //! The free space in this table is without the *headroom*: what the next flush and a snapshot may take.
 //! Only the floor ignores it, so that a disk that others have filled still takes deletes.
