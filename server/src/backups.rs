@@ -20,7 +20,7 @@ use quorate_api::backup::{Backup, BackupStatus, Created, Manifest};
 use quorate_api::events::EventKind;
 use quorate_api::problem::code;
 use quorate_backup::{BackupError, Credentials, Depth, FORMAT, Listing, Location, Upload};
-use quorate_cluster::node::{Node, ReadLevel};
+use quorate_cluster::node::{Node, ReadLevel, VoterGuard};
 use quorate_machine::backups::{Record, Run, Schedule};
 use quorate_machine::versions::FIRST_RELEASE;
 use quorate_machine::{SystemCommand, secrets};
@@ -33,7 +33,7 @@ use tokio::sync::{Mutex, watch};
 pub use self::archive::is_record;
 use self::source::Source;
 use self::verdict::Verdict;
-use self::voters::BackedUpVoters;
+use self::voters::BackedUpMembers;
 use crate::pipeline::{Pipeline, deadline};
 use crate::status::hex;
 
@@ -57,6 +57,7 @@ pub(crate) struct Backups {
     verdict: watch::Sender<Verdict>,
     /// Held during a backup, because each needs room for its snapshot file.
     writing: Mutex<()>,
+    backed_up: std::sync::Mutex<BackedUpMembers>,
 }
 
 impl Backups {
@@ -74,7 +75,10 @@ impl Backups {
             restore_from,
             verdict: watch::Sender::default(),
             writing: Mutex::default(),
+            backed_up: std::sync::Mutex::default(),
         });
+        let guard: Arc<dyn VoterGuard> = backups.clone();
+        backups.node.set_voter_guard(Arc::downgrade(&guard));
         let follower = Arc::clone(&backups);
         task::spawn_restarting("scheduled backups", move || {
             let (backups, mut stop) = (Arc::clone(&follower), stop.clone());
@@ -220,11 +224,10 @@ impl Backups {
     }
 
     async fn follow_schedule(&self) {
-        let mut voters = BackedUpVoters::default();
         loop {
             tokio::time::sleep(POLL).await;
             if self.may_write()
-                && let Err(problem) = self.run_if_due(&mut voters).await
+                && let Err(problem) = self.run_if_due().await
             {
                 tracing::error!(error = problem.detail(), "scheduled backup failed, retrying");
                 self.record_failure("scheduled");
@@ -244,11 +247,15 @@ impl Backups {
         self.node.record_event(EventKind::BackupFailed.as_str(), &cause);
     }
 
-    async fn run_if_due(&self, voters: &mut BackedUpVoters) -> Result<(), ErrorResponse> {
+    async fn run_if_due(&self) -> Result<(), ErrorResponse> {
         let Some(schedule) = self.schedule()? else { return Ok(()) };
         let last = self.pipeline.look(|reader| reader.backup_run())?;
         let holder = self.node.node_id();
-        if !schedule.is_due(&last, holder, self.node.wall()) && !self.lacks_a_voter(&last, voters).await? {
+        if self.restore_from.is_some() {
+            // The guard needs them even if the next run is always due.
+            self.read_members(&last).await;
+        }
+        if !schedule.is_due(&last, holder, self.node.wall()) && !self.lacks_a_voter(&last).await? {
             return Ok(());
         }
         if self

@@ -69,6 +69,7 @@ use self::events::primary::{Elections, Handover};
 use self::maintenance::checkpoints::Checkpoints;
 use self::membership::joins::Joins;
 use self::membership::operations::Membership;
+pub use self::membership::voter_guard::VoterGuard;
 pub use self::options::{LOG_KEEP, NodeOptions, Timing};
 use self::peers::member_search::MemberSearch;
 pub use self::peers::moves::Relocation;
@@ -247,6 +248,11 @@ impl Node {
     /// From now on, `runner` runs the scripts while this server leads. Only the first call has an effect.
     pub fn set_script_runner(&self, runner: Weak<dyn ScriptRunner>) {
         self.parts.scripts.runner.get_or_init(|| runner);
+    }
+
+    /// From now on, a change of the voters' addresses waits for `guard`. Only the first call has an effect.
+    pub fn set_voter_guard(&self, guard: Weak<dyn VoterGuard>) {
+        self.parts.membership.guard.set(guard);
     }
 
     /// Queues a command for this server's log, without waiting. It is never forwarded.

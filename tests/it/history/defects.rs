@@ -183,6 +183,30 @@ async fn a_restart_of_all_does_not_skip_the_backup_for_a_new_voter() {
         .await;
 }
 
+/// Otherwise S1, wiped, would ask nobody, and restore beside the other two.
+#[tokio::test]
+async fn servers_that_the_newest_backup_lacks_get_no_majority() {
+    let mut cluster = Cluster::new(Setup::bare(1)).await;
+    let flag = format!("--restore-from={}", cluster.dir().join("backups").display());
+    cluster.server_mut("S1").flags.push(flag.clone());
+    cluster.launch().await;
+    begin_archive(&cluster).await;
+    for name in ["S2", "S3"] {
+        cluster.add(name);
+        cluster.server_mut(name).flags.push(flag.clone());
+        cluster.restart(name).await;
+    }
+    cluster.soon("cluster promote S2").await;
+    sh(&cluster, "mv store unmounted").await.expect(0);
+    cluster.cli("cluster promote S3").await.fails(1, "backup schedule --off");
+
+    sh(&cluster, "mv unmounted store").await.expect(0);
+    // Another primary repeats the failed run at once.
+    cluster.soon("cluster transfer S2").await;
+    cluster.soon("cluster promote S3").await;
+    sh(&cluster, "ls backups/*-3/manifest.json").await.expect(0);
+}
+
 #[tokio::test]
 async fn a_conflict_from_before_the_newest_backup_is_a_finding_because_it_blocks_a_restore() {
     let cluster = Cluster::start(1).await;
