@@ -12,6 +12,9 @@ pub(super) const FULL: &str =
 /// The error for a sweep in a client's session.
 pub(super) const NOT_ONCE: &str =
     "this request takes several steps, which a session cannot count once: send fewer keys, or no session";
+/// The error in place of a long reply for which there is no memory.
+pub(super) const NO_ROOM: &str = "UNKNOWN the command has run, but its reply was dropped: this server holds too \
+                                  many long replies that its clients have not read";
 /// Maximum number of characters of a client's word that an error repeats.
 const MAX_QUOTE: usize = 64;
 

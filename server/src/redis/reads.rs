@@ -12,6 +12,7 @@ use quorate_redis::{
 use quorate_service::{Level, Refusal, Service as _, View};
 use quorate_services::keyspace::{self, Condition, Reading, Size, Store};
 use quorate_services::redis::{self, Redis};
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::task::yield_now;
 use tokio::time::timeout;
 
@@ -22,6 +23,10 @@ use crate::pipeline::{Pipeline, RequestError, failed};
 const REMOVAL_PATIENCE: Duration = Duration::from_secs(1);
 /// Maximum size of the reply to `KEYS` or to a bulk `MGET`, in bytes of memory.
 const MAX_LIST: usize = 32 << 20;
+/// A list up to this size, in bytes of memory, needs no turn.
+const SHORT_LIST: usize = 64 << 10;
+/// Maximum number of longer lists that are collected at the same time. A small machine allows fewer.
+const MAX_LONG_LISTS: usize = 8;
 /// The number of keys that a bulk request reads in one step.
 const STEP_KEYS: usize = 250;
 
@@ -33,6 +38,8 @@ pub(super) fn check_call(user: &User, call: &Call) -> Result<(), Missing> {
 /// What the reads of all connections share.
 pub(super) struct Reads {
     pipeline: Pipeline,
+    /// Has a permit for each long list that may be collected.
+    long_lists: Semaphore,
     /// How many keys `GET` and `MGET` have found.
     pub(super) hits: AtomicU64,
     /// How many they have not found.
@@ -48,7 +55,13 @@ pub(super) struct Linearized<'a> {
 
 impl Reads {
     pub(super) fn new(pipeline: Pipeline) -> Self {
-        Self { pipeline, hits: AtomicU64::new(0), misses: AtomicU64::new(0) }
+        let long_lists = Semaphore::new(pipeline.node().state().memory().scale(MAX_LONG_LISTS).max(1));
+        Self { pipeline, long_lists, hits: AtomicU64::new(0), misses: AtomicU64::new(0) }
+    }
+
+    /// Waits for the turn to collect a long list.
+    async fn turn(&self) -> Result<SemaphorePermit<'_>, RequestError> {
+        self.long_lists.acquire().await.map_err(|closed| RequestError::internal(closed.to_string()))
     }
 
     /// Waits until the primary has confirmed this server's state. That serves all reads that have
@@ -108,6 +121,7 @@ impl Linearized<'_> {
         keys: &[KeyName],
         read: fn(Vec<KeyName>) -> Read,
     ) -> Result<Reply, RequestError> {
+        let _turn = self.reads.turn().await?;
         let (mut count, mut values, mut bytes) = (0, Vec::new(), 0);
         for part in keys.chunks(STEP_KEYS) {
             match self.answer(&Call { database, action: Action::Read(read(part.to_vec())) }).await? {
@@ -169,7 +183,11 @@ impl Linearized<'_> {
     async fn keys(&self, call: &Call, pattern: &Word) -> Result<Reply, RequestError> {
         let scan = Scan { cursor: 0, pattern: pattern.clone(), count: u32::MAX, strings: true };
         let (mut found, mut bytes, mut after) = (Vec::new(), 0, None);
+        let mut turn = None;
         loop {
+            if bytes > SHORT_LIST && turn.is_none() {
+                turn = Some(self.reads.turn().await?);
+            }
             let page = self.page(call, &scan, after.as_deref()).await?;
             bytes += page.keys.iter().map(|key| key.len() + size_of::<Reply>()).sum::<usize>();
             if bytes > MAX_LIST {

@@ -1,4 +1,4 @@
-//! Limits the memory of the long replies to reads that clients have not taken yet.
+//! Limits the memory of the long replies that clients have not taken yet.
 //!
 //! Invariant: a connection waits for room only while it holds none, so those that hold some can finish.
 
@@ -9,10 +9,8 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// The unit of the room, in bytes. Each connection has one for free.
 const BLOCK: usize = 64 << 10;
-/// The replies may take this fraction of the memory.
-const FRACTION: u64 = 8;
 
-/// The room of one port.
+/// A part of a port's memory.
 pub(super) struct ReplyRoom {
     free: Semaphore,
     blocks: u32,
@@ -23,8 +21,9 @@ pub(super) struct ReplyRoom {
 pub(super) struct Held<'a>(Option<SemaphorePermit<'a>>);
 
 impl ReplyRoom {
-    pub(super) fn new(memory: Memory) -> Self {
-        let blocks = memory.limit().map_or(u64::MAX, |bytes| bytes / FRACTION / BLOCK as u64);
+    /// The replies may take this `fraction` of the memory.
+    pub(super) fn new(memory: Memory, fraction: u64) -> Self {
+        let blocks = memory.limit().map_or(u64::MAX, |bytes| bytes / fraction / BLOCK as u64);
         let blocks = blocks.clamp(1, u32::MAX.into()) as u32;
         Self { free: Semaphore::new(blocks as usize), blocks }
     }
@@ -65,7 +64,7 @@ mod tests {
 
     #[test]
     fn long_replies_wait_for_each_other_and_short_ones_never() {
-        let room = ReplyRoom::new(Memory::of(FRACTION * 4 * BLOCK as u64));
+        let room = ReplyRoom::new(Memory::of(8 * BLOCK as u64), 2);
         let mut first = Held::default();
         assert!(room.try_extend(&mut first, 2 * BLOCK));
         assert!(room.try_extend(&mut first, 100 * BLOCK), "any reply fits by itself");

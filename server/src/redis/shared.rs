@@ -25,6 +25,10 @@ use crate::scripts::Scripts;
 const MAX_LARGE: usize = 64;
 /// How many of them may exceed the limits of an ordinary request.
 const MAX_BULK: usize = 4;
+/// The fraction of the memory for long replies.
+const REPLIES_FRACTION: u64 = 8;
+/// The further fraction for those that cannot wait.
+const SPARE_FRACTION: u64 = 16;
 
 pub(super) struct Shared {
     pub(super) pipeline: Pipeline,
@@ -36,7 +40,10 @@ pub(super) struct Shared {
     pub(super) large: Semaphore,
     /// Has a further permit for each bulk request that may be read or carried out.
     pub(super) bulk: Semaphore,
+    /// Reads wait for this room, and then run again.
     pub(super) replies: ReplyRoom,
+    /// For the replies of other commands, if `replies` is full. They cannot run again.
+    pub(super) spare_replies: ReplyRoom,
     pub(super) reads: Reads,
     pub(super) writes: Writes,
     pub(super) scripts: Scripts,
@@ -56,7 +63,8 @@ impl Shared {
             memory: Quota::new(memory.scale(BLOCKS_OF_PORT)),
             large: Semaphore::new(memory.scale(MAX_LARGE).max(1)),
             bulk: Semaphore::new(memory.scale(MAX_BULK).max(1)),
-            replies: ReplyRoom::new(memory),
+            replies: ReplyRoom::new(memory, REPLIES_FRACTION),
+            spare_replies: ReplyRoom::new(memory, SPARE_FRACTION),
             reads: Reads::new(pipeline.clone()),
             writes: Writes::new(pipeline.clone()),
             scripts,

@@ -26,6 +26,8 @@ use crate::pipeline::{Pipeline, deadline};
 
 /// A longer source runs in the slow lane, because no limit can interrupt Lua's parser.
 const QUICK_SOURCE_BYTES: usize = 8 << 10;
+/// Lua's heap may take this fraction of a small machine's memory. Its buffers may take as much again.
+const HEAP_FRACTION: u64 = 8;
 
 type Result<T> = std::result::Result<T, NodeError>;
 
@@ -46,8 +48,11 @@ impl ScriptRunner for Primary {
 impl Primary {
     pub(super) fn start(pipeline: Pipeline) -> Self {
         let quick = Lane::start(pipeline.clone(), QUICK);
+        let most = Limits::default();
+        let share = pipeline.node().state().memory().limit().map_or(u64::MAX, |bytes| bytes / HEAP_FRACTION);
+        let memory_bytes = share.clamp(QUICK.memory_bytes as u64, most.memory_bytes as u64) as usize;
         let slow =
-            Lane::start(pipeline.clone(), Limits { reply_bytes: QUICK.reply_bytes, ..Limits::default() });
+            Lane::start(pipeline.clone(), Limits { memory_bytes, reply_bytes: QUICK.reply_bytes, ..most });
         Self { pipeline, cache: Mutex::default(), quick, slow }
     }
 

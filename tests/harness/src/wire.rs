@@ -6,7 +6,7 @@ use std::time::Duration;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
 
 /// The server closes idle connections earlier, except while it waits for the head of a request.
@@ -53,6 +53,16 @@ impl Connection {
         Ok(Self { stream: timeout(PATIENCE, TcpStream::connect(address)).await?? })
     }
 
+    /// Like [`Self::open`], with small packets and a small window. The server's socket then takes little of
+    /// what is not read, as on a real network; on loopback, it would take megabytes.
+    pub async fn open_narrow(address: &str) -> io::Result<Self> {
+        let socket = TcpSocket::new_v4()?;
+        socket.set_recv_buffer_size(2_048)?;
+        socket2::SockRef::from(&socket).set_tcp_mss(536)?;
+        let address = address.parse().map_err(io::Error::other)?;
+        Ok(Self { stream: timeout(PATIENCE, socket.connect(address)).await?? })
+    }
+
     pub async fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
         timeout(PATIENCE, self.stream.write_all(bytes)).await?
     }
@@ -60,7 +70,7 @@ impl Connection {
     /// Reads the response until it has the length given by `content-length`, or the server closes
     /// the connection.
     pub async fn answer(&mut self) -> io::Result<Answer> {
-        let mut bytes = Vec::new();
+        let mut bytes = Vec::with_capacity(64 << 10);
         let reading = async {
             // If the connection breaks, the bytes received before still count.
             while !whole(&bytes) && self.stream.read_buf(&mut bytes).await? > 0 {}

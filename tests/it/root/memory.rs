@@ -50,10 +50,15 @@ async fn send(cluster: &Cluster, (count, command): Costly, is_atomic: bool) {
 
 /// Gives 190 documents a TTL in one transaction, which is nearly as much work as Redis commands may do.
 async fn send_transaction(cluster: &Cluster) {
-    let port = cluster.server("S1").redis.as_ref().expect("a Redis port");
     let expires = String::from_iter((0..190).map(|n| format!("EXPIRE {} 86400\r\n", document(n))));
-    let mut connection = Connection::open(&port.address()).await.expect("a connection");
-    connection.send(format!("MULTI\r\n{expires}EXEC\r\nPING\r\n").as_bytes()).await.expect("sent");
+    let mut connection = ask_redis(cluster, &format!("MULTI\r\n{expires}EXEC\r\nPING\r\n")).await;
+    connection.read_until("+PONG").await.expect("the replies");
+}
+
+/// Runs a script that takes all the memory that it gets.
+async fn send_greedy_script(cluster: &Cluster) {
+    let script = "local all = {} for n = 1, 1000 do all[n] = string.rep('x', 1000000) .. n end";
+    let mut connection = ask_redis(cluster, &format!("EVAL \"{script}\" 0\r\nPING\r\n")).await;
     connection.read_until("+PONG").await.expect("the replies");
 }
 
@@ -79,6 +84,19 @@ async fn stall_readers(cluster: &Cluster) -> Vec<Connection> {
         readers.push(reader);
     }
     readers
+}
+
+async fn ask_redis(cluster: &Cluster, requests: &str) -> Connection {
+    let port = cluster.server("S1").redis.as_ref().expect("a Redis port");
+    let mut connection = Connection::open(&port.address()).await.expect("a connection");
+    connection.send(requests.as_bytes()).await.expect("sent");
+    connection
+}
+
+async fn check_peak(cluster: &Cluster, work: impl Future<Output = ()>) {
+    let peak = cluster.peak_memory(work).await;
+    assert!((1..=MEMORY).contains(&peak), "the server has used {} MiB", peak >> 20);
+    println!("the server has used {} MiB", peak >> 20);
 }
 
 async fn start() -> Cluster {
@@ -115,13 +133,72 @@ async fn many_connections_with_long_replies_stay_within_the_memory() {
         }
         // More than the sockets hold.
         let reads = "MGET long long long long long long long long\r\n".repeat(4);
-        let port = server.redis.as_ref().expect("a Redis port");
-        let _readers = join_all((0..150).map(|_| ask(port.address(), &reads))).await;
-        ask(port.address(), "STRLEN long\r\n").await.read_until(":250003").await.expect("a short reply");
+        let _readers = join_all((0..150).map(|_| ask_redis(&cluster, &reads))).await;
+        ask_redis(&cluster, "STRLEN long\r\n").await.read_until(":250003").await.expect("a short reply");
         cluster.check_serves().await;
     };
-    let peak = cluster.peak_memory(work).await;
-    assert!((1..=MEMORY).contains(&peak), "the server has used {} MiB", peak >> 20);
+    check_peak(&cluster, work).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
+async fn unread_replies_to_transactions_stay_within_the_memory() {
+    let cluster = start().await;
+    let body = json!({"name": "long", "text": "x".repeat(DOCUMENT_BYTES)});
+    crate::support::until_applied(&cluster, "S1", "register/set", body).await;
+    let transactions = format!("MULTI\r\n{}EXEC\r\n", "GET long\r\n".repeat(15)).repeat(3);
+    let work = async {
+        let _readers = join_all((0..150).map(|_| ask_redis(&cluster, &transactions))).await;
+        ask_redis(&cluster, "STRLEN long\r\n").await.read_until(":250000").await.expect("a short reply");
+        cluster.check_serves().await;
+    };
+    check_peak(&cluster, work).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
+async fn concurrent_lists_of_all_keys_stay_within_the_memory() {
+    let cluster = start().await;
+    for round in 0..20 {
+        let pairs = String::from_iter((0..1_000).map(|n| format!("SET {:01000} 1\r\n", 1_000 * round + n)));
+        ask_redis(&cluster, &(pairs + "PING\r\n")).await.read_until("+PONG").await.expect("the replies");
+    }
+    let list = async || {
+        let mut connection = ask_redis(&cluster, "KEYS *\r\n").await;
+        connection.read_until("*20000\r\n").await.expect("the beginning of the list");
+    };
+    check_peak(&cluster, async { drop(join_all((0..20).map(|_| list())).await) }).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
+async fn stalled_watches_stay_within_the_memory_and_a_healthy_one_gets_all_events() {
+    let cluster = start().await;
+    let set = |n| json!({"register": {"set": {"name": format!("r{n}."), "text": "x".repeat(1_000)}}});
+    for first in [0, 1_000] {
+        let batch = Value::from_iter((first..first + 1_000).map(set));
+        crate::support::until_applied(&cluster, "S1", "batch", batch).await;
+    }
+    let address = cluster.server("S1").listen.address();
+    let watch = async |mut connection: Connection, prefix: &str| {
+        let path = format!("/v1/watch?service=register&prefix={prefix}&from=1");
+        let request = format!("GET {path} HTTP/1.1\r\nhost: localhost\r\n\r\n");
+        connection.send(request.as_bytes()).await.expect("sent");
+        connection
+    };
+    let work = async {
+        let mut stalled = Vec::new();
+        for _ in 0..700 {
+            let mut connection =
+                watch(Connection::open_narrow(&address).await.expect("a connection"), "r").await;
+            assert!(connection.head().await.expect("a response").starts_with("HTTP/1.1 200"));
+            stalled.push(connection);
+        }
+        let mut healthy = watch(Connection::open(&address).await.expect("a connection"), "r19").await;
+        let events = healthy.read_until("r1999.").await.expect("the last event");
+        assert!((1_900..2_000).all(|n| events.contains(&format!("r{n}."))));
+    };
+    check_peak(&cluster, work).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -142,12 +219,15 @@ async fn no_request_takes_a_server_beyond_its_memory() {
     let work = async {
         for some in requests.chunks(4) {
             let batches = join_all(some.iter().map(|costly| send(&cluster, *costly, random.random())));
-            tokio::join!(batches, send_transaction(&cluster), stall_readers(&cluster));
+            tokio::join!(
+                batches,
+                send_transaction(&cluster),
+                send_greedy_script(&cluster),
+                stall_readers(&cluster)
+            );
         }
         tokio::join!(send_long_pipeline(&cluster), send_long_pipeline(&cluster));
         cluster.check_serves().await;
     };
-    let peak = cluster.peak_memory(work).await;
-    assert!((1..=MEMORY).contains(&peak), "the server has used {} MiB", peak >> 20);
-    println!("the server has used {} MiB", peak >> 20);
+    check_peak(&cluster, work).await;
 }

@@ -33,9 +33,8 @@ use super::index::{Index, Key};
 const MAX_RECENT: (usize, usize) = (16_384, 4 << 20);
 /// The estimated size of an event without its text.
 const OVERHEAD: usize = 256;
-/// Maximum number of events that a watch takes at once, and their size in bytes. One event may be
-/// larger.
-const MOST_AT_ONCE: (usize, usize) = (256, 256 << 10);
+/// Maximum number of events that a watch takes at once.
+const MOST_AT_ONCE: usize = 256;
 /// A feed rests for this long, times its number of watches, after it has woken them.
 const REST: Duration = Duration::from_micros(200);
 /// Number of groups of watches. [`Hub::remind`] takes them in turn.
@@ -399,7 +398,8 @@ pub(in crate::http) struct Subscription {
 
 impl Subscription {
     /// Returns the next events after `after`, if the feeds have them.
-    pub(super) fn next(&self, after: Position) -> Next {
+    /// The last one may exceed `most_bytes`.
+    pub(super) fn next(&self, after: Position, most_bytes: usize) -> Next {
         let feeds = self.hub.feeds();
         let mut next = Vec::new();
         for key in &self.keys {
@@ -410,7 +410,7 @@ impl Subscription {
                 return Next::InTable;
             }
             let first = feed.recent.partition_point(|event| event.position <= after);
-            next.extend(feed.recent.range(first..).take(MOST_AT_ONCE.0).cloned());
+            next.extend(feed.recent.range(first..).take(MOST_AT_ONCE).cloned());
         }
         let reached = after.max((feeds.revision, u32::MAX));
         drop(feeds);
@@ -419,15 +419,15 @@ impl Subscription {
         }
         let found = next.len();
         let mut bytes = 0;
-        let taken = next.iter().take(MOST_AT_ONCE.0).take_while(|event| {
-            let fits = bytes < MOST_AT_ONCE.1;
+        let taken = next.iter().take(MOST_AT_ONCE).take_while(|event| {
+            let fits = bytes < most_bytes;
             bytes += event.size();
             fits
         });
         let taken = taken.count();
         next.truncate(taken);
         // A full feed may have more events than were found.
-        let more = next.len() < found || found >= MOST_AT_ONCE.0;
+        let more = next.len() < found || found >= MOST_AT_ONCE;
         let reached = next.last().filter(|_| more).map_or(reached, |last| last.position);
         Next::Events(next, reached)
     }
@@ -458,6 +458,7 @@ mod tests {
     use rand::rngs::StdRng;
     use rand::{Rng, RngExt as _, SeedableRng as _};
 
+    use super::super::CHUNK_BYTES;
     use super::*;
 
     const TOPICS: [(&str, &str); 4] = [("a", "x"), ("a", "y"), ("b", "x"), ("b", "xz")];
@@ -505,7 +506,7 @@ mod tests {
         /// Reads as a watch does: from the table while the feeds do not go back far enough.
         fn read(&mut self, state: &State) {
             loop {
-                match self.subscription.next(self.after) {
+                match self.subscription.next(self.after, CHUNK_BYTES) {
                     Next::InTable => {
                         self.seen.extend(self.wanted(state, self.after));
                         self.after = self.after.max((state.revision, u32::MAX));
@@ -587,9 +588,11 @@ mod tests {
             hub.publish(revision, Some(&[block]));
         };
         (1..10_000).for_each(|revision| publish(revision, "other"));
-        assert!(matches!(slow.next((0, u32::MAX)), Next::Events(events, (9_999, _)) if events.is_empty()));
+        assert!(
+            matches!(slow.next((0, u32::MAX), CHUNK_BYTES), Next::Events(events, (9_999, _)) if events.is_empty())
+        );
         (10_000..20_000).for_each(|revision| publish(revision, "x"));
-        assert!(matches!(slow.next((9_999, u32::MAX)), Next::InTable));
+        assert!(matches!(slow.next((9_999, u32::MAX), CHUNK_BYTES), Next::InTable));
         let feeds = hub.feeds();
         assert!(feeds.bytes <= MAX_RECENT.1 && feeds.recent.len() <= MAX_RECENT.0);
     }

@@ -11,7 +11,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::{Body, Bytes};
+use axum::body::Body;
 use axum::extract::{Extension, State};
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::http::{HeaderMap, Uri};
@@ -38,6 +38,7 @@ use self::format::Format;
 use self::hub::{GROUPS, Next};
 pub(super) use self::hub::{Hub, News, Subscription};
 use super::options::StringInts;
+use super::responses::Backlog;
 use super::{Answer, App, Shared};
 use crate::access::User;
 use crate::pipeline::{NO_PRIMARY_PATIENCE, find_service};
@@ -48,6 +49,10 @@ const MAX_TOPICS: usize = 16;
 const MAX_PREFIX: usize = 1024;
 /// Maximum number of events that are read from the table at once.
 const PAGE: usize = 256;
+/// A chunk of the stream ends when it has this many bytes.
+const CHUNK_BYTES: usize = 256 << 10;
+/// The same while the unread chunks of all watches fill their memory. A watch then has one chunk at a time.
+const SHORT_CHUNK_BYTES: usize = 4 << 10;
 /// A watch ends after this time without a primary.
 const CUT_OFF: Duration = Duration::from_secs(3);
 /// A watch without events sends something this often, so that a client can detect a dead
@@ -214,14 +219,19 @@ pub(super) async fn watch(
         was_ahead: false,
         has_ended: false,
         is_fast: prefers_fast_keep_alive(&headers),
+        backlog: Backlog::default(),
         _permit: permit,
     };
     let applied = AppendHeaders(watch.is_fast.then_some((headers::PREFERENCE_APPLIED, headers::KEEP_ALIVE)));
     // An error here still sets the status of the response.
     let first = watch.read()?;
+    let first = (!first.is_empty()).then(|| app.chunks.count(first, &watch.backlog));
     let events = stream::unfold((watch, first), |(mut watch, ready)| async move {
-        let chunk = if ready.is_empty() { watch.next().await? } else { ready };
-        Some((Ok::<_, Infallible>(Bytes::from(chunk)), (watch, Vec::new())))
+        let chunk = match ready {
+            Some(chunk) => chunk,
+            None => watch.next().await.map(|chunk| watch.app.chunks.count(chunk, &watch.backlog))?,
+        };
+        Some((Ok::<_, Infallible>(chunk), (watch, None)))
     });
     let headers = [(CONTENT_TYPE, "text/event-stream"), (CACHE_CONTROL, "no-cache")];
     Ok((UNBUFFERED, headers, applied, Body::from_stream(events)).into_response())
@@ -332,6 +342,7 @@ struct Watch {
     has_ended: bool,
     /// Whether [`FAST_KEEP_ALIVE`] applies.
     is_fast: bool,
+    backlog: Backlog,
     _permit: Permit,
 }
 
@@ -340,6 +351,9 @@ impl Watch {
     async fn next(&mut self) -> Option<Vec<u8>> {
         if self.has_ended {
             return None;
+        }
+        if self.app.chunks.is_full() {
+            self.backlog.sent().await;
         }
         let due = self.is_fast.then(|| Instant::now() + FAST_KEEP_ALIVE);
         let mut is_reminded = false;
@@ -371,9 +385,10 @@ impl Watch {
     /// Returns the next events, encoded; nothing if there are none yet.
     fn read(&mut self) -> Result<Vec<u8>, ErrorResponse> {
         self.check_user()?;
+        let most_bytes = if self.app.chunks.is_full() { SHORT_CHUNK_BYTES } else { CHUNK_BYTES };
         let mut out = Vec::new();
         loop {
-            match self.subscription.next(self.after) {
+            match self.subscription.next(self.after, most_bytes) {
                 Next::Events(events, next) => {
                     let visible = events
                         .iter()
@@ -386,7 +401,7 @@ impl Watch {
                     }
                 }
                 Next::InTable => {
-                    if self.read_table(&mut out)? {
+                    if self.read_table(&mut out, most_bytes)? {
                         return Ok(out);
                     }
                 }
@@ -429,8 +444,8 @@ impl Watch {
         }))
     }
 
-    /// Reads events from the table. Returns whether there may be more.
-    fn read_table(&mut self, out: &mut Vec<u8>) -> Result<bool, ErrorResponse> {
+    /// Reads events from the table, until `out` has `most_bytes`. Returns whether there may be more.
+    fn read_table(&mut self, out: &mut Vec<u8>, most_bytes: usize) -> Result<bool, ErrorResponse> {
         let node = &self.app.node;
         let page = node.state().read(|machine| self.page(machine));
         let page = page.map_err(|e| ErrorResponse::new(503, code::SHUTTING_DOWN, e.to_string()))?;
@@ -440,7 +455,13 @@ impl Watch {
         })?;
         match page {
             Ok((events, next)) => {
-                events.iter().for_each(|(position, event)| self.format.push(*position, event, out));
+                for (position, event) in &events {
+                    self.format.push(*position, event, out);
+                    if out.len() >= most_bytes {
+                        self.after = *position;
+                        return Ok(true);
+                    }
+                }
                 self.after = self.after.max(next);
                 Ok(events.len() == PAGE)
             }

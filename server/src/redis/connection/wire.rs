@@ -12,6 +12,7 @@ use tokio::io::AsyncReadExt as _;
 use tokio::sync::SemaphorePermit;
 use tokio::time::{Instant, timeout_at};
 
+use crate::redis::errors::NO_ROOM;
 use crate::redis::reply_room::Held;
 use crate::redis::request::RequestReader;
 use crate::redis::shared::Shared;
@@ -26,6 +27,8 @@ pub(super) const SMALL: usize = 64 << 10;
 const LARGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Replies are sent as soon as they have this many bytes, even if more follow.
 const MAX_UNSENT: usize = 1 << 20;
+/// A reply of up to this many bytes is never dropped.
+const SHORT_REPLY: usize = 4 << 10;
 
 pub(super) struct Wire<'a> {
     pub(super) stream: Pipelined,
@@ -34,8 +37,9 @@ pub(super) struct Wire<'a> {
     pub(super) tally: Tally,
     /// The encoded replies.
     out: Vec<u8>,
-    /// The room for them, as far as they answer reads.
+    /// The room for them.
     held: Held<'a>,
+    spare: Held<'a>,
     port: &'a Shared,
     /// The permit for the current request, and until when the request must have arrived.
     large: Option<(SemaphorePermit<'a>, Instant)>,
@@ -45,8 +49,8 @@ pub(super) struct Wire<'a> {
 
 impl<'a> Wire<'a> {
     pub(super) fn new(stream: Pipelined, port: &'a Shared) -> Self {
-        let (protocol, tally, out, held) = Default::default();
-        Self { stream, protocol, tally, out, held, port, large: None, bulk: None }
+        let (protocol, tally, out, held, spare) = Default::default();
+        Self { stream, protocol, tally, out, held, spare, port, large: None, bulk: None }
     }
 
     /// Waits for more input. Returns false at its end. No input is lost if this is cancelled.
@@ -100,10 +104,20 @@ impl<'a> Wire<'a> {
         (self.large, self.bulk) = (None, None);
     }
 
-    /// Adds a reply to those that the next [`Self::send`] writes.
+    /// Adds a reply to those that the next [`Self::send`] writes. Without room, a long one becomes an error.
     pub(super) fn reply(&mut self, reply: &Reply) {
         self.tally.errors += usize::from(matches!(reply, Reply::Error(_)));
+        let start = self.out.len();
         reply.write(self.protocol, secrets::redact, &mut self.out);
+        if self.out.len() - start > SHORT_REPLY && !self.has_room() {
+            self.out = self.out[..start].to_vec();
+            self.reply(&Reply::Error(NO_ROOM.to_owned()));
+        }
+    }
+
+    /// Takes room for the collected replies, if that needs no wait.
+    fn has_room(&mut self) -> bool {
+        self.try_make_room(0) || self.port.spare_replies.try_extend(&mut self.spare, self.out.len())
     }
 
     /// Takes room for a further reply of about this many bytes, if that needs no wait.
@@ -119,8 +133,8 @@ impl<'a> Wire<'a> {
     }
 
     /// Whether the replies should be sent before more are added.
-    pub(super) fn is_full(&self) -> bool {
-        self.out.len() >= MAX_UNSENT
+    pub(super) fn is_full(&mut self) -> bool {
+        self.out.len() >= MAX_UNSENT || !self.try_make_room(0)
     }
 
     /// Writes the collected replies.
@@ -133,6 +147,7 @@ impl<'a> Wire<'a> {
             self.out = Vec::new();
         }
         self.held = Held::default();
+        self.spare = Held::default();
         Ok(())
     }
 
