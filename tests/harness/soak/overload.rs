@@ -1,11 +1,14 @@
 //! How much work three servers finish beyond their capacity, and while many keys expire.
 
+use std::io;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use quorate_harness::{Cluster, Setup, http, ok, step, story};
+use quorate_harness::wire::{self, Connection};
+use quorate_harness::{Cluster, Setup, ok, step, story};
 use serde_json::{Value, json};
-use tokio::time::{interval, sleep};
+use tokio::time::{interval, sleep, timeout};
 
 use crate::report::spread;
 
@@ -16,26 +19,45 @@ const BATCH: usize = 1_024;
 const UNDER_OVERLOAD: f64 = 80.0;
 /// The share of their rate that writes must keep while keys expire.
 const DURING_EXPIRY: f64 = 60.0;
+/// A key whose TTL ends this much later is removed after all others.
+const LAST_KEY_DELAY: Duration = Duration::from_secs(2);
 
-/// Sends one request again and again to the primary.
+/// Sends one request again and again to the primary, on an idle connection or else on a new one. It writes
+/// raw bytes, because an unoptimised HTTP client would take a fifth of the machine from the servers.
 #[derive(Clone)]
 struct Sender {
-    client: reqwest::Client,
-    url: String,
-    body: &'static str,
+    address: String,
+    request: &'static str,
+    idle: Arc<Mutex<Vec<Connection>>>,
 }
 
 impl Sender {
     fn new(primary: &str, path: &str, body: &Value) -> Self {
-        let client = http::plain().timeout(PATIENCE).build().expect("a client");
-        Self { client, url: format!("{primary}/v1/{path}"), body: body.to_string().leak() }
+        let (address, body) = (address_of(primary), body.to_string());
+        let request = format!(
+            "POST /v1/{path} HTTP/1.1\r\nhost: {address}\r\ncontent-length: {}\r\n\r\n{body}",
+            body.len()
+        );
+        Self { address: address.to_owned(), request: request.leak(), idle: Arc::default() }
     }
 
     /// Returns the status, or 0 without an answer.
     async fn send(&self) -> u16 {
-        let Ok(response) = self.client.post(&self.url).body(self.body).send().await else { return 0 };
-        let status = response.status().as_u16();
-        response.bytes().await.map_or(0, |_| status)
+        timeout(PATIENCE, self.exchange()).await.ok().and_then(Result::ok).unwrap_or(0)
+    }
+
+    async fn exchange(&self) -> io::Result<u16> {
+        let idle = self.idle.lock().expect("no panic").pop();
+        let mut connection = match idle {
+            Some(connection) => connection,
+            None => Connection::open(&self.address).await?,
+        };
+        connection.send(self.request.as_bytes()).await?;
+        let answer = connection.answer().await?;
+        if answer.header("connection") != Some("close") {
+            self.idle.lock().expect("no panic").push(connection);
+        }
+        Ok(answer.status)
     }
 
     /// The requests per second that closed loops get done before `end` has ended.
@@ -56,7 +78,8 @@ impl Sender {
 }
 
 pub(crate) async fn run(seconds: u32, keys: u32) {
-    let cluster = &Cluster::with(Setup::bare(3)).await;
+    wire::need_open_files(7_000);
+    let cluster = &Cluster::with(Setup { secured: false, ..Setup::bare(3) }).await;
     let primary = cluster.url(&cluster.primary().await);
     let time = Duration::from_secs(seconds.into());
     let shares = [
@@ -100,19 +123,14 @@ async fn during_expiry(cluster: &Cluster, primary: &str, time: Duration, keys: u
     set_keys(cluster, primary, keys, begun + Duration::from_hours(1)).await;
     let end = Instant::now() + 3 * begun.elapsed() + time / 2;
     set_keys(cluster, primary, keys, end).await;
-    let full = row_memory(cluster, primary).await;
+    let mut watch = watch_expiry(cluster, primary, end + LAST_KEY_DELAY).await;
     assert!(Instant::now() + time / 4 < end, "the second round took three times as long as the first");
     let sender = Sender::new(primary, "counter/add", &json!({"amount": 1}));
     tokio::time::sleep_until((end - time / 4).into()).await;
     let before = sender.rate(64, tokio::time::sleep_until(end.into())).await;
-    let removed = async {
-        // The events of the adds take some of it.
-        while row_memory(cluster, primary).await > full / 4 {
-            sleep(Duration::from_millis(250)).await;
-        }
-    };
+    let removed = async { drop(watch.read_until("event: last").await.expect("the last removal")) };
     let share = 100.0 * sender.rate(64, removed).await / before;
-    ok!("{share:.0} % of {before:.0} adds a second; most keys were removed after {:.0?}", end.elapsed());
+    ok!("{share:.0} % of {before:.0} adds a second; the keys were removed after {:.0?}", end.elapsed());
     share
 }
 
@@ -127,9 +145,22 @@ async fn set_keys(cluster: &Cluster, primary: &str, keys: u32, end: Instant) {
     }
 }
 
-async fn row_memory(cluster: &Cluster, primary: &str) -> u64 {
-    let metrics = cluster.http.ok(&format!("{primary}/metrics")).await.expect("metrics");
-    let value =
-        metrics.lines().find_map(|line| line.strip_prefix("quorate_data_memory_bytes ")?.parse().ok());
-    value.expect("the memory of the rows")
+/// Returns a watch whose first event is the removal of a key that expires at `end`.
+async fn watch_expiry(cluster: &Cluster, primary: &str, end: Instant) -> Connection {
+    let ttl = end.duration_since(Instant::now()).as_millis() as u64;
+    let set = json!({"counter": "last", "value": 1, "ttl_ms": ttl});
+    let url = format!("{primary}/v1/keys/set");
+    let reply =
+        cluster.until("the last key is set", async || cluster.http.post(&url, &set).await?.if_final());
+    assert_eq!(reply.await.status, 200);
+    let address = address_of(primary);
+    let mut watch = Connection::open(address).await.expect("a connection");
+    let request = format!("GET /v1/watch?service=counter&topic=last HTTP/1.1\r\nhost: {address}\r\n\r\n");
+    watch.send(request.as_bytes()).await.expect("sent");
+    assert!(watch.head().await.expect("a response").starts_with("HTTP/1.1 200"));
+    watch
+}
+
+fn address_of(url: &str) -> &str {
+    url.trim_start_matches("http://")
 }
