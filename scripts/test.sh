@@ -85,6 +85,8 @@ case $* in
         queue_upgrades
         queue_packages
         queue_soaks
+        run_checks
+        queue_hard_drill
         ;;
     quick)
         queue units "cargo fmt" cargo fmt --all --check

@@ -16,6 +16,12 @@ queue_upgrades() {
     for release in "${RELEASES[@]}"; do check cargo git-history short_form scenarios/upgrade "$release"; done
 }
 
+# Like the plain drill, this needs an optimised program, and nothing may run beside it.
+queue_hard_drill() {
+    cargo build --locked --profile drill --bin quorate
+    LIMIT=900 check heavy 'root ip nginx' short_drill --hard --minutes 1.5 --seed 1 --only clock-step,copy,wrong-mtu
+}
+
 queue_soaks() {
     local name
     for name in idle jitter jobs replacements; do check others git short_form "soak/$name" 1; done
@@ -27,7 +33,7 @@ queue_soaks() {
     check others '' short_form soak/history transfer 2000
     check heavy git short_form soak/recovery
     check heavy root short_form soak/fill large-values
-    check heavy '' short_form soak/overload 4 20000
+    check heavy 7000-open-files short_form soak/overload 4 20000
     check heavy '' short_form soak/waiters 200 1
     check clients pip-packages short_form soak/gunicorn 4
     check clients 'pip-packages npm-packages' short_form soak/client-speed 1 64
