@@ -39,6 +39,11 @@ impl State {
             }
             room.await;
         }
+        self.apply_now(log_id, payload)
+    }
+
+    /// The caller must hold the lock `applying`, and have checked the room for dirty rows.
+    fn apply_now(&self, log_id: LogId, payload: &Payload) -> io::Result<Vec<Outcome>> {
         let (begun, sink) = (Instant::now(), self.shared.events.get());
         let (outcomes, revision, checkpoints, events) = {
             let mut replica = self.replica()?;
@@ -84,24 +89,36 @@ impl State {
             tracing::info!(from = next, to = end - 1, "replaying log");
         }
         let mut progress = Progress::start();
+        let _applying = self.shared.applying.lock().await;
         while next < end {
-            let entries = self.log().read(next, end)?;
-            if entries.first().is_none_or(|entry| entry.log_id.index != next) {
-                return Err(damaged(format!("entry {next} is committed but missing in the log")));
+            if progress.is_due() {
+                tracing::info!(at = next, to = end - 1, "still replaying log");
             }
-            for Entry { log_id, payload } in entries {
-                if progress.is_due() {
-                    tracing::info!(at = next, to = end - 1, "still replaying log");
-                }
-                if self.replica()?.wants_flush() {
-                    self.flush().await?;
-                }
-                self.apply(log_id, &payload).await?;
-                next = log_id.index + 1;
+            if self.replica()?.wants_flush() {
+                self.flush().await?;
             }
-            // Let the task that handles signals run.
+            // This thread must answer the detector's heartbeats meanwhile.
+            let state = self.clone();
+            next = self.blocking().run(move || state.replay_some(next, end)).await??;
+            // In a simulation, that has not let other tasks run.
             tokio::task::yield_now().await;
         }
         Ok(())
+    }
+
+    /// Applies the entries of one read from `next` on, until a flush is due. Returns the next index.
+    fn replay_some(&self, mut next: u64, end: u64) -> io::Result<u64> {
+        let entries = self.log().read(next, end)?;
+        if entries.first().is_none_or(|entry| entry.log_id.index != next) {
+            return Err(damaged(format!("entry {next} is committed but missing in the log")));
+        }
+        for Entry { log_id, payload } in entries {
+            self.apply_now(log_id, &payload)?;
+            next = log_id.index + 1;
+            if self.replica()?.wants_flush() {
+                break;
+            }
+        }
+        Ok(next)
     }
 }

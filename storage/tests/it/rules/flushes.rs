@@ -1,5 +1,10 @@
 //! Tests of flushes, of restarts after them, and of purges up to them.
 
+use std::sync::{Arc, Mutex};
+use std::thread::{self, ThreadId};
+
+use quorate_storage::state_machine::EventSink;
+
 use super::*;
 
 #[tokio::test]
@@ -48,6 +53,36 @@ async fn a_replay_applies_committed_entries_and_flushes_meanwhile() {
     let disk = open(dir.path()).unwrap();
     disk.state.replay().await.unwrap();
     assert_eq!(hash(&disk), replayed);
+}
+
+/// Notes the thread that has applied the last entry.
+#[derive(Default)]
+struct LastThread(Mutex<Option<ThreadId>>);
+
+impl EventSink for LastThread {
+    fn wants_events(&self) -> bool {
+        false
+    }
+
+    fn publish(&self, _: u64, _: Option<&[Vec<u8>]>) {
+        *self.0.lock().unwrap() = Some(thread::current().id());
+    }
+}
+
+/// A detector would otherwise take a server with a long log for dead.
+#[tokio::test]
+async fn a_replay_leaves_the_main_thread_free() {
+    let (dir, mut disk, machine) = server(10).await;
+    disk.log.save_committed(Some(log_id(1, 10))).await.unwrap();
+    disk.log.sync().await.unwrap();
+    drop((disk, machine));
+
+    let disk = open(dir.path()).unwrap();
+    let last = Arc::new(LastThread::default());
+    disk.state.publish_to(last.clone()).await;
+    assert_eq!(*last.0.lock().unwrap(), Some(thread::current().id()));
+    disk.state.replay().await.unwrap();
+    assert_ne!(*last.0.lock().unwrap(), Some(thread::current().id()));
 }
 
 #[tokio::test]
