@@ -79,9 +79,17 @@ impl State {
             let _gate = state.shared.gate.lock().await;
             let meta = state.flush_gated().await?;
             let store = state.store()?;
-            state.run(move || read(&*store, meta)).await.inspect_err(|error| state.note_damage(error))
+            state.shared.is_read.store(true, Ordering::Relaxed);
+            let result = state.run(move || read(&*store, meta)).await;
+            state.shared.is_read.store(false, Ordering::Relaxed);
+            result.inspect_err(|error| state.note_damage(error))
         })
         .await
+    }
+
+    /// For how long [`Self::read_flushed`] has held back the flushes; `None` if it is not running.
+    pub fn snapshot_time(&self) -> Option<Duration> {
+        self.write_time().filter(|_| self.shared.is_read.load(Ordering::Relaxed))
     }
 
     /// Sets how many bytes snapshots must leave free on the disk, for the log.

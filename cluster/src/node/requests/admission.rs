@@ -34,6 +34,8 @@ const PROBATION: Duration = Duration::from_secs(10);
 /// For this long after its reads were slow, a server is no better choice than a primary with slow reads.
 /// Followers read less, so they could otherwise take turns on disks that are all slow.
 const READ_PROBATION: Duration = Duration::from_secs(300);
+/// Bulk writes give way to a snapshot for at most this long, because it may hang.
+const SNAPSHOT_PRIORITY: Duration = Duration::from_secs(60);
 
 type Result<T> = std::result::Result<T, NodeError>;
 
@@ -88,16 +90,23 @@ impl Admission {
         self.check_hang()
     }
 
-    /// Checks that the flushes keep up with the writes.
-    pub(crate) fn check_load(&self) -> Result<()> {
-        match self.state.dirty_bytes() {
-            Ok(dirty) if dirty < self.state.dirty_limits().overloaded => Ok(()),
-            Ok(_) => {
-                let text = "the disk is too slow for the current writes; retry later";
-                Err(NodeError::not_applied(Code::Overloaded, text).retry_after(200))
-            }
-            Err(e) => Err(NodeError::not_applied(Code::Failed, e.to_string())),
-        }
+    /// Checks that the flushes keep up with the writes. `is_bulk` says whether the entry has many or long commands.
+    ///
+    /// Flushes wait for a snapshot, so bulk entries leave the last quarter of the room to the others meanwhile.
+    /// Otherwise this server would hand over, and the next primary would begin its backup anew.
+    pub(crate) fn check_load(&self, is_bulk: impl FnOnce() -> bool) -> Result<()> {
+        let dirty =
+            self.state.dirty_bytes().map_err(|e| NodeError::not_applied(Code::Failed, e.to_string()))?;
+        let limit = self.state.dirty_limits().overloaded;
+        let writes_snapshot = || self.state.snapshot_time().is_some_and(|time| time < SNAPSHOT_PRIORITY);
+        let text = if dirty >= limit {
+            "the disk is too slow for the current writes; retry later"
+        } else if dirty >= limit / 4 * 3 && writes_snapshot() && is_bulk() {
+            "large writes wait until the primary has written a snapshot; retry later"
+        } else {
+            return Ok(());
+        };
+        Err(NodeError::not_applied(Code::Overloaded, text).retry_after(200))
     }
 
     /// The maximum time without a commit, while entries wait, for a primary that works.
