@@ -121,6 +121,7 @@ impl<'a> Nemesis<'a> {
                 if self.rotation.take().is_none() {
                     self.rotation.set(Some(site.timeline.now() + ROTATION));
                     site.distribute_ca();
+                    site.replace_secret().await;
                 }
             }
             Kind::Mode => {

@@ -14,6 +14,8 @@ use rand::{RngExt as _, SeedableRng as _};
 
 /// A primary that is stuck needs about half of this to hand over.
 pub(crate) const LONGEST_PAUSE: Duration = Duration::from_secs(15);
+/// Three servers on two cores open a million keys, and replay up to a minute of the hard drill's writes.
+pub(crate) const RESTART: Duration = Duration::from_secs(45);
 /// Enough for an election, and for a client to leave a server that does not answer.
 pub(crate) const FAILOVER: Duration = Duration::from_millis(2_500);
 
@@ -128,7 +130,7 @@ impl Kind {
         self >= Self::Kill
     }
 
-    fn may_end_servers(self) -> bool {
+    pub(crate) fn may_end_servers(self) -> bool {
         matches!(self, Self::FullDisk | Self::FlippedBit) || self.stops_servers() && self != Self::Pause
     }
 

@@ -162,6 +162,17 @@ impl Site {
         self.reload_proxy();
     }
 
+    /// Gives the nodes the secret of a new CA, if they have a secret.
+    pub(crate) async fn replace_secret(&self) {
+        if self.cluster.setup.has_secret {
+            let data = self.cluster.server("S1").data.to_string_lossy();
+            let secret = self.cluster.run(&["node", "secret", "--data", &data]).await.expect(0).stdout;
+            let copy = self.cluster.dir().join("new.secret");
+            quorate_tls::write_private(&copy, secret.as_bytes()).expect("a file");
+            fs::rename(copy, self.cluster.dir().join("cluster.secret")).expect("the nodes' file");
+        }
+    }
+
     pub(crate) fn http(&self) -> Http {
         Http::with_keys(&Keys::read(self.cluster.dir()))
     }

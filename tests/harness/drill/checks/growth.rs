@@ -18,21 +18,27 @@ const RESOURCES: [(&str, u64); 5] = [
     ("open files", 128),
 ];
 
+/// What the hard drill allows in addition. Its caches and unflushed rows take up to 200 MiB. A flush and a
+/// snapshot copy its data, and the fault `growth` doubles the keys.
+const FOR_BALLAST: [u64; RESOURCES.len()] = [200, 0, 320, 0, 0];
+
 /// For each resource, the highest use of any machine after each round. A primary needs more than a
 /// follower, so one machine's use also rises without a leak.
 #[derive(Default)]
 pub(super) struct Growth([Vec<u64>; RESOURCES.len()]);
 
 impl Growth {
-    pub(super) fn measure(&mut self, cluster: &Cluster) -> Result<(), String> {
+    pub(super) fn measure(&mut self, cluster: &Cluster, is_hard: bool) -> Result<(), String> {
         let machines = Vec::from_iter(cluster.names().iter().map(|name| usage(cluster.server(name))));
         for (n, series) in self.0.iter_mut().enumerate() {
             series.extend(machines.iter().map(|used| used[n]).max());
         }
-        match self.0.iter().zip(RESOURCES).find(|(series, (_, allowance))| has_grown(series, *allowance)) {
-            Some((series, (resource, _))) => Err(format!("{resource} after each round: {series:?}")),
-            None => Ok(()),
+        for (n, (resource, allowance)) in RESOURCES.into_iter().enumerate() {
+            if has_grown(&self.0[n], allowance + if is_hard { FOR_BALLAST[n] } else { 0 }) {
+                return Err(format!("{resource} after each round: {:?}", self.0[n]));
+            }
         }
+        Ok(())
     }
 }
 

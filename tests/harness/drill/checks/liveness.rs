@@ -1,5 +1,6 @@
 //! When the cluster must commit, and when it may elect. A stall of the host counts as a fault.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
@@ -7,7 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use crate::load::PROBE;
-use crate::schedule::{FAILOVER, Kind, LONGEST_PAUSE};
+use crate::schedule::{FAILOVER, Kind, LONGEST_PAUSE, RESTART};
 use crate::timeline::{Failure, Record, Sample, Span, Timeline, Trouble};
 
 /// A failure explains an election for this long after its end, because the machine must still start.
@@ -49,11 +50,15 @@ pub(super) fn pause_limit(record: &Record, machines: usize) -> Duration {
         return LONGEST_PAUSE;
     }
     let since = last_commit(record).map(|add| add.end).unwrap_or_default();
-    let limit = |span: &Span| {
-        if span.machines.len() * 2 > machines { LONGEST_PAUSE } else { span.kind.pause_limit() }
-    };
-    let limits = record.spans_after(since.saturating_sub(AFTER_FAILURE)).map(limit);
-    limits.sum::<Duration>().clamp(FAILOVER, LONGEST_PAUSE)
+    let faults = Vec::from_iter(record.spans_after(since.saturating_sub(AFTER_FAILURE)));
+    let struck = BTreeSet::from_iter(faults.iter().flat_map(|span| &span.machines));
+    if struck.len() * 2 <= machines {
+        faults.iter().map(|span| span.kind.pause_limit()).sum::<Duration>().clamp(FAILOVER, LONGEST_PAUSE)
+    } else if faults.iter().any(|span| span.kind.may_end_servers()) {
+        RESTART
+    } else {
+        LONGEST_PAUSE
+    }
 }
 
 /// Whether the same majority has been healthy for the [`pause_limit`] without a commit.

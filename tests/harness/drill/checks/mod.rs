@@ -94,7 +94,11 @@ impl Checks {
         let is_settled = settled.is_ok();
         if is_settled && !site.is_upgrading() {
             self.judge(site, "not clean", self.diagnosis.is_clean(site).await);
-            self.judge(site, "growth", self.growth.borrow_mut().measure(&site.cluster));
+            self.judge(
+                site,
+                "growth",
+                self.growth.borrow_mut().measure(&site.cluster, site.ballast.is_some()),
+            );
         }
         self.review(site);
         self.judge(site, "not settled", settled);

@@ -35,16 +35,18 @@ fn a_healthy_majority_must_commit_and_keep_its_primary() {
 
 #[test]
 fn in_the_hard_drill_each_fault_has_its_own_limit_for_a_pause() {
-    let limit = |faults: &[(Kind, usize)]| {
-        let span = |&(kind, count): &(Kind, usize)| {
-            let machines = vec![String::new(); count];
+    let limit = |faults: &[(Kind, &str)]| {
+        let span = |&(kind, names): &(Kind, &str)| {
+            let machines = names.split(' ').map(str::to_owned).collect();
             Span { kind, severity: Severity::Mild, machines, begin: SECOND, end: OPEN }
         };
         let record = Record { spans: faults.iter().map(span).collect(), is_hard: true, ..Record::default() };
         liveness::pause_limit(&record, 3).as_millis()
     };
-    assert_eq!([limit(&[]), limit(&[(Kind::Kill, 1)]), limit(&[(Kind::Kill, 3)])], [2_500, 2_500, 15_000]);
-    assert_eq!(limit(&[(Kind::SlowLink, 1), (Kind::Kill, 1)]), 10_500);
+    assert_eq!([limit(&[]), limit(&[(Kind::Kill, "S1")])], [2_500, 2_500]);
+    assert_eq!(limit(&[(Kind::SlowLink, "S1"), (Kind::Kill, "S1")]), 10_500);
+    assert_eq!(limit(&[(Kind::SlowLink, "S1"), (Kind::Pause, "S2")]), 15_000);
+    assert_eq!(limit(&[(Kind::Wipe, "S1"), (Kind::Kill, "S2")]), 45_000);
 }
 
 #[test]

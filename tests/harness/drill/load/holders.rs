@@ -1,6 +1,7 @@
 //! Programs behind the proxy that keep a lock and a job for as long as they can. A rotation of their
 //! token, or a restart of the proxy, must cost them neither.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_client::NewJob;
@@ -103,7 +104,10 @@ fn excuse_for_loss(record: &Record, since: Duration) -> Option<&'static str> {
     let mut recent = record.samples.iter().rev().take_while(|sample| sample.end > since);
     let faults = Vec::from_iter(record.spans_after(since).filter(|span| !span.kind.strikes_clients()));
     let is_long = |span: &&Span| 3 * span.kind.pause_limit() > TTL && span.kind != Kind::Burst;
-    if faults.iter().map(|span| span.machines.len()).sum::<usize>() > 1 {
+    // With much data, a server needs longer than the aftermath to start.
+    let absent = record.failures.iter().filter(|failure| failure.back > since);
+    let absent = BTreeSet::from_iter(absent.map(|failure| &failure.machine));
+    if faults.iter().map(|span| span.machines.len()).sum::<usize>() > 1 || absent.len() > 1 {
         Some("a lost lock or job: several machines have failed")
     } else if faults.iter().any(is_long) {
         Some("a lost lock or job: the fault may pause writes for over a third of the TTL")
