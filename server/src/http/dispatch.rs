@@ -41,7 +41,7 @@ pub(super) async fn answer(app: &App, router: &Router, caller: &Caller, request:
         _ => Box::pin(route(app, router, caller, take(request))).await,
     };
     let response = answer.unwrap_or_else(|problem| problem.into_response());
-    if strings { Box::pin(options::with_string_ints(response)).await } else { response }
+    if strings { Box::pin(options::with_string_ints(response, &app.responses)).await } else { response }
 }
 
 async fn route(app: &App, router: &Router, caller: &Caller, mut request: Request) -> Answer {

@@ -71,7 +71,7 @@ use tokio::time::Instant;
 use self::body::Bodies;
 pub use self::dashboard::Dashboard;
 pub use self::local::LocalCall;
-use self::responses::{CHUNKS_FRACTION, RESPONSES_FRACTION, Responses};
+use self::responses::Responses;
 use self::view::ViewSource;
 use self::watch::Hub;
 use crate::backups::Backups;
@@ -157,8 +157,6 @@ struct App {
     local: Router,
     bodies: Bodies,
     responses: Responses,
-    /// The chunks of the watches.
-    chunks: Responses,
     /// The OpenAPI description as JSON, once a client has asked for it.
     openapi: OnceCell<Bytes>,
     hub: Arc<Hub>,
@@ -207,8 +205,7 @@ pub(crate) async fn serve(
     let app = Arc::new(App {
         cluster,
         bodies: Bodies::new(node.state().blocking(), node.state().memory()),
-        responses: Responses::new(node.state().memory(), RESPONSES_FRACTION),
-        chunks: Responses::new(node.state().memory(), CHUNKS_FRACTION),
+        responses: Responses::new(node.state().memory()),
         openapi: OnceCell::new(),
         node,
         pipeline,

@@ -14,6 +14,8 @@ use quorate_api::problem::code;
 use quorate_ports::ErrorResponse;
 use quorate_ports::sse::Events;
 
+use super::responses::Responses;
+
 /// An extension of a request that wants the response's integers as strings.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct StringInts;
@@ -48,7 +50,7 @@ pub(super) fn take_ints(request: &mut Request<Body>) -> Result<bool, ErrorRespon
 }
 
 /// Converts the integers of a JSON response to strings. Other responses stay as they are.
-pub(super) async fn with_string_ints(response: Response) -> Response {
+pub(super) async fn with_string_ints(response: Response, responses: &Responses) -> Response {
     let kind = response.headers().get(CONTENT_TYPE);
     if !kind.is_some_and(|kind| kind == "application/json" || kind == PROBLEM_JSON) {
         return response;
@@ -61,7 +63,7 @@ pub(super) async fn with_string_ints(response: Response) -> Response {
             .into_response();
     };
     head.headers.remove(CONTENT_LENGTH);
-    Response::from_parts(head, Body::from(string_ints(&bytes)))
+    Response::from_parts(head, Body::from(responses.count(string_ints(&bytes).into())))
 }
 
 /// Converts the integers in a JSON text to strings: `9007199254740993` becomes

@@ -1,4 +1,4 @@
-//! Limits the memory of the large responses, and of the streamed events, that clients have not read yet.
+//! Limits the memory of the responses, and of the streamed events, that clients have not read yet.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -9,20 +9,29 @@ use quorate_ports::ErrorResponse;
 use quorate_storage::ram::Memory;
 use tokio::sync::watch;
 
-/// A response up to this size is not counted, because a socket takes it at once.
-const SMALL: usize = 64 << 10;
-/// All others may take this fraction of the memory.
-pub(super) const RESPONSES_FRACTION: u64 = 8;
-/// The fraction for the chunks of watches. They have their own, so that they cause no 429.
-pub(super) const CHUNKS_FRACTION: u64 = 16;
+/// A response up to this size is not counted: the number of requests limits their memory.
+const SMALL: usize = 4 << 10;
+/// Responses up to this size have their own room, so that unread large ones do not stop batches of renewals.
+const MEDIUM: usize = 64 << 10;
+/// The fraction of the memory for the medium responses, and again for the large ones.
+const RESPONSES_FRACTION: u64 = 8;
+/// The fraction for the chunks of watches.
+const CHUNKS_FRACTION: u64 = 16;
 
-/// The responses or the chunks of one port.
+/// The responses of one port.
 pub(super) struct Responses {
+    medium: Room,
+    large: Room,
+    pub(super) chunks: Room,
+}
+
+/// A part of the memory for unsent bytes.
+pub(super) struct Room {
     limit: usize,
     unsent: Arc<AtomicUsize>,
 }
 
-/// A response that counts until it is sent.
+/// A body that counts until it is sent.
 struct Counted {
     body: Vec<u8>,
     unsent: Arc<AtomicUsize>,
@@ -40,9 +49,8 @@ impl Backlog {
     }
 }
 
-impl Responses {
-    /// They may take this `fraction` of the memory.
-    pub(super) fn new(memory: Memory, fraction: u64) -> Self {
+impl Room {
+    fn new(memory: Memory, fraction: u64) -> Self {
         let limit = memory.limit().and_then(|bytes| usize::try_from(bytes / fraction).ok());
         Self { limit: limit.unwrap_or(usize::MAX), unsent: Arc::default() }
     }
@@ -52,12 +60,26 @@ impl Responses {
         self.unsent.load(Ordering::Relaxed) >= self.limit
     }
 
-    /// Counts a stream's chunk until it is dropped, also beyond the limit.
-    pub(super) fn count(&self, mut body: Vec<u8>, backlog: &Backlog) -> Bytes {
+    /// Counts a body until it is dropped, also beyond the limit. A stream's chunk also joins its `backlog`.
+    pub(super) fn count(&self, mut body: Vec<u8>, backlog: Option<&Backlog>) -> Bytes {
         body.shrink_to_fit();
         self.unsent.fetch_add(body.len(), Ordering::Relaxed);
-        let _stream = Some(backlog.0.subscribe());
+        let _stream = backlog.map(|backlog| backlog.0.subscribe());
         Bytes::from_owner(Counted { body, unsent: Arc::clone(&self.unsent), _stream })
+    }
+}
+
+impl Responses {
+    pub(super) fn new(memory: Memory) -> Self {
+        Self {
+            medium: Room::new(memory, RESPONSES_FRACTION),
+            large: Room::new(memory, RESPONSES_FRACTION),
+            chunks: Room::new(memory, CHUNKS_FRACTION),
+        }
+    }
+
+    fn room_for(&self, body: &[u8]) -> Option<&Room> {
+        (body.len() > SMALL).then_some(if body.len() <= MEDIUM { &self.medium } else { &self.large })
     }
 
     /// Counts a body until it is dropped. The last one may exceed the limit, so that any can be sent.
@@ -65,18 +87,22 @@ impl Responses {
     /// # Errors
     /// If the limit is reached. The caller must mark the error if it has applied a command.
     #[inline]
-    pub(super) fn admit(&self, mut body: Vec<u8>) -> Result<Bytes, ErrorResponse> {
-        if body.len() <= SMALL {
-            return Ok(body.into());
-        }
-        let add = |unsent: usize| (unsent < self.limit).then(|| unsent + body.len());
-        if self.unsent.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_err() {
+    pub(super) fn admit(&self, body: Vec<u8>) -> Result<Bytes, ErrorResponse> {
+        if self.room_for(&body).is_some_and(Room::is_full) {
             let text =
                 "this server holds too many large responses that its clients have not read; retry later";
             return Err(ErrorResponse::new(429, code::OVERLOADED, text).retry_after(200));
         }
-        body.shrink_to_fit();
-        Ok(Bytes::from_owner(Counted { body, unsent: Arc::clone(&self.unsent), _stream: None }))
+        Ok(self.count(body))
+    }
+
+    /// Like [`Self::admit`], for a body that takes the place of an admitted one.
+    #[inline]
+    pub(super) fn count(&self, body: Vec<u8>) -> Bytes {
+        match self.room_for(&body) {
+            Some(room) => room.count(body, None),
+            None => body.into(),
+        }
     }
 }
 
@@ -99,21 +125,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn large_responses_wait_until_earlier_ones_are_sent() {
-        let responses = Responses::new(Memory::of(SMALL as u64), 1);
-        let large = || responses.admit(vec![0; 3 * SMALL]);
-        let first = large().expect("one response always fits");
-        assert!(large().is_err());
-        assert!(responses.admit(vec![0; SMALL]).is_ok());
-        drop(first);
-        assert!(large().is_ok());
+    fn responses_wait_until_earlier_ones_of_their_size_are_sent() {
+        let responses = Responses::new(Memory::of(RESPONSES_FRACTION * MEDIUM as u64));
+        let admit = |bytes| responses.admit(vec![0; bytes]);
+        let large = admit(3 * MEDIUM).expect("one response always fits");
+        assert!(admit(3 * MEDIUM).is_err());
+        let medium = admit(MEDIUM).expect("it has its own room");
+        assert!(admit(SMALL + 1).is_err() && admit(SMALL).is_ok());
+        drop((large, medium));
+        assert!(admit(3 * MEDIUM).is_ok() && admit(MEDIUM).is_ok());
     }
 
     #[test]
     fn a_stream_waits_only_for_its_own_chunks() {
-        let chunks = Responses::new(Memory::of(10), 1);
+        let chunks = Room::new(Memory::of(10), 1);
         let stalled = Backlog::default();
-        let chunk = chunks.count(vec![0; 10], &stalled);
+        let chunk = chunks.count(vec![0; 10], Some(&stalled));
         assert!(chunks.is_full());
         assert!(stalled.sent().now_or_never().is_none());
         assert!(Backlog::default().sent().now_or_never().is_some());

@@ -157,6 +157,29 @@ async fn unread_replies_to_transactions_stay_within_the_memory() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs root"]
+async fn unread_responses_with_integers_as_strings_stay_within_the_memory() {
+    let cluster = start().await;
+    let body = json!({"name": "long", "text": "x".repeat(DOCUMENT_BYTES)});
+    crate::support::until_applied(&cluster, "S1", "register/set", body).await;
+    let batch = json!(vec![json!({"keys": {"get": {"register": "long"}}}); 12]).to_string();
+    let head =
+        format!("POST /v1/batch?ints=string HTTP/1.1\r\nhost: localhost\r\ncontent-length: {}", batch.len());
+    let work = async {
+        let mut readers = Vec::new();
+        for _ in 0..100 {
+            let mut reader =
+                Connection::open_narrow(&cluster.server("S1").listen.address()).await.expect("a connection");
+            reader.send(format!("{head}\r\n\r\n{batch}").as_bytes()).await.expect("sent");
+            reader.head().await.expect("a response");
+            readers.push(reader);
+        }
+        cluster.check_serves().await;
+    };
+    check_peak(&cluster, work).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
 async fn concurrent_lists_of_all_keys_stay_within_the_memory() {
     let cluster = start().await;
     for round in 0..20 {

@@ -225,11 +225,14 @@ pub(super) async fn watch(
     let applied = AppendHeaders(watch.is_fast.then_some((headers::PREFERENCE_APPLIED, headers::KEEP_ALIVE)));
     // An error here still sets the status of the response.
     let first = watch.read()?;
-    let first = (!first.is_empty()).then(|| app.chunks.count(first, &watch.backlog));
+    let first = (!first.is_empty()).then(|| app.responses.chunks.count(first, Some(&watch.backlog)));
     let events = stream::unfold((watch, first), |(mut watch, ready)| async move {
         let chunk = match ready {
             Some(chunk) => chunk,
-            None => watch.next().await.map(|chunk| watch.app.chunks.count(chunk, &watch.backlog))?,
+            None => watch
+                .next()
+                .await
+                .map(|chunk| watch.app.responses.chunks.count(chunk, Some(&watch.backlog)))?,
         };
         Some((Ok::<_, Infallible>(chunk), (watch, None)))
     });
@@ -352,7 +355,7 @@ impl Watch {
         if self.has_ended {
             return None;
         }
-        if self.app.chunks.is_full() {
+        if self.app.responses.chunks.is_full() {
             self.backlog.sent().await;
         }
         let due = self.is_fast.then(|| Instant::now() + FAST_KEEP_ALIVE);
@@ -385,7 +388,7 @@ impl Watch {
     /// Returns the next events, encoded; nothing if there are none yet.
     fn read(&mut self) -> Result<Vec<u8>, ErrorResponse> {
         self.check_user()?;
-        let most_bytes = if self.app.chunks.is_full() { SHORT_CHUNK_BYTES } else { CHUNK_BYTES };
+        let most_bytes = if self.app.responses.chunks.is_full() { SHORT_CHUNK_BYTES } else { CHUNK_BYTES };
         let mut out = Vec::new();
         loop {
             match self.subscription.next(self.after, most_bytes) {
