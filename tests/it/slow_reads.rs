@@ -1,4 +1,4 @@
-//! Disks that need 0.7 s for each read.
+//! Disks that need 0.7 s or more for each read.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ const TEXTS: usize = 20;
 
 /// Replaces large texts in one entry, which reads each old one from the disk. Returns the cluster, and the
 /// primary from before.
-async fn write_with_slow_reads(is_slow: fn(bool) -> bool) -> (Cluster, String) {
+async fn write_with_slow_reads(millis: u64, is_slow: fn(bool) -> bool) -> (Cluster, String) {
     let mut cluster = Cluster::new(Setup::bare(3)).await;
     cluster.use_preloaded_faults();
     cluster.launch().await;
@@ -31,7 +31,7 @@ async fn write_with_slow_reads(is_slow: fn(bool) -> bool) -> (Cluster, String) {
         cluster.until("the texts are on the disk", is_flushed).await;
     }
     for name in cluster.names().iter().filter(|name| is_slow(**name == primary)) {
-        cluster.delay_reads(name, Duration::from_millis(700));
+        cluster.delay_reads(name, Duration::from_millis(millis));
     }
     // It may time out.
     let _ = cluster.http.post(&format!("{}/v1/batch", cluster.url(&primary)), &set("y")).await;
@@ -41,7 +41,17 @@ async fn write_with_slow_reads(is_slow: fn(bool) -> bool) -> (Cluster, String) {
 
 #[tokio::test]
 async fn a_primary_gives_way_to_a_follower_that_does_better() {
-    let (cluster, slow) = write_with_slow_reads(|is_primary| is_primary).await;
+    gives_way(700).await;
+}
+
+/// The watchdog sees progress after each of these reads.
+#[tokio::test]
+async fn a_primary_gives_way_if_each_read_takes_seconds() {
+    gives_way(3_000).await;
+}
+
+async fn gives_way(millis: u64) {
+    let (cluster, slow) = write_with_slow_reads(millis, |is_primary| is_primary).await;
     let has_left = async || ensure(cluster.primary().await != slow, "it still leads");
     cluster.until("another server leads", has_left).await;
     cluster.until_writable(&cluster.primary().await).await;
@@ -49,7 +59,7 @@ async fn a_primary_gives_way_to_a_follower_that_does_better() {
 
 #[tokio::test]
 async fn the_primary_stays_if_all_disks_are_slow() {
-    let (cluster, primary) = write_with_slow_reads(|_| true).await;
+    let (cluster, primary) = write_with_slow_reads(700, |_| true).await;
     cluster.until_writable(&primary).await;
     assert!(!cluster.server(&primary).log().contains("stepping down"), "{}", cluster.server(&primary).tail());
     assert_eq!(cluster.primary().await, primary);

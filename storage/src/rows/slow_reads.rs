@@ -9,7 +9,7 @@ use tokio::time::Instant;
 /// No working disk takes this long for a read.
 const SLOW: Duration = Duration::from_millis(100);
 /// One read counts for at most this long, because the whole process may have been paused.
-const LONGEST: Duration = Duration::from_secs(1);
+const LONGEST: Duration = Duration::from_secs(2);
 
 /// The sum, in milliseconds. Clones share it.
 #[derive(Debug, Clone, Default)]

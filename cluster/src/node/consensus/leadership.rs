@@ -164,8 +164,9 @@ impl Leadership {
                 continue;
             }
             if Instant::now() >= patience {
-                let last_resort =
-                    last_resort.filter(|_| self.admission.disk_works() || self.lifecycle.is_stuck());
+                // Two servers with bad disks must not pass the role back and forth.
+                let is_sound = self.admission.disk_works() && !self.admission.is_damaged();
+                let last_resort = last_resort.filter(|_| is_sound || self.lifecycle.is_stuck());
                 return last_resort.ok_or_else(|| self.no_target(name, named, &unfit));
             }
             sleep(RETRY_PAUSE).await;

@@ -13,8 +13,9 @@ use super::leadership::{HAND_OVER_LIMIT, Leadership};
 use crate::node::requests::admission::Admission;
 use crate::node::shared::core::{Core, POLL};
 
-/// The disk is slow if the state has waited [`SLOW`] for it within this many polls, which are 4 s.
-const POLLS: usize = 20;
+/// The disk is slow if the state has waited [`SLOW`] for it within this many polls, which are 5.2 s. So they hold
+/// two reads, unless one alone makes the server count as stuck.
+const POLLS: usize = 26;
 const SLOW: Duration = Duration::from_millis(2_500);
 
 /// Records when the reads are slow, and transfers leadership then. The task must be covered.
