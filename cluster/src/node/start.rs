@@ -357,6 +357,7 @@ impl Node {
             state: state.clone(),
             clock: clock.clone(),
             admission: admission.clone(),
+            capacity: self.parts.capacity.clone(),
             mode: mode.clone(),
             proposer: proposer.clone(),
         };

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use quorate_machine::delta::{Command, SYSTEM_SERVICE};
 use quorate_machine::{Reader, SystemCommand};
 use quorate_service::tables::Damage;
@@ -15,6 +16,7 @@ use quorate_storage::state_machine::State;
 use tokio::time::Instant;
 
 use crate::node::requests::admission::Admission;
+use crate::node::requests::capacity::Capacity;
 use crate::node::requests::leader_clock::{LeaderClock, Stamp};
 use crate::node::requests::mode::Mode;
 use crate::node::requests::proposer::Proposer;
@@ -33,6 +35,10 @@ const LOG_UPTIME: Millis = 600;
 const LOG_UPTIME_FRACTION: Millis = 160;
 /// When a key has expired this many milliseconds ago, the removal no longer gives way to clients.
 const MAX_BACKLOG: Millis = 120_000;
+/// Beyond that, one more tick is in flight for each such span. Clients can add keys faster than single ticks
+/// remove them.
+const BACKLOG_STEP: Millis = 2_000;
+const MAX_TICKS_IN_FLIGHT: u64 = 64;
 
 /// The part that advances the logged clocks.
 #[derive(Clone)]
@@ -42,6 +48,7 @@ pub(crate) struct Ticker {
     pub(crate) state: State,
     pub(crate) clock: Arc<LeaderClock>,
     pub(crate) admission: Arc<Admission>,
+    pub(crate) capacity: Arc<Capacity>,
     pub(crate) mode: Arc<Mode>,
     pub(crate) proposer: Arc<Proposer>,
 }
@@ -109,18 +116,21 @@ impl Ticker {
     }
 
     /// Logs ticks until they have done all that is due. Expired keys are invisible already, so while clients
-    /// write, their removal gets only a third of the time.
+    /// write, their removal gets only a third of the time, unless the memory is full.
     async fn work_off(&self) -> Result<(), String> {
         let revision = || self.state.applied().borrow().revision;
         let mut expected = revision() + 1;
         loop {
             let begun = Instant::now();
-            if !self.tick().await || !self.must_continue()? {
+            let count = ticks_in_flight(self.read(|machine| machine.expiry_backlog())?);
+            let applied = join_all((0..count).map(|_| self.tick())).await;
+            if applied.contains(&false) || !self.must_continue()? {
                 return Ok(());
             }
             let has_clients = std::mem::replace(&mut expected, revision() + 1) < revision();
             if has_clients
                 && self.read(|machine| machine.expiry_backlog())?.is_some_and(|age| age < MAX_BACKLOG)
+                && !self.capacity.is_full()
             {
                 // No longer than a tick may be late in any case.
                 tokio::time::sleep((2 * begun.elapsed()).min(TICK)).await;
@@ -149,6 +159,12 @@ impl Ticker {
     fn read<R>(&self, read: impl FnOnce(&Reader<'_>) -> Result<R, Damage>) -> Result<R, String> {
         self.state.read(read).map_err(|e| e.to_string())?.map_err(|damage| damage.to_string())
     }
+}
+
+/// `backlog` is the time since the oldest key that still has a row has expired.
+fn ticks_in_flight(backlog: Option<Millis>) -> u64 {
+    let overdue = backlog.map_or(0, |age| age.saturating_sub(MAX_BACKLOG));
+    MAX_TICKS_IN_FLIGHT.min(1 + overdue / BACKLOG_STEP)
 }
 
 /// The logged clocks, and the next deadline on each.
@@ -233,6 +249,12 @@ mod tests {
             assert!(lost < (ttl / 100).max(1_000), "{lost} ms of {ttl}");
             assert!(first >= (ttl / 200).max(500), "a needless tick after {first} ms of {ttl}");
         }
+    }
+
+    #[test]
+    fn the_removal_speeds_up_while_the_backlog_grows_beyond_its_limit() {
+        let backlogs = [None, Some(MAX_BACKLOG), Some(MAX_BACKLOG + 20_000), Some(Millis::MAX)];
+        assert_eq!(backlogs.map(ticks_in_flight), [1, 1, 11, MAX_TICKS_IN_FLIGHT]);
     }
 
     #[test]

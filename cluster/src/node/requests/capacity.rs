@@ -85,6 +85,12 @@ impl Capacity {
         })
     }
 
+    /// Whether the cluster refuses growth.
+    pub(crate) fn is_full(&self) -> bool {
+        // If the state cannot be read, the server stops anyway.
+        self.usage().is_ok_and(MemoryUse::is_full)
+    }
+
     fn usage(&self) -> io::Result<MemoryUse> {
         self.state.read_sized(|machine, size| self.usage_of(machine, size))
     }
@@ -102,8 +108,7 @@ impl Capacity {
         loop {
             let voters = core.voters();
             let is_complete = voters.iter().eq(known.keys());
-            if !is_complete || asked.elapsed() >= LONG_INTERVAL || self.usage().is_ok_and(MemoryUse::is_full)
-            {
+            if !is_complete || asked.elapsed() >= LONG_INTERVAL || self.is_full() {
                 let answers = voters.iter().map(async |&id| {
                     Some((id, if id == core.id { own } else { ask(&core, &lanes, id).await? }))
                 });
