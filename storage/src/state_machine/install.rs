@@ -50,7 +50,11 @@ impl State {
                 return Ok((path, meta));
             }
             remove_all_but(fs, &dir, &path)?;
-            state.check_room(snapshot::size(store)?)?;
+            // The exact size takes a pass over all rows, for which the flushes would wait.
+            let estimate = state.read_sized(|_, size| size.snapshot_bytes())?;
+            if state.check_room(2 * estimate).is_err() {
+                state.check_room(snapshot::size(store)?)?;
+            }
             snapshot::write_on(fs, &path, store, &meta)?;
             Ok((path, meta))
         })
@@ -79,17 +83,19 @@ impl State {
             let _gate = state.shared.gate.lock().await;
             let meta = state.flush_gated().await?;
             let store = state.store()?;
-            state.shared.is_read.store(true, Ordering::Relaxed);
-            let result = state.run(move || read(&*store, meta)).await;
-            state.shared.is_read.store(false, Ordering::Relaxed);
-            result.inspect_err(|error| state.note_damage(error))
+            *state.snapshot_begun() = Some(Instant::now());
+            state.run(move || read(&*store, meta)).await.inspect_err(|error| state.note_damage(error))
         })
         .await
     }
 
-    /// For how long [`Self::read_flushed`] has held back the flushes; `None` if it is not running.
+    /// The time since [`Self::read_flushed`] began to hold back the flushes; `None` once one has ended.
     pub fn snapshot_time(&self) -> Option<Duration> {
-        self.write_time().filter(|_| self.shared.is_read.load(Ordering::Relaxed))
+        self.snapshot_begun().map(|begun| begun.elapsed())
+    }
+
+    pub(super) fn snapshot_begun(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.shared.snapshot_begun.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Sets how many bytes snapshots must leave free on the disk, for the log.

@@ -203,8 +203,8 @@ struct Shared {
     flush_ms: AtomicU64,
     /// When the current write of tables or snapshots began.
     writing: Mutex<Option<Instant>>,
-    /// Whether that write is a snapshot of the tables.
-    is_read: AtomicBool,
+    /// When a snapshot of the tables began, until the next flush has ended.
+    snapshot_begun: Mutex<Option<Instant>>,
     applied: watch::Sender<Applied>,
     /// A copy of [`Reader::permissions`]. Requests compare it without a lock.
     permissions: AtomicU64,
@@ -254,7 +254,7 @@ impl State {
                 last_flush: Mutex::new(meta),
                 flush_ms: AtomicU64::new(0),
                 writing: Mutex::default(),
-                is_read: AtomicBool::new(false),
+                snapshot_begun: Mutex::default(),
                 applied: watch::Sender::new(applied),
                 permissions,
                 events: OnceLock::new(),

@@ -92,16 +92,17 @@ impl Admission {
 
     /// Checks that the flushes keep up with the writes. `is_bulk` says whether the entry has many or long commands.
     ///
-    /// Flushes wait for a snapshot, so bulk entries leave the last quarter of the room to the others meanwhile.
-    /// Otherwise this server would hand over, and the next primary would begin its backup anew.
+    /// Flushes wait for a snapshot, so bulk entries leave the last quarter of the room to the others until
+    /// the next flush has ended. Otherwise this server would hand over, and its successor would begin the
+    /// backup anew.
     pub(crate) fn check_load(&self, is_bulk: impl FnOnce() -> bool) -> Result<()> {
         let dirty =
             self.state.dirty_bytes().map_err(|e| NodeError::not_applied(Code::Failed, e.to_string()))?;
         let limit = self.state.dirty_limits().overloaded;
-        let writes_snapshot = || self.state.snapshot_time().is_some_and(|time| time < SNAPSHOT_PRIORITY);
+        let awaits_snapshot = || self.state.snapshot_time().is_some_and(|time| time < SNAPSHOT_PRIORITY);
         let text = if dirty >= limit {
             "the disk is too slow for the current writes; retry later"
-        } else if dirty >= limit / 4 * 3 && writes_snapshot() && is_bulk() {
+        } else if dirty >= limit / 4 * 3 && awaits_snapshot() && is_bulk() {
             "large writes wait until the primary has written a snapshot; retry later"
         } else {
             return Ok(());

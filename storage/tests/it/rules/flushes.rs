@@ -1,6 +1,6 @@
 //! Tests of flushes, of restarts after them, and of purges up to them.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 use std::thread::{self, ThreadId};
 
 use quorate_storage::state_machine::EventSink;
