@@ -99,11 +99,13 @@ impl Kind {
             Self::Upgrade | Self::Mode | Self::StaggeredShutdown => LONGEST_PAUSE,
             // The primary must notice that it is sick, and hand over.
             Self::FullDisk | Self::SlowDisk | Self::SlowReads | Self::WrongMtu => LONGEST_PAUSE,
-            Self::DnsLate | Self::Partition | Self::SlowLink | Self::Burst => Duration::from_secs(8),
+            Self::DnsLate | Self::Partition | Self::SlowLink => Duration::from_secs(8),
+            // Both saturate the machine, so each write waits in the queue.
+            Self::Burst | Self::Growth => Duration::from_secs(8),
             Self::RotateCa | Self::RotateToken | Self::RestartProxy | Self::DnsSlow | Self::DnsDown => {
                 FAILOVER
             }
-            Self::Growth | Self::FlippedBit | Self::ClockStep | Self::Copy => FAILOVER,
+            Self::FlippedBit | Self::ClockStep | Self::Copy => FAILOVER,
             Self::Kill | Self::Pause | Self::Reboot | Self::PowerCut | Self::Wipe => FAILOVER,
         }
     }

@@ -103,7 +103,8 @@ fn excuse_for_loss(record: &Record, since: Duration) -> Option<&'static str> {
     let stalled = record.stalls.iter().map(|stall| stall.end.saturating_sub(stall.start.max(since)));
     let mut recent = record.samples.iter().rev().take_while(|sample| sample.end > since);
     let faults = Vec::from_iter(record.spans_after(since).filter(|span| !span.kind.strikes_clients()));
-    let is_long = |span: &&Span| 3 * span.kind.pause_limit() > TTL && span.kind != Kind::Burst;
+    let is_long =
+        |span: &&Span| 3 * span.kind.pause_limit() > TTL && !matches!(span.kind, Kind::Burst | Kind::Growth);
     // With much data, a server needs longer than the aftermath to start.
     let absent = record.failures.iter().filter(|failure| failure.back > since);
     let absent = BTreeSet::from_iter(absent.map(|failure| &failure.machine));
