@@ -73,6 +73,7 @@ async fn bulk_writes_give_way_to_a_snapshot_and_the_primary_stays() {
     };
     let (snapshot, ()) = tokio::join!(primary.state().snapshot_file(), clients);
     snapshot.unwrap();
+    primary.state().flush().await.unwrap();
     primary.propose(tally::put("text", 4 << 20), within(20_000)).await.unwrap();
     cluster.finish().await;
 }
