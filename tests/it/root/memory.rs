@@ -12,6 +12,8 @@ const MEMORY: u64 = 256 << 20;
 /// Together, they are larger than the memory.
 const DOCUMENTS: usize = 1_200;
 const DOCUMENT_BYTES: usize = 250_000;
+/// A hundred responses of this many bytes are larger than the memory.
+const LONG_RESPONSE: usize = 3_200_000;
 
 /// The number of commands in a batch, and each of them.
 type Costly = (usize, fn(usize) -> Value);
@@ -86,6 +88,14 @@ async fn stall_readers(cluster: &Cluster) -> Vec<Connection> {
     readers
 }
 
+/// Returns an HTTP request for a [`LONG_RESPONSE`]. A command may read only 32 KiB.
+async fn long_batch(cluster: &Cluster, path: &str) -> String {
+    let body = json!({"name": "read", "text": "x".repeat(LONG_RESPONSE / 100)});
+    crate::support::until_applied(cluster, "S1", "register/set", body).await;
+    let batch = json!(vec![json!({"keys": {"get": {"register": "read"}}}); 100]).to_string();
+    format!("POST {path} HTTP/1.1\r\nhost: localhost\r\ncontent-length: {}\r\n\r\n{batch}", batch.len())
+}
+
 async fn ask_redis(cluster: &Cluster, requests: &str) -> Connection {
     let port = cluster.server("S1").redis.as_ref().expect("a Redis port");
     let mut connection = Connection::open(&port.address()).await.expect("a connection");
@@ -112,23 +122,14 @@ async fn many_connections_with_long_replies_stay_within_the_memory() {
     let cluster = start().await;
     let body = json!({"name": "long", "text": "x".repeat(DOCUMENT_BYTES) + "END"});
     crate::support::until_applied(&cluster, "S1", "register/set", body).await;
-    let server = cluster.server("S1");
-    let ask = async |address: String, request: &str| {
-        let mut connection = Connection::open(&address).await.expect("a connection");
-        connection.send(request.as_bytes()).await.expect("sent");
-        connection
-    };
-    let batch = json!(vec![json!({"keys": {"get": {"register": "long"}}}); 8]).to_string();
-    let post = format!(
-        "POST /v1/batch HTTP/1.1\r\nhost: localhost\r\ncontent-length: {}\r\n\r\n{batch}",
-        batch.len()
-    );
+    let (address, post) = (cluster.server("S1").listen.address(), long_batch(&cluster, "/v1/batch").await);
     let work = async {
         // A pool of idle connections, each of which has had one long response.
         let mut pool = Vec::new();
-        for _ in 0..150 {
-            let mut connection = ask(server.listen.address(), &post).await;
-            connection.read_until("}]").await.expect("the response");
+        for _ in 0..100 {
+            let mut connection = Connection::open(&address).await.expect("a connection");
+            connection.send(post.as_bytes()).await.expect("sent");
+            assert!(connection.answer().await.expect("the response").body.len() > LONG_RESPONSE);
             pool.push(connection);
         }
         // More than the sockets hold.
@@ -159,20 +160,17 @@ async fn unread_replies_to_transactions_stay_within_the_memory() {
 #[ignore = "needs root"]
 async fn unread_responses_with_integers_as_strings_stay_within_the_memory() {
     let cluster = start().await;
-    let body = json!({"name": "long", "text": "x".repeat(DOCUMENT_BYTES)});
-    crate::support::until_applied(&cluster, "S1", "register/set", body).await;
-    let batch = json!(vec![json!({"keys": {"get": {"register": "long"}}}); 12]).to_string();
-    let head =
-        format!("POST /v1/batch?ints=string HTTP/1.1\r\nhost: localhost\r\ncontent-length: {}", batch.len());
+    let address = cluster.server("S1").listen.address();
+    let post = long_batch(&cluster, "/v1/batch?ints=string").await;
     let work = async {
-        let mut readers = Vec::new();
+        let (mut readers, mut refused) = (Vec::new(), 0);
         for _ in 0..100 {
-            let mut reader =
-                Connection::open_narrow(&cluster.server("S1").listen.address()).await.expect("a connection");
-            reader.send(format!("{head}\r\n\r\n{batch}").as_bytes()).await.expect("sent");
-            reader.head().await.expect("a response");
+            let mut reader = Connection::open_narrow(&address).await.expect("a connection");
+            reader.send(post.as_bytes()).await.expect("sent");
+            refused += usize::from(reader.head().await.expect("a response").starts_with("HTTP/1.1 429"));
             readers.push(reader);
         }
+        assert!((1..100).contains(&refused), "{refused} responses were refused");
         cluster.check_serves().await;
     };
     check_peak(&cluster, work).await;
