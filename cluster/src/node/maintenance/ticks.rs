@@ -116,7 +116,7 @@ impl Ticker {
     }
 
     /// Logs ticks until they have done all that is due. Expired keys are invisible already, so while clients
-    /// write, their removal gets only a third of the time, unless the memory is full.
+    /// write, their removal gets only a sixth of the time, unless the memory is full.
     async fn work_off(&self) -> Result<(), String> {
         let revision = || self.state.applied().borrow().revision;
         let mut expected = revision() + 1;
@@ -133,7 +133,7 @@ impl Ticker {
                 && !self.capacity.is_full()
             {
                 // No longer than a tick may be late in any case.
-                tokio::time::sleep((2 * begun.elapsed()).min(TICK)).await;
+                tokio::time::sleep((5 * begun.elapsed()).min(TICK)).await;
             }
         }
     }
