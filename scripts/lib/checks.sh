@@ -7,7 +7,8 @@ passed=0 skipped=0 total=0 failures=() notes=()
 # A text for the end of the report.
 left_out=''
 scratch=$(mktemp -d)
-# A check that ends writes its id and its exit code to this pipe.
+# A check that ends writes its exit code to a file, and one byte to this pipe. The byte only saves a wait:
+# `read` loses what it has read when its time limit expires.
 mkfifo "$scratch/ended"
 exec 3<>"$scratch/ended"
 
@@ -26,15 +27,18 @@ skip() { skipped=$((skipped + $1)) && notes+=("$2"); }
 # marked ID: prints the processes of a check. Daemons leave its process group, but keep its variable.
 marked() { grep -lszxF "_CHECK_$$=$1" /proc/[0-9]*/environ | cut -d/ -f3 || true; }
 
-# left_nothing ID: fails if processes of a check still run after ten seconds, and names them.
+# name_processes ID
+name_processes() {
+    local pid
+    for pid in $(marked "$1"); do echo "still running: $pid $(tr '\0' ' ' <"/proc/$pid/cmdline")"; done
+}
+
+# left_nothing ID: fails if processes of a check still run after ten seconds.
 left_nothing() {
-    local left pid
     for _ in {1..100}; do
-        left=$(marked "$1")
-        [[ -n $left ]] || return 0
+        [[ -n $(marked "$1") ]] || return 0
         sleep 0.1
     done
-    for pid in $left; do echo "left running: $pid $(tr '\0' ' ' <"/proc/$pid/cmdline")"; done
     return 1
 }
 
@@ -46,8 +50,9 @@ start_check() {
         TIMEFORMAT='%1R %1U %1S'
         { time { (set -e && export "_CHECK_$$=$1" && eval "${commands[$1]}") >"$scratch/$1" 2>&1 3>&-; }; } 2>"$scratch/$1.time"
         status=$?
-        ((status)) || left_nothing "$1" >>"$scratch/$1" || status="left a process"
-        echo "$1 $status" >&3
+        ((status)) || left_nothing "$1" || status="left a process"
+        echo "$status" >"$scratch/$1.status"
+        echo >&3
     ) </dev/null &
     set +m
     pids[$1]=$! deadlines[$1]=$((SECONDS + ${limits[$1]}))
@@ -57,7 +62,7 @@ start_check() {
 # finish_check ID EXIT_CODE
 finish_check() {
     local lane=${1%.*} real user system
-    [[ -n ${pids[$1]:-} ]] || return 0
+    [[ $2 == 0 ]] || name_processes "$1" >>"$scratch/$1"
     kill -- "-${pids[$1]}" 2>/dev/null || true
     unset "pids[$1]"
     busy[$lane]=$((${busy[$lane]} - 1))
@@ -73,9 +78,22 @@ finish_check() {
     fi
 }
 
+# look_at_check ID: finishes the check if it has ended, or has used up its time.
+look_at_check() {
+    local is_alive=true
+    kill -0 "${pids[$1]}" 2>/dev/null || is_alive=false
+    if [[ -s $scratch/$1.status ]]; then
+        finish_check "$1" "$(<"$scratch/$1.status")"
+    elif ! $is_alive; then
+        finish_check "$1" killed
+    elif ((SECONDS >= ${deadlines[$1]})); then
+        finish_check "$1" "timed out"
+    fi
+}
+
 # Runs the checks until all lanes are empty, also after a failure.
 run_checks() {
-    local lane id status
+    local lane id
     while true; do
         for lane in "${!queued[@]}"; do
             while ((${started[$lane]:=0} < ${queued[$lane]} && ${busy[$lane]:=0} < ${WIDTH[$lane]:-1})); do
@@ -84,14 +102,8 @@ run_checks() {
             done
         done
         ((${#pids[@]})) || return 0
-        if read -r -t 60 -u 3 id status; then
-            finish_check "$id" "$status"
-            continue
-        fi
-        for id in "${!pids[@]}"; do
-            echo "waiting for ${names[$id]}"
-            ((SECONDS < ${deadlines[$id]})) || finish_check "$id" "timed out"
-        done
+        read -r -t 60 -u 3 || for id in "${!pids[@]}"; do echo "waiting for ${names[$id]}"; done
+        for id in "${!pids[@]}"; do look_at_check "$id"; done
     done
 }
 

@@ -55,7 +55,7 @@ queue_builds() {
     # has no time.
     [[ -n ${CI:-} ]] || check cargo '' clippy --package quorate-server
     check cargo '' env RUSTDOCFLAGS=-Dwarnings nice -n 19 cargo doc --workspace --no-deps --locked
-    check cargo python3 scripts/promises.sh api
+    LIMIT=900 check cargo python3 scripts/promises.sh api
     check cargo '' nice -n 19 cargo build --locked --profile drill --bin quorate
 }
 
