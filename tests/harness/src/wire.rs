@@ -89,6 +89,11 @@ impl Connection {
         timeout(PATIENCE, self.stream.read(&mut vec![0; most])).await?
     }
 
+    /// Waits without a time limit until there is something to read.
+    pub async fn until_readable(&self) -> io::Result<()> {
+        self.stream.peek(&mut [0]).await.map(drop)
+    }
+
     /// Reads a line, without the line break.
     pub async fn line(&mut self) -> io::Result<String> {
         Ok(self.read_until("\n").await?.trim_end().to_owned())

@@ -1,12 +1,14 @@
 //! The most expensive legal requests, several at a time, against a server with 256 MiB of memory.
 
 use futures_util::future::join_all;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use quorate_harness::wire::Connection;
 use quorate_harness::{Cluster, PATIENCE, Setup, http, seed};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
+use tokio::time::timeout;
 
 const MEMORY: u64 = 256 << 20;
 /// Together, they are larger than the memory.
@@ -186,9 +188,15 @@ async fn concurrent_lists_of_all_keys_stay_within_the_memory() {
     }
     let list = async || {
         let mut connection = ask_redis(&cluster, "KEYS *\r\n").await;
+        connection.until_readable().await.expect("a reply");
         connection.read_until("*20000\r\n").await.expect("the beginning of the list");
     };
-    check_peak(&cluster, async { drop(join_all((0..20).map(|_| list())).await) }).await;
+    let work = async {
+        // The server collects the lists in turn, so the time limit is for each of them.
+        let mut lists = FuturesUnordered::from_iter((0..20).map(|_| list()));
+        while timeout(PATIENCE, lists.next()).await.expect("the next list").is_some() {}
+    };
+    check_peak(&cluster, work).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
