@@ -5,9 +5,9 @@ use std::ops::Range;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use futures_util::{StreamExt as _, stream};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use quorate_harness::http::{self, Keys};
-use quorate_harness::{story, until};
+use quorate_harness::{story, within};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, interval};
 
@@ -18,6 +18,8 @@ const BATCH: u64 = 1_000;
 const CLIENTS: usize = 6;
 const GROWTH_STEP: u64 = 50_000;
 const LARGE_VALUES: u64 = 200;
+/// A server reads each of these texts from its disk when it replaces it.
+const COLD_TEXTS: u64 = 60;
 /// A client gives up after this time.
 const PATIENCE: Duration = Duration::from_secs(5);
 const MEASUREMENT: Duration = Duration::from_secs(12);
@@ -26,6 +28,14 @@ const BURST: Duration = Duration::from_secs(15);
 const STEADY: f64 = 1.0 / 3.0;
 /// At most this share of a burst may get neither a result nor a refusal in time.
 const MAX_LATE: f64 = 0.1;
+
+/// The keys that make the data grow.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Filling {
+    Counters,
+    /// Texts of 208 bytes. They lie in the tables, which each flush copies.
+    Texts,
+}
 
 pub(crate) struct Ballast {
     keys: u64,
@@ -39,12 +49,17 @@ impl Ballast {
     /// Writes the data.
     pub(crate) async fn load(site: &Site) -> Self {
         let keys = if story::quick() { 50_000 } else { 1_000_000 };
-        assert!(send_all(site, 0..keys, add).await, "no room for the keys");
+        assert_eq!(send_all(site, 0..keys, add).await, Ok(true), "no room for the keys");
         let (client, text) = (client(site), "x".repeat(250_000));
         let set = |n| format!(r#"{{"register":{{"set":{{"name":"ballast/{n}","text":"{text}"}}}}}}"#);
         for n in 0..LARGE_VALUES {
-            assert!(insist(site, &client, &batch(n..n + 1, set)).await, "no room for the large values");
+            assert_eq!(
+                insist(site, &client, &batch(n..n + 1, set)).await,
+                Ok(true),
+                "no room for a large value"
+            );
         }
+        assert_eq!(insist(site, &client, &cold_texts()).await, Ok(true), "no room for the texts");
         Self { keys, capacity: Cell::new(0.0), grown: Cell::new(0) }
     }
 
@@ -89,25 +104,39 @@ impl Ballast {
         }
     }
 
+    /// Sends one batch, each of whose commands reads the disk. Its result does not matter.
+    pub(crate) async fn read_disks(site: &Site) {
+        send(request(site, &client(site), cold_texts())).await;
+    }
+
     /// Adds keys until the cluster refuses them.
-    pub(crate) async fn grow(&self, site: &Site) {
+    pub(crate) async fn grow(&self, site: &Site, filling: Filling) -> Result<(), String> {
+        let create = match filling {
+            Filling::Counters => add,
+            Filling::Texts => set,
+        };
         // So many keys exceed the memory.
         while self.grown.get() < 8_000_000 {
             let first = self.keys + self.grown.replace(self.grown.get() + GROWTH_STEP);
-            if !send_all(site, first..first + GROWTH_STEP, add).await {
-                return site.timeline.say(format_args!("  full with about {first} keys"));
+            let has_room = send_all(site, first..first + GROWTH_STEP, create).await;
+            if !has_room.map_err(|answer| format!("with about {first} keys, a batch gets {answer}"))? {
+                site.timeline.say(format_args!("  full with about {first} keys"));
+                return Ok(());
             }
         }
-        site.timeline.violation("out of memory", "the cluster refuses no key");
+        Err("the cluster refuses no key".to_owned())
     }
 
     /// Deletes what [`Ballast::grow`] has added.
-    pub(crate) async fn shrink(&self, site: &Site) {
-        let delete = |n| format!(r#"{{"counter":{{"delete":{{"name":"{}"}}}}}}"#, name(n));
-        assert!(
-            send_all(site, self.keys..self.keys + self.grown.take(), delete).await,
-            "a delete is refused"
-        );
+    pub(crate) async fn shrink(&self, site: &Site, filling: Filling) -> Result<(), String> {
+        let service = match filling {
+            Filling::Counters => "counter",
+            Filling::Texts => "register",
+        };
+        let delete = |n| format!(r#"{{"{service}":{{"delete":{{"name":"{}"}}}}}}"#, name(n));
+        let deleted = send_all(site, self.keys..self.keys + self.grown.take(), delete).await;
+        let has_room = deleted.map_err(|answer| format!("a batch of deletes gets {answer}"))?;
+        has_room.then_some(()).ok_or("a delete is refused".to_owned())
     }
 
     /// Sends batches at a `share` of the capacity, whatever their answers are.
@@ -135,6 +164,15 @@ fn add(n: u64) -> String {
     format!(r#"{{"counter":{{"add":{{"name":"{}","amount":1}}}}}}"#, name(n))
 }
 
+fn set(n: u64) -> String {
+    format!(r#"{{"register":{{"set":{{"name":"{}","text":"{}"}}}}}}"#, name(n), name(n).repeat(13))
+}
+
+fn cold_texts() -> String {
+    let text = name(rand::random()).repeat(64);
+    batch(0..COLD_TEXTS, |n| format!(r#"{{"register":{{"set":{{"name":"cold/{n}","text":"{text}"}}}}}}"#))
+}
+
 /// Writes JSON directly. In an unoptimised build, serde would take the servers' CPU time.
 fn batch(numbers: Range<u64>, command: impl Fn(u64) -> String) -> String {
     format!("[{}]", Vec::from_iter(numbers.map(command)).join(","))
@@ -160,20 +198,22 @@ async fn send(request: reqwest::RequestBuilder) -> (u16, String) {
     response.text().await.map_or_else(|_| (0, String::new()), |body| (status, body))
 }
 
-/// Repeats a batch until it has a result. Returns whether the cluster had room for all of it.
-async fn insist(site: &Site, client: &reqwest::Client, body: &str) -> bool {
+/// Repeats a batch until it has a result. Returns whether the cluster had room for all of it, or else the
+/// last answer.
+async fn insist(site: &Site, client: &reqwest::Client, body: &str) -> Result<bool, String> {
     let attempt = async || match send(request(site, client, body.to_owned())).await {
         (200, replies) => Ok(!replies.contains("state_full")),
         (507, _) => Ok(false),
         other => Err(format!("{other:?}")),
     };
-    until("a batch is answered", attempt).await
+    within(quorate_harness::PATIENCE, attempt).await
 }
 
 /// Runs a command for each number. Returns whether the cluster had room for all.
-async fn send_all(site: &Site, numbers: Range<u64>, command: fn(u64) -> String) -> bool {
+async fn send_all(site: &Site, numbers: Range<u64>, command: impl Fn(u64) -> String) -> Result<bool, String> {
     let client = client(site);
     let batches = stream::iter(numbers.step_by(BATCH as usize));
-    let send = async |first| insist(site, &client, &batch(first..first + BATCH, command)).await;
-    !batches.map(send).buffer_unordered(CLIENTS).collect::<Vec<_>>().await.contains(&false)
+    let send = async |first| insist(site, &client, &batch(first..first + BATCH, &command)).await;
+    let results: Vec<bool> = batches.map(send).buffer_unordered(CLIENTS).try_collect().await?;
+    Ok(!results.contains(&false))
 }

@@ -13,7 +13,7 @@ use quorate_harness::net::Congestion;
 use quorate_harness::{Cluster, POLL, Server, Signal, process};
 use tokio::time::sleep;
 
-use crate::ballast::Ballast;
+use crate::ballast::{Ballast, Filling};
 use crate::operator::{self, Operator};
 use crate::schedule::{Fault, Kind, LONGEST_PAUSE, Round, Severity};
 use crate::site::{HOLDER_TTL, Site};
@@ -23,6 +23,8 @@ use crate::timeline::{OPEN, Span, Trouble};
 const HOUSEKEEPING: Duration = Duration::from_secs(11);
 /// The book's minimum between the two steps of a rotation.
 const ROTATION: Duration = Duration::from_secs(120);
+/// The free space at the start of `tight-disk`. The tables can outgrow the default reserve in it.
+const TIGHT: u64 = 600 << 20;
 
 pub(crate) struct Nemesis<'a> {
     site: &'a Site,
@@ -103,6 +105,7 @@ impl<'a> Nemesis<'a> {
             Kind::FullDisk => span.severity.of([", below the reserve", ", 512 KiB left", ", no space"]),
             Kind::SlowDisk => span.severity.of([", 60 ms", ", 400 ms", ", hung"]),
             Kind::ClockStep => span.severity.of([", 2 s", ", 5 s", ", 15 s"]),
+            Kind::Growth => span.severity.of([", counters", ", texts", ", texts"]),
             Kind::Kill => span.severity.of([", only the server", "", ""]),
             _ => "",
         }
@@ -172,9 +175,14 @@ impl<'a> Nemesis<'a> {
                 fail(Trouble::Degraded, &|name| cluster.delay_syncs(name, delay));
             }
             Kind::Burst => self.ballast().burst(site).await,
-            Kind::Growth => self.ballast().grow(site).await,
+            Kind::Growth => self.judge("out of memory", self.ballast().grow(site, filling(span)).await),
+            Kind::TightDisk => {
+                fail(Trouble::DiskTight, &|name| cluster.disk(name).leave(TIGHT));
+                self.judge("out of disk", self.ballast().grow(site, filling(span)).await);
+            }
             Kind::SlowReads => {
                 fail(Trouble::Degraded, &|name| cluster.delay_reads(name, Duration::from_millis(700)));
+                Ballast::read_disks(site).await;
                 sleep(LONGEST_PAUSE).await;
             }
             Kind::FlippedBit => {
@@ -224,13 +232,16 @@ impl<'a> Nemesis<'a> {
 
     async fn heal(&self, span: &Span) {
         let (Self { cluster, operator, .. }, &Span { kind, ref machines, .. }) = (self, span);
+        if kind == Kind::TightDisk {
+            self.judge("out of disk", self.ballast().shrink(self.site, filling(span)).await);
+        }
         for name in machines {
             match kind {
                 Kind::DnsLate => self.dns().set(name, &cluster.net().host(cluster.machine(name))),
                 Kind::Partition => self.partition(span, name, false),
                 Kind::SlowLink => self.congested.borrow_mut().clear(),
                 Kind::SlowDisk => cluster.delay_syncs(name, Duration::ZERO),
-                Kind::FullDisk => {
+                Kind::FullDisk | Kind::TightDisk => {
                     self.full.borrow_mut().remove(name);
                     cluster.disk(name).empty();
                 }
@@ -253,7 +264,9 @@ impl<'a> Nemesis<'a> {
                 self.site.reload_proxy();
                 sleep(HOUSEKEEPING).await;
             }
-            Kind::Growth => self.ballast().shrink(self.site).await,
+            Kind::Growth => {
+                self.judge("out of memory", self.ballast().shrink(self.site, filling(span)).await)
+            }
             _ => {}
         }
     }
@@ -263,6 +276,10 @@ impl<'a> Nemesis<'a> {
         let client = self.site.client().timeout(Duration::from_secs(3)).build().expect("a client");
         let text = "x".repeat(250_000);
         join_all((0..8).map(async |n| client.register(format!("burst/{n}")).set(&text).await)).await;
+    }
+
+    fn judge(&self, rule: &'static str, outcome: Result<(), String>) {
+        outcome.unwrap_or_else(|detail| self.site.timeline.violation(rule, detail));
     }
 
     fn ballast(&self) -> &Ballast {
@@ -280,6 +297,13 @@ impl<'a> Nemesis<'a> {
                 self.cluster.mute(name, other, cut);
             }
         }
+    }
+}
+
+fn filling(span: &Span) -> Filling {
+    match (span.kind, span.severity) {
+        (Kind::Growth, Severity::Mild) => Filling::Counters,
+        _ => Filling::Texts,
     }
 }
 

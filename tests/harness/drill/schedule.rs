@@ -51,6 +51,8 @@ pub(crate) enum Kind {
     Burst,
     /// Keys are added until the cluster refuses them (--hard)
     Growth,
+    /// Other files leave 600 MiB on all disks, and keys are added until the cluster refuses them (--hard)
+    TightDisk,
     /// Each read of a disk takes 0.7 s (--hard)
     SlowReads,
     /// Bits flip in the large values on a disk (--hard)
@@ -96,7 +98,7 @@ impl Kind {
     /// For how long writes may pause in the hard drill, if this fault strikes a minority.
     pub(crate) fn pause_limit(self) -> Duration {
         match self {
-            Self::Upgrade | Self::Mode | Self::StaggeredShutdown => LONGEST_PAUSE,
+            Self::Upgrade | Self::Mode | Self::TightDisk | Self::StaggeredShutdown => LONGEST_PAUSE,
             // The primary must notice that it is sick, and hand over.
             Self::FullDisk | Self::SlowDisk | Self::SlowReads | Self::WrongMtu => LONGEST_PAUSE,
             Self::DnsLate | Self::Partition | Self::SlowLink => Duration::from_secs(8),
@@ -201,7 +203,7 @@ impl Schedule {
         let severity = [Severity::Mild, Severity::Medium, Severity::Harsh][self.random.random_range(0..3)];
         let strikes_all = may_strike_all && self.random.random_bool(0.4);
         let count = match kind {
-            Kind::Upgrade | Kind::StaggeredShutdown => self.nodes,
+            Kind::Upgrade | Kind::TightDisk | Kind::StaggeredShutdown => self.nodes,
             Kind::RotateCa | Kind::Mode | Kind::DnsSlow | Kind::DnsDown | Kind::Burst | Kind::Growth => 0,
             Kind::Copy => 1,
             _ if kind.strikes_clients() => 0,

@@ -44,6 +44,8 @@ pub(crate) enum Trouble {
     Away,
     /// It has less than its reserve. Its server may have stopped.
     DiskFull,
+    /// Its own data fills its disk. It may refuse writes, but its server must keep running.
+    DiskTight,
     /// Bits have flipped on its disk. It may replace its replica.
     Damaged,
     /// It is slow, restarts, or has lost some links. The cluster need not notice.

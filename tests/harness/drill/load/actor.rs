@@ -238,7 +238,9 @@ impl Actor {
 fn excuse_for_refusal(record: &Record, since: Duration, evidence: &str) -> Option<&'static str> {
     let mut faults = record.spans_after(since).filter(|_| record.is_hard);
     if evidence.contains("Delete data") {
-        faults.any(|span| span.kind == Kind::Growth).then_some("a refusal: the cluster is full")
+        faults
+            .any(|span| matches!(span.kind, Kind::Growth | Kind::TightDisk))
+            .then_some("a refusal: the cluster is full")
     } else {
         let is_compacted = evidence.contains("compacted") && faults.any(|span| !span.machines.is_empty());
         is_compacted.then_some("a compacted watch: a machine has failed")
