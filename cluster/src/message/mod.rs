@@ -178,6 +178,14 @@ pub enum Request {
     ClusterId,
     /// Asks how much memory the receiver may use. An older build rejects this as malformed.
     Memory,
+    /// A member tells an empty server at a former address of a voter that their cluster lives. An older build
+    /// rejects this as malformed.
+    Alive {
+        /// The id of the cluster.
+        cluster: [u8; 16],
+        /// The peer address of the sender.
+        peer: String,
+    },
 }
 
 /// The reply to a [`Request`].
@@ -272,6 +280,8 @@ pub enum Reply {
     OriginalRuns(String),
     /// The reply to `Memory`, in bytes; `None` if the server does not know it.
     Memory(Option<u64>),
+    /// The reply to `Alive`.
+    Alive,
 }
 
 /// What decides which voter succeeds a dead primary.

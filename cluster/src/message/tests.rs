@@ -140,6 +140,7 @@ fn requests() -> Vec<Request> {
         Request::Standing(Nonce(5)),
         Request::ClusterId,
         Request::Memory,
+        Request::Alive { cluster: [7; 16], peer: "a:1".to_owned() },
     ]
 }
 
@@ -231,6 +232,7 @@ fn replies() -> Vec<Reply> {
         Reply::ClusterId([7; 16]),
         Reply::OriginalRuns("a:1".to_owned()),
         Reply::Memory(Some(9)),
+        Reply::Alive,
     ]
 }
 

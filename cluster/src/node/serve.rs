@@ -127,6 +127,7 @@ impl PeerHandler {
                 )))
             }
             Request::ClusterId => Ok(Reply::ClusterId(parts.lanes.cluster())),
+            Request::Alive { .. } => Ok(Reply::Alive),
             Request::UseKeys(keys) => parts.ca_rotation.take(from, keys).await.map(|()| Reply::KeysUsed),
             Request::Announce { node_id, info } => match parts.core.is_leader() {
                 true => parts.joins.announced(node_id, info).await.map(|()| Reply::Announced),

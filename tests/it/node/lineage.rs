@@ -259,6 +259,33 @@ async fn a_node_with_only_itself_in_its_peers_does_not_restore_beside_a_live_mem
 }
 
 #[tokio::test]
+async fn the_old_machine_does_not_restore_beside_a_cluster_that_has_moved_away_from_its_backups() {
+    let (old, new) = (Site::new().await, Site::new().await);
+    let mounted = old.cluster.dir().join("mounted").display().to_string();
+    std::os::unix::fs::symlink(&old.backups, &mounted).expect("a link");
+    old.boot(&[]).await;
+    old.schedule(&mounted).await.expect(0);
+    old.until_backed_up(&old.backups).await;
+    old.node().stop(Signal::TERM).await.expect(0);
+
+    fs::remove_file(&mounted).expect("a link");
+    assert!(
+        cli::command("cp").arg("-aT").args([&old.node().data, &new.node().data]).status().unwrap().success()
+    );
+    old.cluster.wipe("S1");
+    new.take_secret_of(&old);
+    let address = new.node().peer.address();
+    new.boot(&["--confirm-move", &address]).await;
+    // After a restart, the membership no longer has the old address.
+    new.set(1).await;
+    new.node().stop(Signal::TERM).await.expect(0);
+    new.boot(&[]).await;
+
+    old.start(&["--restore-from", &old.backups]);
+    until_waits(old.node(), &address).await;
+}
+
+#[tokio::test]
 async fn a_successor_from_a_stale_mirror_does_not_write_beside_newer_backups() {
     let site = Site::production().await;
     site.node().stop(Signal::TERM).await.expect(0);

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::backups::{LastState, Target};
 use super::{ASK, Bootstrap};
-use crate::message::bootstrap::InitialMember;
+use crate::message::bootstrap::{InitialMember, WaitId};
 use crate::message::{Reply, Request};
 use crate::node::directory::join::parse_cluster_id;
 use crate::transport::frame::Route;
@@ -23,7 +23,8 @@ use crate::transport::lane::Lane;
 const SHORT_SILENCE: Duration = Duration::from_secs(6);
 /// How long an archive must stand still before its cluster counts as lost, unless more is known.
 pub const LONG_SILENCE: Duration = Duration::from_secs(150);
-const IF_IT_LIVES: &str = "To join it, list its members in --peers. For a separate cluster, use --clone-from";
+pub(super) const IF_IT_LIVES: &str =
+    "To join it, list its members in --peers. For a separate cluster, use --clone-from";
 
 /// What this server has seen of the original.
 pub(super) struct Observation {
@@ -32,6 +33,8 @@ pub(super) struct Observation {
     revision: u64,
     silent_since: Instant,
     has_lived: bool,
+    /// The waits of the peers, and since when they have lasted.
+    waits: (Vec<WaitId>, Instant),
 }
 
 impl Observation {
@@ -43,11 +46,19 @@ impl Observation {
             revision: target.end.revision,
             silent_since: listed,
             has_lived: false,
+            waits: (Vec::new(), listed),
         }
     }
 
     pub(super) fn is_of(&self, target: &Target) -> bool {
         self.cluster_id == target.end.cluster_id
+    }
+
+    /// A peer that has restarted has forgotten the calls of the original, and must listen for the next one.
+    pub(super) fn note_waits(&mut self, waits: &[WaitId], listed: Instant) {
+        if self.waits.0 != waits {
+            self.waits = (waits.to_vec(), listed);
+        }
     }
 
     fn note_life(&mut self) {
@@ -130,7 +141,7 @@ impl Bootstrap {
             (false, false) => (LONG_SILENCE, "some of its voters are not in --peers"),
             (false, true) => (SHORT_SILENCE, "its members may have moved"),
         };
-        if listed < seen.silent_since + needed {
+        if listed < seen.silent_since + needed || listed < seen.waits.1 + SHORT_SILENCE {
             return Err(format!(
                 "cluster {id} may still run: {cause}. The restore begins when it has been silent for {} s. {IF_IT_LIVES}",
                 needed.as_secs()

@@ -11,6 +11,7 @@
 
 mod backoff;
 mod backups;
+mod calls;
 mod judge;
 mod loss;
 mod replica;
@@ -31,6 +32,7 @@ use tokio::time::Instant;
 
 use self::backoff::{Backoff, Rounds};
 pub use self::backups::{Backups, LastState, Target};
+use self::calls::Calls;
 use self::judge::Agreement;
 pub use self::loss::LONG_SILENCE;
 use self::loss::Observation;
@@ -61,6 +63,7 @@ pub struct Bootstrap {
     dial: Arc<dyn Dial>,
     member: InitialMember,
     standing: watch::Sender<Standing>,
+    calls: Arc<Calls>,
 }
 
 /// The standing of each peer, or why it has not answered, in the order of their addresses.
@@ -79,7 +82,8 @@ impl Bootstrap {
             dial = Arc::new(TlsDial::new(dial, keyring.clone(), options.handshakes.clone()));
         }
         let member = InitialMember { nonce, info: options.info.clone() };
-        Ok(Self { options, backups, keyring, dial, member, standing: watch::Sender::new(Standing::Entering) })
+        let standing = watch::Sender::new(Standing::Entering);
+        Ok(Self { options, backups, keyring, dial, member, standing, calls: Arc::default() })
     }
 
     /// The keys with which this server answers until it has a replica.
@@ -104,8 +108,8 @@ impl Bootstrap {
             let (handshakes, distrusted) = (self.options.handshakes.clone(), watch::channel(()).1);
             let acceptor =
                 self.keyring.clone().map(|keyring| PeerAcceptor { keyring, handshakes, distrusted });
-            let (local, handler) =
-                (Local { cluster: NO_CLUSTER, node: 0 }, Answering(self.standing.subscribe()));
+            let local = Local { cluster: NO_CLUSTER, node: 0 };
+            let handler = Answering { standing: self.standing.subscribe(), calls: Arc::clone(&self.calls) };
             let (_running, stop) = watch::channel(false);
             tokio::select! {
                 biased;
@@ -203,6 +207,12 @@ impl Bootstrap {
             None => Ok(None),
         };
         let listed = Instant::now();
+        // Without this server's view, no other peer restores either.
+        if let Ok(Some(target)) = &target
+            && !target.is_clone
+        {
+            self.calls.check_silent(&target.end.cluster_id)?;
+        }
         let origin = target.clone().map(|target| target.map(|target| target.origin));
         let view =
             own.view.insert(View { waits: candidates.iter().map(|it| it.wait).collect(), origin }).clone();
@@ -220,6 +230,7 @@ impl Bootstrap {
                 seen.insert(Observation::new(&target, state, listed))
             }
         };
+        seen.note_waits(&view.waits, listed);
         let mut fork = self.fork(&target, listed, &members, seen).await?;
         if fork.role == Role::Successor || fork.at.is_some() {
             judge::may_bootstrap(own, &view, &candidates, Agreement::Revision)?;
@@ -300,7 +311,10 @@ impl Bootstrap {
 type Attempt = Result<(), String>;
 
 /// Answers the peers of an empty server.
-struct Answering(watch::Receiver<Standing>);
+struct Answering {
+    standing: watch::Receiver<Standing>,
+    calls: Arc<Calls>,
+}
 
 fn no_replica() -> NodeError {
     NodeError::not_applied(Code::NotReady, "this server has no data yet")
@@ -313,7 +327,11 @@ impl Handler for Answering {
 
     fn handle(&self, _: NodeId, request: Request) -> BoxFuture<'_, Result<Reply, NodeError>> {
         Box::pin(std::future::ready(match request {
-            Request::Standing(_) => Ok(Reply::Standing(self.0.borrow().clone())),
+            Request::Standing(_) => Ok(Reply::Standing(self.standing.borrow().clone())),
+            Request::Alive { cluster, peer } => {
+                self.calls.note(&cluster, peer);
+                Ok(Reply::Alive)
+            }
             Request::Hello(_) => Ok(Reply::Hello(Hello::of(NO_CLUSTER))),
             _ => Err(no_replica()),
         }))
