@@ -14,6 +14,9 @@ use tokio_rustls::server::TlsStream;
 
 use crate::stalls::{Stall, StallDetector};
 
+/// Up to this many bytes, a copy costs less than a vectored write.
+const SHORT_WRITE: usize = 512;
+
 /// The stream of a connection. It records whether a write waits for the client.
 pub enum Stream {
     /// Without TLS.
@@ -71,6 +74,15 @@ impl AsyncWrite for Stream {
         context: &mut Context<'_>,
         parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        if let [head, body] = parts
+            && head.len() + body.len() <= SHORT_WRITE
+        {
+            let mut buffer = [0; SHORT_WRITE];
+            let joined = &mut buffer[..head.len() + body.len()];
+            joined[..head.len()].copy_from_slice(head);
+            joined[head.len()..].copy_from_slice(body);
+            return self.poll_write(context, joined);
+        }
         of_stream!(self, poll_write_vectored(context, parts))
     }
 
