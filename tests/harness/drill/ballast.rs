@@ -4,12 +4,13 @@ use std::cell::Cell;
 use std::ops::Range;
 use std::time::Duration;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use futures_util::future::join_all;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use quorate_harness::http::{self, Keys};
 use quorate_harness::{story, within};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, interval};
+use tokio::time::{Instant, interval, sleep};
 
 use crate::site::Site;
 
@@ -17,6 +18,8 @@ const BATCH: u64 = 1_000;
 /// The batches in flight, unless they are sent at a fixed rate.
 const CLIENTS: usize = 6;
 const GROWTH_STEP: u64 = 50_000;
+/// The pause before a refused step is repeated. A flush or a snapshot may have caused the refusal.
+const SECOND_TRY: Duration = Duration::from_secs(5);
 const LARGE_VALUES: u64 = 200;
 /// A server reads each of these texts from its disk when it replaces it.
 const COLD_TEXTS: u64 = 60;
@@ -118,7 +121,11 @@ impl Ballast {
         // So many keys exceed the memory.
         while self.grown.get() < 8_000_000 {
             let first = self.keys + self.grown.replace(self.grown.get() + GROWTH_STEP);
-            let has_room = send_all(site, first..first + GROWTH_STEP, create).await;
+            let mut has_room = send_all(site, first..first + GROWTH_STEP, create).await;
+            if has_room == Ok(false) {
+                sleep(SECOND_TRY).await;
+                has_room = send_all(site, first..first + GROWTH_STEP, create).await;
+            }
             if !has_room.map_err(|answer| format!("with about {first} keys, a batch gets {answer}"))? {
                 site.timeline.say(format_args!("  full with about {first} keys"));
                 return Ok(());
@@ -165,7 +172,9 @@ fn add(n: u64) -> String {
 }
 
 fn set(n: u64) -> String {
-    format!(r#"{{"register":{{"set":{{"name":"{}","text":"{}"}}}}}}"#, name(n), name(n).repeat(13))
+    // The tables are compressed.
+    let text = BASE64_STANDARD.encode(rand::random::<[u8; 156]>());
+    format!(r#"{{"register":{{"set":{{"name":"{}","text":"{text}"}}}}}}"#, name(n))
 }
 
 fn cold_texts() -> String {
