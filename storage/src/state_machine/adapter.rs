@@ -84,12 +84,13 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 // Unlike the outcomes, the steps count each command of an atomic batch.
                 let (steps, begun) = (self.state.steps(), Instant::now());
                 let outcomes = self.state.apply(entry.log_id, &entry.payload).await?;
-                let long = self.state.steps() - steps >= LONG;
+                let (commands, took) = (self.state.steps() - steps, begun.elapsed());
+                self.state.note_commands(commands, took);
                 if let Some(responder) = responder {
                     responder.send(Outcomes(outcomes));
                 }
-                if long {
-                    give_way(begun.elapsed()).await;
+                if commands >= LONG {
+                    give_way(took).await;
                 }
             }
             Ok(())

@@ -54,6 +54,8 @@ use crate::task::Blocking;
 
 /// The first count of the keys takes turns with the other work. It runs as long as that has, up to this time.
 const MAX_COUNT_TURN: Duration = Duration::from_millis(10);
+/// From this many commands on, the time of an entry is mostly that of its commands.
+const TIMED_COMMANDS: u64 = 64;
 
 /// The numbers of dirty bytes at which something happens.
 #[derive(Debug, Clone, Copy)]
@@ -182,6 +184,8 @@ struct Shared {
     replica: Mutex<Replica>,
     /// See [`Activity::steps`].
     steps: AtomicU64,
+    /// See [`State::command_time`], in nanoseconds.
+    command_nanos: AtomicU64,
     slow_reads: SlowReads,
     /// Why no snapshot can be written from these tables.
     damage: watch::Sender<Option<String>>,
@@ -243,6 +247,7 @@ impl State {
                 registry,
                 replica: Mutex::new(replica),
                 steps: AtomicU64::new(0),
+                command_nanos: AtomicU64::new(0),
                 slow_reads,
                 damage: watch::Sender::new(None),
                 applying: tokio::sync::Mutex::default(),
@@ -365,6 +370,17 @@ impl State {
 
     fn steps(&self) -> u64 {
         self.shared.steps.load(Ordering::Relaxed)
+    }
+
+    /// How long a command took to apply, on average in the last entry that had many.
+    pub fn command_time(&self) -> Duration {
+        Duration::from_nanos(self.shared.command_nanos.load(Ordering::Relaxed))
+    }
+
+    fn note_commands(&self, count: u64, took: Duration) {
+        if count >= TIMED_COMMANDS {
+            self.shared.command_nanos.store(took.as_nanos() as u64 / count, Ordering::Relaxed);
+        }
     }
 
     /// Looks at the work on the state, without waiting for it.

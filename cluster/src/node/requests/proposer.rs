@@ -482,6 +482,7 @@ pub(crate) async fn run(proposer: Arc<Proposer>, mut inbox: Inbox) {
             false => 1,
         };
         if in_flight.len() < limit && waiting.requests > 0 {
+            inbox.fit_to(proposer.state.command_time());
             let batch = inbox.gather(is_primary).await;
             if batch.size().requests == 0 {
                 continue;

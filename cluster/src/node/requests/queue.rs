@@ -35,6 +35,9 @@ const MAX_FLIGHT: Duration = Duration::from_secs(1);
 const SHED_TIME: Duration = Duration::from_secs(2);
 /// Maximum size of an entry in bytes. A single request may exceed it.
 const MAX_ENTRY_BYTES: usize = 1 << 20;
+/// An entry should apply within this time, because all other work of its server waits meanwhile. A single
+/// request may exceed it.
+const ENTRY_TIME: Duration = Duration::from_millis(50);
 /// An entry with at least this many commands does not wait for the entry in flight. A smaller entry
 /// waits, because each entry costs every server several hundred microseconds, whatever its size.
 /// Twice as many clients split into two halves: one half gets its answers while the other half's
@@ -118,7 +121,11 @@ impl Size {
     }
 
     fn fits_entry(self) -> bool {
-        self.work <= MAX_DELTAS_PER_ENTRY && self.bytes <= MAX_ENTRY_BYTES
+        self.fits(MAX_DELTAS_PER_ENTRY)
+    }
+
+    fn fits(self, max_work: usize) -> bool {
+        self.work <= max_work && self.bytes <= MAX_ENTRY_BYTES
     }
 
     /// Whether an entry of this size is sent without waiting for the one in flight.
@@ -168,9 +175,9 @@ impl Waiting {
         }
     }
 
-    fn takes(&self, request: &Submission<'_>, size: Size) -> bool {
+    fn takes(&self, request: &Submission<'_>, size: Size, max_work: usize) -> bool {
         self.forwarded == request.forwarded
-            && self.size.plus(size).fits_entry()
+            && self.size.plus(size).fits(max_work)
             && self.group.suits(request.deadline)
     }
 
@@ -235,13 +242,14 @@ impl Batch {
         &mut self,
         request: &Submission<'_>,
         size: Size,
+        max_work: usize,
         epoch: &Epoch,
         admit: impl FnOnce() -> Result<()>,
     ) -> Result<Pending> {
         if self.size.requests >= MAX_WAITING {
             return Err(overloaded());
         }
-        if !self.groups.back().is_some_and(|last| last.takes(request, size)) {
+        if !self.groups.back().is_some_and(|last| last.takes(request, size, max_work)) {
             admit()?;
             self.push(Waiting::open(request, epoch));
         }
@@ -303,14 +311,14 @@ impl Batch {
     ///
     /// In a slow queue, forwarded groups come first. Their requests have waited on a follower already, and
     /// its other requests wait for them.
-    fn take_entry(&mut self) -> Self {
+    fn take_entry(&mut self, max_work: usize) -> Self {
         let (mut entry, mut prefers_forwarded) = (Self::default(), self.is_slow());
         loop {
             let forwarded = prefers_forwarded.then(|| self.first_that_overtakes()).flatten();
             prefers_forwarded = forwarded.is_some();
             let at = forwarded.unwrap_or(0);
             let Some(group) = self.groups.remove(at) else { break };
-            if !entry.groups.is_empty() && !entry.size.plus(group.size).fits_entry() {
+            if !entry.groups.is_empty() && !entry.size.plus(group.size).fits(max_work) {
                 self.groups.insert(at, group);
                 break;
             }
@@ -332,6 +340,8 @@ struct Contents {
     epoch: Epoch,
     earlier_epochs: Vec<Epoch>,
     in_flight: Size,
+    /// How many commands fit into [`ENTRY_TIME`].
+    max_work: usize,
     /// The number of concurrent requests: those that were in flight or waiting when the last entry
     /// was done. It decays when there are fewer.
     crowd: usize,
@@ -383,7 +393,8 @@ pub(super) struct Queue {
 impl Queue {
     pub(super) fn new(memory: Memory) -> (Arc<Self>, Inbox) {
         let max_bytes = memory.scale(MAX_WAITING_BYTES);
-        let queue = Arc::new(Self { contents: Mutex::default(), max_bytes, changed: Notify::new() });
+        let contents = Mutex::new(Contents { max_work: MAX_DELTAS_PER_ENTRY, ..Contents::default() });
+        let queue = Arc::new(Self { contents, max_bytes, changed: Notify::new() });
         (Arc::clone(&queue), Inbox { queue, expected: 0, is_express: false })
     }
 
@@ -391,7 +402,7 @@ impl Queue {
     pub(super) fn is_long(&self) -> bool {
         let contents = self.lock();
         contents.bytes() > MAX_ENTRY_BYTES
-            || contents.waiting.size.work + contents.in_flight.work > MAX_DELTAS_PER_ENTRY
+            || contents.waiting.size.work + contents.in_flight.work > contents.max_work
             || contents.waiting.is_slow()
     }
 
@@ -430,10 +441,10 @@ impl Queue {
         }
         if !request.passes_hold && contents.blocks.as_ref().is_some_and(|blocks| commands.iter().any(blocks))
         {
-            return contents.held.add(request, size, &contents.epoch, admit);
+            return contents.held.add(request, size, contents.max_work, &contents.epoch, admit);
         }
         let before = contents.milestones();
-        let pending = contents.waiting.add(request, size, &contents.epoch, admit)?;
+        let pending = contents.waiting.add(request, size, contents.max_work, &contents.epoch, admit)?;
         if contents.milestones() != before {
             drop(locked);
             self.changed.notify_one();
@@ -517,10 +528,17 @@ impl Inbox {
             contents.waiting.refuse_backlog();
             contents.begin_shedding();
         }
-        let batch = contents.waiting.take_entry();
+        let max_work = contents.max_work;
+        let batch = contents.waiting.take_entry(max_work);
         contents.in_flight = contents.in_flight.plus(batch.size);
         self.expected = batch.size.commands.max(self.expected * 7 / 8);
         batch
+    }
+
+    /// Fits the next entries to the time in which this server applies a command.
+    pub(super) fn fit_to(&self, command_time: Duration) {
+        let fitting = ENTRY_TIME.div_duration_f64(command_time) as usize;
+        self.queue.lock().max_work = fitting.clamp(2 * LARGE, MAX_DELTAS_PER_ENTRY);
     }
 
     /// Records that a batch of this size is done, and has taken the time `flight`.

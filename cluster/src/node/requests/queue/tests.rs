@@ -318,3 +318,23 @@ async fn a_wait_for_one_slow_entry_is_no_overload() {
     sleep(ENTRY).await;
     assert!(queue.check_wait().is_err());
 }
+
+#[tokio::test(start_paused = true)]
+async fn entries_shrink_while_commands_are_slow_to_apply() {
+    let (queue, mut inbox) = Queue::new(Memory::default());
+    let batch = commands(&[1; 1_000]);
+    let mut requests_in_entry = async |command_time| {
+        inbox.fit_to(command_time);
+        let _pending = [(); 4].map(|()| send(&queue, &request(&batch)));
+        let first = inbox.gather(true).await.size();
+        inbox.done(first, Duration::ZERO);
+        while inbox.waiting().requests > 0 {
+            let size = inbox.gather(true).await.size();
+            inbox.done(size, Duration::ZERO);
+        }
+        first.requests
+    };
+    assert_eq!(requests_in_entry(ENTRY_TIME / 2_500).await, 2);
+    assert_eq!(requests_in_entry(ENTRY_TIME).await, 1, "a request stays whole");
+    assert_eq!(requests_in_entry(Duration::ZERO).await, 4);
+}
