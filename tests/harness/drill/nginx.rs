@@ -47,7 +47,7 @@ impl Nginx {
         let page = fs::read_to_string(root().join(PAGE)).expect("the book");
         let block = page.split_once("```nginx\n").and_then(|(_, rest)| rest.split_once("```"));
         let block = block.expect("a block for nginx").0;
-        let upstream = block.lines().find(|line| line.contains("10.0.0.1:")).expect("a first server");
+        let upstream = Vec::from_iter(block.lines().filter(|line| line.contains("10.0.0.1:"))).join("\n");
         let (cluster, net) = (&site.cluster, site.cluster.net());
         let hosts = cluster.names().into_iter().map(|name| net.host(cluster.machine(&name)));
         let upstreams = String::from_iter(hosts.map(|host| upstream.replace("10.0.0.1", &host) + "\n"));
