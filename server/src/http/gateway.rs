@@ -201,7 +201,13 @@ pub(super) async fn aside<R: Send + 'static>(
     if !large {
         return work();
     }
-    let done = app.node.state().blocking().run(work).await;
+    // The semaphore is never closed. The work keeps its turn even if its client leaves.
+    let turn = Arc::clone(&app.conversions).acquire_owned().await;
+    let in_turn = move || {
+        let _turn = turn;
+        work()
+    };
+    let done = app.node.state().blocking().run(in_turn).await;
     done.unwrap_or_else(|e| Err(ErrorResponse::new(500, code::FAILED, e.to_string())))
 }
 
