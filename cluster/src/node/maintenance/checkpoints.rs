@@ -295,7 +295,7 @@ impl Checkpoints {
             let tick = Command::sessionless(SYSTEM_SERVICE, codec::encode(&SystemCommand::Tick));
             self.proposer.propose_here(tick, limit).await?;
         }
-        tracing::info!(name = %info.name, "sending the state to a server whose state hash differs");
+        tracing::info!(name = %info.name, "sending the state to a server that has asked for a new copy");
         let vote = self.core.metrics.borrow_watched().vote;
         let link = self.lanes.for_snapshot(to, &info);
         let sent = link.send_snapshot(vote, &self.state, Request::State).await;
