@@ -12,12 +12,13 @@ use crate::detectors::DetectorError;
 
 /// A node kills its server after this time without an answer. A kill loses no acknowledged command.
 const HUNG: Duration = Duration::from_secs(60);
-/// A failure within this time after the node's start counts as a failure to start. The cluster may
+/// A second failure within this time after the node's start counts as a failure to start. The cluster may
 /// refuse a server after it has opened its data, for example because another one has its name.
 const STARTING: Duration = Duration::from_secs(30);
-/// The exit codes of a server that has failed for a reason without a code of its own, or has wrong
-/// settings.
-const CANNOT_START: [i32; 2] = [1, 2];
+/// The exit code of a server that has failed for a reason without a code of its own.
+const FAILED: i32 = 1;
+/// The exit code of a server that has wrong settings.
+const WRONG_SETTINGS: i32 = 2;
 /// The exit code of a server whose directory has disappeared.
 const DIRECTORY_LOST: i32 = 7;
 
@@ -52,6 +53,8 @@ pub(crate) struct InNode {
     stage: watch::Sender<Stage>,
     /// Whether a server has opened its data since the node started.
     has_run: bool,
+    /// Whether a server has exited with [`FAILED`].
+    has_failed: bool,
     /// The end of the time [`STARTING`].
     starting_until: Instant,
     /// The heartbeat intervals since the last answer. A node that is paused itself counts none.
@@ -64,6 +67,7 @@ impl InNode {
             relaunch,
             stage,
             has_run: false,
+            has_failed: false,
             starting_until: Instant::now() + STARTING,
             silence: Duration::ZERO,
         }
@@ -99,12 +103,22 @@ impl InNode {
 
     /// Returns why the node must end after its server has exited with `code`, if it must. A new server
     /// on a directory that is only unmounted would join as a new replica.
-    pub(super) fn gives_up(&self, code: Option<i32>, fs: &dyn FileSystem, data: &Path) -> Option<NodeError> {
+    pub(super) fn gives_up(
+        &mut self,
+        code: Option<i32>,
+        fs: &dyn FileSystem,
+        data: &Path,
+    ) -> Option<NodeError> {
         if code == Some(DIRECTORY_LOST) || matches!(fs.exists(&data.join(NODE)), Ok(false)) {
             return Some(NodeError::DirectoryLost);
         }
         let is_starting = !self.has_run || Instant::now() < self.starting_until;
-        code.filter(|code| is_starting && CANNOT_START.contains(code)).map(NodeError::ServerFailed)
+        let is_lasting = match code? {
+            // A relaunch cures some failures of a running server, such as damaged tables.
+            FAILED => std::mem::replace(&mut self.has_failed, true) || !self.has_run,
+            code => code == WRONG_SETTINGS,
+        };
+        code.filter(|_| is_starting && is_lasting).map(NodeError::ServerFailed)
     }
 }
 
@@ -144,5 +158,16 @@ mod tests {
         node.starting_until = Instant::now();
         assert!(node.gives_up(Some(1), &Os, data).is_none());
         assert!(matches!(node.gives_up(Some(7), &Os, data), Some(NodeError::DirectoryLost)));
+    }
+
+    #[test]
+    fn a_server_that_fails_soon_after_it_has_opened_its_data_gets_one_relaunch() {
+        let data = tempfile::tempdir().unwrap();
+        let (data, mut node) = (data.path(), in_node(true));
+        std::fs::create_dir(data.join(NODE)).unwrap();
+        node.turned(true, false);
+        node.starting_until = Instant::now() + HUNG * 60;
+        assert!(node.gives_up(Some(1), &Os, data).is_none());
+        assert!(matches!(node.gives_up(Some(1), &Os, data), Some(NodeError::ServerFailed(1))));
     }
 }

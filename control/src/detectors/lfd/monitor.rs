@@ -39,7 +39,7 @@ impl<L: Launcher> Lfd<L> {
                     self.send_notice();
                     self.print(format_args!("{} has died ({how})", self.args.server));
                     let (fs, data) = (&*self.medium.fs, &self.args.data);
-                    let gave_up = self.in_node.as_ref().and_then(|node| node.gives_up(code, fs, data));
+                    let gave_up = self.in_node.as_mut().and_then(|node| node.gives_up(code, fs, data));
                     if gave_up.is_some() {
                         return gave_up;
                     }
