@@ -39,7 +39,7 @@ struct Known {
     check: fn(&str) -> Result<(), String>,
 }
 
-const KNOWN: [Known; 17] = [
+const KNOWN: [Known; 18] = [
     Known {
         name: BACKUP_CONTINUOUS,
         since: VERSION_4,
@@ -57,6 +57,12 @@ const KNOWN: [Known; 17] = [
         since: FIRST_RELEASE,
         default: "",
         check: |value| schedule(value).map(drop),
+    },
+    Known {
+        name: CALL_FORMER_PEERS,
+        since: VERSION_5,
+        default: "",
+        check: |value| one_of(value, &[ON, OFF]),
     },
     Known {
         name: CHECKPOINT_INTERVAL,
@@ -109,6 +115,7 @@ pub const BACKUP_SCHEDULE: &str = "backup-schedule";
 pub const CLUSTER_NAME: &str = "cluster-name";
 /// The name of the setting with which a person confirms that the cluster with this id is lost.
 pub const REPLACES: &str = "replaces";
+const CALL_FORMER_PEERS: &str = "call-former-peers";
 const CHECKPOINT_INTERVAL: &str = "checkpoint-interval";
 const EVENT_RETENTION: &str = "event-retention";
 const LIMIT_BY_MEMORY: &str = "limit-by-memory";
@@ -313,6 +320,11 @@ impl Settings {
     /// When and where the cluster writes backups, if it does.
     pub fn backup_schedule(&self) -> Option<Schedule> {
         self.parsed(BACKUP_SCHEDULE, schedule)
+    }
+
+    /// Whether the servers tell the former addresses of the voters that the cluster lives.
+    pub fn calls_former_peers(&self) -> bool {
+        self.values.get(CALL_FORMER_PEERS).is_none_or(|value| value != OFF)
     }
 
     /// How long events are kept at least, unless they exceed [`Self::max_events_size`].

@@ -186,6 +186,8 @@ pub enum Request {
         /// The peer address of the sender.
         peer: String,
     },
+    /// Asks which addresses the voters have had. An older build rejects this as malformed.
+    VoterHistory,
 }
 
 /// The reply to a [`Request`].
@@ -282,6 +284,8 @@ pub enum Reply {
     Memory(Option<u64>),
     /// The reply to `Alive`.
     Alive,
+    /// The reply to `VoterHistory`: sets of peer addresses, the oldest first.
+    VoterHistory(Vec<BTreeSet<String>>),
 }
 
 /// What decides which voter succeeds a dead primary.

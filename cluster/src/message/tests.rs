@@ -141,6 +141,7 @@ fn requests() -> Vec<Request> {
         Request::ClusterId,
         Request::Memory,
         Request::Alive { cluster: [7; 16], peer: "a:1".to_owned() },
+        Request::VoterHistory,
     ]
 }
 
@@ -233,6 +234,7 @@ fn replies() -> Vec<Reply> {
         Reply::OriginalRuns("a:1".to_owned()),
         Reply::Memory(Some(9)),
         Reply::Alive,
+        Reply::VoterHistory(vec![["a:1".to_owned()].into()]),
     ]
 }
 

@@ -13,6 +13,7 @@ use super::Node;
 use super::directory::bootstrap_files::BootstrapFiles;
 use super::events::primary::Handover;
 use super::peers::moves;
+use super::peers::voter_history::VoterHistory;
 use crate::error::{Code, NodeError};
 use crate::message::bootstrap::Standing;
 use crate::message::raft::{Append, AppendReply};
@@ -128,6 +129,9 @@ impl PeerHandler {
             }
             Request::ClusterId => Ok(Reply::ClusterId(parts.lanes.cluster())),
             Request::Alive { .. } => Ok(Reply::Alive),
+            Request::VoterHistory => Ok(Reply::VoterHistory(
+                VoterHistory::load(&parts.state, &parts.core.identity.cluster_id).await.sets,
+            )),
             Request::UseKeys(keys) => parts.ca_rotation.take(from, keys).await.map(|()| Reply::KeysUsed),
             Request::Announce { node_id, info } => match parts.core.is_leader() {
                 true => parts.joins.announced(node_id, info).await.map(|()| Reply::Announced),

@@ -278,11 +278,46 @@ async fn the_old_machine_does_not_restore_beside_a_cluster_that_has_moved_away_f
     new.boot(&["--confirm-move", &address]).await;
     // After a restart, the membership no longer has the old address.
     new.set(1).await;
+    new.schedule(&new.backups).await.expect(0);
+    new.until_backed_up(&new.backups).await;
     new.node().stop(Signal::TERM).await.expect(0);
     new.boot(&[]).await;
 
     old.start(&["--restore-from", &old.backups]);
     until_waits(old.node(), &address).await;
+
+    old.cluster.kill9_all();
+    new.run("cluster set call-former-peers off").await.expect(0);
+    let file = new.node().data.join("node/former-peers");
+    until("the server has forgotten the address", async || {
+        let stored = String::from_utf8_lossy(&fs::read(&file).expect("a file")).into_owned();
+        ensure(!stored.contains(&old.node().peer.address()), stored)
+    })
+    .await;
+    old.boot(&["--restore-from", &old.backups]).await;
+}
+
+#[tokio::test]
+async fn a_server_calls_the_address_of_a_voter_that_left_before_it_joined() {
+    let mut cluster = Cluster::start(1).await;
+    let backups = cluster.dir().join("backups").display().to_string();
+    fs::create_dir(&backups).expect("a directory");
+    cluster.soon(&format!("backup schedule --every 1h --to {backups}")).await;
+    cluster.soon(&format!("backup verify {backups}")).await;
+    let first = cluster.server("S1").peer.address();
+    for (old, new) in [("S1", "S2"), ("S2", "S3")] {
+        cluster.add(new);
+        cluster.restart(new).await;
+        for change in [format!("promote {new}"), format!("transfer {new}"), format!("remove {old}")] {
+            cluster.soon(&format!("cluster {change}")).await;
+        }
+        cluster.kill9(old);
+    }
+    until("S3 calls S1", async || {
+        let log = cluster.server("S3").log();
+        ensure(log.lines().any(|line| line.contains("calling former") && line.contains(&first)), log)
+    })
+    .await;
 }
 
 #[tokio::test]

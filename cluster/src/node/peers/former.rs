@@ -1,82 +1,48 @@
 //! Tells the former addresses of the voters that the cluster lives (design/identity.md).
 //!
-//! Empty peers look for the cluster at the addresses in its newest backup. After a move, they would find
-//! nobody there, and restore a second cluster. So the servers call those addresses until a backup has the new
-//! ones. They keep them in the file `DIR/node/former-peers`, because they may be unable to read the backups.
+//! Empty peers look for the cluster at the addresses in their newest backup. After a move, they would find
+//! nobody there, and restore a second cluster. So the servers call those addresses, until a person confirms
+//! that the old machines are retired.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::io;
-use std::path::PathBuf;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use openraft::async_runtime::watch::WatchReceiver as _;
 use quorate_machine::Reader;
-use quorate_service::codec;
 use quorate_service::tables::Damage;
-use quorate_storage::fence::NODE;
-use quorate_storage::files;
+use quorate_storage::raft_types::{NodeId, NodeInfo};
 use quorate_storage::state_machine::State;
-use serde::{Deserialize, Serialize};
 
-use crate::message::Request;
+use super::voter_history::{VoterHistory, Voters};
+use crate::error::{Code, NodeError};
+use crate::message::{Reply, Request};
 use crate::node::shared::core::Core;
-use crate::node::shared::lanes::Lanes;
+use crate::node::shared::lanes::{ASK, Lanes};
 use crate::repeated::Repeated;
+use crate::transport::lane::CallError;
 
-/// The pause between two calls. With [`ATTEMPT`], it is half of the shortest wait before a restore.
+/// The pause between two calls. With [`ATTEMPT`] and [`ASK`], it is well below the shortest wait before a
+/// restore.
 const PAUSE: Duration = Duration::from_secs(1);
 /// Time limit for a call.
 const ATTEMPT: Duration = Duration::from_secs(2);
-/// Maximum number of former addresses. The oldest stay, because the backup has those.
-const MAX_FORMER: usize = 32;
 /// A repeated failure is logged once in this period.
 const LOG_PERIOD: Duration = Duration::from_secs(600);
 
-/// The addresses that the newest backup may list as those of voters.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Addresses {
-    /// The file stays when its directory joins another cluster.
-    cluster_id: String,
-    current: BTreeSet<String>,
-    /// For each address, a revision at which no voter had it any more.
-    former: BTreeMap<String, u64>,
-}
-
-/// What this server knows at one moment.
+/// What the replicated state says about the calls.
 struct Facts {
-    voters: BTreeSet<String>,
-    /// `None` while the state may still have an earlier membership.
-    revision: Option<u64>,
-    /// The revision of the newest backup that a restore would find, or 0 if that is unknown. `None` if the
-    /// cluster has never begun one.
-    backed_up: Option<u64>,
+    is_on: bool,
+    has_backups: bool,
 }
 
-impl Addresses {
-    fn update(&mut self, Facts { voters, revision, backed_up }: Facts) {
-        self.former.retain(|peer, left| !voters.contains(peer) && backed_up.is_none_or(|at| at <= *left));
-        if backed_up.is_none() && self.current.is_empty() {
-            return;
-        }
-        if let Some(revision) = revision {
-            let room = MAX_FORMER.saturating_sub(self.former.len());
-            let left = self.current.difference(&voters).take(room);
-            self.former.extend(left.map(|peer| (peer.clone(), revision)));
-            self.current.clear();
-        }
-        self.current.extend(voters);
+impl Facts {
+    fn read(reader: &Reader<'_>) -> Result<Self, Damage> {
+        Ok(Self {
+            is_on: reader.settings()?.calls_former_peers(),
+            has_backups: reader.backup_run()?.number > 0 || reader.last_backup()?.is_some(),
+        })
     }
-}
-
-fn backed_up(reader: &Reader<'_>) -> Result<Option<u64>, Damage> {
-    let has_schedule = reader.backup_run()?.number > 0;
-    Ok(match reader.last_backup()? {
-        // Beside a schedule, a requested backup may have gone to another location.
-        Some(last) if last.run.is_some() || !has_schedule => Some(last.revision),
-        _ => has_schedule.then_some(0),
-    })
 }
 
 /// The part that calls the former addresses.
@@ -89,16 +55,34 @@ pub(crate) struct FormerPeers {
 impl FormerPeers {
     pub(crate) async fn run(self) {
         let failures = Repeated::every(LOG_PERIOD);
-        let mut stored = self.load().await;
-        let mut addresses = stored.clone();
+        let mut stored = VoterHistory::load(&self.state, &self.core.identity.cluster_id).await;
+        let mut history = stored.clone();
+        let mut asked = BTreeSet::from([self.core.id]);
+        let mut called = Voters::new();
         loop {
-            if let Some(facts) = self.facts() {
-                addresses.update(facts);
+            let voters = self.voters();
+            // Other parts report an unreadable state.
+            match self.state.read(Facts::read) {
+                Ok(Ok(Facts { is_on: false, .. })) => history.sets.clear(),
+                Ok(Ok(Facts { has_backups: true, .. })) => {
+                    self.inherit(&mut history, &mut asked).await;
+                    history.record(voters.clone());
+                }
+                _ => {}
             }
-            self.call(&addresses).await;
-            if addresses != stored {
-                match self.store(&addresses).await {
-                    Ok(()) => stored.clone_from(&addresses),
+            let abandoned = history.abandoned(&voters);
+            if !abandoned.is_subset(&called) {
+                tracing::info!(
+                    addresses = ?abandoned,
+                    hint = "when those machines are retired: quorate cluster set call-former-peers off",
+                    "calling former addresses of the voters, so that no restore starts there"
+                );
+            }
+            called = abandoned;
+            self.call(&called).await;
+            if history != stored {
+                match history.store(&self.state).await {
+                    Ok(()) => stored.clone_from(&history),
                     Err(error) => {
                         if failures.note().is_some() {
                             tracing::warn!(%error, "cannot store the addresses of the voters, retrying");
@@ -106,29 +90,42 @@ impl FormerPeers {
                     }
                 }
             }
-            self.core.pace(PAUSE).await;
+            // Voters can come and go within one pause. Each such change ends the second wait.
+            tokio::select! {
+                biased;
+                () = self.core.pace(PAUSE) => {}
+                () = self.core.leader_may_change(PAUSE) => {}
+            }
         }
     }
 
-    /// `None` if the state is unreadable, which other parts report.
-    fn facts(&self) -> Option<Facts> {
-        let (voters, is_applied) = {
-            let metrics = self.core.metrics.borrow_watched();
-            let membership = metrics.membership_config.membership();
-            let voters = membership.voter_ids().filter_map(|id| membership.get_node(&id));
-            let voters = voters.map(|voter| voter.peer.clone()).collect();
-            (voters, *metrics.membership_config.log_id() <= metrics.last_applied)
-        };
-        let read = |reader: &Reader<'_>| backed_up(reader).map(|backed_up| (reader.revision(), backed_up));
-        let (revision, backed_up) = self.state.read(read).ok()?.ok()?;
-        Some(Facts { voters, revision: is_applied.then_some(revision), backed_up })
+    fn voters(&self) -> Voters {
+        let voters = self.core.voters().into_iter().filter_map(|id| self.core.member(id));
+        voters.map(|voter| voter.peer).collect()
     }
 
-    async fn call(&self, addresses: &Addresses) {
+    /// Asks each member once, so that the history outlasts the servers that saw it.
+    async fn inherit(&self, history: &mut VoterHistory, asked: &mut BTreeSet<NodeId>) {
+        let ask = async |(id, info): (NodeId, NodeInfo)| {
+            match self.lanes.to(id, &info).call(&Request::VoterHistory, ASK).await {
+                Ok(Reply::VoterHistory(sets)) => Some((id, sets)),
+                // An older build does not know the request.
+                Err(CallError::Peer(NodeError { code: Code::BadRequest, .. })) => Some((id, Vec::new())),
+                _ => None,
+            }
+        };
+        let mut members = self.core.members();
+        members.retain(|id, _| !asked.contains(id));
+        for (id, sets) in join_all(members.into_iter().map(ask)).await.into_iter().flatten() {
+            history.inherit(sets);
+            asked.insert(id);
+        }
+    }
+
+    async fn call(&self, addresses: &Voters) {
         let core = &self.core;
         // A learner that has survived its voters must not prevent their restore.
-        if addresses.former.is_empty() || core.working_leader().is_none() && !core.voters().contains(&core.id)
-        {
+        if addresses.is_empty() || core.working_leader().is_none() && !core.voters().contains(&core.id) {
             return;
         }
         let request = Request::Alive { cluster: self.lanes.cluster(), peer: core.info.peer.clone() };
@@ -136,78 +133,6 @@ impl FormerPeers {
             // Usually nobody is there.
             let _ = self.lanes.dial_empty(peer.clone()).call(&request, ATTEMPT).await;
         };
-        join_all(addresses.former.keys().map(call)).await;
-    }
-
-    fn path(&self) -> PathBuf {
-        self.state.dir().join(NODE).join("former-peers")
-    }
-
-    async fn load(&self) -> Addresses {
-        let (fs, path) = (Arc::clone(self.state.fs()), self.path());
-        let read = move || codec::decode::<Addresses>(&fs.read(&path)?).map_err(io::Error::other);
-        let cluster_id = self.core.identity.cluster_id.clone();
-        match self.state.blocking().run(read).await.flatten() {
-            Ok(stored) if stored.cluster_id == cluster_id => return stored,
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                tracing::warn!(%error, file = %self.path().display(), "cannot read the voters' former addresses");
-            }
-            _ => {}
-        }
-        Addresses { cluster_id, ..Addresses::default() }
-    }
-
-    async fn store(&self, addresses: &Addresses) -> io::Result<()> {
-        let (fs, path, record) = (Arc::clone(self.state.fs()), self.path(), codec::encode(addresses));
-        let dir = self.state.dir().join(NODE);
-        let write = move || {
-            fs.create_dirs(&dir, 0o700)?;
-            files::sync_parent(&*fs, &dir)?;
-            files::write_atomically(&*fs, &path, &record)
-        };
-        self.state.blocking().run(write).await.flatten()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Returns the former addresses after the update.
-    fn after(
-        addresses: &mut Addresses,
-        voters: &str,
-        revision: Option<u64>,
-        backed_up: Option<u64>,
-    ) -> String {
-        addresses.update(Facts { voters: voters.chars().map(String::from).collect(), revision, backed_up });
-        addresses.former.keys().cloned().collect()
-    }
-
-    #[test]
-    fn an_address_is_called_until_a_backup_follows_its_move() {
-        let addresses = &mut Addresses::default();
-        assert_eq!(after(addresses, "abc", None, Some(5)), "");
-        assert_eq!(after(addresses, "abx", None, Some(5)), "", "the move may be undone");
-        assert_eq!(after(addresses, "xyz", Some(20), Some(5)), "abc");
-        assert_eq!(after(addresses, "xya", Some(30), Some(20)), "bcz", "the backup may precede the move");
-        assert_eq!(after(addresses, "xya", Some(40), Some(21)), "z");
-        assert_eq!(after(addresses, "xya", Some(50), Some(41)), "");
-    }
-
-    #[test]
-    fn a_cluster_without_backups_stores_nothing() {
-        let addresses = &mut Addresses::default();
-        after(addresses, "abc", Some(1), None);
-        after(addresses, "xyz", Some(2), None);
-        assert_eq!(*addresses, Addresses::default());
-    }
-
-    #[test]
-    fn the_addresses_in_the_backup_outlast_any_number_of_moves() {
-        let addresses = &mut Addresses::default();
-        after(addresses, "~", Some(1), Some(1));
-        let former = ('A'..='z').map(|peer| after(addresses, &peer.to_string(), Some(2), Some(1))).last();
-        assert!(former.is_some_and(|former| former.len() == MAX_FORMER && former.contains('~')));
+        join_all(addresses.iter().map(call)).await;
     }
 }

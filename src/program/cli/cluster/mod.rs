@@ -182,6 +182,8 @@ Example:
 Settings:
   backup-continuous    see `quorate backup schedule --continuous` [default: off]
   backup-schedule      see `quorate backup schedule` [default: never]
+  call-former-peers    off: the machines that the cluster has left are retired, so the servers
+                       forget them [default: on]
   checkpoint-interval  how often the servers compare their states: a time from 100ms to 168h, a
                        number of revisions, or never [default: 60s]
   event-retention      how long events stay at least, so that watches can resume, 0s to 24h
