@@ -92,10 +92,12 @@ impl Machine {
         self.budget = Budget::default();
         let deltas = EntryReader::new(entry).map_err(ApplyError::Entry)?;
         let Header { time, uptime, bounds } = deltas.header();
-        let Bounds { entry_bytes, full_at, rations_replies } = bounds.unwrap_or(Bounds::NONE);
+        let Bounds { entry_bytes, full_at, rations_replies, is_disk_overgrown } =
+            bounds.unwrap_or(Bounds::NONE);
         self.meter = Meter::new(entry_bytes);
         self.full_at = full_at;
         self.rations_replies = rations_replies;
+        self.is_disk_overgrown = is_disk_overgrown;
         // An entry without deltas has no revision of its own, so it must not change the rows.
         if deltas.left() > 0 {
             self.advance_clocks(rows, time, uptime)?;

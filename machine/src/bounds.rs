@@ -19,11 +19,14 @@ pub struct Bounds {
     pub full_at: Option<u64>,
     /// Set while the data has grown well beyond a full disk or memory. Sessions then store few replies.
     pub rations_replies: bool,
+    /// Set while the data has grown well beyond a full disk. Commands that pass that disk then add no rows.
+    pub is_disk_overgrown: bool,
 }
 
 impl Bounds {
     /// The bounds of an entry that carries none.
-    pub(crate) const NONE: Self = Self { entry_bytes: u64::MAX, full_at: None, rations_replies: false };
+    pub(crate) const NONE: Self =
+        Self { entry_bytes: u64::MAX, full_at: None, rations_replies: false, is_disk_overgrown: false };
 }
 
 /// By how many bytes commands that pass a full memory may grow it. With long names, a TTL on each key

@@ -161,6 +161,8 @@ pub struct Machine {
     full_at: Option<u64>,
     /// [`Bounds::rations_replies`] of the current entry.
     rations_replies: bool,
+    /// [`Bounds::is_disk_overgrown`] of the current entry.
+    is_disk_overgrown: bool,
     /// See [`Reader::data_hash`].
     data_hash: Option<(u64, u128)>,
     events: events::Kept,
@@ -207,6 +209,7 @@ impl Machine {
             limit_by_memory: false,
             full_at: None,
             rations_replies: false,
+            is_disk_overgrown: false,
             data_hash: None,
             events,
             retention: events::Retention::default(),

@@ -62,7 +62,7 @@ impl Machine {
             let result = work(service, &mut tables, &mut context);
             tables.damage().map_or(Ok(result), Err)
         };
-        if self.state_size.is_none() && self.full_at.is_none() {
+        if self.state_size.is_none() && self.full_at.is_none() && !self.is_disk_overgrown {
             return run(rows, &mut self.emitted).map(Ok);
         }
         let (mut draft, mark) = (Draft { rows, changes: Changes::new() }, self.emitted.mark());
@@ -110,15 +110,16 @@ impl Machine {
                 return Ok(Err(state_size::refusal(bytes, limit).into()));
             }
             // A command cannot grow the data for ever if it adds no row, or only changes what a client holds.
-            let has_room = |limit| {
-                overdraft.memory <= memory_reserve(limit)
-                    || growth.memory < ROW_OVERHEAD as i64
-                    || service.passes_overload(body)
-            };
+            let is_bounded = || growth.memory < ROW_OVERHEAD as i64 || service.passes_overload(body);
+            let has_room = |limit| overdraft.memory <= memory_reserve(limit) || is_bounded();
             if let Some(limit) =
                 self.full_at.filter(|limit| growth.memory > 0 && !(may_grow() && has_room(*limit)))
             {
                 return Ok(Err(state_size::memory_refusal(limit).into()));
+            }
+            // The primary limits the new claims of a shortage.
+            if self.is_disk_overgrown && service.name() != LOCKS_SERVICE && !is_bounded() {
+                return Ok(Err(state_size::disk_refusal().into()));
             }
         }
         draft::commit(rows, changes)?;

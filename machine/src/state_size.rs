@@ -38,6 +38,7 @@ const UNCOUNTED: [&str; 4] = [access::NAMESPACE, events::NAMESPACE, sessions::NA
 /// The keys of the refusals. Their texts are not part of the state.
 const STATE_FULL: &str = "state_full.limit";
 const MEMORY_FULL: &str = "state_full.memory";
+const DISK_FULL: &str = "state_full.disk";
 const NO_ROOM_FOR_REPLY: &str = "state_full.reply";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -168,6 +169,10 @@ pub(super) fn memory_refusal(limit: u64) -> Refusal {
     Refusal::of(MEMORY_FULL).with("limit", limit).with_status(507).rendered(refusal_text)
 }
 
+pub(super) fn disk_refusal() -> Refusal {
+    Refusal::of(DISK_FULL).with_status(507).rendered(refusal_text)
+}
+
 pub(super) fn reply_refusal() -> Refusal {
     Refusal::of(NO_ROOM_FOR_REPLY).with_status(507).rendered(refusal_text)
 }
@@ -182,6 +187,10 @@ pub(super) fn refusal_text(key: &str) -> Option<&'static str> {
         MEMORY_FULL => Some(
             "the cluster's data has filled the {limit} bytes of memory that the servers have for it, and this \
              command would add more: nothing was changed. Delete data, or give the servers more memory",
+        ),
+        DISK_FULL => Some(
+            "the cluster's disks are full, and this command would add data: nothing was changed. Delete data, \
+             or free some space",
         ),
         NO_ROOM_FOR_REPLY => Some(
             "the cluster's disks or memory are full, so the session cannot store this long reply: nothing was \

@@ -417,7 +417,12 @@ fn the_bytes_of_the_reserve_for_locks_never_change() {
 fn the_bytes_of_growth_beyond_a_full_memory_never_change() {
     let mut replicas = Replicas::new(registry());
     replicas.apply(0, &parse(r#"1 counter/add {"name":"hits","amount":5}"#));
-    let bounds = Some(Bounds { entry_bytes: 1 << 20, full_at: Some(10_000), rations_replies: true });
+    let bounds = Some(Bounds {
+        entry_bytes: 1 << 20,
+        full_at: Some(10_000),
+        rations_replies: true,
+        is_disk_overgrown: false,
+    });
     let expire = parse(r#"1 keys/expire {"counter":"hits","ttl_ms":1000}"#);
     let entry = encode_entry_with(Header { bounds, ..Header::default() }, &expire);
     replicas.apply_entry(&entry).expect("an entry");

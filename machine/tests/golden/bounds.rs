@@ -10,7 +10,8 @@ use super::atomic::{EXEMPT_BYTES, batch, refused, registry, single};
 use super::script::open;
 
 const MIB: usize = 1 << 20;
-const ROOMY: Bounds = Bounds { entry_bytes: 4 * MIB as u64, full_at: None, rations_replies: false };
+const ROOMY: Bounds =
+    Bounds { entry_bytes: 4 * MIB as u64, full_at: None, rations_replies: false, is_disk_overgrown: false };
 const FULL: Bounds = Bounds { full_at: Some(1_000), ..ROOMY };
 
 fn apply(replicas: &mut Replicas, bounds: Option<Bounds>, commands: &[Command]) -> Vec<DeltaResult> {
@@ -92,6 +93,21 @@ fn commands_that_pass_a_full_memory_grow_it_by_a_quarter_at_most() {
     assert_eq!(accepted(&mut replicas, full, single(&note)), 1, "a delete makes room");
     assert_eq!(accepted(&mut replicas, ROOMY, single(&note)), 20);
     assert_eq!(accepted(&mut replicas, full, single(&note)), 4, "the next shortage has a new reserve");
+}
+
+#[test]
+fn commands_that_pass_a_full_disk_add_no_rows_once_it_is_overgrown() {
+    let mut replicas = Replicas::new(registry());
+    let overgrown = Some(Bounds { is_disk_overgrown: true, ..ROOMY });
+    let note = Write { rows: 1, bytes: EXEMPT_BYTES };
+    apply(&mut replicas, Some(ROOMY), &[single(&note)]);
+    let before = replicas.rows().hash();
+    let results = apply(&mut replicas, overgrown, &[single(&note), batch(&[IsAtomic, note])]);
+    let DeltaResult::Refused(refusal) = &results[0] else { panic!("{results:?}") };
+    assert_eq!((&*refusal.code, refusal.status), ("state_full", 507));
+    assert_eq!((refused(&results[1]).1.code, replicas.rows().hash()), (refusal.code.clone(), before));
+    assert!(matches!(apply(&mut replicas, overgrown, &[single(&Clear(1))])[0], DeltaResult::Reply(_)));
+    assert_ne!(replicas.rows().hash(), before);
 }
 
 #[test]

@@ -173,6 +173,34 @@ async fn a_cluster_that_has_filled_its_disk_frees_itself() {
     accepted(&cluster, "S1").await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root, loop devices and mkfs.ext4"]
+async fn new_ttls_take_only_a_part_of_the_reserve() {
+    let disk = Disk::new(DISK);
+    let cluster = Cluster::with(on(&disk, 1, RESERVE)).await;
+    // Returns the refusals.
+    let for_all_counters = async |command: fn(String) -> Value| {
+        let mut refusals = Vec::new();
+        for thousand in 0..40 {
+            let batch = (0..1_000).map(|n| command(format!("{thousand}-{n:0240}"))).collect();
+            let items = until_applied(&cluster, "S1", "batch", batch).await;
+            let items = items.as_array().expect("a list").iter();
+            refusals.extend(items.filter_map(|item| item["refused"]["refusal"].as_str().map(str::to_owned)));
+        }
+        refusals
+    };
+    assert!(
+        for_all_counters(|name| json!({"counter": {"add": {"name": name, "amount": 1}}})).await.is_empty()
+    );
+    disk.fill(RESERVE * 3 / 4);
+    until_low(&cluster).await;
+    let expire = |name| json!({"keys": {"expire": {"counter": name, "ttl_ms": 86_400_000}}});
+    let refusals = for_all_counters(expire).await;
+    assert!((1..35_000).contains(&refusals.len()), "{} TTLs were refused", refusals.len());
+    assert!(refusals.iter().all(|code| code == "state_full"), "{:?}", refusals.first());
+    assert!(for_all_counters(|name| json!({"counter": {"delete": {"name": name}}})).await.is_empty());
+}
+
 /// Instead of a small disk, this test sets a reserve that exceeds the free space. Even if no backup
 /// accepts commands, a primary is elected, so that reads continue.
 #[tokio::test]

@@ -82,6 +82,7 @@ impl Capacity {
             full_at: usage.limit.filter(|_| usage.is_full()),
             rations_replies: is_disk_overgrown
                 || usage.limit.is_some_and(|limit| usage.data >= limit + memory_reserve(limit)),
+            is_disk_overgrown,
         })
     }
 
