@@ -29,6 +29,7 @@ use std::time::Duration;
 
 use quorate_cluster::open_files::Budget;
 use quorate_cluster::repeated::Repeated;
+use quorate_storage::ram::Memory;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
@@ -50,7 +51,9 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 const DRAIN_TICK: Duration = Duration::from_millis(100);
 /// Maximum number of requests in progress on a port besides one for each connection. Only HTTP/2
 /// has more than one. This limits their memory, as the number of slots does for the others.
-const MAX_ADDITIONAL: usize = 10_000;
+const MAX_ADDITIONAL: u64 = 10_000;
+/// A port allows one such request per this many bytes of memory. Each can hold a small body.
+const MEMORY_PER_ADDITIONAL: u64 = 128 << 10;
 /// The minimum number of slots, even if the system allows few open files.
 const FEWEST: usize = 4;
 
@@ -104,7 +107,9 @@ pub struct Slots {
     open: Mutex<BTreeMap<u64, Open>>,
     /// The number of requests in progress besides one for each connection.
     additional: AtomicUsize,
-    /// How many of those are [`Parked`].
+    /// Their limit.
+    max_additional: usize,
+    /// How many of them are [`Parked`].
     parked: AtomicUsize,
     opened: AtomicU64,
     refused: AtomicU64,
@@ -184,6 +189,7 @@ impl Slots {
     /// Like [`Self::new`], with reserved slots if the cluster has administrators.
     pub fn with_reserve(limits: Limits, is_secured: bool) -> Arc<Self> {
         let reserved = if is_secured { shares::reserve(limits.slots) } else { 0 };
+        let fit = Memory::of_process().limit().map_or(u64::MAX, |bytes| bytes / MEMORY_PER_ADDITIONAL);
         Arc::new(Self {
             limits,
             reserved,
@@ -191,6 +197,7 @@ impl Slots {
             permits: Arc::new(Semaphore::new(limits.slots + limits.spare + reserved)),
             open: Mutex::default(),
             additional: AtomicUsize::new(0),
+            max_additional: MAX_ADDITIONAL.min(fit) as usize,
             parked: AtomicUsize::new(0),
             opened: AtomicU64::new(0),
             refused: AtomicU64::new(0),
@@ -215,7 +222,7 @@ impl Slots {
     /// Counts one more additional request. Returns whether it exceeds the limit.
     fn add_request(&self) -> bool {
         self.additional.fetch_add(1, Ordering::Relaxed)
-            >= MAX_ADDITIONAL + self.parked.load(Ordering::Relaxed)
+            >= self.max_additional + self.parked.load(Ordering::Relaxed)
     }
 
     /// Returns a slot for one more connection, and closes an idle connection if necessary. `None`

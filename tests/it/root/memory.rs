@@ -1,5 +1,8 @@
 //! The most expensive legal requests, several at a time, against a server with 256 MiB of memory.
 
+use axum::http::Request;
+use axum::http::header::CONTENT_LENGTH;
+use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use quorate_harness::wire::Connection;
@@ -8,6 +11,7 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
+use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 const MEMORY: u64 = 256 << 20;
@@ -105,6 +109,29 @@ async fn ask_redis(cluster: &Cluster, requests: &str) -> Connection {
     connection
 }
 
+/// Sends a request 10,000 times over HTTP/2, with the start of its `body`. Reads only the heads of the
+/// responses, and returns their statuses.
+async fn flood_http2(cluster: &Cluster, request: Request<()>, body: Option<Bytes>) -> Vec<u16> {
+    let mut streams = Vec::new();
+    for _ in 0..10 {
+        let socket = TcpStream::connect(cluster.server("S1").listen.address()).await.expect("a connection");
+        let handshake = h2::client::Builder::new().initial_window_size(0).handshake::<_, Bytes>(socket);
+        let (mut sender, connection) = handshake.await.expect("an HTTP/2 connection");
+        tokio::spawn(connection);
+        for _ in 0..1_000 {
+            sender = sender.ready().await.expect("an open connection");
+            let (response, mut stream) = sender.send_request(request.clone(), body.is_none()).expect("sent");
+            if let Some(body) = &body {
+                // The server may have refused the request already.
+                let _ = stream.send_data(body.clone(), false);
+            }
+            streams.push(async move { (response.await, stream) });
+        }
+    }
+    let answers = timeout(PATIENCE, join_all(streams)).await.expect("all responses");
+    answers.iter().filter_map(|(response, _)| Some(response.as_ref().ok()?.status().as_u16())).collect()
+}
+
 async fn check_peak(cluster: &Cluster, work: impl Future<Output = ()>) {
     let peak = cluster.peak_memory(work).await;
     assert!((1..=MEMORY).contains(&peak), "the server has used {} MiB", peak >> 20);
@@ -174,6 +201,35 @@ async fn unread_responses_with_integers_as_strings_stay_within_the_memory() {
         }
         assert!((1..100).contains(&refused), "{refused} responses were refused");
         cluster.check_serves().await;
+    };
+    check_peak(&cluster, work).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
+async fn unfinished_small_bodies_on_http2_leave_half_of_the_memory_to_the_data() {
+    let cluster = start().await;
+    let request = Request::post(format!("{}/v1/batch", cluster.url("S1"))).header(CONTENT_LENGTH, 16_384);
+    let work = async {
+        let body = Bytes::from(vec![b' '; 16_383]);
+        let statuses = flood_http2(&cluster, request.body(()).expect("a request"), Some(body)).await;
+        assert!(statuses.contains(&408), "no body has waited");
+    };
+    let peak = cluster.peak_memory(work).await;
+    assert!((1..=MEMORY / 2).contains(&peak), "the server has used {} MiB", peak >> 20);
+    cluster.check_serves().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
+async fn unread_medium_responses_on_http2_stay_within_the_memory() {
+    let cluster = start().await;
+    let body = json!({"name": "medium", "text": "x".repeat(60_000)});
+    crate::support::until_applied(&cluster, "S1", "register/set", body).await;
+    let request = Request::get(format!("{}/v1/register/get?name=medium", cluster.url("S1")));
+    let work = async {
+        let statuses = flood_http2(&cluster, request.body(()).expect("a request"), None).await;
+        assert!(statuses.contains(&200) && statuses.contains(&429), "some must be served, and some refused");
     };
     check_peak(&cluster, work).await;
 }

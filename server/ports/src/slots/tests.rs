@@ -8,7 +8,7 @@ const LIMITS: Limits = Limits { port: "test", slots: 2, spare: 1, silence: 3, st
 async fn a_parked_request_leaves_room_for_another() {
     let slots = Slots::new(LIMITS);
     let slot = open(&slots).await.unwrap();
-    let _waiting: Vec<_> = (0..=MAX_ADDITIONAL).map(|_| InFlight::begin(&slot).unwrap()).collect();
+    let _waiting: Vec<_> = (0..=slots.max_additional).map(|_| InFlight::begin(&slot).unwrap()).collect();
     let is_full = || InFlight::begin(&slot).unwrap().is_excess;
     let parked = slots.park();
     assert!(!is_full());
@@ -97,7 +97,7 @@ async fn busy_connections_stay_and_the_next_one_gets_a_spare_place_or_none() {
 async fn a_port_has_a_limited_number_of_additional_requests() {
     let slots = Slots::new(LIMITS);
     let (first, second) = (open(&slots).await.expect("a slot"), open(&slots).await.expect("a slot"));
-    let mut requests: Vec<_> = (0..=MAX_ADDITIONAL).filter_map(|_| InFlight::begin(&first)).collect();
+    let mut requests: Vec<_> = (0..=slots.max_additional).filter_map(|_| InFlight::begin(&first)).collect();
     assert!(requests.iter().all(|request| !request.is_excess));
     assert!(InFlight::begin(&first).expect("it is open").is_excess);
     requests.push(InFlight::begin(&second).expect("it is open"));
