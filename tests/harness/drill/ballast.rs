@@ -18,8 +18,8 @@ const BATCH: u64 = 1_000;
 /// The batches in flight, unless they are sent at a fixed rate.
 const CLIENTS: usize = 6;
 const GROWTH_STEP: u64 = 50_000;
-/// The pause before a refused step is repeated. A flush or a snapshot may have caused the refusal.
-const SECOND_TRY: Duration = Duration::from_secs(5);
+/// A cluster is full if it refuses a batch for so long. A flush or a snapshot takes room only for a while.
+const FULL_FOR: Duration = Duration::from_secs(30);
 const LARGE_VALUES: u64 = 200;
 /// A server reads each of these texts from its disk when it replaces it.
 const COLD_TEXTS: u64 = 60;
@@ -52,7 +52,7 @@ impl Ballast {
     /// Writes the data.
     pub(crate) async fn load(site: &Site) -> Self {
         let keys = if story::quick() { 50_000 } else { 1_000_000 };
-        assert_eq!(send_all(site, 0..keys, add).await, Ok(true), "no room for the keys");
+        assert_eq!(send_all(site, 0..keys, add, Duration::ZERO).await, Ok(true), "no room for the keys");
         let (client, text) = (client(site), "x".repeat(250_000));
         let set = |n| format!(r#"{{"register":{{"set":{{"name":"ballast/{n}","text":"{text}"}}}}}}"#);
         for n in 0..LARGE_VALUES {
@@ -121,11 +121,7 @@ impl Ballast {
         // So many keys exceed the memory.
         while self.grown.get() < 8_000_000 {
             let first = self.keys + self.grown.replace(self.grown.get() + GROWTH_STEP);
-            let mut has_room = send_all(site, first..first + GROWTH_STEP, create).await;
-            if has_room == Ok(false) {
-                sleep(SECOND_TRY).await;
-                has_room = send_all(site, first..first + GROWTH_STEP, create).await;
-            }
+            let has_room = send_all(site, first..first + GROWTH_STEP, create, FULL_FOR).await;
             if !has_room.map_err(|answer| format!("with about {first} keys, a batch gets {answer}"))? {
                 site.timeline.say(format_args!("  full with about {first} keys"));
                 return Ok(());
@@ -141,7 +137,7 @@ impl Ballast {
             Filling::Texts => "register",
         };
         let delete = |n| format!(r#"{{"{service}":{{"delete":{{"name":"{}"}}}}}}"#, name(n));
-        let deleted = send_all(site, self.keys..self.keys + self.grown.take(), delete).await;
+        let deleted = send_all(site, self.keys..self.keys + self.grown.take(), delete, Duration::ZERO).await;
         let has_room = deleted.map_err(|answer| format!("a batch of deletes gets {answer}"))?;
         has_room.then_some(()).ok_or("a delete is refused".to_owned())
     }
@@ -218,11 +214,25 @@ async fn insist(site: &Site, client: &reqwest::Client, body: &str) -> Result<boo
     within(quorate_harness::PATIENCE, attempt).await
 }
 
-/// Runs a command for each number. Returns whether the cluster had room for all.
-async fn send_all(site: &Site, numbers: Range<u64>, command: impl Fn(u64) -> String) -> Result<bool, String> {
+/// Runs a command for each number. Returns whether the cluster had room for all. A batch for which it has
+/// none is repeated until `persistence` has passed.
+async fn send_all(
+    site: &Site,
+    numbers: Range<u64>,
+    command: impl Fn(u64) -> String,
+    persistence: Duration,
+) -> Result<bool, String> {
     let client = client(site);
+    let send = async |first| {
+        let (body, end) = (batch(first..first + BATCH, &command), Instant::now() + persistence);
+        loop {
+            let has_room = insist(site, &client, &body).await?;
+            if has_room || Instant::now() >= end {
+                return Ok(has_room);
+            }
+            sleep(Duration::from_secs(1)).await;
+        }
+    };
     let batches = stream::iter(numbers.step_by(BATCH as usize));
-    let send = async |first| insist(site, &client, &batch(first..first + BATCH, &command)).await;
-    let results: Vec<bool> = batches.map(send).buffer_unordered(CLIENTS).try_collect().await?;
-    Ok(!results.contains(&false))
+    batches.map(send).buffer_unordered(CLIENTS).try_all(async |has_room| has_room).await
 }

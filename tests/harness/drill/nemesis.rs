@@ -24,7 +24,7 @@ const HOUSEKEEPING: Duration = Duration::from_secs(11);
 /// The book's minimum between the two steps of a rotation.
 const ROTATION: Duration = Duration::from_secs(120);
 /// The free space at the start of `tight-disk`. The tables can outgrow the default reserve in it.
-const TIGHT: u64 = 600 << 20;
+const TIGHT: [u64; 3] = [500 << 20, 600 << 20, 800 << 20];
 
 pub(crate) struct Nemesis<'a> {
     site: &'a Site,
@@ -177,7 +177,7 @@ impl<'a> Nemesis<'a> {
             Kind::Burst => self.ballast().burst(site).await,
             Kind::Growth => self.judge("out of memory", self.ballast().grow(site, filling(span)).await),
             Kind::TightDisk => {
-                fail(Trouble::DiskTight, &|name| cluster.disk(name).leave(TIGHT));
+                fail(Trouble::DiskTight, &|name| cluster.disk(name).leave(severity.of(TIGHT)));
                 self.judge("out of disk", self.ballast().grow(site, filling(span)).await);
             }
             Kind::SlowReads => {
