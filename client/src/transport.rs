@@ -9,6 +9,7 @@ mod combine;
 mod http2;
 mod lookout;
 mod names;
+mod overlap;
 mod simulated;
 
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -31,6 +32,7 @@ use self::attempt::{has_type, read_answer, read_body, unconfirmed};
 use self::combine::{Combiner, Turn};
 use self::http2::Http2;
 use self::lookout::Lookout;
+use self::overlap::OpenAttempts;
 pub use self::simulated::Execute;
 use self::simulated::Simulated;
 use super::access::{self, Access};
@@ -211,7 +213,7 @@ impl Transport {
         }
         let mut retries =
             Retries::new((&self.servers, &self.pin), request, deadline, route, self.attempt_timeout);
-        let mut connection = None;
+        let (mut connection, mut open) = (None, OpenAttempts::default());
         loop {
             if retries.history.attempts() > 0 && request.ticket.is_some_and(Ticket::is_settled) {
                 return Err(retries.give_up("another server has replied".to_owned()));
@@ -226,7 +228,7 @@ impl Transport {
             let asked = Instant::now();
             let attempt = tokio::select! {
                 biased;
-                attempt = self.attempt_in_turn(request, &server, &retries, asked, &mut connection) => attempt,
+                attempt = self.attempt_in_turn(request, &server, &retries, asked, &mut connection, &mut open) => attempt,
                 left = self.until_replaced(&retries.route, asked), if lookout::may_leave(request, &retries.route) => {
                     Some(left)
                 }
@@ -234,6 +236,7 @@ impl Transport {
             let Some(attempt) = attempt else {
                 return Err(retries.give_up("no connection was free before the deadline".to_owned()));
             };
+            let server = open.answered_by.take().unwrap_or(server);
             let attempt = match attempt {
                 Attempt::Reply(_) => attempt,
                 // Boxed, so that it takes no memory in requests that succeed.
@@ -304,11 +307,12 @@ impl Transport {
     /// was free before the request's deadline.
     async fn attempt_in_turn<'t>(
         &'t self,
-        request: &Request<'_>,
+        request: &'t Request<'_>,
         server: &Url,
         retries: &Retries<'_>,
         mut now: Instant,
         connection: &mut Option<SemaphorePermit<'t>>,
+        open: &mut OpenAttempts<'t>,
     ) -> Option<Attempt> {
         if request.wait_until.is_some() && retries.history.attempts() > 0 {
             // After the deadline, the attempt fails at once.
@@ -331,7 +335,11 @@ impl Transport {
             let connections = if request.is_urgent { &self.urgent_connections } else { &self.connections };
             *connection = Some(timeout_at(retries.deadline, connections.acquire()).await.ok()?.ok()?);
         }
-        Some(self.attempt(request, server, retries.attempt_deadline(Instant::now(), extra)).await)
+        let until = retries.attempt_deadline(Instant::now(), extra);
+        Some(match request.is_urgent {
+            true => self.attempt_beside(open, request, server, until, retries.deadline).await,
+            false => self.attempt(request, server, until).await,
+        })
     }
 
     /// Waits until a long poll may try again. Each waits for the one before it, and not for a fixed time, so

@@ -127,6 +127,16 @@ async fn a_renewal_leaves_a_dead_server_behind_a_proxy_as_quickly_the_second_tim
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_late_reply_to_a_renewal_counts() {
+    let network = Network::new(|_, now| if now < FAULT { Host::Up } else { Host::Slow(2_300 * MS) });
+    let client = network.client("proxy", false);
+    client.counter("hits").add(1).await.unwrap();
+    sleep(network.until_fault()).await;
+    client.locks().renew_lease(7).await.unwrap();
+    assert!(network.since_fault() < 2_400 * MS, "{:?}", network.since_fault());
+}
+
+#[tokio::test(start_paused = true)]
 async fn firewalled_members_do_not_prolong_the_hiccup_of_a_proxy() {
     for discovers in [true, false] {
         let network = Network::new(|name, now| match name {

@@ -88,6 +88,30 @@ def test_a_long_poll_leaves_a_request_that_hangs(kind, done, proxy, client, name
     done(other.close())
 
 
+def test_the_late_reply_to_a_release_counts(kind, done, proxy):
+    releases, is_repeated = [], threading.Event()
+
+    def intercept(request):
+        if "revoke_lease" not in request.path:
+            return None
+        releases.append(request)
+        # Only the first attempt gets an answer, and only after its time limit.
+        if releases[0] is request:
+            is_repeated.wait(PATIENCE)
+            return 200, {"revision": 1}
+        is_repeated.set()
+        proxy.gate.wait(PATIENCE)
+        return problem(503, "no_primary")
+
+    client = kind(proxy.url, timeout=PATIENCE, attempt_timeout=0.2)
+    lease = done(client.lease(3600).grant())
+    proxy.gate.clear()
+    proxy.intercept = intercept
+    done(lease.revoke())
+    assert lease.ended and 2 <= len(releases) <= 5
+    done(client.close())
+
+
 def test_a_call_leaves_a_replaced_primary_but_not_a_slow_one(kind, done, proxy, second_proxy, name, monkeypatch):
     members, primary = [{"name": "S1", "url": proxy.url}, {"name": "S2", "url": second_proxy.url}], "S1"
 

@@ -354,7 +354,7 @@ function connect(servers: string | readonly string[] | undefined, options: Clien
         options.cluster,
     );
     const policy = { hasToken: settings.token !== undefined, discover: settings.discover ?? true };
-    const transport = new Transport(http, new Servers(origins, policy, http.probes));
+    const transport = new Transport(http, new Servers(origins, policy, http.probes), settings.closeIdle);
     const sessions = new Sessions(
         transport,
         Math.ceil(duration("sessionTtlMs", options.sessionTtlMs ?? 60_000)),

@@ -23,6 +23,8 @@ export interface Body {
 /** One client's connections. */
 export interface Network {
     fetch: (url: string, init: RequestInit) => Promise<Answer>;
+    /** Closes the idle sockets to an address. Behind a balancer, they may lead to a server that hangs. */
+    closeIdle?: ((url: string) => void) | undefined;
     /** Closes every socket. */
     close: () => void;
 }

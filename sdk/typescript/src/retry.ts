@@ -5,6 +5,7 @@
 import type { Attempt, Failure } from "./attempt.js";
 import { notApplied, NotAppliedError, OutcomeUnknownError, RefusedError } from "./errors.js";
 import type { Limit } from "./http.js";
+import type { OpenAttempts } from "./overlap.js";
 import { type Servers, SERVERS_MAX } from "./servers.js";
 import { after, follow, msUntil, type Patience, sleep } from "./time.js";
 
@@ -43,6 +44,8 @@ export class Retries<T> {
     hasMoved = false;
     readonly #servers: Servers;
     readonly #call: Call<T>;
+    /** Keeps the attempts of an urgent call open until its deadline. */
+    readonly #open: OpenAttempts<T> | undefined;
     /** The servers that this round has tried. */
     #tried: string[] = [];
     #round = 0;
@@ -54,9 +57,10 @@ export class Retries<T> {
     #mayBeApplied = false;
     #failure: Failure | undefined;
 
-    constructor(servers: Servers, call: Call<T>) {
+    constructor(servers: Servers, call: Call<T>, open?: OpenAttempts<T>) {
         this.#servers = servers;
         this.#call = call;
+        this.#open = open;
     }
 
     async run(): Promise<T> {
@@ -114,9 +118,11 @@ export class Retries<T> {
         const ms = Math.min(limitMs, msUntil(call.deadline));
         const mustStay = call.server || call.retry === false || call.effect === "each";
         const mayLeave = !mustStay && call.slowUntil === undefined;
-        const attempt = await (mustStay || servers.isResponsive(server)
-            ? call.attempt(server, { ms, signal: call.signal, mayLeave })
-            : this.#attemptUntilBetter(server, ms));
+        const send = (ms: number) =>
+            mustStay || servers.isResponsive(server)
+                ? call.attempt(server, { ms, signal: call.signal, mayLeave })
+                : this.#attemptUntilBetter(server, ms);
+        const attempt = await (this.#open?.add(server, send(msUntil(call.deadline)), ms) ?? send(ms));
         if (attempt.kind === "reply" || (attempt.kind === "refused" && attempt.problem.refusal)) {
             servers.noteAnswer(server);
             // A late reply must not undo a move that the client has made since.

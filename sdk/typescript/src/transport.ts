@@ -5,6 +5,7 @@
 import { ignoreFailure, RefusedError } from "./errors.js";
 import type { Http, HttpRequest } from "./http.js";
 import { Lookout } from "./lookout.js";
+import { OpenAttempts } from "./overlap.js";
 import { type Call, Retries } from "./retry.js";
 import type { components } from "./schema.js";
 import type { Servers } from "./servers.js";
@@ -34,6 +35,7 @@ export class Transport {
     constructor(
         readonly http: Http,
         readonly servers: Servers,
+        readonly closeIdle: (server: string) => void = () => {},
     ) {
         this.#lookout = new Lookout(http, servers);
         http.isReplaced = (server) => this.#lookout.isReplaced(server);
@@ -50,12 +52,14 @@ export class Transport {
     }
 
     async send<T>(call: Call<T>): Promise<T> {
-        const retries = new Retries(this.servers, call);
+        const open = call.urgent ? new OpenAttempts<T>(call.signal, this.closeIdle) : undefined;
+        const retries = new Retries(this.servers, open ? { ...call, signal: open.signal } : call, open);
         try {
             const reply = await retries.run();
             this.#hasReply = true;
             return reply;
         } finally {
+            open?.close();
             if (retries.hasMoved) this.#lookEveryMs = LOOK_EVERY_MS.urgent;
             if (this.http.hasConnected) this.refresh();
         }

@@ -1,7 +1,7 @@
 // The rules of retries, with servers that are functions and a clock that the test moves.
 
 import { expect, test, vi } from "vitest";
-import { NotAppliedError, OutcomeUnknownError, RefusedError } from "../src/node/index.js";
+import { type Lease, NotAppliedError, OutcomeUnknownError, RefusedError } from "../src/node/index.js";
 import { A, B, C, end, hang, problem, reply, type Seen, stub, useFakeClock } from "./support.js";
 
 useFakeClock();
@@ -249,4 +249,19 @@ test("names and paths cannot lead to another route or host", async () => {
     await expect(client.query("..", "metrics")).rejects.toThrow(TypeError);
     await expect(client.request("GET", "@other.invalid/")).rejects.toThrow(TypeError);
     expect(to("")).toEqual([]);
+});
+
+test("the late reply to a renewal counts", async () => {
+    const slowly = () => new Promise<Response>((resolve) => setTimeout(() => resolve(reply({})), 2_300));
+    const { client, to } = stub(({ path }) => {
+        if (path.endsWith("/create_lease")) return reply({ lease: 1, ttl_ms: 8_000 });
+        return path.endsWith("/renew_lease") ? slowly() : undefined;
+    });
+    const lease = (await end(client.lease({ ttlMs: 8_000 }))) as Lease;
+    for (let second = 0; second < 30; second++) {
+        await vi.advanceTimersByTimeAsync(1_000);
+        expect(lease.remainingMs).toBeGreaterThan(2_000);
+    }
+    await end(client.close());
+    expect(to("/v1/quorate-locks/renew_lease").length).toBeGreaterThan(20);
 });

@@ -44,6 +44,13 @@ export class Pool implements Network {
         }
     };
 
+    readonly closeIdle = (url: string): void => {
+        const { origin } = new URL(url);
+        const { freeSockets } = isTls(url) ? this.#secure : this.#plain;
+        for (const socket of Object.values(freeSockets).flat())
+            if (socket && this.#origins.get(socket) === origin) socket.destroy();
+    };
+
     readonly close = (): void => {
         this.#isClosed = true;
         this.#plain.destroy();
@@ -96,21 +103,13 @@ export class Pool implements Network {
             const abort = () => {
                 const error = new Error("the request was aborted");
                 request.destroy(error);
-                if (signal?.reason === "timeout") this.#closeIdle(url);
+                if (signal?.reason === "timeout") this.closeIdle(url);
                 fail(error);
             };
             request.on("upgrade", abort);
             request.end(body ?? undefined);
             request.on("close", onAbort(signal ?? undefined, abort));
         });
-    }
-
-    /** Behind a balancer, the idle connections may lead to the same server that hangs. */
-    #closeIdle(url: string): void {
-        const { origin } = new URL(url);
-        const { freeSockets } = isTls(url) ? this.#secure : this.#plain;
-        for (const socket of Object.values(freeSockets).flat())
-            if (socket && this.#origins.get(socket) === origin) socket.destroy();
     }
 }
 

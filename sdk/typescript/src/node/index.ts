@@ -12,8 +12,8 @@ const realSetImmediate = setImmediate;
 Object.assign(platform, {
     connect(given) {
         const settings = completeSettings(given, process.env);
-        const { fetch, close } = createNetwork(settings);
-        return { ...settings, fetch, close };
+        const { fetch, closeIdle, close } = createNetwork(settings);
+        return { ...settings, fetch, closeIdle, close };
     },
     lookUp,
     warn: (message) => process.emitWarning(message, "QuorateWarning"),

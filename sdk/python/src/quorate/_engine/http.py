@@ -27,6 +27,8 @@ _PATIENCE = 0.25
 
 # Gets the address of a slow attempt, which `Pool.move_attempts` can end from then on.
 OnSlow = Callable[[str], None] | None
+# The attempts of a request that stay open after their time limit, each with its address.
+OpenAttempts = list[tuple[str, Connection]]
 
 
 class Http:
@@ -52,11 +54,18 @@ class Http:
             pool.trim()
 
     async def attempt(
-        self, request: Request, server: str, limit: float, deadline: float, on_slow: OnSlow = None
+        self,
+        request: Request,
+        server: str,
+        limit: float,
+        deadline: float,
+        on_slow: OnSlow = None,
+        overdue: OpenAttempts | None = None,
     ) -> Any:
         """Returns the JSON of the reply, the `Connection` of a stream, or a `Failure`.
 
         The `limit` begins once there is a connection. A refused token is replaced once, from its file.
+        An attempt without an answer joins `overdue`, if that is given. The caller then closes its connection.
         """
         # The members behind a TLS proxy may advertise addresses without TLS.
         if is_tls(server) != bool(self._tls):
@@ -69,7 +78,8 @@ class Http:
             if isinstance(connection, Failure):
                 return connection
             sent = self._credential.token
-            answer = await self._exchange(connection, request, server, min(time.monotonic() + limit, deadline), on_slow)
+            until = min(time.monotonic() + limit, deadline)
+            answer = await self._exchange(connection, request, server, until, on_slow, overdue)
             if not isinstance(answer, Failure):
                 self._credential.accepted()
             elif answer.code == "unauthenticated":
@@ -78,6 +88,18 @@ class Http:
                     continue
             break
         return answer
+
+    async def late_reply(self, overdue: OpenAttempts) -> Any:
+        """Returns the JSON of a reply that has arrived after its time limit, or None. It does not wait."""
+        for server, connection in overdue:
+            with suppress(WireError, ssl.SSLError):
+                response = await connection.head(time.monotonic())
+                await connection.finish(time.monotonic())
+                theirs, body = response.header(b"quorate-cluster"), _json(response)
+                is_reply = response.status < 300 and theirs and isinstance(body, dict)
+                if is_reply and self._servers.answered(server, theirs, success=True):
+                    return body
+        return None
 
     async def _connect(self, pool: Pool, deadline: float) -> Connection | Failure:
         while True:
@@ -102,7 +124,13 @@ class Http:
                 return Failure(Kind.BROKEN, str(error))
 
     async def _exchange(
-        self, connection: Connection, request: Request, server: str, deadline: float, on_slow: OnSlow
+        self,
+        connection: Connection,
+        request: Request,
+        server: str,
+        deadline: float,
+        on_slow: OnSlow,
+        overdue: OpenAttempts | None,
     ) -> Any:
         pool, cluster = self._pools[server], self._servers.cluster
         try:
@@ -124,7 +152,10 @@ class Http:
                 await connection.finish(deadline)
             status, body = response.status, _json(response)
         except BaseException as error:
-            connection.socket.close()
+            if overdue is not None and isinstance(error, SilenceError):
+                overdue.append((server, connection))
+            else:
+                connection.socket.close()
             if isinstance(error, SilenceError):
                 pool.avoid(connection)
                 return Failure(Kind.SLOW, "no answer in time", maybe_applied=True)

@@ -13,7 +13,7 @@ from .._runtime.base import Runtime, log
 from .._runtime.waits import Flag, NoSlotError, Slots
 from .cluster import Cluster
 from .connection import Connection
-from .http import Http
+from .http import Http, OpenAttempts
 from .lookout import Lookout
 from .probes import Probes
 
@@ -69,13 +69,21 @@ class Transport:
     async def _call(self, request: Request, deadline: float, retries: Retries | None = None) -> Any:
         retries = retries or self.retries(is_urgent=request.is_urgent)
         maybe_applied = False
-        while time.monotonic() < deadline:
-            answer = await self.attempt(request, retries, deadline)
-            if not isinstance(answer, Failure):
-                return answer
-            maybe_applied |= request.is_change and answer.maybe_applied
-            if not await self.pause(retries, answer, deadline):
-                break
+        # On an overloaded cluster, each short attempt of a renewal could end just before its reply.
+        overdue: OpenAttempts = []
+        try:
+            while time.monotonic() < deadline:
+                answer = await self.attempt(request, retries, deadline, overdue if request.is_urgent else None)
+                if not isinstance(answer, Failure):
+                    return answer
+                if (late := await self.http.late_reply(overdue)) is not None:
+                    return late
+                maybe_applied |= request.is_change and answer.maybe_applied
+                if not await self.pause(retries, answer, deadline):
+                    break
+        finally:
+            for _, connection in overdue:
+                connection.socket.close()
         raise retries.error(maybe_applied)
 
     async def poll(self, request: Request, timeout: float, *, slice: float = SLICE) -> Any:
@@ -104,7 +112,9 @@ class Transport:
             self._polls.discard(poll)
         raise retries.error(maybe_applied=False)
 
-    async def attempt(self, request: Request, retries: Retries, deadline: float) -> Any:
+    async def attempt(
+        self, request: Request, retries: Retries, deadline: float, overdue: OpenAttempts | None = None
+    ) -> Any:
         """Makes the next attempt of a request. Returns what `Http.attempt` does."""
         server = retries.choose()
         if server in self._suspects:
@@ -112,8 +122,9 @@ class Transport:
             self._probes.start(server)
         # The routes of the cluster wait for members that are down.
         on_slow = None if request.wait or request.target.startswith(STATUS.target) else self._lookout.start
+        limit = request.wait + retries.attempt_timeout
         try:
-            answer = await self.http.attempt(request, server, request.wait + retries.attempt_timeout, deadline, on_slow)
+            answer = await self.http.attempt(request, server, limit, deadline, on_slow, overdue)
         except BaseException:
             if not request.wait:
                 self._suspects.add(server)
