@@ -217,7 +217,7 @@ impl Node {
             lanes.clone(),
             proposer.clone(),
             wall_clock,
-            blocking,
+            state.clone(),
             keyring.clone(),
         );
         let node = Self {

@@ -8,6 +8,7 @@ mod lineage;
 mod migration;
 pub(crate) mod peers;
 mod repair;
+mod rotation;
 mod start;
 
 use std::sync::Arc;

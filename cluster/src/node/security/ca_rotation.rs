@@ -14,7 +14,7 @@ use quorate_machine::access::{AccessCommand, Authority};
 use quorate_machine::delta::{ACCESS_SERVICE, Command, DeltaResult};
 use quorate_service::codec;
 use quorate_storage::raft_types::NodeId;
-use quorate_storage::task::Blocking;
+use quorate_storage::state_machine::State;
 use quorate_tls::{ClusterKeys, Keyring};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -44,7 +44,7 @@ pub(crate) struct CaRotation {
     lanes: Arc<Lanes>,
     proposer: Arc<Proposer>,
     clock: Arc<dyn Clock>,
-    blocking: Blocking,
+    state: State,
     /// `None` if the cluster is not secured.
     keyring: Option<Keyring>,
     /// Changes when this server stops trusting an authority.
@@ -57,11 +57,11 @@ impl CaRotation {
         lanes: Arc<Lanes>,
         proposer: Arc<Proposer>,
         clock: Arc<dyn Clock>,
-        blocking: Blocking,
+        state: State,
         keyring: Option<Keyring>,
     ) -> Self {
         let distrusted = Arc::new(watch::Sender::new(()));
-        Self { core, lanes, proposer, clock, blocking, keyring, distrusted }
+        Self { core, lanes, proposer, clock, state, keyring, distrusted }
     }
 
     /// Follows when this server stops trusting an authority. Existing connections may have begun with
@@ -78,10 +78,17 @@ impl CaRotation {
         let keyring = self.keyring()?;
         let now = time_of(&self.clock).current_time().ok_or_else(|| refused("this server has no clock"))?;
         let current = keyring.cluster_keys();
-        if finish && !current.is_replacing() {
-            return Err(refused(
-                "the authority is not being replaced: begin with `quorate cluster ca rotate`",
-            ));
+        // A server that has joined with a secret since the first step knows only that secret's authority.
+        let pending = self.pending_authority()?.filter(|_| !current.is_replacing());
+        let joined_with_new = pending.is_some() && pending.as_ref() == current.authorities.first();
+        if finish && !current.is_replacing() && !joined_with_new {
+            return Err(refused(match pending {
+                Some(_) => {
+                    "the primary has joined with the earlier secret, and lacks the new authority. Run `quorate \
+                     cluster transfer` to another server, and repeat the command"
+                }
+                None => "the authority is not being replaced: begin with `quorate cluster ca rotate`",
+            }));
         }
         let age = Duration::from_secs(now.as_secs().saturating_sub(current.created().as_secs()));
         if finish && age < BETWEEN {
@@ -90,7 +97,19 @@ impl CaRotation {
                 (BETWEEN - age).as_secs()
             )));
         }
-        let new = current.replaced(now).map_err(|error| failed(&error))?;
+        if !joined_with_new {
+            self.take_step(current.replaced(now).map_err(|error| failed(&error))?, finish).await?;
+        } else if finish {
+            // The record comes last, because only it lets this server repeat the step.
+            self.send_to_members(&current).await?;
+            self.record(&current).await?;
+        }
+        tracing::info!(finished = finish, "authority replaced");
+        Ok(())
+    }
+
+    /// `new` has both authorities.
+    async fn take_step(&self, new: ClusterKeys, finish: bool) -> Result<()> {
         // This server comes first, so that it continues with the same authority if another one does not
         // answer.
         self.adopt(new.clone()).await?;
@@ -102,10 +121,18 @@ impl CaRotation {
         if finish {
             // This server comes last, for the same reason as above.
             self.send_to_members(&keys).await?;
-            self.adopt(keys.clone()).await?;
+            self.adopt(keys).await?;
         }
-        tracing::info!(finished = finish, "authority replaced");
         Ok(())
+    }
+
+    /// The certificate of the new authority, if the log has the first step but not the second.
+    fn pending_authority(&self) -> Result<Option<Vec<u8>>> {
+        let Ok(Ok(recorded)) = self.state.read(|machine| machine.authority()) else {
+            return Err(NodeError::not_applied(Code::Failed, "this server cannot read its tables"));
+        };
+        let certificates = recorded.map(|authority| authority.certificates).filter(|all| all.len() > 1);
+        Ok(certificates.and_then(|all| all.into_iter().next()))
     }
 
     /// Uses the keys that the primary sent.
@@ -119,10 +146,10 @@ impl CaRotation {
     async fn adopt(&self, keys: ClusterKeys) -> Result<()> {
         let (keyring, is_last) = (self.keyring()?.clone(), !keys.is_replacing());
         let adopted = keyring.clone();
-        let adopted = self.blocking.run(move || adopted.adopt(keys)).await;
+        let adopted = self.state.blocking().run(move || adopted.adopt(keys)).await;
         let is_new = adopted.map_err(|error| failed(&error))?.map_err(|error| failed(&error))?;
         if is_new {
-            publish_authority(keyring, self.blocking).await;
+            publish_authority(keyring, self.state.blocking()).await;
         }
         if is_new && is_last {
             let distrusted = Arc::clone(&self.distrusted);
