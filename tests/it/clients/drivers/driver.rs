@@ -252,7 +252,9 @@ impl Driver {
         // In Rust, watches, locks and leases end with their own values.
         wait("watch", &client, &self.name, 0).await?;
         let lease = client.lease(LONG).await?;
-        client.lock_with(&self.name, &LockOptions::default().lease(&lease)).await?;
+        // A dropped guard would release in the background, and could connect again after `close`.
+        let guard = client.lock_with(&self.name, &LockOptions::default().lease(&lease)).await?;
+        guard.expect("a lock").release().await?;
         lease.revoke().await?;
         client.close().await?;
         self.closed.push(client);
