@@ -201,13 +201,7 @@ pub(super) async fn aside<R: Send + 'static>(
     if !large {
         return work();
     }
-    // The semaphore is never closed. The work keeps its turn even if its client leaves.
-    let turn = Arc::clone(&app.conversions).acquire_owned().await;
-    let in_turn = move || {
-        let _turn = turn;
-        work()
-    };
-    let done = app.node.state().blocking().run(in_turn).await;
+    let done = app.node.state().blocking().run(work).await;
     done.unwrap_or_else(|e| Err(ErrorResponse::new(500, code::FAILED, e.to_string())))
 }
 

@@ -77,8 +77,6 @@ use self::watch::Hub;
 use crate::backups::Backups;
 use crate::pipeline::Pipeline;
 
-/// Maximum number of threads that convert large bodies. More would take the CPU from the node's own thread.
-const MAX_CONVERSIONS: usize = 4;
 /// Maximum number of watches and long polls. It is lower if the system allows few connections.
 const MAX_WATCHES: usize = 10_000;
 /// The slots that watches leave to other requests, but at most half of all.
@@ -159,8 +157,6 @@ struct App {
     local: Router,
     bodies: Bodies,
     responses: Responses,
-    /// Has a permit for each large body that may be converted.
-    conversions: Arc<Semaphore>,
     /// The OpenAPI description as JSON, once a client has asked for it.
     openapi: OnceCell<Bytes>,
     hub: Arc<Hub>,
@@ -210,7 +206,6 @@ pub(crate) async fn serve(
         cluster,
         bodies: Bodies::new(node.state().blocking(), node.state().memory()),
         responses: Responses::new(node.state().memory()),
-        conversions: Arc::new(Semaphore::new(MAX_CONVERSIONS)),
         openapi: OnceCell::new(),
         node,
         pipeline,
