@@ -117,7 +117,7 @@ impl Machine {
             {
                 return Ok(Err(state_size::memory_refusal(limit).into()));
             }
-            // The primary limits the new claims of a shortage.
+            // Locks pass, because the primary already limits the new ones during a shortage.
             if self.is_disk_overgrown && service.name() != LOCKS_SERVICE && !is_bounded() {
                 return Ok(Err(state_size::disk_refusal().into()));
             }

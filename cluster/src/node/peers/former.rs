@@ -90,7 +90,7 @@ impl FormerPeers {
                     }
                 }
             }
-            // Voters can come and go within one pause. Each such change ends the second wait.
+            // A voter can come and go within one pause, so a change of the members also wakes this task.
             tokio::select! {
                 biased;
                 () = self.core.pace(PAUSE) => {}
