@@ -178,6 +178,8 @@ async fn a_cluster_that_has_filled_its_disk_frees_itself() {
 async fn new_ttls_take_only_a_part_of_the_reserve() {
     let disk = Disk::new(DISK);
     let cluster = Cluster::with(on(&disk, 1, RESERVE)).await;
+    // Otherwise old events leave during a slow run, and the TTLs may take their room.
+    cluster.set("event-retention", "0s").await;
     // Returns the refusals.
     let for_all_counters = async |command: fn(String) -> Value| {
         let mut refusals = Vec::new();
