@@ -19,9 +19,10 @@ use crate::task::panic_to_error;
 
 type Snapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotHandle>;
 
-/// From this many commands on, applying an entry takes close to a millisecond, and apply yields
-/// afterwards.
-const LONG: u64 = 256;
+/// Apply yields after an entry that took this long. One command can write thousands of rows.
+const LONG: Duration = Duration::from_millis(1);
+/// It also yields after this many commands, which take about as long. In a simulation, they take no time.
+const MANY: u64 = 256;
 /// After an entry that took this long, a yield is not enough: a request needs many polls, and each would
 /// wait for another entry. So apply pauses for a fraction of that time, up to a limit.
 const SLOW: Duration = Duration::from_millis(20);
@@ -89,7 +90,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 if let Some(responder) = responder {
                     responder.send(Outcomes(outcomes));
                 }
-                if commands >= LONG {
+                if took >= LONG || commands >= MANY {
                     give_way(took).await;
                 }
             }

@@ -1,6 +1,7 @@
 //! Tests of the rules for flushes, purges, snapshots and truncations, and of starts after a crash.
 //! (Power cuts: `power_cut/`. Damage: `damage/`.)
 
+mod backlog;
 mod directory;
 mod flushes;
 mod formats;
