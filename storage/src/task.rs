@@ -8,15 +8,25 @@ use std::any::Any;
 use std::fmt::Display;
 use std::io;
 use std::panic::AssertUnwindSafe;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinHandle;
 
 use crate::fs::FileSystem;
 
 /// The pause between a panic and the next attempt.
 const PAUSE: Duration = Duration::from_secs(1);
+/// Maximum number of threads for [`Blocking::compute`]. More would take the CPU from a server's own thread.
+const COMPUTING_THREADS: usize = 4;
+
+/// Only its pool of blocking threads is used. A semaphore in front of the common pool would not do: each turn
+/// would wait for the server's busy thread, and requests would queue where nothing sheds them.
+static COMPUTING: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
+    Builder::new_current_thread().max_blocking_threads(COMPUTING_THREADS).thread_name("computing").build()
+});
 
 /// Where blocking disk operations run.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -42,6 +52,23 @@ impl Blocking {
     pub async fn run<R: Send + 'static>(self, work: impl FnOnce() -> R + Send + 'static) -> io::Result<R> {
         match self {
             Self::Pool => tokio::task::spawn_blocking(work).await.map_err(io::Error::other),
+            Self::Inline => Ok(work()),
+        }
+    }
+
+    /// Like [`Self::run`], for `work` that waits for nothing but the CPU. All such work shares a few threads.
+    ///
+    /// # Errors
+    /// As [`Self::run`].
+    pub async fn compute<R: Send + 'static>(
+        self,
+        work: impl FnOnce() -> R + Send + 'static,
+    ) -> io::Result<R> {
+        match self {
+            Self::Pool => {
+                let pool = COMPUTING.as_ref().map_err(io::Error::other)?;
+                pool.spawn_blocking(work).await.map_err(io::Error::other)
+            }
             Self::Inline => Ok(work()),
         }
     }
@@ -105,6 +132,7 @@ pub async fn panic_to_error<T>(name: &str, work: impl Future<Output = io::Result
 
 #[cfg(test)]
 mod tests {
+    use std::collections::HashSet;
     use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -133,6 +161,23 @@ mod tests {
         });
         task.await.unwrap();
         assert_eq!(runs.load(Ordering::Relaxed), 4);
+    }
+
+    #[tokio::test]
+    async fn computations_share_a_few_threads_and_do_not_wait_for_the_caller() {
+        let (report, reports) = std::sync::mpsc::channel();
+        let computations = (0..64).map(|_| {
+            let report = report.clone();
+            Blocking::Pool.compute(move || {
+                std::thread::sleep(Duration::from_millis(2));
+                report.send(std::thread::current().id()).unwrap();
+            })
+        });
+        let mut computations = Vec::from_iter(computations.map(Box::pin));
+        computations.iter_mut().for_each(|computation| drop(computation.now_or_never()));
+        let next_thread = |_| reports.recv_timeout(Duration::from_secs(60)).expect("a computation ends");
+        let threads: HashSet<_> = (0..64).map(next_thread).collect();
+        assert!(threads.len() <= COMPUTING_THREADS, "{} threads", threads.len());
     }
 
     #[tokio::test]

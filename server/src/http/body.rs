@@ -123,7 +123,7 @@ async fn in_utf8(body: Bytes, blocking: Blocking) -> Result<Bytes, ErrorResponse
     if input::is_plain(&body) {
         return Ok(body);
     }
-    let converted = blocking.run(move || input::in_utf8(&body).map(Cow::into_owned)).await;
+    let converted = blocking.compute(move || input::in_utf8(&body).map(Cow::into_owned)).await;
     converted.map_err(|error| ErrorResponse::new(500, code::FAILED, error.to_string()))?.map(Bytes::from)
 }
 

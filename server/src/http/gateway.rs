@@ -191,7 +191,7 @@ pub(super) fn transcribe(app: &App, session: CommandHeaders, reply: &[u8]) {
     app.options.transcript.processed(own, reply, || format!("<{client}, {own}, {number}, request>"));
 }
 
-/// Runs `work` on a blocking thread if it is `large`: long work on the node's own thread would
+/// Runs `work` on another thread if it is `large`: long work on the node's own thread would
 /// delay other requests.
 pub(super) async fn aside<R: Send + 'static>(
     app: &App,
@@ -201,7 +201,7 @@ pub(super) async fn aside<R: Send + 'static>(
     if !large {
         return work();
     }
-    let done = app.node.state().blocking().run(work).await;
+    let done = app.node.state().blocking().compute(work).await;
     done.unwrap_or_else(|e| Err(ErrorResponse::new(500, code::FAILED, e.to_string())))
 }
 
