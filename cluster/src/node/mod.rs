@@ -145,7 +145,7 @@ struct Parts {
     ports: OnceLock<OptionalPorts>,
     elections: Arc<Elections>,
     log_view: LogView,
-    ca_rotation: CaRotation,
+    ca_rotation: Arc<CaRotation>,
     keyring: Option<Keyring>,
 }
 

@@ -212,14 +212,14 @@ impl Node {
         ));
         let file_watch = Arc::new(FileWatch::new(core.clone(), lifecycle.clone(), state.clone(), presence));
         let log_view = LogView::new(state.clone());
-        let ca_rotation = CaRotation::new(
+        let ca_rotation = Arc::new(CaRotation::new(
             core.clone(),
             lanes.clone(),
             proposer.clone(),
             wall_clock,
             state.clone(),
             keyring.clone(),
-        );
+        ));
         let node = Self {
             parts: Arc::new(Parts {
                 core,
@@ -348,6 +348,8 @@ impl Node {
         if let Some(keyring) = &parts.keyring {
             let renewing = keys::watch(keyring.clone(), core.clone(), state.blocking());
             lifecycle.run("renewing the certificate", renewing);
+            lifecycle
+                .run("sending keys to new members", parts.ca_rotation.clone().equip_members(keyring.clone()));
         }
     }
 

@@ -1,50 +1,118 @@
-//! A node is replaced between the two steps of `cluster ca rotate`.
+//! Nodes are replaced between the two steps of `cluster ca rotate`, and the second step is interrupted.
 
 use std::fs;
 use std::time::Duration;
 
-use quorate_harness::{Cluster, Server, Setup};
+use quorate_harness::{Cluster, Server, Setup, ensure};
 use quorate_tls::{ClusterKeys, Keyring};
 
 use super::{ALL, until_settled};
 
+fn keyring(node: &Server) -> Keyring {
+    Keyring::open(&node.data).expect("readable keys").expect("keys")
+}
+
 fn keys(node: &Server) -> ClusterKeys {
-    Keyring::open(&node.data).expect("readable keys").expect("keys").cluster_keys()
+    keyring(node).cluster_keys()
 }
 
-/// Gives S3 an empty disk, and makes it the primary.
-async fn replace_primary(cluster: &Cluster) {
-    let node = cluster.server("S3");
-    cluster.wipe("S3");
-    cluster.join("S3", "S1").await;
-    node.soon("health --ready").await;
-    until_settled(node).await;
-    node.soon("cluster transfer S3").await;
-}
-
-#[tokio::test]
-async fn a_node_that_has_joined_with_the_new_secret_finishes_the_rotation() {
+/// Returns a cluster after the first step, with S1 as its primary, and its keys before that step.
+async fn rotating_cluster() -> (Cluster, ClusterKeys) {
     let mut cluster = Cluster::new(Setup { has_secret: true, ..Setup::nodes(3) }).await;
     cluster.use_preloaded_faults();
     cluster.launch().await;
-    let [first, _, last] = ALL.map(|name| cluster.server(name));
+    let first = cluster.server("S1");
     until_settled(first).await;
+    let earlier = keys(first);
+    first.soon("cluster transfer S1").await;
     first.soon("cluster ca rotate").await;
+    (cluster, earlier)
+}
+
+/// Gives a node an empty disk.
+async fn replace(cluster: &Cluster, name: &str) {
+    cluster.wipe(name);
+    cluster.join(name, "S1").await;
+    cluster.server(name).soon("health --ready").await;
+    until_settled(cluster.server(name)).await;
+}
+
+/// Restarts a node with other keys, as if no primary had sent it the current ones.
+async fn restart_with(cluster: &Cluster, name: &str, keys: ClusterKeys) {
+    cluster.kill9(name);
+    keyring(cluster.server(name)).adopt(keys).expect("stored keys");
+    cluster.start_server(name);
+    cluster.server(name).soon("health --ready").await;
+}
+
+async fn finish(cluster: &Cluster, name: &str) {
+    ALL.iter().for_each(|name| cluster.advance_clock(name, Duration::from_secs(120)));
+    cluster.server(name).soon("cluster ca rotate --finish").await;
+}
+
+fn check_keys(cluster: &Cluster, expected: &ClusterKeys) {
+    for name in ALL {
+        assert_eq!(keys(cluster.server(name)), *expected, "{name}");
+    }
+}
+
+#[tokio::test]
+async fn nodes_that_join_with_different_secrets_get_both_authorities() {
+    let (cluster, _) = rotating_cluster().await;
+    let [first, second, third] = ALL.map(|name| cluster.server(name));
     let rotating = keys(first);
+    let until_equipped = async |node| {
+        cluster.until("it has both authorities", async || ensure(keys(node) == rotating, "other keys")).await
+    };
 
-    replace_primary(&cluster).await;
-    last.admin("cluster ca rotate --finish").await.fails(1, "earlier secret");
-
+    replace(&cluster, "S2").await;
+    until_equipped(second).await;
     let secret = cluster.run(&["node", "secret", "--data", &first.data.to_string_lossy()]).await.expect(0);
     fs::write(cluster.dir().join("cluster.secret"), secret.stdout).expect("a file");
-    first.soon("cluster transfer S1").await;
-    replace_primary(&cluster).await;
+    replace(&cluster, "S3").await;
+    until_equipped(third).await;
+
+    cluster.kill9("S1");
+    third.soon("cluster set stabilization 1s").await;
+}
+
+#[tokio::test]
+async fn a_primary_with_only_the_new_authority_finishes_the_rotation() {
+    let (cluster, earlier) = rotating_cluster().await;
+    let [first, _, last] = ALL.map(|name| cluster.server(name));
+    let rotating = keys(first);
+    let lead_with = async |keys: ClusterKeys| {
+        let attempt = async || {
+            restart_with(&cluster, "S3", keys.clone()).await;
+            last.soon("cluster transfer S3").await;
+            ensure(self::keys(last) == keys, "the earlier primary has sent its keys")
+        };
+        cluster.until("S3 leads with these keys", attempt).await;
+    };
+
+    lead_with(earlier).await;
+    last.admin("cluster ca rotate --finish").await.fails(1, "earlier secret");
+
+    lead_with(rotating.without_earlier()).await;
     last.soon("cluster ca rotate").await;
     assert_eq!(keys(first), rotating, "the first step was repeated with another CA");
+    finish(&cluster, "S3").await;
+    check_keys(&cluster, &rotating.without_earlier());
+}
 
-    ALL.iter().for_each(|name| cluster.advance_clock(name, Duration::from_secs(120)));
-    last.soon("cluster ca rotate --finish").await;
-    for name in ALL {
-        assert_eq!(keys(cluster.server(name)), rotating.without_earlier(), "{name}");
-    }
+#[tokio::test]
+async fn a_repeated_finish_reaches_a_member_that_an_earlier_primary_has_missed() {
+    let (cluster, _) = rotating_cluster().await;
+    let first = cluster.server("S1");
+    let rotating = keys(first);
+    finish(&cluster, "S1").await;
+    restart_with(&cluster, "S3", rotating.clone()).await;
+    first.soon("cluster transfer S1").await;
+
+    let repeat = async || {
+        let run = first.admin("cluster ca rotate --finish").await;
+        ensure(run.stderr.contains("not being replaced") && !run.stderr.contains("incomplete"), run.stderr)
+    };
+    cluster.until("all servers have answered", repeat).await;
+    check_keys(&cluster, &rotating.without_earlier());
 }

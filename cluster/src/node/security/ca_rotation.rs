@@ -6,17 +6,21 @@
 //! new certificate, and detectors read the new keys. After the second step, nobody trusts the earlier
 //! authority any more, and all connections begin anew. The primary does both steps, and all members
 //! must answer. Each step can be repeated.
+//!
+//! A server that joins with a secret in between knows only that secret's authority. The primary sends it
+//! both, or it could not connect to a server with the other secret.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_machine::access::{AccessCommand, Authority};
 use quorate_machine::delta::{ACCESS_SERVICE, Command, DeltaResult};
 use quorate_service::codec;
-use quorate_storage::raft_types::NodeId;
+use quorate_storage::raft_types::{NodeId, NodeInfo};
 use quorate_storage::state_machine::State;
 use quorate_tls::{ClusterKeys, Keyring};
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 
 use super::keys::{publish_authority, time_of};
@@ -35,6 +39,8 @@ const ANSWER: Duration = Duration::from_secs(1);
 const BETWEEN: Duration = Duration::from_secs(120);
 /// Time limit for the entry in the log.
 const COMMIT: Duration = Duration::from_secs(10);
+/// Interval at which the primary looks for members that have joined between the two steps.
+const PERIOD: Duration = Duration::from_secs(1);
 
 type Result<T> = std::result::Result<T, NodeError>;
 
@@ -49,6 +55,8 @@ pub(crate) struct CaRotation {
     keyring: Option<Keyring>,
     /// Changes when this server stops trusting an authority.
     distrusted: Arc<watch::Sender<()>>,
+    /// Held while keys are sent, so that earlier keys do not overtake later ones.
+    sending: Mutex<()>,
 }
 
 impl CaRotation {
@@ -61,7 +69,7 @@ impl CaRotation {
         keyring: Option<Keyring>,
     ) -> Self {
         let distrusted = Arc::new(watch::Sender::new(()));
-        Self { core, lanes, proposer, clock, state, keyring, distrusted }
+        Self { core, lanes, proposer, clock, state, keyring, distrusted, sending: Mutex::new(()) }
     }
 
     /// Follows when this server stops trusting an authority. Existing connections may have begun with
@@ -76,19 +84,20 @@ impl CaRotation {
             return Err(self.core.not_primary());
         }
         let keyring = self.keyring()?;
+        let _sending = self.sending.lock().await;
         let now = time_of(&self.clock).current_time().ok_or_else(|| refused("this server has no clock"))?;
         let current = keyring.cluster_keys();
-        // A server that has joined with a secret since the first step knows only that secret's authority.
+        // This server may have joined since the first step, and become the primary before it got both authorities.
         let pending = self.pending_authority()?.filter(|_| !current.is_replacing());
         let joined_with_new = pending.is_some() && pending.as_ref() == current.authorities.first();
         if finish && !current.is_replacing() && !joined_with_new {
-            return Err(refused(match pending {
-                Some(_) => {
+            return Err(match pending {
+                Some(_) => refused(
                     "the primary has joined with the earlier secret, and lacks the new authority. Run `quorate \
-                     cluster transfer` to another server, and repeat the command"
-                }
-                None => "the authority is not being replaced: begin with `quorate cluster ca rotate`",
-            }));
+                     cluster transfer` to another server, and repeat the command",
+                ),
+                None => self.finish_again(&current).await,
+            });
         }
         let age = Duration::from_secs(now.as_secs().saturating_sub(current.created().as_secs()));
         if finish && age < BETWEEN {
@@ -106,6 +115,38 @@ impl CaRotation {
         }
         tracing::info!(finished = finish, "authority replaced");
         Ok(())
+    }
+
+    /// Returns the refusal of a second step without a first one. An earlier primary may have failed in the
+    /// middle of that step, so all members first get this server's `keys`.
+    async fn finish_again(&self, keys: &ClusterKeys) -> NodeError {
+        let text = "the authority is not being replaced: begin with `quorate cluster ca rotate`";
+        refused(&match self.send_to_members(keys).await {
+            Ok(()) => text.to_owned(),
+            Err(error) => format!("{text}. If an earlier `--finish` has failed, it is incomplete: {error}"),
+        })
+    }
+
+    /// Between the two steps, the primary sends both authorities once to each member.
+    pub(crate) async fn equip_members(self: Arc<Self>, keyring: Keyring) {
+        let mut equipped = BTreeSet::new();
+        loop {
+            self.core.pace(PERIOD).await;
+            let _sending = self.sending.lock().await;
+            let keys = keyring.cluster_keys();
+            let is_recorded =
+                || self.pending_authority().is_ok_and(|new| new.as_ref() == keys.authorities.first());
+            if !(self.core.is_leader() && keys.is_replacing() && is_recorded()) {
+                equipped.clear();
+                continue;
+            }
+            for (id, info) in self.other_members() {
+                if !equipped.contains(&id) && self.core.alive(id) && self.send(id, &info, &keys).await.is_ok()
+                {
+                    equipped.insert(id);
+                }
+            }
+        }
     }
 
     /// `new` has both authorities.
@@ -164,18 +205,27 @@ impl CaRotation {
 
     /// Sends the keys to all other members, one after the other.
     async fn send_to_members(&self, keys: &ClusterKeys) -> Result<()> {
-        for (id, info) in self.core.members().into_iter().filter(|(id, _)| *id != self.core.id) {
-            let answer = self.lanes.to(id, &info).call(&Request::UseKeys(keys.clone()), STORE).await;
-            if !matches!(answer, Ok(Reply::KeysUsed)) {
-                let cause = answer.map_or_else(|error| error.to_string(), |_| "wrong reply".to_owned());
-                return Err(refused(&format!(
-                    "{} does not have the new keys yet: {cause}. Start this server or remove it, and then \
-                     repeat the command. Until then, all servers can still connect",
-                    info.name
-                )));
-            }
+        for (id, info) in self.other_members() {
+            self.send(id, &info, keys).await?;
         }
         Ok(())
+    }
+
+    fn other_members(&self) -> impl Iterator<Item = (NodeId, NodeInfo)> {
+        self.core.members().into_iter().filter(|(id, _)| *id != self.core.id)
+    }
+
+    async fn send(&self, id: NodeId, info: &NodeInfo, keys: &ClusterKeys) -> Result<()> {
+        let cause = match self.lanes.to(id, info).call(&Request::UseKeys(keys.clone()), STORE).await {
+            Ok(Reply::KeysUsed) => return Ok(()),
+            Ok(_) => "wrong reply".to_owned(),
+            Err(error) => error.to_string(),
+        };
+        Err(refused(&format!(
+            "{} does not have the new keys yet: {cause}. Start this server or remove it, and then repeat the \
+             command. Until then, all servers can still connect",
+            info.name
+        )))
     }
 
     async fn record(&self, keys: &ClusterKeys) -> Result<()> {
