@@ -105,6 +105,28 @@ async fn a_primary_that_cannot_flush_transfers_leadership() {
     cluster.finish().await;
 }
 
+/// The servers begin their flushes at different times, so a follower's may not have taken long yet.
+#[tokio::test(start_paused = true)]
+async fn a_primary_with_a_slow_flush_stays_until_a_follower_has_room_for_writes() {
+    let (cluster, [slow, ..]) = Cluster::three_by_role().await;
+    let node = cluster.node(&slow);
+    node.set("checkpoint-interval", "never", within(10_000)).await.unwrap();
+    let hang = cluster.disk(&slow).hang(Part::Tables);
+    let clients = async {
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        let others =
+            Vec::from_iter(cluster.others(&slow).iter().map(|name| cluster.disk(name).hang(Part::Tables)));
+        tally::overload(&node).await;
+        throughout("the primary stays", Duration::from_secs(10), || node.is_primary()).await;
+        drop(others);
+        await_writes_at_successor(&cluster, &slow).await;
+        drop(hang);
+    };
+    let (flushed, ()) = tokio::join!(node.state().flush(), clients);
+    flushed.unwrap();
+    cluster.finish().await;
+}
+
 /// The first checkpoint starts the flush.
 #[tokio::test(start_paused = true)]
 async fn checkpoints_do_not_make_writes_wait_for_a_flush() {

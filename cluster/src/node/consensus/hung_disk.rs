@@ -11,10 +11,12 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver as _;
+use quorate_storage::raft_types::NodeId;
 use quorate_storage::state_machine::State;
 use tokio::time::{Instant, timeout};
 
 use super::leadership::{DISK_POLL, HAND_OVER_LIMIT, Leadership};
+use crate::message::NodeStatus;
 use crate::node::requests::admission::{Admission, HANG_LIMIT};
 use crate::node::requests::proposer::Proposer;
 use crate::node::shared::core::Core;
@@ -124,6 +126,7 @@ impl HungDisk {
                 working = Instant::now();
             } else if working.elapsed() >= GRACE
                 && let Some(successor) = self.leadership.successor().await
+                && (self.cannot_log() || self.has_room_for_writes(successor).await)
                 && self.is_stuck()
             {
                 sometimes::STUCK_PRIMARY_LEFT.reach();
@@ -135,13 +138,23 @@ impl HungDisk {
 
     /// Whether a majority follows this server although it cannot write.
     fn is_stuck(&self) -> bool {
-        let hangs = |time: Option<Duration>| time.is_some_and(|time| time >= HANG_LIMIT);
         self.core.is_leader()
             && self.core.working_leader().is_some()
-            && (self.admission.commits_stall()
-                || self.admission.disk.is_low()
-                || hangs(self.admission.hang())
-                || (hangs(self.state.write_time()) && self.needed_flush().is_some()))
+            && (self.cannot_log() || hangs(self.state.write_time()) && self.needed_flush().is_some())
+    }
+
+    fn cannot_log(&self) -> bool {
+        self.admission.commits_stall() || self.admission.disk.is_low() || hangs(self.admission.hang())
+    }
+
+    /// A mass delete makes the flushes of all servers slow. Another primary would then refuse writes too.
+    async fn has_room_for_writes(&self, id: NodeId) -> bool {
+        let Some(info) = self.core.member(id) else { return false };
+        self.lanes.status(id, &info).await.is_ok_and(|status| self.has_room(&status))
+    }
+
+    fn has_room(&self, status: &NodeStatus) -> bool {
+        status.dirty_bytes < self.state.dirty_limits().overloaded as u64 / 2
     }
 
     /// If this server leads and writes wait for its flush: a revision that it has not flushed.
@@ -159,8 +172,10 @@ impl HungDisk {
         let others =
             members.iter().filter(|(id, info)| **id != self.core.id && voters.contains(id) && !info.witness);
         let statuses = join_all(others.map(|(id, info)| self.lanes.status(*id, info))).await;
-        statuses.into_iter().flatten().any(|status| {
-            status.flushed >= revision && status.dirty_bytes < self.state.dirty_limits().overloaded as u64 / 2
-        })
+        statuses.into_iter().flatten().any(|status| status.flushed >= revision && self.has_room(&status))
     }
+}
+
+fn hangs(time: Option<Duration>) -> bool {
+    time.is_some_and(|time| time >= HANG_LIMIT)
 }
