@@ -18,14 +18,15 @@ const DELAYS: [u64; 10] = [0, 0, 0, 0, 0, 400, 800, 1_200, 1_600, 2_000];
 
 pub(super) async fn run(actor: &Actor) -> Verdict {
     let (jobs, submitters) = (actor.client.jobs(), DELAYS.map(|delay| (actor.access.client(), delay)));
+    // A round that a full cluster has ended leaves its job behind.
+    let queue = actor.key();
     while actor.goes_on() {
         let begin = actor.now();
         let key = begin.as_millis().to_string();
         let replies =
             try_join_all(submitters.iter().map(|(client, delay)| submit(actor, client, &key, *delay)))
                 .await?;
-        let queued =
-            actor.insist(|| jobs.list(Some(actor.name), Some(State::Ready), 0, 100)).await?.data.jobs;
+        let queued = actor.insist(|| jobs.list(Some(&queue), Some(State::Ready), 0, 100)).await?.data.jobs;
         // The reply to the submission that created the job may be lost.
         let creators = replies.iter().filter(|reply| reply.created).count();
         if queued.len() != 1 || creators > 1 || replies.iter().any(|reply| reply.id != queued[0].id) {
@@ -36,13 +37,13 @@ pub(super) async fn run(actor: &Actor) -> Verdict {
             pause(200).await;
         }
         // If this fails, the next purge deletes this job too.
-        _ = jobs.purge(actor.name).await;
+        _ = jobs.purge(&queue).await;
     }
     Ok(())
 }
 
 async fn submit(actor: &Actor, client: &Client, key: &str, delay: u64) -> Verdict<Submitted> {
     pause(delay).await;
-    let (jobs, job) = (client.jobs(), NewJob { queue: actor.name.to_owned(), ..NewJob::default() });
+    let (jobs, job) = (client.jobs(), NewJob { queue: actor.key(), ..NewJob::default() });
     Ok(actor.insist(|| jobs.submit_unique(&job, key, Some(UNIQUE_FOR))).await?.data)
 }
