@@ -14,7 +14,7 @@ const PAGE_MAX = 1_000;
 /** The API's limit for a transaction. */
 const OPERATIONS_MAX = 128;
 
-type Service = "counter" | "register";
+export type Service = "counter" | "register";
 
 /** The time limit applies to each page. */
 export interface KeyListOptions extends ReadOptions {
@@ -83,7 +83,11 @@ async function getChunk(
     return results.map(({ value }) => value);
 }
 
-async function* pages<S extends Service>(connection: Connection, service: S, options: KeyListOptions) {
+export async function* pages<S extends Service>(
+    connection: Connection,
+    service: S,
+    options: KeyListOptions,
+): AsyncGenerator<Replies[`${S}_list`], void> {
     if (typeof options !== "object") throw new TypeError('expected options such as { prefix: "stock/" }');
     checkOptions(options, [...READ, "prefix", "after"]);
     let after: string | null | undefined = options.after;

@@ -12,6 +12,7 @@ export type { CallOptions, PollOptions, ReadOptions } from "./connection.js";
 export type { CampaignOptions, Leader } from "./election.js";
 export type { JobRecord, WaitOptions } from "./endings.js";
 export type { Problem } from "./errors.js";
+export type { FollowOptions, KeyChanges } from "./follow.js";
 export type { Params } from "./http.js";
 export type { Job, JobHandler } from "./job.js";
 export type { Fields, Int, Json } from "./json.js";

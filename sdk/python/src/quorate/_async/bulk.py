@@ -15,7 +15,7 @@ _PAGE = 1000
 _OPERATIONS = 128
 
 
-def _value(row: dict[str, Any]) -> Any:
+def value_of(row: dict[str, Any]) -> Any:
     value = row.get("value", row.get("text"))
     return b64decode(value["base64"]) if isinstance(value, dict) else value
 
@@ -23,10 +23,18 @@ def _value(row: dict[str, Any]) -> Any:
 async def scan(
     caller: AsyncCaller, service: str, prefix: str, after: str | None, read: Read
 ) -> AsyncIterator[tuple[str, Any]]:
+    async for _, rows in pages(caller, service, prefix, after, read):
+        for row in rows:
+            yield row["name"], value_of(row)
+
+
+async def pages(
+    caller: AsyncCaller, service: str, prefix: str, after: str | None, read: Read
+) -> AsyncIterator[tuple[int, list[dict[str, Any]]]]:
+    """Yields the revision and the rows of each page."""
     while True:
         page = await caller.query(service, "list", {"prefix": prefix, "after": after, "limit": _PAGE, "read": read})
-        for row in sorted(page[f"{service}s"] + page.get("binary", []), key=lambda row: row["name"]):
-            yield row["name"], _value(row)
+        yield page["revision"], sorted(page[f"{service}s"] + page.get("binary", []), key=lambda row: row["name"])
         if (after := page["next"]) is None:
             return
 
@@ -46,10 +54,10 @@ async def get_many(caller: AsyncCaller, service: str, names: Iterable[str]) -> l
 async def _get_chunk(caller: AsyncCaller, keys: list[dict[str, str]]) -> list[Any]:
     # Unlike a transaction, the query returns a value of any size.
     if len(keys) == 1:
-        return [_value(await caller.query(KEYS, "get", keys[0]))]
+        return [value_of(await caller.query(KEYS, "get", keys[0]))]
     try:
         reply = await caller.call(KEYS, "transaction", {"then": [{"get": key} for key in keys]})
-        return [_value(result) for result in reply["results"]]
+        return [value_of(result) for result in reply["results"]]
     except OutcomeUnknownError as error:
         raise NotAppliedError("not applied: the read got no reply; call again", code=error.code) from error
     except RefusedError as error:

@@ -1,0 +1,109 @@
+"""Follows the keys with a prefix: a list, and then a watch from its revision.
+
+One watch without a service brings the events of counters and registers in their order. After any gap, the
+follower lists again, and compares the result with its copy.
+"""
+
+from collections.abc import AsyncIterator
+from dataclasses import dataclass
+
+from .._core.errors import Error
+from .._core.events import Cursor, Event
+from .._engine.patience import Patience
+from .bulk import pages, value_of
+from .caller import AsyncCaller
+from .keys import KEYS
+from .watch import AsyncWatch
+
+Changes = dict[str, str | bytes | None]
+
+
+@dataclass(frozen=True)
+class _Found:
+    """The value of a key that exists, as of a revision."""
+
+    kind: str
+    value: str | bytes
+    revision: int
+
+
+def _found(kind: str, value: int | str | bytes, revision: int) -> _Found:
+    return _Found(kind, str(value) if isinstance(value, int) else value, revision)
+
+
+async def follow(caller: AsyncCaller, prefix: str) -> AsyncIterator[Changes]:
+    keys: dict[str, _Found] = {}
+    has_begun = False
+    bridge = await caller.bridge()
+    patience = Patience(bridge.engine.runtime, "follow", prefix)
+    while True:
+        try:
+            revision, listed = await _list(caller, prefix)
+            patience.recovered()
+            changes = _store(keys, {name: listed.get(name) for name in sorted(keys | listed)})
+            if changes or not has_begun:
+                has_begun = True
+                yield changes
+            async with AsyncWatch[Event](caller, Cursor(None, (), prefix, revision)) as watch:
+                async for event in watch:
+                    if changes := _store(keys, await _interpret(caller, keys, event)):
+                        yield changes
+        except Error as error:
+            if not has_begun or not (error._may_pass or error.code == "compacted"):
+                raise
+            await bridge.run(patience.pause, error)
+        else:
+            return
+
+
+async def _list(caller: AsyncCaller, prefix: str) -> tuple[int, dict[str, _Found]]:
+    """Also returns the revision of the first page. A counter hides the register with the same name."""
+    revisions = []
+    listed: dict[str, _Found] = {}
+    for kind in ("counter", "register"):
+        async for revision, rows in pages(caller, kind, prefix, None, "linearizable"):
+            revisions.append(revision)
+            for row in rows:
+                listed.setdefault(row["name"], _found(kind, value_of(row), revision))
+    return revisions[0], listed
+
+
+async def _interpret(caller: AsyncCaller, keys: dict[str, _Found], event: Event) -> dict[str, _Found | None]:
+    """Returns the new state of the event's key, or nothing if the event does not matter."""
+    data = event.data
+    kind, name = data["service"], data["topic"]
+    if kind not in ("counter", "register"):
+        return {}
+    revision = int(event.position.partition(".")[0])
+    if known := keys.get(name):
+        is_outdated = known.kind == kind and revision <= known.revision
+        is_hidden = known.kind == "counter" and kind == "register"
+        if is_outdated or is_hidden:
+            return {}
+    if data.get("deleted") or data.get("length", 0) is None:
+        # The key may only have changed its kind.
+        return {name: await _read(caller, "register" if kind == "counter" else "counter", name)}
+    if (value := value_of(data)) is not None:
+        # Further events of the same revision can follow.
+        return {name: _found(kind, value, revision - 1)}
+    # The event lacks a long or binary value. If the register is gone by now, another event says so.
+    found = await _read(caller, kind, name)
+    return {name: found} if found else {}
+
+
+async def _read(caller: AsyncCaller, kind: str, name: str) -> _Found | None:
+    answer = await caller.query(KEYS, "get", {kind: name})
+    return _found(kind, value_of(answer), answer["revision"]) if answer["exists"] else None
+
+
+def _store(keys: dict[str, _Found], news: dict[str, _Found | None]) -> Changes:
+    """Updates the copy, and returns the values that have changed."""
+    changes: Changes = {}
+    for name, found in news.items():
+        old = keys.pop(name, None)
+        if found:
+            keys[name] = found
+        value = found.value if found else None
+        if value != (old.value if old else None):
+            changes[name] = value
+    return changes
