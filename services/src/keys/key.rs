@@ -6,12 +6,13 @@
 use std::fmt;
 use std::marker::PhantomData;
 
-use quorate_service::{Names, Need, Service as _};
+use quorate_service::{Names, Need, Refusal, Service as _};
 use serde::de::value::{MapAccessDeserializer, StringDeserializer};
 use serde::de::{DeserializeSeed, Error as _, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::counter::Counter;
+use crate::names;
 use crate::register::Register;
 
 const NAME_ONE_KEY: &str = "give the name of one key, as either `counter` or `register`";
@@ -55,6 +56,14 @@ impl Key {
     /// The register with this name.
     pub fn register(name: impl Into<String>) -> Self {
         Self { kind: Kind::Register, name: name.into() }
+    }
+
+    /// Checks the name, as the servers do.
+    ///
+    /// # Errors
+    /// The refusal `bad_name`.
+    pub fn check(&self) -> Result<(), Refusal> {
+        names::check(&self.name).map_err(|refusal| refusal.rendered(names::refusal_text))
     }
 
     pub(super) fn with<T>(self, fields: T) -> Keyed<T> {

@@ -11,7 +11,8 @@ use super::fences;
 use super::output::CliError;
 use crate::config::{self, Config};
 
-const READS: &str = "Counters and reads";
+/// The heading of these flags in the help.
+pub(super) const READS: &str = "Counters and reads";
 
 /// Flags for commands on the command line and in the console.
 #[derive(Debug, Clone, Default, Args)]

@@ -44,6 +44,8 @@ pub(super) fn hide_in_client(mut command: Command) -> Command {
 /// Hides the flags that commands reject, for all commands of `quorate`.
 pub(super) fn hide_refused(command: Command) -> Command {
     let command = command.mut_subcommand("client", hide_in_client);
+    let command =
+        ["get", "list", "watch"].iter().fold(command, |command, name| hide(command, &["kv", name], &CHANGES));
     ["init", "restore"].iter().fold(command, |command, name| hide(command, &["cluster", name], &CONNECTION))
 }
 

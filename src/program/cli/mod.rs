@@ -32,12 +32,14 @@ mod flags;
 mod founding;
 mod handover;
 mod health;
+mod help;
 mod hints;
 mod identity;
 mod import;
 mod jobs;
 mod join_token;
 mod keys;
+mod kv;
 mod limit;
 mod lines;
 mod list;
@@ -48,6 +50,7 @@ mod manager;
 mod members;
 mod node;
 mod operands;
+mod other_kind;
 pub(crate) mod output;
 mod profile;
 mod recover;
@@ -108,14 +111,13 @@ static LONG_VERSION: LazyLock<String> = LazyLock::new(|| {
     )
 });
 
-const ABOUT: &str = "Run replicated services that continue when servers fail";
+const ABOUT: &str = "A replicated store for keys, counters, locks and job queues";
 const EXAMPLE: &str = "\
 Examples:
   quorate dev up                       # a trial cluster on this machine
+  quorate kv set greeting hello
   quorate client add hits 1
   quorate lock run reports -- ./write-report
-  quorate chat --name ada
-  quorate exchange catalog
   quorate jobs submit 'to: ada'
   quorate cluster status
   quorate node --secret-file cluster.secret --peers db1,db2,db3    # a real cluster
@@ -187,16 +189,16 @@ enum Command {
     /// Run a server
     #[command(after_help = SERVER_EXAMPLE)]
     Server(Box<ServerFlags>),
-    /// Run a local fault detector, which launches a server and monitors it
+    /// Run a local fault detector (LFD), which launches a server and monitors it
     #[command(after_help = LFD_EXAMPLE)]
     Lfd(Box<detectors::LfdFlags>),
-    /// Run the global fault detector, which keeps the view: which servers are alive
+    /// Run the global fault detector (GFD), which tracks which servers are alive
     #[command(after_help = GFD_EXAMPLE)]
     Gfd(Box<detectors::GfdFlags>),
     /// Run a replication manager, which repairs the cluster, or query one
     #[command(after_help = RM_EXAMPLE)]
     Rm(Box<manager::RmFlags>),
-    /// Run a node: a server with its fault detectors and manager, one process for each machine
+    /// Run a node: a server with its fault detectors and manager, one process on each machine
     Node(Box<node::NodeArgs>),
     /// Create, inspect and change a cluster
     Cluster(Box<cluster::ClusterArgs>),
@@ -214,7 +216,9 @@ enum Command {
     Health(Box<health::HealthArgs>),
     /// Continue after the loss of most servers, or of the administrator's token
     Recover(Box<recover::RecoverArgs>),
-    /// Read and change counters and registers
+    /// Set, get, delete, list and watch keys
+    Kv(Box<kv::KvArgs>),
+    /// Add to counters, run transactions, and watch the events of any service
     Client(Box<client::ClientArgs>),
     /// Run a command under a lock, and inspect locks
     Lock(Box<lock::LockArgs>),
@@ -304,13 +308,13 @@ pub fn run(arguments: Vec<OsString>, services: Services, commit: &str) -> ExitCo
 
 /// Returns the definition of all commands and flags.
 fn grammar() -> clap::Command {
-    flags::expand_paths(flags::hide_refused(Cli::command()))
+    help::grouped(flags::expand_paths(flags::hide_refused(Cli::command())))
 }
 
 fn parse(arguments: impl IntoIterator<Item = impl Into<OsString>>) -> Result<Cli, clap::Error> {
-    let mut grammar = grammar();
     let arguments: Vec<OsString> = arguments.into_iter().map(Into::into).collect();
     let words: Vec<String> = arguments.iter().map(|word| word.to_string_lossy().into_owned()).collect();
+    let mut grammar = if words.iter().any(|word| word == "-h") { help::brief(grammar()) } else { grammar() };
     let matches = flag_texts::parse(&grammar, &arguments)
         .map_or_else(|| grammar.try_get_matches_from_mut(arguments), Ok)
         .map_err(|error| tips::improve_unknown(tips::with_group_tip(error, &grammar), &words))?;
@@ -388,6 +392,7 @@ fn dispatch(cli: Cli, services: Services) -> Result<Exit, CliError> {
                 .map_err(|error| CliError::failed(format!("cannot write to {}: {error}", dir.display())))?;
             Ok(Exit::Done)
         }
+        Command::Kv(arguments) => kv::run(*arguments, &Config::load(file, "client")?),
         Command::Client(arguments) => client::run(*arguments, &Config::load(file, "client")?),
         Command::Limit(arguments) => limit::run(*arguments, &Config::load(file, "client")?),
         Command::Lock(arguments) => lock::run(*arguments, &Config::load(file, "client")?),

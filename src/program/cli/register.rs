@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use quorate_client::{Client, Error, RegisterReply, Reply};
-use quorate_services::keys::{Expiry, Key, Operation};
+use quorate_services::keys::{Expiry, Key, Kind, Operation};
 use quorate_services::register::{MAX_REPEATED_BYTES, MAX_TEXT_BYTES};
 use quorate_text::Reader;
 use serde::Deserialize;
@@ -15,6 +15,7 @@ use super::common::Defaults;
 use super::keys::{self, ExpiryFlags};
 use super::lines::announce_stdin;
 use super::list::KeyListArgs;
+use super::other_kind;
 use super::output::{CliError, Printed};
 use super::terminal::{cell, whole};
 use crate::config;
@@ -160,6 +161,7 @@ impl RegisterArgs {
     pub(super) async fn perform(&self, client: &Client, defaults: &Defaults) -> Result<Printed, Error> {
         let name = self.name.as_deref().unwrap_or(&defaults.register);
         let (register, key) = (client.register(name), Key::register(name));
+        let hint = async |verb| other_kind::of_key(client, &Key::counter(name), verb, defaults.level).await;
         let reply = match &self.action {
             RegisterAction::Set { new, expiry } => {
                 let text = given(new.text.as_deref());
@@ -175,7 +177,11 @@ impl RegisterArgs {
                 Some(text) => register.compare_and_set(first.as_deref(), text).await?,
                 None => register.compare_and_set(None, given(first.as_deref())).await?,
             },
-            RegisterAction::Delete => register.delete().await?,
+            RegisterAction::Delete => {
+                let reply = register.delete().await?;
+                let note = if reply.previous.is_none() { hint("del").await } else { None };
+                return Ok(Printed { note, ..printed_reply(reply) });
+            }
             RegisterAction::Ttl => return keys::read_ttl(client, &key, defaults.level).await,
             RegisterAction::Expire { time } => {
                 return keys::change_ttl(client, Operation::expire(key, Expiry::ttl(*time))).await;
@@ -188,7 +194,10 @@ impl RegisterArgs {
                     }
                     reply => reply?,
                 };
-                let note = reply.text.is_none().then(|| format!("register {name} does not exist"));
+                let mut note = reply.text.is_none().then(|| format!("register {name} does not exist"));
+                if let Some(note) = &mut note {
+                    note.extend(hint("get").await.map(|hint| format!("\n{hint}")));
+                }
                 let text = whole(reply.data.text.unwrap_or_default());
                 return Ok(Printed { note, ..Printed::new(text, reply.body) });
             }
@@ -196,8 +205,13 @@ impl RegisterArgs {
                 let reply = client.registers(&list.page.query(), defaults.level).await?;
                 let mut rows = binary_rows(&reply.body);
                 rows.extend(reply.registers.iter().map(|row| (row.name.clone(), row.text.clone())));
-                let rows = rows.iter().map(|(name, value)| format!("{}\t{}", cell(name), cell(value)));
-                return Ok(list.printed(rows, reply.revision, reply.next.as_deref(), &reply.body));
+                let lines = rows.iter().map(|(name, value)| format!("{}\t{}", cell(name), cell(value)));
+                let mut printed = list.printed(lines, reply.revision, reply.next.as_deref(), &reply.body);
+                if rows.is_empty() && reply.next.is_none() {
+                    printed.note =
+                        other_kind::of_list(client, Kind::Counter, list.page.query(), defaults.level).await;
+                }
+                return Ok(printed);
             }
         };
         Ok(printed_reply(reply))

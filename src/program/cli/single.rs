@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use quorate_client::{Client, Error};
-use quorate_services::keys::{Expiry, Key, Operation};
+use quorate_services::keys::{Expiry, Key, Kind, Operation};
 
 use super::common::{Defaults, Uses};
 use super::keys::{self, AmountArgs, ExpiryFlags};
 use super::list::KeyListArgs;
 use super::operands::Operands;
+use super::other_kind;
 use super::output::{CliError, Exit, Output, Printed};
 use super::register::RegisterArgs;
 use super::terminal::cell;
@@ -156,6 +157,7 @@ pub(crate) async fn print_single(
 async fn perform(client: &Client, single: &Single, defaults: &Defaults) -> Result<Printed, Error> {
     let name = &defaults.counter;
     let (counter, key) = (client.counter(name), Key::counter(name));
+    let hint = async |verb| other_kind::of_key(client, &Key::register(name), verb, defaults.level).await;
     let reply = match single {
         Single::Add(add) if add.is_plain() => counter.add(add.amount().amount).await?,
         Single::Add(add) => return keys::change_counter(client, Operation::add(name, add.amount())).await,
@@ -168,7 +170,11 @@ async fn perform(client: &Client, single: &Single, defaults: &Defaults) -> Resul
             Some(expiry) => return keys::change_counter(client, Operation::set(key, *value, expiry)).await,
         },
         Single::Cas(Operands { numbers: [old, new], .. }) => counter.compare_and_set(*old, *new).await?,
-        Single::Delete(_) => counter.delete().await?,
+        Single::Delete(_) => {
+            let reply = counter.delete().await?;
+            let note = if reply.previous == 0 { hint("del").await } else { None };
+            return Ok(Printed { note, ..Printed::new(reply.value.to_string(), reply.body) });
+        }
         Single::Ttl(_) => return keys::read_ttl(client, &key, defaults.level).await,
         Single::Expire { time, .. } => {
             return keys::change_ttl(client, Operation::expire(key, Expiry::ttl(*time))).await;
@@ -177,12 +183,18 @@ async fn perform(client: &Client, single: &Single, defaults: &Defaults) -> Resul
         Single::Transaction(transaction) => return transaction.perform(client).await,
         Single::Get(_) => {
             let reply = counter.get(defaults.level).await?;
-            return Ok(Printed::new(reply.value.to_string(), reply.body));
+            let note = if reply.value == 0 { hint("get").await } else { None };
+            return Ok(Printed { note, ..Printed::new(reply.value.to_string(), reply.body) });
         }
         Single::List(list) => {
             let reply = client.counters(&list.page.query(), defaults.level).await?;
             let rows = reply.counters.iter().map(|row| format!("{}\t{}", cell(&row.name), row.value));
-            return Ok(list.printed(rows, reply.revision, reply.next.as_deref(), &reply.body));
+            let mut printed = list.printed(rows, reply.revision, reply.next.as_deref(), &reply.body);
+            if reply.counters.is_empty() && reply.next.is_none() {
+                printed.note =
+                    other_kind::of_list(client, Kind::Register, list.page.query(), defaults.level).await;
+            }
+            return Ok(printed);
         }
         Single::Register(register) => return register.perform(client, defaults).await,
     };

@@ -24,6 +24,10 @@ pub(super) fn improve_unknown(mut error: clap::Error, words: &[String]) -> clap:
     if error.kind() != ErrorKind::UnknownArgument {
         return error;
     }
+    // Only a key or a value of `quorate kv` needs `--`.
+    if words.get(1).is_some_and(|word| word == "kv") {
+        return error;
+    }
     error.remove(ContextKind::Suggested);
     let Some(ContextValue::String(unknown)) = error.get(ContextKind::InvalidArg) else { return error };
     let is_node = words.get(1).is_some_and(|word| word == "node");

@@ -55,8 +55,9 @@ impl Command {
         let (lists, rest) = rest.split_once("\n\nExample").expect("an example");
         let (_, rest) = rest.split_once('\n').expect("an example");
         let (examples, notes) = rest.split_once("\n\n").unwrap_or((rest, ""));
-        let (subcommands, arguments) =
-            lists.strip_prefix("Commands:").and_then(|lists| lists.split_once("\n\n")).unwrap_or(("", lists));
+        let first_argument =
+            ["Arguments:\n", "Options:\n"].iter().filter_map(|heading| lists.find(heading)).min();
+        let (subcommands, arguments) = lists.split_at(first_argument.expect("options"));
         Self {
             path: path.to_owned(),
             about: about.to_owned(),

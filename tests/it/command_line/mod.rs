@@ -4,6 +4,7 @@
 mod call;
 mod completions;
 mod events;
+mod kv;
 mod live;
 
 use std::io::{Seek as _, Write as _};

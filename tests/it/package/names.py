@@ -33,7 +33,8 @@ def flags(program: Path, *command: str) -> Names:
     text = subprocess.check_output([program, *command, "--help"], encoding="utf-8")
     scope = " ".join(["quorate", *command])
     yield from found(scope, r"^  ((?:-\w,|   ) --[\w-]+|-\w\b)", text)
-    for _, name in found(scope, r"^  ([\w-]+)", text.partition("\nCommands:\n")[2].partition("\n\n")[0]):
+    commands = re.split(r"\n(?:Arguments|Options):\n", text.partition("\nUsage: ")[2])[0]
+    for _, name in found(scope, r"^  ([\w-]+)", commands):
         if name != "help":
             yield from flags(program, *command, name)
 
