@@ -33,7 +33,7 @@ pub struct Overview {
     /// What the manager sees and plans. Absent if it does not answer, or if the server does not know
     /// its address: it does with `quorate node` and `quorate dev`.
     pub manager: Option<ManagerStatus>,
-    /// The answer to `GET /v1/cluster/backups`; absent if the caller lacks `cluster=read`.
+    /// The answer to `GET /v1/cluster/backups`; absent without `cluster=read` or a diagnosis token.
     pub backups: Option<BackupStatus>,
     /// The time since the archive last had every change; absent without an archive, or without `backups`.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -24,7 +24,7 @@ test("the page shows a failover and its repair, although its own server is kille
     const primary = await cluster.primary();
     await page.goto(cluster.url(primary));
     await expect(region(page, "Summary")).toContainText(HEALTHY);
-    await expect(region(page, "Summary")).toContainText("Can bear1 failure");
+    await expect(region(page, "Summary")).toContainText("Can tolerate1 failure");
     await expect(server(page, primary)).toContainText("Primary");
     await expect(server(page, "W")).toContainText("Witness");
     await expect(server(page, "S2")).toContainText("LFD2 sees it alive");
@@ -82,7 +82,7 @@ test("the page leaves a paused server, and explains a lost majority", async ({ p
     await act(page, "Pause", target, `dev pause ${target}`);
     await expect(region(page, "Servers")).toContainText(/Failover time[\d,]+ msYou paused/);
     await expect(server(page, target)).toContainText("Paused");
-    await expect(summary).toContainText("Can bear0 failures");
+    await expect(summary).toContainText("Can tolerate0 failures");
     await act(page, "Resume", target, `dev resume ${target}`);
     await expect(summary).toContainText(HEALTHY);
 

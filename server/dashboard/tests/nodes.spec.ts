@@ -34,5 +34,6 @@ test("the owner of the last node checks its certificate, logs in, and reads one 
     expect((await diagnosis.boundingBox())?.width).toBe((await summary.boundingBox())?.width);
     await expect(servers.getByRole("listitem", { name: "db3" })).toContainText(/Disk\d.*Memory\d.*Version\d/);
     await expect(page.getByRole("region", { name: "Events" })).toContainText("db1");
+    await expect(summary).toContainText("Last backup");
     await expectAccessible(page);
 });

@@ -43,3 +43,23 @@ test("without a majority, the pages show old data, and their actions are off", a
     await button(page, "Send").click();
     await expect(page.getByRole("region", { name: "Reply" })).toContainText(/ old.*"visits"/s);
 });
+
+test("the timeline tells long names apart, and the backup's age outlasts the servers", async ({
+    page,
+    ownCluster,
+}) => {
+    const cluster = await ownCluster("2", "--bare");
+    const overview = "**/v1/cluster/overview*";
+    await page.route(overview, async (route) => {
+        const response = await route.fetch();
+        const body = (await response.text()).replaceAll(/"S(\d)"/g, '"quorate-$1"');
+        await route.fulfill({ response, body });
+    });
+    await open(page, cluster.url());
+    await expect(page.locator(".lane > span")).toHaveText(["…-1", "…-2"]);
+
+    await page.unrouteAll({ behavior: "wait" });
+    await cluster.dev("kill", "S1");
+    await cluster.dev("kill", "S2");
+    await expect(page.getByRole("region", { name: "Summary" })).toContainText(/No server.*Last backup/);
+});

@@ -39,7 +39,7 @@ const KEYS_PERIOD: Duration = Duration::from_secs(1);
 /// Connections need TLS if the directory has keys, or if there are `other_keys`.
 pub async fn answer(
     listener: &Listener,
-    doing: &'static str,
+    doing: impl Fn() -> String,
     medium: &Medium,
     dir: &Path,
     other_keys: Option<Keyring>,
@@ -68,12 +68,13 @@ pub async fn answer(
             read = Some(Instant::now());
         }
         let (options, port) = (options.clone(), Arc::clone(&current));
+        let doing = doing();
         // Its own task can finish the response even if the node becomes ready in the meantime.
         slots.open(free, |slot| {
             let serving = async move {
                 let serving = port.serve(stream, slot, async |request| {
                     // The client's next connection may already reach the node.
-                    closing(respond(&request, doing, &options))
+                    closing(respond(&request, &doing, &options))
                 });
                 let _ = timeout(LIMIT, serving).await;
             };
@@ -153,7 +154,7 @@ mod tests {
             assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
         };
         tokio::select! {
-            never = answer(&listener, "is replaying its log", &medium, dir.path(), None, &options) => match never {},
+            never = answer(&listener, String::new, &medium, dir.path(), None, &options) => match never {},
             () = client => {}
         }
     }

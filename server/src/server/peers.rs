@@ -56,7 +56,12 @@ impl Bound {
             Bootstrap::new(options.node_options(info, peer_listener, Handshakes::default()), backups)?;
         let (keys, idle) = (bootstrap.keyring().cloned(), bootstrap.idle());
         let (is_secured, medium) = (keys.is_some(), &options.host.medium);
-        let doing = "has no data, and is waiting for its peers";
+        // Anybody can read this, so the other reasons for the wait are only in the log.
+        let silent_peers = bootstrap.silent_peers();
+        let doing = || match &silent_peers.borrow()[..] {
+            [] => "has no data, and is waiting for its peers".to_owned(),
+            peers => format!("has no data, and is waiting for its peers; no answer from {}", peers.join(", ")),
+        };
         tokio::select! {
             biased;
             done = bootstrap.run() => Ok(done.map(|()| true)?),

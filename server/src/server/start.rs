@@ -79,7 +79,7 @@ impl Bound {
         let starting = Node::start(options.node_options(info, peer_listener, handshakes));
         let node = tokio::select! {
             node = starting => node?,
-            never = http::starting::answer(&listener, doing, &options.host.medium, &options.data, None, &http_options) => match never {},
+            never = http::starting::answer(&listener, || doing.to_owned(), &options.host.medium, &options.data, None, &http_options) => match never {},
             never = redis::refuse(&redis_listeners, is_secured) => match never {},
         };
         node.publish_ports(redis_listeners.ports());

@@ -80,6 +80,7 @@ async fn the_same_command_founds_replaces_lost_disks_and_waits_without_a_majorit
     for node in [a, b] {
         until_waits(node, &c.peer.address()).await;
     }
+    a.admin("doctor --timeout 3s").await.fails(1, &c.peer.address());
     a.admin("health").await.expect(0);
     b.stop(Signal::TERM).await.expect(0);
     b.admin("health").await.expect(1);

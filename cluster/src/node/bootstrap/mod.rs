@@ -63,6 +63,7 @@ pub struct Bootstrap {
     dial: Arc<dyn Dial>,
     member: InitialMember,
     standing: watch::Sender<Standing>,
+    silent_peers: watch::Sender<Vec<String>>,
     calls: Arc<Calls>,
 }
 
@@ -83,12 +84,18 @@ impl Bootstrap {
         }
         let member = InitialMember { nonce, info: options.info.clone() };
         let standing = watch::Sender::new(Standing::Entering);
-        Ok(Self { options, backups, keyring, dial, member, standing, calls: Arc::default() })
+        let silent_peers = watch::Sender::default();
+        Ok(Self { options, backups, keyring, dial, member, standing, silent_peers, calls: Arc::default() })
     }
 
     /// The keys with which this server answers until it has a replica.
     pub fn keyring(&self) -> Option<&Keyring> {
         self.keyring.as_ref()
+    }
+
+    /// The addresses of the peers that did not answer in the last round.
+    pub fn silent_peers(&self) -> watch::Receiver<Vec<String>> {
+        self.silent_peers.subscribe()
     }
 
     /// Returns a future that ends while the server only waits. The task that polls both can then drop
@@ -130,6 +137,8 @@ impl Bootstrap {
             }
             self.standing.send_replace(Standing::Empty(Box::new(own.clone())));
             let answers = self.ask_all().await;
+            let silent = self.options.join.iter().zip(&answers).filter(|(_, answer)| answer.is_err());
+            self.silent_peers.send_replace(silent.map(|(peer, _)| peer.clone()).collect());
             let attempt = if answers.iter().any(|answer| matches!(answer, Ok(Standing::Member(_)))) {
                 self.standing.send_replace(Standing::Entering);
                 self.follow(self.ask_all().await, &mut backoff).await?

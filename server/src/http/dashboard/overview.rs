@@ -47,9 +47,9 @@ pub(in crate::http) async fn overview(
     overview.findings = facts.acute_findings();
     (overview.cluster, overview.dev, overview.manager) = (facts.cluster, facts.dev, manager.ok().flatten());
     (overview.absent, overview.processes) = (facts.absent, processes);
-    // The pipeline would wait for a primary that might know such a token.
+    // The pipeline would wait for a primary that might know such a token. Only the node's owner has one.
     let is_diagnosis_token = diagnosis_token::expiry(&app, &headers)?.is_some();
-    if !is_diagnosis_token && app.pipeline.check_cluster(&caller, Level::Read).await.is_ok() {
+    if is_diagnosis_token || app.pipeline.check_cluster(&caller, Level::Read).await.is_ok() {
         overview.backups = Some(app.backups.status()?);
         overview.archive_age_ms = app.backups.archive_age_ms()?;
     }

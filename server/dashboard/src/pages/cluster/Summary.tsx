@@ -5,7 +5,7 @@ import type { Overview } from "../../types";
 import { Icon, type Tone } from "../../ui/Icon";
 import { Stale } from "../../ui/Stale";
 
-/** Can the cluster write, and how many more failures can it bear? */
+/** Can the cluster write, and how many more failures can it tolerate? */
 export function Summary({ verdict, loaded }: { verdict: Verdict; loaded: Loaded<Overview> }) {
     const name = loaded.data?.cluster.settings?.["cluster-name"];
     return (
@@ -19,23 +19,26 @@ export function Summary({ verdict, loaded }: { verdict: Verdict; loaded: Loaded<
                     </p>
                 </div>
             </div>
-            {loaded.data && !loaded.error && <Figures overview={loaded.data} />}
+            {loaded.data && (
+                <dl>
+                    {!loaded.error && <Quorum overview={loaded.data} />}
+                    <LastBackup
+                        overview={loaded.data}
+                        elapsedMs={loaded.error ? Date.now() - (loaded.at ?? 0) : 0}
+                    />
+                </dl>
+            )}
         </section>
     );
 }
 
-function Figures({
-    overview: { cluster, writable, tolerated_failures: spare, backups, archive_age_ms: archiveAge },
-}: {
-    overview: Overview;
-}) {
+function Quorum({ overview: { cluster, writable, tolerated_failures: spare } }: { overview: Overview }) {
     const primary = cluster.servers.find(
         ({ name, ready }) => name === cluster.primary && (ready || writable),
     );
     const voters = `of ${plural(cluster.membership.voters.length, "voter")}`;
-    const schedule = backups?.every_ms ? `every ${duration(backups.every_ms)}` : "no schedule";
     return (
-        <dl>
+        <>
             <Figure
                 title="Primary"
                 value={primary?.name ?? "None"}
@@ -46,26 +49,28 @@ function Figures({
                 <Figure title="Must come back" value={plural(-spare, "server")} tone="bad" note={voters} />
             ) : (
                 <Figure
-                    title="Can bear"
+                    title="Can tolerate"
                     value={plural(spare, "failure")}
                     tone={spare > 0 ? undefined : "warn"}
                     note={voters}
                 />
             )}
-            {backups && (
-                <Figure
-                    title="Last backup"
-                    value={
-                        backups.age_ms === null ? "None" : `${duration(Math.max(backups.age_ms, 1_000))} ago`
-                    }
-                    note={
-                        typeof archiveAge === "number"
-                            ? `${schedule}; archive ${duration(Math.max(archiveAge, 1_000))} ago`
-                            : schedule
-                    }
-                />
-            )}
-        </dl>
+        </>
+    );
+}
+
+/** This matters most in an outage, so it stays when no server answers. `elapsedMs` is the overview's age. */
+function LastBackup({ overview, elapsedMs }: { overview: Overview; elapsedMs: number }) {
+    const { backups, archive_age_ms: archiveAge } = overview;
+    if (!backups) return null;
+    const ago = (ms: number) => `${duration(Math.max(ms + elapsedMs, 1_000))} ago`;
+    const schedule = backups.every_ms ? `every ${duration(backups.every_ms)}` : "no schedule";
+    return (
+        <Figure
+            title="Last backup"
+            value={backups.age_ms === null ? "None" : ago(backups.age_ms)}
+            note={typeof archiveAge === "number" ? `${schedule}; archive ${ago(archiveAge)}` : schedule}
+        />
     );
 }
 

@@ -15,6 +15,18 @@ const LEADS = ["elected", "primary_back"];
 const FAILS = ["dead", "stopped"];
 const RETURNS = ["alive", "started", "relaunched", ...LEADS];
 
+/** About so many characters fit beside a lane. */
+const LABEL_LENGTH = 6;
+
+/** Keeps the part of a long name in which it differs from the others: `…-0` of `quorate-0`. */
+function label(name: string, names: string[]): string {
+    if (name.length <= LABEL_LENGTH) return name;
+    const sharedLength = (other: string) => name.split("").findIndex((letter, at) => letter !== other[at]);
+    const shared = names.filter((other) => other !== name).map(sharedLength);
+    const differsAt = Math.max(0, ...shared.map((length) => (length < 0 ? name.length - 1 : length)));
+    return differsAt < LABEL_LENGTH - 2 ? name : `…${name.slice(differsAt - 1)}`;
+}
+
 /** A lane for each server: its events, and when it led or was down. The list of events has the text. */
 export function Timeline({ names, events, span: [start, end] }: Props) {
     const percent = (time: number) => Math.min(100, Math.max(0, (100 * (time - start)) / (end - start)));
@@ -41,7 +53,7 @@ export function Timeline({ names, events, span: [start, end] }: Props) {
                     e.server === name && kinds.includes(e.kind);
                 return (
                     <div key={name} class="lane" style={{ gridTemplateColumns: `${GUTTER}px 1fr` }}>
-                        <span>{name}</span>
+                        <span title={name}>{label(name, names)}</span>
                         <div>
                             {bars(
                                 "led",

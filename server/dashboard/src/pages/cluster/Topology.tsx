@@ -119,6 +119,7 @@ function Supervisors({ overview: { cluster, manager, dev } }: { overview: Overvi
     }
     return (
         <div class="supervisors">
+            <p class="muted">LFD: a server's local fault detector</p>
             <Chip
                 tone={cluster.view ? "ok" : "bad"}
                 name="Global detector"
