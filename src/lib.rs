@@ -54,7 +54,7 @@ pub mod detectors {
     /// The local fault detector (LFD), which launches a server and monitors it.
     pub mod lfd {
         pub use quorate_agent::detectors::lfd::{LfdArgs, run};
-        pub use quorate_control::detect::supervisor::Restart;
+        pub use quorate_policy::detect::supervisor::Restart;
     }
 }
 

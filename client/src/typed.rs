@@ -194,7 +194,7 @@ fn named(request: &impl Serialize) -> Result<(String, Value)> {
 #[cfg(test)]
 mod tests {
     use quorate_services::counter::{Command, Counter, Query};
-    use quorate_testkit::{Stub, usual};
+    use quorate_stub::{Stub, usual};
     use serde_json::json;
 
     use super::*;

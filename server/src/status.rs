@@ -4,7 +4,7 @@ use quorate_api::status::{Checkpoint, OwnStatus, Predecessor, Role, ServerState,
 use quorate_cluster::error::{Code, NodeError};
 use quorate_cluster::message::NodeStatus;
 use quorate_cluster::node::{self, Node};
-use quorate_control::hashes::{DIFFER, first_difference};
+use quorate_policy::hashes::{DIFFER, first_difference};
 use quorate_storage::raft_types::term_of;
 
 /// Returns the status of this server. [`OwnStatus`] explains the other arguments.

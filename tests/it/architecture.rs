@@ -25,7 +25,7 @@ struct Layer {
 const PURE: &[&str] = &["tokio", "sled", "openraft", "rand"];
 
 /// The top-level folders from the bottom up. The root crate counts as `src`.
-const FOLDERS: &str = "lib api service tls machine services testing client backup storage cluster server control src examples tests";
+const FOLDERS: &str = "lib api service tls machine services testing client backup storage cluster server agent src examples tests";
 
 /// The crates from the bottom up.
 const LAYERS: [Layer; 25] = [
@@ -40,7 +40,7 @@ const LAYERS: [Layer; 25] = [
     Layer { name: "storage", below: &["machine", "text"], without: &[] },
     Layer { name: "tls", below: &["text"], without: &["tokio", "sled", "openraft", "aws-lc-rs"] },
     Layer { name: "cluster", below: &["storage", "tls", "resolver"], without: &["aws-lc-rs"] },
-    Layer { name: "control", below: &[], without: PURE },
+    Layer { name: "policy", below: &[], without: PURE },
     Layer { name: "api", below: &[], without: &["tokio", "sled", "openraft", "rand", "axum", "clap"] },
     Layer {
         name: "client",
@@ -48,7 +48,7 @@ const LAYERS: [Layer; 25] = [
         without: &["openraft", "sled", "axum", "clap"],
     },
     Layer { name: "backup", below: &["api", "tls", "resolver"], without: &["openraft", "sled", "aws-lc-rs"] },
-    Layer { name: "ports", below: &["cluster", "control", "api"], without: &["clap"] },
+    Layer { name: "ports", below: &["cluster", "policy", "api"], without: &["clap"] },
     Layer { name: "agent", below: &["client", "ports"], without: &["clap"] },
     // Only the feature `scripts` adds Lua.
     Layer { name: "server", below: &["backup", "ports", "services", "lua"], without: &["clap", "mlua"] },
@@ -57,7 +57,7 @@ const LAYERS: [Layer; 25] = [
     Layer { name: "harness", below: &["client"], without: &["openraft", "sled"] },
     Layer { name: "it", below: &[], without: &[] },
     Layer { name: "sim", below: &["agent", "harness", "server"], without: &[] },
-    Layer { name: "testkit", below: &[], without: &[] },
+    Layer { name: "stub", below: &[], without: &[] },
     Layer { name: "tickets", below: &["server"], without: &[] },
     Layer { name: "quorate", below: &["program"], without: &[] },
 ];

@@ -7,7 +7,7 @@ use std::process::Command;
 use axum::response::Redirect;
 use quorate_harness::cli::{self, Run, quorate, quorate_command, run, run_with_stdin};
 use quorate_harness::{Cluster, Server, Setup, until};
-use quorate_testkit::{Act, Stub, usual};
+use quorate_stub::{Act, Stub, usual};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use quorate_testkit::{Act, Stub, nobody, problem, usual};
+use quorate_stub::{Act, Stub, nobody, problem, usual};
 use serde_json::json;
 
 use super::{SHORT_TIMEOUT, client, on};

@@ -21,7 +21,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use quorate_testkit::{Act, Seen, Stub, counter_reply, nobody, problem, steady_clock, usual};
+use quorate_stub::{Act, Seen, Stub, counter_reply, nobody, problem, steady_clock, usual};
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
 use tokio::time::Instant;

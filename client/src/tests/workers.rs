@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate_services::jobs::MAX_RESULT_BYTES;
-use quorate_testkit::{Act, Stub, problem, steady_clock, usual};
+use quorate_stub::{Act, Stub, problem, steady_clock, usual};
 use serde_json::{Value, json};
 use tokio::sync::{oneshot, watch};
 

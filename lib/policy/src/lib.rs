@@ -19,7 +19,7 @@
 //! ```
 //! use std::time::Duration;
 //!
-//! use quorate_control::policy::{Change, Member, Seen, Settings, plan};
+//! use quorate_policy::policy::{Change, Member, Seen, Settings, plan};
 //!
 //! let hour = Duration::from_secs(3_600);
 //! let live = |id: u64, voter: bool| Member {

@@ -1,12 +1,12 @@
 //! Converts views and reports between their wire types (`quorate_api::view`) and the types on which
-//! detectors and the manager decide (`quorate_control::detect`).
+//! detectors and the manager decide (`quorate_policy::detect`).
 //!
 //! The wire types accept words of later versions, so that they can be shown. Here such a word is an
 //! error, because nothing can decide on it.
 
 use quorate_api::view as wire;
-use quorate_control::detect::accrual::Health;
-use quorate_control::detect::view::{Member, Origin, Replica, Report, Standing, View};
+use quorate_policy::detect::accrual::Health;
+use quorate_policy::detect::view::{Member, Origin, Replica, Report, Standing, View};
 
 /// Converts a view to its wire type.
 pub fn view(view: View) -> wire::View {

@@ -7,7 +7,7 @@ use quorate_api::cluster::MEMORY_FULL;
 use quorate_api::doctor::{Finding, Severity};
 use quorate_api::status::ServerState;
 use quorate_api::version::ClusterVersion;
-use quorate_control::hashes::{DIFFER, disagreement, first_difference};
+use quorate_policy::hashes::{DIFFER, disagreement, first_difference};
 use quorate_machine::versions::FIRST_RELEASE;
 use quorate_storage::ram;
 use quorate_text::shell;

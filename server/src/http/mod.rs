@@ -49,7 +49,7 @@ use quorate_api::headers;
 use quorate_api::problem::code;
 use quorate_api::view::Heartbeat;
 use quorate_cluster::node::Node;
-use quorate_control::detect::view::Replica;
+use quorate_policy::detect::view::Replica;
 use quorate_ports::identity::ServerIdentity;
 pub use quorate_ports::input;
 use quorate_ports::origin::Allowed;

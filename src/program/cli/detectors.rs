@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser};
 use quorate_agent::detectors::gfd::GfdArgs;
 use quorate_agent::detectors::lfd::LfdArgs;
-use quorate_control::detect::supervisor::Restart;
+use quorate_policy::detect::supervisor::Restart;
 use quorate_ports::origin::Allowed;
 use quorate_ports::outlet::LogFormat;
 use quorate_ports::transcript::Transcript;

@@ -1,6 +1,6 @@
 //! Tests of the command line: parsing, help, and exit codes with a stub server.
 
-use quorate_testkit::{Act, Seen, Stub, nobody, problem, usual};
+use quorate_stub::{Act, Seen, Stub, nobody, problem, usual};
 use serde_json::json;
 
 use super::output::{CliError, Exit};

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use quorate_api::events::{ClusterEvent, EventKind};
 use quorate_harness::cli::quorate;
 use quorate_harness::{Cluster, Process, Signal};
-use quorate_testkit::{Act, Stub, problem};
+use quorate_stub::{Act, Stub, problem};
 use serde_json::{Value, json};
 
 use super::{prints, run};

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use quorate_harness::cli::{self, quorate};
 use quorate_harness::{Cluster, Process, Signal, program};
-use quorate_testkit::{Act, Seen, Stub, nobody, problem, usual};
+use quorate_stub::{Act, Seen, Stub, nobody, problem, usual};
 use serde_json::{Value, json};
 
 use super::prints;

@@ -9,10 +9,10 @@ from pathlib import Path
 
 REFERENCE = "docs/book/src/reference"
 ROUTERS = {
-    "the GFD": "control/**/gfd/*.rs",
-    "an LFD": "control/**/lfd/*.rs",
-    "the manager": "control/**/manager/*.rs",
-    "detectors and the manager": "control/**/web.rs",
+    "the GFD": "agent/**/gfd/*.rs",
+    "an LFD": "agent/**/lfd/*.rs",
+    "the manager": "agent/**/manager/*.rs",
+    "detectors and the manager": "agent/**/web.rs",
     "the front end": "src/program/cli/exchange/*.rs",
 }
 Names = Iterator[tuple[str, str]]

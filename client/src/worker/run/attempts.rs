@@ -138,7 +138,7 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
     use std::time::Duration;
 
-    use quorate_testkit::{Act, Stub, problem, steady_clock, usual};
+    use quorate_stub::{Act, Stub, problem, steady_clock, usual};
     use serde_json::json;
 
     use super::*;

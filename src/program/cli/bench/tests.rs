@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use clap::Parser;
-use quorate_testkit::{Act, Seen, Stub, nobody, problem, steady_clock, usual};
+use quorate_stub::{Act, Seen, Stub, nobody, problem, steady_clock, usual};
 use serde_json::{Value, json};
 
 use super::*;

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use quorate_agent::node::NodeArgs;
 use quorate_api::nodes::Detectors;
-use quorate_control::detect::supervisor::Restart;
+use quorate_policy::detect::supervisor::Restart;
 
 use crate::cli::addresses::url_of;
 use crate::cli::detectors::{Common, launched};

@@ -9,7 +9,7 @@ use quorate_agent::detectors::lfd::LfdArgs;
 use quorate_agent::manager::RmArgs;
 use quorate_agent::node::NodeArgs;
 use quorate_api::nodes::Detectors;
-use quorate_control::detect::supervisor::Restart;
+use quorate_policy::detect::supervisor::Restart;
 use quorate_ports::origin::Allowed;
 use quorate_ports::transcript::Transcript;
 use quorate_storage::fence::NODE;

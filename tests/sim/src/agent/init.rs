@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_agent::detectors::{DetectorError, gfd, lfd};
 use quorate_agent::manager;
 use quorate_agent::node::{self, NodeArgs, NodeError, Stage};
-use quorate_control::detect::supervisor::Restart;
+use quorate_policy::detect::supervisor::Restart;
 use quorate_storage::fence::NODE;
 use tokio::sync::watch;
 use tokio::task::spawn_local;

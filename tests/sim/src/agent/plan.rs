@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_control::detect::supervisor::Restart;
+use quorate_policy::detect::supervisor::Restart;
 use rand::RngExt as _;
 
 use crate::cluster::Cluster;

@@ -1,6 +1,6 @@
 //! The series with which both detectors report on the states of a server.
 
-use quorate_control::detect::accrual::Health;
+use quorate_policy::detect::accrual::Health;
 
 type Series = ([(&'static str, String); 2], u64);
 

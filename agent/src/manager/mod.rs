@@ -1,5 +1,5 @@
 //! The replication manager. It observes the cluster and the view, and makes the changes that
-//! `quorate_control::policy` decides, one at a time.
+//! `quorate_policy::policy` decides, one at a time.
 //!
 //! A manager stores nothing: after a restart, it gets all information from the servers and the
 //! global fault detector. Several managers may run. Each request for a change names the membership
@@ -18,8 +18,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use quorate_control::detect::view::View;
-use quorate_control::policy::{Change, Down, Observer, Plan, Seen, plan};
+use quorate_policy::detect::view::View;
+use quorate_policy::policy::{Change, Down, Observer, Plan, Seen, plan};
 use quorate_machine::Settings;
 use quorate_ports::Port;
 use quorate_ports::client::Client;

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorate_control::detect::supervisor::Launch;
+use quorate_policy::detect::supervisor::Launch;
 use tokio::time::timeout;
 
 use super::http::Request;

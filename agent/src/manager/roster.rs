@@ -5,9 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_control::detect::accrual::Health;
-use quorate_control::detect::view::View;
-use quorate_control::policy::Seen;
+use quorate_policy::detect::accrual::Health;
+use quorate_policy::detect::view::View;
+use quorate_policy::policy::Seen;
 use quorate_ports::transcript::Transcript;
 
 use super::NAME;
@@ -75,7 +75,7 @@ impl Roster {
 mod tests {
     use std::time::Instant;
 
-    use quorate_control::policy::Observer;
+    use quorate_policy::policy::Observer;
     use serde_json::json;
 
     use super::*;

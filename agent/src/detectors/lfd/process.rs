@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use quorate_api::paths;
 use quorate_cluster::clock::{Clock as _, SystemClock};
-use quorate_control::detect::accrual::Accrual;
+use quorate_policy::detect::accrual::Accrual;
 use quorate_ports::ClusterHeader;
 use quorate_ports::identity::ServerIdentity;
 use quorate_ports::probe::Responder;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use prometheus_client::metrics::counter::Counter;
-use quorate_control::detect::accrual::Health;
-use quorate_control::detect::view::{Member, View};
+use quorate_policy::detect::accrual::Health;
+use quorate_policy::detect::view::{Member, View};
 use quorate_ports::metrics::Scrape;
 
 use crate::detectors::states;

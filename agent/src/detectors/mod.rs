@@ -1,4 +1,4 @@
-//! The processes of the local and the global fault detector. `quorate_control::detect` contains
+//! The processes of the local and the global fault detector. `quorate_policy::detect` contains
 //! their decisions as pure code.
 
 pub mod gfd;

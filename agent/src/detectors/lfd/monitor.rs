@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use quorate_api::paths;
 use quorate_api::view::Heartbeat;
-use quorate_control::detect::accrual::{Accrual, Health};
+use quorate_policy::detect::accrual::{Accrual, Health};
 use quorate_ports::ClusterHeader;
 use quorate_ports::identity::{Kind, ServerIdentity};
 use tokio::sync::mpsc;

@@ -9,7 +9,7 @@ use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixListener};
 use std::path::{Path, PathBuf};
 
-use quorate_control::detect::view::Origin;
+use quorate_policy::detect::view::Origin;
 
 use super::Launcher;
 use super::process::OsProcess;
