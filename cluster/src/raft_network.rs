@@ -20,8 +20,8 @@ use openraft::raft::{
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, type_config::alias::SnapshotOf};
+use quorate_standby::{self as standby, Standby};
 use quorate_storage::raft_types::{NodeId, NodeInfo, TypeConfig, Vote};
-use quorate_storage::standby::{self, Standby};
 use quorate_storage::state_machine::SnapshotHandle;
 use tokio::sync::watch;
 use tokio::time::Instant;

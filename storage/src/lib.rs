@@ -41,7 +41,6 @@ pub mod runtime;
 pub mod simulated;
 pub mod snapshot;
 pub mod sometimes;
-pub mod standby;
 pub mod state_machine;
 pub mod store;
 pub mod task;

@@ -6,11 +6,10 @@ use std::future::Future;
 use std::time::Duration;
 
 use openraft::{AsyncRuntime, Instant as _, OptionalSend, TokioRuntime};
+use quorate_standby as standby;
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 use tokio::sync::oneshot::error::RecvError;
-
-use crate::standby;
 
 thread_local! {
     static SEEDED: RefCell<Option<SmallRng>> = const { RefCell::new(None) };

@@ -28,16 +28,17 @@ const PURE: &[&str] = &["tokio", "sled", "openraft", "rand"];
 const FOLDERS: &str = "lib api service tls machine services testing client backup storage cluster server agent src examples tests";
 
 /// The crates from the bottom up.
-const LAYERS: [Layer; 25] = [
+const LAYERS: [Layer; 26] = [
     Layer { name: "text", below: &[], without: PURE },
     Layer { name: "resolver", below: &["text"], without: &["sled", "openraft"] },
+    Layer { name: "standby", below: &[], without: &["sled", "openraft"] },
     Layer { name: "service", below: &[], without: PURE },
     Layer { name: "machine", below: &["service"], without: PURE },
     Layer { name: "testing", below: &["machine"], without: &[] },
     Layer { name: "redis", below: &[], without: PURE },
     Layer { name: "lua", below: &["redis"], without: &["tokio", "sled", "openraft"] },
     Layer { name: "services", below: &["service", "redis"], without: PURE },
-    Layer { name: "storage", below: &["machine", "text"], without: &[] },
+    Layer { name: "storage", below: &["machine", "standby", "text"], without: &[] },
     Layer { name: "tls", below: &["text"], without: &["tokio", "sled", "openraft", "aws-lc-rs"] },
     Layer { name: "cluster", below: &["storage", "tls", "resolver"], without: &["aws-lc-rs"] },
     Layer { name: "policy", below: &[], without: PURE },

@@ -12,13 +12,13 @@ use quorate_api::paths;
 use quorate_api::status::{Role, ServerState};
 use quorate_client::internals::events;
 use quorate_cluster::node::CAUGHT_UP;
+use quorate_machine::Settings;
 use quorate_policy::detect::accrual::Health;
 use quorate_policy::detect::view::View;
 use quorate_policy::hashes::DIFFER;
 use quorate_policy::policy::{
     self, Change, Down, Lasting, Look, Member, Observer, Other, Part, Seen, Watch, missing,
 };
-use quorate_machine::Settings;
 use quorate_ports::client::{Client, chain};
 use quorate_ports::identity::{Kind, signed};
 use quorate_ports::line::Offer;

@@ -18,9 +18,9 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use quorate_machine::Settings;
 use quorate_policy::detect::view::View;
 use quorate_policy::policy::{Change, Down, Observer, Plan, Seen, plan};
-use quorate_machine::Settings;
 use quorate_ports::Port;
 use quorate_ports::client::Client;
 use quorate_ports::identity::Kind;

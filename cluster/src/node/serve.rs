@@ -5,8 +5,8 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use quorate_machine::delta::Command;
+use quorate_standby as standby;
 use quorate_storage::raft_types::NodeId;
-use quorate_storage::standby;
 use tokio::time::Instant;
 
 use super::Node;

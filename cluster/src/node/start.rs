@@ -5,10 +5,10 @@
 use std::sync::{Arc, OnceLock};
 
 use futures_util::future::BoxFuture;
+use quorate_standby::Standby;
 use quorate_storage::identity::IdentityError;
 use quorate_storage::node_disk::DiskError;
 use quorate_storage::presence::Presence;
-use quorate_storage::standby::Standby;
 use quorate_storage::state_machine::StateMachine;
 use quorate_storage::task::Blocking;
 

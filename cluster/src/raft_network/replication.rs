@@ -10,8 +10,8 @@ use futures_util::stream::{self, BoxStream, Fuse, Stream, StreamExt as _};
 use openraft::errors::{NetworkError, Unreachable};
 use openraft::network::RPCTypes;
 use openraft::raft::AppendEntriesRequest;
+use quorate_standby::{Sleep, sleep};
 use quorate_storage::raft_types::TypeConfig;
-use quorate_storage::standby::{Sleep, sleep};
 use quorate_storage::task::panic_text;
 use tokio::time::Instant;
 

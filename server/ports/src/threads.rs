@@ -22,7 +22,7 @@ use std::task::Poll;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use quorate_storage::standby;
+use quorate_standby as standby;
 use tokio::runtime::Handle;
 use tokio::task::{AbortHandle, JoinSet};
 

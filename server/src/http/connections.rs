@@ -20,7 +20,7 @@ use quorate_api::problem::code;
 use quorate_ports::slots::{Acceptor, ConnectionSlot, Kind, Limits};
 use quorate_ports::socket::Listener;
 use quorate_ports::{Caller, ErrorResponse, Full, Port, RETRY_MS, closing};
-use quorate_storage::standby;
+use quorate_standby as standby;
 use tokio::sync::{SemaphorePermit, watch};
 
 use super::{App, dispatch, renewals};

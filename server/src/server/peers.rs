@@ -60,7 +60,9 @@ impl Bound {
         let silent_peers = bootstrap.silent_peers();
         let doing = || match &silent_peers.borrow()[..] {
             [] => "has no data, and is waiting for its peers".to_owned(),
-            peers => format!("has no data, and is waiting for its peers; no answer from {}", peers.join(", ")),
+            peers => {
+                format!("has no data, and is waiting for its peers; no answer from {}", peers.join(", "))
+            }
         };
         tokio::select! {
             biased;

@@ -8,12 +8,12 @@ use std::time::Duration;
 use futures_util::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
+use quorate_standby as standby;
 use tokio::time::{Instant, sleep};
 
 use super::{Built, State};
 use crate::fs::Open;
 use crate::raft_types::{LogId, Outcomes, SnapshotMeta, StoredMembership, TypeConfig};
-use crate::standby;
 use crate::store::FlushMeta;
 use crate::task::panic_to_error;
 

@@ -29,6 +29,7 @@ use std::time::Duration;
 
 use quorate_machine::{Checkpoint, Reader, Registry};
 use quorate_service::Millis;
+use quorate_standby as standby;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
@@ -48,7 +49,6 @@ use crate::medium::Medium;
 use crate::raft_types::{LogId, StoredMembership};
 use crate::ram::Memory;
 use crate::rows::{Classify, Counts, SlowReads};
-use crate::standby;
 use crate::store::{FlushMeta, Store};
 use crate::task::Blocking;
 

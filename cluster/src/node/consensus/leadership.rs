@@ -12,8 +12,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::VoteRequest;
+use quorate_standby::{self as standby, sleep, timeout};
 use quorate_storage::raft_types::{NodeId, Vote, log_id};
-use quorate_storage::standby::{self, sleep, timeout};
 use tokio::time::Instant;
 
 use super::callers::Callers;

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_storage::standby;
+use quorate_standby as standby;
 use quorate_storage::state_machine::State;
 
 use super::leadership::{HAND_OVER_LIMIT, Leadership};

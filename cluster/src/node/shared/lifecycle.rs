@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver as _;
-use quorate_storage::{standby, task};
+use quorate_standby as standby;
+use quorate_storage::task;
 use tokio::sync::watch;
 use tokio::time::Instant;
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use quorate_api::doctor::Finding;
-use quorate_policy::hashes::{disagreement, first_difference};
 use quorate_machine::Registry;
+use quorate_policy::hashes::{disagreement, first_difference};
 use quorate_server::doctor::finding::{self, Kind};
 use quorate_storage::node_disk::DiskError;
 use quorate_storage::offline::Inspection;

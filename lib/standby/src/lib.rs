@@ -10,6 +10,8 @@
 //! - It starts tasks with [`spawn`], which covers them too.
 //! - It uses [`Sleep`] or [`Timeout`] for each timer that must fire on time. Tokio's timers and sockets wait for the
 //!   runtime that created them.
+//!
+//! This crate is internal to Quorate, and its API can change in any release.
 
 mod task;
 #[cfg(test)]
