@@ -14,3 +14,4 @@ mod nearest;
 mod node;
 pub mod server;
 mod stopping;
+mod supervisor;

@@ -17,7 +17,6 @@ mod common;
 mod completions;
 mod confirm;
 mod connect;
-mod console;
 mod dashboard;
 mod delivery;
 mod detectors;
@@ -27,7 +26,6 @@ mod exchange;
 mod executable;
 mod export;
 mod fences;
-mod flag_texts;
 mod flags;
 mod founding;
 mod handover;
@@ -38,7 +36,6 @@ mod identity;
 mod import;
 mod jobs;
 mod join_token;
-mod keys;
 mod kv;
 mod limit;
 mod lines;
@@ -49,28 +46,20 @@ mod login;
 mod manager;
 mod members;
 mod node;
-mod operands;
-mod other_kind;
 pub(crate) mod output;
 mod profile;
 mod recover;
-mod register;
-mod repeat;
 #[doc(hidden)]
 pub mod server_args;
 mod sessions;
-mod single;
 mod source;
 mod status;
-mod supervisor;
 mod terminal;
 #[cfg(test)]
 mod tests;
 mod tips;
 mod token;
-mod transaction;
 mod upgrade;
-mod watch;
 mod words;
 
 use std::ffi::OsString;
@@ -89,8 +78,8 @@ use quorate_tls::ClusterSecret;
 use server_args::ServerFlags;
 
 use crate::config::{self, Config};
-use crate::logging;
 use crate::server::Services;
+use crate::{logging, supervisor};
 use quorate_agent::process::children;
 
 /// The exit code after a panic, the same as that of the Rust runtime.
@@ -272,7 +261,7 @@ impl Command {
 pub fn run(arguments: Vec<OsString>, services: Services, commit: &str) -> ExitCode {
     COMMIT.get_or_init(|| commit.to_owned());
     if arguments == [supervisor::watchdog::NAME] {
-        return supervisor::watchdog::run();
+        return supervisor::watchdog::run(Output::note);
     }
     let cli = match parse(arguments) {
         Ok(cli) => cli,
@@ -315,7 +304,7 @@ fn parse(arguments: impl IntoIterator<Item = impl Into<OsString>>) -> Result<Cli
     let arguments: Vec<OsString> = arguments.into_iter().map(Into::into).collect();
     let words: Vec<String> = arguments.iter().map(|word| word.to_string_lossy().into_owned()).collect();
     let mut grammar = if words.iter().any(|word| word == "-h") { help::brief(grammar()) } else { grammar() };
-    let matches = flag_texts::parse(&grammar, &arguments)
+    let matches = client::flag_texts::parse(&grammar, &arguments)
         .map_or_else(|| grammar.try_get_matches_from_mut(arguments), Ok)
         .map_err(|error| tips::improve_unknown(tips::with_group_tip(error, &grammar), &words))?;
     flags::warn_of_repeated_flag(&grammar, &words);

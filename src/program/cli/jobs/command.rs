@@ -20,7 +20,8 @@ use super::completion::CompletionFile;
 use super::progress::ProgressFile;
 use super::scratch::Scratch;
 use crate::cli::fences::Fences;
-use crate::cli::supervisor::{Ended, Mode, Supervisor, Work};
+use crate::cli::output::Output;
+use crate::supervisor::{Ended, Mode, Supervisor, Work};
 
 /// Maximum time to wait for the command's pipes to close. Processes that it left in other sessions
 /// may hold them open.
@@ -106,7 +107,7 @@ async fn capture(mut supervisor: Supervisor<'_>, task: &Task) -> io::Result<Capt
             let _ = tokio::join!(feed, read_result(output, &mut stdout), read_error(errors, &mut stderr));
         }));
         let ended = tokio::select! {
-            ended = supervisor.run(|| task.remaining(), task.lost(), None) => ended?,
+            ended = supervisor.run(|| task.remaining(), task.lost(), None, Output::note) => ended?,
             never = async { (&mut talk).await; pending::<Ended>().await } => never,
         };
         let _ = timeout(PIPES, talk).await;

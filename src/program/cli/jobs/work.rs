@@ -16,8 +16,8 @@ use super::scratch::Scratch;
 use super::show::{counted, word};
 use crate::cli::connect::Connection;
 use crate::cli::output::{CliError, Exit, Output};
-use crate::cli::supervisor::{self, Work};
 use crate::config;
+use crate::supervisor::{self, Work};
 use quorate_agent::process::signals::{Received, Signals};
 use quorate_services::jobs::{MAX_LEASE_MS, MIN_LEASE_MS, SLOTS};
 

@@ -9,7 +9,7 @@ use quorate_client::internals::{Found, KeyList};
 use quorate_services::keys::{Kind, Value};
 use serde_json::json;
 
-use crate::cli::keys::shown;
+use crate::cli::client::keys::shown;
 use crate::cli::output::{CliError, Output};
 use crate::cli::terminal::{cell, whole};
 

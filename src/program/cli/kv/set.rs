@@ -11,8 +11,8 @@ use quorate_services::keys::{Condition, Expiry, Key, Operation, Transaction};
 use quorate_services::register::MAX_TEXT_BYTES;
 use serde_json::json;
 
+use crate::cli::client::keys;
 use crate::cli::connect::Connection;
-use crate::cli::keys;
 use crate::cli::lines::announce_stdin;
 use crate::cli::lock::request::print_change;
 use crate::cli::output::{CliError, Printed};

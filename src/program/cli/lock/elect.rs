@@ -12,9 +12,9 @@ use serde_json::json;
 use super::hold;
 use crate::cli::connect::{ConnectFlags, runtime};
 use crate::cli::output::{CliError, Exit, Output, Printed};
-use crate::cli::supervisor::{self, Work};
 use crate::cli::terminal;
 use crate::config::{self, Config};
+use crate::supervisor::{self, Work};
 
 const EXAMPLE: &str = "\
 Examples:

@@ -13,9 +13,9 @@ use tokio::time::{sleep, timeout};
 use crate::cli::connect::{ConnectFlags, Connection, close, runtime};
 use crate::cli::executable;
 use crate::cli::output::{CliError, Exit, Output};
-use crate::cli::supervisor::signals::{Signals, die_interrupted, exit_code};
-use crate::cli::supervisor::{Ended, Mode, Supervisor, Work};
 use crate::config::Config;
+use crate::supervisor::signals::{Signals, die_interrupted, exit_code};
+use crate::supervisor::{Ended, Mode, Supervisor, Work};
 
 /// How long the wait for the lock lasts before a user at a terminal gets a note.
 const SILENT_WAIT: Duration = Duration::from_secs(1);
@@ -101,7 +101,9 @@ async fn run_under(
     signals: &mut Signals,
 ) -> Result<Exit, CliError> {
     let ended = match Supervisor::new(&plan.work, Mode::inherited(), variables) {
-        Ok(supervisor) => supervisor.run(|| guard.remaining(), guard.lost(), Some(signals)).await,
+        Ok(supervisor) => {
+            supervisor.run(|| guard.remaining(), guard.lost(), Some(signals), Output::note).await
+        }
         Err(error) => Err(error),
     };
     let (exit, cause) = match ended {

@@ -15,9 +15,9 @@ use quorate_services::locks::SHARED;
 
 use super::connect::ConnectFlags;
 use super::output::{CliError, Exit};
-use super::supervisor::{self, Work};
 use crate::config::{self, Config};
 use crate::node::addresses::machine_name;
+use crate::supervisor::{self, Work};
 
 const EXAMPLE: &str = "\
 Examples:

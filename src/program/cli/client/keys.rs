@@ -11,7 +11,7 @@ use quorate_machine::span;
 use quorate_services::keys::{Amount, Expiry, Key, Kind, Operation, Outcome, Value};
 
 use super::operands::Operands;
-use super::output::Printed;
+use crate::cli::output::Printed;
 use crate::config;
 
 /// The flags of `set`.
@@ -62,7 +62,7 @@ impl AmountArgs {
 }
 
 /// Parses a time to live.
-pub(super) fn ttl(text: &str) -> Result<Duration, String> {
+pub(crate) fn ttl(text: &str) -> Result<Duration, String> {
     span::parse_in(text, &(Duration::from_millis(1)..=span::MAX))
 }
 
@@ -95,7 +95,7 @@ fn printed_ttl(reply: Reply<Outcome>) -> Printed {
 }
 
 /// A value as text. A binary value has the form that it has in JSON.
-pub(super) fn shown(value: &Value) -> String {
+pub(crate) fn shown(value: &Value) -> String {
     value.as_text().map_or_else(|| serde_json::to_string(value).unwrap_or_default(), str::to_owned)
 }
 

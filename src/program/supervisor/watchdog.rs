@@ -28,7 +28,6 @@ use super::inherited::Inherited;
 use super::protocol::{CHANNEL, CLOCK_CHECK, Mode, Order, Outcome, Report, Start, encode, now};
 use super::signals::{Action, ENDING, FORWARDED, set_action};
 use super::tree::{self, Process, RESCAN};
-use crate::cli::output::Output;
 
 /// The program is a watchdog if this is its whole command line.
 pub(crate) const NAME: &str = "quorate-watchdog";
@@ -36,12 +35,12 @@ pub(crate) const NAME: &str = "quorate-watchdog";
 /// holder forwards it. That is no second signal, so it does not end the lingering.
 const ECHO: Duration = Duration::from_millis(250);
 
-/// The whole life of the watchdog's process.
-pub(crate) fn run() -> ExitCode {
-    if serve().is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+/// The whole life of the watchdog's process. It prints the warnings with `note` if the holder is gone.
+pub(crate) fn run(note: fn(&str)) -> ExitCode {
+    if serve(note).is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-fn serve() -> io::Result<()> {
+fn serve(note: fn(&str)) -> io::Result<()> {
     // The name only serves messages. With "quorate" in it, `pkill -9 quorate` would leave nobody to
     // end the command's processes.
     let _ = set_name(c"watchdog");
@@ -72,7 +71,7 @@ fn serve() -> io::Result<()> {
         unsafe {
             dup2(stderr.as_raw_fd(), STDERR_FILENO)
         };
-        report.warnings.iter().for_each(|warning| Output::note(warning));
+        report.warnings.iter().for_each(|warning| note(warning));
     }
     // The holder ends this process when it would no longer inherit the command's daemons.
     io::copy(&mut &socket, &mut io::sink()).map(drop)

@@ -7,9 +7,9 @@ use clap::Args;
 use quorate_client::{Client, Error};
 use tokio::time::{Instant, sleep_until};
 
-use super::common::Defaults;
-use super::output::{CliError, Exit, Output, Printed};
-use super::terminal::whole;
+use crate::cli::common::Defaults;
+use crate::cli::output::{CliError, Exit, Output, Printed};
+use crate::cli::terminal::whole;
 use crate::config;
 use quorate_agent::process::signals;
 

@@ -11,13 +11,13 @@ use quorate_text::Reader;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::common::Defaults;
 use super::keys::{self, ExpiryFlags};
-use super::lines::announce_stdin;
-use super::list::KeyListArgs;
 use super::other_kind;
-use super::output::{CliError, Printed};
-use super::terminal::{cell, whole};
+use crate::cli::common::Defaults;
+use crate::cli::lines::announce_stdin;
+use crate::cli::list::KeyListArgs;
+use crate::cli::output::{CliError, Printed};
+use crate::cli::terminal::{cell, whole};
 use crate::config;
 
 const STDIN: &str = "Read the new text from stdin: up to 256 KiB, kept as it is, with its last line break";

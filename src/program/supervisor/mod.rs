@@ -38,7 +38,6 @@ pub(super) use self::protocol::Mode;
 use self::protocol::{CHANNEL, CLOCK_CHECK, Order, Outcome, Report, Start, encode, now};
 use self::signals::Signals;
 use self::tree::DYING;
-use super::output::Output;
 
 /// Maximum time between SIGTERM and SIGKILL.
 const MAX_GRACE: Duration = Duration::from_secs(10);
@@ -125,6 +124,7 @@ impl<'a> Supervisor<'a> {
 
     /// Runs the command, forwards `signals` to it, and returns when its processes have ended.
     /// `remaining` reads the lease's timer, and `lost` completes if the command must end before that.
+    /// `note` prints a warning.
     ///
     /// # Errors
     /// If the command cannot start.
@@ -133,6 +133,7 @@ impl<'a> Supervisor<'a> {
         remaining: impl Fn() -> Duration,
         lost: impl Future<Output = ()>,
         signals: Option<&mut Signals>,
+        note: fn(&str),
     ) -> io::Result<Ended> {
         set_child_subreaper(Some(getpid()))?;
         let report = self.follow(remaining, lost, signals).await;
@@ -146,7 +147,7 @@ impl<'a> Supervisor<'a> {
         let _ = self.watchdog.kill().await;
 
         let Some(Report { outcome, warnings }) = report else { return Ok(Ended::WatchdogDied) };
-        warnings.iter().for_each(|warning| Output::note(warning));
+        warnings.iter().for_each(|warning| note(warning));
         match outcome {
             Outcome::Exited(status) => Ok(Ended::Exited(ExitStatus::from_raw(status))),
             Outcome::TimedOut => Ok(Ended::TimedOut),

@@ -6,10 +6,10 @@ use clap::Args;
 use quorate_client::{Client, Position};
 use serde_json::{Value, json};
 
-use super::connect::Connection;
-use super::members;
-use super::output::{CliError, Exit, Output};
-use super::terminal::cell;
+use crate::cli::connect::Connection;
+use crate::cli::members;
+use crate::cli::output::{CliError, Exit, Output};
+use crate::cli::terminal::cell;
 use crate::config;
 use quorate_agent::process::signals;
 

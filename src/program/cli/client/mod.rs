@@ -1,15 +1,25 @@
 //! `quorate client`: reads and changes counters and registers.
 
+mod console;
+mod counter;
+pub(super) mod flag_texts;
+pub(super) mod keys;
+mod operands;
+mod other_kind;
+mod register;
+mod repeat;
+mod transaction;
+mod watch;
+
 use clap::{Args, Subcommand};
 use quorate_client::{Call, Group, Hooks, SessionMode};
 use quorate_ports::transcript::Transcript;
 
+use self::counter::{Single, print_single};
 use super::common::{CommonFlags, Defaults, Uses, session_mode};
 use super::connect::{CONNECTION, ConnectFlags, background_runtime, close, runtime};
 use super::delivery::DeliveryFlags;
 use super::output::{CliError, Exit, Output};
-use super::single::{Single, print_single};
-use super::{console, register, repeat, watch};
 use crate::config::Config;
 
 const EXAMPLE: &str = "\

@@ -14,7 +14,7 @@ use super::register::RegisterArgs;
 const FLAGS: [(&str, &str); 3] = [("ttl", "ttl="), ("lease", "lease="), ("fence", "fence=")];
 
 /// Parses a command line with one of these texts. Returns `None` for all other command lines.
-pub(super) fn parse(grammar: &Command, words: &[impl Into<OsString> + Clone]) -> Option<ArgMatches> {
+pub(crate) fn parse(grammar: &Command, words: &[impl Into<OsString> + Clone]) -> Option<ArgMatches> {
     let words: Vec<OsString> = words.iter().cloned().map(Into::into).collect();
     // Saves the other commands a second parse.
     if !words.iter().any(|word| word == "register") {

@@ -17,12 +17,13 @@ use rustyline::{
 };
 use tokio::task::block_in_place;
 
-use super::common::{CommonFlags, Defaults, Uses};
-use super::connect::{Connection, close};
-use super::delivery::DeliveryFlags;
-use super::output::{CliError, Exit, Output};
-use super::single::{Single, print_single};
-use super::{flag_texts, members, status, tips, words};
+use super::counter::{Single, print_single};
+use super::flag_texts;
+use crate::cli::common::{CommonFlags, Defaults, Uses};
+use crate::cli::connect::{Connection, close};
+use crate::cli::delivery::DeliveryFlags;
+use crate::cli::output::{CliError, Exit, Output};
+use crate::cli::{members, status, tips, words};
 use crate::config;
 use quorate_agent::process::runtime::Runtime;
 
@@ -177,7 +178,7 @@ fn read_script(stdin: &mut Reader<impl BufRead>) -> Result<Option<String>, Strin
 }
 
 fn grammar() -> clap::Command {
-    super::flags::hide_in_client(Line::command())
+    crate::cli::flags::hide_in_client(Line::command())
 }
 
 fn parse(words: Vec<String>) -> Result<Line, clap::Error> {
@@ -185,7 +186,7 @@ fn parse(words: Vec<String>) -> Result<Line, clap::Error> {
     let matches = flag_texts::parse(&grammar, &words)
         .map_or_else(|| grammar.try_get_matches_from_mut(&words), Ok)
         .map_err(|error| tips::improve_unknown(error, &words))?;
-    super::flags::warn_of_repeated_flag(&grammar, &words);
+    crate::cli::flags::warn_of_repeated_flag(&grammar, &words);
     Line::from_arg_matches(&matches)
 }
 

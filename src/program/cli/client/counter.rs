@@ -1,4 +1,5 @@
-//! Commands on counters and registers, for the command line and the console.
+//! `quorate client add`, `minus` and the other commands on counters, for the command line and the console.
+//! [`Single`] also leads to those on registers, and to transactions.
 
 use std::time::Duration;
 
@@ -6,15 +7,15 @@ use clap::Subcommand;
 use quorate_client::{Client, Error};
 use quorate_services::keys::{Expiry, Key, Kind, Operation};
 
-use super::common::{Defaults, Uses};
 use super::keys::{self, AmountArgs, ExpiryFlags};
-use super::list::KeyListArgs;
 use super::operands::Operands;
 use super::other_kind;
-use super::output::{CliError, Exit, Output, Printed};
 use super::register::RegisterArgs;
-use super::terminal::cell;
 use super::transaction::{self, TransactionArgs};
+use crate::cli::common::{Defaults, Uses};
+use crate::cli::list::KeyListArgs;
+use crate::cli::output::{CliError, Exit, Output, Printed};
+use crate::cli::terminal::cell;
 use crate::config;
 
 const ADD_HELP: &str = "\

@@ -11,9 +11,9 @@ use quorate_text::FILE_LIMIT;
 use serde::de::IgnoredAny;
 
 use super::keys;
-use super::lines::announce_stdin;
-use super::output::{CliError, Printed};
-use super::terminal::cell;
+use crate::cli::lines::announce_stdin;
+use crate::cli::output::{CliError, Printed};
+use crate::cli::terminal::cell;
 
 pub(super) const HELP: &str = r#"Example:
   quorate client transaction transfer.json
