@@ -124,7 +124,7 @@ impl Error {
     /// Corrects the failure of a request for one named server: the other servers may be up.
     pub(crate) fn at_named_server(mut self, name: &str) -> Self {
         if let Self::NotApplied(failure) = &mut self
-            && [NEXT_NOBODY, NEXT_NOBODY_HERE].contains(&failure.next)
+            && finds_nobody(failure)
         {
             failure.cause = format!("{name} cannot be reached");
             (failure.next, failure.reached) = (NEXT_OTHER_SERVER, true);
@@ -334,6 +334,11 @@ const CLOSED: &str = "connection closed before message completed";
 pub const PEER_PORT: &str = "this may be a peer port: --servers needs the HTTP address, as in --listen";
 pub(crate) const NEXT_UNKNOWN: &str =
     "read the state, or `quorate cluster log`, before sending the request again";
+
+/// Whether the servers' names were resolved, but no server has accepted a connection.
+pub fn finds_nobody(failure: &Failure) -> bool {
+    [NEXT_NOBODY, NEXT_NOBODY_HERE].contains(&failure.next)
+}
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -150,7 +150,7 @@ use transport::Transport;
 /// Internals that the program `quorate` uses. They may change at any time.
 #[doc(hidden)]
 pub mod internals {
-    pub use crate::error::PEER_PORT;
+    pub use crate::error::{PEER_PORT, finds_nobody};
     pub use crate::inherited::InheritedFence;
     pub use crate::key_list::{Found, KeyList};
     pub use crate::pin::{Pin, is_cluster_id};

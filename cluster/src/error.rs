@@ -2,6 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
+/// A part of the refusal of a server whose name or address is in use. It belongs to the peer protocol:
+/// released servers send no code for this case, and could not decode a new one.
+pub(crate) const NAME_TAKEN: &str = "is already a live member";
+
 /// What a failed attempt may have done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

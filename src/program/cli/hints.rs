@@ -36,17 +36,14 @@ pub(super) fn message(error: &CliError, data: Option<&Path>, file: Option<&Path>
     let by_default = || local_node(&Config::load(file, "cluster").ok()?).ok();
     let dir = data.map(Path::to_owned).or_else(|| error.unanswered.then(by_default)?);
     let Some(dir) = dir.filter(|dir| Store::of(dir).exists()) else { return error.message.clone() };
-    if error.unanswered
-        && let Some((failure, _)) = error.message.split_once("; next: ")
-        && let Some(remedy) = why_server_is_down(&dir)
-    {
-        return format!("{failure}; next: {remedy}");
-    }
-    match error.message.split_once("; next: start the servers") {
-        Some((failure, _)) => format!(
-            "{failure}; next: start the nodes (on this machine: `{}`), or set other addresses with --servers",
-            start_node(&dir)
-        ),
+    let better = error.unanswered.then(|| why_server_is_down(&dir)).flatten().or_else(|| {
+        error.advice?.is_to_start.then(|| {
+            let start = start_node(&dir);
+            format!("start the nodes (on this machine: `{start}`), or set other addresses with --servers")
+        })
+    });
+    match error.advice.zip(better) {
+        Some((advice, better)) => error.message.replacen(advice.text, &better, 1),
         None => with_data(&error.message, &dir),
     }
 }

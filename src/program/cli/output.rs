@@ -4,6 +4,7 @@ use std::fmt::Display;
 use std::io::{self, ErrorKind, Write};
 
 use quorate_backup::{BackupError, LineageError};
+use quorate_client::internals::finds_nobody;
 use quorate_client::{BuildError, Error};
 use quorate_machine::secrets;
 use quorate_ports::outlet;
@@ -23,11 +24,21 @@ pub(crate) struct CliError {
     pub(crate) no_server: bool,
     /// Whether no server has sent a reply, and the request has had no effect.
     pub(crate) unanswered: bool,
+    /// The client library's advice, which is a part of `message`.
+    pub(crate) advice: Option<Advice>,
+}
+
+/// What the client library advises after a request has failed on all servers.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Advice {
+    pub(crate) text: &'static str,
+    /// Whether it is to start the servers.
+    pub(crate) is_to_start: bool,
 }
 
 impl CliError {
     pub(crate) fn new(exit: Exit, cause: impl Display) -> Self {
-        Self { exit, message: cause.to_string(), no_server: false, unanswered: false }
+        Self { exit, message: cause.to_string(), no_server: false, unanswered: false, advice: None }
     }
 
     pub(crate) fn failed(cause: impl Display) -> Self {
@@ -52,7 +63,13 @@ impl From<Error> for CliError {
     fn from(error: Error) -> Self {
         let exit = if error.is_unknown() { Exit::Unknown } else { Exit::Failed };
         let unanswered = matches!(&error, Error::NotApplied(failure) if failure.code.is_none());
-        Self { no_server: error.finds_no_server(), unanswered, ..Self::new(exit, &error) }
+        let advice = match &error {
+            Error::NotApplied(failure) | Error::Unknown(failure) => {
+                Some(Advice { text: failure.next, is_to_start: finds_nobody(failure) })
+            }
+            Error::Refused(_) => None,
+        };
+        Self { no_server: error.finds_no_server(), unanswered, advice, ..Self::new(exit, &error) }
     }
 }
 

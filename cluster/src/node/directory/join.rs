@@ -211,6 +211,13 @@ pub(crate) async fn admission(options: &NodeOptions) -> Result<Admission, JoinEr
     }
 }
 
+impl JoinError {
+    /// Whether a live member has this server's name or address.
+    pub fn is_name_taken(&self) -> bool {
+        matches!(self, Self::Refused { cause, .. } if cause.contains(crate::error::NAME_TAKEN))
+    }
+}
+
 /// Why a peer has not admitted this server.
 pub(crate) struct Failure {
     pub(crate) cause: String,

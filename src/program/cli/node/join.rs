@@ -7,6 +7,7 @@ use std::path::Path;
 use quorate_agent::process::signals::Signals;
 use quorate_cluster::node::{JoinError, StartError};
 use quorate_machine::Registry;
+use quorate_server::ServerError::Start;
 use quorate_storage::identity::Identity;
 use quorate_text::Line;
 use quorate_tls::{ClusterSecret, JoinToken, Keyring};
@@ -20,8 +21,6 @@ use crate::node::store::{Settings, Store};
 use crate::server::ServerError;
 use crate::server::args::ServerArgs;
 
-/// Part of the refusal when a live member has the same name.
-const NAME_TAKEN: &str = "is already a live member";
 const NEW_COMMAND: &str = "`quorate node token` on a running node prints a new join command";
 
 /// Reads the token of `--token-file`.
@@ -158,10 +157,17 @@ impl Joining<'_> {
             else {
                 break;
             };
-            match refusal(&error) {
-                Some(cause) if cause.contains(NAME_TAKEN) && self.rename(settings) => {}
-                Some(cause) => return Err(CliError::failed(refused(&settings.name, cause))),
-                None => return Err(error.into()),
+            let ServerError::Server(Start(StartError::Join(refusal @ JoinError::Refused { cause, .. }))) =
+                &error
+            else {
+                return Err(error.into());
+            };
+            if !(refusal.is_name_taken() && self.rename(settings)) {
+                let remedy = if refusal.is_name_taken() { "--name sets the name" } else { NEW_COMMAND };
+                let name = &settings.name;
+                return Err(CliError::failed(format!(
+                    "the cluster refuses to let {name} join: {cause}. {remedy}"
+                )));
             }
         }
         if !settings.witness {
@@ -178,21 +184,4 @@ impl Joining<'_> {
         }
         renames
     }
-}
-
-/// Returns the reason why the cluster has refused the server.
-fn refusal(error: &ServerError) -> Option<&str> {
-    use quorate_server::ServerError::Start;
-    match error {
-        ServerError::Server(Start(StartError::Join(JoinError::Refused { cause, .. }))) => Some(cause),
-        _ => None,
-    }
-}
-
-fn refused(name: &str, cause: &str) -> String {
-    let remedy = match cause.contains(NAME_TAKEN) {
-        true => "--name sets the name",
-        false => NEW_COMMAND,
-    };
-    format!("the cluster refuses to let {name} join: {cause}. {remedy}")
 }

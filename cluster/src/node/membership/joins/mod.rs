@@ -33,7 +33,7 @@ use tokio::time::Instant;
 use self::conflicts::Conflicts;
 use self::removed_servers::RemovedServers;
 use super::changes::{CHANGE_TIMEOUT, Change, Changes};
-use crate::error::{Code, NodeError};
+use crate::error::{Code, NAME_TAKEN, NodeError};
 use crate::message::{Found, JoinReply, JoinRequest, JoinWithToken, Removal, Request};
 use crate::node::directory::join::check_name;
 use crate::node::peers::moves;
@@ -299,7 +299,7 @@ impl Joins {
         for (other, known) in self.core.members() {
             if other != id && clashes(&known, info) && self.core.alive(other) {
                 let text = format!(
-                    "{} at {} (node {other}) is already a live member. Give the new server another name and \
+                    "{} at {} (node {other}) {NAME_TAKEN}. Give the new server another name and \
                      address, or stop the other one first",
                     known.name, known.peer
                 );
