@@ -185,7 +185,7 @@ class AsyncClient:
         value: str = "",
         sleep: Duration | None = None,
         thread_local: bool = True,
-    ) -> AsyncLock:
+    ) -> AsyncLock[Self]:
         """Returns a lock that is not held yet. A `with` statement acquires and releases it.
 
         Args:
@@ -207,7 +207,7 @@ class AsyncClient:
         claim = Claim(name, millis("ttl", 10 if ttl is None else ttl), limit, permits, value)
         return AsyncLock(self._caller, claim, self.fenced, raises=blocking_timeout is None)
 
-    def election(self, name: str) -> AsyncElection:
+    def election(self, name: str) -> AsyncElection[Self]:
         """Returns a handle on an election."""
         return AsyncElection(self._caller, name, self.fenced)
 

@@ -186,7 +186,7 @@ class Client:
         value: str = "",
         sleep: Duration | None = None,
         thread_local: bool = True,
-    ) -> Lock:
+    ) -> Lock[Self]:
         """Returns a lock that is not held yet. A `with` statement acquires and releases it.
 
         Args:
@@ -208,7 +208,7 @@ class Client:
         claim = Claim(name, millis("ttl", 10 if ttl is None else ttl), limit, permits, value)
         return Lock(self._caller, claim, self.fenced, raises=blocking_timeout is None)
 
-    def election(self, name: str) -> Election:
+    def election(self, name: str) -> Election[Self]:
         """Returns a handle on an election."""
         return Election(self._caller, name, self.fenced)
 

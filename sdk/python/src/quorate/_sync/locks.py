@@ -7,9 +7,9 @@ from collections.abc import Callable
 from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING
+from typing import Any, Generic
 
-from typing_extensions import Self
+from typing_extensions import Self, TypeVar
 
 from .._bridge import Bridge
 from .._core.errors import Error
@@ -20,8 +20,8 @@ from .._engine.renewals import LOCKS
 from ..types import LocksHolder, LocksLeader
 from .caller import Caller
 
-if TYPE_CHECKING:
-    from .client import Client
+# The type of the client that has made a lock.
+C = TypeVar("C", default=Any)
 
 
 @dataclass(frozen=True, eq=False)
@@ -60,7 +60,7 @@ class _Grant:
         return isinstance(self.owner.runner, asyncio.Task) and self.owner.runner.done()
 
 
-class Lock:
+class Lock(Generic[C]):
     """A lock, which the client renews in the background while it is held. It is not reentrant.
 
     A lock alone excludes nobody, because its holder can be paused until the lock has passed on. So write
@@ -70,9 +70,7 @@ class Lock:
     if that is lost. Any other caller sees the oldest unreleased grant, and can release it.
     """
 
-    def __init__(
-        self, caller: Caller, claim: Claim, fenced: Callable[[int], "Client"], *, raises: bool = True
-    ) -> None:
+    def __init__(self, caller: Caller, claim: Claim, fenced: Callable[[int], C], *, raises: bool = True) -> None:
         self._caller = caller
         self._claim = claim
         self._fenced = fenced
@@ -151,7 +149,7 @@ class Lock:
         return self._granted().token
 
     @property
-    def client(self) -> "Client":
+    def client(self) -> C:
         """A client whose commands are applied only while the lock is held, else refused with `fenced`."""
         return self._fenced(self.token)
 
@@ -194,15 +192,15 @@ class Lock:
         return (self._own()[-1:] or self._open() or [self._grant])[0]
 
 
-class Election:
+class Election(Generic[C]):
     """A lock whose holder, the leader, has a value that others read."""
 
-    def __init__(self, caller: Caller, name: str, fenced: Callable[[int], "Client"]) -> None:
+    def __init__(self, caller: Caller, name: str, fenced: Callable[[int], C]) -> None:
         self._caller = caller
         self._name = name
         self._fenced = fenced
 
-    def campaign(self, value: str, *, ttl: Duration = 10) -> Lock:
+    def campaign(self, value: str, *, ttl: Duration = 10) -> Lock[C]:
         """Returns the lock that makes this client the leader. Releasing it resigns."""
         return Lock(self._caller, Claim(self._name, millis("ttl", ttl), None, 1, value), self._fenced)
 
