@@ -30,11 +30,11 @@ use crate::node::{default_data, known_servers};
 pub(crate) struct AdminFlags {
     #[command(flatten)]
     connect: ConnectFlags,
-    /// Data directory of a node on this machine, whose keys replace a login [default: that of `quorate
-    /// node`, unless you are logged in, or set servers or a token]
+    /// Authenticate with the keys in this local node's data directory, instead of a login [default:
+    /// that of `quorate node`, unless you are logged in, or set servers or a token]
     #[arg(long, global = true, value_name = "DIR", help_heading = CONNECTION)]
     data: Option<PathBuf>,
-    /// File with the cluster's secret, which replaces a login. It needs --servers
+    /// Authenticate with the cluster secret in this file, instead of a login. Requires --servers
     #[arg(long, global = true, value_name = "FILE", help_heading = CONNECTION)]
     secret_file: Option<PathBuf>,
 }

@@ -27,9 +27,9 @@ Examples:
   quorate backup create /var/backups/quorate
   quorate backup schedule --every 1h --to s3://backups/quorate --keep 24h,7d,4w --continuous
 
-A destination (DEST) is a path, file:///PATH or s3://BUCKET/PATH. Servers write backups, with their
-own AWS_* variables and to paths on their own machines. `list`, `verify` and `quorate cluster
-restore` read them directly.";
+A backup location (DEST) is a path, file:///PATH or s3://BUCKET/PATH. The servers write the backups,
+so they use their own AWS_* variables and their own file systems. `list`, `verify` and `quorate
+cluster restore` read the location directly.";
 
 /// The value of the setting without a schedule.
 /// The default of `--keep` for the first schedule.
@@ -51,55 +51,55 @@ pub(crate) struct BackupArgs {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Let a server write and verify a backup, and print its location. Waits up to 1h by default
+    /// Write and verify a backup on a server, and print its location (default timeout: 1h)
     #[command(after_help = EXAMPLE)]
     Create {
-        /// Destination for the backup
+        /// Backup location to write to
         #[arg(value_name = "DEST")]
         to: String,
     },
-    /// Check a backup: rebuild its tables in TMPDIR, replay the archive after it, and compare the hashes
+    /// Verify a backup: rebuild its tables in TMPDIR, replay the archive, compare hashes
     #[command(after_help = "Example:\n  quorate backup verify /var/backups/quorate")]
     Verify {
-        /// A backup, a destination (for its newest backup and the archive after it), or a snapshot file
+        /// A backup, a backup location (its newest backup plus the archived log), or a snapshot file
         #[arg(value_name = "SRC")]
         source: String,
         /// Check all checksums, but do not rebuild the tables
         #[arg(long)]
         quick: bool,
     },
-    /// List the backups in a destination, the newest last, and the spans that its archive can restore
+    /// List a location's backups, newest last, and the ranges that its archive can restore
     #[command(after_help = "Example:\n  quorate backup list s3://backups/quorate")]
     List {
-        /// Destination to list [default: that of the schedule, or of the last backup]
+        /// Backup location to list [default: that of the schedule, or of the last backup]
         #[arg(value_name = "DEST")]
         from: Option<String>,
     },
-    /// Print the commands in the archive: when they ran, who sent them, and what they changed
+    /// Print the archived commands: when they ran, who sent them, and what they changed
     #[command(after_help = format!("Example:\n  quorate backup log s3://backups/quorate --since 2h --prefix config/\n\n{}", moment::HELP))]
     Log(log::LogFlags),
-    /// Let the primary write backups regularly. Without flags, show the schedule
+    /// Schedule regular backups, which the primary writes. Without flags, show the schedule
     #[command(after_help = EXAMPLE)]
     Schedule(ScheduleFlags),
 }
 
 #[derive(Debug, Args)]
 struct ScheduleFlags {
-    /// Interval of the backups, at least 1s (required with --to)
+    /// Interval between backups, at least 1s (required with --to)
     #[arg(long, value_name = "TIME", requires = "to")]
     every: Option<String>,
-    /// Destination for the backups (required with --every)
+    /// Backup location to write to (required with --every)
     #[arg(long, value_name = "DEST", requires = "every")]
     to: Option<String>,
-    /// Scheduled backups to keep. 24h: the newest one of each of the last 24 hours; likewise d for
-    /// days and w for weeks. A number alone: that many of the newest [default: as in the current
-    /// schedule, or 24h,7d,4w]
+    /// Retention of scheduled backups. 24h keeps the newest backup of each of the last 24 hours;
+    /// likewise d for days and w for weeks. A plain number N keeps the newest N [default: as in the
+    /// current schedule, or 24h,7d,4w]
     #[arg(long, value_name = "LIST", requires = "to")]
     keep: Option<Retention>,
-    /// Also archive the log there every few seconds, so that any moment can be restored
+    /// Also archive the log there every few seconds, for point-in-time recovery
     #[arg(long, requires = "to")]
     continuous: bool,
-    /// End the schedule. Its backups stay
+    /// Turn off the schedule. Existing backups are kept
     #[arg(long, conflicts_with_all = ["every", "to", "keep", "continuous"])]
     off: bool,
 }

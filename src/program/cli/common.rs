@@ -47,9 +47,9 @@ pub(crate) struct Uses {
 pub(crate) enum ReadName {
     /// Includes every write that was acknowledged before the read
     Linearizable,
-    /// As linearizable, if the servers' clocks run at about the same speed
+    /// Like linearizable, provided that the servers' clocks run at about the same rate
     Lease,
-    /// The state of one server, which may be old; needs no majority
+    /// Reads one server's state, which may be out of date; needs no majority
     Stale,
 }
 

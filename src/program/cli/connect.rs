@@ -221,14 +221,14 @@ impl Target {
 pub(crate) struct ConnectFlags {
     #[command(flatten)]
     target: TargetFlags,
-    /// Time limit for a request, including its retries [default: 5s; for membership changes 35s]
+    /// Timeout for a request, including its retries [default: 5s; for membership changes 35s]
     #[arg(long, global = true, value_name = "TIME", value_parser = config::timeout, help_heading = CONNECTION)]
     timeout: Option<Duration>,
     /// Use only the cluster with this id, which `quorate cluster status` shows [default: the first
     /// cluster that answers]
     #[arg(long = "cluster", global = true, value_name = "ID", help_heading = CONNECTION)]
     cluster_id: Option<String>,
-    /// Contact only --servers, and no address that they name; for use behind a proxy
+    /// Contact only --servers, not the addresses they advertise; for use behind a proxy
     #[arg(long, global = true, help_heading = CONNECTION)]
     no_discover: bool,
     /// Print results as JSON

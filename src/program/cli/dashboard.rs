@@ -18,7 +18,7 @@ Example:
   sudo quorate node dashboard
 
 Run it on any node, as root or as the owner of the data directory. It needs no quorum. All servers
-accept the token. It shows the health and the events of the cluster, but no data, and changes nothing.";
+accept the token, which gives read-only access to the cluster's health and events, but not its data.";
 
 /// The flags of `quorate node dashboard`.
 #[derive(Debug, Args)]

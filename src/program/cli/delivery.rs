@@ -10,10 +10,10 @@ use crate::config::{self, Config, ConfigError};
 /// Flags for the commands that use a service.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct DeliveryFlags {
-    /// Send requests to the server with this name, such as S2, and to no other [default: any server]
+    /// Send requests only to the server with this name, such as S2 [default: any server]
     #[arg(long, global = true, value_name = "NAME", value_parser = config::name, help_heading = CONNECTION)]
     pub(crate) to: Option<String>,
-    /// A change succeeds only when this many voters, or all, have it on disk [default: a majority]
+    /// Acknowledge a write only once this many voters, or all, have it on disk [default: a majority]
     #[arg(long, global = true, value_name = "N|all", help_heading = CONNECTION)]
     copies: Option<Copies>,
 }

@@ -36,8 +36,7 @@ struct DetectorFlags {
     /// Interval between heartbeats, at least 10ms [default: 250ms]
     #[arg(long, value_name = "TIME", value_parser = config::timeout)]
     heartbeat: Option<Duration>,
-    /// Time without an answer after which a process counts as dead, at least two heartbeats
-    /// [default: 1s]
+    /// Time without an answer after which a process is presumed dead, at least two heartbeats [default: 1s]
     #[arg(long, value_name = "TIME", value_parser = config::timeout)]
     timeout: Option<Duration>,
     /// Print each heartbeat on stdout; an LFD also prints deaths, launches and its members
@@ -107,7 +106,7 @@ pub(super) struct HostFlags {
     /// uses its certificate [default: none]
     #[arg(long, value_name = "DIR")]
     identity: Option<PathBuf>,
-    /// Accept connections from other machines although the cluster is not secured
+    /// Accept connections from other machines even if the cluster is not secured
     #[arg(long)]
     insecure: bool,
 }
@@ -152,12 +151,11 @@ pub(super) struct LfdFlags {
     /// Address of the global fault detector, such as 127.0.0.1:8101 (required)
     #[arg(long, value_name = "HOST:PORT")]
     gfd: Option<String>,
-    /// When to launch the server again after it ends. `always`: at once; `on-command`: when the
-    /// manager asks for it; `never`: only on POST /v1/launch [default: on-command]
+    /// When to restart the server after it exits. `always`: immediately; `on-command`: when the manager
+    /// requests it; `never`: only on POST /v1/launch [default: on-command]
     #[arg(long, value_name = "WHEN", value_parser = restart)]
     restart: Option<Restart>,
-    /// Never start or stop the server, because a service manager such as systemd does. Monitor each
-    /// process that it starts
+    /// Only monitor the server, and leave starting and stopping it to a service manager such as systemd
     #[arg(long, conflicts_with = "restart")]
     adopt_only: bool,
     /// Command line of the server: `server` and its flags

@@ -32,7 +32,7 @@ Examples:
 Ports on 127.0.0.1: server Sn 800n, and 900n for its peers; the witness 8000 and 9000; LFDn 820n;
 LFDW 8200; GFD 8101; RM 8102.
 
-The cluster keeps --tls, --redis, --text, --transcript and --base-port until `down --clean`. A
+The cluster remembers --tls, --redis, --text, --transcript and --base-port until `down --clean`. A
 running cluster restarts if one of the last four changes.";
 
 #[derive(Debug, Args)]
@@ -47,7 +47,7 @@ pub(crate) struct DevArgs {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Start servers, and a witness, detectors and a manager that repair the cluster
+    /// Start servers, plus a witness, detectors and a manager that repair the cluster
     #[command(after_help = UP_EXAMPLE)]
     Up(UpFlags),
     /// Stop all processes
@@ -63,7 +63,7 @@ enum Action {
     /// Print a log. On a terminal, follow it
     #[command(after_help = "Example:\n  quorate dev logs S1")]
     Logs(Target),
-    /// Kill servers of a temporary cluster under load, and check that nothing is lost or done twice
+    /// Kill servers of a temporary cluster under load; check for lost or duplicate writes
     #[command(after_help = "Example:\n  quorate dev demo")]
     Demo(Ports),
     /// Kill a process with SIGKILL. The detectors restart a server
@@ -78,7 +78,7 @@ enum Action {
     /// Pause a process with SIGSTOP
     #[command(after_help = "Example:\n  quorate dev pause S1")]
     Pause(Target),
-    /// Let a paused process continue
+    /// Resume a paused process
     #[command(after_help = "Example:\n  quorate dev resume S1")]
     Resume(Target),
     /// Start a process again. A server without data joins as a new member
@@ -107,7 +107,7 @@ struct UpFlags {
     /// Open a port for Redis clients on each server: 6379, 6380…; and for Sentinel, if free: 26379…
     #[arg(long)]
     redis: bool,
-    /// Open a port for commands as lines of text on each server: 7001, 7002…
+    /// Open a port for the line-based text protocol on each server: 7001, 7002…
     #[arg(long)]
     text: bool,
     /// Write heartbeats, requests and checkpoints to the logs
@@ -122,7 +122,7 @@ struct UpFlags {
 
 #[derive(Debug, Args)]
 struct Ports {
-    /// Move all ports by the same distance: S1 listens on PORT + 1. 2645 to 64526 [default: 8000]
+    /// Base port, 2645 to 64526. S1 listens on PORT + 1, and all ports shift alike [default: 8000]
     #[arg(long, value_name = "PORT", value_parser = config::whole(BASE_PORTS))]
     base_port: Option<u16>,
 }

@@ -29,13 +29,13 @@ const SILENCE: Duration = Duration::from_mins(10);
 pub(crate) struct ExportArgs {
     #[command(flatten)]
     connect: AdminFlags,
-    /// Export only the keys that begin with this text
+    /// Export only keys with this prefix
     #[arg(long)]
     prefix: Option<String>,
-    /// Read a destination, a backup or a snapshot file, and not the running cluster
+    /// Read from a backup location, a backup or a snapshot file instead of the running cluster
     #[arg(long, value_name = "SRC")]
     from: Option<String>,
-    /// Export the keys as they were at this moment [default: the end of a destination's archive]
+    /// Export the keys as of this point in time [default: the end of a backup location's archive]
     #[arg(long, value_name = "T", requires = "from")]
     at: Option<Moment>,
 }

@@ -33,8 +33,8 @@ Example:
   quorate cluster restore s3://backups/quorate --name S1 --data d1 \\
       --listen 127.0.0.1:8001 --peer-listen 127.0.0.1:9001
 
-The new cluster has a new id, no sessions and no schedule of backups. If the old one was secured,
-the new one is too, with a new authority. Continue as after `quorate cluster init`.";
+The new cluster has a new id, no sessions and no backup schedule. If the old one was secured, the
+new one is too, with a new CA. Then start the servers as you would after `quorate cluster init`.";
 
 /// The flags of `quorate cluster init`.
 #[derive(Debug, Args)]
@@ -60,13 +60,13 @@ impl InitFlags {
 #[derive(Debug, Args)]
 #[command(after_help = format!("{RESTORE_EXAMPLE}\n\n{}", moment::HELP))]
 pub(super) struct RestoreFlags {
-    /// A backup, a destination (for its newest backup and the archive after it), or a snapshot file
+    /// A backup, a backup location (its newest backup plus the archived log), or a snapshot file
     #[arg(value_name = "SRC")]
     source: String,
-    /// Restore the state at this moment, from the archive and the backup before it
+    /// Restore to this point in time, using the preceding backup and the archived log
     #[arg(long, value_name = "T")]
     at: Option<Moment>,
-    /// Keep the tokens of callers, except those that later backups or the archive show as revoked
+    /// Keep the access tokens, except those that later backups or the archive show as revoked
     #[arg(long)]
     keep_security: bool,
     #[command(flatten)]

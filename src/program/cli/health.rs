@@ -22,10 +22,10 @@ const EXAMPLE: &str = "\
 Example:
   quorate health --ready
 
-It asks the node in DIR, or else the address in QUORATE_LISTEN, or 127.0.0.1:8001. It needs no token.
-A healthy server answers, but may have no primary, or still wait for its peers.
+The command checks the node in DIR, or else the address in QUORATE_LISTEN, or 127.0.0.1:8001. It
+needs no token. A healthy server responds, but may have no primary or still be waiting for peers.
 
-Exit codes: 0 healthy, 1 not.";
+Exit codes: 0 healthy, 1 unhealthy.";
 /// Time limit for each of the two requests, with TLS and without.
 const LIMIT: Duration = Duration::from_secs(2);
 

@@ -40,8 +40,8 @@ pub(crate) struct IdentityFlags {
     /// [default: --peer-listen]
     #[arg(long, value_name = "HOST:PORT", help_heading = ADDRESSES)]
     peer_advertise: Option<String>,
-    /// Accept connections from other machines although the cluster is not secured: anybody who
-    /// reaches the server can then read and change all data
+    /// Accept connections from other machines even if the cluster is not secured: anyone who can reach
+    /// the server can then read and change all data
     #[arg(long, help_heading = ADDRESSES)]
     insecure: bool,
 }

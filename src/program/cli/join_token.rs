@@ -21,7 +21,7 @@ Example:
   quorate node token --uses 2
 
 Run it on any node, as root or as the owner of the data directory. A quorum of the servers must be
-running. `quorate token list` shows the token, and `quorate token revoke` ends it.";
+running. `quorate token list` shows the token, and `quorate token revoke` revokes it.";
 
 /// The end of a peer address with the default port.
 const DEFAULT_PEER_PORT: &str = ":9001";

@@ -18,7 +18,7 @@ Examples:
   quorate limit take mail --rate 5/s --wait 10s && send-mail
 
 `take` prints how many tokens are left. If there are too few, it takes none, says how long to wait,
-and exits with code 1. A take with another --rate keeps the number of used tokens.";
+and exits with code 1. Changing --rate does not reset the number of used tokens.";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLE)]
@@ -34,7 +34,7 @@ enum Action {
     /// Take tokens from a bucket
     #[command(after_help = EXAMPLE)]
     Take(TakeArgs),
-    /// Fill a bucket
+    /// Refill a bucket completely
     #[command(after_help = "Example:\n  quorate limit reset api/ada")]
     Reset {
         /// Name of the bucket
@@ -51,7 +51,7 @@ struct TakeArgs {
     /// How fast the bucket refills, such as 100/m, 5/s or 1/10s
     #[arg(long, value_name = "N/TIME", value_parser = rate)]
     rate: Rate,
-    /// Number of tokens in the full bucket [default: the N of --rate]
+    /// Capacity of the bucket, in tokens [default: the N of --rate]
     #[arg(long, value_name = "N", value_parser = config::whole(1..=MAX_TOKENS))]
     burst: Option<u64>,
     /// Number of tokens to take

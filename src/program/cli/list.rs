@@ -8,10 +8,10 @@ use crate::config;
 
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub(crate) struct ListArgs {
-    /// List only names that begin with this text
+    /// List only names with this prefix
     #[arg(long, default_value = "")]
     prefix: String,
-    /// List only names after this one, to continue a list
+    /// List only names after this one, for pagination
     #[arg(long, value_name = "NAME")]
     after: Option<String>,
     /// Maximum number of rows, 1 to 1000
@@ -30,8 +30,7 @@ impl ListArgs {
 pub(crate) struct KeyListArgs {
     #[command(flatten)]
     pub(super) page: ListArgs,
-    /// Begin with a line that has the position of the list. `watch --from POSITION` then prints
-    /// every later change
+    /// First print the list's position. `watch --from POSITION` then prints every later change
     #[arg(long)]
     position: bool,
 }

@@ -15,7 +15,7 @@ pub(super) struct LogFlags {
     /// info,openraft=debug [default: info]
     #[arg(long, value_name = "LEVEL")]
     log_level: Option<String>,
-    /// Format of the log: `text`, or `json` for one object on each line [default: text]
+    /// Log format: `text`, or `json` for one object per line [default: text]
     #[arg(long, value_name = "FORMAT")]
     log_format: Option<LogFormat>,
 }

@@ -32,9 +32,9 @@ Examples:
   quorate login https://10.0.0.1:8001 --ca ca.pem --token-file ada.token
   quorate login --secret-file cluster.secret --servers https://db1:8001
 
-Without --ca, the command shows the hash of the authority's key. Compare it with the output of
-`quorate cluster ca show` on a server. Without --token-file, it asks for the token.
-With --secret-file, it creates an administrator's token, and saves that instead of the secret.
+Without --ca, the command shows the hash of the CA's key. Compare it with the output of
+`quorate cluster ca show` on a server. Without --token-file, it prompts for the token.
+With --secret-file, it creates an admin token, and saves that instead of the secret.
 
 The other commands use the saved login, unless --ca is set or --servers lacks https://.
 For a proxy with its own certificate, --ca names the proxy's CA.";
@@ -52,13 +52,12 @@ pub(crate) struct LoginArgs {
     /// URLs of servers, instead of URL; one that answers is enough
     #[arg(long, value_name = "URL,…", value_delimiter = ',')]
     servers: Vec<String>,
-    /// File with the cluster's secret, which replaces --ca and a token
+    /// File with the cluster secret, to use instead of --ca and a token
     #[arg(long, value_name = "FILE", conflicts_with_all = ["ca", "token_file"])]
     secret_file: Option<PathBuf>,
     #[command(flatten)]
     access: AccessFlags,
-    /// Trust the authority that the server presents. Somebody on the network could present another
-    /// one
+    /// Trust the CA that the server presents. An attacker on the network could substitute their own
     #[arg(long)]
     yes: bool,
 }

@@ -76,8 +76,8 @@ enum RmAction {
         /// Address of the manager [default: that of the node on this machine, or 127.0.0.1:8102]
         #[arg(long, value_name = "HOST:PORT")]
         rm: Option<String>,
-        /// Data directory of a node on this machine, whose keys replace a login [default: that of
-        /// `quorate node`, unless you set --rm]
+        /// Authenticate with the keys in this local node's data directory, instead of a login [default:
+        /// that of `quorate node`, unless you set --rm]
         #[arg(long, value_name = "DIR", conflicts_with_all = ["ca", "token_file"])]
         data: Option<PathBuf>,
         #[command(flatten)]

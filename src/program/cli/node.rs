@@ -44,14 +44,15 @@ Or with join tokens:
   quorate node                           on the first machine, and at every later start
   quorate node --host 10.0.0.2 --join 10.0.0.1 --token-file join.token
 
-A node runs a server, and the fault detectors and the manager that repair the cluster. It stores its
-flags in DIR, so later starts need only --data. It creates a cluster only if all --peers are empty.
+A node runs a server, plus the fault detectors and the manager that repair the cluster. It stores
+its flags in DIR, so later starts need only --data. It bootstraps a cluster only if all --peers are
+empty.
 
 The settings of `quorate server` in the environment and in the --config file apply to the node's
 server, except the addresses of its HTTP and peer ports.
 
-Exit codes: 0 stopped, 1 failed, 2 wrong flags, no node in DIR or a copy of one, 7 DIR was deleted
-or unmounted.";
+Exit codes: 0 stopped; 1 failed; 2 invalid flags, or DIR holds no node or a copy of one; 7 DIR was
+deleted or unmounted.";
 
 /// The arguments of `quorate node`.
 #[derive(Debug, Args)]
@@ -75,13 +76,13 @@ impl NodeArgs {
 enum Action {
     /// Print a new secret for --secret-file, or that of an existing cluster
     Secret(secret::SecretFlags),
-    /// Print the certificate of the cluster's CA, which clients need
+    /// Print the cluster's CA certificate, which clients need
     Ca(secret::CaFlags),
-    /// Create a secured cluster on the first machine, and print the command with which others join
+    /// Bootstrap a secured cluster on the first machine, and print the join command
     Init(init::InitFlags),
-    /// Create a join token, and print the command with which a machine joins
+    /// Create a join token, and print the join command for another machine
     Token(super::join_token::Flags),
-    /// Print a short-lived login for the dashboard's diagnosis. It needs no quorum
+    /// Print a short-lived login for the dashboard's diagnostics. Needs no quorum
     Dashboard(super::dashboard::Flags),
 }
 

@@ -36,12 +36,12 @@ const TIMING: &str = "Timing";
 pub(crate) struct ServerFlags {
     #[command(flatten)]
     identity: IdentityFlags,
-    /// Peer addresses of other servers in the cluster. A server with an empty DIR joins their
-    /// cluster. A server with data looks there for members that have moved [default: none]
+    /// Peer addresses of other servers in the cluster. A server with an empty DIR joins their cluster.
+    /// A server with data uses them to find members that have moved [default: none]
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',', help_heading = ADDRESSES)]
     join: Vec<String>,
-    /// File with the token with which a server with an empty DIR joins a secured cluster. `quorate
-    /// token create --server` prints one [default: none]
+    /// File with the join token, which a server with an empty DIR needs to join a secured cluster.
+    /// `quorate token create --server` prints one [default: none]
     #[arg(long, value_name = "FILE", help_heading = ADDRESSES)]
     token_file: Option<PathBuf>,
     /// If the server lost log entries that it may have acknowledged, join as a new replica, and
@@ -52,7 +52,7 @@ pub(crate) struct ServerFlags {
     /// no clients [default: data]
     #[arg(long, value_name = "ROLE", value_parser = role, help_heading = IDENTITY)]
     role: Option<args::Role>,
-    /// Reject writes while the disk has less free space than this, such as 1GB, besides the room for a
+    /// Reject writes while free disk space is below this, such as 1GB, plus the space needed for a
     /// flush and a snapshot [default: 256MiB]
     #[arg(long, value_name = "BYTES", value_parser = config::bytes, help_heading = DISK)]
     disk_reserve: Option<u64>,
@@ -60,8 +60,8 @@ pub(crate) struct ServerFlags {
     /// [default: 10000]
     #[arg(long, value_name = "N", value_parser = config::whole(0..=u64::MAX), help_heading = DISK)]
     log_keep: Option<u64>,
-    /// A follower starts an election after 3 to 4 times this time without a heartbeat. Must be at
-    /// least 1.5 times --heartbeat, and the same on all servers [default: 150ms]
+    /// A follower starts an election after 3 to 4 times this long without a heartbeat. Must be at least
+    /// 1.5 times --heartbeat, and the same on all servers [default: 150ms]
     #[arg(long, value_name = "TIME", value_parser = config::duration, help_heading = TIMING)]
     election_timeout: Option<Duration>,
     /// Interval of the primary's heartbeats, at least 1ms. Must be the same on all servers
@@ -70,29 +70,29 @@ pub(crate) struct ServerFlags {
     heartbeat: Option<Duration>,
     #[command(flatten)]
     pub(super) log: LogFlags,
-    /// Log requests that take at least this long, with the time of each stage; `off` logs none
+    /// Log requests that take at least this long, with the time of each stage; `off` disables this
     /// [default: 500ms]
     #[arg(long, value_name = "TIME", value_parser = duration_or_off)]
     slow_request: Option<Duration>,
-    /// Number of threads for Raft and the clients' connections, from 1 to 256. All but the first start
-    /// under load [default: the number of cores]
+    /// Number of threads for Raft and client connections, 1 to 256. All but the first start only under
+    /// load [default: the number of cores]
     #[arg(long, value_name = "N", value_parser = config::whole(1..=MAX_THREADS))]
     threads: Option<usize>,
     /// Print heartbeats, requests with the state before and after, checkpoints and roles on stdout
     #[arg(long)]
     transcript: bool,
-    /// Loopback address for commands as lines of text, for example from `nc`: <client, server, number,
-    /// command, request> [default: none]
+    /// Loopback address for the line-based text protocol, for example with `nc`: <client, server,
+    /// number, command, request> [default: none]
     #[arg(long, value_name = "IP:PORT", value_parser = addresses::socket, help_heading = ADDRESSES)]
     text_listen: Option<SocketAddr>,
-    /// File with the token for which all clients at --text-listen act. Required in a secured cluster
+    /// File with the token that all --text-listen clients act as. Required in a secured cluster
     /// [default: none]
     #[arg(long, value_name = "FILE", help_heading = ADDRESSES)]
     text_token_file: Option<PathBuf>,
     /// Address for Redis clients [default: none]
     #[arg(long, value_name = "IP:PORT", value_parser = addresses::socket, help_heading = ADDRESSES)]
     redis_listen: Option<SocketAddr>,
-    /// Address of a Redis Sentinel, which names the primary's --redis-listen [default: none]
+    /// Address for Redis Sentinel clients, which get the primary's --redis-listen [default: none]
     #[arg(long, value_name = "IP:PORT", value_parser = addresses::socket, help_heading = ADDRESSES)]
     sentinel_listen: Option<SocketAddr>,
     /// Whether Redis clients can run Lua scripts. Scripts run on the primary, so give all servers the same
@@ -103,14 +103,14 @@ pub(crate) struct ServerFlags {
     /// its view [default: the local detector's --gfd, or none]
     #[arg(long, value_name = "HOST:PORT", help_heading = ADDRESSES)]
     gfd: Option<String>,
-    /// Your own certificate for the HTTP port (PEM), for browsers and other HTTP clients. Needs
-    /// --http-key. The server notices when the files change [default: the cluster's certificate]
+    /// Your own certificate for the HTTP port (PEM), for browsers and other HTTP clients. Requires
+    /// --http-key. Reloaded when the files change [default: the cluster's certificate]
     #[arg(long, value_name = "FILE", help_heading = SECURED)]
     http_cert: Option<PathBuf>,
     /// Private key of --http-cert (PEM) [default: none]
     #[arg(long, value_name = "FILE", help_heading = SECURED)]
     http_key: Option<PathBuf>,
-    /// Answer /metrics without a token
+    /// Serve /metrics without a token
     #[arg(long, help_heading = SECURED)]
     metrics_open: bool,
     #[command(flatten)]

@@ -18,7 +18,7 @@ const LARGEST_OWNERS: usize = 5;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum SessionsAction {
-    /// List the open sessions, and the tokens that hold the most
+    /// List the open sessions, and the tokens that hold the most sessions
     #[command(after_help = "Example:\n  quorate cluster sessions list --owner web")]
     List {
         /// Show only the sessions of the token with this name [default: all]
@@ -31,7 +31,7 @@ pub(super) enum SessionsAction {
         #[arg(long, value_name = "N", default_value_t = 100, value_parser = config::whole(1..=MAX_SESSIONS_PER_REQUEST as u32))]
         limit: u32,
     },
-    /// Close sessions, and print their number
+    /// Close sessions, and print how many were closed
     #[command(after_help = "Examples:\n  quorate cluster sessions close 4821000000017\n  \
                       quorate cluster sessions close --owner web\n\n\
                       Their clients cannot learn the outcome of commands in flight.")]

@@ -41,7 +41,7 @@ Examples:
   quorate token rotate ada > ada.token
   quorate token rotate ada --grace 10m > ada.token
 
-Running programs read their token file again when the old token is refused.";
+Running clients reread their token file when the old token is rejected.";
 
 /// The default time until a token for servers expires.
 pub(super) const SERVER_TTL: Duration = Duration::from_hours(1);
@@ -60,19 +60,19 @@ enum Action {
     /// Create a token and print it
     #[command(after_help = CREATE_EXAMPLE)]
     Create(Create),
-    /// List the tokens of callers, and those with which servers can join
+    /// List the access tokens and join tokens
     #[command(after_help = "Example:\n  quorate token list")]
     List,
-    /// Replace a token by a new one with the same name and permissions, and print it
+    /// Replace a token with a new one with the same name and permissions, and print it
     #[command(after_help = ROTATE_EXAMPLE)]
     Rotate {
         /// Name of the token
         name: String,
-        /// Time for which the old token still works, at most 90d [default: it stops at once]
+        /// How long the old token stays valid, at most 90d [default: revoke it immediately]
         #[arg(long, value_name = "TIME", value_parser = config::duration)]
         grace: Option<Duration>,
     },
-    /// End a token, its sessions, and the join tokens that it created
+    /// Revoke a token, its sessions, and the join tokens that it created
     #[command(after_help = "Examples:\n  quorate token revoke ada\n  quorate token revoke join:5f1c09a2b7e4")]
     Revoke {
         /// Name of the token, as `quorate token list` shows it, or the token itself
@@ -85,10 +85,10 @@ struct Create {
     /// Name of the token; `quorate cluster log` shows it with each command
     #[arg(required_unless_present = "server", conflicts_with = "server")]
     name: Option<String>,
-    /// Permission of the token, such as 'counter=write'. Repeat the flag for further ones
+    /// Permission to grant, such as 'counter=write'. The flag can be repeated
     #[arg(long, value_name = "PERMISSION", required_unless_present = "server", conflicts_with = "server")]
     allow: Vec<Grant>,
-    /// Create a token with which servers can join the cluster
+    /// Create a join token, which lets servers join the cluster
     #[arg(long)]
     server: bool,
     /// Number of servers that can join with the token [default: 1]

@@ -19,10 +19,10 @@ use crate::node::store::Store;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum UpgradeAction {
-    /// Show the program of each server, and what remains to do
+    /// Show which version each server runs, and the remaining upgrade steps
     #[command(after_help = "Example:\n  quorate cluster upgrade status")]
     Status,
-    /// Begin to use what the new program adds. Afterwards, the old program no longer starts
+    /// Enable the new version's features. Afterwards, the old version no longer starts
     #[command(after_help = "Example:\n  quorate cluster upgrade finalize")]
     Finalize,
 }

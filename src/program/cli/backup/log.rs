@@ -30,19 +30,19 @@ const REDIS: &str = "redis";
 
 #[derive(Debug, Args)]
 pub(crate) struct LogFlags {
-    /// Destination with the archive, or one backup in it to choose its cluster
+    /// Backup location that holds the archive, or one backup in it to select that backup's cluster
     #[arg(value_name = "DEST")]
     from: String,
-    /// Print only commands at or after this moment [default: the oldest backup]
+    /// Print only commands at or after this point in time [default: the oldest backup]
     #[arg(long, value_name = "T")]
     since: Option<Moment>,
-    /// Print only commands up to this moment [default: end]
+    /// Print only commands up to this point in time [default: end]
     #[arg(long, value_name = "T")]
     until: Option<Moment>,
-    /// Print only commands of this service, and others that have changed its data
+    /// Print only commands of this service, and other commands that changed its data
     #[arg(long, value_name = "NAME")]
     service: Option<String>,
-    /// Print only commands that have changed a key or another topic that begins with this text
+    /// Print only commands that changed a key or another topic with this prefix
     #[arg(long)]
     prefix: Option<String>,
 }

@@ -56,10 +56,10 @@ Examples:
   quorate bench --secs 0 --clean
 
 The benchmark changes the cluster's data: --op add and --op transaction change the counters
-bench-000 to bench-999, or with --keys 10, bench-0 to bench-9. --clean removes exactly these, also
-if an earlier run made them. With --op set, the same holds for the registers of these names. With
---op lock, each client has one lock, which it shares if there are fewer --keys than --clients.
-Latencies are per request, or from an acquire to the end of its release.";
+bench-000 to bench-999, or with --keys 10, bench-0 to bench-9. --op set writes registers with the
+same names. --clean removes exactly these keys, even if an earlier run created them. With --op lock,
+each client uses one lock; clients share locks if there are fewer --keys than --clients.
+Latency is measured per request, or for locks from the acquire until the release completes.";
 /// Maximum time until there is a primary and all sessions are open.
 const PATIENCE: Duration = Duration::from_secs(15);
 /// The default of `--size`.
@@ -77,7 +77,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 pub(crate) struct BenchArgs {
     #[command(flatten)]
     target: TargetFlags,
-    /// Contact only --servers, and no address that they name; for use behind a proxy
+    /// Contact only --servers, not the addresses they advertise; for use behind a proxy
     #[arg(long, help_heading = CONNECTION)]
     no_discover: bool,
     /// Number of clients, 1 to 10000, each with one request in flight
@@ -92,12 +92,11 @@ pub(crate) struct BenchArgs {
     /// Number of adds in each request, 1 to 1000; only with --op add
     #[arg(long, value_name = "B", default_value_t = 1, value_parser = batch, help_heading = LOAD)]
     batch: u32,
-    /// Send all requests through one Rust client, like a program with many in flight; only with
-    /// --op add or get
+    /// Send all requests concurrently through one shared Rust client; only with --op add or get
     #[arg(long, conflicts_with = "batch", help_heading = LOAD)]
     one_client: bool,
-    /// Send all requests over this number of HTTP/2 connections to each server, 1 to 1000 [default:
-    /// an HTTP/1.1 connection for each client]
+    /// Number of HTTP/2 connections per server that carry all requests, 1 to 1000 [default: one
+    /// HTTP/1.1 connection per client]
     #[arg(long, value_name = "N", value_parser = config::whole(1_u32..=1_000), conflicts_with = "one_client", help_heading = LOAD)]
     connections: Option<u32>,
     /// Operation to measure
@@ -106,22 +105,22 @@ pub(crate) struct BenchArgs {
     /// Consistency of reads; only with --op get [default: linearizable]
     #[arg(long, value_name = "LEVEL", help_heading = LOAD)]
     read: Option<ReadName>,
-    /// Size of each text in bytes, 0 to 262144; only with --op set [default: 4096]
+    /// Size of each value in bytes, 0 to 262144; only with --op set [default: 4096]
     #[arg(long, value_name = "BYTES", value_parser = config::whole(0..=MAX_TEXT_BYTES as u32), help_heading = LOAD)]
     size: Option<u32>,
     /// Number of counters, registers or locks over which to spread the load, 1 to 10000000
     #[arg(long, value_name = "N", default_value_t = 1_000, value_parser = config::whole(1_u32..=10_000_000), help_heading = LOAD)]
     keys: u32,
-    /// Number of other clients, 0 to 50000, that watch counters which do not change
+    /// Number of extra clients, 0 to 50000, that watch idle counters
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = config::whole(0_u32..=50_000), help_heading = LOAD)]
     watches: u32,
-    /// Number of other clients, 0 to 50000, that wait for a lock which is never released
+    /// Number of extra clients, 0 to 50000, that wait for a lock that is never released
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = config::whole(0_u32..=50_000), help_heading = LOAD)]
     waiters: u32,
     /// Give each waiter its own lease to renew, as if it were a separate program
     #[arg(long, requires = "waiters", help_heading = LOAD)]
     own_leases: bool,
-    /// Afterwards, also after Ctrl-C, remove the benchmark's counters or registers, and chat accounts
+    /// Remove the benchmark's counters or registers and chat accounts afterwards, even after Ctrl-C
     #[arg(long)]
     clean: bool,
     /// Print the result as one JSON object

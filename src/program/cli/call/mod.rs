@@ -26,9 +26,9 @@ const CALL_HELP: &str = r#"Examples:
   quorate call counter add name=hits amount=5
   quorate call counter add '{"name": "hits", "amount": 5}'
 
-A value has the type of its field: name=007 is a text, and amount=5 is a number. Write lists and
-objects as JSON. If a field takes texts and other types, a value is a text unless it is JSON:
-value=5 is a number, and value='"5"' is a text.
+Each value is parsed as the type of its field: name=007 is a string, and amount=5 is a number. Write
+lists and objects as JSON. If a field accepts strings and other types, a value is a string unless it
+is valid JSON: value=5 is a number, and value='"5"' is a string.
 
 The command is applied exactly once, even if it has to be sent again."#;
 const QUERY_HELP: &str = "\
@@ -45,7 +45,7 @@ pub(crate) struct CallArgs {
     service: Option<String>,
     /// Name of the command. Without it, list the service's commands
     command: Option<String>,
-    /// The fields, each as key=value, or all as one JSON object; `-` reads up to 1 MiB of JSON from stdin
+    /// Fields of the command, as key=value pairs or one JSON object; `-` reads up to 1 MiB of JSON from stdin
     #[arg(value_name = "KEY=VALUE|JSON")]
     fields: Vec<String>,
     #[command(flatten)]
@@ -69,7 +69,7 @@ pub(crate) struct QueryArgs {
     service: Option<String>,
     /// Name of the query. Without it, list the service's queries
     query: Option<String>,
-    /// The fields
+    /// Fields of the query
     #[arg(value_name = "KEY=VALUE")]
     fields: Vec<String>,
     /// Consistency of the read [default: linearizable]

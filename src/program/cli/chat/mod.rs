@@ -69,7 +69,7 @@ pub(crate) struct ChatArgs {
     /// Device of the account. Each device shows every message once [default: default]
     #[arg(long, value_parser = config::name)]
     device: Option<String>,
-    /// End the chat that is logged in on this device, and take its place. Not needed after a crash
+    /// Disconnect the chat that is logged in on this device, and replace it. Not needed after a crash
     #[arg(long)]
     takeover: bool,
     /// Time after which a killed client is logged out, clamped to 1s to 24h [default: 10s]
@@ -78,8 +78,7 @@ pub(crate) struct ChatArgs {
     /// Allow /delete to delete any account
     #[arg(long)]
     admin: bool,
-    /// File for the number of the last message that this device has shown [default: a file below
-    /// ~/.local/state/quorate]
+    /// File that records the last message shown on this device [default: a file under ~/.local/state/quorate]
     #[arg(long, value_name = "FILE")]
     cursor: Option<PathBuf>,
 }

@@ -38,8 +38,8 @@ const INIT_EXAMPLE: &str = "\
 Example:
   quorate cluster init --name S1 --data d1 --listen 127.0.0.1:8001 --peer-listen 127.0.0.1:9001
 
-The command writes the data directory, which must be empty or absent, and exits. Then start
-`quorate server` with the same flags except --tls, and further servers with --join. To join a
+The command initializes the data directory, which must be empty or absent, and exits. Then start
+`quorate server` with the same flags except --tls, and the other servers with --join. To join a
 secured cluster, they also need --token-file.";
 const ROTATE_EXAMPLE: &str = "\
 Example:
@@ -83,14 +83,14 @@ enum ClusterAction {
     Init(InitFlags),
     /// Restore a backup as a new cluster with one server
     Restore(RestoreFlags),
-    /// Show or replace the certificate authority of a secured cluster
+    /// Show or rotate the certificate authority (CA) of a secured cluster
     #[command(subcommand, after_help = "Example:\n  quorate cluster ca show --data /var/lib/quorate")]
     Ca(CaAction),
     /// Show the servers, their roles and their progress
     #[command(after_help = STATUS_EXAMPLE)]
     Status {
-        /// Show the status every second until Ctrl-C, also through outages. With --json, print one
-        /// object in each line
+        /// Refresh the status every second until Ctrl-C, even during outages. With --json, print one
+        /// object per line
         #[arg(long)]
         watch: bool,
     },
@@ -102,40 +102,39 @@ enum ClusterAction {
                       quorate cluster log --from 100 --limit 20\n  \
                       quorate cluster log --follow")]
     Log {
-        /// Revision at which to begin [default: show the newest commands]
+        /// Revision to start from [default: show the newest commands]
         #[arg(long, value_name = "REVISION", value_parser = config::whole(0..=u64::MAX))]
         from: Option<u64>,
-        /// Maximum number of commands, 1 or more; with --follow, the number of old ones [default: 100]
+        /// Maximum number of commands, 1 or more; with --follow, limits only past ones [default: 100]
         #[arg(long, value_name = "N", value_parser = config::whole(1_u32..=u32::MAX))]
         limit: Option<u32>,
-        /// Continue with new commands until Ctrl-C, also through outages. With --json, print one
-        /// command in each line
+        /// Keep printing new commands until Ctrl-C, even across outages. With --json, print one command
+        /// per line
         #[arg(long, short)]
         follow: bool,
     },
     /// Show elections, failures, repairs and changes, the newest last
     #[command(after_help = "Examples:\n  quorate cluster events\n  quorate cluster events --follow\n\n\
-                      One server is enough to answer. Times are in UTC.")]
+                      The command works even if only one server is up. Times are in UTC.")]
     Events {
-        /// Maximum number of events, 1 or more; with --follow, the number of old ones [default: 100]
+        /// Maximum number of events, 1 or more; with --follow, limits only past ones [default: 100]
         #[arg(long, value_name = "N", value_parser = config::whole(1_u32..=u32::MAX))]
         limit: Option<u32>,
-        /// Continue with new events until Ctrl-C, also through outages. With --json, print one event
-        /// in each line
+        /// Keep printing new events until Ctrl-C, even across outages. With --json, print one event per line
         #[arg(long, short)]
         follow: bool,
     },
-    /// Show administrative acts, the newest last
+    /// Show the audit log of administrative actions, the newest last
     #[command(after_help = "Example:\n  quorate cluster audit\n\n\
-                      Only secured clusters record them.")]
+                      Only secured clusters keep an audit log.")]
     Audit,
-    /// List or close the sessions of clients
+    /// List or close client sessions
     #[command(subcommand, after_help = "Example:\n  quorate cluster sessions list")]
     Sessions(SessionsAction),
-    /// Make a learner a voter
+    /// Promote a learner to voter
     #[command(after_help = "Example:\n  quorate cluster promote S4")]
     Promote(Change),
-    /// Make a voter a learner
+    /// Demote a voter to learner
     #[command(after_help = "Example:\n  quorate cluster demote S2")]
     Demote(Change),
     /// Remove a server from the cluster, or retire one that is absent
@@ -158,7 +157,7 @@ enum ClusterAction {
     /// Print the cluster version, which only `upgrade finalize` raises
     #[command(after_help = "Example:\n  quorate cluster version")]
     Version,
-    /// Show or finalize an upgrade of the servers' program
+    /// Show or finalize an upgrade of the servers
     #[command(subcommand, after_help = "Example:\n  quorate cluster upgrade status")]
     Upgrade(UpgradeAction),
     /// Check that the cluster keeps working if a server stops now. Exit code 0: yes; 1: no
@@ -166,15 +165,15 @@ enum ClusterAction {
     SafeToStop {
         /// Name of the server [default: that of the node on this machine]
         name: Option<String>,
-        /// Ask again until the answer is yes, for at most this time. It gives up after 10 s without a
-        /// primary, because there is no majority to protect then
+        /// Retry for up to this long until the answer is yes. Gives up after 10 s without a primary,
+        /// because there is then no majority to protect
         #[arg(long, value_name = "TIME", value_parser = config::duration)]
         wait: Option<Duration>,
-        /// After a yes, wait this long before exiting, so that load balancers can withdraw the server
+        /// After a yes, wait this long before exiting, so that load balancers can drain the server
         #[arg(long, value_name = "TIME", value_parser = config::duration)]
         linger: Option<Duration>,
     },
-    /// Change a setting of the whole cluster
+    /// Change a cluster-wide setting
     #[command(after_help = "\
 Example:
   quorate cluster set mode active
@@ -182,29 +181,29 @@ Example:
 Settings:
   backup-continuous    see `quorate backup schedule --continuous` [default: off]
   backup-schedule      see `quorate backup schedule` [default: never]
-  call-former-peers    off: the machines that the cluster has left are retired, so the servers
-                       forget them [default: on]
+  call-former-peers    whether the servers keep contacting machines that the cluster has moved away
+                       from; off: they forget those addresses [default: on]
   checkpoint-interval  how often the servers compare their states: a time from 100ms to 168h, a
                        number of revisions, or never [default: 60s]
-  event-retention      how long events stay at least, so that watches can resume, 0s to 24h
+  event-retention      minimum time to keep events, so that watches can resume, 0s to 24h
                        [default: 20s]
-  limit-by-memory      whether the cluster refuses to add data before the servers' memory ends:
+  limit-by-memory      whether the cluster rejects new data before the servers run out of memory:
                        on or off [default: on]
-  max-events-size      size of those events at most, 16MiB to 1GiB [default: 32MiB]
-  max-state-size       size of the data from which on the cluster refuses to add more, such as
-                       2GiB, or off [default: off]
+  max-events-size      maximum size of the retained events, 16MiB to 1GiB [default: 32MiB]
+  max-state-size       data size at which the cluster starts to reject new data, such as 2GiB, or
+                       off [default: off]
   mode                 active: all servers serve clients; passive: only the primary does
                        [default: active]
-  principal-share      part of the sessions, watches, connections and cursors that one token may
+  principal-share      share of the sessions, watches, connections and cursors that one token may
                        hold, 1% to 100%, or off [default: off]
-  redis-master-names   further names under which the Redis port lists the primary as a Sentinel,
-                       such as cache,locks [default: none]
+  redis-master-names   additional master names under which Sentinel clients find the primary, such
+                       as cache,locks [default: none]
   remove-after         how long a dead voter keeps its vote if no server can replace it, or never.
-                       Three voters always stay [default: 24h]
+                       At least three voters always remain [default: 24h]
   restart              whether managers restart dead servers: always or never [default: always]
   stabilization        how long a server must be dead or ready before a manager changes its
                        membership, 100ms to 1h [default: 5s]
-  target-size          number of data servers that vote, 1 to 9 [default: 3]")]
+  target-size          number of voting data servers, 1 to 9 [default: 3]")]
     Set {
         /// Name of the setting
         #[arg(value_parser = SettingName)]
@@ -217,18 +216,17 @@ Settings:
 
 #[derive(Debug, Subcommand)]
 enum CaAction {
-    /// On a server's machine, print the hash of the authority's key, which `quorate login` shows
+    /// Print the hash of the CA's key, as `quorate login` shows it. Run on a server's host
     #[command(after_help = "Example:\n  quorate cluster ca show --data /var/lib/quorate")]
     Show {
         /// The server's data directory (required)
         #[arg(long, value_name = "DIR")]
         data: Option<PathBuf>,
     },
-    /// Replace the authority, for example if somebody may have a copy of a server's disk. All servers
-    /// must be up
+    /// Replace the CA, for example if a server's disk was copied. All servers must be up
     #[command(after_help = ROTATE_EXAMPLE)]
     Rotate {
-        /// End the trust in the earlier authority. Possible two minutes after the first step
+        /// Stop trusting the old CA. Allowed from two minutes after the first step
         #[arg(long)]
         finish: bool,
     },

@@ -29,8 +29,8 @@ Exit codes: 0 no findings; 1 findings, or the check itself failed.";
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLE)]
 pub(crate) struct DoctorArgs {
-    /// Check the data directories of stopped servers, on copies in TMPDIR [default: check the running
-    /// cluster]
+    /// Check the data directories of stopped servers, using copies in TMPDIR [default: check the
+    /// running cluster]
     #[arg(long, value_name = "DIR", num_args = 1.., conflicts_with_all = ["servers", "data", "secret_file"])]
     offline: Vec<PathBuf>,
     #[command(flatten)]

@@ -120,10 +120,10 @@ enum Action {
         /// Whether to cache look-ups
         #[arg(long, default_value = "on")]
         cache: Caching,
-        /// Answer with status 402 if the stock is unknown, and 404 if too little of it is on offer
+        /// Answer with status 402 if the stock is unknown, and 404 if too few shares are available
         #[arg(long)]
         legacy_codes: bool,
-        /// Accept connections from other machines: anybody who reaches the front end can then place
+        /// Accept connections from other machines: anyone who can reach the front end can then place
         /// orders with your token
         #[arg(long)]
         insecure: bool,
@@ -175,10 +175,10 @@ enum Request {
         /// Name of the stock
         #[arg(value_parser = config::name)]
         stock: String,
-        /// Price, from 0.01, with up to two decimals, such as 12.50
+        /// Price, at least 0.01, with up to two decimals, such as 12.50
         #[arg(value_parser = cents::parse)]
         price: u64,
-        /// Quantity on offer
+        /// Quantity available
         #[arg(value_parser = config::whole(0..=u64::MAX))]
         quantity: u64,
     },
@@ -188,11 +188,11 @@ enum Request {
         /// Name of the stock
         #[arg(value_parser = config::name)]
         stock: String,
-        /// New price, from 0.01, with up to two decimals, such as 13 or 12.50
+        /// New price, at least 0.01, with up to two decimals, such as 13 or 12.50
         #[arg(value_parser = cents::parse)]
         price: u64,
     },
-    /// Replace the whole catalog, which is possible only before the first order
+    /// Replace the whole catalog. Allowed only before the first order
     #[command(after_help = LOAD_EXAMPLE)]
     Load {
         /// CSV or TOML file with up to 256 stocks

@@ -50,7 +50,7 @@ pub(super) struct TradeArgs {
     /// Account of the orders [default: a new name]
     #[arg(long, value_name = "NAME")]
     account: Option<String>,
-    /// Seed of the random numbers [default: a random one]
+    /// Seed for the random number generator [default: random]
     #[arg(long, value_parser = config::whole(0..=u64::MAX))]
     seed: Option<u64>,
     /// Print only the summary

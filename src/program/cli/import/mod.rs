@@ -47,16 +47,16 @@ pub(crate) struct ImportArgs {
     /// A file, - for stdin, or redis://HOST:PORT
     #[arg(value_name = "SRC")]
     source: String,
-    /// Import only the keys that begin with this text
+    /// Import only keys with this prefix
     #[arg(long)]
     prefix: Option<String>,
-    /// Replace keys that exist [default: keep them, and count them]
+    /// Overwrite existing keys [default: skip and count them]
     #[arg(long)]
     overwrite: bool,
     /// Change nothing, and print each key that would be created or replaced
     #[arg(long)]
     dry_run: bool,
-    /// Leave out the keys that no cluster can store, and count them [default: import nothing then]
+    /// Skip and count keys that Quorate cannot store [default: import nothing if there are any]
     #[arg(long)]
     skip_invalid: bool,
 }

@@ -40,23 +40,23 @@ Examples:
   quorate jobs result 17
   quorate jobs result 17 --wait 30s
 
-Exit code 1: the job is a dead letter or was cancelled. Exit code 3: it has not ended.";
+Exit code 1: the job is a dead letter or was cancelled. Exit code 3: it has not finished.";
 const WORK_EXAMPLE: &str = "\
 Example:
   quorate jobs work --queue mails --name W1 -- ./send-mail
 
 The worker runs the command once for each attempt. The command gets the job's payload on stdin, and
-its stdout is the result, which is stored as UTF-8 and cut at 64 KiB. An exit code other than 0
-means that the attempt failed. The command has these environment variables:
+its stdout is the result, which is stored as UTF-8 and truncated at 64 KiB. An exit code other than
+0 means that the attempt failed. The command gets these environment variables:
   QUORATE_JOB          number of the job
-  QUORATE_KEY          key of the job, or nothing
+  QUORATE_KEY          key of the job, or empty
   QUORATE_ATTEMPT      number of the attempt, from 1
   QUORATE_TOKEN        fencing token, larger for each attempt
-  QUORATE_FENCES       fences of the job and of enclosing locks, which `quorate` sends with changes
+  QUORATE_FENCES       fences of the job and of enclosing locks, which `quorate` sends with writes
   QUORATE_PROGRESS     path of a file; `status` and `ring` show the last line that you write to it.
-                       The file begins with the last line of earlier attempts, if there is one
-  QUORATE_ON_COMPLETE  path of a file; append items of a batch to it, one JSON line each. They are
-                       applied exactly once, when the job becomes done
+                       It initially holds the last line from earlier attempts, if any
+  QUORATE_ON_COMPLETE  path of a file; append batch items to it, one JSON line each. They are
+                       applied exactly once, when the job completes
 
 After SIGTERM or Ctrl-C, the worker finishes its job and exits. After a second one, it stops the
 command and returns the job to the queue.";
@@ -129,11 +129,11 @@ enum Request {
         /// Number of the job
         #[arg(value_parser = config::whole(0..=u64::MAX))]
         id: u64,
-        /// Wait up to this time for the job to end [default: do not wait]
+        /// Wait up to this long for the job to finish [default: do not wait]
         #[arg(long, value_name = "TIME", value_parser = config::timeout)]
         wait: Option<Duration>,
     },
-    /// Cancel a job or remove a dead letter, or do so for a whole queue
+    /// Cancel a job or remove a dead letter, singly or for a whole queue
     #[command(after_help = CANCEL_EXAMPLE)]
     Cancel {
         /// Number of the job
@@ -149,17 +149,17 @@ enum Request {
         #[arg(long, requires = "queue", conflicts_with = "id")]
         yes: bool,
     },
-    /// Put a dead letter or a cancelled job back into its queue
+    /// Requeue a dead letter or a cancelled job
     #[command(after_help = "Examples:\n  quorate jobs retry 17\n  quorate jobs retry --dead mails")]
     Retry {
         /// Number of the job
         #[arg(required_unless_present = "dead", value_parser = config::whole(0..=u64::MAX))]
         id: Option<u64>,
-        /// Put all dead letters of this queue back
+        /// Requeue all dead letters of this queue
         #[arg(long, value_name = "QUEUE", conflicts_with = "id")]
         dead: Option<String>,
     },
-    /// List the dead letters: jobs that failed for good
+    /// List the dead letters: jobs that failed permanently
     #[command(after_help = "Example:\n  quorate jobs dead --queue mails")]
     Dead {
         /// List only dead letters of this queue [default: all queues]
@@ -182,7 +182,7 @@ enum Request {
         #[arg(long, requires = "all")]
         yes: bool,
     },
-    /// Keep the jobs of a queue from starting
+    /// Pause a queue, so that it starts no more jobs
     #[command(after_help = "Example:\n  quorate jobs pause --queue mails\n\n\
                       Running jobs continue, and the queue still accepts new ones.")]
     Pause {
@@ -190,7 +190,7 @@ enum Request {
         #[arg(long, value_parser = config::name)]
         queue: Option<String>,
     },
-    /// Let the jobs of a paused queue start again
+    /// Resume a paused queue
     #[command(after_help = "Example:\n  quorate jobs resume --queue mails")]
     Resume {
         /// Name of the queue [default: default]
@@ -199,7 +199,7 @@ enum Request {
     },
     /// List the queues, with the number of jobs in each state
     #[command(after_help = "Example:\n  quorate jobs queues\n\n\
-                      Done and cancelled jobs count even after they are deleted.")]
+                      The counts include done and cancelled jobs that have since been deleted.")]
     Queues,
 }
 
@@ -211,7 +211,7 @@ struct ListArgs {
     /// List only jobs in this state [default: all states]
     #[arg(long)]
     state: Option<StateName>,
-    /// List only jobs with a higher number, to continue a list
+    /// List only jobs with a higher number, for pagination
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = config::whole(0..=u64::MAX))]
     after: u64,
     /// Maximum number of jobs, 1 to 1000
@@ -221,17 +221,17 @@ struct ListArgs {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum StateName {
-    /// Waits for an earlier job with the same key
+    /// Waiting for an earlier job with the same key
     Waiting,
-    /// Waits for its start time, or for its next attempt
+    /// Waiting for its start time, or for its next attempt
     Delayed,
-    /// Waits for a worker; with a key, for the worker that owns the key
+    /// Waiting for a worker; with a key, for the worker that owns the key
     Ready,
-    /// A worker runs it
+    /// Running on a worker
     Running,
     /// Completed
     Done,
-    /// Failed for good: a dead letter
+    /// Failed permanently: a dead letter
     Dead,
     /// Cancelled
     Cancelled,

@@ -24,7 +24,7 @@ pub(super) struct RingArgs {
     /// Name of the queue [default: default]
     #[arg(long)]
     queue: Option<String>,
-    /// Update the picture until Ctrl-C
+    /// Refresh the display until Ctrl-C
     #[arg(long)]
     watch: bool,
 }

@@ -40,14 +40,13 @@ const MAX_LINE_BYTES: usize = 256 << 10;
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLE)]
 pub(super) struct SubmitArgs {
-    /// Text that the worker gets, up to 64 KiB of UTF-8 [default: read stdin]
+    /// Payload for the worker, up to 64 KiB of UTF-8 [default: read stdin]
     #[arg(allow_negative_numbers = true)]
     payload: Option<String>,
     /// Name of the queue [default: default]
     #[arg(long, value_parser = config::name)]
     queue: Option<String>,
-    /// Key of the job. Jobs with the same key run one after the other, in the order of submission
-    /// [default: none]
+    /// Key of the job. Jobs with the same key run one at a time, in submission order [default: none]
     #[arg(long, value_parser = config::name)]
     key: Option<String>,
     /// Priority, 0 to 9. Jobs with a higher one run first [default: 5]
@@ -59,22 +58,20 @@ pub(super) struct SubmitArgs {
     /// Number of attempts, 1 to 1000. If all fail, the job becomes a dead letter [default: 5]
     #[arg(long, value_name = "N", value_parser = config::whole(1_u32..=1000))]
     attempts: Option<u32>,
-    /// Pause before the second attempt, 0s to 5m. It doubles for each further attempt, up to 5m
+    /// Delay before the second attempt, 0s to 5m. It doubles with each further attempt, up to 5m
     /// [default: 1s]
     #[arg(long, value_name = "TIME", value_parser = backoff)]
     backoff: Option<Duration>,
-    /// Submit no second job with this key to the queue: a repeat prints the first job's number
-    /// [default: none]
+    /// Deduplication key within the queue: a duplicate only prints the first job's number [default: none]
     #[arg(long, value_name = "KEY", value_parser = unique_key)]
     unique: Option<String>,
-    /// With --unique: how long the key lasts, 1ms to 3650d [default: 24h, or until the job has ended if
-    /// that is later]
+    /// With --unique: TTL of the key, 1ms to 3650d [default: 24h, or until the job finishes if that is later]
     #[arg(long, value_name = "TIME", requires = "unique", value_parser = unique_for)]
     unique_for: Option<Duration>,
-    /// Submit each line of stdin as a job, without surrounding blanks. Skips blank lines
+    /// Submit each line of stdin as a job. Trims whitespace and skips blank lines
     #[arg(long, conflicts_with_all = ["payload", "wait", "unique", "unique_for"])]
     lines: bool,
-    /// Wait up to this time for the job to end, and print its result [default: do not wait]
+    /// Wait up to this long for the job to finish, and print its result [default: do not wait]
     #[arg(long, value_name = "TIME", value_parser = config::timeout)]
     wait: Option<Duration>,
 }

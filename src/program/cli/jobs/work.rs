@@ -30,22 +30,20 @@ pub(super) struct WorkArgs {
     /// Name of the worker, unique in its queue (required)
     #[arg(long, value_parser = config::name)]
     pub(super) name: Option<String>,
-    /// If the cluster does not hear from the worker for this time, it gives the job to another one.
-    /// 500ms to 1h [default: 5s]
+    /// TTL of the worker's lease, 500ms to 1h. If it expires, another worker gets the job [default: 5s]
     #[arg(long, value_name = "TIME", value_parser = lease)]
     lease: Option<Duration>,
-    /// Time limit for an attempt. One that takes longer fails [default: none]
+    /// Timeout for each attempt. An attempt that exceeds it fails [default: none]
     #[arg(long, value_name = "TIME", value_parser = config::timeout)]
     job_timeout: Option<Duration>,
-    /// How long to wait for processes that outlive the command before ending them, 0s to 24h
+    /// How long to wait for the command's leftover processes before killing them, 0s to 24h
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = supervisor::linger)]
     linger: Duration,
     /// Exit codes, 1 to 255, after which the job becomes a dead letter without further attempts
     /// [default: none]
     #[arg(long, value_name = "CODE,…", value_delimiter = ',', value_parser = config::whole(1_i32..=255))]
     dead_on: Vec<i32>,
-    /// Exit when the queue has no more work. The exit code is 1 if jobs became dead letters at this
-    /// worker
+    /// Exit when the queue has no more work, with code 1 if any job became a dead letter on this worker
     #[arg(long)]
     until_empty: bool,
     /// Print only problems and the summary

@@ -34,13 +34,13 @@ pub(crate) struct ElectArgs {
     /// Name of the election, 1 to 256 bytes
     #[arg(value_parser = config::name)]
     name: String,
-    /// Wait to become the leader, with this value of up to 1 KiB, and then run the command
+    /// Campaign with this value (up to 1 KiB), and run the command once elected
     #[arg(long = "as", value_name = "VALUE", value_parser = value, requires = "command")]
     value: Option<String>,
-    /// How long the leadership outlives a leader that has died, 1s to 24h
+    /// TTL of the lease: how long a dead leader keeps the leadership, 1s to 24h
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = hold::ttl, requires = "value")]
     ttl: Duration,
-    /// How long to wait for processes that outlive the command before ending them, 0s to 24h
+    /// How long to wait for the command's leftover processes before killing them, 0s to 24h
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = supervisor::linger, requires = "value")]
     linger: Duration,
     /// Print the leader now, and again after each change

@@ -18,14 +18,14 @@ const HELD_EXAMPLE: &str = "\
 Example:
   quorate lock held $QUORATE_FENCE && ./deploy
 
-The exit code is 0 only if the grant is held. It can end right after the answer, so a resource that
-can compare tokens should do that instead.";
+The exit code is 0 only if the lock is held with this token. The lock can be lost right after the
+check, so a resource that can compare fencing tokens should do that instead.";
 const RELEASE_EXAMPLE: &str = "\
 Example:
   quorate lock release reports --force
 
-The lock passes on at once, while its holders may still run. Their fenced commands are refused. In a
-secured cluster, this needs the permission admin, and is audited.";
+The next waiter gets the lock immediately, even if the old holders are still running. Their fenced
+commands are rejected. In a secured cluster, this requires the admin permission, and is audited.";
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Action {
@@ -39,20 +39,20 @@ pub(super) enum Action {
         #[arg(value_parser = config::name)]
         name: String,
     },
-    /// Ask whether the grant with a fencing token is held
+    /// Check whether a lock is still held with this fencing token
     #[command(after_help = HELD_EXAMPLE)]
     Held {
         /// The fencing token
         #[arg(value_parser = config::whole(1..=u64::MAX))]
         token: u64,
     },
-    /// Take a lock away from all its holders
+    /// Forcibly release a lock from all its holders
     #[command(after_help = RELEASE_EXAMPLE)]
     Release {
         /// Name of the lock
         #[arg(value_parser = config::name)]
         name: String,
-        /// Confirm that the holders lose the lock while they may still run
+        /// Confirm that the holders lose the lock even if they are still running
         #[arg(long, required = true)]
         force: bool,
     },

@@ -25,14 +25,14 @@ Example:
   quorate lease renew $lease
   quorate lease revoke $lease
 
-Renew a lease after each third of its TTL. In a secured cluster, only the access token that created a
-lease can use it.";
+Renew a lease at intervals of a third of its TTL. In a secured cluster, only the access token that
+created a lease can use it.";
 const REVOKE_EXAMPLE: &str = "\
 Example:
   quorate lease revoke $lease
 
-Its locks pass on at once, while their holders may still run. A lease of another access token needs
-the permission locks=admin, and is audited.";
+The lease's locks are released immediately, even if their holders are still running. Revoking
+another access token's lease requires the permission locks=admin, and is audited.";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLE)]
@@ -48,20 +48,20 @@ enum Action {
     /// Create a lease, and print its id
     #[command(after_help = "Example:\n  quorate lease create --ttl 30s")]
     Create {
-        /// How long the lease lives after each renewal, 1s to 24h
+        /// TTL: the lease expires this long after its last renewal, 1s to 24h
         #[arg(long, value_name = "TIME", default_value = "10s", value_parser = hold::ttl)]
         ttl: Duration,
     },
-    /// Let a lease live for its TTL from now on. Fails if it has ended
+    /// Renew a lease for its full TTL. Fails if it has expired or was revoked
     #[command(after_help = "Example:\n  quorate lease renew $lease")]
     Renew(Lease),
-    /// End a lease, with its keys and locks
+    /// Revoke a lease, delete its keys, and release its locks
     #[command(after_help = REVOKE_EXAMPLE)]
     Revoke(Lease),
     /// List the leases, oldest first
     #[command(after_help = "Example:\n  quorate lease list")]
     List {
-        /// List only leases after this one, to continue a list
+        /// List only leases after this one, for pagination
         #[arg(long, value_name = "ID", value_parser = config::whole(0..=u64::MAX))]
         after: Option<u64>,
         /// Maximum number of rows, 1 to 1000
@@ -73,7 +73,7 @@ enum Action {
     Show {
         #[command(flatten)]
         lease: Lease,
-        /// Show only locks and keys whose names begin with this text
+        /// Show only locks and keys with this prefix
         #[arg(long, default_value = "")]
         prefix: String,
     },

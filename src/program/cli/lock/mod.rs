@@ -30,16 +30,16 @@ Examples:
   quorate lock run backup --try --ttl 1m -- ./backup
   quorate lock run downloads --permits 3 --wait 10m -- curl -O https://example.com/file
 
-The command gets its fencing token in QUORATE_FENCE, which `quorate client` uses as --fence. A lock
-alone excludes nobody: the resource must check the token. The command also gets --servers, --ca and
---token-file, as variables.
+The command gets its fencing token in QUORATE_FENCE, which `quorate client` uses as --fence. The
+lock is advisory: the resource must check the token. The command also gets --servers, --ca and
+--token-file, as environment variables.
 
-The lock is held until the command's other processes have ended too, except for daemons. If the lock
-cannot be renewed, or `lock run` is killed or paused, all of them get SIGTERM and then SIGKILL,
-before the lock can pass on.
+The lock is held until all of the command's processes have exited, except for daemons. If the lock
+cannot be renewed, or `lock run` is killed or paused, all of them get SIGTERM and then SIGKILL
+before another client can acquire the lock.
 
-Exit codes: that of the command, or 128 plus the number of the signal that ended it; 75 if the lock
-was not granted, or was lost; 1 after an error that lasts, such as a revoked token.";
+Exit codes: that of the command, or 128 plus the number of the signal that killed it; 75 if the lock
+was not granted, or was lost; 1 after a permanent error, such as a revoked token.";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLE)]
@@ -70,13 +70,13 @@ struct RunArgs {
     /// Let up to N callers hold the lock together, 1 to 4096. All must give the same N
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = config::whole(1..=SHARED))]
     permits: u32,
-    /// How long the lock outlives a holder that has died, 1s to 24h
+    /// TTL of the lease: how long a dead holder keeps the lock, 1s to 24h
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = hold::ttl)]
     ttl: Duration,
-    /// How long to wait for processes that outlive the command before ending them, 0s to 24h
+    /// How long to wait for the command's leftover processes before killing them, 0s to 24h
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = supervisor::linger)]
     linger: Duration,
-    /// Give up after this time [default: wait without a limit]
+    /// Give up after waiting this long [default: wait indefinitely]
     #[arg(long, value_name = "TIME", value_parser = config::duration)]
     wait: Option<Duration>,
     /// Give up if the lock is not free

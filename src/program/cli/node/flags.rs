@@ -39,7 +39,7 @@ pub(super) struct MachineFlags {
     /// Address to listen on [default: --host if it is an IP address, otherwise all addresses]
     #[arg(long, value_name = "IP", help_heading = PORTS)]
     bind: Option<IpAddr>,
-    /// Port for clients. The next four ports move with it [default: 8001]
+    /// Port for clients. The next four ports are derived from it [default: 8001]
     #[arg(long, value_parser = config::whole(1..=Ports::MAX_CLIENTS), help_heading = PORTS)]
     port: Option<u16>,
     /// Port for the other servers [default: --port + 1000]
@@ -54,10 +54,10 @@ pub(super) struct MachineFlags {
     /// Port of the manager [default: --port + 101]
     #[arg(long, value_name = "PORT", value_parser = config::whole(1..=u16::MAX), help_heading = PORTS)]
     rm_port: Option<u16>,
-    /// Port for Redis clients, such as 6379; 0 closes it [default: none]
+    /// Port for Redis clients, such as 6379; 0 disables it [default: none]
     #[arg(long, value_name = "PORT", value_parser = config::whole(0..=u16::MAX), help_heading = PORTS)]
     redis_port: Option<u16>,
-    /// Port of a Redis Sentinel, such as 26379; 0 closes it [default: none]
+    /// Port for Redis Sentinel clients, such as 26379; 0 disables it [default: none]
     #[arg(long, value_name = "PORT", value_parser = config::whole(0..=u16::MAX), help_heading = PORTS)]
     sentinel_port: Option<u16>,
 }
@@ -192,7 +192,7 @@ pub(super) struct RunFlags {
     /// Join and store the flags, but do not run the node. A service manager can then start it
     #[arg(long)]
     pub(super) no_start: bool,
-    /// Accept connections from other machines although the cluster is not secured
+    /// Accept connections from other machines even if the cluster is not secured
     #[arg(long)]
     insecure: bool,
     #[command(flatten)]

@@ -34,22 +34,22 @@ pub(super) struct PeerFlags {
     /// File with the cluster's secret, which `quorate node secret` prints. It replaces a join token
     #[arg(long, value_name = "FILE")]
     secret_file: Option<PathBuf>,
-    /// Hosts of all nodes, at most 9, with their peer port if it differs from this node's. An empty node
-    /// joins their cluster. If all are empty, they found one
+    /// Hosts of all nodes, at most 9, with their peer port if it differs from this node's. An empty
+    /// node joins their cluster. If all are empty, they bootstrap one
     #[arg(long, value_name = "HOST[:PORT],…", value_delimiter = ',')]
     peers: Vec<String>,
-    /// If all --peers are empty, they restore the cluster from the backups and the archive here
+    /// If all --peers are empty, restore the cluster from this backup location and its archive
     #[arg(long, value_name = "DEST")]
     restore_from: Option<String>,
-    /// If all --peers are empty, they create a separate cluster with the data of the backups here, without
-    /// tokens and without a schedule. It needs its own secret, and only reads DEST
+    /// If all --peers are empty, create a separate cluster from this backup location, without its
+    /// tokens or backup schedule. The clone needs its own secret, and only reads DEST
     #[arg(long, value_name = "DEST")]
     clone_from: Option<String>,
-    /// Clone or restore the state at this revision, or at this time with its zone. A restore uses each
-    /// value only once
+    /// Clone or restore as of this revision, or this time with a time zone. For a restore, each value
+    /// works only once
     #[arg(long, value_name = "T", value_parser = Moment::fixed)]
     at: Option<Moment>,
-    /// Repeat --peers here to confirm that the whole cluster has moved there, and that DIR is no copy
+    /// Repeat --peers here to confirm that the whole cluster has moved, and that DIR is not a copy
     #[arg(long, value_name = "HOST[:PORT],…", value_delimiter = ',')]
     confirm_move: Vec<String>,
 }

@@ -14,8 +14,8 @@ const SECRET_EXAMPLE: &str = "\
 Example:
   (umask 077; quorate node secret > cluster.secret)
 
-The secret contains the private key of the cluster's CA. Its holder can join the cluster, and read and
-change everything. Give it only to the nodes, and keep a copy apart from them.";
+The secret contains the private key of the cluster's CA. Anyone who has it can join the cluster, and
+read and change everything. Give it only to the nodes, and keep a copy somewhere else.";
 const CA_EXAMPLE: &str = "\
 Example:
   quorate node ca --secret-file cluster.secret > ca.pem";
@@ -23,7 +23,7 @@ Example:
 #[derive(Debug, Args)]
 #[command(after_help = SECRET_EXAMPLE)]
 pub(super) struct SecretFlags {
-    /// Print the secret of the cluster whose server has this directory [default: print a new secret]
+    /// Print the existing secret from this server's data directory [default: print a new secret]
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
 }

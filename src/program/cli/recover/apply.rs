@@ -36,7 +36,7 @@ Examples:
   quorate recover apply --data /var/lib/quorate --destroyed S2,S3 --accept-loss
 
 Stop the server first, and run the command as the server's user or as root. The old files are kept
-in DIR/set-aside. Tokens stay valid, but a secured cluster gets a new authority.";
+in DIR/set-aside. Tokens stay valid, but a secured cluster gets a new CA.";
 
 /// A server that accepts no connection within this time does not answer.
 const CONNECT_LIMIT: Duration = Duration::from_secs(3);
@@ -49,10 +49,10 @@ pub(super) struct Flags {
     /// Data directory of the server that `quorate recover plan` recommends (required)
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    /// The servers that will never run with their data again (required, except in a drill)
+    /// Servers that will never run with their data again (required, except with --drill)
     #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
     destroyed: Vec<String>,
-    /// Accept that writes which only the other servers had are lost
+    /// Accept the loss of writes that only the other servers had
     #[arg(long, required_unless_present = "drill")]
     accept_loss: bool,
     /// Recover and start a temporary copy. Changes nothing, and contacts no other server

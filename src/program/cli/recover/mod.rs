@@ -19,7 +19,7 @@ const EXAMPLE: &str = "\
 Example:
   quorate recover plan /var/lib/quorate
 
-If most servers are lost for good, begin with `plan`. Each step prints the next one.";
+If a majority of the servers is permanently lost, start with `plan`. Each step prints the next one.";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLE)]
@@ -32,11 +32,11 @@ pub(crate) struct RecoverArgs {
 enum Action {
     /// Show what the remaining servers hold, which one to recover, and what may be lost
     Plan(plan::Flags),
-    /// Make a stopped server the only member of a new cluster with its data
+    /// Turn a stopped server into a new single-member cluster that keeps its data
     Apply(apply::Flags),
-    /// Check that a recovered or restored cluster works, and show the state that it took over
+    /// Check that a recovered or restored cluster works, and show the state it started from
     Verify(verify::Flags),
-    /// Create and print a token that permits everything, without an existing token
+    /// Create and print a token with all permissions, without needing an existing token
     AdminToken(token::Flags),
 }
 

@@ -37,8 +37,8 @@ The command changes nothing. It copies each directory to TMPDIR to read it.";
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLE)]
 pub(super) struct Flags {
-    /// Data directories of stopped servers. With --servers, running servers are asked too [default:
-    /// ask only the running servers]
+    /// Data directories of stopped servers. With --servers, running servers are queried too [default:
+    /// query only the running servers]
     #[arg(value_name = "DIR")]
     dirs: Vec<PathBuf>,
     #[command(flatten)]

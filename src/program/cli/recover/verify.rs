@@ -16,7 +16,7 @@ const POLL: Duration = Duration::from_millis(100);
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  quorate recover verify --servers 10.0.0.1:8001")]
 pub(super) struct Flags {
-    /// Fail unless the cluster took over the state whose hash begins with this [default: any state]
+    /// Fail unless the hash of the recovered state has this prefix [default: any state]
     #[arg(long, value_name = "HASH")]
     state_hash: Option<String>,
     #[command(flatten)]
