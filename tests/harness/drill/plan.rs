@@ -43,6 +43,9 @@ pub(crate) struct Plan {
     /// limits. Needs root
     #[arg(long)]
     pub(crate) hard: bool,
+    /// The servers' `disk-reserve`, such as 16MiB [default: their own default]
+    #[arg(long, value_name = "BYTES")]
+    pub(crate) disk_reserve: Option<String>,
     /// Draw only these faults
     #[arg(long = "only", value_name = "FAULT,…", value_delimiter = ',')]
     pub(crate) kinds: Vec<Kind>,
@@ -151,6 +154,8 @@ impl Plan {
         let new = set("QUORATE_BIN", &program());
         let old = String::from_iter(self.release.as_ref().map(|path| set(RELEASE, path)));
         let hard = if *hard { "--hard " } else { "" };
-        format!("{new}{old}scripts/drill.sh {hard}{length} --seed {seed} --nodes {nodes}{only}")
+        let reserve =
+            self.disk_reserve.as_ref().map_or(String::new(), |bytes| format!("--disk-reserve {bytes} "));
+        format!("{new}{old}scripts/drill.sh {hard}{reserve}{length} --seed {seed} --nodes {nodes}{only}")
     }
 }

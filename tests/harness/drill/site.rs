@@ -50,7 +50,10 @@ pub(crate) struct Site {
 
 impl Site {
     pub(crate) async fn new(plan: &Plan) -> Self {
-        let setup = Setup::nodes(plan.nodes).production_timing().env("QUORATE_ALLOW_HOST", nginx::NAME);
+        let mut setup = Setup::nodes(plan.nodes).production_timing().env("QUORATE_ALLOW_HOST", nginx::NAME);
+        if let Some(reserve) = &plan.disk_reserve {
+            setup = setup.env("QUORATE_DISK_RESERVE", reserve);
+        }
         let cluster = Cluster::new(Setup { redis: true, has_secret: plan.hard, ..setup }).await;
         let (backups, upgrading) = (cluster.dir().join("backups"), plan.release.is_some().into());
         let (timeline, proxy_runs) = (Timeline::start(), watch::Sender::new(true));
