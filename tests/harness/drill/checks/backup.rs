@@ -1,5 +1,7 @@
 //! The schedule still writes backups, and their end and random moments of the archive restore.
 
+use std::time::Duration;
+
 use quorate_api::backup::BackupStatus;
 use quorate_api::paths::cluster::BACKUPS;
 use quorate_harness::{Cluster, Setup, cli, ensure, story, within};
@@ -9,6 +11,11 @@ use serde_json::Value;
 use super::{SETTLE_LIMIT, get};
 use crate::load::Loads;
 use crate::site::Site;
+
+/// Time limit for reading a backup, without a replay.
+const READ_LIMIT: Duration = Duration::from_secs(90);
+/// Revisions per second. After pruning, an hour of the hard drill has over 30 million between two backups.
+const SLOWEST_REPLAY: u64 = 20_000;
 
 pub(super) async fn restores(site: &Site, loads: &Loads) -> Result<(), String> {
     let is_recent = async || {
@@ -34,22 +41,22 @@ pub(super) async fn restores(site: &Site, loads: &Loads) -> Result<(), String> {
 }
 
 async fn moments(site: &Site, loads: &Loads) -> Result<(), String> {
-    let read = async |words: &[&str]| {
+    let read = async |words: &[&str], replayed: u64| {
         let mut command = cli::quorate_command();
         command.args(words).arg(&site.backups);
-        cli::run(command).await.ok()
+        cli::run_within(READ_LIMIT + Duration::from_secs(replayed / SLOWEST_REPLAY), command).await.ok()
     };
     let span = |backup: &Value| {
         Some(backup["manifest"]["revision"].as_u64()?..=backup["archive_until"]["revision"].as_u64()?)
     };
-    let backups: Vec<Value> = read(&["backup", "list", "--json"]).await?.parse();
+    let backups: Vec<Value> = read(&["backup", "list", "--json"], 0).await?.parse();
     let spans = Vec::from_iter(backups.iter().filter_map(span));
     let count = if story::quick() || site.ballast.is_some() { 3 } else { 20 };
     for _ in 0..count {
         let span = spans.choose(&mut rand::rng()).ok_or("no backup has an archive")?;
         let revision = rand::random_range(span.clone());
-        let export =
-            read(&["export", "--prefix", "probe/", "--at", &revision.to_string(), "--from"]).await?.stdout;
+        let words = ["export", "--prefix", "probe/", "--at", &revision.to_string(), "--from"];
+        let export = read(&words, revision - span.start()).await?.stdout;
         let value =
             export.lines().find_map(|line| serde_json::from_str::<Value>(line).ok()?["value"].as_i64());
         loads.check_probe_at(revision, value.unwrap_or(0))?;
