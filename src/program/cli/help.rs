@@ -24,6 +24,8 @@ const HELP_ABOUT: &str = "Print the help of a command";
 
 /// Flags that many commands have, and that `-h` leaves out.
 const SHARED: [&str; 5] = ["config", "transcript", "verbose", "log_level", "log_format"];
+/// Maximum number of lines of examples in `-h`.
+const MOST_EXAMPLE_LINES: usize = 4;
 /// Of a command with more flags, `-h` shows only those that its examples and notes mention.
 const MOST_FLAGS: usize = 10;
 
@@ -68,11 +70,23 @@ fn shorten(command: Command) -> Command {
     let is_mentioned =
         |long: &str| notes.split_whitespace().any(|word| word.strip_prefix("--") == Some(long));
     let is_rare = |flag: &Arg| has_many && flag.get_long().is_some_and(|long| !is_mentioned(long));
-    let examples = notes.split("\n\n").next().unwrap_or_default();
+    let examples = first_examples(&notes);
     command
         .after_help(format!("{examples}\n\nUse --help for all options and details."))
         .mut_args(|flag| if is_shared(&flag) || is_rare(&flag) { flag.hide(true) } else { flag })
         .mut_subcommands(shorten)
+}
+
+/// Returns the heading and the first examples in `notes`. A command that continues on further lines stays whole.
+fn first_examples(notes: &str) -> String {
+    let mut lines = Vec::new();
+    for line in notes.lines().take_while(|line| !line.is_empty()) {
+        if lines.len() > MOST_EXAMPLE_LINES && !line.starts_with("   ") {
+            break;
+        }
+        lines.push(line);
+    }
+    lines.join("\n")
 }
 
 fn is_shared(flag: &Arg) -> bool {
