@@ -180,11 +180,12 @@ pub(super) fn keys(dir: &Path) -> Result<Option<Keyring>, CliError> {
         other => CliError::failed(other),
     })?;
     if keyring.is_none() && !dir.join(quorate_storage::identity::FILE).exists() {
-        return Err(CliError::failed(format!(
+        let error = CliError::failed(format!(
             "{} has no keys, because no server with this directory has joined a cluster yet. Read the log of \
              the node, or run the command on another one",
             dir.display()
-        )));
+        ));
+        return Err(CliError { unjoined: true, ..error });
     }
     Ok(keyring)
 }

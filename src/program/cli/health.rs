@@ -1,7 +1,7 @@
 //! `quorate health`: the health check of an image that has no other program.
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
@@ -50,6 +50,17 @@ pub(crate) fn run(HealthArgs { ready, data }: HealthArgs, config: &Config) -> Re
     };
     runtime()?.block_on(check(address, if ready { paths::READY } else { paths::HEALTH }))?;
     Ok(Exit::Done)
+}
+
+/// Returns the address and the answer of the node in `dir`, if it runs but is not ready.
+pub(super) fn why_not_ready(dir: &Path) -> Option<String> {
+    let addresses = Store::of(dir).settings().ok()??.addresses;
+    let address = addresses.local(addresses.ports.clients);
+    let asking = async {
+        check(address, paths::HEALTH).await.ok()?;
+        check(address, paths::READY).await.err()
+    };
+    runtime().ok()?.block_on(asking).map(|error| error.message)
 }
 
 async fn check(address: SocketAddr, path: &str) -> Result<(), CliError> {

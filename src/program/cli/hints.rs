@@ -11,6 +11,7 @@ use quorate_storage::fs::{FileSystem as _, Os};
 use quorate_text::shell;
 
 use super::admin::local_node;
+use super::health;
 use super::output::CliError;
 use crate::config::Config;
 use crate::node::store::{Settings, Store};
@@ -34,8 +35,11 @@ pub(super) fn message(error: &CliError, data: Option<&Path>, file: Option<&Path>
         return format!("{}{hint}", error.message);
     }
     let by_default = || local_node(&Config::load(file, "cluster").ok()?).ok();
-    let dir = data.map(Path::to_owned).or_else(|| error.unanswered.then(by_default)?);
+    let dir = data.map(Path::to_owned).or_else(|| (error.unanswered || error.unjoined).then(by_default)?);
     let Some(dir) = dir.filter(|dir| Store::of(dir).exists()) else { return error.message.clone() };
+    if let Some(reason) = error.unjoined.then(|| health::why_not_ready(&dir)).flatten() {
+        return format!("{}. The node at {reason}", error.message);
+    }
     let better = error.unanswered.then(|| why_server_is_down(&dir)).flatten().or_else(|| {
         error.advice?.is_to_start.then(|| {
             let start = start_node(&dir);

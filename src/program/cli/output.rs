@@ -24,6 +24,8 @@ pub(crate) struct CliError {
     pub(crate) no_server: bool,
     /// Whether no server has sent a reply, and the request has had no effect.
     pub(crate) unanswered: bool,
+    /// Whether the node on this machine has not joined a cluster yet.
+    pub(crate) unjoined: bool,
     /// The client library's advice, which is a part of `message`.
     pub(crate) advice: Option<Advice>,
 }
@@ -38,7 +40,14 @@ pub(crate) struct Advice {
 
 impl CliError {
     pub(crate) fn new(exit: Exit, cause: impl Display) -> Self {
-        Self { exit, message: cause.to_string(), no_server: false, unanswered: false, advice: None }
+        Self {
+            exit,
+            message: cause.to_string(),
+            no_server: false,
+            unanswered: false,
+            unjoined: false,
+            advice: None,
+        }
     }
 
     pub(crate) fn failed(cause: impl Display) -> Self {
