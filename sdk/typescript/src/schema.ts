@@ -1079,7 +1079,7 @@ export interface components {
              *     its address: it does with `quorate node` and `quorate dev`.
              */
             manager: components["schemas"]["ManagerStatus"] | null;
-            /** @description The answer to `GET /v1/cluster/backups`; absent if the caller lacks `cluster=read`. */
+            /** @description The answer to `GET /v1/cluster/backups`; absent without `cluster=read` or a diagnosis token. */
             backups: components["schemas"]["BackupStatus"] | null;
             /**
              * Format: uint64
