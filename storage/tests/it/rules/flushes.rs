@@ -283,10 +283,14 @@ async fn apply_waits_for_a_flush_while_too_many_bytes_are_dirty() {
     let long = |index: u64| entry_of(1, index, &[(format!("long-{index}"), Some("x".repeat(room)))]);
     let last = 1 + (more / room) as u64;
     let mut applying = Box::pin(apply(&mut machine, (2..=last).map(long)));
-    assert!((&mut applying).now_or_never().is_none(), "apply did not wait");
-    let dirty = disk.state.dirty_bytes().unwrap();
-    assert!((limits().full..limits().full + 2 * room).contains(&dirty), "{dirty}");
-    assert!((&mut applying).now_or_never().is_none(), "nothing was flushed");
+    let dirty = || disk.state.dirty_bytes().unwrap();
+    // Apply also pauses briefly after each of these entries.
+    let pause = Duration::from_millis(500);
+    while dirty() < limits().full {
+        assert!(tokio::time::timeout(pause, &mut applying).await.is_err(), "apply did not wait");
+    }
+    assert!(tokio::time::timeout(pause, &mut applying).await.is_err(), "nothing was flushed");
+    assert!((limits().full..limits().full + 2 * room).contains(&dirty()), "{}", dirty());
     disk.state.flush().await.unwrap();
     applying.await;
     assert_eq!(disk.state.applied().borrow().log_id, Some(log_id(1, last)));
