@@ -62,7 +62,7 @@ async fn drill(site: &mut Site, plan: &Plan) {
     if let Some(ballast) = &site.ballast {
         ballast.measure(site).await;
     }
-    let (nemesis, end) = (Nemesis::new(site), site.timeline.now() + plan.length());
+    let (nemesis, end) = (Nemesis::new(site, plan), site.timeline.now() + plan.length());
     site.timeline.say(format!("the load runs; the logs are in {}", site.cluster.dir().display()));
     let sleep_until = |time: Duration| sleep(time.saturating_sub(site.timeline.now()));
     let rounds = async {

@@ -15,6 +15,7 @@ use tokio::time::sleep;
 
 use crate::ballast::{Ballast, Filling};
 use crate::operator::{self, Operator};
+use crate::plan::Plan;
 use crate::schedule::{Fault, Kind, LONGEST_PAUSE, Round, Severity};
 use crate::site::{HOLDER_TTL, Site};
 use crate::timeline::{OPEN, Span, Trouble};
@@ -30,6 +31,8 @@ pub(crate) struct Nemesis<'a> {
     site: &'a Site,
     cluster: &'a Cluster,
     operator: Operator<'a>,
+    /// The free bytes at the start of `tight-disk`, for each severity.
+    tight: [u64; 3],
     /// The free bytes at which each full disk is kept.
     full: RefCell<BTreeMap<String, u64>>,
     congested: RefCell<Vec<Congestion>>,
@@ -41,10 +44,11 @@ pub(crate) struct Nemesis<'a> {
 }
 
 impl<'a> Nemesis<'a> {
-    pub(crate) fn new(site: &'a Site) -> Self {
+    pub(crate) fn new(site: &'a Site, plan: &Plan) -> Self {
+        let tight = plan.tight_disk.map_or(TIGHT, |mib| [u64::from(mib) << 20; 3]);
         let (full, congested, copy, is_passive, rotation) = Default::default();
         let (cluster, operator) = (&site.cluster, Operator::new(site));
-        Self { site, cluster, operator, full, congested, copy, is_passive, rotation }
+        Self { site, cluster, operator, tight, full, congested, copy, is_passive, rotation }
     }
 
     /// Keeps full disks full, and nodes running. Never returns.
@@ -177,7 +181,7 @@ impl<'a> Nemesis<'a> {
             Kind::Burst => self.ballast().burst(site).await,
             Kind::Growth => self.judge("out of memory", self.ballast().grow(site, filling(span)).await),
             Kind::TightDisk => {
-                fail(Trouble::DiskTight, &|name| cluster.disk(name).leave(severity.of(TIGHT)));
+                fail(Trouble::DiskTight, &|name| cluster.disk(name).leave(severity.of(self.tight)));
                 self.judge("out of disk", self.ballast().grow(site, filling(span)).await);
             }
             Kind::SlowReads => {

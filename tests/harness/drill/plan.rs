@@ -46,6 +46,9 @@ pub(crate) struct Plan {
     /// The servers' `disk-reserve`, such as 16MiB [default: their own default]
     #[arg(long, value_name = "BYTES")]
     pub(crate) disk_reserve: Option<String>,
+    /// The free space that `tight-disk` leaves, in MiB [default: 500, 600 or 800]
+    #[arg(long, value_name = "MIB")]
+    pub(crate) tight_disk: Option<u32>,
     /// Draw only these faults
     #[arg(long = "only", value_name = "FAULT,…", value_delimiter = ',')]
     pub(crate) kinds: Vec<Kind>,
@@ -156,6 +159,9 @@ impl Plan {
         let hard = if *hard { "--hard " } else { "" };
         let reserve =
             self.disk_reserve.as_ref().map_or(String::new(), |bytes| format!("--disk-reserve {bytes} "));
-        format!("{new}{old}scripts/drill.sh {hard}{reserve}{length} --seed {seed} --nodes {nodes}{only}")
+        let tight = self.tight_disk.map_or(String::new(), |mib| format!("--tight-disk {mib} "));
+        format!(
+            "{new}{old}scripts/drill.sh {hard}{reserve}{tight}{length} --seed {seed} --nodes {nodes}{only}"
+        )
     }
 }
