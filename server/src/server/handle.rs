@@ -115,7 +115,13 @@ impl Handle {
             stop.send_replace(true);
             waited_for.send_replace("the requests in progress");
             // A panic in one of these tasks has been logged, and has stopped the node.
-            join_all(ports).await;
+            let ports = join_all(ports);
+            if is_healthy {
+                ports.await;
+            } else {
+                // It cannot write, so the cluster must not wait for its requests in progress.
+                tokio::join!(ports, node.hand_over(HAND_OVER));
+            }
             // The next primary may be about to stop too.
             if is_healthy && !node.is_witness() && (has_led || node.leading_term().is_some()) {
                 // The flush needs its share of the limit.

@@ -1,5 +1,6 @@
 //! What a server still does when other members are down.
 
+use quorate_storage::task::Blocking;
 use quorate_tls::{JoinToken, client_config};
 
 use super::*;
@@ -69,4 +70,14 @@ async fn the_first_redis_write_does_not_need_every_member() {
     let first = Secured::plain(|builder| builder.redis_listen(&address)).await;
     join(&first).await.shutdown(PATIENCE).await.unwrap();
     assert_eq!(lines(&address, "INCR n\r\n", 1).await, [":1"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_primary_hands_over_without_waiting_for_its_requests() {
+    let [first, second, third] = simulated::start(Blocking::Inline, |builder| builder.service(Counter)).await;
+    let _request = first.stall().await;
+    first.handle.node().fail("a row is damaged");
+    tokio::spawn(first.handle.shutdown(PATIENCE));
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert!(second.handle.node().is_primary() || third.handle.node().is_primary());
 }

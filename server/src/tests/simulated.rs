@@ -75,6 +75,16 @@ pub(crate) struct Simulated {
 }
 
 impl Simulated {
+    /// Begins a request whose body never arrives.
+    pub(crate) async fn stall(&self) -> Box<dyn Stream> {
+        let address = self.handle.url().trim_start_matches("http://");
+        let mut stream = self.network.dial(address).await.unwrap();
+        let head = format!("POST /v1/counter/add HTTP/1.1\r\nHost: {address}\r\nContent-Length: 9\r\n\r\n");
+        stream.write_all(head.as_bytes()).await.unwrap();
+        sleep(SYNC).await;
+        stream
+    }
+
     /// Sends an HTTP request such as `GET /metrics`. Returns the status and the body of the response.
     pub(crate) async fn ask(&self, request: &str, body: &str) -> (u16, String) {
         let address = self.handle.url().trim_start_matches("http://");
