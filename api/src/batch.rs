@@ -98,6 +98,16 @@ impl<C> Fenced<C> {
 pub const ATOMIC_KEY: &str = "Quorate-Atomic";
 /// Maximum number of commands in an atomic batch.
 pub const MAX_ATOMIC_COMMANDS: usize = 1024;
+/// Maximum length of an idempotency key, in bytes.
+pub const MAX_IDEMPOTENCY_KEY_BYTES: usize = 256;
+
+/// Whether a text can be an idempotency key: 1 to 256 printable ASCII characters, without a space at
+/// either end, which HTTP would remove.
+pub fn is_idempotency_key(text: &str) -> bool {
+    (1..=MAX_IDEMPOTENCY_KEY_BYTES).contains(&text.len())
+        && text.bytes().all(|byte| matches!(byte, b' '..=b'~'))
+        && text.trim_ascii() == text
+}
 
 /// Like [`Fenced`], with any number of fences, and with the mark of an atomic batch.
 ///

@@ -56,6 +56,9 @@ pub struct Report {
     /// On the primary: how far the logged time is ahead of the wall clocks of a majority.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub logged_time_ahead_ms: Option<u64>,
+    /// On the primary: why some job schedules do not fire, by their names.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub schedule_errors: BTreeMap<String, String>,
 }
 
 /// One server's measurements. A value is absent if it does not apply, or cannot be measured.

@@ -16,7 +16,9 @@ use super::sessions::{self, SessionCommand, SessionReply};
 use super::system::{self, SystemCommand, SystemReply};
 use super::uptime::Clocks;
 use super::versions::{FIRST_RELEASE, ServiceVersion, VERSION_3, VERSION_4};
-use super::{ApplyError, ErasedService, Machine, Registry, checkpoints, events, fence, state_size};
+use super::{
+    ApplyError, ErasedService, Machine, Registry, checkpoints, events, fence, idempotency, state_size,
+};
 use crate::delta::{
     ACCESS_SERVICE, BATCH_SERVICE, Delta, DeltaResult, EntryReader, Header, MAX_DELTAS_PER_ENTRY, Outcome,
     SESSION_SERVICE, SYSTEM_SERVICE,
@@ -167,8 +169,7 @@ impl Machine {
             return Ok(Outcome { revision: self.revision, result: DeltaResult::SessionExpired });
         }
         if !uses_session || delta.sequence == 0 {
-            let result = self.run(rows, delta, target, step)?;
-            return Ok(Outcome { revision: self.revision, result });
+            return self.run_once(rows, delta, target, step);
         }
         let identity = match target {
             Target::Service { place, .. } => self.registry.at(place).identity(delta.body),
@@ -191,8 +192,7 @@ impl Machine {
                 Ok(Outcome { revision: self.revision, result: DeltaResult::SessionFull })
             }
             Admission::Apply => {
-                let outcome =
-                    Outcome { revision: self.revision, result: self.run(rows, delta, target, step)? };
+                let outcome = self.run_once(rows, delta, target, step)?;
                 let is_transient = match &outcome.result {
                     DeltaResult::Refused(refusal) => {
                         let service = self.refusing_service(delta, target, refusal);
@@ -237,6 +237,24 @@ impl Machine {
         let closed = self.sessions.end_entry(&mut tables);
         intact(tables)?;
         closed.map_err(ApplyError::Replies)
+    }
+
+    /// Like [`Self::run`], unless the delta repeats an idempotency key.
+    #[inline(always)]
+    fn run_once(
+        &mut self,
+        rows: &mut dyn Rows,
+        delta: &Delta<'_>,
+        target: Target,
+        step: &dyn Fn(),
+    ) -> Result<Outcome, ApplyError> {
+        if matches!(target, Target::Envelope)
+            && envelope::has_key(delta.body)
+            && let Some(outcome) = self.repeat(rows, delta)?
+        {
+            return Ok(outcome);
+        }
+        Ok(Outcome { revision: self.revision, result: self.run(rows, delta, target, step)? })
     }
 
     /// Executes the command of a delta if its fence allows it, without checking its session.
@@ -442,6 +460,7 @@ impl Machine {
             let at = self.access_at(0);
             self.change_access(rows, |tables| access::tick(tables, &at))?;
         }
+        self.sweep_keys(rows)?;
         self.each_service(rows, 0, |service, tables, context| service.tick(tables, context))
     }
 
@@ -469,7 +488,9 @@ fn call_for<'a>(delta: &Delta<'a>, place: usize, version: u32) -> Call<'a> {
 
 /// The texts of the refusals that the machine gives to commands of services.
 fn refusal_text(key: &str) -> Option<&'static str> {
-    state_size::refusal_text(key).or_else(|| fence::refusal_text(key)).or_else(|| enclosed::refusal_text(key))
+    [state_size::refusal_text, fence::refusal_text, enclosed::refusal_text, idempotency::refusal_text]
+        .into_iter()
+        .find_map(|text| text(key))
 }
 
 fn encoded<R: serde::Serialize>(result: Result<R, Refusal>) -> DeltaResult {

@@ -30,7 +30,21 @@ pub enum Envelope<'a> {
         /// The tokens that must be held.
         fences: Vec<u64>,
     },
+    /// An atomic batch that is applied once for its key. It needs cluster version 5.
+    Idempotent {
+        /// The commands, in order.
+        #[serde(borrow)]
+        parts: Vec<Part<'a>>,
+        /// The tokens that must be held before the first command, unless this is a repeat.
+        fences: Vec<u64>,
+        /// The idempotency key, which belongs to the sender's principal.
+        key: &'a str,
+    },
 }
+
+/// The numbers of the variants of [`Envelope`] in the log.
+const ATOMIC_VARIANT: u32 = 0;
+const IDEMPOTENT_VARIANT: u32 = 2;
 
 /// A command in an envelope.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
@@ -62,14 +76,15 @@ impl<'a> Envelope<'a> {
     /// The enclosed commands.
     pub fn parts(&self) -> &[Part<'a>] {
         match self {
-            Self::Atomic { parts, .. } => parts,
+            Self::Atomic { parts, .. } | Self::Idempotent { parts, .. } => parts,
             Self::Fenced { part, .. } => std::slice::from_ref(part),
         }
     }
 
     /// The tokens that must be held.
     pub fn fences(&self) -> &[u64] {
-        let (Self::Atomic { fences, .. } | Self::Fenced { fences, .. }) = self;
+        let (Self::Atomic { fences, .. } | Self::Fenced { fences, .. } | Self::Idempotent { fences, .. }) =
+            self;
         fences
     }
 
@@ -84,9 +99,25 @@ impl<'a> Envelope<'a> {
 /// # Panics
 /// If there is no command, or if one has a fence of its own.
 pub fn atomic(commands: &[Command], fences: &[u64]) -> Command {
+    Envelope::Atomic { parts: parts_of(commands), fences: fences.to_vec() }.seal(&commands[0])
+}
+
+/// Like [`atomic`], with an idempotency key.
+///
+/// # Panics
+/// As [`atomic`].
+pub fn idempotent(commands: &[Command], fences: &[u64], key: &str) -> Command {
+    Envelope::Idempotent { parts: parts_of(commands), fences: fences.to_vec(), key }.seal(&commands[0])
+}
+
+fn parts_of(commands: &[Command]) -> Vec<Part<'_>> {
     assert!(commands.iter().all(|command| command.fence.is_none()), "fences belong to the whole batch");
-    let parts = commands.iter().map(Part::from).collect();
-    Envelope::Atomic { parts, fences: fences.to_vec() }.seal(&commands[0])
+    commands.iter().map(Part::from).collect()
+}
+
+/// Whether the body of an envelope has an idempotency key. This reads only its first bytes.
+pub(crate) fn has_key(body: &[u8]) -> bool {
+    matches!(codec::body(body).and_then(|mut body| codec::take::<u32>(&mut body)), Ok(IDEMPOTENT_VARIANT))
 }
 
 /// Gives fences to a command that has none. A single one needs no envelope.
@@ -120,12 +151,11 @@ pub fn all_parts(service: &str, body: &[u8], mut test: impl FnMut(Part<'_>) -> b
 /// How many commands of services a command runs. This reads only the first bytes of an envelope.
 #[inline]
 pub fn count_parts(command: &Command) -> usize {
-    const ATOMIC_VARIANT: u32 = 0;
     if command.service != BATCH_SERVICE {
         return 1;
     }
     match codec::body(&command.body).and_then(|mut body| codec::take::<(u32, u32)>(&mut body)) {
-        Ok((ATOMIC_VARIANT, count)) => count.max(1) as usize,
+        Ok((ATOMIC_VARIANT | IDEMPOTENT_VARIANT, count)) => count.max(1) as usize,
         _ => 1,
     }
 }
@@ -163,7 +193,10 @@ mod tests {
         assert_eq!(&batch.body[..], b"\x01\x00\x02\x02ab\x01\x07\x02ab\x01\x07\x01\x05");
         let single = fenced(command.clone(), &[5, 9]);
         assert_eq!(&single.body[..], b"\x01\x01\x02ab\x01\x07\x02\x05\x09");
-        assert_eq!([&batch, &single, &command].map(count_parts), [2, 1, 1]);
+        let keyed = idempotent(&[command.clone(), command.clone()], &[5], "k");
+        assert_eq!(&keyed.body[..], b"\x01\x02\x02\x02ab\x01\x07\x02ab\x01\x07\x01\x05\x01k");
+        assert_eq!([&batch, &single, &keyed, &command].map(count_parts), [2, 1, 2, 1]);
+        assert_eq!([&batch, &single, &keyed].map(|command| has_key(&command.body)), [false, false, true]);
         assert_eq!(*unwrapped(&single), command);
     }
 

@@ -40,6 +40,7 @@ pub mod detectors;
 pub mod envelope;
 mod events;
 mod fence;
+mod idempotency;
 mod last_events;
 mod limits;
 mod meter;

@@ -122,13 +122,45 @@ impl Machine {
                 return Ok(Err(state_size::disk_refusal().into()));
             }
         }
-        draft::commit(rows, changes)?;
-        if let Some(count) = self.state_size.as_mut().filter(|_| growth.counted != 0) {
-            count.add(&growth)?;
-            self.store_state_size(rows)?;
-        }
+        self.commit_counted(rows, changes, &growth)?;
         self.store_overdraft(rows, overdraft)?;
         Ok(Ok(()))
+    }
+
+    /// Writes `changes` that belong to no service. They get no reserve: returns a refusal if they would
+    /// grow a full state.
+    pub(super) fn commit_data(
+        &mut self,
+        rows: &mut dyn Rows,
+        changes: &Changes,
+    ) -> Result<Option<Refusal>, Damage> {
+        let growth = Growth::of(rows, changes, self.state_size.as_ref())?;
+        let bytes = self.state_size.as_ref().map_or(0, |count| count.bytes);
+        let exceeded = self.max_state_size.filter(|limit| bytes.saturating_add_signed(growth.total) > *limit);
+        let refusal = match (exceeded, self.full_at) {
+            _ if growth.total <= 0 => None,
+            (Some(limit), _) => Some(state_size::refusal(bytes, limit)),
+            (None, Some(limit)) => Some(state_size::memory_refusal(limit)),
+            (None, None) => self.is_disk_overgrown.then(state_size::disk_refusal),
+        };
+        if refusal.is_none() {
+            self.commit_counted(rows, changes, &growth)?;
+        }
+        Ok(refusal)
+    }
+
+    fn commit_counted(
+        &mut self,
+        rows: &mut dyn Rows,
+        changes: &Changes,
+        growth: &Growth,
+    ) -> Result<(), Damage> {
+        draft::commit(rows, changes)?;
+        if let Some(count) = self.state_size.as_mut().filter(|_| growth.counted != 0) {
+            count.add(growth)?;
+            self.store_state_size(rows)?;
+        }
+        Ok(())
     }
 
     /// Gives each reserve back if its limit no longer applies.

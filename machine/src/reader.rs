@@ -74,8 +74,14 @@ impl<'a> Reader<'a> {
     /// # Errors
     /// [`Damage`] if a row cannot be read.
     pub fn next_uptime_deadline(&self) -> Result<Option<Millis>, Damage> {
+        self.earliest(self.own_uptime_deadline()?, |service, view| service.next_uptime_deadline(view))
+    }
+
+    /// The uptime at which the next session or idempotency key expires.
+    fn own_uptime_deadline(&self) -> Result<Option<Millis>, Damage> {
         let sessions = self.view(sessions::NAMESPACE, sessions::next_deadline)?;
-        self.earliest(sessions, |service, view| service.next_uptime_deadline(view))
+        let keys = self.oldest_idempotency_key()?.map(|(stored, ttl)| stored + ttl);
+        Ok(sessions.into_iter().chain(keys).min())
     }
 
     /// If the next tick would only remove expired keys: how long ago the first of them has expired.
@@ -83,8 +89,7 @@ impl<'a> Reader<'a> {
     /// # Errors
     /// [`Damage`] if a row cannot be read.
     pub fn expiry_backlog(&self) -> Result<Option<Millis>, Damage> {
-        let sessions = self.view(sessions::NAMESPACE, sessions::next_deadline)?;
-        let of_others = self.earliest(sessions, |service, view| {
+        let of_others = self.earliest(self.own_uptime_deadline()?, |service, view| {
             (service.name() != KEYS_SERVICE).then(|| service.next_uptime_deadline(view))?
         })?;
         let is_due = |deadline: Option<Millis>, now| deadline.is_some_and(|deadline| deadline <= now);

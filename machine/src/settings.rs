@@ -24,6 +24,7 @@ const CHANGED: Table<(), u64> = Table::new("settings_changed");
 const TARGET_SIZES: RangeInclusive<usize> = 1..=9;
 const STABILIZATIONS: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(3_600);
 const EVENT_RETENTIONS: RangeInclusive<Duration> = Duration::ZERO..=Duration::from_hours(24);
+const IDEMPOTENCY_TTLS: RangeInclusive<Duration> = Duration::from_secs(60)..=Duration::from_hours(30 * 24);
 const EVENT_SIZES: RangeInclusive<u64> = 16 << 20..=1 << 30;
 /// Maximum number of names in `redis-master-names`, and maximum length of each in bytes.
 const MASTER_NAMES: (usize, usize) = (32, 128);
@@ -39,7 +40,7 @@ struct Known {
     check: fn(&str) -> Result<(), String>,
 }
 
-const KNOWN: [Known; 18] = [
+const KNOWN: [Known; 19] = [
     Known {
         name: BACKUP_CONTINUOUS,
         since: VERSION_4,
@@ -76,6 +77,12 @@ const KNOWN: [Known; 18] = [
         since: VERSION_4,
         default: "20s",
         check: |value| span::parse_in(value, &EVENT_RETENTIONS).map(drop),
+    },
+    Known {
+        name: IDEMPOTENCY_TTL,
+        since: VERSION_5,
+        default: "",
+        check: |value| span::parse_in(value, &IDEMPOTENCY_TTLS).map(drop),
     },
     Known { name: LIMIT_BY_MEMORY, since: VERSION_5, default: "", check: |value| one_of(value, &[ON, OFF]) },
     Known {
@@ -118,6 +125,7 @@ pub const REPLACES: &str = "replaces";
 const CALL_FORMER_PEERS: &str = "call-former-peers";
 const CHECKPOINT_INTERVAL: &str = "checkpoint-interval";
 const EVENT_RETENTION: &str = "event-retention";
+const IDEMPOTENCY_TTL: &str = "idempotency-ttl";
 const LIMIT_BY_MEMORY: &str = "limit-by-memory";
 const MAX_EVENTS_SIZE: &str = "max-events-size";
 const MAX_STATE_SIZE: &str = "max-state-size";
@@ -330,6 +338,13 @@ impl Settings {
     /// How long events are kept at least, unless they exceed [`Self::max_events_size`].
     pub(super) fn event_retention(&self) -> Duration {
         self.parsed(EVENT_RETENTION, |value| span::parse_in(value, &EVENT_RETENTIONS))
+    }
+
+    /// How long idempotency keys last.
+    pub(super) fn idempotency_ttl(&self) -> Duration {
+        let ttl =
+            self.values.get(IDEMPOTENCY_TTL).and_then(|value| span::parse_in(value, &IDEMPOTENCY_TTLS).ok());
+        ttl.unwrap_or(Duration::from_hours(24))
     }
 
     /// Maximum size of the events that are kept, in bytes.

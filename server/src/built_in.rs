@@ -2,7 +2,7 @@
 
 use quorate_machine::Registry;
 use quorate_services::{
-    chat, counter, exchange, jobs, keys, keyspace, limits, locks, queues, redis, register,
+    chat, counter, exchange, jobs, keys, keyspace, limits, locks, queues, redis, register, schedules,
 };
 
 /// Returns a registry with all of them.
@@ -21,4 +21,5 @@ pub fn built_in_services() -> Registry {
         .with(limits::Limits)
         .with(keyspace::Store)
         .with(queues::Queues)
+        .with(schedules::Schedules)
 }

@@ -50,6 +50,9 @@ pub(crate) async fn report(
     let now = (node.wall() / 1000).cast_signed();
     report.http_certificate_secs = certificate.map(|it| it.expires().as_secs().cast_signed() - now);
     report.logged_time_ahead_ms = node.logged_time_lead();
+    if node.is_primary() {
+        report.schedule_errors = crate::schedules::errors(pipeline)?;
+    }
     report.no_majority_at = node.no_majority_at();
     (report.memory_bytes, report.memory_limit_bytes) = Ram::read().map(|ram| (ram.used, ram.limit)).unzip();
     (report.state_bytes, report.state_limit_bytes) = state_size(pipeline)?.unzip();

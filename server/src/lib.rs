@@ -48,6 +48,7 @@ mod redis;
 pub mod restore;
 mod restore_check;
 mod room;
+mod schedules;
 #[cfg_attr(not(feature = "scripts"), path = "scripts/absent.rs")]
 mod scripts;
 mod server;

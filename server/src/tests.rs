@@ -15,6 +15,7 @@ mod needs;
 mod nodes;
 mod outages;
 mod redis;
+mod schedules;
 pub(crate) mod simulated;
 mod space;
 mod waits;
@@ -36,11 +37,14 @@ use quorate_ports::Caller;
 use quorate_service::codec;
 use quorate_services::chat::Chat;
 use quorate_services::counter::Counter;
+use quorate_services::jobs::Jobs;
 use quorate_services::keys::Keys;
 use quorate_services::keyspace::Store;
 use quorate_services::locks::Locks;
+use quorate_services::queues::Queues;
 use quorate_services::redis::Redis;
 use quorate_services::register::Register;
+use quorate_services::schedules::Schedules;
 use quorate_storage::identity::Identity;
 use quorate_storage::medium::Medium;
 use quorate_storage::node_disk::{self, Founding};
@@ -82,6 +86,11 @@ fn builder(name: &str, dir: &TempDir) -> crate::Builder {
 /// Adds the services for locks, for keys that expire, and for all commands of Redis.
 fn coordinating(builder: crate::Builder) -> crate::Builder {
     builder.service(Locks).service(Keys).service(Store)
+}
+
+/// Adds the services for jobs and their schedules.
+fn queueing(builder: crate::Builder) -> crate::Builder {
+    builder.service(Jobs).service(Queues).service(Schedules)
 }
 
 struct Secured {

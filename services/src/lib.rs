@@ -24,6 +24,7 @@ pub mod queues;
 pub mod records;
 pub mod redis;
 pub mod register;
+pub mod schedules;
 
 mod blocks;
 mod expiry;

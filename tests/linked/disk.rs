@@ -28,7 +28,7 @@ use quorate_machine::delta::{
 };
 use quorate_machine::detectors::{Addresses, Update};
 use quorate_machine::provenance::{self, Fork};
-use quorate_machine::versions::{ServiceVersion, VERSION_3, VERSION_4, Versions};
+use quorate_machine::versions::{ServiceVersion, VERSION_3, VERSION_4, VERSION_5, Versions};
 use quorate_machine::{Machine, SessionCommand, Succession, SystemCommand, envelope};
 use quorate_service::codec;
 use quorate_service::tables::MemRows;
@@ -98,6 +98,25 @@ const QUEUES: &str = r#"
 1 jobs/claim {"member":3}
 1 queues/pause {"queue":"q"}
 1 queues/resume {"queue":"q"}
+"#;
+
+/// Like [`COORDINATION`], for what cluster version 5 adds to jobs.
+const WORK: &str = r#"
+1 queues/enqueue {"queue":"q","payload":"p","max_backoff_ms":9,"unique":"u","unique_while_pending":true}
+1 jobs/join {"queue":"q","worker":"W1","lease_ms":600000}
+1 queues/take {"queue":"q","member":2,"count":7}
+1 queues/renew {"queue":"q","member":2,"after":3,"running":[3,4],"progress":[{"token":3,"text":"t"}]}
+1 queues/postpone {"queue":"q","id":1,"token":3,"delay_ms":0,"progress":"p"}
+1 queues/take {"queue":"q","member":2,"after":3,"count":7}
+1 queues/fail {"queue":"q","id":1,"token":6,"error":"e","traceback":"t","last":true,"progress":"p"}
+1 schedules/add {"name":"s","timing":{"cron":"0 3 * * *","tz":"UTC"},"job":{"queue":"q","payload":"p"}}
+1 schedules/fire {"name":"s","revision":8,"slot_ms":null,"next_ms":10000}
+1 schedules/fire {"name":"s","revision":8,"slot_ms":10000,"next_ms":11000}
+1 schedules/suspend {"name":"s","revision":8,"error":"e"}
+1 schedules/resume {"name":"s"}
+1 schedules/pause {"name":"s","queue":"q"}
+1 schedules/remove {"name":"s"}
+2 queues/enqueue {"queue":"lost","payload":"p","attempts":2}
 "#;
 
 /// Like [`COORDINATION`], for the keys of Redis. The crate `quorate-redis` pins the bytes of all calls.
@@ -377,6 +396,19 @@ fn the_bytes_of_locks_keys_and_limits_never_change() {
 #[test]
 fn the_bytes_of_unique_jobs_and_pauses_never_change() {
     check("queues", &applied_with_new_tables(VERSION_4, QUEUES.lines().skip(1).map(parse)));
+}
+
+#[test]
+fn the_bytes_of_workers_schedules_and_idempotency_keys_never_change() {
+    let keyed = envelope::idempotent(&parse(r#"1 counter/add {"amount":1}"#), &[], "k");
+    // Two workers are lost with the last two jobs.
+    let losses = [17, 20].into_iter().flat_map(|member| {
+        let join = format!(r#"1 jobs/join {{"queue":"lost","worker":"W{member}","lease_ms":1000}}"#);
+        let take = format!(r#"1 queues/take {{"queue":"lost","member":{member},"count":2}}"#);
+        [[parse(&join), parse(&take)].concat(), vec![system(SystemCommand::Tick)]]
+    });
+    let entries = WORK.lines().skip(1).map(parse).chain(losses).chain([vec![keyed]]);
+    check("work", &applied_with_new_tables(VERSION_5, entries));
 }
 
 #[test]

@@ -500,6 +500,12 @@ impl Node {
         self.parts.clock.wall()
     }
 
+    /// On the primary: the time of day, without the errors that a single wall clock can have.
+    pub fn cluster_time(&self) -> Option<Millis> {
+        let (logged, slew) = self.parts.clock.logged.current(self.leading_term()?)?;
+        Some(logged.saturating_sub(slew.lead(logged)))
+    }
+
     /// On the primary: how far the logged time is ahead of a majority's wall clocks, if it is.
     pub fn logged_time_lead(&self) -> Option<Millis> {
         let (logged, slew) = self.parts.clock.logged.current(self.leading_term()?)?;

@@ -11,6 +11,7 @@ use quorate_service::{Refusal, codec};
 use super::{Target, call_for, too_new, unsupported};
 use crate::delta::{Delta, DeltaResult};
 use crate::envelope::{self, Envelope};
+use crate::idempotency::Identity;
 use crate::limits::Call;
 use crate::{ApplyError, Machine, budget, fence, system};
 
@@ -50,7 +51,10 @@ impl Machine {
             }
         }
         match envelope {
-            Envelope::Atomic { .. } => self.run_atomic(rows, &calls, step),
+            Envelope::Atomic { .. } => self.run_atomic(rows, &calls, None, step),
+            Envelope::Idempotent { parts, key, .. } => {
+                self.run_atomic(rows, &calls, Some(Identity::of(delta, &parts, key)), step)
+            }
             Envelope::Fenced { .. } => self.run_service(rows, calls[0]),
         }
     }
@@ -59,6 +63,7 @@ impl Machine {
         &mut self,
         rows: &mut dyn Rows,
         calls: &[Call<'_>],
+        identity: Option<Identity>,
         step: &dyn Fn(),
     ) -> Result<DeltaResult, ApplyError> {
         if calls.iter().any(|call| self.postpones(call)) {
@@ -67,7 +72,12 @@ impl Machine {
         let (mark, state_size, extra_ids) = (self.emitted.mark(), self.state_size.clone(), self.extra_ids);
         let overdraft = self.overdraft;
         let mut draft = Draft { rows: &*rows, changes: Changes::new() };
-        let result = self.run_on_draft(&mut draft, calls, step)?;
+        let mut result = self.run_on_draft(&mut draft, calls, step)?;
+        if let (Some(identity), DeltaResult::Reply(reply)) = (identity, &result)
+            && let Some(full) = self.store_key(&mut draft, identity, reply)?
+        {
+            result = DeltaResult::Refused(full.into());
+        }
         let changes = draft.changes;
         if matches!(result, DeltaResult::Reply(_)) {
             draft::commit(rows, &changes)?;
@@ -119,7 +129,7 @@ impl Machine {
 /// The name of the service whose command in the envelope `delta` got this refusal.
 pub(super) fn refusing_service<'a>(delta: &Delta<'a>, refusal: &Refusal) -> Option<&'a str> {
     match Envelope::open(delta.service, delta.body)? {
-        Envelope::Atomic { parts, .. } => {
+        Envelope::Atomic { parts, .. } | Envelope::Idempotent { parts, .. } => {
             parts.get(envelope::split_refusal(refusal)?.0).map(|part| part.service)
         }
         Envelope::Fenced { part, .. } => Some(part.service),

@@ -20,13 +20,14 @@ use crate::problem::ErrorResponse;
 
 /// All headers with our prefix that a request may have. Another one is probably misspelt, and the
 /// request would do something else without it.
-const HEADERS: [&str; 8] = [
+const HEADERS: [&str; 9] = [
     headers::SESSION,
     headers::SEQUENCE,
     headers::ACKED,
     headers::COPIES,
     headers::FENCE,
     headers::ATOMIC,
+    headers::IDEMPOTENCY_KEY,
     headers::CLUSTER,
     headers::PROCESS,
 ];
@@ -119,12 +120,22 @@ pub fn check_no_fence(method: &Method, headers: &HeaderMap) -> Result<(), ErrorR
     check_not_atomic(headers)
 }
 
-/// Refuses the header `Quorate-Atomic`, for requests other than batches.
+/// Refuses the headers of atomic batches, for requests other than batches.
 pub fn check_not_atomic(headers: &HeaderMap) -> Result<(), ErrorResponse> {
     // A request has few headers, so a search is cheaper than a hash of the name.
     if headers.keys().any(|name| name.as_str() == headers::ATOMIC) {
         let text = "the header Quorate-Atomic has no effect on this request; leave it out. Only batches (POST \
                     /v1/batch) use it";
+        return Err(ErrorResponse::bad_request(text));
+    }
+    check_no_idempotency_key(headers)
+}
+
+/// Refuses an idempotency key, for requests other than atomic batches. Their callers would rely on it.
+pub fn check_no_idempotency_key(headers: &HeaderMap) -> Result<(), ErrorResponse> {
+    if headers.keys().any(|name| name.as_str() == headers::IDEMPOTENCY_KEY) {
+        let text = "the header Quorate-Idempotency-Key needs an atomic batch: nothing was done. Send the commands \
+                    to POST /v1/batch with `Quorate-Atomic: true`";
         return Err(ErrorResponse::bad_request(text));
     }
     Ok(())
@@ -143,7 +154,7 @@ pub fn check_headers(headers: &HeaderMap) -> Result<(), ErrorResponse> {
     for name in headers.iter().map(|(name, _)| name.as_str()).filter(|name| name.starts_with(OURS)) {
         let Some(known) = HEADERS.iter().position(|known| *known == name) else {
             let known = "Quorate-Session, Quorate-Sequence, Quorate-Acked, Quorate-Copies, Quorate-Fence, \
-                         Quorate-Atomic, Quorate-Cluster and Quorate-Process";
+                         Quorate-Atomic, Quorate-Idempotency-Key, Quorate-Cluster and Quorate-Process";
             return Err(ErrorResponse::bad_request(format!(
                 "unknown header {name}; a request may have {known}"
             )));

@@ -376,6 +376,16 @@ pub(super) const NO_RESTORE: Kind = Kind {
             `quorate backup create DEST`",
 };
 
+pub(super) const STOPPED_SCHEDULE: Kind = Kind {
+    code: "stopped_schedule",
+    severity: Severity::Warning,
+    title: "a job schedule does not fire",
+    cause: "A schedule submits jobs with the rights of the token that added it, and only while its queue and the \
+            cluster have room.",
+    fix: "If it is paused, `quorate jobs schedule resume NAME` lets it run with your token. Otherwise make room. \
+          `quorate jobs schedule list` shows all schedules.",
+};
+
 /// `{names}` stands for the id of the original.
 pub(super) const UNCONFIRMED_RESTORE: Kind = Kind {
     code: "unconfirmed_restore",

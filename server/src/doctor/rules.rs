@@ -126,6 +126,7 @@ impl Facts {
         let nearly_full =
             self.reports.iter().find_map(state_size).filter(|_| self.missing(STATE_FULL).is_none());
         let is_full = self.missing(MEMORY_FULL).is_some();
+        let schedules = self.reports.iter().flat_map(|report| &report.schedule_errors);
         let findings = [
             finding::BACKUP_MISSING.on(&self.each_report(backup_missing)),
             finding::LOW_MEMORY.on(&self.each_report(low_memory)),
@@ -135,6 +136,7 @@ impl Facts {
             not_finalized.given(self.not_finalized()),
             finding::NO_BACKUP.given(self.no_backup().filter(|_| can_back_up)),
             finding::ARCHIVE_OLD.given(self.old_archive()),
+            finding::STOPPED_SCHEDULE.given(schedules.map(|(name, error)| format!("{name}: {error}"))),
         ];
         findings.into_iter().flatten()
     }

@@ -19,7 +19,7 @@ use quorate_cluster::stages;
 use quorate_machine::delta::{Command, DeltaResult, MAX_DELTAS_PER_ENTRY, Outcome};
 use quorate_machine::registry::EncodedCommands;
 use quorate_machine::{ErasedService, envelope};
-use quorate_ports::{Caller, ErrorResponse};
+use quorate_ports::{Caller, ErrorResponse, input};
 
 use super::body::Bodies;
 use super::copies::{self, Awaited};
@@ -125,6 +125,7 @@ async fn run(app: &App, caller: &Caller, user: &User, request: Request, series: 
     if atomic::is_wanted(request.headers())? {
         return Box::pin(atomic::run(app, caller, user, request, series)).await;
     }
+    input::check_no_idempotency_key(request.headers())?;
     let numbers = Numbers::read(request.headers())?;
     let rejects = if numbers.listed.is_some() { Rejects::Command } else { Rejects::Batch };
     let copies = copies::read(request.headers())?;

@@ -3,6 +3,8 @@
 //! A scrape reads the gauges, and adds what `crate::metrics` has measured. It needs no primary, and its
 //! work does not grow with the data.
 
+mod jobs;
+
 use std::sync::atomic::Ordering;
 
 use axum::extract::State;
@@ -52,6 +54,7 @@ pub(super) async fn metrics(State(app): Shared) -> Answer {
     add_state(&mut scrape, &app.pipeline)?;
     add_restore(&mut scrape, &app.backups)?;
     add_locks(&mut scrape, &app.pipeline).await?;
+    jobs::add(&mut scrape, &app.pipeline)?;
     add_ports(&mut scrape, &app);
     app.pipeline.metrics().add_to(&mut scrape);
     Ok(scrape.into_response())

@@ -17,6 +17,7 @@ use quorate_service::Service as _;
 use quorate_services::keys::Keys;
 use quorate_services::keyspace::Store;
 use quorate_services::queues::Queues;
+use quorate_services::schedules::Schedules;
 use quorate_tls::{Keyring, Secret, fingerprint};
 
 use super::cluster::parse;
@@ -205,6 +206,7 @@ fn grant(app: &App, text: &str) -> Result<Grant, ErrorResponse> {
             Keys::NAME => Some("keys needs permissions for counter and register"),
             Store::NAME => Some("keyspace needs permissions for redis"),
             Queues::NAME => Some("queues needs permissions for jobs"),
+            Schedules::NAME => Some("schedules needs permissions for jobs"),
             _ => None,
         };
         if let Some(instead) = instead {

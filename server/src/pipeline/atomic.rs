@@ -1,8 +1,9 @@
 //! Atomic batches. Permissions, hooks and the count of refusals see each command; the node sees one.
 
+use quorate_api::service::NOT_FINALIZED;
 use quorate_machine::delta::{Command, DeltaResult, Outcome};
 use quorate_machine::envelope;
-use quorate_machine::versions::VERSION_4;
+use quorate_machine::versions::{VERSION_4, VERSION_5};
 use quorate_ports::Caller;
 use quorate_service::Refusal;
 
@@ -12,7 +13,7 @@ use crate::access::User;
 
 impl Pipeline {
     /// Like [`Self::run`], but applies all commands or none, under the sequence of the first one.
-    /// Returns a reply for each command.
+    /// Returns a reply for each command. With an idempotency `key`, a repeat gets the first replies.
     ///
     /// # Errors
     /// Also for a refusal. If one command is the cause, [`RequestError::item`] is its index.
@@ -22,12 +23,13 @@ impl Pipeline {
         user: &User,
         mut commands: Vec<Command>,
         fences: &[u64],
+        key: Option<&str>,
     ) -> Result<Results, RequestError> {
         let count = commands.len();
         let note = |error: &RequestError| self.refusals.note(error, count);
         self.admit().await.inspect_err(note)?;
-        if !self.has_version(VERSION_4).await.inspect_err(note)? {
-            let error = not_finalized();
+        if !self.has_version(if key.is_some() { VERSION_5 } else { VERSION_4 }).await.inspect_err(note)? {
+            let error = if key.is_some() { has_no_keys() } else { not_finalized() };
             note(&error);
             return Err(error);
         }
@@ -35,7 +37,10 @@ impl Pipeline {
             return Ok(Vec::new());
         }
         let screening = self.screen(caller, user, &mut commands, Rejects::Batch).await.inspect_err(note)?;
-        let batch = envelope::atomic(&commands, fences);
+        let batch = match key {
+            Some(key) => envelope::idempotent(&commands, fences, key),
+            None => envelope::atomic(&commands, fences),
+        };
         drop(commands);
         let Outcome { revision, result } = self.propose_one(caller, user, batch).await.inspect_err(note)?;
         let (results, error) = split(result, count).inspect_err(note)?;
@@ -43,6 +48,12 @@ impl Pipeline {
         let results = self.merge(screening, results.collect());
         error.map_or(Ok(results), Err)
     }
+}
+
+fn has_no_keys() -> RequestError {
+    let text = "idempotency keys need cluster version 5: nothing was done. Upgrade all servers, and then run \
+                `quorate cluster upgrade finalize`";
+    Refusal::new(NOT_FINALIZED, text).into()
 }
 
 /// Returns the result of each of a batch's `count` commands, and the client's error if it has failed.

@@ -10,13 +10,15 @@ use quorate_machine::delta::{BATCH_SERVICE, Command, DeltaResult, Outcome};
 use quorate_machine::versions::{VERSION_3, VERSION_4};
 use quorate_machine::{ErasedService, envelope, passes_low_disk};
 use quorate_ports::Caller;
-use quorate_service::{Refusal, View};
+use quorate_service::{Refusal, Service as _, View};
+use quorate_services::schedules::Schedules;
 use tokio::time::Instant;
 
 use super::lookups::{PermissionCheck, catch_up};
 use super::{Pipeline, REQUEST_TIMEOUT, RequestError, deadline};
 use crate::access::User;
 use crate::hooks::Call;
+use crate::schedules;
 
 /// How many times a command is proposed, if tokens are revoked while it waits.
 const MAX_PROPOSALS: usize = 8;
@@ -147,6 +149,19 @@ impl Pipeline {
                     rejected.insert(n, reject(n, error)?);
                 }
             }
+        }
+        for (n, command) in commands.iter().enumerate() {
+            let is_schedule = |command: &Command| command.service == Schedules::NAME;
+            let is_checked =
+                is_schedule(command) || is_envelope(command) && is_schedule(&envelope::unwrapped(command));
+            if !is_checked || rejected.contains_key(&n) {
+                continue;
+            }
+            if let Err(refusal) = schedules::check(&envelope::unwrapped(command), self.node.wall()) {
+                rejected.insert(n, reject(n, RequestError::from(refusal).not_applied())?);
+            }
+            // The search for a rare date takes milliseconds, and a batch can have thousands.
+            tokio::task::yield_now().await;
         }
         if self.hooked.0.is_some() {
             for (n, command) in commands.iter().enumerate() {

@@ -23,7 +23,6 @@ use super::error::ServerError;
 use super::handle::{Handle, Running};
 use super::hosts_cache::HostsCache;
 use crate::backups::Backups;
-use crate::cluster_name;
 use crate::hooks::Hooked;
 use crate::http::view::ViewSource;
 use crate::http::{self, Dashboard, HttpOptions};
@@ -31,6 +30,7 @@ use crate::pipeline::Pipeline;
 use crate::redis::{self, RedisPort};
 use crate::scripts::Scripts;
 use crate::text_port::TextPort;
+use crate::{cluster_name, schedules};
 
 impl Bound {
     /// Starts the server. This returns when the server has read its state from disk, or has joined
@@ -140,6 +140,7 @@ impl Bound {
             options.restore_check.restore_from,
             stop.subscribe(),
         );
+        schedules::start(&pipeline, stop.subscribe());
         if let Some(name) = options.cluster_name {
             tokio::spawn(cluster_name::propose(node.clone(), name, stop.subscribe()));
         }

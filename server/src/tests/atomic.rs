@@ -190,3 +190,33 @@ async fn no_envelope_is_logged_before_cluster_version_4() {
     let replies = answer(request.header("Quorate-Sequence", "1-2").body(items)).await.1;
     assert_eq!(json!([replies[0]["refused"]["refusal"], replies[1]["value"]]), json!(["not_finalized", 1]));
 }
+
+#[tokio::test]
+async fn an_idempotency_key_belongs_to_its_token_and_needs_no_session() {
+    let secured = Secured::start(|builder| builder).await;
+    secured.create("ada", &["counter=write"], None).await;
+    let keyed =
+        |caller, name| atomic(&secured, caller, &[add(name)]).header("Quorate-Idempotency-Key", "order 7");
+    let first = answer(keyed("ada", "a")).await;
+    assert_eq!(first.1[0]["value"], 1);
+    assert_eq!(answer(keyed("ada", "a").header("Quorate-Copies", "all")).await, first);
+    assert_eq!(verdict(keyed("ada", "b")).await, json!([422, "idempotency_key_reused", null]));
+    assert_eq!(answer(keyed("admin", "a")).await.1[0]["value"], 2);
+}
+
+#[tokio::test]
+async fn an_idempotency_key_that_would_not_protect_is_refused() {
+    let old = Secured::first_release(|versions| versions.cluster = 4, |builder| builder).await;
+    let post = |path: &str, body: Value| old.request("", "POST", path).body(body.to_string());
+    for (request, key, status) in [
+        (post("/v1/batch", json!([add("a")])), "k", 400),
+        (post("/v1/counter/add", json!({ "name": "a", "amount": 1 })), "k", 400),
+        (atomic(&old, "", &[add("a")]), "", 400),
+        (atomic(&old, "", &[add("a")]), "é", 400),
+        (atomic(&old, "", &[add("a")]), &"k".repeat(257), 400),
+        (atomic(&old, "", &[add("a")]), "k", 409),
+    ] {
+        assert_eq!(answer(request.header("Quorate-Idempotency-Key", key)).await.0, status, "{key}");
+    }
+    assert_eq!(old.get("", "/v1/counter/get?name=a").await.1["value"], 0);
+}

@@ -323,3 +323,28 @@ async fn a_backup_that_fails_is_counted() {
     assert_eq!(plain.ask("", "POST", "/v1/cluster/backups", to).await.0, 409);
     assert_eq!(plain.scrape().await.get(["backup_failures_total"]), [1.0]);
 }
+
+#[tokio::test]
+async fn the_first_200_queues_have_metrics() {
+    let secured = Secured::start(queueing).await;
+    let submit =
+        |queue: &str| json!({ "jobs": { "submit": { "queue": queue, "payload": "", "attempts": 1 } } });
+    let queues = ["a"; 4].map(str::to_owned).into_iter().chain((0..201).map(|n| format!("q{n}")));
+    secured.post("admin", "/v1/batch", queues.map(|queue| submit(&queue)).collect()).await;
+    let join = json!({ "queue": "a", "worker": "W", "lease_ms": 600_000 });
+    let member = secured.post("admin", "/v1/jobs/join", join).await["member"].take();
+    let taken =
+        secured.post("admin", "/v1/queues/take", json!({ "queue": "a", "member": member, "count": 2 })).await;
+    let fail = json!({ "id": taken["jobs"][0]["id"], "token": taken["jobs"][0]["token"], "error": "x" });
+    secured.post("admin", "/v1/jobs/fail", fail).await;
+
+    let scraped = secured.scrape().await;
+    let of_a = |name: &str| format!("queue_{name}{{queue=\"a\"}}");
+    let names =
+        ["length", "running", "dead_letters", "failures_total", "completions_total", "workers"].map(of_a);
+    assert_eq!(scraped.get(names.each_ref().map(String::as_str)), [2.0, 1.0, 1.0, 1.0, 0.0, 1.0]);
+    assert_eq!(scraped.0.keys().filter(|name| name.starts_with("queue_length")).count(), 200);
+    assert_eq!(scraped.get(["queues_omitted"]), [2.0]);
+    let age = of_a("oldest_job_age_seconds");
+    until("the oldest job ages", async || secured.scrape().await.get([&age])[0] >= 1.0).await;
+}

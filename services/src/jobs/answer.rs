@@ -138,6 +138,19 @@ pub struct JobStatus {
     pub fence: bool,
 }
 
+/// The job in the answer to the query `result`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct TracedJob {
+    /// The job.
+    #[serde(flatten)]
+    pub job: JobRow,
+    /// The traceback that belongs to `error`. Absent if the worker has sent none.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub traceback: String,
+}
+
 /// A queue in the answer to the query `queues`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
@@ -175,7 +188,7 @@ pub struct MemberRow {
     pub member: u64,
     /// When its lease ends, in logged milliseconds since 1970. An outage moves it.
     pub until_ms: u64,
-    /// Id of the job that it holds.
+    /// Id of the job that it holds; of several, the one that it has held longest.
     pub job: Option<u64>,
     /// The last progress that it reported for that job.
     pub progress: String,
@@ -204,6 +217,7 @@ pub enum Answer {
     Result {
         /// The job.
         #[serde(flatten)]
+        #[cfg_attr(feature = "schemas", schemars(with = "TracedJob"))]
         job: JobRow,
         /// The text that was submitted.
         payload: String,

@@ -1,13 +1,15 @@
 //! The state transitions of the jobs of a queue.
 
-use quorate_service::{Context, Refusal, Table, Tables};
+use quorate_service::{Context, Key, Refusal, Table, Tables};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::attempts::FAILURES;
 use super::ring::slot_of;
 use super::stored::{DROPS, Front, Job, KeyLine, LINES, MEMBERS, NOBODY, Queue, SERVICE, first, is_paused};
 use super::{
-    JobEvent, MAX_BACKOFF_MS, MAX_ERROR_BYTES, MAX_OPEN, MAX_QUEUES, MAX_RESULT_BYTES, PURGED_BYTES,
-    ReadyEvent, Reply, State, check_queue, cut, unknown_job, unknown_queue,
+    JobEvent, MAX_OPEN, MAX_QUEUES, MAX_RESULT_BYTES, PURGED_BYTES, ReadyEvent, Reply, State, check_queue,
+    holds, unknown_job, unknown_queue,
 };
 
 pub(super) const JOBS: Table<u64, Job> = Table::of(SERVICE, "jobs");
@@ -136,19 +138,9 @@ impl<'x, 't, 'c> Desk<'x, 't, 'c> {
         self.set_state(next, &mut job, state);
     }
 
-    /// Ends an attempt that had no result. The job is tried again after `pause_ms`. It becomes a
-    /// dead letter if no attempt is left or `pause_ms` is `None`.
-    pub(super) fn end_attempt(&mut self, id: u64, job: &mut Job, error: String, pause_ms: Option<u64>) {
-        job.error = error;
-        job.due_ms = self.context.time();
-        match pause_ms.filter(|_| job.attempts < job.most_attempts) {
-            None => self.end(id, job, State::Dead),
-            Some(pause_ms) => {
-                job.due_ms += pause_ms;
-                let state = self.delayed_or_ready(job);
-                self.set_state(id, job, state);
-            }
-        }
+    /// Removes a row that seldom exists, and returns it. Each removal of an absent row would be flushed.
+    pub(super) fn discard<K: Key, V: DeserializeOwned>(&mut self, table: &Table<K, V>, key: &K) -> Option<V> {
+        self.tables.get(table, key).inspect(|_| self.tables.remove(table, key))
     }
 }
 
@@ -167,7 +159,7 @@ pub(super) fn ensure_queue(tables: &mut Tables<'_>, name: &str) -> Result<(), Re
 }
 
 /// Returns the job if it is running and `token` belongs to its last claim. Refuses otherwise.
-fn held(tables: &Tables<'_>, id: u64, token: u64) -> Result<Job, Refusal> {
+pub(super) fn held(tables: &Tables<'_>, id: u64, token: u64) -> Result<Job, Refusal> {
     let job = tables.get(&JOBS, &id).ok_or_else(|| unknown_job(id))?;
     if job.state == State::Running && job.token == token {
         tables.check(job.attempts > 0, "a running job has begun an attempt");
@@ -186,7 +178,10 @@ fn held(tables: &Tables<'_>, id: u64, token: u64) -> Result<Job, Refusal> {
 }
 
 /// Records that the member of a job's last claim no longer holds it.
-fn clear_holder(tables: &mut Tables<'_>, job: &Job, done: bool) {
+pub(super) fn clear_holder(tables: &mut Tables<'_>, job: &Job, done: bool) {
+    if holds::remove(tables, job.member, job.token, done) {
+        return;
+    }
     if let Some(mut member) = tables.get(&MEMBERS, &job.member).filter(|member| member.token == job.token) {
         member.job = 0;
         member.token = 0;
@@ -225,34 +220,6 @@ pub(super) fn complete(
     Ok(Reply::Job { id, state: job.state, due_ms: job.due_ms })
 }
 
-pub(super) fn fail(
-    tables: &mut Tables<'_>,
-    context: &mut Context<'_>,
-    id: u64,
-    token: u64,
-    (error, last): (String, bool),
-) -> Result<Reply, Refusal> {
-    // A repeated request, unless the job was claimed again in the meantime.
-    let again = |job: &Job| token != 0 && job.failed == token && job.token == token;
-    if let Some(job) = tables.get(&JOBS, &id).filter(again) {
-        return Ok(Reply::Job { id, state: job.state, due_ms: job.due_ms });
-    }
-    let mut job = held(tables, id, token)?;
-    job.failed = token;
-    clear_holder(tables, &job, false);
-    let mut desk = Desk::open(tables, context, &job.queue);
-    let pause = (!last).then(|| backoff(&job));
-    desk.end_attempt(id, &mut job, cut(error, MAX_ERROR_BYTES), pause);
-    desk.close();
-    Ok(Reply::Job { id, state: job.state, due_ms: job.due_ms })
-}
-
-/// The pause after the job's last attempt.
-fn backoff(job: &Job) -> u64 {
-    let doublings = job.attempts.saturating_sub(1).min(32);
-    job.backoff_ms.saturating_mul(1 << doublings).min(MAX_BACKOFF_MS)
-}
-
 pub(super) fn cancel(tables: &mut Tables<'_>, context: &mut Context<'_>, id: u64) -> Result<Reply, Refusal> {
     let mut job = tables.get(&JOBS, &id).ok_or_else(|| unknown_job(id))?;
     match job.state {
@@ -288,7 +255,9 @@ fn cancel_running(
             desk.tables.put(&MEMBERS, &job.member, &member);
         }
         _ => {
-            clear_holder(desk.tables, &job, false);
+            if !desk.block_key(&job) {
+                clear_holder(desk.tables, &job, false);
+            }
             desk.end(id, &mut job, State::Cancelled);
         }
     }
@@ -337,6 +306,7 @@ pub(super) fn continue_purge(tables: &mut Tables<'_>, context: &mut Context<'_>,
         return desk.close();
     }
     desk.tables.remove(&QUEUES, &desk.name);
+    desk.discard(&FAILURES, &name.to_owned());
     let mut all = desk.tables.get(&STATE, &()).unwrap_or_default();
     desk.tables.count_down("the number of queues", &mut all.queues, 1);
     desk.tables.put(&STATE, &(), &all);

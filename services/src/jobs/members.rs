@@ -1,5 +1,6 @@
 //! The workers of a queue: their leases and claims, and the phases of a resize.
 
+use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
 
 use quorate_service::{Context, Millis, Readable, Refusal, Table, Tables};
@@ -9,7 +10,7 @@ use super::ring::{Slots, assign};
 use super::stored::{Job, MEMBERS, Member, NOBODY, Ring, SERVICE, is_paused};
 use super::{
     Claim, MAX_LEASE_MS, MAX_MEMBERS, MAX_NAME_BYTES, MAX_PROGRESS_BYTES, MIN_LEASE_MS, Phase, Reply,
-    RingEvent, Standing, State, check_queue, cut, names, tokens,
+    RingEvent, Standing, State, check_queue, cut, holds, names, tokens,
 };
 
 /// The next check of each lease: uptime, member. A heartbeat does not move the row. Instead, a
@@ -57,25 +58,29 @@ pub(super) fn is_asked(ring: &Ring, member: &Member) -> bool {
 
 /// The slots whose jobs a member may claim. In phase 2, a slot that changes its owner is served by
 /// nobody.
-fn usable(ring: &Ring, member: &Member) -> Slots {
+pub(super) fn usable(ring: &Ring, member: &Member) -> Slots {
     if ring.phase == Phase::Synchronise { member.slots.and(&member.next) } else { member.slots }
 }
 
 fn member(tables: &Tables<'_>, id: u64) -> Result<Member, Refusal> {
-    tables.get(&MEMBERS, &id).ok_or_else(|| Refusal::of("unknown_member").with("member", id).with_status(404))
+    tables.get(&MEMBERS, &id).ok_or_else(|| unknown(id))
+}
+
+pub(super) fn unknown(id: u64) -> Refusal {
+    Refusal::of("unknown_member").with("member", id).with_status(404)
 }
 
 impl Desk<'_, '_, '_> {
     /// Extends a member's lease. Every command of a member does this. While a phase waits for the
     /// member, however, the lease ends at most one lease after the start of the phase, so that a
     /// member that never acknowledges cannot block a resize.
-    fn extend(&self, member: &mut Member) {
+    pub(super) fn extend(&self, member: &mut Member) {
         let now = self.context.uptime();
         let begin = if is_asked(&self.queue.ring, member) { self.queue.ring.since_ms } else { now };
         member.until_ms = member.until_ms.max(begin.saturating_add(member.lease_ms));
     }
 
-    fn standing(&self, id: u64, member: &Member) -> Standing {
+    pub(super) fn standing(&self, id: u64, member: &Member) -> Standing {
         let ring = &self.queue.ring;
         Standing {
             member: id,
@@ -96,6 +101,12 @@ impl Desk<'_, '_, '_> {
             format!("ring:{}", self.name),
             &RingEvent { epoch, phase, pending, worker, what },
         );
+    }
+
+    /// Begins a resize, or asks for another one after the current one.
+    pub(super) fn resize(&mut self) {
+        self.queue.ring.changed = true;
+        self.advance();
     }
 
     /// Moves the ring to the next phase, and further while no member has to acknowledge.
@@ -130,9 +141,11 @@ impl Desk<'_, '_, '_> {
         let ids = members(self.tables, &self.name);
         let rows: Vec<(u64, Member)> =
             ids.into_iter().filter_map(|id| Some((id, self.tables.get(&MEMBERS, &id)?))).collect();
-        let names: Vec<String> = rows.iter().map(|(_, member)| member.name.clone()).collect();
-        for ((id, mut member), slots) in rows.into_iter().zip(assign(&names)) {
-            member.next = slots;
+        let owners = rows.iter().filter(|(id, _)| !holds::pool(self.tables, *id).is_off_ring);
+        let names: Vec<String> = owners.map(|(_, member)| member.name.clone()).collect();
+        let shares = BTreeMap::from_iter(names.iter().zip(assign(&names)));
+        for (id, mut member) in rows {
+            member.next = shares.get(&member.name).copied().unwrap_or_default();
             member.epoch = self.queue.ring.epoch;
             self.tables.put(&MEMBERS, &id, &member);
         }
@@ -160,11 +173,23 @@ impl Desk<'_, '_, '_> {
         self.tables.get(&JOBS, &member.job).filter(|job| member.token != 0 && job.token == member.token)
     }
 
-    /// Returns the job that a member holds to its queue. The attempt does not count.
-    fn release(&mut self, member: &Member) {
-        if let Some(mut job) = self.held_by(member) {
-            self.tables.count_down("a job's number of attempts", &mut job.attempts, 1);
-            self.set_state(member.job, &mut job, State::Ready);
+    /// Gives a ready job to the member with the id `holder`.
+    pub(super) fn begin_attempt(&mut self, id: u64, job: &mut Job, holder: u64, member: &Member) {
+        job.token = tokens::begin_attempt(self.tables, self.context);
+        job.member = holder;
+        job.worker.clone_from(&member.name);
+        job.attempts += 1;
+        job.claimed_ms = self.context.time();
+        if self.context.cluster_version() < KEEPS_PROGRESS {
+            job.progress.clear();
+        }
+        self.set_state(id, job, State::Running);
+    }
+
+    /// Returns the job that a member holds to its queue. The attempt counts only if it has an `error`.
+    fn release(&mut self, member: &Member, error: Option<&str>) {
+        if let Some(job) = self.held_by(member) {
+            self.take_back(member.job, job, error);
         }
     }
 
@@ -176,15 +201,13 @@ impl Desk<'_, '_, '_> {
         }
     }
 
-    /// Ends a membership. The member's job can be claimed again at once. Its attempt counts only if
-    /// the member was lost.
-    fn end_membership(&mut self, id: u64, member: &Member, lost: bool) {
-        if !lost {
-            self.release(member);
-        } else if let Some(mut job) = self.held_by(member) {
-            let error = format!("{} was silent for its lease of {} ms", member.name, member.lease_ms);
-            self.end_attempt(member.job, &mut job, error, Some(0));
-        }
+    /// Ends a membership. The member's jobs can be claimed again at once. Their attempts count only if
+    /// the member was lost. Returns the number of its holds.
+    fn end_membership(&mut self, id: u64, member: &Member, lost: bool) -> usize {
+        let error =
+            lost.then(|| format!("{} was silent for its lease of {} ms", member.name, member.lease_ms));
+        self.release(member, error.as_deref());
+        let holds = self.end_pool(id, error.as_deref());
         if let Some((key, _)) = member.cancelled.clone() {
             self.advance_key(key, NOBODY);
         }
@@ -194,9 +217,9 @@ impl Desk<'_, '_, '_> {
         self.tables.remove(&NAMES, &(self.name.clone(), member.name.clone()));
         self.tables.count_down("a queue's number of workers", &mut self.queue.members, 1);
         self.tables.count_down(PENDING, &mut self.queue.ring.pending, u32::from(asked));
-        self.queue.ring.changed = true;
         self.emit_ring_event(Some(&member.name), if lost { "evicted" } else { "left" });
-        self.advance();
+        self.resize();
+        holds
     }
 }
 
@@ -262,9 +285,8 @@ pub(super) fn join(
     desk.tables.put(&MEMBERS, &id, &member);
     desk.tables.put(&EXPIRIES, &(until_ms, id), &());
     desk.queue.members += 1;
-    desk.queue.ring.changed = true;
     desk.emit_ring_event(Some(&name.1), "joined");
-    desk.advance();
+    desk.resize();
     // The calls above may have changed the member's row.
     let member = desk.tables.get(&MEMBERS, &id).unwrap_or(member);
     let standing = desk.standing(id, &member);
@@ -296,13 +318,15 @@ pub(super) fn end_all(tables: &mut Tables<'_>, context: &mut Context<'_>) {
 
 /// Evicts the member if its lease has ended. Otherwise schedules the next check for the end of the
 /// lease. Does nothing if the member has left.
-pub(super) fn check_lease(tables: &mut Tables<'_>, context: &mut Context<'_>, id: u64) {
+///
+/// Evictions return up to about `budget` held jobs. Further ones wait for the next tick.
+pub(super) fn check_lease(tables: &mut Tables<'_>, context: &mut Context<'_>, id: u64, budget: &mut usize) {
     let Some(mut member) = tables.get(&MEMBERS, &id) else { return };
     let mut desk = Desk::open(tables, context, &member.queue);
-    if member.until_ms <= desk.context.uptime() {
-        desk.end_membership(id, &member, true);
+    if member.until_ms <= desk.context.uptime() && *budget > 0 {
+        *budget = budget.saturating_sub(desk.end_membership(id, &member, true));
     } else {
-        member.look_ms = member.until_ms;
+        member.look_ms = member.until_ms.max(desk.context.uptime() + 1);
         desk.tables.put(&EXPIRIES, &(member.look_ms, id), &());
         desk.tables.put(&MEMBERS, &id, &member);
     }
@@ -321,16 +345,8 @@ pub(super) fn claim(tables: &mut Tables<'_>, context: &mut Context<'_>, id: u64)
             let picked = desk.pick(&usable(&desk.queue.ring, &member), member.cursor);
             let job = picked.and_then(|(job, cursor)| Some((job, desk.tables.get(&JOBS, &job)?, cursor)));
             job.map(|(number, mut job, cursor)| {
-                let token = tokens::begin_attempt(desk.tables, desk.context);
-                (member.job, member.token, member.cursor) = (number, token, cursor);
-                job.worker.clone_from(&member.name);
-                (job.member, job.token) = (id, member.token);
-                job.attempts += 1;
-                job.claimed_ms = desk.context.time();
-                if desk.context.cluster_version() < KEEPS_PROGRESS {
-                    job.progress.clear();
-                }
-                desk.set_state(number, &mut job, State::Running);
+                desk.begin_attempt(number, &mut job, id, &member);
+                (member.job, member.token, member.cursor) = (number, job.token, cursor);
                 job
             })
         }
@@ -406,7 +422,7 @@ pub(super) fn acknowledge(
         // The worker holds no job, so it never learned of the one assigned to it: reassign that
         // job.
         if phase == Phase::Announce && token == 0 {
-            desk.release(&member);
+            desk.release(&member, None);
             (member.job, member.token) = (0, 0);
         }
         member.acknowledged = (epoch, phase);

@@ -15,14 +15,19 @@
 //!   [`Phase`]). A phase ends when every member has acknowledged it. A member that does not
 //!   acknowledge within its lease is evicted, so no phase lasts for ever. Keys that keep their
 //!   owner are served throughout.
+//! - A member holds one job at a time, or several if it uses the commands of [`crate::queues`].
 //! - A restore ends all memberships, so no token of the old cluster can complete a job.
 //! - Events: `ready:QUEUE` announces a job that can be claimed, `QUEUE` any other change of a job,
 //!   `cancelled:QUEUE` a job that was cancelled while a worker had it, `ring:QUEUE` a change of the
 //!   ring, and `paused:QUEUE` a pause or its end (see [`crate::queues`]).
 
 mod answer;
+pub(crate) mod attempts;
+#[doc(hidden)]
+pub mod census;
 mod command;
 mod desk;
+pub(crate) mod holds;
 mod members;
 mod oldest;
 pub(crate) mod pause;
@@ -31,7 +36,7 @@ mod query;
 mod refusals;
 mod ring;
 mod stored;
-mod submission;
+pub(crate) mod submission;
 #[cfg(test)]
 mod tests;
 
@@ -50,13 +55,15 @@ use self::places::DELAYED;
 pub use self::ring::{SLOTS, slot_of};
 use self::stored::MEMBERS;
 pub use self::stored::{Counts, Phase, State};
-pub(crate) use self::submission::Submission;
 use super::names::{self, Listing};
+use super::queues::{Ended, Enqueue, Fail};
 use super::tokens;
 
 /// Maximum number of jobs that one tick makes ready, and of leases that it checks. The next tick
 /// continues with the rest.
 const PER_TICK: usize = if cfg!(test) { 3 } else { 512 };
+/// A tick evicts no further worker once it has returned this many jobs to their queues.
+const RETURNED_PER_TICK: usize = if cfg!(test) { 3 } else { 2_048 };
 /// Maximum number of purged jobs that one tick deletes.
 const PURGED_PLACES: u64 = if cfg!(test) { 100 } else { 256 };
 /// A tick stops deleting purged jobs once their texts reach this size.
@@ -82,8 +89,10 @@ impl Service for Jobs {
     ) -> Result<Reply, Refusal> {
         match command {
             Command::Submit { queue, payload, key, priority, delay_ms, attempts, backoff_ms } => {
-                let job = Submission { queue, payload, key, priority, delay_ms, attempts, backoff_ms };
-                job.submit(tables, context).map(|(id, state)| Reply::Submitted { id, state })
+                let job =
+                    Enqueue { key, priority, delay_ms, attempts, backoff_ms, ..Enqueue::new(queue, payload) };
+                submission::submit(tables, context, job, context.time())
+                    .map(|(id, state)| Reply::Submitted { id, state })
             }
             Command::Join { queue, worker, lease_ms, run } => {
                 members::join(tables, context, &queue, worker, (lease_ms, run))
@@ -94,7 +103,11 @@ impl Service for Jobs {
                 members::heartbeat(tables, context, member, token, progress)
             }
             Command::Complete { id, token, result } => desk::complete(tables, context, id, token, &result),
-            Command::Fail { id, token, error, last } => desk::fail(tables, context, id, token, (error, last)),
+            Command::Fail { id, token, error, last } => {
+                let fail = Fail { last, ..Fail::new(String::new(), id, token, error) };
+                let Ended { id, state, due_ms } = attempts::fail(tables, context, fail)?;
+                Ok(Reply::Job { id, state, due_ms })
+            }
             Command::Acknowledge { member, epoch, phase, token } => {
                 members::acknowledge(tables, context, member, (epoch, phase), token)
             }
@@ -251,9 +264,10 @@ impl Service for Jobs {
             }
         }
         let (expired, at_expiries) = due(tables, context.uptime(), &EXPIRIES, all.expiries);
+        let mut budget = RETURNED_PER_TICK;
         for row in expired {
             tables.remove(&EXPIRIES, &row);
-            members::check_lease(tables, context, row.1);
+            members::check_lease(tables, context, row.1, &mut budget);
         }
         if let Some(queue) = first_purge(tables) {
             desk::continue_purge(tables, context, &queue, PURGED_PLACES);
@@ -325,7 +339,7 @@ fn first_purge(view: &impl Readable) -> Option<String> {
 }
 
 /// Truncates `text` to at most `most` bytes, at a character boundary.
-fn cut(mut text: String, most: usize) -> String {
+pub(crate) fn cut(mut text: String, most: usize) -> String {
     if text.len() > most {
         let end = (0..=most).rev().find(|at| text.is_char_boundary(*at)).unwrap_or(0);
         text.truncate(end);

@@ -6,7 +6,10 @@
 //! Invariant: a row is complete. A group without one has no ready jobs, or only those from before
 //! version 4. Its row is then built on first use.
 
-use quorate_service::Table;
+use std::collections::BTreeMap;
+use std::ops::{Bound, ControlFlow};
+
+use quorate_service::{Table, View};
 
 use super::SLOTS;
 use super::desk::Desk;
@@ -22,6 +25,20 @@ const GROUP_SLOTS: u32 = 64;
 type Group = Vec<(u64, u32)>;
 /// The groups by queue, level and number.
 const OLDEST: Table<(String, (u64, u32)), Group> = Table::of(SERVICE, "oldest");
+
+/// The oldest ready job with a key of each level that has one.
+pub(super) fn of_each_level(view: &View<'_>, queue: &str) -> Vec<u64> {
+    let mut oldest = BTreeMap::new();
+    let bound = |level| (queue.to_owned(), (level, 0));
+    view.range(&OLDEST, (Bound::Included(&bound(0)), Bound::Excluded(&bound(u64::MAX))), |key, group| {
+        let (_, (level, _)) = key;
+        if let Some(&(id, _)) = group.first() {
+            oldest.entry(level).and_modify(|other: &mut u64| *other = id.min(*other)).or_insert(id);
+        }
+        ControlFlow::Continue(())
+    });
+    oldest.into_values().collect()
+}
 
 impl Desk<'_, '_, '_> {
     pub(super) fn starts_oldest_first(&self) -> bool {

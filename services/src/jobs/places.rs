@@ -1,8 +1,10 @@
 //! Tables that find jobs by state. A job has a row in the table of its current state.
 
-use quorate_service::Table;
+use quorate_service::{Readable, Table};
 
+use super::attempts::{MAX_BACKOFFS, TRACEBACKS};
 use super::desk::{Desk, JOBS, PAYLOADS, RESULTS};
+use super::holds::SUSPECTS;
 use super::ring::{Slots, slot_of};
 use super::stored::{DROPS, Front, Job, LEVELS, LINES, SERVICE, first};
 use super::{KEPT, MAX_PRIORITY, SLOTS, State, tokens};
@@ -116,9 +118,8 @@ impl Desk<'_, '_, '_> {
 
     /// The oldest ready job of a level without a key.
     fn first_plain(&mut self, level: u64) -> Option<u64> {
-        let Front { count: 1.., first: from } = *self.plain(level) else { return None };
-        let bound = |id| (self.name.clone(), (level, id));
-        let (_, (_, id)) = first(self.tables, &READY, (&bound(from), &bound(u64::MAX)))?;
+        let front = *self.plain(level);
+        let id = first_ready(self.tables, &self.name, level, front)?;
         self.plain(level).first = id;
         Some(id)
     }
@@ -161,11 +162,21 @@ impl Desk<'_, '_, '_> {
             self.tables.remove(table, &id);
             bytes
         });
+        let traceback = self.discard(&TRACEBACKS, &id).map_or(0, |text| text.len());
+        self.discard(&MAX_BACKOFFS, &id);
+        self.discard(&SUSPECTS, &id);
         self.tables.remove(&ENDED, &place);
         self.tables.remove(&JOBS, &id);
         self.tables.count_down("a queue's number of kept jobs", &mut self.queue.kept, 1);
-        texts.iter().sum()
+        texts.iter().sum::<usize>() + traceback
     }
+}
+
+/// The oldest ready job without a key of the level that has this `front`.
+pub(super) fn first_ready(view: &impl Readable, queue: &str, level: u64, front: Front) -> Option<u64> {
+    let Front { count: 1.., first: from } = front else { return None };
+    let bound = |id| (queue.to_owned(), (level, id));
+    first(view, &READY, (&bound(from), &bound(u64::MAX))).map(|(_, (_, id))| id)
 }
 
 /// The priority, counted from the highest, so that the highest priority sorts first.

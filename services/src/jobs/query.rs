@@ -5,6 +5,7 @@ use std::ops::{Bound, ControlFlow};
 use quorate_service::{QueryContext, Readable, Refusal, Timed as _, View};
 use serde::Serialize;
 
+use super::attempts::TRACEBACKS;
 use super::desk::{JOBS, PAYLOADS, QUEUES, RESULTS};
 use super::members::{is_asked, members, time_at};
 use super::places::DEAD;
@@ -12,7 +13,7 @@ use super::ring::slot_of;
 use super::stored::{Job, MEMBERS, Member, Queue, is_paused};
 use super::{
     Answer, JobRow, JobStatus, Listing, MemberRow, Phase, QueueRow, QueueStatus, SLOTS, State, check_queue,
-    names, tokens, unknown_job, unknown_queue,
+    holds, names, tokens, unknown_job, unknown_queue,
 };
 
 /// Maximum number of jobs in one answer.
@@ -25,7 +26,15 @@ const MAX_SCAN: usize = 10_000;
 #[serde(untagged)]
 pub(super) enum HttpAnswer {
     Status(JobStatus),
-    Queues { queues: Vec<QueueStatus>, next: Option<String> },
+    Traced {
+        #[serde(flatten)]
+        job: Answer,
+        traceback: String,
+    },
+    Queues {
+        queues: Vec<QueueStatus>,
+        next: Option<String>,
+    },
     Other(Answer),
 }
 
@@ -34,6 +43,10 @@ pub(super) fn for_http(view: &View<'_>, answer: Answer) -> HttpAnswer {
         Answer::Status(job) => {
             HttpAnswer::Status(JobStatus { fence: tokens::is_job_fence(view, job.token), job })
         }
+        Answer::Result { ref job, .. } => match view.get(&TRACEBACKS, &job.id) {
+            Some(traceback) => HttpAnswer::Traced { job: answer, traceback },
+            None => HttpAnswer::Other(answer),
+        },
         Answer::Queues { queues, next } => {
             let status = |queue: QueueRow| QueueStatus { paused: is_paused(view, &queue.name), queue };
             HttpAnswer::Queues { queues: queues.into_iter().map(status).collect(), next }
@@ -140,14 +153,15 @@ pub(super) fn ring(view: &View<'_>, context: &QueryContext, name: String) -> Res
     let ring = queue(view, &name)?.ring;
     let time_of = |moment| time_at(moment, context.time, view.uptime());
     let row = |(id, member): (u64, Member)| {
-        let job = view.get(&JOBS, &member.job);
+        let held = Some(member.job).filter(|job| *job != 0).or_else(|| holds::oldest_job(view, id));
+        let job = held.and_then(|job| view.get(&JOBS, &job));
         MemberRow {
             asked: is_asked(&ring, &member),
             member: id,
             until_ms: time_of(member.until_ms),
-            job: (member.job != 0).then_some(member.job),
+            job: held,
             progress: job.map(|job| job.progress).unwrap_or_default(),
-            done: member.done,
+            done: member.done + holds::pool(view, id).done,
             slots: member.slots.len(),
             owns: member.slots.runs(),
             next_slots: if member.epoch == ring.epoch { member.next.len() } else { 0 },

@@ -8,6 +8,7 @@ pub(super) fn text(key: &str) -> Option<&'static str> {
         "already_done" => "job {job} is done",
         "bad_attempts" => "{attempts} attempts; use 1 to {max}",
         "bad_backoff" => "the backoff is {backoff} ms; the maximum is {max} ms",
+        "bad_backoff.limit" => "the maximum backoff is {limit} ms; use 1 to {max}",
         "bad_delay" => "the delay is {delay} ms; the maximum is {max} ms",
         "bad_lease" => "the lease is {lease} ms; use {min} to {max}",
         "bad_phase" => {
@@ -35,6 +36,7 @@ pub(super) fn text(key: &str) -> Option<&'static str> {
         "too_large.result" => {
             "the result takes {bytes} bytes; the maximum is {max}. Store it elsewhere, and give its address"
         }
+        "too_large.running" => "a worker may list at most {max} jobs",
         "too_many_queues" => {
             "there are already {max} queues, the maximum; `purge` one that is no longer used"
         }

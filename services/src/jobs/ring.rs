@@ -101,7 +101,7 @@ pub(super) fn assign(names: &[String]) -> Vec<Slots> {
 
 /// FNV-1a, then the mixer of `SplitMix64` (Stafford's variant 13). Without the mixer, short texts
 /// get similar hashes.
-fn hash(bytes: impl Iterator<Item = u8>) -> u64 {
+pub(super) fn hash(bytes: impl Iterator<Item = u8>) -> u64 {
     let mut hash = bytes.fold(0xcbf2_9ce4_8422_2325, |hash: u64, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
     });

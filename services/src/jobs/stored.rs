@@ -258,7 +258,7 @@ pub(super) struct Member {
     pub(super) lease_ms: u64,
     /// The uptime at which the lease ends.
     pub(super) until_ms: u64,
-    /// When a tick checks the lease next. At most `until_ms`.
+    /// When a tick checks the lease next. At most `until_ms`, unless the lease has ended.
     pub(super) look_ms: u64,
     /// The session in which the worker joined; 0: none.
     pub(super) session: u64,

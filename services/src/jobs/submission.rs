@@ -1,109 +1,107 @@
 //! Checks a new job, and puts it into its queue.
 
-use quorate_service::{Context, Refusal, Tables};
+use quorate_service::{Context, Millis, Refusal, Tables};
 
+use super::attempts::MAX_BACKOFFS;
 use super::desk::{Desk, PAYLOADS, STATE, ensure_queue};
 use super::stored::Job;
 use super::{
     MAX_ATTEMPTS, MAX_BACKOFF_MS, MAX_DELAY_MS, MAX_OPEN, MAX_PAYLOAD_BYTES, MAX_PRIORITY, State,
     check_queue, names,
 };
+use crate::queues::{Enqueue, LONGEST_BACKOFF_MS};
 
-/// The fields of [`super::Command::Submit`].
-pub(crate) struct Submission {
-    pub(crate) queue: String,
-    pub(crate) payload: String,
-    pub(crate) key: Option<String>,
-    pub(crate) priority: u8,
-    pub(crate) delay_ms: u64,
-    pub(crate) attempts: u32,
-    pub(crate) backoff_ms: u64,
+pub(crate) fn check(job: &Enqueue, context: &Context<'_>) -> Result<(), Refusal> {
+    check_queue(&job.queue)?;
+    job.key.as_deref().map_or(Ok(()), names::check)?;
+    if job.payload.len() > MAX_PAYLOAD_BYTES {
+        return Err(Refusal::of("too_large.payload")
+            .with("bytes", job.payload.len())
+            .with("max", MAX_PAYLOAD_BYTES)
+            .with_status(413));
+    }
+    if job.priority > MAX_PRIORITY {
+        return Err(Refusal::of("bad_priority")
+            .with("priority", job.priority)
+            .with("max", MAX_PRIORITY)
+            .with_status(400));
+    }
+    if !(1..=MAX_ATTEMPTS).contains(&job.attempts) {
+        return Err(Refusal::of("bad_attempts")
+            .with("attempts", job.attempts)
+            .with("max", MAX_ATTEMPTS)
+            .with_status(400));
+    }
+    // Sessions store this number with the refusal, so all releases must compute the same one.
+    let delay = job.delay_ms.min(u64::MAX - context.time());
+    if delay > MAX_DELAY_MS {
+        return Err(Refusal::of("bad_delay").with("delay", delay).with("max", MAX_DELAY_MS).with_status(400));
+    }
+    if let Some(limit) = job.max_backoff_ms.filter(|limit| !(1..=LONGEST_BACKOFF_MS).contains(limit)) {
+        return Err(Refusal::of("bad_backoff.limit")
+            .with("limit", limit)
+            .with("max", LONGEST_BACKOFF_MS)
+            .with_status(400));
+    }
+    let longest = MAX_BACKOFF_MS.max(job.max_backoff_ms.unwrap_or(0));
+    if job.backoff_ms > longest {
+        return Err(Refusal::of("bad_backoff")
+            .with("backoff", job.backoff_ms)
+            .with("max", longest)
+            .with_status(400));
+    }
+    Ok(())
 }
 
-impl Submission {
-    pub(crate) fn check(&self, context: &Context<'_>) -> Result<(), Refusal> {
-        check_queue(&self.queue)?;
-        self.key.as_deref().map_or(Ok(()), names::check)?;
-        if self.payload.len() > MAX_PAYLOAD_BYTES {
-            return Err(Refusal::of("too_large.payload")
-                .with("bytes", self.payload.len())
-                .with("max", MAX_PAYLOAD_BYTES)
-                .with_status(413));
-        }
-        if self.priority > MAX_PRIORITY {
-            return Err(Refusal::of("bad_priority")
-                .with("priority", self.priority)
-                .with("max", MAX_PRIORITY)
-                .with_status(400));
-        }
-        if !(1..=MAX_ATTEMPTS).contains(&self.attempts) {
-            return Err(Refusal::of("bad_attempts")
-                .with("attempts", self.attempts)
-                .with("max", MAX_ATTEMPTS)
-                .with_status(400));
-        }
-        // Sessions store this number with the refusal, so all releases must compute the same one.
-        let delay = self.delay_ms.min(u64::MAX - context.time());
-        if delay > MAX_DELAY_MS {
-            return Err(Refusal::of("bad_delay")
-                .with("delay", delay)
-                .with("max", MAX_DELAY_MS)
-                .with_status(400));
-        }
-        if self.backoff_ms > MAX_BACKOFF_MS {
-            return Err(Refusal::of("bad_backoff")
-                .with("backoff", self.backoff_ms)
-                .with("max", MAX_BACKOFF_MS)
-                .with_status(400));
-        }
-        Ok(())
+/// Returns the id and the first state of the job, whose delay begins at the time `from`. A refusal changes
+/// nothing. This ignores the unique key.
+pub(crate) fn submit(
+    tables: &mut Tables<'_>,
+    context: &mut Context<'_>,
+    job: Enqueue,
+    from: Millis,
+) -> Result<(u64, State), Refusal> {
+    check(&job, context)?;
+    let Enqueue { queue, payload, key, priority, delay_ms, attempts, backoff_ms, max_backoff_ms, .. } = job;
+    let now = context.time();
+    let mut job = Job {
+        queue,
+        key,
+        priority,
+        state: State::Ready,
+        attempts: 0,
+        most_attempts: attempts,
+        backoff_ms,
+        submitted_ms: now,
+        due_ms: from.saturating_add(delay_ms),
+        claimed_ms: 0,
+        ended_ms: 0,
+        worker: String::new(),
+        member: 0,
+        token: 0,
+        progress: String::new(),
+        error: String::new(),
+        place: 0,
+        failed: 0,
+    };
+    ensure_queue(tables, &job.queue)?;
+    let mut desk = Desk::open(tables, context, &job.queue);
+    if desk.queue.counts.open() >= MAX_OPEN {
+        return Err(Refusal::of("queue_full.submit")
+            .with("queue", &job.queue)
+            .with("max", MAX_OPEN)
+            .with_status(429));
     }
-
-    /// Returns the id and the first state of the job. A refusal changes nothing.
-    pub(crate) fn submit(
-        self,
-        tables: &mut Tables<'_>,
-        context: &mut Context<'_>,
-    ) -> Result<(u64, State), Refusal> {
-        self.check(context)?;
-        let Self { queue, payload, key, priority, delay_ms, attempts, backoff_ms } = self;
-        let now = context.time();
-        let mut job = Job {
-            queue,
-            key,
-            priority,
-            state: State::Ready,
-            attempts: 0,
-            most_attempts: attempts,
-            backoff_ms,
-            submitted_ms: now,
-            due_ms: now.saturating_add(delay_ms),
-            claimed_ms: 0,
-            ended_ms: 0,
-            worker: String::new(),
-            member: 0,
-            token: 0,
-            progress: String::new(),
-            error: String::new(),
-            place: 0,
-            failed: 0,
-        };
-        ensure_queue(tables, &job.queue)?;
-        let mut desk = Desk::open(tables, context, &job.queue);
-        if desk.queue.counts.open() >= MAX_OPEN {
-            return Err(Refusal::of("queue_full.submit")
-                .with("queue", &job.queue)
-                .with("max", MAX_OPEN)
-                .with_status(429));
-        }
-        let mut all = desk.tables.get(&STATE, &()).unwrap_or_default();
-        all.jobs += 1;
-        let id = desk.context.id(all.jobs);
-        desk.tables.put(&STATE, &(), &all);
-        desk.tables.put_new(&PAYLOADS, &id, &payload);
-        let state = desk.first_state(id, &job);
-        desk.enter(id, &mut job, state);
-        desk.close();
-        Ok((id, state))
+    let mut all = desk.tables.get(&STATE, &()).unwrap_or_default();
+    all.jobs += 1;
+    let id = desk.context.id(all.jobs);
+    desk.tables.put(&STATE, &(), &all);
+    desk.tables.put_new(&PAYLOADS, &id, &payload);
+    if let Some(limit) = max_backoff_ms {
+        desk.tables.put_new(&MAX_BACKOFFS, &id, &limit);
     }
+    let state = desk.first_state(id, &job);
+    desk.enter(id, &mut job, state);
+    desk.close();
+    Ok((id, state))
 }

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::{Ended, Enqueue, Fail, Postpone, Renew, Renewed, Take, Taken};
 use crate::jobs;
 use crate::jobs::pause::Paused;
 
@@ -30,6 +31,30 @@ pub enum Command {
         #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = jobs::MAX_NAME_BYTES)))]
         queue: String,
     },
+    /// Puts a job into a queue, with any options. This and the following commands need cluster version 5.
+    Enqueue(Enqueue),
+    /// Gives jobs to a worker, which can hold up to 2,048, and extends its lease.
+    Take(Take),
+    /// Extends the lease of a worker that uses `take`, and returns the jobs that it no longer lists.
+    Renew(Renew),
+    /// Reports a failed attempt, with its traceback.
+    Fail(Fail),
+    /// Returns a running job to its queue for later. The attempt does not count.
+    Postpone(Postpone),
+}
+
+impl Command {
+    pub(super) fn queue(&self) -> &str {
+        let (Self::Submit(Submit { queue, .. })
+        | Self::Pause { queue }
+        | Self::Resume { queue }
+        | Self::Enqueue(Enqueue { queue, .. })
+        | Self::Take(Take { queue, .. })
+        | Self::Renew(Renew { queue, .. })
+        | Self::Fail(Fail { queue, .. })
+        | Self::Postpone(Postpone { queue, .. })) = self;
+        queue
+    }
 }
 
 /// A job with a unique key.
@@ -97,13 +122,19 @@ impl Submit {
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub enum Reply {
-    /// The reply to `submit`.
+    /// The reply to `submit` and `enqueue`.
     Submitted(Submitted),
     /// The reply to `pause` and `resume`.
     Paused(Paused),
+    /// The reply to `take`.
+    Taken(Taken),
+    /// The reply to `renew`.
+    Renewed(Renewed),
+    /// The reply to `fail` and `postpone`.
+    Ended(Ended),
 }
 
-/// The job that has the unique key after a submission.
+/// The job that a submission has created, or that already had its unique key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[non_exhaustive]

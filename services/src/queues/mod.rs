@@ -1,4 +1,5 @@
-//! Unique jobs, and pauses of queues. They need cluster version 4.
+//! Unique jobs and pauses of queues, from cluster version 4. Workers that run several jobs at once, and
+//! further options of jobs, from version 5.
 //!
 //! The commands of [`Jobs`] are final, so these are a service of their own. It uses the rows, the events
 //! and the permissions of `jobs`: register the two together.
@@ -8,13 +9,20 @@
 //! - A paused queue accepts jobs and workers, and its running jobs continue, but no attempt begins.
 
 mod command;
-mod unique;
+mod enqueue;
+pub(crate) mod unique;
+mod work;
 
 use quorate_service::{Context, Millis, Names, Need, QueryContext, Refusal, Service, Tables, View};
 
 pub use self::command::{Command, DEFAULT_UNIQUE_MS, Found, MAX_UNIQUE_MS, Query, Reply, Submit, Submitted};
+pub use self::enqueue::{Enqueue, LONGEST_BACKOFF_MS};
+pub use self::work::{
+    Ended, Fail, MAX_CONCURRENCY, MAX_TRACEBACK_BYTES, Postpone, Progress, Renew, Renewed, Take, Taken,
+    TakenJob,
+};
 pub use crate::jobs::pause::Paused;
-use crate::jobs::{Jobs, pause};
+use crate::jobs::{Jobs, attempts, holds, pause};
 
 /// The service `queues`.
 #[derive(Debug, Clone, Copy, Default)]
@@ -34,8 +42,20 @@ impl Service for Queues {
         context: &mut Context<'_>,
         command: Command,
     ) -> Result<Reply, Refusal> {
+        let now = context.time();
         match command {
-            Command::Submit(submit) => unique::submit(tables, context, submit).map(Reply::Submitted),
+            Command::Submit(job) => unique::submit(tables, context, job.into(), now).map(Reply::Submitted),
+            Command::Enqueue(job) => unique::submit(tables, context, job, now).map(Reply::Submitted),
+            Command::Take(take) => holds::take(tables, context, take).map(Reply::Taken),
+            Command::Renew(renew) => holds::renew(tables, context, renew).map(Reply::Renewed),
+            Command::Fail(fail) => {
+                attempts::check_queue_of(tables, &fail.queue, fail.id)?;
+                attempts::fail(tables, context, fail).map(Reply::Ended)
+            }
+            Command::Postpone(postpone) => {
+                attempts::check_queue_of(tables, &postpone.queue, postpone.id)?;
+                attempts::postpone(tables, context, postpone).map(Reply::Ended)
+            }
             Command::Pause { queue } => pause::pause(tables, context, &queue).map(Reply::Paused),
             Command::Resume { queue } => pause::resume(tables, context, &queue).map(Reply::Paused),
         }
@@ -48,14 +68,22 @@ impl Service for Queues {
 
     #[cfg(feature = "schemas")]
     fn api_schemas() -> quorate_service::Schemas {
-        crate::schemas::of::<Self, Found>("Unique jobs, and pauses of job queues.")
-            .reply_to(&["submit"], "Submitted")
-            .reply_to(&["pause", "resume"], "Paused")
+        crate::schemas::of::<Self, Found>(
+            "Unique jobs, pauses of job queues, and workers that run several jobs.",
+        )
+        .reply_to(&["submit", "enqueue"], "Submitted")
+        .reply_to(&["take"], "Taken")
+        .reply_to(&["renew"], "Renewed")
+        .reply_to(&["fail", "postpone"], "Ended")
+        .reply_to(&["pause", "resume"], "Paused")
     }
 
     fn refusal_text(&self, key: &str) -> Option<&'static str> {
         match key {
             "bad_unique_for" => Some("unique_for_ms is {time}; use 1 to {max}"),
+            "bad_unique" => {
+                Some("unique_for_ms and unique_while_pending need a unique key, and exclude each other")
+            }
             _ => Jobs.refusal_text(key),
         }
     }
@@ -69,9 +97,7 @@ impl Service for Queues {
     }
 
     fn command_needs(&self, command: &Command, need: &mut dyn FnMut(Need<'_>)) {
-        let (Command::Submit(Submit { queue, .. }) | Command::Pause { queue } | Command::Resume { queue }) =
-            command;
-        need(Need::write(Jobs::NAME, Names::Prefix(queue)));
+        need(Need::write(Jobs::NAME, Names::Prefix(command.queue())));
     }
 
     fn query_needs(&self, query: &Query, need: &mut dyn FnMut(Need<'_>)) {
@@ -81,6 +107,11 @@ impl Service for Queues {
 
     fn runs_when_full(&self, command: &Command) -> bool {
         // A pause stops the workers that fill the state, and only a resumed queue can drain.
-        !matches!(command, Command::Submit(_))
+        !matches!(command, Command::Submit(_) | Command::Enqueue(_))
+    }
+
+    fn passes_overload(&self, command: &Command) -> bool {
+        // A worker needs each of these to keep or return its jobs, and holds a limited number.
+        matches!(command, Command::Take(_) | Command::Renew(_) | Command::Fail(_) | Command::Postpone(_))
     }
 }

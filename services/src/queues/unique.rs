@@ -5,14 +5,16 @@
 use quorate_service::{Context, Millis, Refusal, Service as _, Table, Tables, Timed, View};
 use serde::{Deserialize, Serialize};
 
-use super::{DEFAULT_UNIQUE_MS, MAX_UNIQUE_MS, Queues, Submit, Submitted};
+use super::{DEFAULT_UNIQUE_MS, Enqueue, MAX_UNIQUE_MS, Queues, Submitted};
 use crate::index::Deadlines;
-use crate::jobs::{self, Submission};
+use crate::jobs::{self, submission};
 use crate::names;
 
 /// The keys by [`row_name`].
-const KEYS: Table<String, UniqueKey> = Table::new("unique");
+const KEYS: Table<String, UniqueKey> = Table::of(Queues::NAME, "unique");
 const CHECKS: Deadlines = Deadlines::of(Queues::NAME);
+/// When a tick first looks at a key that lasts only while its job is pending.
+const PENDING_CHECK_MS: Millis = 600_000;
 
 /// Stored by position: never change its fields.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
@@ -48,35 +50,52 @@ pub(super) fn find(view: &View<'_>, queue: &str, unique: &str) -> Result<Option<
     Ok(view.get(&KEYS, &row_name(queue, unique)?).filter(|key| key.is_taken(view)).map(|key| key.job))
 }
 
-pub(super) fn submit(
-    tables: &mut Tables<'_>,
-    context: &mut Context<'_>,
-    submit: Submit,
-) -> Result<Submitted, Refusal> {
-    let Submit { queue, payload, key, priority, delay_ms, attempts, backoff_ms, unique, unique_for_ms } =
-        submit;
-    let name = row_name(&queue, &unique)?;
-    let time = unique_for_ms.unwrap_or(DEFAULT_UNIQUE_MS);
-    if !(1..=MAX_UNIQUE_MS).contains(&time) {
+/// Checks all fields of a job. Returns the row name of its unique key, if it has one.
+pub(crate) fn check(context: &Context<'_>, job: &Enqueue) -> Result<Option<String>, Refusal> {
+    let name = job.unique.as_ref().map(|unique| row_name(&job.queue, unique)).transpose()?;
+    let options = usize::from(job.unique_for_ms.is_some()) + usize::from(job.unique_while_pending);
+    if options > usize::from(name.is_some()) {
+        return Err(Refusal::of("bad_unique").with_status(400));
+    }
+    if let Some(time) = job.unique_for_ms.filter(|time| !(1..=MAX_UNIQUE_MS).contains(time)) {
         return Err(Refusal::of("bad_unique_for")
             .with("time", time)
             .with("max", MAX_UNIQUE_MS)
             .with_status(400));
     }
-    let job = Submission { queue, payload, key, priority, delay_ms, attempts, backoff_ms };
+    submission::check(job, context).map(|()| name)
+}
+
+/// Submits a job, unless its unique key is taken. Its delay begins at the time `from`.
+pub(crate) fn submit(
+    tables: &mut Tables<'_>,
+    context: &mut Context<'_>,
+    job: Enqueue,
+    from: Millis,
+) -> Result<Submitted, Refusal> {
+    let Some(name) = check(context, &job)? else {
+        return submission::submit(tables, context, job, from).map(|(id, _)| Submitted { id, created: true });
+    };
     let earlier = tables.get(&KEYS, &name);
     if let Some(earlier) = earlier.filter(|earlier| earlier.is_taken(&*tables)) {
-        // An invalid job is refused whether it comes first or not.
-        job.check(context)?;
         return Ok(Submitted { id: earlier.job, created: false });
     }
-    let (id, _) = job.submit(tables, context)?;
+    let Enqueue { unique_for_ms, unique_while_pending, .. } = job;
+    let (id, _) = submission::submit(tables, context, job, from)?;
     if let Some(expired) = earlier {
         CHECKS.remove(tables, expired.check_at, name.clone());
     }
-    let deadline = context.uptime() + time;
-    UniqueKey { job: id, deadline, awaits_job: unique_for_ms.is_none(), check_at: deadline }
-        .store(tables, name);
+    let end = context.uptime() + unique_for_ms.unwrap_or(DEFAULT_UNIQUE_MS);
+    let key = match unique_while_pending {
+        true => UniqueKey {
+            job: id,
+            deadline: 0,
+            awaits_job: true,
+            check_at: context.uptime() + PENDING_CHECK_MS,
+        },
+        false => UniqueKey { job: id, deadline: end, awaits_job: unique_for_ms.is_none(), check_at: end },
+    };
+    key.store(tables, name);
     Ok(Submitted { id, created: true })
 }
 

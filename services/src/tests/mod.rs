@@ -3,6 +3,7 @@
 mod batches;
 mod chat_model;
 mod exchange_model;
+mod idempotency;
 mod job_fences;
 mod jobs_model;
 mod keys;
@@ -16,6 +17,7 @@ mod locks_model;
 mod locks_support;
 mod model;
 mod names;
+mod pools_model;
 mod redis_model;
 mod refusals;
 mod restore;
@@ -35,7 +37,7 @@ fn registry() -> Registry {
     let numbers = Registry::new().with(counter::Counter).with(register::Register);
     let first = numbers.with(exchange::Exchange).with(chat::Chat).with(jobs::Jobs).with(redis::Redis);
     let coordination = first.with(locks::Locks).with(crate::keys::Keys).with(limits::Limits);
-    coordination.with(crate::keyspace::Store).with(crate::queues::Queues)
+    coordination.with(crate::keyspace::Store).with(crate::queues::Queues).with(crate::schedules::Schedules)
 }
 
 fn system(command: SystemCommand) -> Command {

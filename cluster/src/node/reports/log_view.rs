@@ -148,7 +148,7 @@ impl LoggedDelta {
     /// Describes a delta. `name` is that of its principal, if it is still known.
     pub fn new(registry: &Registry, revision: u64, delta: &Delta<'_>, name: Option<String>) -> Self {
         let (service, command, fences) = match Envelope::open(delta.service, delta.body) {
-            Some(Envelope::Atomic { parts, fences }) => {
+            Some(Envelope::Atomic { parts, fences } | Envelope::Idempotent { parts, fences, .. }) => {
                 let items = parts.into_iter().map(|part| json!({ (part.service): decode(registry, part) }));
                 (delta.service, Some(json!({ "atomic": Vec::from_iter(items) })), fences)
             }

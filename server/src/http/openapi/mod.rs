@@ -16,6 +16,7 @@ use quorate_service::Service as _;
 use quorate_services::keys::Keys;
 use quorate_services::locks::Locks;
 use quorate_services::queues::Queues;
+use quorate_services::schedules::Schedules;
 use serde_json::{Map, Value, json};
 
 use self::schemas::Schemas;
@@ -176,7 +177,7 @@ fn service_permission(service: &str, name: &str, is_command: bool) -> String {
     };
     match service {
         Keys::NAME => format!("counter={level} or register={level}"),
-        Queues::NAME => format!("jobs={level}"),
+        Queues::NAME | Schedules::NAME => format!("jobs={level}"),
         _ => format!("{service}={level}"),
     }
 }

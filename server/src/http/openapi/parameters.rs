@@ -8,7 +8,8 @@ use crate::pipeline::MAX_SEQUENCE;
 
 // Keys of `shared`.
 pub(super) const OF_COMMAND: &[&str] = &["Session", "Sequence", "Acked", "Copies", "Fence", "Fenced"];
-pub(super) const OF_BATCH: &[&str] = &["Session", "Sequences", "Acked", "Copies", "Fence", "Atomic"];
+pub(super) const OF_BATCH: &[&str] =
+    &["Session", "Sequences", "Acked", "Copies", "Fence", "Atomic", "IdempotencyKey"];
 pub(super) const OF_QUERY: &[&str] = &["Read", "MaxAge"];
 pub(super) const OF_WATCH: &[&str] = &["LastEventId", "Prefer"];
 
@@ -52,6 +53,8 @@ pub(super) fn shared() -> Value {
         "Atomic": parameter("header", "Quorate-Atomic", json!({"type": "boolean"}),
             "With `true`, the batch applies all its commands or none. It may have 1,024. A refusal is 409, and \
              names the command in `index`, `service` and `command`."),
+        "IdempotencyKey": parameter("header", "Quorate-Idempotency-Key", text("^[!-~]([ -~]{0,254}[!-~])?$"),
+            "For an atomic batch: for 24 hours, a repeat with this key gets the first replies, and changes nothing."),
         "Cluster": parameter("header", "Quorate-Cluster", text(CLUSTER_ID),
             "The id of the cluster. Every response has it. If a request has the id of another cluster, the server \
              refuses it."),

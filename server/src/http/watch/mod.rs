@@ -31,6 +31,7 @@ use quorate_service::{Event, Names, Service as _};
 use quorate_services::keys::Keys;
 use quorate_services::keyspace::Store;
 use quorate_services::queues::Queues;
+use quorate_services::schedules::Schedules;
 use schemars::{Schema, SchemaGenerator, json_schema};
 use tokio::time::{Instant, timeout_at};
 
@@ -186,7 +187,7 @@ pub(super) async fn watch(
         *service = find_service(&app.node, service)?.name().to_owned();
         let instead = match service.as_str() {
             Keys::NAME | Store::NAME => Some("counter or register"),
-            Queues::NAME => Some("jobs"),
+            Queues::NAME | Schedules::NAME => Some("jobs"),
             _ => None,
         };
         if let Some(instead) = instead {

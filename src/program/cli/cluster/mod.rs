@@ -187,6 +187,7 @@ Settings:
                        number of revisions, or never [default: 60s]
   event-retention      minimum time to keep events, so that watches can resume, 0s to 24h
                        [default: 20s]
+  idempotency-ttl      how long idempotency keys last, 1m to 30d [default: 24h]
   limit-by-memory      whether the cluster rejects new data before the servers run out of memory:
                        on or off [default: on]
   max-events-size      maximum size of the retained events, 16MiB to 1GiB [default: 32MiB]

@@ -1,0 +1,165 @@
+//! Idempotency keys: an atomic batch with a key is applied once, whichever session repeats it.
+//!
+//! The rows count as data. Only a batch that was applied stores its key.
+//!
+//! Invariants:
+//! - Each row of [`RECORDS`] has one row in [`EXPIRIES`], and lasts until a tick removes both.
+//! - [`FIRST`] is the first key of [`EXPIRIES`]. All keys last equally long, so a new one comes last.
+
+use std::ops::{Bound, ControlFlow};
+
+use quorate_service::tables::draft::{Changes, Draft};
+use quorate_service::tables::{Damage, Rows, Table, Tables};
+use quorate_service::{Millis, Refusal, codec};
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_128;
+
+use crate::delta::{BATCH_SERVICE, Delta, DeltaResult, EncodedReply, Outcome};
+use crate::envelope::{Envelope, Part};
+use crate::meter::Usage;
+use crate::{Machine, Reader, budget, reader};
+
+pub(super) const NAMESPACE: &str = BATCH_SERVICE;
+/// A tick removes at most this many keys, and stops when their replies reach this many bytes.
+const SWEPT_KEYS: usize = 512;
+const SWEPT_BYTES: usize = 4 << 20;
+
+/// The key of the refusal. Its text is not part of the state.
+const REUSED: &str = "idempotency_key_reused";
+
+/// A principal, and one of its idempotency keys.
+type Owned = (u64, String);
+/// The uptime at which a key was stored, and the revision of its batch.
+type Expiry = (Millis, u64);
+
+const RECORDS: Table<Owned, Record> = Table::new("idempotency");
+const EXPIRIES: Table<Expiry, Owned> = Table::new("idempotency_expiries");
+/// With it, finding the next deadline takes no scan over removed rows.
+const FIRST: Table<(), Expiry> = Table::new("idempotency_first");
+
+/// An applied batch. Stored by position: never change its fields.
+#[derive(Serialize, Deserialize)]
+struct Record {
+    /// The hash of its commands. A repeat from another process may have other fences.
+    commands: [u8; 16],
+    revision: u64,
+    reply: EncodedReply,
+}
+
+/// The idempotency key of a batch, and the hash of its commands.
+pub(super) struct Identity {
+    key: Owned,
+    commands: [u8; 16],
+}
+
+impl Identity {
+    pub(super) fn of(delta: &Delta<'_>, parts: &[Part<'_>], key: &str) -> Self {
+        let commands = xxh3_128(&codec::encode(&parts)).to_be_bytes();
+        Self { key: (delta.author.principal, key.to_owned()), commands }
+    }
+}
+
+impl Machine {
+    /// The outcome of a batch whose key is stored: its first outcome, or a refusal if the commands differ.
+    #[inline(never)]
+    pub(super) fn repeat(&mut self, rows: &dyn Rows, delta: &Delta<'_>) -> Result<Option<Outcome>, Damage> {
+        let Some(Envelope::Idempotent { parts, key, .. }) = Envelope::open(delta.service, delta.body) else {
+            return Ok(None);
+        };
+        let revision = self.revision;
+        let refused =
+            |refusal: Refusal| Some(Outcome { revision, result: DeltaResult::Refused(refusal.into()) });
+        // A short repeat can have a long reply.
+        let sender = (delta.author.principal, delta.session);
+        if self.meter.postpones(sender) {
+            return Ok(refused(budget::refusal()));
+        }
+        let Identity { key, commands } = Identity::of(delta, &parts, key);
+        let Some(record) = reader::view(rows, &self.scratch, NAMESPACE, |view| view.get(&RECORDS, &key))?
+        else {
+            return Ok(None);
+        };
+        self.meter.charge(sender, Usage { rows: 0, events: 0, reply: record.reply.len() });
+        if record.commands != commands {
+            return Ok(refused(Refusal::of(REUSED).with_status(422).rendered(refusal_text)));
+        }
+        Ok(Some(Outcome { revision: record.revision, result: DeltaResult::Reply(record.reply) }))
+    }
+
+    /// Stores the reply of a batch under its key. Returns a refusal if the data has no room for it.
+    pub(super) fn store_key(
+        &mut self,
+        rows: &mut dyn Rows,
+        Identity { key, commands }: Identity,
+        reply: &EncodedReply,
+    ) -> Result<Option<Refusal>, Damage> {
+        let record = Record { commands, revision: self.revision, reply: reply.clone() };
+        let expiry = (self.uptime(), self.revision);
+        self.change_keys(rows, |tables| {
+            tables.put(&RECORDS, &key, &record);
+            tables.put_new(&EXPIRIES, &expiry, &key);
+            if tables.get(&FIRST, &()).is_none() {
+                tables.put(&FIRST, &(), &expiry);
+            }
+        })
+    }
+
+    /// Removes a bounded number of expired keys.
+    pub(super) fn sweep_keys(&mut self, rows: &mut dyn Rows) -> Result<(), Damage> {
+        let Some((oldest, ttl)) = self.reader(rows).oldest_idempotency_key()? else { return Ok(()) };
+        let Some(until) = self.uptime().checked_sub(ttl).filter(|until| oldest <= *until) else {
+            return Ok(());
+        };
+        let refusal = self.change_keys(rows, |tables| sweep(tables, until))?;
+        debug_assert!(refusal.is_none(), "a sweep does not grow the data");
+        Ok(())
+    }
+
+    fn change_keys(
+        &mut self,
+        rows: &mut dyn Rows,
+        change: impl FnOnce(&mut Tables<'_>),
+    ) -> Result<Option<Refusal>, Damage> {
+        let mut draft = Draft { rows: &*rows, changes: Changes::new() };
+        self.change(&mut draft, NAMESPACE, change)?;
+        let changes = draft.changes;
+        self.commit_data(rows, &changes)
+    }
+}
+
+/// Removes keys that were stored at or before the uptime `until`.
+fn sweep(tables: &mut Tables<'_>, until: Millis) {
+    let Some(first) = tables.get(&FIRST, &()) else { return };
+    let mut oldest = Vec::new();
+    tables.range(&EXPIRIES, (Bound::Included(&first), Bound::Unbounded), |expiry, key| {
+        oldest.push((expiry, key));
+        if oldest.len() <= SWEPT_KEYS { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    });
+    let mut bytes = 0;
+    for (removed, (expiry, key)) in oldest.into_iter().enumerate() {
+        if expiry.0 > until || removed == SWEPT_KEYS || bytes >= SWEPT_BYTES {
+            return tables.put(&FIRST, &(), &expiry);
+        }
+        let record = tables.get(&RECORDS, &key);
+        tables.check(record.is_some(), "every expiry belongs to an idempotency key");
+        bytes += record.map_or(0, |record| record.reply.len());
+        tables.remove(&RECORDS, &key);
+        tables.remove(&EXPIRIES, &expiry);
+    }
+    tables.remove(&FIRST, &());
+}
+
+impl Reader<'_> {
+    /// The uptime at which the oldest key was stored, and how long keys last.
+    pub(super) fn oldest_idempotency_key(&self) -> Result<Option<(Millis, Millis)>, Damage> {
+        let Some((stored, _)) = self.view(NAMESPACE, |view| view.get(&FIRST, &()))? else { return Ok(None) };
+        Ok(Some((stored, self.settings()?.idempotency_ttl().as_millis() as Millis)))
+    }
+}
+
+pub(super) fn refusal_text(key: &str) -> Option<&'static str> {
+    (key == REUSED).then_some(
+        "a batch with other commands has already used this idempotency key: nothing was \
+         changed. Repeat that batch exactly, or use another key",
+    )
+}

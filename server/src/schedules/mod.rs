@@ -1,0 +1,202 @@
+//! On the primary: fires the slots of job schedules. `quorate_services::schedules` makes that safe to repeat.
+
+mod slots;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use quorate_machine::Reader;
+use quorate_machine::access::{Level, Principal};
+use quorate_machine::delta::{Command, DeltaResult};
+use quorate_machine::provenance::Role;
+use quorate_service::tables::Damage;
+use quorate_service::{Millis, Names, Refusal, Service as _, codec};
+use quorate_services::jobs::Jobs;
+use quorate_services::schedules::{self, MAX_CRON_BYTES, Named, Schedules, State};
+use quorate_storage::task;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use crate::pipeline::{Pipeline, RequestError, deadline};
+
+/// The longest time between two looks at the schedules, in milliseconds.
+const POLL_MS: Millis = 250;
+/// The pause before a slot whose job was refused is tried again, in milliseconds.
+const RETRY_MS: Millis = 2_000;
+/// The doctor reports a slot that has not fired after this many milliseconds.
+const LATE_MS: Millis = 60_000;
+
+/// Fires schedules whenever this server is the primary, until `stop` becomes true.
+pub(crate) fn start(pipeline: &Pipeline, stop: watch::Receiver<bool>) {
+    if pipeline.node().state().registry().get(Schedules::NAME).is_none() {
+        return;
+    }
+    let pipeline = pipeline.clone();
+    task::spawn_restarting("job schedules", move || {
+        let scheduler =
+            Scheduler { pipeline: pipeline.clone(), authors: Authors::default(), refused: Refused::new() };
+        let mut stop = stop.clone();
+        async move {
+            tokio::select! {
+                _ = stop.wait_for(|stop| *stop) => {}
+                () = scheduler.run() => {}
+            }
+        }
+    });
+}
+
+/// The time of the next try, for the schedules whose last command was refused.
+type Refused = BTreeMap<String, Millis>;
+
+struct Scheduler {
+    pipeline: Pipeline,
+    authors: Authors,
+    refused: Refused,
+}
+
+/// A copy of the principals.
+#[derive(Default)]
+struct Authors {
+    /// The revision of the permissions.
+    revision: u64,
+    by_id: BTreeMap<u64, Principal>,
+}
+
+impl Authors {
+    fn update(&mut self, reader: &Reader<'_>) -> Result<(), Damage> {
+        let is_outdated = self.revision != reader.permissions();
+        if is_outdated {
+            self.by_id =
+                reader.principals()?.into_iter().map(|principal| (principal.id, principal)).collect();
+            self.revision = reader.permissions();
+        }
+        Ok(())
+    }
+
+    fn may_submit(&self, author: u64, queue: &str) -> bool {
+        let principal = self.by_id.get(&author);
+        principal
+            .is_some_and(|principal| principal.check(Jobs::NAME, Names::Prefix(queue), Level::Write).is_ok())
+    }
+}
+
+impl Scheduler {
+    async fn run(mut self) {
+        loop {
+            let node = self.pipeline.node();
+            let pause = match node.cluster_time().filter(|_| node.is_primary()) {
+                Some(now) => self.round(now).await.unwrap_or_else(|error| {
+                    tracing::debug!(error = error.detail(), "cannot fire the job schedules, retrying");
+                    POLL_MS
+                }),
+                None => POLL_MS,
+            };
+            sleep(Duration::from_millis(pause)).await;
+        }
+    }
+
+    /// Logs the commands that are due at `now`. Returns the pause until the next round.
+    async fn round(&mut self, now: Millis) -> Result<Millis, RequestError> {
+        let (active, cloned_at) = self.pipeline.look(|reader| {
+            let mut active = reader.view(Schedules::NAME, schedules::states)?;
+            active.retain(|(_, state)| !state.is_paused);
+            if active.is_empty() {
+                return Ok((active, 0));
+            }
+            self.authors.update(reader)?;
+            let clone = reader.provenance()?.fork.filter(|fork| fork.role == Role::Clone);
+            Ok((active, clone.map_or(0, |clone| clone.first_revision)))
+        })?;
+        let names = BTreeSet::from_iter(active.iter().map(|(name, _)| name));
+        self.refused.retain(|name, _| names.contains(name));
+
+        let may_try = |name: &String| self.refused.get(name).is_none_or(|retry| *retry <= now);
+        let (names, commands): (Vec<&String>, Vec<Command>) = active
+            .iter()
+            .filter(|(name, _)| may_try(name))
+            .filter_map(|(name, state)| Some((name, self.step(name, state, cloned_at, now)?)))
+            .map(|(name, command)| (name, Command::sessionless(Schedules::NAME, codec::encode(&command))))
+            .unzip();
+        if commands.is_empty() {
+            let waits = active.iter().filter_map(|(_, state)| state.next_ms?.checked_sub(now + 1));
+            return Ok(waits.min().map_or(POLL_MS, |wait| POLL_MS.min(wait + 1)));
+        }
+        let outcomes = self.pipeline.node().propose_all(commands, deadline()).await?;
+        for (name, outcome) in names.into_iter().zip(outcomes) {
+            self.note(name, &outcome.result, now);
+        }
+        Ok(1)
+    }
+
+    /// The command that a schedule needs now. Those from before the revision `cloned_at` are another
+    /// cluster's.
+    fn step(&self, name: &str, state: &State, cloned_at: u64, now: Millis) -> Option<schedules::Command> {
+        let name = name.to_owned();
+        if state.revision < cloned_at {
+            return Some(schedules::Command::Pause(Named::new(name, None)));
+        }
+        let next = if state.author.is_some_and(|author| !self.authors.may_submit(author, &state.queue)) {
+            Err("the access token that added it was revoked or has expired".to_owned())
+        } else {
+            let from = match state.next_ms {
+                None => state.since_ms,
+                // One job stands for all slots that were missed.
+                Some(slot) if slot <= now => now,
+                Some(_) => return None,
+            };
+            slots::first_after(&state.timing, from).map_err(|error| error.to_string())
+        };
+        Some(match next {
+            Ok(next) => schedules::Command::Fire(state.fire(name, next)),
+            Err(error) => {
+                tracing::warn!(schedule = name, error, "pausing a job schedule");
+                schedules::Command::Suspend(state.suspend(name, error))
+            }
+        })
+    }
+
+    fn note(&mut self, name: &str, result: &DeltaResult, now: Millis) {
+        match RequestError::of_result(result) {
+            None => drop(self.refused.remove(name)),
+            Some(error) => {
+                if self.refused.insert(name.to_owned(), now + RETRY_MS).is_none() {
+                    tracing::warn!(
+                        schedule = name,
+                        error = error.detail(),
+                        "scheduled job refused, retrying"
+                    );
+                }
+            }
+        }
+    }
+}
+
+/// Checks a command of the service. Refuses a new schedule whose slots cannot be computed. `apply` cannot check that.
+pub(crate) fn check(command: &Command, now: Millis) -> Result<(), Refusal> {
+    match codec::decode(&command.body) {
+        Ok(schedules::Command::Add(schedule))
+            if schedule.timing.cron.as_ref().is_some_and(|cron| cron.len() <= MAX_CRON_BYTES) =>
+        {
+            let refusal =
+                |error: slots::TimingError| Refusal::new("bad_timing", error.to_string()).with_status(400);
+            slots::first_after(&schedule.timing, now).map(drop).map_err(refusal)
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Says why each schedule does not fire, unless a person has paused it.
+pub(crate) fn errors(pipeline: &Pipeline) -> Result<BTreeMap<String, String>, RequestError> {
+    // Unlike the wall clock, the logged time stops in an outage.
+    let (all, now) =
+        pipeline.look(|reader| Ok((reader.view(Schedules::NAME, schedules::states)?, reader.wall_time())))?;
+    let error = |(name, state): (String, State)| {
+        let late = state.next_ms.and_then(|slot| now.checked_sub(slot)).filter(|late| *late > LATE_MS);
+        let late = late.map(|late| format!("its job has been refused for {} s", late / 1_000));
+        let is_ahead = !state.is_paused && state.last.is_some_and(|(slot, _)| slot > now + LATE_MS);
+        let ahead =
+            is_ahead.then(|| "a wrong clock has fired a future slot; remove it, and add it again".to_owned());
+        Some((name, state.error.or(late).or(ahead)?))
+    };
+    Ok(all.into_iter().filter_map(error).collect())
+}

@@ -1,0 +1,112 @@
+//! Computes the slots of a schedule.
+
+use croner::Cron;
+use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+use quorate_service::Millis;
+use quorate_services::schedules::Timing;
+
+/// The year 4970, in seconds. croner searches until the year 5000, and every kind of year occurs from here on.
+/// So a search from here finds out cheaply whether an expression ever matches.
+const LAST_YEARS: i64 = 3_000 * 31_556_952;
+
+/// Why a schedule has no next slot.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TimingError {
+    #[error("{0:?} is not a cron expression with five fields, such as \"0 3 * * *\": {1}")]
+    Cron(String, croner::CronError),
+    #[error("there is no time zone {0:?}; use an IANA name, such as Europe/Berlin")]
+    Zone(String),
+    #[error("no future date matches the cron expression {0:?}")]
+    Never(String),
+    #[error("a schedule needs a cron expression or an interval")]
+    Missing,
+}
+
+/// The first slot after `time`.
+///
+/// As in Vixie cron, a fixed local time that daylight saving skips fires right after the gap, and one that
+/// it repeats fires once. An expression with `*` as its minute or hour follows the elapsed time.
+pub(crate) fn first_after(timing: &Timing, time: Millis) -> Result<Millis, TimingError> {
+    let Some(expression) = &timing.cron else {
+        let every = timing.every_ms.filter(|every| *every > 0).ok_or(TimingError::Missing)?;
+        return Ok((time / every + 1).saturating_mul(every));
+    };
+    let cron = parse(expression).map_err(|error| TimingError::Cron(expression.clone(), error))?;
+    let zone = match &timing.tz {
+        Some(name) => TimeZone::get(name).map_err(|_| TimingError::Zone(name.clone()))?,
+        None => TimeZone::UTC,
+    };
+    let after = |second| {
+        let start = Timestamp::from_second(second).ok()?.to_zoned_datetime(zone.clone());
+        Millis::try_from(cron.find_next_occurrence(&start, false).ok()?.timestamp().as_millisecond()).ok()
+    };
+    let next = after(LAST_YEARS).and_then(|_| after((time / 1_000).cast_signed()));
+    next.ok_or_else(|| TimingError::Never(expression.clone()))
+}
+
+fn parse(expression: &str) -> Result<Cron, croner::CronError> {
+    let parser = CronParser::builder().seconds(Seconds::Disallowed).year(Year::Disallowed);
+    parser.fixed_time_rule(FixedTimeRule::NoWildcard).build().parse(expression)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn millis(time: &str) -> Millis {
+        time.parse::<Timestamp>().unwrap().as_millisecond().cast_unsigned()
+    }
+
+    /// Checks that `slots` are the first ones after `start`, in Berlin.
+    #[track_caller]
+    fn check(cron: &str, start: &str, slots: &[&str]) {
+        let timing = Timing::cron(cron, Some("Europe/Berlin".to_owned()));
+        let mut time = millis(start);
+        for slot in slots {
+            time = first_after(&timing, time).unwrap();
+            assert_eq!(time, millis(slot), "{slot}");
+        }
+    }
+
+    #[test]
+    fn a_skipped_local_time_fires_after_the_gap() {
+        check("30 2 * * *", "2027-03-27T12:00+01:00", &["2027-03-28T03:00+02:00", "2027-03-29T02:30+02:00"]);
+    }
+
+    #[test]
+    fn a_repeated_local_time_fires_once() {
+        let slots = ["2027-10-31T02:30+02:00", "2027-10-31T14:30+01:00"];
+        check("30 2,14 * * *", "2027-10-31T00:00+02:00", &slots);
+        // A primary that takes over during the second pass does not go back.
+        check("30 2,14 * * *", "2027-10-31T02:10+01:00", &slots[1..]);
+    }
+
+    #[test]
+    fn a_wildcard_continues_through_the_repeated_hour() {
+        let slots = ["2027-10-31T02:30+02:00", "2027-10-31T02:00+01:00", "2027-10-31T02:30+01:00"];
+        check("*/30 * * * *", "2027-10-31T02:00:00.999+02:00", &slots);
+    }
+
+    #[test]
+    fn a_rare_date_is_found() {
+        check("0 0 29 2 *", "2028-03-01T00:00+01:00", &["2032-02-29T00:00+01:00"]);
+    }
+
+    #[test]
+    fn an_interval_has_its_slots_at_its_multiples() {
+        let next = |time| first_after(&Timing::every(1_000), time).unwrap();
+        assert_eq!([next(4_999), next(5_000)], [5_000, 6_000]);
+    }
+
+    #[test]
+    fn errors_name_their_cause() {
+        let error = |cron, tz: &str| first_after(&Timing::cron(cron, Some(tz.to_owned())), 0).unwrap_err();
+        for cron in ["", "* * * *", "* * * * * *", "61 * * * *", "*/0 * * * *", "é * * * *"] {
+            assert!(matches!(error(cron, "UTC"), TimingError::Cron(..)), "{cron}");
+        }
+        assert!(matches!(error("0 0 30 2 *", "UTC"), TimingError::Never(_)));
+        assert!(matches!(error("0 0 * * *", "../etc/passwd"), TimingError::Zone(_)));
+    }
+}

@@ -1,0 +1,58 @@
+//! The figures of the queues, for a server's metrics.
+
+use std::ops::{Bound, ControlFlow};
+
+use quorate_service::{Millis, View};
+
+use super::attempts::FAILURES;
+use super::desk::{JOBS, QUEUES, STATE};
+use super::stored::{Queue, is_paused};
+use super::{Counts, oldest, places};
+
+/// The figures of one queue.
+#[derive(Debug)]
+pub struct QueueCensus {
+    /// Its name.
+    pub name: String,
+    /// Number of jobs, by state.
+    pub jobs: Counts,
+    /// Number of workers.
+    pub workers: u32,
+    /// Number of failed attempts since cluster version 5.
+    pub failures: u64,
+    /// Whether its jobs are kept from starting.
+    pub is_paused: bool,
+    /// The logged time since which its oldest ready job has been due.
+    pub ready_since: Option<Millis>,
+}
+
+/// Returns the number of all queues.
+pub fn count(view: &View<'_>) -> u64 {
+    view.get(&STATE, &()).map_or(0, |all| all.queues)
+}
+
+/// Returns the first `most` queues, in the order of their names.
+pub fn first(view: &View<'_>, most: usize) -> Vec<QueueCensus> {
+    let mut rows = Vec::new();
+    view.range(&QUEUES, (Bound::Unbounded, Bound::Unbounded), |name, queue| {
+        rows.push((name, queue));
+        if rows.len() < most { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    });
+    let census = |(name, queue): (String, Queue)| QueueCensus {
+        jobs: queue.counts,
+        workers: queue.members,
+        failures: view.get(&FAILURES, &name).unwrap_or(0),
+        is_paused: is_paused(view, &name),
+        ready_since: ready_since(view, &name, &queue),
+        name,
+    };
+    rows.into_iter().map(census).collect()
+}
+
+/// Reads only the first ready jobs of each priority.
+fn ready_since(view: &View<'_>, name: &str, queue: &Queue) -> Option<Millis> {
+    let plain =
+        (0..).zip(queue.plain).filter_map(|(level, front)| places::first_ready(view, name, level, front));
+    let keyed = if queue.levels == 0 { Vec::new() } else { oldest::of_each_level(view, name) };
+    plain.chain(keyed).filter_map(|id| view.get(&JOBS, &id)).map(|job| job.due_ms).min()
+}

@@ -1,0 +1,273 @@
+//! Workers with several jobs, whose replies get lost and whose handlers hang. No two handlers of one key run
+//! together, each key's jobs complete in order, and the queue drains.
+
+use std::collections::BTreeMap;
+
+use proptest::collection::vec;
+use proptest::prelude::*;
+use proptest::sample::Index;
+use proptest::test_runner::RngSeed;
+use quorate_machine::delta::Command;
+use quorate_testing::Replicas;
+use serde_json::{Value, json};
+
+use super::{as_json, registry, tick};
+
+const LEASE_MS: u64 = 60_000;
+
+#[derive(Debug, Clone, Copy)]
+enum Step {
+    Submit {
+        key: Option<u8>,
+    },
+    Take {
+        count: u32,
+        is_lost: bool,
+    },
+    Renew {
+        takes_jobs: bool,
+    },
+    End(Index, End),
+    Cancel(Index),
+    /// The worker exits, with or without a word, and another one starts.
+    Replace {
+        leaves: bool,
+    },
+}
+
+#[derive(Debug, Clone, Copy)]
+enum End {
+    Complete,
+    Fail,
+    Postpone,
+    /// The attempt fails, and its handler runs on.
+    TimeOut,
+    /// The handler ends without a report.
+    Drop,
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    let end = prop::sample::select(&[End::Complete, End::Fail, End::Postpone, End::TimeOut, End::Drop]);
+    prop_oneof![
+        5 => prop::option::weighted(0.7, 0..4_u8).prop_map(|key| Step::Submit { key }),
+        5 => (1..9_u32, prop::bool::weighted(0.3)).prop_map(|(count, is_lost)| Step::Take { count, is_lost }),
+        4 => prop::bool::weighted(0.8).prop_map(|takes_jobs| Step::Renew { takes_jobs }),
+        6 => (any::<Index>(), end).prop_map(|(index, end)| Step::End(index, end)),
+        1 => any::<Index>().prop_map(Step::Cancel),
+        1 => any::<bool>().prop_map(|leaves| Step::Replace { leaves }),
+    ]
+}
+
+#[derive(Default)]
+struct Worker {
+    member: Value,
+    after: u64,
+    /// The jobs whose handlers run.
+    running: Vec<Value>,
+}
+
+struct World {
+    replicas: Replicas,
+    time: u64,
+    workers: [Worker; 2],
+    joins: u32,
+    submitted: Vec<u64>,
+    /// The last completed job of each key.
+    completed: BTreeMap<String, u64>,
+}
+
+impl World {
+    fn new() -> Self {
+        let (workers, submitted, completed) = Default::default();
+        let mut world =
+            Self { replicas: Replicas::new(registry()), time: 0, workers, joins: 0, submitted, completed };
+        world.join(0);
+        world.join(1);
+        world
+    }
+
+    fn post(&mut self, path: &str, fields: &Value) -> Result<Value, String> {
+        let (service, name) = path.split_once('/').unwrap();
+        let body = self.replicas.encode(service, name, &fields.to_string()).unwrap();
+        let service = self.replicas.registry().resolve(service).unwrap().name();
+        let result = self.replicas.apply(self.time, &[Command::sessionless(service, body)]).remove(0).result;
+        as_json(self.replicas.registry(), service, &result)
+    }
+
+    fn join(&mut self, at: usize) {
+        self.joins += 1;
+        let fields = json!({"worker": format!("W{}", self.joins), "lease_ms": LEASE_MS});
+        let member = self.post("jobs/join", &fields).unwrap()["member"].take();
+        self.workers[at] = Worker { member, ..Worker::default() };
+    }
+
+    fn renew(&mut self, at: usize, takes_jobs: bool) {
+        let Worker { member, after, running } = &self.workers[at];
+        let (member, running) = (member.clone(), Vec::from_iter(running.iter().map(|job| &job["token"])));
+        let fields = json!({"member": member, "after": after, "running": running, "takes_jobs": takes_jobs});
+        let mut standing = self.post("queues/renew", &fields).unwrap()["standing"].take();
+        while standing["asked"] == true {
+            let fields = json!({"member": member, "epoch": standing["epoch"], "phase": standing["phase"]});
+            standing = self.post("jobs/acknowledge", &fields).unwrap();
+        }
+    }
+
+    fn take(&mut self, at: usize, count: u32, is_lost: bool) {
+        let Worker { member, after, .. } = &self.workers[at];
+        let fields = json!({"member": member, "after": after, "count": count});
+        let taken = self.post("queues/take", &fields).unwrap();
+        if is_lost {
+            return;
+        }
+        self.workers[at].after = taken["after"].as_u64().unwrap();
+        for job in taken["jobs"].as_array().unwrap() {
+            let mut running = self.workers.iter().flat_map(|worker| &worker.running);
+            let rival = running
+                .find(|it| it["token"] == job["token"] || it["key"].is_string() && it["key"] == job["key"]);
+            assert_eq!(rival, None, "{job}");
+            self.workers[at].running.push(job.clone());
+        }
+    }
+
+    fn end(&mut self, at: usize, index: usize, end: End) {
+        let job = self.workers[at].running.remove(index);
+        let (id, token) = (&job["id"], &job["token"]);
+        let (path, fields) = match end {
+            End::Complete => ("jobs/complete", json!({"id": id, "token": token})),
+            End::Fail => ("queues/fail", json!({"id": id, "token": token, "error": "x", "traceback": "y"})),
+            End::TimeOut => {
+                ("queues/fail", json!({"id": id, "token": token, "error": "x", "still_running": true}))
+            }
+            End::Postpone => ("queues/postpone", json!({"id": id, "token": token, "delay_ms": 0})),
+            End::Drop => return,
+        };
+        let reply = self.post(path, &fields);
+        assert!(reply.as_ref().err().is_none_or(|code| code == "stale_token"), "{reply:?}");
+        match (end, job["key"].as_str()) {
+            (End::TimeOut, _) => self.workers[at].running.push(job),
+            (End::Complete, Some(key)) if reply.is_ok() => {
+                let earlier = self.completed.insert(key.to_owned(), id.as_u64().unwrap());
+                assert!(earlier < id.as_u64(), "{job} after {earlier:?}");
+            }
+            _ => {}
+        }
+    }
+
+    fn replace(&mut self, at: usize, leaves: bool) {
+        self.workers[at].running.clear();
+        if leaves {
+            self.post("jobs/leave", &json!({"member": self.workers[at].member})).unwrap();
+        } else {
+            // Each step can begin a phase, which limits the lease of the other worker too.
+            for _ in 0..4 {
+                self.renew(1 - at, true);
+                self.time += LEASE_MS / 3;
+                self.replicas.apply(self.time, &[tick()]);
+            }
+        }
+        self.join(at);
+    }
+
+    fn run(&mut self, at: usize, step: Step) {
+        let running = self.workers[at].running.len();
+        match step {
+            Step::Submit { key } => {
+                let key = key.map(|key| key.to_string());
+                let fields = json!({"payload": "", "key": key, "backoff_ms": 0, "attempts": 3});
+                let id = self.post("queues/enqueue", &fields).map(|reply| reply["id"].as_u64().unwrap());
+                self.submitted.extend(id);
+            }
+            Step::Take { count, is_lost } => self.take(at, count, is_lost),
+            Step::Renew { takes_jobs } => self.renew(at, takes_jobs),
+            Step::End(index, end) if running > 0 => self.end(at, index.index(running), end),
+            Step::Cancel(index) if !self.submitted.is_empty() => {
+                _ = self.post("jobs/cancel", &json!({"id": index.get(&self.submitted)}));
+            }
+            Step::Replace { leaves } => self.replace(at, leaves),
+            Step::End(..) | Step::Cancel(_) => {}
+        }
+    }
+
+    fn field_of_all(&self, field: &str) -> Value {
+        let result = |id| self.replicas.query("jobs", "result", &format!("id={id}")).unwrap();
+        self.submitted.iter().map(|id| result(id).parse::<Value>().unwrap()[field].take()).collect()
+    }
+
+    fn open_jobs(&self) -> u64 {
+        let queues: Value = self.replicas.query("jobs", "queues", "").unwrap().parse().unwrap();
+        let counts =
+            ["waiting", "delayed", "ready", "running"].map(|state| &queues["queues"][0]["jobs"][state]);
+        counts.iter().map(|count| count.as_u64().unwrap()).sum()
+    }
+}
+
+#[test]
+fn a_job_that_kills_its_workers_is_the_only_dead_letter() {
+    let mut world = World::new();
+    for _ in 0..5 {
+        world.run(0, Step::Submit { key: None });
+    }
+    let poison = world.submitted[2];
+    for _ in 0..20 {
+        world.renew(0, true);
+        world.take(0, 8, false);
+        if world.workers[0].running.iter().any(|job| job["id"] == poison) {
+            world.replace(0, false);
+        }
+        while !world.workers[0].running.is_empty() {
+            world.end(0, 0, End::Complete);
+        }
+    }
+    assert_eq!(world.field_of_all("state"), json!(["done", "done", "dead", "done", "done"]));
+}
+
+#[test]
+fn a_worker_that_is_lost_while_it_stops_costs_no_attempt() {
+    let mut world = World::new();
+    world.run(0, Step::Submit { key: None });
+    world.take(0, 1, false);
+    world.renew(0, false);
+    world.replace(0, false);
+    assert_eq!([world.field_of_all("state"), world.field_of_all("attempts")], [json!(["ready"]), json!([0])]);
+}
+
+#[test]
+fn only_a_bounded_number_of_jobs_keep_tracebacks() {
+    let mut world = World::new();
+    for _ in 0..4 {
+        world.run(0, Step::Submit { key: None });
+    }
+    while world.open_jobs() > 0 {
+        world.take(0, 1, false);
+        world.end(0, 0, End::Fail);
+    }
+    assert_eq!(world.field_of_all("traceback"), json!(["y", "y", null, null]));
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig {
+        cases: 48,
+        failure_persistence: None,
+        rng_seed: RngSeed::Fixed(1),
+        ..Default::default()
+    })]
+
+    #[test]
+    fn keys_stay_exclusive_and_in_order_and_the_queue_drains(steps in vec((0..2_usize, step()), 1..120)) {
+        let mut world = World::new();
+        for (at, step) in steps {
+            world.run(at, step);
+        }
+        for at in (0..2).cycle().take(200) {
+            if world.open_jobs() == 0 {
+                break;
+            }
+            while !world.workers[at].running.is_empty() {
+                world.end(at, 0, End::Complete);
+            }
+            world.renew(at, true);
+            world.take(at, 8, false);
+        }
+        prop_assert_eq!(world.open_jobs(), 0);
+    }
+}
