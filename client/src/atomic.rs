@@ -28,7 +28,7 @@ impl Client {
     /// If a command is refused, its refusal, and [`Error::failed_command`] names it. Otherwise as
     /// [`Client::command`].
     pub async fn atomic(&self, commands: &[BatchCommand]) -> Result<Reply<Vec<Value>>> {
-        decode(self.send(&Commands::Atomic(commands)).await?.answer, true)
+        decode(self.send(&Commands::Atomic { commands, idempotency_key: None }).await?.answer, true)
     }
 }
 

@@ -298,6 +298,7 @@ impl ClientBuilder {
                 renewals: crate::locks::Renewals::default(),
                 polls: Arc::default(),
                 inherited: self.inherited,
+                completed_job: std::sync::OnceLock::new(),
             }),
             timeout: self.timeout.unwrap_or(DEFAULT_TIMEOUT),
             is_default_timeout: self.timeout.is_none(),

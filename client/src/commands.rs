@@ -1,7 +1,7 @@
 //! The three forms in which commands are sent, and where each form has its fences.
 
 use bytes::Bytes;
-use quorate_api::batch::{Item, MAX_ATOMIC_COMMANDS};
+use quorate_api::batch::{Item, MAX_ATOMIC_COMMANDS, MAX_IDEMPOTENCY_KEY_BYTES, is_idempotency_key};
 use quorate_api::paths;
 
 use crate::request::{Path, Repeat, Request};
@@ -11,14 +11,14 @@ use crate::{BatchCommand, Result, WINDOW, bad_request, encode};
 pub(crate) enum Commands<'a> {
     Single { service: &'a str, command: &'a str, fields: Bytes },
     Batch(&'a [BatchCommand]),
-    Atomic(&'a [BatchCommand]),
+    Atomic { commands: &'a [BatchCommand], idempotency_key: Option<&'a str> },
 }
 
 impl Commands<'_> {
     /// The number of sequences that the request uses: one for each delta.
     pub(crate) fn sequences(&self) -> u32 {
         match self {
-            Self::Single { .. } | Self::Atomic(_) => 1,
+            Self::Single { .. } | Self::Atomic { .. } => 1,
             Self::Batch(commands) => commands.len() as u32,
         }
     }
@@ -31,7 +31,7 @@ impl Commands<'_> {
                 return Ok(Request { fences, ..request });
             }
             Self::Batch(commands) => (commands, false, WINDOW),
-            Self::Atomic(commands) => (commands, true, MAX_ATOMIC_COMMANDS),
+            Self::Atomic { commands, .. } => (commands, true, MAX_ATOMIC_COMMANDS),
         };
         let count = commands.len();
         if (count == 0 && !is_atomic) || count > max {
@@ -45,6 +45,14 @@ impl Commands<'_> {
             (true, _) => Item::new(command, &[]),
         });
         let body = encode(&items.collect::<Vec<_>>())?;
-        Ok(Request { is_atomic, ..Request::post(paths::BATCH, body, Repeat::Harmful) })
+        let idempotency_key =
+            if let Self::Atomic { idempotency_key, .. } = self { *idempotency_key } else { None };
+        if idempotency_key.is_some_and(|key| !is_idempotency_key(key)) {
+            return Err(bad_request(format!(
+                "an idempotency key must have 1 to {MAX_IDEMPOTENCY_KEY_BYTES} printable ASCII characters, and no \
+                 space at either end"
+            )));
+        }
+        Ok(Request { is_atomic, idempotency_key, ..Request::post(paths::BATCH, body, Repeat::Harmful) })
     }
 }

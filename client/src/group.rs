@@ -98,6 +98,7 @@ pub(super) async fn call(
                 let body = command.body.clone().unwrap_or_default();
                 let (copies, fences, is_atomic) =
                     (command.copies, command.fences.to_vec(), command.is_atomic);
+                let idempotency_key = command.idempotency_key.map(str::to_owned);
                 let path = command.path.detached();
                 attempts.spawn(async move {
                     let request = Request {
@@ -105,6 +106,7 @@ pub(super) async fn call(
                         copies,
                         fences: &fences,
                         is_atomic,
+                        idempotency_key: idempotency_key.as_deref(),
                         ..Request::post(path, body, Repeat::Harmless)
                     };
                     inner.transport.call_on(&request, deadline, Route::only(server)).await

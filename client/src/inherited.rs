@@ -6,11 +6,12 @@
 use quorate_api::paths;
 use quorate_api::problem::code;
 use quorate_api::service::{MAX_FENCES, NOT_FINALIZED};
+use quorate_services::jobs::{JobRow, State};
 use tokio::time::Instant;
 
 use crate::commands::Commands;
 use crate::request::Request;
-use crate::{Client, Error, Result, Sent};
+use crate::{Client, Error, ReadLevel, Result, Sent};
 
 /// A fencing token, with the cluster that granted it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,6 +20,8 @@ pub struct InheritedFence {
     pub cluster: String,
     /// The token of a lock or a job.
     pub token: u64,
+    /// The number of that job, if it is known. The fence is dropped once this attempt has completed it.
+    pub job: Option<u64>,
 }
 
 impl Client {
@@ -31,13 +34,44 @@ impl Client {
             // Every token may ask this.
             self.call(&Request::get(paths::STATUS, Vec::new()), deadline).await?;
         }
+        // In a batch, a lost fence is not an error, but the result of each command.
+        let is_batch = matches!(commands, Commands::Batch(_));
+        if is_batch {
+            self.drop_completed_job().await;
+        }
+        match self.send_with_all(commands, deadline).await {
+            Err(error) if error.is_fenced() && self.drop_completed_job().await => {
+                self.send_with_all(commands, deadline).await
+            }
+            result => result,
+        }
+    }
+
+    /// Drops the fence of a job that this very attempt has completed: the process is then a daemon that the
+    /// job has started. Returns whether it has dropped one now.
+    async fn drop_completed_job(&self) -> bool {
+        let jobs = self.inner.inherited.iter().filter(|fence| self.applies(fence));
+        let Some((id, token)) = jobs.filter_map(|fence| Some((fence.job?, fence.token))).next_back() else {
+            return false;
+        };
+        let id = id.to_string();
+        let status = self.query::<JobRow>("jobs", "status", &[("id", &id)], ReadLevel::Linearizable).await;
+        let is_completed = status.is_ok_and(|job| job.state == State::Done && job.token == token);
+        is_completed && self.inner.completed_job.set(token).is_ok()
+    }
+
+    fn applies(&self, fence: &InheritedFence) -> bool {
+        // A cluster that does not show its id may be the one that granted the token.
+        self.cluster_id().is_none_or(|id| id.eq_ignore_ascii_case(&fence.cluster))
+            && self.inner.completed_job.get() != Some(&fence.token)
+    }
+
+    async fn send_with_all(&self, commands: &Commands<'_>, deadline: Instant) -> Result<Sent> {
         // The handle's own come first, and then the innermost.
         let mut fences = self.fences.clone();
-        for InheritedFence { cluster, token } in self.inner.inherited.iter().rev() {
-            // A cluster that does not show its id may be the one that granted the token.
-            let applies = self.cluster_id().is_none_or(|id| id.eq_ignore_ascii_case(cluster));
-            if applies && !fences.contains(token) && fences.len() < MAX_FENCES {
-                fences.push(*token);
+        for fence in self.inner.inherited.iter().rev() {
+            if self.applies(fence) && !fences.contains(&fence.token) && fences.len() < MAX_FENCES {
+                fences.push(fence.token);
             }
         }
         let required = self.fences.len().max(1);
@@ -58,6 +92,7 @@ fn renews_or_releases(commands: &Commands<'_>) -> bool {
         (*service, *command),
         ("locks" | "quorate-locks", "renew_lease" | "revoke_lease" | "collect" | "release" | "cancel")
             | ("jobs", "heartbeat" | "acknowledge" | "fail" | "leave")
+            | ("quorate-queues", "renew" | "fail" | "postpone")
             | ("chat", "logout")
     )
 }

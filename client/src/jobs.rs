@@ -49,16 +49,22 @@ impl Default for NewJob {
 }
 
 impl NewJob {
-    fn command(&self) -> Command {
-        Command::Submit {
-            queue: self.queue.clone(),
-            payload: self.payload.clone(),
-            key: self.key.clone(),
-            priority: self.priority.unwrap_or(DEFAULT_PRIORITY),
-            delay_ms: millis(self.delay),
-            attempts: self.attempts.unwrap_or(DEFAULT_ATTEMPTS),
-            backoff_ms: self.backoff.map_or(DEFAULT_BACKOFF_MS, millis),
-        }
+    pub(crate) fn command(&self) -> Command {
+        let queues::Enqueue { queue, payload, key, priority, delay_ms, attempts, backoff_ms, .. } =
+            self.clone().into();
+        Command::Submit { queue, payload, key, priority, delay_ms, attempts, backoff_ms }
+    }
+}
+
+impl From<NewJob> for queues::Enqueue {
+    fn from(new: NewJob) -> Self {
+        let mut job = Self::new(new.queue, new.payload);
+        job.key = new.key;
+        job.priority = new.priority.unwrap_or(DEFAULT_PRIORITY);
+        job.delay_ms = millis(new.delay);
+        job.attempts = new.attempts.unwrap_or(DEFAULT_ATTEMPTS);
+        job.backoff_ms = new.backoff.map_or(DEFAULT_BACKOFF_MS, millis);
+        job
     }
 }
 
@@ -216,13 +222,38 @@ impl Jobs {
         unique_for: Option<Duration>,
     ) -> Result<Reply<queues::Submitted>> {
         let mut submit = queues::Submit::new(&job.queue, &job.payload, unique);
-        submit.key.clone_from(&job.key);
-        submit.priority = job.priority.unwrap_or(DEFAULT_PRIORITY);
-        submit.delay_ms = millis(job.delay);
-        submit.attempts = job.attempts.unwrap_or(DEFAULT_ATTEMPTS);
-        submit.backoff_ms = job.backoff.map_or(DEFAULT_BACKOFF_MS, millis);
+        queues::Enqueue {
+            key: submit.key,
+            priority: submit.priority,
+            delay_ms: submit.delay_ms,
+            attempts: submit.attempts,
+            backoff_ms: submit.backoff_ms,
+            ..
+        } = job.clone().into();
         submit.unique_for_ms = unique_for.map(millis);
         self.client.service::<queues::Queues>().call(&queues::Command::Submit(submit)).await
+    }
+
+    /// Submits a job with any options, and says whether it was created. Needs cluster version 5.
+    ///
+    /// ```no_run
+    /// # async fn example(client: quorate_client::Client) -> quorate_client::Result<()> {
+    /// use quorate_services::queues::Enqueue;
+    ///
+    /// let mut job = Enqueue::new("index", "catalog");
+    /// job.unique = Some("catalog".to_owned());
+    /// job.unique_while_pending = true;
+    /// if !client.jobs().enqueue(job).await?.created {
+    ///     println!("a rebuild is already pending");
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// As [`Jobs::submit`].
+    pub async fn enqueue(&self, job: queues::Enqueue) -> Result<Reply<queues::Submitted>> {
+        self.client.service::<queues::Queues>().call(&queues::Command::Enqueue(job)).await
     }
 
     /// Submits up to [`WINDOW`](super::WINDOW) jobs as one log entry. Returns a number or a refusal

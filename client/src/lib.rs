@@ -64,10 +64,12 @@ mod long_poll;
 mod members;
 mod membership;
 mod pin;
+mod pipeline;
 mod probe;
 mod problem;
 mod request;
 mod retry;
+mod schedules;
 mod servers;
 mod services;
 mod session;
@@ -87,7 +89,7 @@ mod worker;
 mod tests;
 
 use std::ops::Deref;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -125,6 +127,8 @@ pub use locks::{
     LeaseRows, LeaseTimes, LockGuard, LockOptions, LockRow, LockRows, LockState, Locks, Waiter,
 };
 pub use members::{MemberChange, MemberEvent, MemberWatch};
+pub use pipeline::{Executed, Pending, Pipeline, PipelineCounter, PipelineRegister};
+pub use schedules::Schedules;
 pub use services::{
     Counter, CounterReply, CounterRow, CounterRows, CounterValue, ListQuery, Register, RegisterReply,
     RegisterRow, RegisterRows, RegisterText,
@@ -196,6 +200,8 @@ struct Inner {
     polls: Arc<()>,
     /// Outermost first.
     inherited: Vec<InheritedFence>,
+    /// The inherited token that no longer counts, because its attempt has completed its job.
+    completed_job: OnceLock<u64>,
 }
 
 impl Drop for Inner {

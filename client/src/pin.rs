@@ -4,6 +4,7 @@
 //! the cluster's id with every request, and rejects answers from other clusters.
 
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use quorate_api::headers;
 use reqwest::StatusCode;
@@ -11,17 +12,25 @@ use reqwest::header::HeaderMap;
 
 /// The id of a client's cluster. Once it is known, it never changes.
 #[derive(Debug, Default)]
-pub struct Pin(OnceLock<String>);
+pub struct Pin {
+    id: OnceLock<String>,
+    has_answered: AtomicBool,
+}
 
 impl Pin {
     /// Binds the client to this cluster, or with `None` to the first one that answers.
     pub fn to(id: Option<String>) -> Self {
-        Self(id.map_or_else(OnceLock::new, OnceLock::from))
+        Self { id: id.map_or_else(OnceLock::new, OnceLock::from), has_answered: AtomicBool::new(false) }
     }
 
     /// The cluster's id, if it is known yet.
     pub fn id(&self) -> Option<&str> {
-        self.0.get().map(String::as_str)
+        self.id.get().map(String::as_str)
+    }
+
+    /// Whether any server has ever answered, even with an error.
+    pub fn has_answered(&self) -> bool {
+        self.has_answered.load(Ordering::Relaxed)
     }
 
     /// Checks the cluster id of a response. The first successful response sets the client's
@@ -31,11 +40,11 @@ impl Pin {
     /// # Errors
     /// The id in the response, if it is another cluster's.
     pub fn check(&self, status: StatusCode, headers: &HeaderMap) -> Result<(), String> {
-        let Some(id) =
-            headers.get(headers::CLUSTER).and_then(|id| id.to_str().ok()).filter(|id| is_cluster_id(id))
-        else {
-            return Ok(());
-        };
+        let id = headers.get(headers::CLUSTER).and_then(|id| id.to_str().ok()).filter(|id| is_cluster_id(id));
+        if !self.has_answered() && (id.is_some() || status.is_success()) {
+            self.has_answered.store(true, Ordering::Relaxed);
+        }
+        let Some(id) = id else { return Ok(()) };
         if self.id().is_none() && !status.is_success() {
             return Ok(());
         }
@@ -44,7 +53,7 @@ impl Pin {
 
     /// Checks a cluster id from another source in the same way.
     pub fn check_id(&self, id: &str) -> Result<(), String> {
-        let ours = self.0.get_or_init(|| id.to_ascii_lowercase());
+        let ours = self.id.get_or_init(|| id.to_ascii_lowercase());
         if id.eq_ignore_ascii_case(ours) { Ok(()) } else { Err(id.to_owned()) }
     }
 }

@@ -90,6 +90,7 @@ pub(crate) struct Request<'a> {
     pub(crate) fences: &'a [u64],
     /// Whether the request is an atomic batch.
     pub(crate) is_atomic: bool,
+    pub(crate) idempotency_key: Option<&'a str>,
     /// Until when a server may hold the request, if it is a long poll.
     pub(crate) wait_until: Option<Instant>,
     /// Whether the request renews or releases something, and so must not wait behind others.
@@ -118,6 +119,7 @@ impl<'a> Request<'a> {
             copies: None,
             fences: &[],
             is_atomic: false,
+            idempotency_key: None,
             wait_until: None,
             is_urgent: false,
             repeat: Repeat::Read,
@@ -148,6 +150,9 @@ impl<'a> Request<'a> {
         }
         if self.is_atomic {
             builder = builder.header(headers::ATOMIC, "true");
+        }
+        if let Some(key) = self.idempotency_key {
+            builder = builder.header(headers::IDEMPOTENCY_KEY, key);
         }
         if let Some(body) = &self.body {
             builder = builder.header("content-type", "application/json").body(body.clone());

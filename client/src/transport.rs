@@ -158,6 +158,10 @@ impl Transport {
         self.pin.id()
     }
 
+    pub(super) fn has_answered(&self) -> bool {
+        self.pin.has_answered()
+    }
+
     /// Records that a server of another cluster answered at this address. Logs a warning if this is
     /// new.
     pub(super) fn note_foreign(&self, url: &Url, cluster: &str) {

@@ -179,7 +179,7 @@ fn parameters(query: &impl Serialize) -> Result<(String, Vec<(String, String)>)>
 
 /// Returns the name of a command or query, which is that of its enum variant, and its fields as
 /// JSON.
-fn named(request: &impl Serialize) -> Result<(String, Value)> {
+pub(crate) fn named(request: &impl Serialize) -> Result<(String, Value)> {
     match serde_json::to_value(request) {
         Ok(Value::String(name)) => Ok((name, Value::Object(serde_json::Map::new()))),
         Ok(Value::Object(tagged)) if tagged.len() == 1 => tagged

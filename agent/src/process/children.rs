@@ -52,11 +52,20 @@ pub fn spawn(command: &mut Command) -> io::Result<(Child, Own)> {
     Ok((child, Own(pid)))
 }
 
+/// Whether [`spawn`] has started this process.
+pub fn is_own(pid: Pid) -> bool {
+    own().contains(&pid.as_raw())
+}
+
 /// If this is process 1, starts a thread that reaps orphans.
 pub fn reap_as_init() {
-    if std::process::id() != 1 {
-        return;
+    if std::process::id() == 1 {
+        reap_orphans();
     }
+}
+
+/// Starts a thread that reaps orphans, for a process that inherits them.
+pub fn reap_orphans() {
     let reaping = std::thread::Builder::new().name("reaper".to_owned()).spawn(|| {
         loop {
             while reap_one() {}

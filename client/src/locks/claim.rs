@@ -25,6 +25,8 @@ use crate::waiting::{is_final, warn_and_pause};
 use crate::{Client, Error, Refused, Result};
 
 const LEASE_ENDED: &str = "lease_ended";
+/// How long a caller who has set no wait waits for the client's very first answer.
+const FIRST_ANSWER: Duration = Duration::from_secs(60);
 /// How long a release may wait among the client's other commands, with which it can be combined.
 const COMBINED_RELEASE: Duration = Duration::from_millis(500);
 
@@ -168,7 +170,7 @@ impl Claimant {
         let (lease, request) = (Arc::clone(&claim.lease), claim.request);
         if acquire.wait_ms > 0 && !lease.lacks_enqueue.load(Ordering::Relaxed) {
             match claim.send(&self.client, &Command::Enqueue(acquire.clone())).await {
-                Err(error) if is_too_new(&error) => lease.lacks_enqueue.store(true, Ordering::Relaxed),
+                Err(error) if error.is_too_new() => lease.lacks_enqueue.store(true, Ordering::Relaxed),
                 token => return Ok(Claimed { lease, request, token: token? }),
             }
         }
@@ -221,18 +223,26 @@ impl Claimant {
         Ok(reply.token)
     }
 
+    fn wait(&self) -> Duration {
+        self.options.wait.unwrap_or(Duration::MAX)
+    }
+
     fn wait_left(&self) -> Duration {
-        self.options.wait.saturating_sub(self.began.elapsed())
+        self.wait().saturating_sub(self.began.elapsed())
     }
 
     /// Whether the wait is over, and so is the time for one more request.
     fn is_overdue(&self) -> bool {
-        self.began.elapsed() > self.options.wait.saturating_add(self.client.timeout)
+        self.began.elapsed() > self.wait().saturating_add(self.client.timeout)
     }
 
     /// Returns the error, unless a retry can help and the caller still waits.
     async fn pause_after(&self, error: Error) -> Result<()> {
-        if is_final(&self.client, &error) || self.wait_left().is_zero() {
+        // Without any answer so far, the addresses are probably wrong, and cron jobs would pile up.
+        let is_unheard = self.options.wait.is_none()
+            && !self.client.inner.transport.has_answered()
+            && self.began.elapsed() >= FIRST_ANSWER;
+        if is_final(&self.client, &error) || self.wait_left().is_zero() || is_unheard {
             return Err(error);
         }
         warn_and_pause(&self.name, &error).await;
@@ -269,12 +279,6 @@ impl Claimant {
             insist(&self.client, command, &fields).await;
         }
     }
-}
-
-/// Whether a server does not know a command, or may not apply it before an upgrade is finalized.
-fn is_too_new(error: &Error) -> bool {
-    let is_unknown = |refused: &Refused| !refused.is_by_service() && matches!(refused.status, 400 | 404);
-    error.refused().is_some_and(is_unknown) && !error.finds_no_server()
 }
 
 /// The lasting error that has ended a lease, or else the refusal that the cluster would give.

@@ -193,7 +193,7 @@ impl Election {
     /// Waits until this client is the leader, with this value. Dropping the guard resigns. For another
     /// TTL, use [`Client::lock_with`] and [`LockOptions::value`].
     pub async fn campaign(&self, value: &str) -> Result<LockGuard> {
-        self.client.await_lock(&self.name, &LockOptions::default().value(value)).await
+        self.client.await_lock(&self.name, &LockOptions::default().value(value).wait(Duration::MAX)).await
     }
 
     /// Returns the current leader, if there is one.

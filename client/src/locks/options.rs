@@ -10,20 +10,21 @@ use super::lease::Lease;
 pub const DEFAULT_TTL: Duration = Duration::from_millis(DEFAULT_TTL_MS);
 
 /// The options of [`Client::lock_with`](crate::Client::lock_with). By default, the lock is exclusive,
-/// and the client waits for it without a limit.
+/// and the client waits for it without a limit, unless no server has ever answered within 60 s.
 #[derive(Debug, Clone)]
 #[must_use]
 pub struct LockOptions {
     pub(super) permits: u32,
     pub(super) ttl: Duration,
-    pub(super) wait: Duration,
+    /// `None` if the caller has set none.
+    pub(super) wait: Option<Duration>,
     pub(super) value: String,
     pub(super) lease: Option<Lease>,
 }
 
 impl Default for LockOptions {
     fn default() -> Self {
-        Self { permits: 1, ttl: DEFAULT_TTL, wait: Duration::MAX, value: String::new(), lease: None }
+        Self { permits: 1, ttl: DEFAULT_TTL, wait: None, value: String::new(), lease: None }
     }
 }
 
@@ -45,9 +46,10 @@ impl LockOptions {
         Self { ttl, ..self }
     }
 
-    /// The longest time to wait for the lock. With zero, the client only tries.
+    /// The longest time to wait for the lock. With zero, the client only tries. With [`Duration::MAX`], it
+    /// also waits for a cluster that has never answered.
     pub fn wait(self, wait: Duration) -> Self {
-        Self { wait, ..self }
+        Self { wait: Some(wait), ..self }
     }
 
     /// A text of at most 1 KiB that others can read, such as the holder's address.

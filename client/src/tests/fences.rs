@@ -57,7 +57,7 @@ const OURS: &str = "0123456789abcdef0123456789abcdef";
 /// A client that has inherited the fences 3 and 7 from its cluster, and 5 from another one.
 fn heir(server: &Stub) -> Client {
     let fences = [(OURS.to_owned(), 3), ("f".repeat(32), 5), (OURS.to_owned(), 7)];
-    let fences = fences.map(|(cluster, token)| InheritedFence { cluster, token });
+    let fences = fences.map(|(cluster, token)| InheritedFence { cluster, token, job: None });
     client(&[server.url()]).session(SessionMode::Off).inherit(fences.into()).build().unwrap()
 }
 

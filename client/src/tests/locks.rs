@@ -494,3 +494,16 @@ async fn waits_continue_although_no_server_has_ever_answered() {
     assert!(client.lock_with("x", &options.wait(SECOND / 10)).await.is_err());
     assert!(client.take_within(&take, SECOND / 10).await.is_err());
 }
+
+#[tokio::test(start_paused = true)]
+async fn without_a_wait_only_a_client_that_never_got_an_answer_gives_up() {
+    let world = World::new();
+    let (new, known) = (world.client(), world.client());
+    known.lock("x").await.unwrap().release().await.unwrap();
+    world.with(|cluster| cluster.is_down = true);
+    let began = Instant::now();
+    new.lock("x").await.unwrap_err();
+    assert!((60..80).contains(&began.elapsed().as_secs()), "{:?}", began.elapsed());
+    assert!(timeout(600 * SECOND, known.lock("x")).await.is_err());
+    assert!(timeout(600 * SECOND, new.election("x").campaign("a")).await.is_err());
+}

@@ -213,3 +213,41 @@ async fn a_stopping_worker_keeps_its_lease_for_the_grace_and_then_leaves() {
     assert_eq!(heartbeats.last().unwrap().body["progress"], "stopping");
     assert_eq!(stub.seen("/v1/jobs/leave").len(), 1);
 }
+
+/// An attempt that began without the progress would repeat the work, and overwrite the record.
+#[tokio::test(start_paused = true)]
+async fn no_attempt_begins_until_the_progress_can_be_read() {
+    steady_clock();
+    let standing = json!({
+        "member": 1, "until_ms": 9, "left_ms": 60_000, "token": 2, "epoch": 0, "phase": 0, "asked": false,
+        "revision": 1,
+    });
+    let claim = json!({"id": 7, "token": 2, "key": null, "attempt": 1, "payload": "x"});
+    let job = json!({
+        "id": 7, "queue": "q", "priority": 5, "state": "running", "attempts": 1, "most_attempts": 5,
+        "submitted_ms": 1, "due_ms": 1, "token": 2, "progress": "40",
+    });
+    let claims = AtomicUsize::new(0);
+    let stub = Stub::start(move |seen| match seen.path.as_str() {
+        "/v1/jobs/join" | "/v1/jobs/heartbeat" => Act::Reply(200, standing.clone()),
+        "/v1/jobs/claim" => {
+            claims.fetch_add(1, Ordering::SeqCst);
+            Act::Reply(200, json!({"job": claim, "standing": standing, "revision": 2}))
+        }
+        "/v1/jobs/status" if claims.load(Ordering::SeqCst) < 2 => problem(503, "no_primary", "not_applied"),
+        "/v1/jobs/status" => Act::Reply(200, job.clone()),
+        "/v1/jobs/complete" | "/v1/watch" => Act::Hang,
+        _ => usual(seen),
+    })
+    .await;
+    let client =
+        crate::Client::builder().servers([stub.url()]).timeout(Duration::from_millis(500)).build().unwrap();
+    // The stub confirms no copies, so the worker could not even join if it asked for them.
+    let client = client.with_copies(crate::Copies::All);
+    let work = async |task: Task| Ok(format!("{:?}", task.last_progress()));
+    let (_stop, stopped) = watch::channel(Stop::No);
+    tokio::select! {
+        ended = client.worker("q", "W1").run(work, stopped, |_| {}) => panic!("{ended:?}"),
+        seen = stub.wait_for("/v1/jobs/complete", 1) => assert_eq!(seen[0].body["result"], r#"Some("40")"#),
+    }
+}

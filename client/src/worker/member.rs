@@ -1,21 +1,25 @@
 //! The membership of a worker in its queue.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_services::jobs::{Claim, JobEvent, Phase, ReadyEvent, RingEvent, SLOTS, Standing};
+use quorate_services::jobs::{JobEvent, Phase, ReadyEvent, RingEvent, SLOTS, Standing};
+use quorate_services::queues::{Progress, Renew};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use super::task::{Renewal, Shared};
-use super::{Attempt, PAUSE};
+use super::attendant::Note;
+use super::link::Link;
+use super::task::{Loss, Renewal};
+use super::{PAUSE, Task};
 use crate::locks::Moment;
 use crate::{Client, Event, Position, task};
 
 /// The worker's state as a member of its queue.
 pub(super) struct Member {
-    pub(super) id: u64,
+    pub(super) link: Arc<Link>,
     pub(super) renewal: watch::Sender<Renewal>,
     /// The epoch and phase of the ring that the cluster waits for this member to acknowledge.
     pub(super) asked: Option<(u64, Phase)>,
@@ -23,55 +27,43 @@ pub(super) struct Member {
     pub(super) acknowledged: (u64, Phase),
     /// The slots that the member owns: the first and the last one of each range.
     pub(super) owns: Vec<(u32, u32)>,
-    pub(super) job: Option<Held>,
-    /// A lost job whose work has not ended yet.
-    pub(super) ending: Option<Held>,
-    /// Whether there may be a job to claim.
+    /// The jobs whose handlers run or whose outcomes are being reported, by token.
+    pub(super) jobs: BTreeMap<u64, Held>,
+    /// The member has received all its jobs up to this token.
+    pub(super) after: u64,
+    /// Whether there may be a job to take.
     pub(super) may_have_jobs: bool,
-    /// The revision of the last claim that found no job.
+    /// The revision of the last request that left no job to take.
     pub(super) nothing_at: u64,
     pub(super) events: Events,
+    pub(super) notes: mpsc::UnboundedReceiver<Note>,
+    pub(super) notifier: mpsc::UnboundedSender<Note>,
 }
 
-/// A job that this worker has claimed.
+/// A job that this worker has taken.
 pub(super) struct Held {
-    pub(super) claim: Claim,
-    /// The revision of the claim.
+    pub(super) task: Task,
+    /// The revision at which it was taken.
     pub(super) since: u64,
-    pub(super) shared: Arc<watch::Sender<Shared>>,
-    /// Whether the work has failed, and the cluster has not yet recorded its final progress.
-    pub(super) owes_progress: bool,
-    pub(super) work: JoinHandle<Attempt>,
-    /// The outcome of the work, which the cluster has not acknowledged yet.
-    pub(super) outcome: Option<Attempt>,
+    pub(super) attendant: JoinHandle<()>,
+    /// When the cluster was found to have taken it away.
+    pub(super) lost_at: Option<Instant>,
+    /// Whether it has failed by its time limit. It then only keeps its key.
+    pub(super) is_overdue: bool,
 }
 
 impl Held {
-    pub(super) fn set_outcome(&mut self, outcome: Attempt) {
-        self.owes_progress = outcome.is_err() && !self.shared.borrow().progress.is_empty();
-        self.outcome = Some(outcome);
-    }
-
-    /// Tells the work to stop. It ends within the worker's grace.
-    pub(super) fn stop(&self) {
-        self.shared.send_modify(|shared| shared.is_lost = true);
-    }
-
-    /// Stops the work, and waits until it has ended.
-    pub(super) async fn end(mut self) {
-        self.stop();
-        if self.outcome.is_none() {
-            // The outcome does not matter.
-            let _ = (&mut self.work).await;
-        }
+    pub(super) fn lose(&mut self, loss: Loss) {
+        self.lost_at.get_or_insert_with(Instant::now);
+        self.task.stop(loss);
     }
 }
 
 impl Drop for Held {
     fn drop(&mut self) {
         // A clone of the task may outlive the handler.
-        self.stop();
-        self.work.abort();
+        self.task.stop(Loss::Stopped);
+        self.attendant.abort();
     }
 }
 
@@ -80,12 +72,12 @@ impl Drop for Held {
 /// connects.
 pub(super) struct Events {
     /// `None` means that some events may have been missed.
-    inbox: mpsc::Receiver<Option<Event>>,
+    pub(super) inbox: mpsc::Receiver<Option<Event>>,
     task: JoinHandle<()>,
 }
 
 /// The maximum number of events that wait for the worker.
-const WAITING: usize = 64;
+const WAITING: usize = 1_024;
 
 impl Events {
     pub(super) fn follow(client: Client, queue: &str, from: Position) -> Self {
@@ -138,18 +130,21 @@ impl Drop for Events {
 pub(super) const EVERYTHING: (u32, u32) = (0, SLOTS - 1);
 
 impl Member {
-    pub(super) fn new(standing: &Standing, sent: Moment, events: Events) -> Self {
+    pub(super) fn new(link: Link, standing: &Standing, sent: Moment, events: Events) -> Self {
+        let (notifier, notes) = mpsc::unbounded_channel();
         let mut member = Self {
-            id: standing.member,
+            link: Arc::new(link),
             renewal: watch::Sender::new(Renewal { sent, lease: Duration::ZERO }),
             asked: None,
             acknowledged: (0, Phase::Normal),
             owns: Vec::new(),
-            job: None,
-            ending: None,
+            jobs: BTreeMap::new(),
+            after: 0,
             may_have_jobs: true,
             nothing_at: 0,
             events,
+            notes,
+            notifier,
         };
         member.update_standing(standing, sent);
         member
@@ -173,9 +168,24 @@ impl Member {
         }
     }
 
-    /// The token of the current job; 0 without a job.
-    pub(super) fn token(&self) -> u64 {
-        self.job.as_ref().or(self.ending.as_ref()).map_or(0, |held| held.claim.token)
+    /// The jobs that count towards the worker's concurrency.
+    pub(super) fn active(&self) -> impl Iterator<Item = &Held> {
+        self.jobs.values().filter(|held| !held.is_overdue)
+    }
+
+    pub(super) fn lose_all(&mut self, loss: Loss) {
+        self.jobs.values_mut().for_each(|held| held.lose(loss));
+    }
+
+    /// A heartbeat that lists these jobs.
+    pub(super) fn heartbeat<'a>(&self, tasks: impl Iterator<Item = &'a Task>) -> Renew {
+        let mut renew = Renew::new(&self.link.queue, self.link.member, self.after, Vec::new());
+        for task in tasks {
+            renew.running.push(task.claim.token);
+            let progress = &task.shared.borrow().progress;
+            renew.progress.extend((!progress.is_empty()).then(|| Progress::new(task.claim.token, progress)));
+        }
+        renew
     }
 
     /// The rest of the lease, by the worker's own clock.
@@ -183,15 +193,12 @@ impl Member {
         self.renewal.borrow().remaining()
     }
 
-    /// When the lease expires, if work on a job depends on it. If the work is done, its outcome is
-    /// reported in any case, and the answer shows whether the worker still had the job.
-    pub(super) fn lease_end(&self) -> Option<Instant> {
-        let works = self.job.as_ref().is_some_and(|held| held.outcome.is_none());
-        works.then(|| Instant::now() + self.remaining())
-    }
-
-    /// Handles an event of the queue. Returns whether it cancels the current job.
-    pub(super) fn handle_event(&mut self, event: Event) -> bool {
+    /// Handles an event of the queue. `None` means that some may have been missed.
+    pub(super) fn handle_event(&mut self, event: Option<Event>) {
+        let Some(event) = event else {
+            self.may_have_jobs = true;
+            return;
+        };
         match event.topic.split(':').next().unwrap_or_default() {
             "ring" => {
                 if let Ok(ring) = serde_json::from_value::<RingEvent>(event.data)
@@ -202,12 +209,16 @@ impl Member {
             }
             "cancelled" => {
                 // An event from before the claim belongs to an earlier attempt.
-                let of = |held: &Held, job: u64| held.claim.id == job && event.position.revision > held.since;
                 if let Ok(cancelled) = serde_json::from_value::<JobEvent>(event.data) {
-                    return self.job.as_ref().is_some_and(|held| of(held, cancelled.job));
+                    let is_of = |held: &&mut Held| {
+                        held.task.claim.id == cancelled.job && event.position.revision > held.since
+                    };
+                    for held in self.jobs.values_mut().filter(is_of) {
+                        held.lose(Loss::Taken("it was cancelled"));
+                    }
                 }
             }
-            // A later claim has already found no job.
+            // A later request has left no job to take.
             _ if event.position.revision <= self.nothing_at => {}
             _ => {
                 if let Ok(ready) = serde_json::from_value::<ReadyEvent>(event.data) {
@@ -216,7 +227,6 @@ impl Member {
                 }
             }
         }
-        false
     }
 }
 

@@ -1,11 +1,12 @@
-//! Workers. A worker joins a queue, claims one job after the other, keeps its lease alive, and
-//! takes part in the resizes of the queue's ring.
+//! Workers. A worker joins a queue, takes jobs, keeps its lease alive, and takes part in the resizes of the queue's ring.
 //!
 //! A worker stops its work on a job as soon as it has lost the job: when the cluster says so, or
 //! when the lease has expired by the worker's own clock because it could not be renewed. The work
 //! may already have had effects by then. So a job's effects happen at least once, but only one
 //! completion counts, with the commands that are attached to it.
 
+mod attendant;
+mod link;
 mod member;
 mod run;
 mod task;
@@ -14,14 +15,18 @@ use std::future::Future;
 use std::time::Duration;
 
 use quorate_services::jobs::{Claim, State};
+use quorate_services::queues::MAX_CONCURRENCY;
 use run::Run;
 pub use task::Task;
 use tokio::sync::watch;
 
-use super::{Client, Error, Result};
+use super::{Client, Error, Result, bad_request};
 
 /// The pause after a temporary failure.
 const PAUSE: Duration = Duration::from_millis(200);
+/// When a worker must stop at once, it waits this long for its work to end after the grace, and this
+/// long for the replies to its last requests.
+const LEAVE: Duration = Duration::from_secs(2);
 /// The default lease of a worker.
 pub const DEFAULT_LEASE: Duration = Duration::from_secs(5);
 
@@ -30,9 +35,9 @@ pub const DEFAULT_LEASE: Duration = Duration::from_secs(5);
 pub enum Stop {
     /// Continue.
     No,
-    /// Stop after the current job.
+    /// Stop after the current jobs.
     AfterJob,
-    /// Stop now. The current job goes back to the queue.
+    /// Stop now. The current jobs go back to the queue.
     Now,
 }
 
@@ -137,6 +142,8 @@ pub struct Worker {
     lease: Duration,
     stop_grace: Duration,
     until_empty: bool,
+    concurrency: u32,
+    job_timeout: Option<Duration>,
 }
 
 impl Client {
@@ -151,6 +158,8 @@ impl Client {
             lease: DEFAULT_LEASE,
             stop_grace: Duration::ZERO,
             until_empty: false,
+            concurrency: 1,
+            job_timeout: None,
         }
     }
 }
@@ -164,12 +173,31 @@ impl Worker {
     }
 
     /// Gives the handler this time to return after [`Task::lost`], before its future is dropped. By
-    /// default it has none. Meanwhile, the worker neither claims another job nor leaves its queue.
+    /// default it has none. Meanwhile, the job counts as running, and the worker does not leave its queue.
     ///
     /// With a grace, an attempt begins only while at least half of the lease remains.
     #[must_use]
     pub fn stop_grace(self, stop_grace: Duration) -> Self {
         Self { stop_grace, ..self }
+    }
+
+    /// Sets how many jobs run at once, from 1 to 2,048; by default 1. Jobs with the same key still run one
+    /// after the other. Before cluster version 5, the worker runs one job at a time.
+    #[must_use]
+    pub fn concurrency(self, concurrency: u32) -> Self {
+        Self { concurrency, ..self }
+    }
+
+    /// Stops each attempt that takes longer than this, and fails it; by default there is no limit. A
+    /// handler that blocks its thread cannot be stopped. The jobs of its key then wait, and all others run.
+    #[must_use]
+    pub fn job_timeout(self, limit: Duration) -> Self {
+        Self { job_timeout: Some(limit), ..self }
+    }
+
+    /// How long the worker waits for work that it has told to stop.
+    fn time_to_end(&self) -> Duration {
+        self.stop_grace.saturating_add(LEAVE)
     }
 
     /// Makes the worker stop when no jobs are left in its queue.
@@ -184,9 +212,9 @@ impl Worker {
     /// Its future is dropped if the worker loses the job. `on_event` gets the worker's events.
     ///
     /// # Errors
-    /// If the cluster refuses the worker, for example because its name is invalid or the queue has
-    /// too many workers, and after any [lasting error](Error::is_lasting). After a temporary failure,
-    /// the worker retries, and reports a [`WorkerEvent::Trouble`].
+    /// If the cluster refuses the worker, for example because its name is invalid, and after any
+    /// [lasting error](Error::is_lasting). After a temporary failure, or while the queue has too many
+    /// workers, the worker retries, and reports a [`WorkerEvent::Trouble`].
     pub async fn run<W, F>(
         self,
         work: W,
@@ -197,6 +225,44 @@ impl Worker {
         W: Fn(Task) -> F + Send + Sync,
         F: Future<Output = Attempt> + Send + 'static,
     {
+        if !(1..=MAX_CONCURRENCY).contains(&self.concurrency) {
+            return Err(bad_request(format!(
+                "the concurrency is {}; use 1 to {MAX_CONCURRENCY}",
+                self.concurrency
+            )));
+        }
         Run::new(self, stop, work, on_event).run().await
+    }
+
+    /// Like [`Worker::run`], but stops after the current jobs when `shutdown` completes, and only logs its
+    /// events.
+    ///
+    /// ```no_run
+    /// # async fn example(client: quorate_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// # let shutdown = std::future::pending::<()>();
+    /// let worker = client.worker("mails", "W1").concurrency(16);
+    /// worker.run_until(async |task| Ok(format!("sent {}", task.claim.payload)), shutdown).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// As [`Worker::run`].
+    pub async fn run_until<W, F>(self, work: W, shutdown: impl Future) -> Result<Tally>
+    where
+        W: Fn(Task) -> F + Send + Sync,
+        F: Future<Output = Attempt> + Send + 'static,
+    {
+        let log = |event| match event {
+            WorkerEvent::Trouble(error) => tracing::warn!(%error, "worker request failed, retrying"),
+            event => tracing::debug!(?event, "worker event"),
+        };
+        let (stop, stopped) = watch::channel(Stop::No);
+        let mut run = std::pin::pin!(self.run(work, stopped, log));
+        tokio::select! {
+            ended = &mut run => return ended,
+            _ = shutdown => stop.send_replace(Stop::AfterJob),
+        };
+        run.await
     }
 }

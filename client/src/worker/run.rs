@@ -1,42 +1,39 @@
-//! The main loop of a worker.
+//! The main loop of a worker. It sends one command at a time, and each job's attendant sends its own.
 
-mod attempts;
-mod outcomes;
-
-use std::convert::Infallible;
 use std::future::{Future, pending};
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use quorate_api::service::Stamped;
-use quorate_services::jobs::{Command, Jobs, MemberRow, Phase, Standing};
-use serde::de::DeserializeOwned;
-use serde_json::Value;
+use quorate_services::jobs::{Command, Jobs, MemberRow, Phase, Standing, State};
 use tokio::sync::watch;
-use tokio::task::JoinError;
-use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep, sleep_until, timeout};
+use tokio::time::{Interval, MissedTickBehavior, interval, sleep, timeout};
 
+use super::attendant::{Attendant, Note};
+use super::link::{Link, Taken, TakenJob, is_final};
 use super::member::{EVERYTHING, Events, Held, Member, lost};
-use super::{Attempt, PAUSE, Stop, Tally, Task, Worker, WorkerEvent};
+use super::task::Loss;
+use super::{Attempt, LEAVE, PAUSE, Stop, Tally, Task, Worker, WorkerEvent};
 use crate::locks::Moment;
-use crate::{Client, Error, Event, Position, Reply, Result};
+use crate::{Client, Error, Position, Result};
 
-/// The pause before the next attempt to join while another worker uses the name.
-const NAME_PAUSE: Duration = Duration::from_millis(500);
+/// The pause before the next attempt to join while another worker uses the name, or the queue is full.
+const JOIN_PAUSE: Duration = Duration::from_millis(500);
 /// The maximum interval between heartbeats. A worker sends three in each lease. With a long lease,
 /// it sends more, because a heartbeat also shows changes whose events were missed.
 const HEARTBEAT_MAX: Duration = Duration::from_secs(5);
 const HEARTBEAT_MIN: Duration = Duration::from_millis(50);
-/// When a worker must stop at once, it waits this long for its work to end after the grace, and this
-/// long for the replies to its last requests.
-const LEAVE: Duration = Duration::from_secs(2);
-/// Why a worker has lost its job by its own clock.
-const NOT_RENEWED: &str = "its lease could not be renewed";
 
 pub(super) struct Run<W, T> {
     worker: Worker,
     client: Client,
     heartbeats: Interval,
+    /// Set before each heartbeat that must not wait for its time.
+    owes_heartbeat: bool,
+    /// Whether the queue may have become empty.
+    may_be_empty: bool,
     stop: watch::Receiver<Stop>,
     work: W,
     on_event: T,
@@ -46,43 +43,23 @@ pub(super) struct Run<W, T> {
     number: u32,
     /// Whether the last request to the cluster has failed.
     in_trouble: bool,
+    /// The refusal of a report that ends the worker.
+    refusal: Option<Error>,
 }
 
 /// Why a membership has ended.
 enum End {
+    /// The worker has to stop.
+    Stopped,
     /// The cluster has removed the worker from the queue.
     Evicted,
     /// The cluster has refused a request, and would refuse it again.
     Refused(Error),
 }
 
-/// What a waiting worker has to react to.
-enum Happened {
-    /// An event of the queue. `None`: some events may have been missed.
-    Event(Option<Event>),
-    /// A heartbeat is due.
-    Heartbeat,
-    /// The work on a lost job has ended.
-    Ended,
-    /// The work on the current job has ended.
-    Outcome(Result<Attempt, JoinError>),
-    /// The lease has expired.
-    LeaseOver,
-    /// The worker has to stop.
-    Stop,
-}
-
-/// Waits until this time, or for ever if there is none.
-async fn at(time: Option<Instant>) {
-    match time {
-        Some(time) => sleep_until(time).await,
-        None => pending().await,
-    }
-}
-
-/// Waits until the worker has to stop at once, or for ever if the sender was dropped.
-async fn stopped_now(mut stop: watch::Receiver<Stop>) {
-    if stop.wait_for(|stop| *stop == Stop::Now).await.is_err() {
+/// Waits until the stop channel has a value above `known`, or for ever if the sender was dropped.
+async fn stop_beyond(mut stop: watch::Receiver<Stop>, known: Stop) {
+    if stop.wait_for(|stop| *stop > known).await.is_err() {
         pending::<()>().await;
     }
 }
@@ -96,6 +73,7 @@ where
     pub(super) fn new(worker: Worker, stop: watch::Receiver<Stop>, work: W, on_event: T) -> Self {
         let mut heartbeats = interval((worker.lease / 3).clamp(HEARTBEAT_MIN, HEARTBEAT_MAX));
         heartbeats.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        heartbeats.reset();
         // Half of the lease leaves time for a second attempt.
         let limit = worker.client.timeout.min(worker.lease / 2);
         let client = Client { copies: None, ..worker.client.with_timeout(limit) };
@@ -103,19 +81,40 @@ where
             worker,
             client,
             heartbeats,
+            owes_heartbeat: false,
+            may_be_empty: false,
             stop,
             work,
             on_event,
             tally: Tally::default(),
             number: rand::random(),
             in_trouble: false,
+            refusal: None,
         }
     }
 
     pub(super) async fn run(mut self) -> Result<Tally> {
         while let Some(mut member) = self.join().await? {
-            if self.serve(&mut member).await? {
-                break;
+            let end = loop {
+                if let Err(end) = self.step(&mut member).await {
+                    break end;
+                }
+            };
+            match end {
+                End::Stopped => {
+                    self.leave(&mut member, Loss::Stopped).await;
+                    break;
+                }
+                End::Refused(error) => {
+                    self.leave(&mut member, Loss::Taken(Loss::cause_of(&error))).await;
+                    return Err(error);
+                }
+                End::Evicted => {
+                    member.lose_all(Loss::Taken("its lease had expired"));
+                    // Do not wait longer: other workers may already have the jobs.
+                    let _ = timeout(self.worker.time_to_end(), self.await_jobs(&mut member)).await;
+                    (self.on_event)(WorkerEvent::Evicted);
+                }
             }
         }
         Ok(self.tally)
@@ -135,28 +134,34 @@ where
             let sent = Moment::now();
             let joined = tokio::select! {
                 joined = jobs.call::<Stamped<Standing>>(&join) => joined,
-                () = stopped_now(self.stop.clone()) => return Ok(None),
+                () = stop_beyond(self.stop.clone(), Stop::AfterJob) => return Ok(None),
             };
             let pause = match joined {
                 Ok(joined) => {
-                    self.recovered();
+                    self.announce(WorkerEvent::Recovered);
                     let Stamped { data: standing, revision, .. } = joined.data;
-                    (self.on_event)(WorkerEvent::Joined(standing.member));
-                    let from = Position::after(revision);
-                    let events = Events::follow(self.client.clone(), &self.worker.queue, from);
-                    return Ok(Some(Member::new(&standing, sent, events)));
+                    self.announce(WorkerEvent::Joined(standing.member));
+                    let queue = &self.worker.queue;
+                    let events = Events::follow(self.client.clone(), queue, Position::after(revision));
+                    let link = Link::new(self.client.clone(), queue.clone(), standing.member);
+                    return Ok(Some(Member::new(link, &standing, sent, events)));
                 }
                 Err(error) if error.is_refusal("worker_exists") => {
                     if !std::mem::replace(&mut is_reported, true) {
-                        (self.on_event)(WorkerEvent::NameTaken(error.to_string()));
+                        self.announce(WorkerEvent::NameTaken(error.to_string()));
                     }
-                    NAME_PAUSE
+                    JOIN_PAUSE
+                }
+                // The workers of a killed process count until their leases end.
+                Err(error) if error.is_refusal("too_many_workers") => {
+                    self.announce(WorkerEvent::Trouble(error));
+                    JOIN_PAUSE
                 }
                 Err(error) if error.is_lasting() || error.refused().is_some() && !error.awaits_token() => {
                     return Err(error);
                 }
                 Err(error) => {
-                    self.trouble(error);
+                    self.announce(WorkerEvent::Trouble(error));
                     PAUSE
                 }
             };
@@ -165,278 +170,216 @@ where
         Ok(None)
     }
 
-    /// Reports that the cluster does not answer as expected, unless this was already reported.
-    fn trouble(&mut self, error: Error) {
-        if !std::mem::replace(&mut self.in_trouble, true) {
-            (self.on_event)(WorkerEvent::Trouble(error));
+    /// Passes an event on. Trouble and recovery are passed on only when they change the situation.
+    fn announce(&mut self, event: WorkerEvent) {
+        let is_news = match &event {
+            WorkerEvent::Trouble(_) => !std::mem::replace(&mut self.in_trouble, true),
+            WorkerEvent::Recovered => std::mem::take(&mut self.in_trouble),
+            WorkerEvent::Ended { state, .. } => {
+                self.tally.done += u64::from(*state == State::Done);
+                self.tally.dead += u64::from(*state == State::Dead);
+                self.announce(WorkerEvent::Recovered);
+                true
+            }
+            WorkerEvent::Lost { id, cause } => {
+                tracing::warn!(job = id, cause, "job lost");
+                true
+            }
+            _ => true,
+        };
+        if is_news {
+            (self.on_event)(event);
         }
     }
 
-    /// Reports that the cluster answers again, if it did not before.
-    fn recovered(&mut self) {
-        if std::mem::take(&mut self.in_trouble) {
-            (self.on_event)(WorkerEvent::Recovered);
-        }
-    }
-
-    /// Works until the membership ends. Returns whether the worker has to end, too.
-    async fn serve(&mut self, member: &mut Member) -> Result<bool> {
-        loop {
-            match self.step(member).await {
-                Ok(true) => return Ok(true),
-                Ok(false) => {}
-                Err(End::Refused(error)) => {
-                    let cause = match error.is_wrong_cluster() {
-                        true => "its cluster was replaced by another one",
-                        false => "the cluster refuses this worker",
-                    };
-                    self.lose(member, cause);
-                    self.leave(member).await;
-                    return Err(error);
+    fn handle_note(&mut self, member: &mut Member, note: Note) {
+        match note {
+            Note::Event(event) => self.announce(event),
+            Note::Refused(error) => self.refusal = Some(error),
+            Note::Overdue(token) => {
+                if let Some(held) = member.jobs.get_mut(&token) {
+                    held.is_overdue = true;
                 }
-                Err(End::Evicted) => {
-                    self.lose(member, "its lease had expired");
-                    (self.on_event)(WorkerEvent::Evicted);
-                    if let Some(held) = member.ending.take() {
-                        // Do not wait longer: other workers may already have the job.
-                        let _ = timeout(self.time_to_end(), held.end()).await;
-                    }
-                    return Ok(false);
-                }
+            }
+            Note::Finished { token, is_settled } => {
+                // Jobs that may have killed a worker run one after the other, and no event announces the next.
+                member.may_have_jobs |=
+                    member.jobs.remove(&token).is_some_and(|held| held.task.claim.attempt > 1);
+                // The heartbeat returns the job, or frees its key.
+                self.owes_heartbeat |= !is_settled;
+                self.may_be_empty = true;
             }
         }
     }
 
-    /// How long the worker waits for work that it has told to stop.
-    fn time_to_end(&self) -> Duration {
-        self.worker.stop_grace.saturating_add(LEAVE)
-    }
-
-    /// Handles the loss of the current job, if there is one: reports it, and ends the work.
-    fn lose(&self, member: &mut Member, cause: &str) {
-        if let Some(held) = member.job.take() {
-            (self.on_event)(WorkerEvent::Lost { id: held.claim.id, cause: cause.to_owned() });
-            if held.outcome.is_none() {
-                held.stop();
-                member.ending = Some(held);
-            }
-        }
-    }
-
-    /// Updates the member with the standing in the reply to a request that was sent at `sent`.
-    /// Handles the loss of the job.
-    fn update_standing(&self, member: &mut Member, standing: &Standing, sent: Moment) {
-        // Keep a job whose outcome is not yet acknowledged, and report it again: perhaps only the
-        // reply was lost.
-        let is_gone = |held: &Held| held.claim.token != standing.token && held.outcome.is_none();
-        if member.job.as_ref().is_some_and(is_gone) {
-            self.lose(member, "it was cancelled, or assigned to another worker");
-        }
-        member.update_standing(standing, sent);
-    }
-
-    /// Waits for `wanted`. If the lease expires in the meantime, the worker loses its job. Returns
-    /// `None` if it has to stop at once.
-    async fn meanwhile<R>(&self, member: &mut Member, wanted: impl Future<Output = R>) -> Option<R> {
+    /// Waits for `wanted`, and handles the notes that arrive meanwhile.
+    async fn meanwhile<R>(&mut self, member: &mut Member, wanted: impl Future<Output = R>) -> Result<R, End> {
         let mut wanted = pin!(wanted);
+        let mut stopped = pin!(stop_beyond(self.stop.clone(), Stop::AfterJob));
         loop {
             tokio::select! {
-                done = &mut wanted => return Some(done),
-                () = at(member.lease_end()) => self.lose(member, NOT_RENEWED),
-                () = stopped_now(self.stop.clone()) => return None,
+                done = &mut wanted => return Ok(done),
+                Some(note) = member.notes.recv() => self.handle_note(member, note),
+                () = &mut stopped => return Err(End::Stopped),
             }
         }
     }
 
-    /// Takes the next step, in this order: leaves the queue, acknowledges a phase of the ring,
-    /// reports the outcome of the job, or claims a new job. If there is nothing to do, waits for
-    /// something to happen. Returns whether the worker has left the queue.
-    async fn step(&mut self, member: &mut Member) -> Result<bool, End> {
-        let stop = *self.stop.borrow_and_update();
-        let is_free = member.job.is_none() && member.ending.is_none();
-        if stop == Stop::Now || stop == Stop::AfterJob && is_free {
-            self.leave(member).await;
-            return Ok(true);
-        }
-        if let Some(asked) = member.asked.take() {
-            return self.acknowledge(member, asked).await.map(|()| false);
-        }
-        if member.job.as_ref().is_some_and(|held| held.outcome.is_some()) {
-            return self.report(member).await.map(|()| false);
-        }
-        if is_free && std::mem::take(&mut member.may_have_jobs) && self.claim(member).await? {
-            return Ok(false);
-        }
-        match self.wait(member, stop).await {
-            Happened::Event(Some(event)) => {
-                if member.handle_event(event) {
-                    self.lose(member, "it was cancelled");
-                }
-            }
-            // Some events may have been missed.
-            Happened::Event(None) => member.may_have_jobs = true,
-            Happened::Ended => {
-                member.ending = None;
-                member.may_have_jobs = true;
-            }
-            Happened::Heartbeat => self.heartbeat(member).await?,
-            Happened::Outcome(outcome) => {
-                let outcome =
-                    outcome.unwrap_or_else(|error| Err(format!("the work has panicked: {error}").into()));
-                if let Some(held) = &mut member.job {
-                    if let Err(failed) = &outcome {
-                        tracing::warn!(job = held.claim.id, cause = failed.cause, "job handler failed");
-                    }
-                    held.set_outcome(outcome);
-                }
-                if member.job.as_ref().is_some_and(|held| held.shared.borrow().is_abandoned) {
-                    self.lose(member, NOT_RENEWED);
-                    member.may_have_jobs = true;
-                }
-            }
-            Happened::LeaseOver => self.lose(member, NOT_RENEWED),
-            Happened::Stop => {}
-        }
-        Ok(false)
-    }
-
-    /// Ends the work on the current job, records its progress, and leaves the queue.
-    async fn leave(&mut self, member: &mut Member) {
-        let mut commands = Vec::new();
-        if let Some(held) = member.job.take().or(member.ending.take()) {
-            let (token, shared) = (held.claim.token, held.shared.subscribe());
-            let has_ended = tokio::select! {
-                ended = timeout(self.time_to_end(), held.end()) => ended.is_ok(),
-                never = self.keep_lease(member, token) => match never {},
-            };
-            if !has_ended {
-                // The work has not ended. So do not leave: until the lease expires, no other worker
-                // gets this job or the next one with its key.
-                return;
-            }
-            let progress = shared.borrow().progress.clone();
-            if !progress.is_empty() {
-                commands.push(Command::Heartbeat { member: member.id, token, progress });
-            }
-        }
-        commands.push(Command::Leave { member: member.id });
-        let jobs = self.client.unfenced().service::<Jobs>();
-        let send = async {
-            for command in &commands {
-                // If the requests fail, the lease expires by itself.
-                let _ = jobs.call::<Value>(command).await;
-            }
-        };
-        let _ = timeout(LEAVE, send).await;
-    }
-
-    /// Sends heartbeats while the main loop waits for something else.
-    async fn keep_lease(&mut self, member: &mut Member, token: u64) -> Infallible {
-        let jobs = Client { is_urgent: true, ..self.client.unfenced() }.service::<Jobs>();
-        let heartbeat = Command::Heartbeat { member: member.id, token, progress: String::new() };
-        loop {
-            self.heartbeats.tick().await;
-            let sent = Moment::now();
-            if let Ok(standing) = jobs.call::<Standing>(&heartbeat).await {
-                member.update_standing(&standing, sent);
-            }
-        }
-    }
-
-    /// Waits for something to happen. `stop` is the known value of the stop channel.
-    async fn wait(&mut self, member: &mut Member, stop: Stop) -> Happened {
-        let stopped = async {
-            if self.stop.wait_for(|now| *now > stop).await.is_err() {
-                // The sender was dropped, so the value cannot change any more.
-                pending::<()>().await;
-            }
-        };
-        let lease_end = member.lease_end();
-        let work = async {
-            match &mut member.job {
-                Some(held) => (&mut held.work).await,
-                None => pending().await,
-            }
-        };
-        let ended = async {
-            match &mut member.ending {
-                // The outcome does not matter.
-                Some(held) => drop((&mut held.work).await),
-                None => pending().await,
-            }
-        };
-        tokio::select! {
-            outcome = work => Happened::Outcome(outcome),
-            () = ended => Happened::Ended,
-            event = member.events.next() => Happened::Event(event),
-            _ = self.heartbeats.tick() => Happened::Heartbeat,
-            () = at(lease_end) => Happened::LeaseOver,
-            () = stopped => Happened::Stop,
-        }
-    }
-
-    /// Sends a command of the member. Returns `None` after a temporary failure.
-    async fn command<R: DeserializeOwned>(
+    /// Sends a request of the member. Returns `None` after a temporary failure, and a pause.
+    async fn request<R>(
         &mut self,
         member: &mut Member,
-        command: Command,
-    ) -> Result<Option<Reply<R>>, End> {
-        let is_urgent = matches!(command, Command::Heartbeat { .. });
-        let jobs = Client { is_urgent, ..self.client.clone() }.service::<Jobs>();
-        let request = jobs.call(&command);
-        let Some(result) = self.meanwhile(member, request).await else { return Ok(None) };
-        self.judge(member, result).await
-    }
-
-    /// Decides what the result of a command means for the member. Returns `None` after a temporary
-    /// failure, and a pause.
-    async fn judge<R>(&mut self, member: &mut Member, result: Result<R>) -> Result<Option<R>, End> {
-        let answered = result
-            .as_ref()
-            .map_or_else(|error| error.refused().is_some_and(|refused| refused.is_by_service()), |_| true);
-        if answered {
-            self.recovered();
+        request: impl Future<Output = Result<R>>,
+    ) -> Result<Option<R>, End> {
+        let result = self.meanwhile(member, request).await?;
+        if result.as_ref().err().is_none_or(|error| is_final(error) && !error.is_lasting()) {
+            self.announce(WorkerEvent::Recovered);
         }
         match result {
             Ok(reply) => Ok(Some(reply)),
             Err(error) if error.is_refusal("unknown_member") => Err(End::Evicted),
-            Err(error) if answered || error.is_lasting() => Err(End::Refused(error)),
+            Err(error) if is_final(&error) => Err(End::Refused(error)),
             Err(error) => {
-                self.trouble(error);
-                self.meanwhile(member, sleep(PAUSE)).await;
-                Ok(None)
+                self.announce(WorkerEvent::Trouble(error));
+                self.meanwhile(member, sleep(PAUSE)).await.map(|()| None)
             }
         }
     }
 
+    /// How many jobs the member may run at once.
+    fn capacity(&self, member: &Member) -> usize {
+        if member.link.is_single() { 1 } else { self.worker.concurrency as usize }
+    }
+
+    /// Takes the next step. If there is nothing to do, waits for something to happen.
+    async fn step(&mut self, member: &mut Member) -> Result<(), End> {
+        // A busy worker never reaches the wait below.
+        while let Ok(event) = member.events.inbox.try_recv() {
+            member.handle_event(event);
+        }
+        while let Ok(note) = member.notes.try_recv() {
+            self.handle_note(member, note);
+        }
+        if let Some(error) = self.refusal.take() {
+            return Err(End::Refused(error));
+        }
+        let stop = *self.stop.borrow();
+        let active = member.active().count();
+        if stop == Stop::Now || stop == Stop::AfterJob && active == 0 {
+            return Err(End::Stopped);
+        }
+        if let Some(asked) = member.asked.take() {
+            return self.acknowledge(member, asked).await;
+        }
+        let is_due = self.heartbeats.tick().now_or_never().is_some();
+        if std::mem::take(&mut self.owes_heartbeat) || is_due {
+            return self.heartbeat(member, stop).await;
+        }
+        let free = self.capacity(member).saturating_sub(active);
+        if stop == Stop::No && free > 0 && member.may_have_jobs {
+            return self.take(member, free).await;
+        }
+        if self.worker.until_empty && active == 0 && std::mem::take(&mut self.may_be_empty) {
+            let is_empty = is_empty(self.client.clone(), self.worker.queue.clone());
+            return if self.meanwhile(member, is_empty).await? { Err(End::Stopped) } else { Ok(()) };
+        }
+        tokio::select! {
+            Some(note) = member.notes.recv() => self.handle_note(member, note),
+            event = member.events.next() => member.handle_event(event),
+            _ = self.heartbeats.tick() => self.owes_heartbeat = true,
+            () = stop_beyond(self.stop.clone(), stop) => {}
+        }
+        Ok(())
+    }
+
+    async fn take(&mut self, member: &mut Member, free: usize) -> Result<(), End> {
+        let sent = Moment::now();
+        let link = Arc::clone(&member.link);
+        let was_single = link.is_single();
+        let take = link.take(member.after, u32::try_from(free).unwrap_or(u32::MAX));
+        let Some(taken) = self.request(member, take).await? else { return Ok(()) };
+        if link.is_single() && !was_single && self.worker.concurrency > 1 {
+            tracing::warn!("running one job at a time, because more need cluster version 5");
+        }
+        let Taken { jobs, after, has_more, standing, revision } = taken;
+        member.update_standing(&standing, sent);
+        // Work that needs time to stop must not begin near the end of the lease.
+        let needed = if self.worker.stop_grace.is_zero() { Duration::ZERO } else { self.worker.lease / 2 };
+        if !jobs.is_empty() && member.remaining() <= needed {
+            // The next request returns the same jobs, if the worker still has them.
+            return Ok(());
+        }
+        jobs.into_iter().for_each(|job| self.begin(member, job, revision));
+        member.after = after;
+        member.may_have_jobs = has_more;
+        member.nothing_at = if has_more { member.nothing_at } else { revision };
+        self.may_be_empty = true;
+        Ok(())
+    }
+
+    fn begin(&mut self, member: &mut Member, job: TakenJob, since: u64) {
+        let TakenJob { claim, progress: last_progress, lacks_fence } = job;
+        self.announce(WorkerEvent::Begun(claim.clone()));
+        let token = claim.token;
+        let fence = (!lacks_fence).then_some(token);
+        let task =
+            Task { claim, last_progress, fence, renewal: member.renewal.subscribe(), shared: Arc::default() };
+        let attendant =
+            Attendant { link: Arc::clone(&member.link), task: task.clone(), notes: member.notifier.clone() };
+        let attendant = attendant.spawn((self.work)(task.clone()), &self.worker);
+        member.jobs.insert(token, Held { task, since, attendant, lost_at: None, is_overdue: false });
+    }
+
+    async fn heartbeat(&mut self, member: &mut Member, stop: Stop) -> Result<(), End> {
+        let mut renew = member.heartbeat(member.jobs.values().map(|held| &held.task));
+        let hangs = |held: &&Held| held.lost_at.is_some_and(|at| at.elapsed() > self.worker.time_to_end());
+        renew.takes_jobs = stop == Stop::No && member.active().filter(hangs).count() < self.capacity(member);
+        let sent = Moment::now();
+        let link = Arc::clone(&member.link);
+        let Some(renewed) = self.request(member, link.renew(renew, false)).await? else {
+            self.owes_heartbeat = true;
+            return Ok(());
+        };
+        for token in renewed.lost {
+            if let Some(held) = member.jobs.get_mut(&token) {
+                held.lose(Loss::Taken("it was cancelled, or assigned to another worker"));
+            }
+        }
+        // The event of a new job may have been missed.
+        member.may_have_jobs |= renewed.has_more;
+        member.update_standing(&renewed.standing, sent);
+        self.may_be_empty = true;
+        Ok(())
+    }
+
     /// Acknowledges a phase. Before it acknowledges the second phase, it reports which slots the
     /// worker will lose.
-    async fn acknowledge(&mut self, member: &mut Member, (epoch, phase): (u64, Phase)) -> Result<(), End> {
-        if phase == Phase::Synchronise {
-            let row = self.own_row(member.id);
-            let own = self.meanwhile(member, row).await.flatten();
+    async fn acknowledge(&mut self, member: &mut Member, asked: (u64, Phase)) -> Result<(), End> {
+        let link = Arc::clone(&member.link);
+        if asked.1 == Phase::Synchronise {
+            let own = self.meanwhile(member, own_row(&link)).await?;
             let unknown = vec![EVERYTHING];
             let next = own.as_ref().map_or(&unknown, |own| &own.next_owns);
             // If the ring cannot be read, report all slots as lost, and assume that the worker owns
             // all slots from now on.
             let gone = if own.is_some() { lost(&member.owns, next) } else { member.owns.clone() };
             if !gone.is_empty() {
-                (self.on_event)(WorkerEvent::SlotsLost(gone));
+                self.announce(WorkerEvent::SlotsLost(gone));
             }
             member.owns.clone_from(next);
         }
-        let acknowledge = Command::Acknowledge { member: member.id, epoch, phase, token: member.token() };
         let sent = Moment::now();
-        match self.command::<Standing>(member, acknowledge).await {
+        let token = member.jobs.keys().next().copied().unwrap_or(0);
+        match self.request(member, link.acknowledge(asked, token)).await {
             Ok(Some(standing)) => {
-                member.acknowledged = (epoch, phase);
+                member.acknowledged = asked;
                 // After a resize, there may be jobs for this worker.
                 member.may_have_jobs = true;
-                self.update_standing(member, &standing, sent);
+                member.update_standing(&standing, sent);
                 Ok(())
             }
             Ok(None) => {
-                member.asked.get_or_insert((epoch, phase));
+                member.asked.get_or_insert(asked);
                 Ok(())
             }
             // The phase is outdated. The next heartbeat returns the current one.
@@ -445,25 +388,60 @@ where
         }
     }
 
-    async fn own_row(&self, member: u64) -> Option<MemberRow> {
-        let ring = self.client.jobs().ring(&self.worker.queue).await.ok()?;
-        ring.data.workers.into_iter().find(|worker| worker.member == member)
+    /// Waits until no job is active.
+    async fn await_jobs(&mut self, member: &mut Member) {
+        while member.active().next().is_some()
+            && let Some(note) = member.notes.recv().await
+        {
+            self.handle_note(member, note);
+        }
     }
 
-    async fn heartbeat(&mut self, member: &mut Member) -> Result<(), End> {
-        let progress =
-            member.job.as_ref().map_or_else(String::new, |held| held.shared.borrow().progress.clone());
-        let heartbeat = Command::Heartbeat { member: member.id, token: member.token(), progress };
-        let sent = Moment::now();
-        let Some(standing) = self.command::<Standing>(member, heartbeat).await? else {
-            return Ok(());
+    /// Ends the work on all jobs, records their progress, and leaves the queue.
+    async fn leave(&mut self, member: &mut Member, loss: Loss) {
+        let tasks = Vec::from_iter(member.jobs.values().map(|held| held.task.clone()));
+        let link = Arc::clone(&member.link);
+        member.lose_all(loss);
+        let (listed, period) = (member.heartbeat(tasks.iter()), self.heartbeats.period());
+        let keep_lease = async {
+            loop {
+                sleep(period).await;
+                // If the requests fail, the lease expires by itself.
+                let _ = link.renew(listed.clone(), true).await;
+            }
         };
-        if let Some(held) = &mut member.job {
-            held.owes_progress = false;
+        let has_ended = tokio::select! {
+            ended = timeout(self.worker.time_to_end(), self.await_jobs(member)) => ended.is_ok(),
+            never = keep_lease => never,
+        };
+        if !has_ended || !member.jobs.is_empty() {
+            // A handler still runs. So do not leave: until the lease expires, no other worker gets its job
+            // or the next one with its key. After this heartbeat, that costs no attempt.
+            let mut last = member.heartbeat(member.jobs.values().map(|held| &held.task));
+            last.takes_jobs = false;
+            let _ = timeout(LEAVE, link.renew(last, true)).await;
+            return;
         }
-        // The event of a new job may have been missed.
-        member.may_have_jobs = true;
-        self.update_standing(member, &standing, sent);
-        Ok(())
+        let last = member.heartbeat(tasks.iter());
+        let send = async {
+            if !last.progress.is_empty() {
+                let _ = link.renew(last, true).await;
+            }
+            let _ = link.leave().await;
+        };
+        let _ = timeout(LEAVE, send).await;
     }
+}
+
+async fn own_row(link: &Link) -> Option<MemberRow> {
+    let ring = link.client.jobs().ring(&link.queue).await.ok()?;
+    ring.data.workers.into_iter().find(|worker| worker.member == link.member)
+}
+
+/// Whether the queue has no jobs that a worker could execute now or later.
+async fn is_empty(client: Client, queue: String) -> bool {
+    let queue = client.jobs().queue(&queue).await.ok().flatten();
+    queue.is_some_and(|queue| {
+        queue.jobs.waiting + queue.jobs.delayed + queue.jobs.ready + queue.jobs.running == 0
+    })
 }

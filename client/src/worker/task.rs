@@ -4,10 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_services::jobs::{Claim, MAX_PROGRESS_BYTES};
+use quorate_services::queues::MAX_TRACEBACK_BYTES;
 use tokio::sync::watch;
+use tokio::time::sleep;
 
-use crate::BatchCommand;
 use crate::locks::Moment;
+use crate::{BatchCommand, Error, Pipeline};
 
 /// The last renewal of a worker's lease.
 #[derive(Debug, Clone, Copy)]
@@ -23,16 +25,50 @@ impl Renewal {
     }
 }
 
+/// Why a handler has to stop.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Loss {
+    /// The lease has ended by the worker's own clock. After an outage, the cluster may still have it.
+    Lapsed,
+    /// The cluster has taken the job away, for this reason.
+    Taken(&'static str),
+    /// The handler has reached its time limit.
+    TimedOut,
+    /// The worker stops at once.
+    Stopped,
+}
+
+impl Loss {
+    /// The reason to give for an error that ends the worker.
+    pub(super) fn cause_of(error: &Error) -> &'static str {
+        match error.is_wrong_cluster() {
+            true => "its cluster was replaced by another one",
+            false => "the cluster refuses this worker",
+        }
+    }
+}
+
 /// The state of an attempt.
 #[derive(Debug, Default)]
 pub(super) struct Shared {
     pub(super) progress: String,
+    pub(super) traceback: String,
     /// The commands to apply with the completion.
     pub(super) attached: Vec<BatchCommand>,
-    /// Whether the worker has asked the handler to stop.
-    pub(super) is_lost: bool,
+    /// The delay by which the handler has postponed the job.
+    pub(super) postponed: Option<Duration>,
+    pub(super) loss: Option<Loss>,
+    /// Whether the handler knows of a loss, so that it may have left its work unfinished.
+    has_seen_loss: bool,
     /// Whether the handler has stopped because the lease was about to end.
     pub(super) is_abandoned: bool,
+}
+
+impl Shared {
+    /// Whether the handler's outcome must not be reported.
+    pub(super) fn is_void(&self) -> bool {
+        self.loss.is_some_and(|loss| loss != Loss::Lapsed || self.has_seen_loss)
+    }
 }
 
 /// A job that a worker has to execute.
@@ -94,6 +130,34 @@ impl Task {
         self.shared.send_modify(|shared| shared.attached.push(command));
     }
 
+    /// Like [`Self::on_complete`], for the commands that `fill` adds to a [`Pipeline`].
+    ///
+    /// ```
+    /// use quorate_client::{Attempt, Task};
+    ///
+    /// async fn send(task: Task) -> Attempt {
+    ///     task.on_complete_with(|writes| writes.counter("sent").add(1));
+    ///     Ok("sent".to_owned())
+    /// }
+    /// ```
+    pub fn on_complete_with<T>(&self, fill: impl FnOnce(&mut Pipeline) -> T) {
+        let mut pipeline = Pipeline::new();
+        fill(&mut pipeline);
+        self.shared.send_modify(|shared| shared.attached.extend(pipeline.commands));
+    }
+
+    /// Returns the job to its queue when the handler returns, whatever its outcome is. The job starts
+    /// again after `delay`, and this attempt does not count. Needs cluster version 5.
+    pub fn postpone(&self, delay: Duration) {
+        self.shared.send_modify(|shared| shared.postponed = Some(delay));
+    }
+
+    /// Sets details that the cluster stores if the job now becomes a dead letter, such as a stack trace. They are
+    /// truncated to 16 KiB.
+    pub fn traceback(&self, text: &str) {
+        self.shared.send_modify(|shared| prefix(text, MAX_TRACEBACK_BYTES).clone_into(&mut shared.traceback));
+    }
+
     /// The attempt's token for [`Client::fenced`](crate::Client::fenced). `None` if the job was claimed
     /// before cluster version 4, when its token was no fence.
     pub fn fence(&self) -> Option<u64> {
@@ -103,14 +167,19 @@ impl Task {
     /// The time until the worker's lease ends, unless it is renewed. After that, another worker may
     /// get the job. Time counts also while the machine is suspended.
     pub fn remaining(&self) -> Duration {
-        self.renewal.borrow().remaining()
+        let remaining = self.renewal.borrow().remaining();
+        if remaining.is_zero() {
+            self.shared.send_modify(|shared| shared.has_seen_loss = true);
+        }
+        remaining
     }
 
-    /// Waits until the work has to stop: the worker has lost the job, or stops at once. The handler then
-    /// has the time of [`Worker::stop_grace`](crate::Worker::stop_grace), and its outcome is ignored.
+    /// Waits until the work has to stop: the worker has lost the job, stops at once, or has reached its
+    /// time limit. The handler then has the time of [`Worker::stop_grace`](crate::Worker::stop_grace),
+    /// and its outcome is ignored.
     pub async fn lost(&self) {
-        // This task keeps the channel open.
-        let _ = self.shared.subscribe().wait_for(|shared| shared.is_lost).await;
+        self.until(|shared| shared.loss.is_some()).await;
+        self.shared.send_modify(|shared| shared.has_seen_loss = true);
     }
 
     /// Makes the worker ignore the handler's outcome, as if its lease had ended. Call this if you stop
@@ -118,6 +187,28 @@ impl Task {
     /// after all, it begins the same attempt again.
     pub fn abandon(&self) {
         self.shared.send_modify(|shared| shared.is_abandoned = true);
+    }
+
+    pub(super) async fn until(&self, holds: impl FnMut(&Shared) -> bool) {
+        // This task keeps the channel open.
+        let _ = self.shared.subscribe().wait_for(holds).await;
+    }
+
+    /// Waits until the lease has ended by the worker's own clock.
+    pub(super) async fn lease_end(&self) {
+        let remaining = || self.renewal.borrow().remaining();
+        while !remaining().is_zero() {
+            sleep(remaining()).await;
+        }
+    }
+
+    /// Tells the handler to stop. Only a lapse gives way to a later reason, and every reason to a stop.
+    pub(super) fn stop(&self, loss: Loss) {
+        self.shared.send_modify(|shared| {
+            if loss == Loss::Stopped || shared.loss.is_none_or(|earlier| earlier == Loss::Lapsed) {
+                shared.loss = Some(loss);
+            }
+        });
     }
 }
 

@@ -37,14 +37,13 @@ struct Entry {
 impl Fences {
     pub(super) fn inherit(config: &Config) -> Result<Self, ConfigError> {
         let Some(list) = config.environment(ALL) else { return Ok(Self::default()) };
-        Self::parse(&list.to_string_lossy(), config.environment(INNERMOST_LOCK).is_some()).ok_or_else(|| {
-            ConfigError::Value {
-                origin: format!("environment variable {ALL}"),
-                cause:
-                    "expected CLUSTER:TOKEN,… as `quorate lock run` and `quorate jobs work` set it; leave it \
+        let fences = Self::parse(&list.to_string_lossy(), config.environment(INNERMOST_LOCK).is_some());
+        let job = config.environment("QUORATE_JOB").and_then(|id| id.to_str()?.parse().ok());
+        fences.map(|fences| fences.with_job(job)).ok_or_else(|| ConfigError::Value {
+            origin: format!("environment variable {ALL}"),
+            cause: "expected CLUSTER:TOKEN,… as `quorate lock run` and `quorate jobs work` set it; leave it \
                         unchanged, or unset it"
-                        .to_owned(),
-            }
+                .to_owned(),
         })
     }
 
@@ -52,6 +51,14 @@ impl Fences {
         let entries: Vec<Entry> = list.split(',').map(Entry::parse).collect::<Option<_>>()?;
         let is_cleared = !has_innermost_lock && entries.iter().any(|entry| entry.is_lock);
         Some(if is_cleared { Self::default() } else { Self(entries) })
+    }
+
+    /// Sets the number of the innermost job.
+    fn with_job(mut self, job: Option<u64>) -> Self {
+        if let Some(innermost) = self.0.iter_mut().rfind(|entry| !entry.is_lock) {
+            innermost.fence.job = job;
+        }
+        self
     }
 
     /// Leaves the innermost lock to `--fence`, for a command that has this flag.
@@ -90,7 +97,7 @@ impl Fences {
 
 impl Entry {
     fn new(cluster: &str, token: u64, is_lock: bool) -> Self {
-        Self { fence: InheritedFence { cluster: cluster.to_owned(), token }, is_lock }
+        Self { fence: InheritedFence { cluster: cluster.to_owned(), token, job: None }, is_lock }
     }
 
     fn parse(text: &str) -> Option<Self> {

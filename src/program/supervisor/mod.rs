@@ -19,6 +19,7 @@ use std::os::fd::{AsFd as _, AsRawFd as _, RawFd};
 use std::os::unix::process::ExitStatusExt as _;
 use std::pin::pin;
 use std::process::{ExitStatus, Stdio};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -43,6 +44,9 @@ use self::tree::DYING;
 const MAX_GRACE: Duration = Duration::from_secs(10);
 /// An upper bound on the time from the loss of a lease until [`Supervisor::run`] returns.
 pub(super) const TIME_TO_END: Duration = MAX_GRACE.saturating_add(DYING.saturating_mul(5));
+
+/// The variable by which a worker tells the processes of its attempts apart.
+pub(super) const MARK: &str = "QUORATE_TOKEN";
 
 /// Parses `--linger`.
 pub(super) fn linger(text: &str) -> Result<Duration, String> {
@@ -71,8 +75,6 @@ pub(super) enum Ended {
 }
 
 /// The holder's handle on a watchdog. If it is dropped, the watchdog ends the command.
-///
-/// A process has one at a time, because it cannot tell the orphans of two watchdogs apart.
 pub(super) struct Supervisor<'a> {
     work: &'a Work,
     mode: Mode,
@@ -82,6 +84,33 @@ pub(super) struct Supervisor<'a> {
     channel: BufReader<UnixStream>,
     /// See [`Start::stderr`].
     stderr: RawFd,
+    /// The value of [`MARK`] that the command gets.
+    mark: Option<OsString>,
+}
+
+/// Keeps this process a subreaper while any watchdog runs.
+struct Subreaper;
+
+static WATCHDOGS: Mutex<usize> = Mutex::new(0);
+
+impl Subreaper {
+    fn begin() -> io::Result<Self> {
+        let mut count = WATCHDOGS.lock().unwrap_or_else(PoisonError::into_inner);
+        set_child_subreaper(Some(getpid()))?;
+        *count += 1;
+        Ok(Self)
+    }
+}
+
+impl Drop for Subreaper {
+    fn drop(&mut self) {
+        let mut count = WATCHDOGS.lock().unwrap_or_else(PoisonError::into_inner);
+        *count -= 1;
+        if *count == 0 {
+            // This cannot fail, because setting it has worked.
+            let _ = set_child_subreaper(None);
+        }
+    }
 }
 
 impl<'a> Supervisor<'a> {
@@ -92,6 +121,7 @@ impl<'a> Supervisor<'a> {
         let channel = BufReader::new(UnixStream::from_std(channel)?);
         let their_stderr = io::stderr().as_fd().try_clone_to_owned()?;
         let stderr = their_stderr.as_raw_fd();
+        let mark = variables.iter().find(|(name, _)| *name == MARK).map(|(_, value)| value.clone());
         // This path also works after an upgrade has replaced the program's file.
         let mut command = Command::new("/proc/self/exe");
         command.arg0(watchdog::NAME).envs(variables).env(CHANNEL, theirs.as_raw_fd().to_string());
@@ -114,7 +144,7 @@ impl<'a> Supervisor<'a> {
             io::Error::other(format!("its watchdog, /proc/self/exe, does not start: {error}"))
         })?;
         let pid = Pid::from_raw(watchdog.id().ok_or(io::ErrorKind::NotFound)?.cast_signed());
-        Ok(Self { work, mode, watchdog, pid, _own: own, channel, stderr })
+        Ok(Self { work, mode, watchdog, pid, _own: own, channel, stderr, mark })
     }
 
     /// Takes the pipes of a command in [`Mode::Piped`].
@@ -135,14 +165,18 @@ impl<'a> Supervisor<'a> {
         signals: Option<&mut Signals>,
         note: fn(&str),
     ) -> io::Result<Ended> {
-        set_child_subreaper(Some(getpid()))?;
+        let subreaper = Subreaper::begin()?;
         let report = self.follow(remaining, lost, signals).await;
         if report.is_none() {
-            let watchdog = self.pid;
-            tokio::task::spawn_blocking(move || tree::kill_orphans_of(watchdog)).await?;
+            let (watchdog, mark) = (self.pid, self.mark.take());
+            let is_of_other_attempt = move |process: &tree::Process| {
+                children::is_own(process.pid)
+                    || mark.as_ref().is_some_and(|mark| process.variable(MARK).is_some_and(|it| *mark != *it))
+            };
+            tokio::task::spawn_blocking(move || tree::kill_orphans_of(watchdog, is_of_other_attempt)).await?;
         }
-        // In this order, init inherits the command's daemons, and reaps them.
-        set_child_subreaper(None)?;
+        // In this order, init inherits the command's daemons, unless other commands run.
+        drop(subreaper);
         // This only fails if the watchdog has ended.
         let _ = self.watchdog.kill().await;
 

@@ -45,6 +45,15 @@ impl Process {
         Some((process, parse_pid(parent)?))
     }
 
+    /// The value that an environment variable had when the process started its program.
+    pub(super) fn variable(&self, name: &str) -> Option<String> {
+        let environment = read(self.pid, "environ")?;
+        environment
+            .split('\0')
+            .find_map(|entry| entry.strip_prefix(name)?.strip_prefix('='))
+            .map(str::to_owned)
+    }
+
     pub(super) fn signal(&self, signal: Signal) {
         // This fails if the process has ended, or belongs to another user.
         let _ = kill(self.pid, signal);
@@ -119,11 +128,14 @@ pub(super) fn kill_all(mut find: impl FnMut() -> Vec<Process>) -> Vec<Process> {
 }
 
 /// Kills the former descendants of a child that is dying, and is not reaped yet. Older processes are
-/// spared: a shell may have started them before it executed this program.
-pub(super) fn kill_orphans_of(child: Pid) {
+/// spared: a shell may have started them before it executed this program. So are those that `is_foreign`
+/// accepts, with their descendants.
+pub(super) fn kill_orphans_of(child: Pid, is_foreign: impl Fn(&Process) -> bool) {
     let Some(dead) = descendants(|process| process.pid == child).pop() else { return };
     kill_all(|| {
-        let mut found = descendants(|process| (process.start, process.pid) >= (dead.start, child));
+        let mut found = descendants(|process| {
+            process.pid == child || (process.start, process.pid) > (dead.start, child) && !is_foreign(process)
+        });
         found.retain(|process| process.pid != child);
         found
     });

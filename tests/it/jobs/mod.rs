@@ -1,11 +1,13 @@
 //! Job queues and workers on real processes.
 
 mod commands;
+mod concurrency;
 mod deaths;
 mod processes;
 mod progress;
 mod queues;
 mod rotation;
+mod schedules;
 mod workers;
 
 use quorate_client::{Client, RingView};

@@ -136,6 +136,7 @@ async fn a_restore_under_another_ca_writes_to_the_backups_only_after_a_confirmat
 #[tokio::test]
 async fn a_clone_needs_its_own_secret_and_returns_from_its_own_backups() {
     let production = Site::production().await;
+    production.run("jobs schedule add billing --every 1s").await.expect(0);
     let at = production.set(100).await.to_string();
     production.set(200).await;
     production.lose_disk().await;
@@ -170,6 +171,11 @@ async fn a_clone_needs_its_own_secret_and_returns_from_its_own_backups() {
         })
         .await;
     clone.run("backup schedule").await.expect(0).says("never");
+    until("its job schedule is paused", async || {
+        let listed = clone.run("jobs schedule list --json").await.ok()?.json();
+        ensure(listed["schedules"][0]["paused"] == true, listed)
+    })
+    .await;
 
     clone.schedule(&clone.backups).await.expect(0);
     clone.until_backed_up(&clone.backups).await;

@@ -77,7 +77,7 @@ pub(crate) enum Single {
     /// Read and change several counters and registers: all or nothing
     #[command(after_help = transaction::HELP)]
     Transaction(TransactionArgs),
-    /// Read and change registers
+    /// Read and change string keys, which the API calls registers
     #[command(after_help = "Example:\n  quorate client register set hello --name greeting")]
     Register(RegisterArgs),
     /// List counters and their values

@@ -20,7 +20,7 @@ pub(crate) struct ExpiryFlags {
     /// Delete the key after this time, such as 30s
     #[arg(long, value_name = "TIME", value_parser = ttl, conflicts_with = "lease")]
     ttl: Option<Duration>,
-    /// Delete the key when this lease ends
+    /// Delete the key when this lease expires or is revoked
     #[arg(long, value_name = "ID", value_parser = config::whole(1..=u64::MAX))]
     lease: Option<u64>,
 }

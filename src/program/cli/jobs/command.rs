@@ -12,6 +12,7 @@ use futures_util::future::maybe_done;
 use quorate_client::{Attempt, Client, Failed, Task};
 use quorate_ports::outlet;
 use quorate_services::jobs::MAX_RESULT_BYTES;
+use quorate_services::queues::MAX_TRACEBACK_BYTES;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
@@ -21,12 +22,13 @@ use super::progress::ProgressFile;
 use super::scratch::Scratch;
 use crate::cli::fences::Fences;
 use crate::cli::output::Output;
-use crate::supervisor::{Ended, Mode, Supervisor, Work};
+use crate::supervisor::{Ended, MARK, Mode, Supervisor, Work};
 
 /// Maximum time to wait for the command's pipes to close. Processes that it left in other sessions
 /// may hold them open.
 const PIPES: Duration = Duration::from_secs(1);
-/// Number of bytes from the end of the command's stderr that are stored with a failed attempt.
+/// Number of bytes from the end of the command's stderr that are stored as the error of a failed attempt. If
+/// it has more, the traceback gets them.
 const ERROR_TAIL: usize = 500;
 
 /// The command to run for each job.
@@ -34,6 +36,9 @@ pub(super) struct Program {
     pub(super) work: Work,
     /// Exit codes that make a job a dead letter at once.
     pub(super) dead_on: Vec<i32>,
+    /// Exit codes that return a job to its queue for later, and the delay.
+    pub(super) postpone_on: Vec<i32>,
+    pub(super) postpone_for: Duration,
     pub(super) scratch: Mutex<Scratch>,
     /// The worker's client, which knows the cluster that grants the jobs' fences.
     pub(super) client: Client,
@@ -61,7 +66,7 @@ impl Program {
             ("QUORATE_ON_COMPLETE", completion.path().into()),
             ("QUORATE_JOB", claim.id.to_string().into()),
             ("QUORATE_ATTEMPT", claim.attempt.to_string().into()),
-            ("QUORATE_TOKEN", claim.token.to_string().into()),
+            (MARK, claim.token.to_string().into()),
             ("QUORATE_KEY", claim.key.as_deref().unwrap_or_default().into()),
         ];
         let fences = self.fences.under_job(self.client.cluster_id(), task.fence());
@@ -78,10 +83,20 @@ impl Program {
                 completion.commands()?.into_iter().for_each(|command| task.on_complete(command));
                 Ok(String::from_utf8_lossy(&stdout).into_owned())
             }
-            Ended::Exited(status) => Err(Failed {
-                cause: cause(&status, &String::from_utf8_lossy(&stderr)),
-                last: status.code().is_some_and(|code| self.dead_on.contains(&code)),
-            }),
+            Ended::Exited(status) if status.code().is_some_and(|code| self.postpone_on.contains(&code)) => {
+                task.postpone(self.postpone_for);
+                Ok(String::new())
+            }
+            Ended::Exited(status) => {
+                let (earlier, tail) = stderr.split_at(stderr.len().saturating_sub(ERROR_TAIL));
+                if !earlier.is_empty() {
+                    task.traceback(&String::from_utf8_lossy(&stderr));
+                }
+                Err(Failed {
+                    cause: cause(&status, &String::from_utf8_lossy(tail)),
+                    last: status.code().is_some_and(|code| self.dead_on.contains(&code)),
+                })
+            }
             Ended::TimedOut => {
                 Err(format!("the command took longer than {:?}", self.work.timeout.unwrap_or_default())
                     .into())
@@ -141,7 +156,7 @@ async fn read_error(mut stderr: impl AsyncRead + Unpin, tail: &mut Vec<u8>) {
     while let Ok(count @ 1..) = stderr.read(&mut buffer).await {
         outlet::stderr().write(buffer[..count].to_vec());
         tail.extend_from_slice(&buffer[..count]);
-        let excess = tail.len().saturating_sub(ERROR_TAIL);
+        let excess = tail.len().saturating_sub(MAX_TRACEBACK_BYTES);
         tail.drain(..excess);
     }
 }

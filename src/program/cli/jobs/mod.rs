@@ -3,9 +3,11 @@
 mod clear;
 mod command;
 mod completion;
+mod options;
 mod progress;
 mod result;
 mod ring;
+mod schedule;
 mod scratch;
 mod show;
 mod submit;
@@ -29,7 +31,7 @@ use quorate_services::queues::Paused;
 const EXAMPLE: &str = "\
 Examples:
   quorate jobs submit --queue mails 'to: ada'
-  quorate jobs work --queue mails --name W1 -- ./send-mail
+  quorate jobs work --queue mails -- ./send-mail
   quorate jobs list --queue mails
   quorate jobs ring --queue mails
 
@@ -43,7 +45,7 @@ Examples:
 Exit code 1: the job is a dead letter or was cancelled. Exit code 3: it has not finished.";
 const WORK_EXAMPLE: &str = "\
 Example:
-  quorate jobs work --queue mails --name W1 -- ./send-mail
+  quorate jobs work --queue mails --concurrency 8 -- ./send-mail
 
 The worker runs the command once for each attempt. The command gets the job's payload on stdin, and
 its stdout is the result, which is stored as UTF-8 and truncated at 64 KiB. An exit code other than
@@ -58,8 +60,8 @@ its stdout is the result, which is stored as UTF-8 and truncated at 64 KiB. An e
   QUORATE_ON_COMPLETE  path of a file; append batch items to it, one JSON line each. They are
                        applied exactly once, when the job completes
 
-After SIGTERM or Ctrl-C, the worker finishes its job and exits. After a second one, it stops the
-command and returns the job to the queue.";
+After SIGTERM or Ctrl-C, the worker finishes its jobs and exits. After a second one, it stops the
+commands and returns the jobs to the queue.";
 const CANCEL_EXAMPLE: &str = "\
 Examples:
   quorate jobs cancel 17
@@ -113,6 +115,9 @@ enum Action {
 enum Request {
     /// Submit a job to a queue, and print its number
     Submit(submit::SubmitArgs),
+    /// Submit a job at fixed times or intervals
+    #[command(subcommand, after_help = schedule::EXAMPLE)]
+    Schedule(schedule::Action),
     /// Show the state of a job
     #[command(after_help = "Example:\n  quorate jobs status 17")]
     Status {
@@ -266,7 +271,8 @@ pub(crate) fn run(arguments: JobsArgs, config: &Config) -> Result<Exit, CliError
     let output = connection.output();
     match arguments.action {
         Action::Work(arguments) => {
-            let name: String = config.require("name", arguments.name.clone(), config::parsed)?;
+            let name = config.pick("name", arguments.name.clone(), config::parsed)?;
+            let name: String = name.unwrap_or_else(work::default_name);
             background_runtime()?.block_on(work::run(&client, (&queue, &name), arguments, &connection))
         }
         Action::Ring(arguments) => runtime()?.block_on(ring::show(&client, &queue, &arguments, output)),
@@ -283,7 +289,12 @@ impl Request {
     fn changes(&self) -> bool {
         !matches!(
             self,
-            Self::Status { .. } | Self::List(_) | Self::Result { .. } | Self::Dead { .. } | Self::Queues
+            Self::Status { .. }
+                | Self::List(_)
+                | Self::Result { .. }
+                | Self::Dead { .. }
+                | Self::Queues
+                | Self::Schedule(schedule::Action::List { .. })
         )
     }
 
@@ -307,6 +318,7 @@ async fn perform(
         Request::Submit(arguments) => {
             return submit::run(client, queue, arguments, connection.timeout, output).await;
         }
+        Request::Schedule(action) => return schedule::run(client, queue, action, output).await,
         Request::Result { id, wait } => {
             return match result::find(client, id, wait).await {
                 Ok(job) => result::show(&job, output, CliError::from),
@@ -336,9 +348,7 @@ async fn perform(
         Request::Resume { queue: named } => {
             return paused(jobs.resume(named.as_deref().unwrap_or(queue)).await, output);
         }
-        Request::Status { id } => {
-            jobs.result(id).await.map(|job| Printed::new(describe(&job), json!(*job).to_string()))
-        }
+        Request::Status { id } => jobs.result(id).await.map(|job| describe(&job)),
         Request::Queues => jobs
             .queue_statuses()
             .await

@@ -1,11 +1,12 @@
 //! Formats jobs and queues as text.
 
-use quorate_client::JobResult;
+use quorate_client::{JobResult, Reply};
 use serde_json::json;
 
+use crate::cli::output::Printed;
 use crate::cli::status;
 use crate::cli::terminal::cell;
-use quorate_services::jobs::{JobRow, QueueStatus, State};
+use quorate_services::jobs::{JobRow, QueueStatus, State, TracedJob};
 
 /// Returns the name of a state, as in the API.
 pub(super) fn word(state: State) -> String {
@@ -78,7 +79,9 @@ pub(super) fn queue_table(queues: &[QueueStatus]) -> String {
 }
 
 /// Formats the output of `quorate jobs status`.
-pub(super) fn describe(found: &JobResult) -> String {
+pub(super) fn describe(found: &Reply<JobResult>) -> Printed {
+    let traced = serde_json::from_str::<TracedJob>(&found.body).ok();
+    let traceback = traced.map(|job| job.traceback).filter(|text| !text.is_empty());
     let job = &found.job;
     let mut lines = vec![
         format!("job {} of queue {}: {}", job.id, cell(&job.queue), word(job.state)),
@@ -105,5 +108,11 @@ pub(super) fn describe(found: &JobResult) -> String {
     add("ended", job.ended_ms.map(status::utc));
     add("payload", Some(cell(&found.payload)));
     add("result", found.result.as_deref().map(cell));
-    lines.join("\n")
+    let mut body = json!(found.data);
+    if let Some(traceback) = traceback {
+        lines.push("traceback".to_owned());
+        lines.extend(traceback.lines().map(|line| format!("  {}", cell(line))));
+        body["traceback"] = traceback.into();
+    }
+    Printed::new(lines.join("\n"), body.to_string())
 }

@@ -5,18 +5,18 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use quorate_api::batch;
 use quorate_api::problem::{self, Problem, code};
-use quorate_client::{BatchResult, Client, Error, NewJob, Submitted, WINDOW};
-use quorate_machine::span;
+use quorate_client::{BatchResult, Client, Error, NewJob, Reply, WINDOW};
 use quorate_text::{Reader, trim};
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
+use super::options::JobFlags;
 use super::{done, refused, result};
 use crate::cli::lines::{self, Typed, announce_stdin};
 use crate::cli::output::{CliError, Exit, Output, Printed};
 use crate::config;
-use quorate_services::jobs::{MAX_BACKOFF_MS, MAX_PAYLOAD_BYTES};
-use quorate_services::queues::MAX_UNIQUE_MS;
+use quorate_services::jobs::MAX_PAYLOAD_BYTES;
+use quorate_services::queues::{Command, Queues};
 
 const EXAMPLE: &str = "\
 Examples:
@@ -43,49 +43,14 @@ pub(super) struct SubmitArgs {
     /// Payload for the worker, up to 64 KiB of UTF-8 [default: read stdin]
     #[arg(allow_negative_numbers = true)]
     payload: Option<String>,
-    /// Name of the queue [default: default]
-    #[arg(long, value_parser = config::name)]
-    queue: Option<String>,
-    /// Key of the job. Jobs with the same key run one at a time, in submission order [default: none]
-    #[arg(long, value_parser = config::name)]
-    key: Option<String>,
-    /// Priority, 0 to 9. Jobs with a higher one run first [default: 5]
-    #[arg(long, value_name = "N", value_parser = config::whole(0_u8..=9))]
-    priority: Option<u8>,
-    /// Time to wait before the first attempt, such as 90s, 10m or 2d; at most 3650d [default: 0s]
-    #[arg(long, value_name = "TIME", value_parser = config::duration)]
-    delay: Option<Duration>,
-    /// Number of attempts, 1 to 1000. If all fail, the job becomes a dead letter [default: 5]
-    #[arg(long, value_name = "N", value_parser = config::whole(1_u32..=1000))]
-    attempts: Option<u32>,
-    /// Delay before the second attempt, 0s to 5m. It doubles with each further attempt, up to 5m
-    /// [default: 1s]
-    #[arg(long, value_name = "TIME", value_parser = backoff)]
-    backoff: Option<Duration>,
-    /// Deduplication key within the queue: a duplicate only prints the first job's number [default: none]
-    #[arg(long, value_name = "KEY", value_parser = unique_key)]
-    unique: Option<String>,
-    /// With --unique: TTL of the key, 1ms to 3650d [default: 24h, or until the job finishes if that is later]
-    #[arg(long, value_name = "TIME", requires = "unique", value_parser = unique_for)]
-    unique_for: Option<Duration>,
+    #[command(flatten)]
+    job: JobFlags,
     /// Submit each line of stdin as a job. Trims whitespace and skips blank lines
-    #[arg(long, conflicts_with_all = ["payload", "wait", "unique", "unique_for"])]
+    #[arg(long, conflicts_with_all = ["payload", "wait", "unique", "unique_for", "unique_while_pending"])]
     lines: bool,
     /// Wait up to this long for the job to finish, and print its result [default: do not wait]
     #[arg(long, value_name = "TIME", value_parser = config::timeout)]
     wait: Option<Duration>,
-}
-
-fn backoff(text: &str) -> Result<Duration, String> {
-    span::parse_in(text, &(Duration::ZERO..=Duration::from_millis(MAX_BACKOFF_MS)))
-}
-
-fn unique_key(text: &str) -> Result<String, String> {
-    if text.is_empty() { Err("the key is empty".to_owned()) } else { config::name(text) }
-}
-
-fn unique_for(text: &str) -> Result<Duration, String> {
-    span::parse_in(text, &(Duration::from_millis(1)..=Duration::from_millis(MAX_UNIQUE_MS)))
 }
 
 pub(super) async fn run(
@@ -95,6 +60,7 @@ pub(super) async fn run(
     timeout: Duration,
     output: Output,
 ) -> Result<Exit, CliError> {
+    arguments.job.check()?;
     if arguments.lines {
         return submit_lines(client, queue, &arguments, output).await;
     }
@@ -102,12 +68,12 @@ pub(super) async fn run(
         Some(payload) => payload.clone(),
         None => stdin()?,
     };
-    let (job, began) = (new_job(&arguments, queue, payload), Instant::now());
+    let (job, began) = (arguments.job.plain_job(queue, payload), Instant::now());
     let left = || arguments.wait.unwrap_or_default().saturating_sub(began.elapsed());
     let submitted = loop {
         // Only the client's own retries can settle an unknown outcome, so they get the whole wait.
         let patient = (left() > timeout).then(|| client.with_timeout(left()));
-        match submit(patient.as_ref().unwrap_or(client), &job, &arguments).await {
+        match submit(patient.as_ref().unwrap_or(client), &job, &arguments.job).await {
             Err(error @ (Error::Refused(_) | Error::NotApplied(_)))
                 if result::is_passing(&error, client.cluster_id().is_some()) && left() > result::AGAIN =>
             {
@@ -147,27 +113,26 @@ struct Accepted {
 }
 
 /// A repeat of a unique job gets no note on stderr, because cron would mail it.
-async fn submit(client: &Client, job: &NewJob, arguments: &SubmitArgs) -> Result<Accepted, Error> {
+async fn submit(client: &Client, job: &NewJob, flags: &JobFlags) -> Result<Accepted, Error> {
     let jobs = client.jobs();
-    match &arguments.unique {
-        Some(key) => {
-            let reply = jobs.submit_unique(job, key, arguments.unique_for).await?;
-            Ok(Accepted { id: reply.id, created: reply.created, body: reply.body })
-        }
-        None => jobs.submit(job).await.map(|it| Accepted { id: it.id, created: true, body: it.body }),
-    }
+    let reply = match &flags.unique {
+        _ if flags.need_enqueue() => jobs.enqueue(flags.complete(job.clone())).await?,
+        Some(key) => jobs.submit_unique(job, key, flags.unique_for).await?,
+        None => return jobs.submit(job).await.map(|it| Accepted { id: it.id, created: true, body: it.body }),
+    };
+    Ok(Accepted { id: reply.id, created: reply.created, body: reply.body })
 }
 
-fn new_job(arguments: &SubmitArgs, queue: &str, payload: String) -> NewJob {
-    NewJob {
-        queue: arguments.queue.as_deref().unwrap_or(queue).to_owned(),
-        payload,
-        key: arguments.key.clone(),
-        priority: arguments.priority,
-        delay: arguments.delay.unwrap_or_default(),
-        attempts: arguments.attempts,
-        backoff: arguments.backoff,
+async fn submit_all(
+    client: &Client,
+    jobs: Vec<NewJob>,
+    flags: &JobFlags,
+) -> Result<Reply<Vec<BatchResult>>, Error> {
+    if !flags.need_enqueue() {
+        return client.jobs().submit_all(&jobs).await;
     }
+    let commands = Vec::from_iter(jobs.into_iter().map(|job| Command::Enqueue(flags.complete(job))));
+    client.service::<Queues>().batch(&commands).await
 }
 
 fn stdin() -> Result<String, CliError> {
@@ -202,7 +167,7 @@ async fn submit_lines(
                 Typed::Line(line) if trim(&line).is_empty() => {}
                 Typed::Line(line) => {
                     bytes += json!(line).to_string().len();
-                    jobs.push(new_job(arguments, queue, trim(&line).to_owned()));
+                    jobs.push(arguments.job.plain_job(queue, trim(&line).to_owned()));
                     numbers.push(number);
                 }
                 odd => break Some(odd),
@@ -212,7 +177,7 @@ async fn submit_lines(
             }
         };
         if let Some((first, last)) = numbers.first().zip(numbers.last()) {
-            let results = client.jobs().submit_all(&jobs).await.map_err(|error| {
+            let results = submit_all(client, jobs, &arguments.job).await.map_err(|error| {
                 let error = CliError::from(error);
                 CliError { message: format!("lines {first} to {last}: {}", error.message), ..error }
             })?;
@@ -249,7 +214,7 @@ async fn submit_lines(
 fn show(line: usize, result: &BatchResult, output: Output) -> std::io::Result<()> {
     match result {
         Ok(reply) => {
-            let Submitted { id, .. } = Submitted::deserialize(reply)?;
+            let id = u64::deserialize(&reply["id"])?;
             output.reply(&Printed::new(id.to_string(), reply.to_string())).map(drop)
         }
         Err(problem) => refuse(line, &problem.to_string(), &problem.problem, output),

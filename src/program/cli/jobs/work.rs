@@ -8,6 +8,7 @@ use clap::Args;
 use quorate_client::{Client, DEFAULT_LEASE, Stop, Tally, WorkerEvent};
 use quorate_machine::span;
 use quorate_ports::outlet;
+use rustix::process::{Resource, getrlimit};
 use serde_json::json;
 use tokio::sync::{Mutex, watch};
 
@@ -17,9 +18,16 @@ use super::show::{counted, word};
 use crate::cli::connect::Connection;
 use crate::cli::output::{CliError, Exit, Output};
 use crate::config;
+use crate::node::addresses::machine_name;
 use crate::supervisor::{self, Work};
+use quorate_agent::process::children;
 use quorate_agent::process::signals::{Received, Signals};
-use quorate_services::jobs::{MAX_LEASE_MS, MIN_LEASE_MS, SLOTS};
+use quorate_services::jobs::{MAX_DELAY_MS, MAX_LEASE_MS, MIN_LEASE_MS, SLOTS};
+use quorate_services::queues::MAX_CONCURRENCY;
+
+/// Open files for the connections, and for each command's pipes, channel and process.
+const OWN_FILES: u64 = 64;
+const FILES_PER_JOB: u64 = 8;
 
 #[derive(Debug, Args)]
 #[command(after_help = super::WORK_EXAMPLE)]
@@ -27,9 +35,12 @@ pub(super) struct WorkArgs {
     /// Name of the queue [default: default]
     #[arg(long, value_parser = config::name)]
     queue: Option<String>,
-    /// Name of the worker, unique in its queue (required)
+    /// Name of the worker, unique in its queue [default: the host name and a random suffix]
     #[arg(long, value_parser = config::name)]
     pub(super) name: Option<String>,
+    /// Number of jobs to run at once, 1 to 2048
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = config::whole(1..=MAX_CONCURRENCY))]
+    concurrency: u32,
     /// TTL of the worker's lease, 500ms to 1h. If it expires, another worker gets the job [default: 5s]
     #[arg(long, value_name = "TIME", value_parser = lease)]
     lease: Option<Duration>,
@@ -43,6 +54,12 @@ pub(super) struct WorkArgs {
     /// [default: none]
     #[arg(long, value_name = "CODE,…", value_delimiter = ',', value_parser = config::whole(1_i32..=255))]
     dead_on: Vec<i32>,
+    /// Exit codes, 1 to 255, after which the job is postponed, and the attempt does not count [default: none]
+    #[arg(long, value_name = "CODE,…", value_delimiter = ',', value_parser = config::whole(1_i32..=255))]
+    postpone_on: Vec<i32>,
+    /// With --postpone-on: delay before the job starts again
+    #[arg(long, value_name = "TIME", default_value = "1m", requires = "postpone_on", value_parser = delay)]
+    postpone_for: Duration,
     /// Exit when the queue has no more work, with code 1 if any job became a dead letter on this worker
     #[arg(long)]
     until_empty: bool,
@@ -59,6 +76,27 @@ fn lease(text: &str) -> Result<Duration, String> {
     span::parse_in(text, &(least..=most))
 }
 
+fn delay(text: &str) -> Result<Duration, String> {
+    span::parse_in(text, &(Duration::ZERO..=Duration::from_millis(MAX_DELAY_MS)))
+}
+
+/// A name that no other worker has.
+pub(super) fn default_name() -> String {
+    format!("{:.48}-{:08x}", machine_name(), rand::random::<u32>())
+}
+
+/// Refuses a concurrency for which the process may not open enough files. Jobs would use up their attempts.
+fn check_open_files(concurrency: u32) -> Result<(), CliError> {
+    let needed = OWN_FILES + FILES_PER_JOB * u64::from(concurrency);
+    match getrlimit(Resource::Nofile).current.filter(|limit| concurrency > 1 && *limit < needed) {
+        Some(limit) => Err(CliError::usage(format!(
+            "--concurrency {concurrency} needs {needed} open files, but this process may open {limit}. Raise the \
+             limit with `ulimit -n` or LimitNOFILE=, or lower the concurrency"
+        ))),
+        None => Ok(()),
+    }
+}
+
 pub(super) async fn run(
     client: &Client,
     (queue, name): (&str, &str),
@@ -66,6 +104,11 @@ pub(super) async fn run(
     connection: &Connection,
 ) -> Result<Exit, CliError> {
     crate::cli::executable::check(&arguments.command)?;
+    check_open_files(arguments.concurrency)?;
+    if arguments.concurrency > 1 {
+        // While other commands run, this process inherits the daemons of those that have finished.
+        children::reap_orphans();
+    }
     let scratch = Scratch::make(&std::env::temp_dir()).map_err(|error| {
         CliError::failed(format!(
             "cannot create a temporary directory: {error}. Set TMPDIR to use another place"
@@ -82,6 +125,8 @@ pub(super) async fn run(
             timeout: arguments.job_timeout,
         },
         dead_on: arguments.dead_on,
+        postpone_on: arguments.postpone_on,
+        postpone_for: arguments.postpone_for,
         scratch: Mutex::new(scratch),
         client: client.clone(),
         fences: connection.fences.clone(),
@@ -89,6 +134,7 @@ pub(super) async fn run(
     let worker = client
         .worker(arguments.queue.as_deref().unwrap_or(queue), name)
         .lease(lease)
+        .concurrency(arguments.concurrency)
         .stop_grace(supervisor::TIME_TO_END)
         .until_empty(arguments.until_empty);
     let (stop, stopped) = watch::channel(Stop::No);

@@ -63,7 +63,7 @@ fn value(text: &str) -> Result<String, String> {
 pub(crate) fn run(arguments: ElectArgs, config: &Config) -> Result<Exit, CliError> {
     let ElectArgs { name, value, ttl, linger, watch, command, connect } = arguments;
     if let Some(value) = value {
-        let options = LockOptions::default().value(value);
+        let options = LockOptions::default().value(value).wait(Duration::MAX);
         let work = Work { words: command, ttl, linger, timeout: None };
         return hold::run(connect, config, &hold::Plan { name, options, work });
     }

@@ -76,7 +76,7 @@ struct RunArgs {
     /// How long to wait for the command's leftover processes before killing them, 0s to 24h
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = supervisor::linger)]
     linger: Duration,
-    /// Give up after waiting this long [default: wait indefinitely]
+    /// Give up after waiting this long [default: never, or after 60s if no server ever answers]
     #[arg(long, value_name = "TIME", value_parser = config::duration)]
     wait: Option<Duration>,
     /// Give up if the lock is not free
@@ -91,9 +91,12 @@ impl RunArgs {
     fn plan(self) -> hold::Plan {
         let options = LockOptions::default()
             .permits(if self.shared { SHARED } else { self.permits })
-            .wait(if self.only_try { Duration::ZERO } else { self.wait.unwrap_or(Duration::MAX) })
             // For `lock show`.
             .value(format!("{}:{}", machine_name(), std::process::id()));
+        let options = match self.only_try.then_some(Duration::ZERO).or(self.wait) {
+            Some(wait) => options.wait(wait),
+            None => options,
+        };
         let work = Work { words: self.command, ttl: self.ttl, linger: self.linger, timeout: None };
         hold::Plan { name: self.name, options, work }
     }

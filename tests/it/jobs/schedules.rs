@@ -1,0 +1,60 @@
+//! Schedules on real servers, from the command line.
+
+use std::time::Duration;
+
+use quorate_harness::{Cluster, ensure};
+use quorate_services::jobs::JobRow;
+
+use super::{client, jobs};
+
+/// Waits until the queue has `more` further jobs, and returns all.
+async fn until_fired(cluster: &Cluster, more: usize) -> Vec<JobRow> {
+    let (client, mut wanted) = (client(cluster), None);
+    let fired = async || {
+        let all =
+            client.jobs().list(None, None, 0, 1_000).await.map_err(|error| error.to_string())?.data.jobs;
+        ensure(all.len() >= *wanted.get_or_insert(all.len() + more), &all).map(|()| all)
+    };
+    cluster.until("the schedule fires", fired).await
+}
+
+#[tokio::test]
+async fn each_slot_fires_once_through_a_failover_and_an_outage_has_one_job() {
+    let cluster = Cluster::for_failover().await;
+    cluster.soon("jobs schedule add tick --every 1s x").await;
+    until_fired(&cluster, 1).await;
+    cluster.kill9(&cluster.primary().await);
+    until_fired(&cluster, 2).await;
+    cluster.kill9_all();
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    cluster.restart_all().await;
+    let all = until_fired(&cluster, 2).await;
+
+    for (job, next) in all.iter().zip(&all[1..]) {
+        assert!(job.due_ms.is_multiple_of(1_000) && job.due_ms < next.due_ms, "{job:?} {next:?}");
+        assert!(next.due_ms <= job.submitted_ms + 1_000, "a slot is missing: {job:?} {next:?}");
+    }
+    assert!(all.windows(2).any(|pair| pair[1].due_ms - pair[0].due_ms >= 2_000), "{all:?}");
+}
+
+#[tokio::test]
+async fn a_schedule_is_listed_paused_and_removed() {
+    let cluster = Cluster::start(1).await;
+    let add = async |flags: &[&str]| jobs(&cluster, &[&["schedule", "add", "report"], flags].concat()).await;
+    add(&["--cron", "0 3 * *"]).await.fails(1, "five fields");
+    add(&["--cron", "0 3 * * *", "--tz", "Berlin"]).await.fails(1, "Europe/Berlin");
+    for flags in [&[][..], &["--every", "10ms"], &["--every", "1s", "--tz", "UTC"]] {
+        add(flags).await.expect(2);
+    }
+    add(&["--cron", "0 3 * * *", "--tz", "Asia/Kolkata", "--queue", "reports", "daily"]).await.expect(0);
+    let has_slot = async || {
+        let table = cluster.cli("jobs schedule list").await.ok()?.stdout;
+        ensure(table.contains("0 3 * * * Asia/Kolkata") && table.contains("21:30:00"), table)
+    };
+    cluster.until("its next slot is listed in UTC", has_slot).await;
+    cluster.cli("jobs schedule pause report").await.expect(0);
+    cluster.cli("jobs schedule list --queue reports").await.expect(0).says("paused");
+    cluster.cli("jobs schedule remove report").await.expect(0);
+    cluster.cli("jobs schedule resume report").await.fails(1, "there is no schedule report");
+    assert_eq!(cluster.cli("jobs schedule list --json").await.expect(0).stdout, "{\"schedules\":[]}\n");
+}
