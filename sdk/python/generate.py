@@ -35,6 +35,7 @@ SCHEMAS = [
     "jobs.Claim",
     "jobs.Standing",
     "locks.LeaseLock",
+    "schedules.ScheduleRow",
     "Finding",
 ]
 SCALARS = {"string": "str", "integer": "int", "number": "float", "boolean": "bool", "null": "None"}
@@ -57,7 +58,8 @@ Schema = dict[str, Any]
 
 
 def camel(text: str) -> str:
-    return "".join(word[0].upper() + word[1:] for word in re.split(r"[._/]", text))
+    # The API describes the form of an answer under the suffix -2, if a request has a looser one.
+    return "".join(word[0].upper() + word[1:] for word in re.split(r"[._/]", text.removesuffix("-2")))
 
 
 def docstring(schema: Schema, indent: str) -> list[str]:

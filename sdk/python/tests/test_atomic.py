@@ -97,7 +97,7 @@ def test_attached_commands_count_once_however_often_the_job_runs_and_completes(p
     with patient(quorate.Client, proxy) as other:
         other.queue(name).worker(handler, lease=60, until_empty=True).run()
     assert (queue.job(number)["state"], client.counter(name).get()) == ("done", 1)
-    sent = [command for _, items in proxy.batches for command in items[0]["jobs"]]
+    sent = [command for _, items in proxy.batches for command in next(iter(items[0].values()))]
     assert [command for command in sent if command in ("fail", "complete")] == ["fail", "complete", "complete"]
     with pytest.raises(RuntimeError):
         jobs[1].on_complete(add(name))
@@ -142,7 +142,7 @@ def test_heartbeats_continue_while_a_completion_waits(proxy, client, name, pool,
         run = pool.submit(other.queue(name).worker(handler, lease=3600, until_empty=True).run)
         until(lambda: any("Quorate-Atomic" in headers for headers, _ in proxy.batches))
         proxy.requests.clear()
-        until(lambda: proxy.requests.count(("POST", "/v1/jobs/heartbeat")) > 1)
+        until(lambda: proxy.requests.count(("POST", "/v1/quorate-queues/renew")) > 1)
         proxy.gate.set()
         run.result()
     assert client.counter(name).get() == 1

@@ -106,7 +106,7 @@ def test_a_lasting_error_ends_a_leadership_before_its_next_renewal(proxy, name, 
 @pytest.mark.parametrize("code", LASTING)
 def test_a_lasting_error_of_a_heartbeat_ends_the_job_and_the_worker(proxy, name, token_file, monkeypatch, code):
     def handler(job):
-        proxy.intercept = lambda request: problem(LASTING[code], code) if "/heartbeat" in request.path else None
+        proxy.intercept = lambda request: problem(LASTING[code], code) if "/renew" in request.path else None
         until(lambda: job.lost)
 
     monkeypatch.setattr(member, "_HEARTBEAT_MAX", 0.05)

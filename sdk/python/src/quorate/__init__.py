@@ -5,17 +5,20 @@ from ._async.jobs import AsyncQueue, AsyncWorker
 from ._async.keys import AsyncCounter, AsyncLimit, AsyncRegister
 from ._async.leases import AsyncLease, AsyncLeases
 from ._async.locks import AsyncElection, AsyncLock
+from ._async.pipeline import AsyncPipeline
 from ._async.watch import AsyncWatch
 from ._core.errors import Error, NotAppliedError, OutcomeUnknownError, RefusedError
 from ._core.events import Change, Event
 from ._core.health import Health
 from ._core.job import FinalError, Job, JobFailedError
 from ._core.lease import LeaseDetails
+from ._core.pipeline import Pending, Submitted, Writes
 from ._sync.client import Client
 from ._sync.jobs import Queue, Worker
 from ._sync.keys import Counter, Limit, Register
 from ._sync.leases import Lease, Leases
 from ._sync.locks import Election, Lock
+from ._sync.pipeline import Pipeline
 from ._sync.watch import Watch
 
 __all__ = [
@@ -26,6 +29,7 @@ __all__ = [
     "AsyncLeases",
     "AsyncLimit",
     "AsyncLock",
+    "AsyncPipeline",
     "AsyncQueue",
     "AsyncRegister",
     "AsyncWatch",
@@ -47,9 +51,13 @@ __all__ = [
     "Lock",
     "NotAppliedError",
     "OutcomeUnknownError",
+    "Pending",
+    "Pipeline",
     "Queue",
     "RefusedError",
     "Register",
+    "Submitted",
     "Watch",
     "Worker",
+    "Writes",
 ]

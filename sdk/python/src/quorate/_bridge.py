@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import atexit
+import contextvars
 import inspect
 import os
 import threading
@@ -20,6 +21,7 @@ from ._core.job import Job
 from ._core.session import Command
 from ._engine.cluster import Cluster
 from ._engine.engine import Engine
+from ._engine.renewals import CLOCK_CHECK
 from ._runtime.base import Runtime, Stopped
 from ._runtime.blocking import drive, green_thread
 from ._runtime.loop import LoopRuntime
@@ -29,9 +31,6 @@ T = TypeVar("T")
 Args = TypeVarTuple("Args")
 Handler = Callable[[Job], object]
 AsyncHandler = Callable[[Job], Awaitable[object]]
-
-# The seconds between two looks at whether a handler's job is lost.
-_TICK = 0.1
 
 
 class _Base:
@@ -68,6 +67,7 @@ class AsyncBridge(_Base):
         self._runtime = LoopRuntime(self.close)
         self._loop = self._runtime.loop
         self._closing: asyncio.Task[None] | None = None
+        self._started: set[asyncio.Task[None]] = set()
         super().__init__(cluster, self._runtime)
         self.command = self.engine.command
 
@@ -111,22 +111,38 @@ class AsyncBridge(_Base):
     async def attend(self, handler: AsyncHandler, job: Job) -> object:
         """Runs a handler, and cancels it if its job is lost."""
 
-        async def handle() -> object:
-            result: Any = handler(job)
-            # A plain function has done its work by now, so failing would only repeat it.
-            return await result if inspect.isawaitable(result) else result
+        async def handle() -> tuple[object, SystemExit | None]:
+            try:
+                result: Any = handler(job)
+                # A plain function has done its work by now, so failing would only repeat it.
+                return (await result if inspect.isawaitable(result) else result), None
+            except SystemExit as exit:
+                # In a task, it would end the loop before the attempt is counted.
+                return None, exit
 
         task = asyncio.create_task(handle())
+        lost: asyncio.Future[Any] = self._loop.create_future()
+        job._on_loss = lost.cancel
         try:
             while not task.done() and not job.lost:
-                await asyncio.wait([task], timeout=_TICK)
+                timeout = min(job._timer.remaining, CLOCK_CHECK)
+                await asyncio.wait([task, lost], timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
         finally:
             if not task.done():
                 _abandon(task)
                 await asyncio.wait([task])
-        if task.cancelled() and not job.lost:
+        if task.cancelled() and not job._is_void:
             raise RuntimeError("the handler was cancelled")
-        return None if task.cancelled() else task.result()
+        result, exit = (None, None) if task.cancelled() else task.result()
+        if exit:
+            raise exit
+        return result
+
+    def start(self, work: Callable[[Unpack[Args]], Coroutine[Any, Any, None]], *args: Unpack[Args]) -> None:
+        """Runs the program's own code beside the caller. Closing the client does not wait for it."""
+        task = asyncio.create_task(work(*args))
+        self._started.add(task)
+        task.add_done_callback(self._started.discard)
 
     def close_soon(self) -> None:
         self.soon(self._begin_to_close)
@@ -189,6 +205,15 @@ class Bridge(_Base):
     def attend(self, handler: Handler, job: Job) -> object:
         """Runs a handler. A thread cannot be cancelled, so the handler has to look at `job.lost`."""
         return handler(job)
+
+    def start(self, work: Callable[[Unpack[Args]], None], *args: Unpack[Args]) -> None:
+        """Runs the program's own code on a pooled thread, with the caller's context variables."""
+        context = contextvars.copy_context()
+
+        async def step() -> None:
+            context.run(work, *args)
+
+        self._runtime.spawn(step, is_long=True)
 
     def close_soon(self) -> None:
         """For a finalizer, which must not wait."""

@@ -298,6 +298,69 @@ class LocksLeaseLock(TypedDict):
     """The fencing token, while it is held."""
 
 
+class SchedulesTiming(TypedDict):
+    """The slots of a schedule. It has either `cron` or `every_ms`."""
+
+    cron: str | None
+    """A cron expression with five fields, such as `0 3 * * *`."""
+    tz: str | None
+    """The IANA time zone of `cron`, such as `Europe/Berlin`. Null: UTC."""
+    every_ms: int | None
+    """An interval, in milliseconds. The slots are its multiples since 1970."""
+
+
+class SchedulesEnqueue(TypedDict):
+    """A new job."""
+
+    queue: str
+    """Queue name. A new queue is created."""
+    payload: str
+    """The text that the worker gets."""
+    key: str | None
+    """Jobs of one key run one after the other, in the order of their submission."""
+    priority: int
+    """Priority, from 0 to 9. The highest runs first."""
+    delay_ms: int
+    """Delay before the job may start, in milliseconds."""
+    attempts: int
+    """The job becomes a dead letter after this many failed attempts."""
+    backoff_ms: int
+    """Pause before the second attempt, in milliseconds. It doubles for each further attempt."""
+    max_backoff_ms: int | None
+    """The longest pause between two attempts, in milliseconds. Each pause is then shortened at random, by up to half.
+    Null: 5 minutes, without jitter."""
+    unique: str | None
+    """A unique key. While it lasts, the queue takes no other job with it."""
+    unique_for_ms: int | None
+    """How long the unique key lasts, in milliseconds of uptime. Null: 24 hours, or until the job has ended if that is
+    later."""
+    unique_while_pending: bool
+    """With true, the unique key lasts exactly until the job has ended."""
+
+
+class SchedulesScheduleRow(TypedDict):
+    """A schedule and its state."""
+
+    name: str
+    """Name of the schedule."""
+    timing: SchedulesTiming
+    """When it fires."""
+    job: SchedulesEnqueue
+    """The job that it submits."""
+    revision: int
+    """The revision at which it was last added or resumed."""
+    paused: bool
+    """Whether it is kept from firing."""
+    error: str | None
+    """Why the primary has paused it."""
+    next_ms: int | None
+    """Its next slot, in milliseconds since 1970. Null while it is paused, and briefly after a change."""
+    last_ms: int | None
+    """The last slot that has fired, in milliseconds since 1970."""
+    last_job: int | None
+    """The job of that slot."""
+
+
 Severity: TypeAlias = str
 """How urgent a finding is. - `error`: Something is broken. - `warning`: The cluster works, but is at risk."""
 
@@ -535,6 +598,8 @@ class JobsResult(TypedDict):
     """The last progress that any attempt reported. Before cluster version 3, each claim clears it."""
     error: str | None
     """The error of the last failed attempt."""
+    traceback: NotRequired[str]
+    """The traceback that belongs to `error`. Absent if the worker has sent none."""
     payload: str
     """The text that was submitted."""
     result: str | None

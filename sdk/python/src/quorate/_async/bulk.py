@@ -7,8 +7,8 @@ from typing import Any
 
 from .._core.errors import NotAppliedError, OutcomeUnknownError, RefusedError
 from .._core.request import Read, check_name
+from .._core.writes import KEYS
 from .caller import AsyncCaller
-from .keys import KEYS
 
 # The limits of the API for a page, and for the operations of a transaction.
 _PAGE = 1000

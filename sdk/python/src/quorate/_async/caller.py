@@ -1,12 +1,12 @@
 """What a client shares with the handles that it returns."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
 from .._bridge import AsyncBridge, Bridges
 from .._core import request
-from .._core.session import Command, Fences
+from .._core.session import AtomicBatch, Command, Fences
 
 
 @dataclass(frozen=True)
@@ -32,6 +32,13 @@ class AsyncCaller:
     async def call(self, service: str, name: str, fields: Mapping[str, object]) -> Any:
         bridge = await self.bridge()
         return await bridge.command(Command(service, name, fields, self.timeout, self.fences))
+
+    async def atomic(self, items: Sequence[bytes], idempotency_key: str | None) -> list[Any]:
+        if not items:
+            return []
+        bridge = await self.bridge()
+        replies: list[Any] = await bridge.command(AtomicBatch(items, self.timeout, self.fences, idempotency_key))
+        return replies
 
     async def query(self, service: str, name: str, params: Mapping[str, object]) -> Any:
         return await self.get(request.query(service, name, params))

@@ -13,8 +13,9 @@ from .._core.events import Cursor, Event
 from .._core.health import Health
 from .._core.request import Item, Read, Request, encode_item
 from .._core.servers import CLUSTER_ID, Servers
-from .._core.session import FENCES_MAX, AtomicBatch
+from .._core.session import FENCES_MAX
 from .._core.timer import Duration, either, millis, positive
+from .._core.writes import KEYS
 from .._engine.cluster import Cluster
 from .._engine.hold import Claim
 from .._settings import Authority, File, find_access, find_discovery
@@ -23,9 +24,10 @@ from .bulk import get_many, scan
 from .caller import AsyncCaller
 from .follow import follow
 from .jobs import AsyncQueue
-from .keys import KEYS, AsyncCounter, AsyncLimit, AsyncRegister
+from .keys import AsyncCounter, AsyncLimit, AsyncRegister
 from .leases import AsyncLease, AsyncLeases
 from .locks import AsyncElection, AsyncLock
+from .pipeline import AsyncPipeline
 from .watch import AsyncWatch
 
 _TIMEOUT = 5
@@ -227,17 +229,22 @@ class AsyncClient:
         """A handle on the leases of all clients."""
         return AsyncLeases(self._caller)
 
-    async def atomic(self, commands: Iterable[Item]) -> list[Any]:
-        """Applies up to 1,024 commands of any services in their order, or none of them. Returns their replies.
+    def pipeline(self, *, idempotency_key: str | None = None) -> AsyncPipeline:
+        """Returns a pipeline, which has this client's methods for writes, and applies up to 1,024 calls or none.
 
-        Each has the form `{service: {command: fields}}`. If one is refused, the error has its `index`.
+        Args:
+            idempotency_key: Up to 256 printable ASCII characters, such as an order's id. For 24 hours, the same
+                calls with the same key get the first results and change nothing, from any process with this
+                access token. Other calls are refused with `idempotency_key_reused`.
         """
-        if not (items := [encode_item(command) for command in commands]):
-            return []
-        caller = self._caller
-        bridge = await caller.bridge()
-        replies: list[Any] = await bridge.command(AtomicBatch(items, caller.timeout, caller.fences))
-        return replies
+        return AsyncPipeline(self._caller, idempotency_key)
+
+    async def atomic(self, commands: Iterable[Item], *, idempotency_key: str | None = None) -> list[Any]:
+        """Like a `pipeline`, for commands of the form `{service: {command: fields}}`. Returns their replies.
+
+        If one is refused, the error has its `index`.
+        """
+        return await self._caller.atomic([encode_item(command) for command in commands], idempotency_key)
 
     async def transaction(
         self,

@@ -9,10 +9,10 @@ from dataclasses import dataclass
 
 from .._core.errors import Error
 from .._core.events import Cursor, Event
+from .._core.writes import KEYS
 from .._engine.patience import Patience
 from .bulk import pages, value_of
 from .caller import AsyncCaller
-from .keys import KEYS
 from .watch import AsyncWatch
 
 Changes = dict[str, str | bytes | None]

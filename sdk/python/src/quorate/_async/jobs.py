@@ -1,24 +1,40 @@
 """Job queues and their workers."""
 
+import asyncio
 import inspect
 import json
+import os
 import secrets
 import socket
+import threading
+from contextlib import suppress
 from typing import Any
 
+from typing_extensions import Unpack
+
 from .._bridge import AsyncBridge, AsyncHandler
+from .._core import writes
 from .._core.errors import Error
-from .._core.job import FinalError, Job, JobFailedError, fit_result
-from .._core.request import check_name, encode, present
-from .._core.timer import Duration, millis, time_left
+from .._core.job import Failure, Job, JobFailedError, failure, fit_result, is_from_signal
+from .._core.pipeline import JobOptions, Submitted, submitted
+from .._core.request import check_name, present
+from .._core.timer import Duration, millis, positive, time_left
+from .._core.writes import QUEUES, SCHEDULES
 from .._engine.member import Member, Post
 from .._engine.outcome import wait_job
 from .._runtime.base import log
-from ..types import JobsResult, JobsSubmit
+from ..types import JobsResult, SchedulesScheduleRow
 from .caller import AsyncCaller
 
-# The full name, because a user's service may be called `queues`.
-_QUEUES = "quorate-queues"
+_CONCURRENCY_MAX = 2048
+
+
+def _asks_to_stop(error: BaseException) -> bool:
+    """Whether the program interrupts the caller of `run`, so that the job is not to blame."""
+    if isinstance(error, asyncio.CancelledError):
+        return AsyncBridge.AWAITS
+    is_interrupt = isinstance(error, KeyboardInterrupt | GeneratorExit) or type(error).__name__ == "GreenletExit"
+    return is_interrupt or (not isinstance(error, Exception) and is_from_signal(error))
 
 
 def _is_generator_function(handler: object) -> bool:
@@ -26,7 +42,7 @@ def _is_generator_function(handler: object) -> bool:
 
 
 class AsyncWorker:
-    """Takes jobs from a queue, one at a time. A job runs at least once."""
+    """Takes jobs from a queue. A job runs at least once."""
 
     def __init__(self, caller: AsyncCaller, handler: AsyncHandler, post: Post) -> None:
         if inspect.iscoroutinefunction(handler) and not AsyncBridge.AWAITS:
@@ -36,20 +52,28 @@ class AsyncWorker:
         self._post = post
         self._running: tuple[AsyncBridge, Member] | None = None
         self._is_stopped = False
+        # Whether the caller of `run` itself runs the handler.
+        self._is_inline = post.concurrency == 1 and post.job_timeout is None
 
     async def run(self) -> None:
-        """Works until `stop` or the client's end, also through an outage. An interruption returns the job.
+        """Works until `stop` or the client's end, also through an outage. An interruption returns the jobs.
 
         Raises a lasting error, and the refusal `fenced` if the worker's client has lost a fence.
         """
         if self._running:
-            raise RuntimeError("this worker is already running; create one for each job that runs at a time")
+            raise RuntimeError("this worker is already running; to run more jobs at once, set its concurrency")
         bridge = self._caller.bridges.here()
         member = Member(bridge.engine, self._post, self._caller.timeout, self._caller.fences)
         self._running = bridge, member
         try:
-            while not self._is_stopped and (job := await bridge.run(member.next)):
-                await bridge.run(member.finish, job, *await self._attempt(bridge, job))
+            if self._is_stopped:
+                member.stop()
+            while jobs := await bridge.run(member.next):
+                for job in jobs:
+                    if self._is_inline:
+                        await self._work(bridge, member, job)
+                    else:
+                        bridge.start(self._work_aside, bridge, member, job)
         except Error:
             if not bridge.engine.is_closing:
                 raise
@@ -58,25 +82,43 @@ class AsyncWorker:
             await bridge.tidy(member.leave)
 
     def stop(self) -> None:
-        """Makes `run` return after the current job. Any thread or signal handler may call this."""
+        """Makes `run` return after the current jobs. Any thread or signal handler may call this."""
         self._is_stopped = True
         if running := self._running:
             bridge, member = running
             bridge.soon(member.stop)
 
-    async def _attempt(self, bridge: AsyncBridge, job: Job) -> tuple[str, str | None]:
-        """Returns the result and the error."""
+    async def _work_aside(self, bridge: AsyncBridge, member: Member, job: Job) -> None:
+        # The client was closed, which `run` notices too.
+        with suppress(Error):
+            await self._work(bridge, member, job)
+
+    async def _work(self, bridge: AsyncBridge, member: Member, job: Job) -> None:
+        outcome: str | Failure
+        exit, pid = None, os.getpid()
         try:
             result = await bridge.attend(self._handler, job)
             if inspect.iscoroutine(result) or _is_generator_function(self._handler):
                 raise TypeError(f"the handler has returned a {type(result).__name__}, and not done its work")
-        except Exception as error:  # noqa: BLE001 - any error of the handler fails only its job
+            outcome = fit_result(result)
+        except BaseException as error:
+            if (self._is_inline or AsyncBridge.AWAITS) and _asks_to_stop(error):
+                raise
+            if isinstance(error, SystemExit) and os.getpid() != pid and not self._is_inline:
+                # The handler has forked, and this thread is all that its child has.
+                os._exit(error.code if isinstance(error.code, int) else int(error.code is not None))
             log.warning("job failed: %d", job.id, exc_info=True)
-            job._is_final = isinstance(error, FinalError)
-            return "", f"{type(error).__name__}: {error}"
+            outcome = failure(error)
+            # On the main thread, `sys.exit` still ends the program, but only after the attempt has counted.
+            is_main = self._is_inline and threading.current_thread() is threading.main_thread()
+            exit = error if is_main and not isinstance(error, Exception) else None
         finally:
-            job._has_ended = True
-        return fit_result(result), None
+            job._end()
+        try:
+            await bridge.run(member.finish, job, outcome)
+        finally:
+            if exit:
+                raise exit
 
 
 class AsyncQueue:
@@ -97,6 +139,8 @@ class AsyncQueue:
         backoff: Duration | None = None,
         unique: str | None = None,
         unique_for: Duration | None = None,
+        unique_while_pending: bool = False,
+        max_backoff: Duration | None = None,
     ) -> int:
         """Puts a job into the queue, and returns its id.
 
@@ -109,25 +153,66 @@ class AsyncQueue:
             backoff: The pause before the second attempt. It doubles for each further one.
             unique: While the queue remembers this key, a repeat submits nothing, and returns the first job's id.
             unique_for: How long it remembers the key. By default 24 h, and until the job has ended.
+            unique_while_pending: Instead of `unique_for`: it forgets the key as soon as the job has ended.
+            max_backoff: The longest pause between two attempts, up to 30 days; by default 5 minutes. If it is
+                given, each pause is also shortened at random, by up to half.
         """
-        if unique is None and unique_for is not None:
-            raise ValueError("unique_for needs a key; pass it as unique")
-        fields = present(
-            queue=self.name,
-            payload=payload if isinstance(payload, str) else encode(payload).decode(),
+        job = await self.enqueue(
+            payload,
             key=key,
             priority=priority,
-            delay_ms=millis("delay", delay),
+            delay=delay,
             attempts=attempts,
-            backoff_ms=None if backoff is None else millis("backoff", backoff),
+            backoff=backoff,
+            max_backoff=max_backoff,
             unique=unique,
-            unique_for_ms=None if unique_for is None else millis("unique_for", unique_for),
+            unique_for=unique_for,
+            unique_while_pending=unique_while_pending,
         )
-        reply: JobsSubmit = await self._caller.call("jobs" if unique is None else _QUEUES, "submit", fields)
-        return reply["id"]
+        return job.id
+
+    async def enqueue(self, payload: object, **options: Unpack[JobOptions]) -> Submitted:
+        """Like `submit`, but returns the job's `id`, and whether this call has `created` it."""
+        return submitted(await self._caller.call(*writes.job(self.name, payload, **options)))
+
+    async def schedule(
+        self,
+        name: str,
+        payload: object = "",
+        *,
+        cron: str | None = None,
+        tz: str | None = None,
+        every: Duration | None = None,
+        **options: Unpack[JobOptions],
+    ) -> None:
+        """Lets the cluster submit a job for each slot, with the options of `submit`. It is safe to repeat.
+
+        Args:
+            name: Unique in the cluster. A schedule with this name is replaced.
+            payload: As for `submit`.
+            cron: An expression with five fields, such as `0 3 * * *`.
+            tz: The IANA time zone of `cron`; by default UTC.
+            every: Instead of `cron`: an interval of at least 1 s.
+        """
+        timing = present(cron=cron, tz=tz, every_ms=None if every is None else millis("every", every))
+        job = writes.job(self.name, payload, **options).fields
+        await self._caller.call(SCHEDULES, "add", {"name": name, "timing": timing, "job": job})
+
+    async def unschedule(self, name: str) -> None:
+        """Removes a schedule of this queue. Refused with `unknown_schedule` if there is none."""
+        await self._caller.call(SCHEDULES, "remove", {"name": name, "queue": self.name})
+
+    async def schedules(self) -> list[SchedulesScheduleRow]:
+        """Returns the schedules of this queue, ordered by name."""
+        rows, after = [], None
+        while True:
+            page = await self._caller.query(SCHEDULES, "list", {"queue": self.name, "after": after})
+            rows += page["schedules"]
+            if (after := page["next"]) is None:
+                return rows
 
     async def job(self, id: int) -> JobsResult:
-        """Returns a job with its `state`, `result` and `error`."""
+        """Returns a job with its `state`, `result`, `error` and `traceback`."""
         job: JobsResult = await self._caller.query("jobs", "result", {"id": id})
         return job
 
@@ -159,14 +244,21 @@ class AsyncQueue:
 
     async def pause(self) -> None:
         """Lets no further job start. Running jobs continue, and the queue still accepts new ones."""
-        await self._caller.call(_QUEUES, "pause", {"queue": self.name})
+        await self._caller.call(QUEUES, "pause", {"queue": self.name})
 
     async def resume(self) -> None:
         """Lets the jobs of a paused queue start again."""
-        await self._caller.call(_QUEUES, "resume", {"queue": self.name})
+        await self._caller.call(QUEUES, "resume", {"queue": self.name})
 
     def worker(
-        self, handler: AsyncHandler, *, name: str | None = None, lease: Duration = 5, until_empty: bool = False
+        self,
+        handler: AsyncHandler,
+        *,
+        name: str | None = None,
+        lease: Duration = 5,
+        until_empty: bool = False,
+        concurrency: int = 1,
+        job_timeout: Duration | None = None,
     ) -> AsyncWorker:
         """Returns a worker. Its method `run` calls `handler` for each job.
 
@@ -176,7 +268,15 @@ class AsyncQueue:
             name: Unique in the queue; by default, the host's name and a random suffix.
             lease: After this time without a heartbeat, the job passes to another worker.
             until_empty: Stop when the queue has no job that could run now or later.
+            concurrency: How many jobs run at once, up to 2,048. Jobs of one key still run one after the other.
+            job_timeout: After this time, the attempt fails, and `job.lost` is true. If the handler runs on, only
+                the jobs of its key wait for it. With this option or a higher concurrency, handlers run on threads
+                or tasks of their own.
         """
+        if not isinstance(concurrency, int) or not 1 <= concurrency <= _CONCURRENCY_MAX:
+            raise ValueError(f"concurrency must be a whole number from 1 to {_CONCURRENCY_MAX}, not {concurrency!r}")
         if name is None:
             name = f"{socket.gethostname()[:48]}-{secrets.token_hex(4)}"
-        return AsyncWorker(self._caller, handler, Post(self.name, name, millis("lease", lease), until_empty))
+        limit = None if job_timeout is None else positive("job_timeout", job_timeout)
+        post = Post(self.name, name, millis("lease", lease), until_empty, concurrency, limit)
+        return AsyncWorker(self._caller, handler, post)

@@ -6,10 +6,12 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any, ClassVar, Generic, TypeVar
 
+from .._core import writes
 from .._core.errors import Error, RefusedError
 from .._core.events import Change, Cursor
-from .._core.request import Read, check_name, encode, present
+from .._core.request import Read, check_name, encode
 from .._core.timer import Duration, millis, seconds
+from .._core.writes import KEYS, LIMITS
 from .._engine.patience import Patience
 from ..types import CounterAdd, CounterGet, KeysGet, LimitsTake, RegisterGet
 from .caller import AsyncCaller
@@ -18,21 +20,10 @@ from .watch import AsyncWatch
 
 V = TypeVar("V")
 
-# The full names, because a user's service may have the short ones.
-KEYS = "quorate-keys"
-_LIMITS = "quorate-limits"
 # How long a wait for tokens retries one command, which its session applies only once.
 _TAKE_MAX = 60
 # How often a long wait asks again, so that it notices a reset or a lasting error.
 _SLEEP_MAX = 5
-
-
-def _expiry(ttl: Duration | None, lease: AsyncLease | int | None) -> dict[str, int]:
-    if lease is None:
-        return {} if ttl is None else {"ttl_ms": millis("ttl", ttl)}
-    if ttl is not None:
-        raise ValueError("pass ttl or lease, not both")
-    return {"lease": lease.id if isinstance(lease, AsyncLease) else lease}
 
 
 class _AsyncKey(Generic[V]):
@@ -66,11 +57,8 @@ class _AsyncKey(Generic[V]):
         """Returns the changes after a revision or an event's position; by default, from now on."""
         return AsyncWatch(self._caller, Cursor(self._SERVICE, [self.name], "", after))
 
-    async def _set(self, field: str, value: object, expiry: Mapping[str, int]) -> None:
-        if not expiry:
-            await self._caller.call(self._SERVICE, "set", {"name": self.name, field: value})
-        else:
-            await self._caller.call(KEYS, "set", {self._SERVICE: self.name, "value": value, **expiry})
+    async def _set(self, value: object, expiry: Mapping[str, int]) -> None:
+        await self._caller.call(*writes.replace(self._SERVICE, self.name, value, expiry))
 
     async def _compare_and_set(self, fields: Mapping[str, object]) -> bool:
         try:
@@ -106,16 +94,12 @@ class AsyncCounter(_AsyncKey[int]):
         Refused with `out_of_bounds` if the result would be below `min` or above `max`. `ttl` or `lease` applies
         only if the counter has neither yet, which gives a fixed window.
         """
-        if min is None and max is None and ttl is None and lease is None:
-            reply: CounterAdd = await self._caller.call("counter", "add", {"name": self.name, "amount": amount})
-        else:
-            fields = present(counter=self.name, amount=amount, min=min, max=max, **_expiry(ttl, lease))
-            reply = await self._caller.call(KEYS, "add", fields)
+        reply: CounterAdd = await self._caller.call(*writes.add(self.name, amount, min, max, writes.expiry(ttl, lease)))
         return int(reply["value"])
 
     async def set(self, value: int, *, ttl: Duration | None = None, lease: AsyncLease | int | None = None) -> None:
         """Replaces the value, and the TTL or lease."""
-        await self._set("value", value, _expiry(ttl, lease))
+        await self._set(value, writes.expiry(ttl, lease))
 
     async def compare_and_set(self, expect: int, value: int) -> bool:
         """Sets the value if it is `expect`. Returns whether it was."""
@@ -134,7 +118,7 @@ class AsyncRegister(_AsyncKey[str | None]):
 
     async def set(self, text: str, *, ttl: Duration | None = None, lease: AsyncLease | int | None = None) -> None:
         """Replaces the text, and the TTL or lease."""
-        await self._set("text", text, _expiry(ttl, lease))
+        await self._set(text, writes.expiry(ttl, lease))
 
     async def get_json(self, default: object = None, *, read: Read = "linearizable") -> Any:
         """Returns the text, parsed as JSON, or `default` if the register is absent."""
@@ -161,7 +145,8 @@ class AsyncLimit:
 
     def __init__(self, caller: AsyncCaller, name: str, rate: int, per: Duration, burst: int | None) -> None:
         self._caller = caller
-        self._bucket = present(name=name, rate=rate, per_ms=millis("per", per), burst=burst)
+        self._bucket = writes.bucket(name, rate, per, burst)
+        self._name = name
 
     async def take(self, amount: int = 1, *, wait: Duration = 0) -> int:
         """Takes tokens, and returns how many are left.
@@ -172,11 +157,11 @@ class AsyncLimit:
         """
         until = time.monotonic() + seconds("wait", wait)
         bridge = self._caller.bridges.here()
-        patience = Patience(bridge.engine.runtime, "limit", self._bucket["name"])
+        patience = Patience(bridge.engine.runtime, "limit", self._name)
         while True:
             caller = replace(self._caller, timeout=max(self._caller.timeout, min(until - time.monotonic(), _TAKE_MAX)))
             try:
-                taken: LimitsTake = await caller.call(_LIMITS, "take", {**self._bucket, "amount": amount})
+                taken: LimitsTake = await caller.call(LIMITS, "take", {**self._bucket, "amount": amount})
                 return taken["remaining"]
             except Error as error:
                 pause, left = error.retry_after, until - time.monotonic()
@@ -189,4 +174,4 @@ class AsyncLimit:
 
     async def reset(self) -> None:
         """Forgets all takes, so that the bucket is full."""
-        await self._caller.call(_LIMITS, "reset", {"name": self._bucket["name"]})
+        await self._caller.call(LIMITS, "reset", {"name": self._name})

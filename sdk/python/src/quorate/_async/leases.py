@@ -6,6 +6,7 @@ from typing import Any
 from typing_extensions import Self
 
 from .._bridge import AsyncBridge
+from .._core.block import Block, entered, watched
 from .._core.errors import Error, RefusedError
 from .._core.lease import LeaseDetails
 from .._core.timer import Duration, time_left
@@ -37,17 +38,21 @@ class AsyncLease:
         return f"<{type(self).__name__} {self._grant.id if self._grant else 'not granted'}>"
 
     async def __aenter__(self) -> Self:
-        return await self.grant()
+        return await self._grant_for(entered(self))
 
+    @watched
     async def __aexit__(self, *_: object) -> None:
         await self.revoke()
 
     async def grant(self) -> Self:
         """Creates the lease in the cluster. After its end, this creates one with another id."""
+        return await self._grant_for(None)
+
+    async def _grant_for(self, block: Block | None) -> Self:
         if self._grant and not self.ended:
             raise RuntimeError(f"{self} is in use; call `lease` on the client for another one")
         bridge = await self._caller.bridge()
-        keeper = Keeper(bridge.engine, self._ttl_ms, self._caller.timeout)
+        keeper = Keeper(bridge.engine, self._ttl_ms, self._caller.timeout, block)
         try:
             self._grant = _Grant(bridge, keeper, await bridge.run(keeper.grant))
         except BaseException:

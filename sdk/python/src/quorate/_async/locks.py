@@ -1,6 +1,7 @@
 """Locks and elections."""
 
 import asyncio
+import math
 import threading
 from collections.abc import Callable
 from contextlib import suppress
@@ -11,6 +12,7 @@ from typing import Any, Generic
 from typing_extensions import Self, TypeVar
 
 from .._bridge import AsyncBridge
+from .._core.block import Block, entered, watched
 from .._core.errors import Error
 from .._core.timer import Duration, either, millis, time_left
 from .._engine.engine import FAREWELL
@@ -83,9 +85,10 @@ class AsyncLock(Generic[C]):
         return f"<{type(self).__name__} {self._claim.name!r}>"
 
     async def __aenter__(self) -> Self:
-        await self._acquire(self._claim.wait, raises=True)
+        await self._acquire(self._claim.wait, raises=True, block=entered(self))
         return self
 
+    @watched
     async def __aexit__(self, *_: object) -> None:
         await self.release()
 
@@ -94,7 +97,8 @@ class AsyncLock(Generic[C]):
     ) -> bool:
         """Waits for the lock, also through an outage. Returns whether the caller got it in time.
 
-        Without arguments, it raises the refusal `locked` when the `wait` of `client.lock` is over.
+        Without arguments, it raises the refusal `locked` when the `wait` of `client.lock` is over. Without any
+        limit, it raises `NotAppliedError` if no server has ever answered the client within 60 s.
 
         Args:
             blocking: With False, it only tries.
@@ -106,16 +110,20 @@ class AsyncLock(Generic[C]):
         if blocking is not None and not blocking:
             return await self._acquire(0, raises=False)
         if wait is not None or is_endless:
-            return await self._acquire(wait, raises=False)
+            return await self._acquire(math.inf if wait is None else wait, raises=False)
         if blocking:
             return await self._acquire(self._claim.wait or None, raises=False)
         return await self._acquire(self._claim.wait, raises=self._raises)
 
-    async def _acquire(self, wait: float | None, *, raises: bool) -> bool:
+    async def _acquire(self, wait: float | None, *, raises: bool, block: Block | None = None) -> bool:
         bridge = await self._caller.bridge()
-        if (raises or wait is None) and (own := self._own()) and len(own) >= self._claim.permits:
+        for grant in self._own():
+            # An exception has cut its release short.
+            if grant.hold.block and not grant.hold.block():
+                await self._release(grant)
+        if (raises or wait in (None, math.inf)) and (own := self._own()) and len(own) >= self._claim.permits:
             raise RuntimeError(f"{self} is in use by this thread or task, and is not reentrant; release it first")
-        hold = Hold(bridge.engine, replace(self._claim, wait=wait), self._caller.timeout)
+        hold = Hold(bridge.engine, replace(self._claim, wait=wait), self._caller.timeout, block)
         try:
             self._grant = grant = _Grant(bridge, hold, await bridge.run(hold.acquire), _current())
             self._unreleased.append(grant)
@@ -128,7 +136,9 @@ class AsyncLock(Generic[C]):
 
     async def release(self) -> None:
         """Passes the lock on. If the cluster does not answer in time, this continues in the background."""
-        grant = self._granted()
+        await self._release(self._granted())
+
+    async def _release(self, grant: _Grant) -> None:
         with suppress(ValueError):
             self._unreleased.remove(grant)
         await grant.bridge.tidy(grant.hold.release, self._caller.timeout)
@@ -201,7 +211,7 @@ class AsyncElection(Generic[C]):
 
     def campaign(self, value: str, *, ttl: Duration = 10) -> AsyncLock[C]:
         """Returns the lock that makes this client the leader. Releasing it resigns."""
-        return AsyncLock(self._caller, Claim(self._name, millis("ttl", ttl), None, 1, value), self._fenced)
+        return AsyncLock(self._caller, Claim(self._name, millis("ttl", ttl), math.inf, 1, value), self._fenced)
 
     async def leader(self) -> LocksHolder | None:
         """Returns the leader with its `value` and `token`, if there is one."""

@@ -2,14 +2,24 @@
 
 import json
 import re
+import signal
+import traceback
+from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Any
 
 from ..types import JobsClaim
+from .pipeline import Writes
 from .request import Item, encode_item
-from .timer import Timer
+from .timer import Duration, Timer, clock, millis
 
 _RESULT_BYTES = 1 << 16
+# Of a long traceback, the beginning has the cause, and the end has the error.
+_TRACEBACK_HEAD = 4 << 10
+_TRACEBACK_TAIL = 11 << 10
 TRUNCATED = "\n[truncated]"
+# With these signals, a handler limits its own time.
+_TIMERS = {number for number in signal.Signals if number.name in ("SIGALRM", "SIGVTALRM", "SIGPROF", "SIGXCPU")}
 _SURROGATE = re.compile("[\ud800-\udfff]")
 
 
@@ -32,6 +42,8 @@ class Job:
         token: Grows with each claim, so that other systems can reject an older attempt.
         fence: The token, for `client.fenced`. None if the job was claimed before an upgrade was finalized.
         last_progress: What earlier attempts last passed to `progress`; empty if nothing.
+        completion: Has the methods of a pipeline. Its calls are applied exactly once, in the step in which the
+            job becomes done. If one is refused, none is applied, and the attempt has failed.
     """
 
     def __init__(self, claim: JobsClaim, last_progress: str, timer: Timer, *, is_fence: bool = False) -> None:
@@ -42,19 +54,48 @@ class Job:
         self.token = claim["token"]
         self.fence = self.token if is_fence else None
         self.last_progress = last_progress
+        self.completion = Writes()
+        # The timer of the worker's lease.
         self._timer = timer
+        self._begun = clock()
         self._progress = ""
-        self._attached: list[bytes] = []
-        self._has_ended = False
-        self._is_final = False
+        self._postponed_ms: int | None = None
+        # When the job was taken from its handler for good.
+        self._lost_at: float | None = None
+        self._on_loss: Callable[[], object] | None = None
+        self._has_seen_loss = False
 
     def __repr__(self) -> str:
         return f"<Job {self.id}, attempt {self.attempt}>"
 
     @property
     def lost(self) -> bool:
-        """Whether the job was cancelled, or the worker's lease may have ended. Stop working then."""
-        return not self._timer.remaining
+        """Whether the job was cancelled or has timed out, or the worker's lease may have ended. Stop working then."""
+        if self._is_lost:
+            self._has_seen_loss = True
+        return self._has_seen_loss
+
+    @property
+    def _is_lost(self) -> bool:
+        return self._lost_at is not None or not self._timer.remaining
+
+    @property
+    def _is_void(self) -> bool:
+        """Whether the outcome must not be reported. If only the timer has ended unseen, the cluster decides."""
+        return self._lost_at is not None or self._has_seen_loss
+
+    @property
+    def _has_ended(self) -> bool:
+        return self.completion._closed is not None
+
+    def _end(self) -> None:
+        self.completion._closed = f"the handler of {self} has ended; attach commands before it returns"
+
+    def _lose(self) -> None:
+        if self._lost_at is None:
+            self._lost_at = clock()
+        if self._on_loss:
+            self._on_loss()
 
     def json(self) -> Any:
         """Returns the payload, parsed as JSON. An empty one is None."""
@@ -64,15 +105,51 @@ class Job:
         """Records how far the job is, with the next heartbeat. The cluster keeps 128 bytes."""
         self._progress = text.encode(errors="replace")[:128].decode(errors="ignore")
 
-    def on_complete(self, *commands: Item) -> None:
-        """Attaches commands, as `client.atomic` takes them, to the completion of this attempt.
+    def postpone(self, delay: Duration) -> None:
+        """When the handler ends, the job returns to its queue for `delay`, and this attempt does not count."""
+        self.completion._check_open()
+        self._postponed_ms = millis("delay", delay)
 
-        They are applied exactly once, in the step in which the job becomes done. If one is refused, none is
-        applied, and the attempt has failed.
-        """
-        if self._has_ended:
-            raise RuntimeError(f"the handler of {self} has ended; attach commands before it returns")
-        self._attached += [encode_item(command) for command in commands]
+    def on_complete(self, *commands: Item) -> None:
+        """Like the calls of `completion`, for commands as `client.atomic` takes them."""
+        self.completion._check_open()
+        self.completion._items += [encode_item(command) for command in commands]
+
+
+@dataclass(frozen=True)
+class Failure:
+    """Why an attempt has failed, in the fields of the command `fail`."""
+
+    error: str
+    traceback: str = ""
+    last: bool = False
+    still_running: bool = False
+
+
+def failure(error: BaseException) -> Failure:
+    """Describes whatever a handler has raised."""
+    try:
+        message = str(error)
+    except Exception:  # noqa: BLE001 - a faulty `__str__` fails only its job
+        message = "[no message]"
+    trace = "".join(traceback.format_exception(error)).encode(errors="replace")
+    if len(trace) > _TRACEBACK_HEAD + _TRACEBACK_TAIL:
+        trace = b"%b\n[truncated]\n%b" % (trace[:_TRACEBACK_HEAD], trace[-_TRACEBACK_TAIL:])
+    cause = f"{type(error).__name__}: {message}"[:1024].encode(errors="replace").decode()
+    return Failure(cause, trace.decode(errors="ignore"), last=isinstance(error, FinalError))
+
+
+def is_from_signal(error: BaseException) -> bool:
+    """Whether the handler of a signal other than a timer's has raised this. It gets the frame that it interrupts."""
+    outer = None
+    for frame, _ in traceback.walk_tb(error.__traceback__):
+        values = [
+            each for value in list(frame.f_locals.values()) for each in (value if type(value) is tuple else (value,))
+        ]
+        if outer is not None and any(value is outer for value in values):
+            return not any(isinstance(value, int) and value in _TIMERS for value in values)
+        outer = frame
+    return False
 
 
 def fit_result(result: object) -> str:

@@ -9,6 +9,7 @@
 
 import itertools
 import json
+import re
 import time
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
@@ -26,6 +27,7 @@ _BATCH_BYTES = 1 << 20
 _COMMAND_BYTES = (8 << 20) - 2
 _ATOMIC_COMMANDS = 1024
 FENCES_MAX = 16
+_IDEMPOTENCY_KEY = re.compile(r"[!-~]([ -~]{0,254}[!-~])?")
 
 Fences = tuple[int, ...]
 
@@ -33,6 +35,15 @@ Fences = tuple[int, ...]
 def _add_fences(item: dict[str, object], fences: Fences) -> None:
     # Unlike the header, no proxy can drop this, and no old server ignores it. Those read no list.
     item["Quorate-Fence"] = fences[0] if len(fences) == 1 else fences
+
+
+def check_idempotency_key(key: str | None) -> str | None:
+    """The key becomes a header."""
+    if key is not None and not isinstance(key, str):
+        raise TypeError(f"an idempotency key must be a str, not {type(key).__name__}")
+    if key is not None and not _IDEMPOTENCY_KEY.fullmatch(key):
+        raise ValueError("an idempotency key must have 1 to 256 printable ASCII characters, and no space at either end")
+    return key
 
 
 class Command:
@@ -91,11 +102,12 @@ class Command:
 class AtomicBatch(Command):
     """One or more commands that are applied together or not at all. Its reply is the list of theirs."""
 
-    __slots__ = ("count",)
+    __slots__ = ("count", "key")
 
     is_atomic = True
 
-    def __init__(self, items: Sequence[bytes], timeout: float, fences: Fences) -> None:
+    def __init__(self, items: Sequence[bytes], timeout: float, fences: Fences, key: str | None = None) -> None:
+        self.key = check_idempotency_key(key)
         self.count = len(items)
         if self.count > _ATOMIC_COMMANDS:
             raise ValueError(f"the atomic batch has {self.count} commands, but the limit is {_ATOMIC_COMMANDS}")
@@ -194,8 +206,10 @@ class Session:
             "Quorate-Sequence": ",".join(f"{first}-{last}" for first, last in runs),
             "Quorate-Acked": str(self._acked),
         }
-        if batch[0].is_atomic:
-            headers |= {"Quorate-Atomic": "true", "Quorate-Sequence": str(batch[0].sequence)}
+        if isinstance(first := batch[0], AtomicBatch):
+            headers |= {"Quorate-Atomic": "true", "Quorate-Sequence": str(first.sequence)}
+            if first.key is not None:
+                headers["Quorate-Idempotency-Key"] = first.key
         body = b"[%b]" % b",".join([command.body for command in batch])
         return Request("POST", "/v1/batch", body, headers, is_change=True)
 

@@ -82,5 +82,10 @@ class Timer:
         if self.remaining:
             self._end = max(self._end, started + ttl * (1 - _DRIFT))
 
+    def restart(self, started: float, ttl: float) -> None:
+        """Like `extend`, also after the end. Whoever has seen that end must remember it."""
+        self._end = max(self._end, started + ttl * (1 - _DRIFT))
+        self._ended = False
+
     def end(self) -> None:
         self._ended = True

@@ -14,10 +14,11 @@ JOB_LOST = ("stale_token", "unknown_job")
 async def complete(engine: Engine, job: Job, result: str, timeout: float, fences: Fences) -> str | None:
     """Returns why the attempt has failed, if the attached commands cannot be applied. It is safe to repeat."""
     fields = {"id": job.id, "token": job.token, "result": result}
+    attached = job.completion._items
     try:
-        if job._attached:
+        if attached:
             # Without the job's own fence, which would refuse a repetition before `complete` can recognize it.
-            command: Command = AtomicBatch([encode({"jobs": {"complete": fields}}), *job._attached], timeout, fences)
+            command: Command = AtomicBatch([encode({"jobs": {"complete": fields}}), *attached], timeout, fences)
         else:
             command = Command("jobs", "complete", fields, timeout, fences)
     except ValueError as error:
@@ -25,7 +26,7 @@ async def complete(engine: Engine, job: Job, result: str, timeout: float, fences
     try:
         await engine.command(command)
     except RefusedError as error:
-        is_own = error.index == 0 or not job._attached
+        is_own = error.index == 0 or not attached
         if is_own and error.refusal == "already_done":
             return None
         if _concerns_worker(error) or (is_own and error.refusal in JOB_LOST):

@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 
+from .._runtime import uwsgi
 from .._runtime.base import Runtime, Step, Stopped, Task, log
 from .._runtime.waits import Flag
 from .cluster import Cluster
@@ -33,7 +34,9 @@ class Engine:
     def renew(self, step: Step, after: float) -> Task:
         """Starts the task that keeps a lease."""
         task = self.runtime.spawn(step, after=after)
-        if not self.runtime.runs_tasks:
+        if uwsgi.lacks_threads():
+            uwsgi.warn_once()
+        elif not self.runtime.runs_tasks:
             log.warning("lease will not be renewed: Python cannot start a thread; call the client before main returns")
         return task
 

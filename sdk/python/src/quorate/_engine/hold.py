@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
+from .._core.block import Block
 from .._core.errors import Error, NotAppliedError, RefusedError, closed
 from .._core.request import query, urgent
 from .._core.session import Command
@@ -29,6 +30,8 @@ _TIMER_CHECK = 0.25
 _WATCH_DELAY = 1
 # How long one poll of an observer waits.
 _LEADER_POLL_MS = 10_000
+# How long a caller who has set no wait waits for the client's very first answer.
+_FIRST_ANSWER = 60
 _WAIT_MAX = 365 * 24 * 3600
 # How servers reject a command that is newer than the cluster's version.
 _TOO_NEW = ("bad_request", "not_found", "unknown_service")
@@ -40,6 +43,7 @@ class Claim:
 
     name: str
     ttl_ms: int
+    # None if the caller has set none. It may be infinite.
     wait: float | None
     permits: int
     value: str
@@ -48,7 +52,8 @@ class Claim:
 class Hold:
     """One claim, from its acquire until its release or loss."""
 
-    def __init__(self, engine: Engine, claim: Claim, timeout: float) -> None:
+    def __init__(self, engine: Engine, claim: Claim, timeout: float, block: Block | None) -> None:
+        self.block = block
         self._engine = engine
         self._claim = claim
         self.timeout = timeout
@@ -93,6 +98,8 @@ class Hold:
     async def _pursue(self) -> int:
         name, wait = self._claim.name, self._claim.wait
         until = math.inf if wait is None else time.monotonic() + wait
+        # Without any answer so far, the addresses are probably wrong, and cron jobs would pile up.
+        first_answer = time.monotonic() + _FIRST_ANSWER if wait is None else math.inf
         while True:
             try:
                 token = await self._await_turn(until)
@@ -108,6 +115,8 @@ class Hold:
                         raise self._too_late(error) from error
                 elif not error._may_pass:
                     raise
+                elif time.monotonic() >= first_answer and not self._engine.transport.servers.have_answered:
+                    raise NotAppliedError(f"not applied: no server has ever answered: {error}") from error
                 elif time.monotonic() < until:
                     await self._patience.pause(error)
                 elif isinstance(error, RefusedError):

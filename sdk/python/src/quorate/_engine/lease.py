@@ -3,6 +3,7 @@
 import math
 from contextlib import suppress
 
+from .._core.block import Block
 from .._core.errors import Error, NotAppliedError, OutcomeUnknownError, closed
 from .._core.session import Command
 from .._core.timer import Timer, clock
@@ -18,7 +19,8 @@ _RENEWAL_MAX = 5
 class Keeper:
     """One lease, from its grant until its end."""
 
-    def __init__(self, engine: Engine, ttl_ms: int, timeout: float) -> None:
+    def __init__(self, engine: Engine, ttl_ms: int, timeout: float, block: Block | None) -> None:
+        self.block = block
         self._engine = engine
         self._ttl_ms = ttl_ms
         self.ttl = ttl_ms / 1000

@@ -1,15 +1,19 @@
-"""A worker's membership in a queue: its claims, its heartbeats, and its part in resizes of the ring."""
+"""A worker's membership in a queue: its jobs, its heartbeats, and its part in resizes of the ring.
 
+Handlers end on any thread, so each change of `_jobs` is one atomic step, and readers take a copy.
+"""
+
+import math
 import secrets
+import time
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Any
 
 from .._core.errors import Error, RefusedError
 from .._core.events import Cursor, Event
-from .._core.job import Job
-from .._core.request import query, urgent
+from .._core.job import Failure, Job
+from .._core.request import query
 from .._core.session import Command, Fences
 from .._core.timer import Timer, clock
 from .._runtime.base import Task, log
@@ -17,12 +21,17 @@ from .._runtime.waits import Flag, Slots
 from ..types import JobsStanding
 from .completion import JOB_LOST, complete
 from .engine import FAREWELL, Engine
+from .link import Link
 from .patience import Patience
 from .stream import Stream
 
 _PAUSE = 0.2
 # With a long lease, heartbeats are more frequent than needed, because they also reveal missed events.
 _HEARTBEAT_MAX = 5
+# A handler that still runs so many seconds after the loss of its job hangs.
+_HANGS_AFTER = 2
+# The workers of a killed process count until their leases end.
+_JOIN_LATER = ("worker_exists", "too_many_workers")
 
 
 @dataclass(frozen=True)
@@ -33,230 +42,310 @@ class Post:
     name: str
     lease_ms: int
     until_empty: bool
+    concurrency: int
+    job_timeout: float | None
+
+
+class _Held:
+    """A job, from its start until its handler has ended and its outcome is reported."""
+
+    def __init__(self, job: Job, link: Link) -> None:
+        self.job = job
+        self.link = link
+        # The handler's end and the time limit compete for the one report.
+        self._reports = [None]
+
+    def may_report(self) -> bool:
+        """Returns True only once."""
+        try:
+            self._reports.pop()
+        except IndexError:
+            return False
+        return True
 
 
 class Member:
     def __init__(self, engine: Engine, post: Post, timeout: float, fences: Fences) -> None:
         self._engine = engine
         self._post = post
-        # All commands carry them, except `leave`, which returns the job after a fence is lost.
         self._fences = fences
         # Half of the lease leaves time for a second attempt.
         self._timeout = min(timeout, max(post.lease_ms / 2000, _PAUSE))
         # With the same number, a repeated join finds the membership of the first.
         self._run = secrets.randbits(32)
-        self._id: int | None = None
-        self._job: Job | None = None
+        self._link: Link | None = None
+        self._timer = Timer(-math.inf, 0)
+        # The jobs that count towards the concurrency, by token.
+        self._jobs: dict[int, _Held] = {}
+        # Handlers that have passed their time limit, and still run. They only keep their keys.
+        self._overdue: dict[int, Job] = {}
         # The epoch and phase of the ring that the cluster has announced, and that this has acknowledged.
         self._asked = self._acknowledged = (0, 0)
-        # Commands take turns, because each states which job the worker has.
+        # Takes and heartbeats take turns, because each states which jobs the worker has.
         self._turn = Slots(engine.runtime)
-        self._may_claim = Flag(engine.runtime)
+        self._changed = Flag(engine.runtime)
+        self._has_more = True
+        self._may_be_empty = False
+        self._owes_heartbeat = False
         self._interval = min(post.lease_ms / 3000, _HEARTBEAT_MAX)
         self._heartbeats: Task | None = None
         self._events: Task | None = None
+        self._limits = engine.runtime.spawn(self._enforce_limit, after=post.job_timeout or math.inf)
         self._is_stopping = False
         self._patience = Patience(engine.runtime, "worker", post.name)
-        # The error that has ended the heartbeats, and so ends the worker.
+        # The error that ends the worker.
         self._error: Error | None = None
 
     def stop(self) -> None:
         self._is_stopping = True
-        self._may_claim.set()
+        self._changed.set()
 
-    async def next(self) -> Job | None:
-        """Waits for a job, also through an outage. Returns None when the worker has to stop."""
+    @property
+    def _capacity(self) -> int:
+        return 1 if (link := self._link) and link.is_single else self._post.concurrency
+
+    async def next(self) -> list[Job]:
+        """Waits for jobs and for room, also through an outage. Returns none when the worker has stopped."""
         while True:
-            self._may_claim.clear()
-            if self._is_stopping:
-                return None
+            self._changed.clear()
+            if self._error:
+                raise self._error
+            if self._is_stopping and not self._jobs:
+                return []
             try:
-                await self._turn.run(self._take_job)
-                if self._job or (self._post.until_empty and await self._is_empty()):
-                    return self._job
+                if self._has_more and len(self._jobs) < self._capacity and not self._is_stopping:
+                    if jobs := await self._turn.run(self._take):
+                        return jobs
+                elif self._post.until_empty and self._may_be_empty and not self._jobs:
+                    if await self._is_empty():
+                        return []
+                # Each heartbeat ends this wait. The limit serves a process that cannot start a thread for them.
+                elif not await self._changed.wait(2 * self._interval):
+                    self._has_more = True
             except Error as error:
+                self._has_more = True
                 if error.refusal == "unknown_member":
                     self._halt(forget=True)
-                elif error.refusal != "worker_exists" and not error._may_pass:
+                elif error.refusal not in _JOIN_LATER and not error._may_pass:
                     raise
                 await self._patience.pause(error)
-                continue
-            # Each heartbeat ends this wait. The limit serves a process that cannot start a thread for them.
-            await self._may_claim.wait(2 * self._interval)
 
-    async def _take_job(self) -> None:
-        self._check()
-        self._job = await self._claim(self._id or await self._join())
+    async def _take(self) -> list[Job]:
+        link = self._link or await self._join()
+        if self._owes_heartbeat:
+            await self._heartbeat(link)
+        await self._acknowledge(link)
+        # An event that arrives meanwhile sets it again.
+        self._has_more = False
+        sent, was_single = clock(), link.is_single
+        taken = await link.take(self._capacity - len(self._jobs))
+        if link.is_single and not was_single and self._post.concurrency > 1:
+            log.warning("running one job at a time, because more need cluster version 5")
+        self._note(taken["standing"], sent)
+        self._may_be_empty = True
+        if not self._timer.remaining:
+            # The next request returns the same jobs, if the worker still has them.
+            self._has_more = True
+            return []
+        jobs = [Job(each, each["progress"], self._timer, is_fence=each.get("fence", True)) for each in taken["jobs"]]
+        self._jobs.update({job.token: _Held(job, link) for job in jobs})
+        link.after = taken["after"]
+        if taken["has_more"]:
+            self._has_more = True
+        return jobs
 
-    async def finish(self, job: Job, result: str, error: str | None) -> None:
-        """Reports how the handler has ended, unless the job was lost before."""
-        if job.lost or not await self._insist(job, result, error):
-            self._check()
+    async def finish(self, job: Job, outcome: str | Failure) -> None:
+        """Reports a handler's result or failure, unless its job is lost. If that ends the worker, `next` raises."""
+        held = self._jobs.get(job.token)
+        if held and held.may_report():
+            await self._settle(held, outcome)
+        elif self._overdue.pop(job.token, None):
+            self._heartbeat_soon()
+
+    async def _settle(self, held: _Held, outcome: str | Failure) -> None:
+        job = held.job
+        is_overdue = isinstance(outcome, Failure) and outcome.still_running
+        try:
+            is_reported = (is_overdue or not job._is_void) and await self._insist(held, outcome)
+        except Error as error:
+            self._end_with(error)
+            return
+        if not is_reported and not self._error:
             log.warning("job lost: %d: it was cancelled, or the worker's lease has ended", job.id)
-        self._job = None
+        self._jobs.pop(job.token, None)
+        self._may_be_empty = True
+        if job.attempt > 1:
+            # Jobs that may have killed a worker run one after the other, and no event announces the next.
+            self._has_more = True
+        if not is_reported or is_overdue:
+            self._heartbeat_soon()
+        self._changed.set()
 
-    async def _insist(self, job: Job, result: str, error: str | None) -> bool:
+    async def _insist(self, held: _Held, outcome: str | Failure) -> bool:
         """Repeats the report until the cluster has it. Returns False if the job is no longer this worker's."""
+        job = held.job
+        is_overdue = isinstance(outcome, Failure) and outcome.still_running
+        delay_ms = None if is_overdue else job._postponed_ms
         while True:
             try:
-                if error is None:
-                    # It takes no turn, so that heartbeats continue while an overloaded cluster delays it.
-                    error = await complete(self._engine, job, result, self._timeout, self._fences)
-                    if error is None:
+                if delay_ms is not None:
+                    if (failure := await held.link.postpone(job, delay_ms)) is None:
                         return True
-                    log.warning("job failed: %d: %s", job.id, error)
-                await self._turn.run(self._fail, job, error)
-                return True
-            except Error as failure:
-                if failure.refusal in (*JOB_LOST, "unknown_member"):
+                    outcome, delay_ms = failure, None
+                elif isinstance(outcome, str):
+                    if (cause := await complete(self._engine, job, outcome, self._timeout, self._fences)) is None:
+                        return True
+                    log.warning("job failed: %d: %s", job.id, cause)
+                    outcome = Failure(cause)
+                else:
+                    await held.link.fail(job, outcome)
+                    return True
+            except Error as error:
+                if error.refusal in (*JOB_LOST, "unknown_member"):
                     return False
                 # Giving up on a full cluster would run the job again.
-                if not failure._may_pass and failure.refusal != "state_full":
+                if not error._may_pass and error.refusal != "state_full":
                     raise
-                await self._patience.pause(failure)
+                await self._patience.pause(error)
 
-    def _check(self) -> None:
-        if self._error:
-            raise self._error
+    async def _enforce_limit(self) -> float:
+        """Fails the attempts that have passed their time limit. Returns the time until the next one can."""
+        limit = self._post.job_timeout or math.inf
+        for token, held in self._jobs.copy().items():
+            if (left := held.job._begun + limit - clock()) > 0:
+                return left
+            if held.job._has_ended or not held.may_report():
+                continue
+            if held.job.key is not None and not held.link.is_single:
+                self._overdue[token] = held.job
+            # Its handler may have ended just now, without finding it there.
+            if held.job._has_ended:
+                self._overdue.pop(token, None)
+            held.job._lose()
+            log.warning("job failed: %d: its handler took longer than %g s", held.job.id, limit)
+            failure = Failure(f"the handler took longer than {limit:g} s", still_running=True)
+            self._engine.runtime.spawn(partial(self._settle, held, failure))
+        return limit
 
     async def leave(self) -> None:
-        """Returns the current job to the queue. If this fails, the lease expires by itself."""
-        member = self._id
+        """Stops the handlers, and returns their jobs to the queue."""
+        link, jobs = self._link, [held.job for held in self._jobs.copy().values()]
+        self._limits.cancel()
         self._halt(forget=True)
-        if member is not None:
-            if self._job and self._job._progress:
-                with suppress(Error):
-                    await self._heartbeat(member, FAREWELL)
+        deadline = time.monotonic() + FAREWELL
+        while not all(job._has_ended for job in jobs) and time.monotonic() < deadline:
+            await self._engine.runtime.sleep(0.01)
+        # The next job of a key must not start beside a handler that runs on. It waits for the lease instead.
+        keyed = [job for job in (*jobs, *self._overdue.copy().values()) if job.key is not None and not job._has_ended]
+        if link and keyed:
             with suppress(Error):
-                await self._engine.transport.call(urgent("jobs", "leave", {"member": member}), FAREWELL)
+                await link.renew(keyed, takes_jobs=False, timeout=FAREWELL)
+        elif link:
+            await link.leave(jobs)
 
-    async def _command(self, name: str, **fields: object) -> Any:
-        reply = await self._engine.command(Command("jobs", name, fields, self._timeout, self._fences))
-        self._patience.recovered()
-        return reply
-
-    async def _join(self) -> int:
+    async def _join(self) -> Link:
         post, sent = self._post, clock()
-        joined = await self._command("join", queue=post.queue, worker=post.name, lease_ms=post.lease_ms, run=self._run)
-        member: int = joined["member"]
-        self._id = member
+        fields = {"queue": post.queue, "worker": post.name, "lease_ms": post.lease_ms, "run": self._run}
+        joined = await self._engine.command(Command("jobs", "join", fields, self._timeout, self._fences))
+        self._link = link = Link(self._engine, post.queue, joined["member"], self._timeout, self._fences)
+        self._timer = Timer(-math.inf, 0)
         self._asked = self._acknowledged = (0, 0)
-        self._heartbeats = self._engine.renew(partial(self._keep, member), self._interval)
-        self._events = self._engine.runtime.spawn(partial(self._follow, member, joined["revision"]), is_long=True)
+        self._heartbeats = self._engine.renew(partial(self._keep, link), self._interval)
+        self._events = self._engine.runtime.spawn(partial(self._follow, link, joined["revision"]), is_long=True)
         self._note(joined, sent)
-        return member
+        return link
+
+    def _end_with(self, error: Error) -> None:
+        self._error = self._error or error
+        self._halt(forget=False)
 
     def _halt(self, *, forget: bool) -> None:
-        """Ends the job and the tasks. With `forget`, `next` joins again, on another thread perhaps at once."""
-        if job := self._job:
-            job._timer.end()
+        """Ends the jobs and the tasks. With `forget`, `next` joins again, on another thread perhaps at once."""
+        for held in self._jobs.copy().values():
+            held.job._lose()
         for task in filter(None, (self._heartbeats, self._events)):
             task.cancel()
         if forget:
-            self._id = None
-        self._may_claim.set()
-
-    async def _claim(self, member: int) -> Job | None:
-        await self._acknowledge(member)
-        sent = clock()
-        claimed = await self._command("claim", member=member)
-        self._note(claimed["standing"], sent)
-        if not (claim := claimed["job"]):
-            return None
-        status, timer = await self._status(claim["id"]), Timer(sent, claimed["standing"]["left_ms"] / 1000)
-        job = Job(claim, status.get("progress", ""), timer, is_fence=status.get("fence", False))
-        is_taken = status and (status["state"], status["token"]) != ("running", job.token)
-        if job.lost or is_taken:
-            # The next claim returns the same job, if the worker still has it.
-            self._may_claim.set()
-            return None
-        return job
-
-    async def _status(self, id: int) -> Any:
-        try:
-            return await self._engine.transport.call(query("jobs", "status", {"id": id}), self._timeout)
-        except RefusedError as error:
-            if error._may_pass or (error.is_lasting and error.code != "forbidden"):
-                raise
-            # An embedded server may forbid the query. The worker would then never work.
-            log.warning("cannot read the progress of job %d, starting without it: %s", id, error)
-            return {}
+            self._link = None
+        self._has_more = True
+        self._changed.set()
 
     async def _is_empty(self) -> bool:
+        self._may_be_empty = False
         request = query("jobs", "queues", {"prefix": self._post.queue, "limit": 1})
         rows = (await self._engine.transport.call(request, self._timeout))["queues"]
         return not any(row["jobs"][state] for row in rows for state in ("waiting", "delayed", "ready", "running"))
 
-    async def _fail(self, job: Job, error: str) -> None:
-        if job._progress and (member := self._id) is not None:
-            await self._heartbeat(member, self._timeout)
-        cause = error[:1024].encode(errors="replace").decode()
-        await self._command("fail", id=job.id, token=job.token, error=cause, last=job._is_final)
-
-    async def _keep(self, member: int) -> float | None:
-        if self._id != member:
+    async def _keep(self, link: Link) -> float | None:
+        if self._link is not link:
             return None
         try:
-            await self._turn.run(self._report, member)
+            await self._turn.run(self._heartbeat, link)
+            await self._turn.run(self._acknowledge, link)
         except Error as error:
             if error._may_pass:
                 await self._patience.pause(error)
                 return 0
             if error.refusal != "unknown_member":
-                self._error = error
-                self._halt(forget=False)
-            elif self._id == member:
+                self._end_with(error)
+            elif self._link is link:
                 self._halt(forget=True)
             return None
-        # The event of a new job may have been missed.
-        self._may_claim.set()
+        self._may_be_empty = True
+        self._changed.set()
         return self._interval
 
-    async def _report(self, member: int) -> None:
-        await self._heartbeat(member, self._timeout)
-        await self._acknowledge(member)
-
-    def _report_now(self) -> None:
+    def _heartbeat_soon(self) -> None:
+        """The heartbeat returns a job that was not reported, frees a key, or shows a change."""
+        self._owes_heartbeat = True
         if self._heartbeats:
             self._heartbeats.wake()
 
-    async def _heartbeat(self, member: int, timeout: float) -> None:
-        job, sent = self._job, clock()
-        fields = {"member": member, "token": job.token if job else 0, "progress": job._progress if job else ""}
-        request = urgent("jobs", "heartbeat", fields, self._fences)
-        self._note(await self._engine.transport.call(request, timeout), sent)
+    async def _heartbeat(self, link: Link) -> None:
+        self._owes_heartbeat = False
+        # In this order, because a job becomes overdue before it leaves `_jobs`.
+        jobs = [held.job for held in self._jobs.copy().values()]
+        listed = [job for job in self._overdue.copy().values() if job not in jobs] + jobs
+        sent = clock()
+        hung = sum(job._lost_at is not None and job._lost_at + _HANGS_AFTER < sent for job in jobs)
+        takes_jobs = hung < self._capacity and not self._is_stopping
+        renewed = await link.renew(listed, takes_jobs=takes_jobs, timeout=self._timeout)
+        for token in renewed["lost"]:
+            if held := self._jobs.get(token):
+                held.job._lose()
+        self._note(renewed["standing"], sent)
+        if renewed["has_more"]:
+            self._has_more = True
 
-    async def _acknowledge(self, member: int) -> None:
+    async def _acknowledge(self, link: Link) -> None:
         while (asked := self._asked) > self._acknowledged:
-            token, sent = job.token if (job := self._job) else 0, clock()
+            token, sent = next(iter(self._jobs.copy()), 0), clock()
             try:
-                self._note(
-                    await self._command("acknowledge", member=member, epoch=asked[0], phase=asked[1], token=token), sent
-                )
+                self._note(await link.acknowledge(*asked, token), sent)
             except RefusedError as error:
                 if error.refusal != "bad_phase":
                     raise
             self._acknowledged = asked
+            # After a resize, there may be jobs for this worker.
+            self._has_more = True
 
     def _note(self, standing: JobsStanding, sent: float) -> None:
-        job = self._job
-        if job and job.token == standing["token"]:
-            job._timer.extend(sent, standing["left_ms"] / 1000)
-        elif job:
-            job._timer.end()
+        self._patience.recovered()
+        self._timer.restart(sent, standing["left_ms"] / 1000)
         if standing["asked"] and (standing["epoch"], standing["phase"]) > self._asked:
             self._asked = (standing["epoch"], standing["phase"])
-            self._report_now()
+            if self._heartbeats:
+                self._heartbeats.wake()
 
-    async def _follow(self, member: int, position: int | str | None) -> None:
+    async def _follow(self, link: Link, position: int | str | None) -> None:
         """Reacts to the queue's events. They only save waiting for the next heartbeat."""
         topics = [f"{kind}:{self._post.queue}" for kind in ("ready", "cancelled", "ring")]
-        while self._id == member:
+        while self._link is link:
             cursor = Cursor("jobs", topics, "", position)
             stream = Stream(self._engine, cursor, self._timeout)
             try:
                 await stream.begin()
-                while self._id == member:
+                while self._link is link:
                     for event in await stream.read():
                         if isinstance(event, Event):
                             self._react(event)
@@ -269,6 +358,9 @@ class Member:
 
     def _react(self, event: Event) -> None:
         if event.topic.startswith("ready:"):
-            self._may_claim.set()
-        elif event.data.get("what") == "phase" or ((job := self._job) and event.data.get("job") == job.id):
-            self._report_now()
+            self._has_more = True
+            self._changed.set()
+        elif event.data.get("what") == "phase" or any(
+            held.job.id == event.data.get("job") for held in self._jobs.copy().values()
+        ):
+            self._heartbeat_soon()

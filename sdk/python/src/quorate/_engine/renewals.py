@@ -4,6 +4,7 @@ import math
 import time
 from typing import Protocol
 
+from .._core.block import Block
 from .._core.errors import Error
 from .._core.request import urgent
 from .._core.timer import clock
@@ -26,6 +27,8 @@ class Owner(Protocol):
     timeout: float
     # The time on `clock` for the next renewal.
     renewal_due: float
+    # The `with` statement that holds it, if one does.
+    block: Block | None
 
     def note_renewal(self, started: float) -> None:
         """Gets the time before the first attempt of a renewal that has succeeded."""
@@ -66,6 +69,9 @@ class Renewals:
 
     async def _step(self) -> float | None:
         owner, started = self._owner, clock()
+        if not self._is_ending and owner.block and not owner.block():
+            owner.note_end(None)
+            self._is_ending = True
         if self._is_ending:
             return None if await self._revoke(owner.timeout) else _RETRY_PAUSE
         if owner.renewal_due <= started:

@@ -18,6 +18,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
 
+from . import uwsgi
 from .base import Runtime, Step, Stopped, Task, log
 from .blocking import BlockingSocket, BlockingWaiter, RootScope, Scope, drive, green_thread, task_scope
 from .waits import Flag
@@ -96,6 +97,9 @@ class ThreadRuntime(Runtime):
                 # A greenlet that has survived a fork. `threading` has forgotten it, and would fail at its end.
                 threading.Event().wait()
 
+        if uwsgi.forbids_threads():
+            self.lacks_threads = True
+            return False
         thread = threading.Thread(target=run, name="quorate", daemon=True)
         self._threads.add(thread)
         try:

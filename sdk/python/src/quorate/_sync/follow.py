@@ -10,10 +10,10 @@ from dataclasses import dataclass
 
 from .._core.errors import Error
 from .._core.events import Cursor, Event
+from .._core.writes import KEYS
 from .._engine.patience import Patience
 from .bulk import pages, value_of
 from .caller import Caller
-from .keys import KEYS
 from .watch import Watch
 
 Changes = dict[str, str | bytes | None]

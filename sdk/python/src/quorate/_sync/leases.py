@@ -7,6 +7,7 @@ from typing import Any
 from typing_extensions import Self
 
 from .._bridge import Bridge
+from .._core.block import Block, entered, watched
 from .._core.errors import Error, RefusedError
 from .._core.lease import LeaseDetails
 from .._core.timer import Duration, time_left
@@ -38,17 +39,21 @@ class Lease:
         return f"<{type(self).__name__} {self._grant.id if self._grant else 'not granted'}>"
 
     def __enter__(self) -> Self:
-        return self.grant()
+        return self._grant_for(entered(self))
 
+    @watched
     def __exit__(self, *_: object) -> None:
         self.revoke()
 
     def grant(self) -> Self:
         """Creates the lease in the cluster. After its end, this creates one with another id."""
+        return self._grant_for(None)
+
+    def _grant_for(self, block: Block | None) -> Self:
         if self._grant and not self.ended:
             raise RuntimeError(f"{self} is in use; call `lease` on the client for another one")
         bridge = self._caller.bridge()
-        keeper = Keeper(bridge.engine, self._ttl_ms, self._caller.timeout)
+        keeper = Keeper(bridge.engine, self._ttl_ms, self._caller.timeout, block)
         try:
             self._grant = _Grant(bridge, keeper, bridge.run(keeper.grant))
         except BaseException:

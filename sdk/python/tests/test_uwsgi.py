@@ -1,0 +1,53 @@
+"""An application that calls the client when uWSGI imports it, before the workers are forked."""
+
+import os
+import shutil
+import socket
+import subprocess
+from http.client import HTTPConnection
+
+import pytest
+
+from support import IMPORTS, PATIENCE
+
+APP = """
+import os, sys, time, quorate
+client, name = quorate.Client(timeout=60), os.environ["NAME"]
+client.counter(name).add()
+# A thread of the client now waits for the GIL, which this keeps.
+sys.setswitchinterval(0.0001)
+__import__("ctypes").PyDLL(None).usleep(1_200_000)
+
+def application(environ, start_response):
+    with client.lock(name, ttl=60) as lock:
+        value = lock.client.counter(name).add()
+    start_response("200 OK", [])
+    return [str(value).encode()]
+"""
+
+
+@pytest.mark.skipif(not shutil.which("uwsgi_python3"), reason="needs Debian's uwsgi-plugin-python3")
+@pytest.mark.parametrize("flags", ["", "--master -p 2", "--master -p 2 --enable-threads", "--master -p 2 --lazy-apps"])
+def test_a_call_at_import_does_not_hang_the_workers(quorate_cluster, name, tmp_path, flags):
+    (tmp_path / "app.py").write_text(APP)
+    with socket.create_server(("127.0.0.1", 0)) as listener, (tmp_path / "log").open("w") as log:
+        server = subprocess.Popen(
+            f"uwsgi_python3 --http-socket fd://{listener.fileno()} --wsgi-file app.py --die-on-term {flags}".split(),
+            cwd=tmp_path,
+            env={**os.environ, **IMPORTS, **quorate_cluster.environment, "NAME": name},
+            pass_fds=[listener.fileno()],
+            stderr=log,
+            start_new_session=True,
+        )
+        try:
+            values = []
+            for _ in range(6):
+                connection = HTTPConnection(*listener.getsockname(), timeout=PATIENCE)
+                connection.request("GET", "/")
+                values.append(int(connection.getresponse().read()))
+                connection.close()
+        finally:
+            os.killpg(server.pid, 9)
+            server.wait()
+    assert values == sorted(set(values))
+    assert ("set enable-threads" in (tmp_path / "log").read_text()) == ("--enable-threads" not in flags)

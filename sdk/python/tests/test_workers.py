@@ -1,0 +1,173 @@
+"""What a handler or a signal can do to its worker or its lock. tests/it/clients has the rules of all clients."""
+
+import asyncio
+import signal
+import socket
+import sys
+import threading
+
+import pytest
+
+import quorate
+from quorate._engine import hold
+from support import claims, python, until
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_an_exit_ends_the_program_only_after_its_attempt_has_counted(quorate_cluster, client, name, is_async):
+    async def run_async():
+        async with quorate_cluster.async_client() as other:
+            await other.queue(name).worker(lambda job: sys.exit(2), lease=60).run()
+
+    queue = client.queue(name)
+    number = queue.submit("x", attempts=1)
+    with pytest.raises(SystemExit):
+        asyncio.run(run_async()) if is_async else queue.worker(lambda job: sys.exit(2), lease=60).run()
+    job = queue.job(number)
+    assert (job["state"], job["error"]) == ("dead", "SystemExit: 2")
+
+
+@pytest.mark.parametrize("handler", ["lambda *_: sys.exit(0)", "signal.default_int_handler"])
+def test_a_signal_that_raises_returns_the_job_without_an_attempt(quorate_cluster, client, name, handler):
+    number = client.queue(name).submit("x", attempts=1)
+    code = f"""
+import time
+sys.stderr = sys.stdout
+signal.signal(signal.SIGTERM, {handler})
+client.queue({name!r}).worker(lambda job: print("begun") or time.sleep(600), lease=600).run()
+"""
+    with python(code, quorate_cluster) as child:
+        assert child.stdout.readline() == "begun\n"
+        child.send_signal(signal.SIGTERM)
+        child.communicate(timeout=120)
+    job = client.queue(name).job(number)
+    assert (job["state"], job["attempts"]) == ("ready", 0)
+
+
+def test_a_stop_lets_all_running_jobs_finish(client, name, pool):
+    queue, begun, may_end = client.queue(name), [], threading.Event()
+    numbers = [queue.submit("x") for _ in range(4)]
+    worker = queue.worker(lambda job: begun.append(job) or may_end.wait(), lease=60, concurrency=3)
+    run = pool.submit(worker.run)
+    until(lambda: len(begun) == 3)
+    worker.stop()
+    may_end.set()
+    run.result()
+    assert [queue.job(number)["state"] for number in numbers] == ["done", "done", "done", "ready"]
+
+
+def test_a_cancelled_handler_that_hangs_passes_its_other_keys_on(client, name, pool):
+    queue, may_end = client.queue(name), threading.Event()
+    workers = [queue.worker(lambda job: job.payload == "hang" and may_end.wait(), lease=12) for _ in range(2)]
+    runs = [pool.submit(worker.run) for worker in workers]
+    until(lambda: client.query("jobs", "queues", {"prefix": name})["queues"])
+    until(
+        lambda: [bool(row["slots"]) for row in client.query("jobs", "ring", {"queue": name})["workers"]] == [True] * 2
+    )
+    hung, behind = queue.submit("hang", key="a"), queue.submit("x", key="a")
+    until(lambda: queue.job(hung)["state"] == "running")
+    queue.cancel(hung)
+    for number in [queue.submit("x", key=f"other {n}") for n in range(20)]:
+        assert queue.wait(number, 60)["state"] == "done"
+    assert queue.job(behind)["state"] == "waiting"
+    may_end.set()
+    assert queue.wait(behind, 60)["state"] == "done"
+    for worker, run in zip(workers, runs, strict=True):
+        worker.stop()
+        run.result()
+
+
+def test_a_dead_letter_keeps_the_cause_of_its_exception(client, name):
+    def handler(job):
+        raise ValueError("no address") from KeyError("to")
+
+    queue = client.queue(name)
+    number = queue.submit("x", attempts=1)
+    queue.worker(handler, lease=60, until_empty=True).run()
+    assert all(text in queue.job(number)["traceback"] for text in ["KeyError: 'to'", "in handler", "no address"])
+
+
+@pytest.mark.parametrize(
+    "options", [{"concurrency": 0}, {"concurrency": 2049}, {"concurrency": 1.5}, {"job_timeout": 0}]
+)
+def test_wrong_options_fail_at_once(client, name, options):
+    with pytest.raises(ValueError, match=next(iter(options))):
+        client.queue(name).worker(print, **options)
+
+
+def test_an_exception_before_the_first_line_of_exit_still_ends_the_lock(client, name):
+    def interrupt(frame, event, _):
+        if event == "call" and frame.f_code.co_name == "__exit__":
+            raise TimeoutError
+
+    lock = client.lock(name, ttl=6)
+    try:
+        with lock:
+            sys.settrace(interrupt)
+    except TimeoutError:
+        pass
+    else:
+        pytest.fail("nothing was raised")
+    finally:
+        sys.settrace(None)
+    until(lambda: claims(client, name) == (0, 0))
+
+
+def test_without_a_wait_a_lock_gives_up_if_no_server_has_ever_answered(monkeypatch):
+    monkeypatch.setattr(hold, "_FIRST_ANSWER", 0.3)
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        with quorate.Client(f"http://127.0.0.1:{closed.getsockname()[1]}", timeout=0.05) as client:
+            with pytest.raises(quorate.NotAppliedError, match="ever answered"):
+                client.lock("x").acquire()
+            with pytest.raises(quorate.NotAppliedError, match="within 1 s"):
+                client.lock("x").acquire(timeout=1)
+
+
+def test_an_exit_on_another_thread_ends_no_worker(client, name, pool):
+    queue = client.queue(name)
+    numbers = [queue.submit(payload, attempts=1) for payload in ("bad", "good")]
+    pool.submit(queue.worker(lambda job: job.payload == "bad" and sys.exit(2), lease=60, until_empty=True).run).result()
+    assert [queue.job(number)["state"] for number in numbers] == ["dead", "done"]
+
+
+def test_an_exit_by_a_timer_counts_as_an_attempt(quorate_cluster, client, name):
+    number = client.queue(name).submit("x", attempts=1)
+    code = f"""
+import time
+sys.stderr = sys.stdout
+signal.signal(signal.SIGALRM, lambda *_: sys.exit(1))
+client.queue({name!r}).worker(lambda job: (signal.setitimer(0, 0.05), time.sleep(600)), lease=600).run()
+"""
+    with python(code, quorate_cluster) as child:
+        child.communicate(timeout=120)
+    assert client.queue(name).job(number)["state"] == "dead"
+
+
+def test_ctrl_c_costs_no_attempt_although_handlers_run_on(quorate_cluster, client, name):
+    queue = client.queue(name)
+    numbers = [queue.submit("x", attempts=1, key=key) for key in ("a", None)]
+    code = f"""
+import time
+sys.stderr = sys.stdout
+client.queue({name!r}).worker(lambda job: time.sleep(600), lease=8, concurrency=2).run()
+"""
+    with python(code, quorate_cluster) as child:
+        until(lambda: all(queue.job(number)["state"] == "running" for number in numbers))
+        child.send_signal(signal.SIGINT)
+        child.communicate(timeout=120)
+    until(lambda: all(queue.job(number)["state"] != "running" for number in numbers))
+    assert [queue.job(number)["state"] for number in numbers] == ["ready", "ready"]
+
+
+def test_the_child_of_a_handler_can_exit(quorate_cluster, client, name):
+    number = client.queue(name).submit("x", attempts=1)
+    code = f"""
+sys.stderr = sys.stdout
+def handler(job):
+    return os.waitstatus_to_exitcode(os.waitpid(os.fork() or sys.exit(7), 0)[1])
+client.queue({name!r}).worker(handler, lease=60, concurrency=2, until_empty=True).run()
+"""
+    with python(code, quorate_cluster) as child:
+        child.communicate(timeout=120)
+    assert client.queue(name).job(number)["result"] == "7"
