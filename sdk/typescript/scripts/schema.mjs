@@ -11,7 +11,8 @@ const OPERATIONS = `counter_add counter_get register_get keys_set keys_transacti
     counter_list register_list
     locks_create_lease locks_acquire locks_claim locks_collect locks_held locks_leader
     locks_leases locks_lease locks_lease_locks locks_lease_counters locks_force_revoke
-    queues_submit jobs_submit jobs_join jobs_claim jobs_status jobs_result jobs_queues`.split(/\s+/);
+    queues_submit queues_take queues_renew schedules_list
+    jobs_submit jobs_join jobs_claim jobs_status jobs_result jobs_queues`.split(/\s+/);
 
 const api = JSON.parse(readFileSync(SOURCE, "utf8"));
 const operations = Object.values(api.paths).flatMap((path) => Object.values(path));

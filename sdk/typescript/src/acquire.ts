@@ -12,12 +12,17 @@ import type { Replies } from "./schema.js";
 import { checkUnits, duration, msUntil, Stopwatch } from "./time.js";
 
 const SHARED_PERMITS = 4_096;
+/** How long a caller who has set no wait waits for the client's very first answer. */
+const FIRST_ANSWER_MS = 60_000;
 const WAIT_MAX_MS = 365 * 24 * 3_600_000;
 
 export interface LockOptions {
     /** How long the lock outlives a holder that has died: 1 s to 24 h, by default 10 s. */
     ttlMs?: number | undefined;
-    /** How long to wait before the refusal `locked`. By default, for ever. With 0, it only tries. */
+    /**
+     * How long to wait before the refusal `locked`. By default, for ever, unless no server has ever answered
+     * within 60 s. With 0, it only tries.
+     */
     waitMs?: number | undefined;
     /** For a semaphore: how many may hold the lock together, up to 4,096. All state the same number. */
     permits?: number | undefined;
@@ -51,9 +56,18 @@ export async function acquire(connection: Connection, name: string, options: Loc
     const deadline = performance.now() + duration("waitMs", options.waitMs ?? Infinity);
     return connection.untilClosed(options.signal, async (signal) => {
         const wait = { ...options, connection, name, deadline, signal };
+        const first = {
+            signal,
+            deadline: options.waitMs === undefined ? performance.now() + FIRST_ANSWER_MS : deadline,
+        };
         for (;;) {
             const create = () => Lease.create(connection, { ttlMs: options.ttlMs, signal });
-            const lease = await connection.persist(wait, create);
+            const lease = await connection.persist(first, create).catch((error: unknown) => {
+                // Without any answer so far, the addresses are probably wrong, and cron jobs would pile up.
+                if (!connection.isTemporary(error) || !connection.transport.http.hasAnswered) throw error;
+                if (msUntil(deadline) === 0) throw error;
+                return connection.persist(wait, create);
+            });
             try {
                 const token = await connection.persist(wait, () => claim(wait, lease));
                 signal.throwIfAborted();

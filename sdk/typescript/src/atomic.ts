@@ -3,6 +3,8 @@
 import type { HttpRequest } from "./http.js";
 import { type Fields, toJson } from "./json.js";
 
+const IDEMPOTENCY_KEY = /^[!-~]([ -~]{0,254}[!-~])?$/;
+
 /** A command as the HTTP API writes it in a batch, such as `{ counter: { add: { amount: 1 } } }`. */
 export type BatchCommand = {
     readonly [service: string]: { readonly [command: string]: Fields | undefined } | undefined;
@@ -20,12 +22,23 @@ export function fenceField(fences: readonly number[]): string {
     return `,"Quorate-Fence":${JSON.stringify(fences.length === 1 ? fences[0] : fences)}`;
 }
 
-export function atomicRequest(items: readonly string[], fences: readonly number[]): HttpRequest {
+export function atomicRequest(
+    items: readonly string[],
+    fences: readonly number[],
+    key?: string,
+): HttpRequest {
+    if (key !== undefined && !(typeof key === "string" && IDEMPOTENCY_KEY.test(key)))
+        throw new TypeError(
+            "idempotencyKey must have 1 to 256 printable ASCII characters, and no space at either end",
+        );
     // With this marker, a server that does not get or know the header refuses the whole batch.
     const marked = items.map((item, at) =>
         at === 0 ? `${item.slice(0, -1)},"Quorate-Atomic":true${fenceField(fences)}}` : item,
     );
-    const headers = { "quorate-atomic": "true" };
+    const headers = {
+        "quorate-atomic": "true",
+        ...(key === undefined ? {} : { "quorate-idempotency-key": key }),
+    };
     return { method: "POST", path: "/v1/batch", body: `[${marked.join()}]`, headers };
 }
 

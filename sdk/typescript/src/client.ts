@@ -3,7 +3,13 @@
 import { acquire, type LockOptions } from "./acquire.js";
 import { type BatchCommand, toItem } from "./atomic.js";
 import { getMany, type KeyListOptions, listCounters, listRegisters } from "./bulk.js";
-import { type CallOptions, Connection, type PollOptions, type ReadOptions } from "./connection.js";
+import {
+    type AtomicOptions,
+    type CallOptions,
+    Connection,
+    type PollOptions,
+    type ReadOptions,
+} from "./connection.js";
 import { LockElection } from "./election.js";
 import { Endings } from "./endings.js";
 import { redact } from "./errors.js";
@@ -13,7 +19,6 @@ import { type Fields, type Json, toJson } from "./json.js";
 import {
     Counter,
     counterValue,
-    exact,
     Register,
     registerValue,
     type Transaction,
@@ -24,6 +29,7 @@ import { Leases } from "./leases.js";
 import { Limit, type Rate } from "./limit.js";
 import { HeldLock } from "./lock.js";
 import { CALL, checkOptions, READ } from "./options.js";
+import { Pipeline } from "./pipeline.js";
 import { type Fetch, platform } from "./platform.js";
 import { Queue } from "./queue.js";
 import type { components } from "./schema.js";
@@ -34,6 +40,7 @@ import { Token } from "./token.js";
 import { Transport } from "./transport.js";
 import { type TopicOptions, watch, type WatchEvent } from "./watch.js";
 import { work } from "./worker.js";
+import { exact } from "./writes.js";
 
 /** The servers that `quorate dev up` starts. */
 const DEFAULT_SERVERS = ["127.0.0.1:8001", "127.0.0.1:8002", "127.0.0.1:8003"];
@@ -159,10 +166,16 @@ export class Client {
     /** Applies up to 1,024 commands of any services, all or none, and returns their replies. */
     async atomic<T extends unknown[] = Reply[]>(
         commands: readonly BatchCommand[],
-        options?: CallOptions,
+        options?: AtomicOptions,
     ): Promise<T> {
-        checkOptions(options, CALL);
+        checkOptions(options, [...CALL, "idempotencyKey"]);
         return this.#connection.atomic(commands.map(toItem), { ...options, fences: this.#fences });
+    }
+
+    /** Returns a pipeline, which has this client's methods for writes, and applies up to 1,024 calls or none. */
+    pipeline(options: AtomicOptions = {}): Pipeline {
+        checkOptions(options, [...CALL, "idempotencyKey"]);
+        return new Pipeline((items) => this.#connection.atomic(items, { ...options, fences: this.#fences }));
     }
 
     limit(name: string, rate: Rate): Limit {

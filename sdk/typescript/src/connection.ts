@@ -43,6 +43,14 @@ export interface PollOptions extends ReadOptions {
     waitMs?: number | undefined;
 }
 
+export interface AtomicOptions extends CallOptions {
+    /**
+     * Up to 256 printable ASCII characters, such as an order's id. For 24 hours, the same commands with the same
+     * key get the first replies and change nothing, from any process with this access token.
+     */
+    idempotencyKey?: string | undefined;
+}
+
 interface CommandOptions extends CallOptions {
     /** The tokens of the grants that must all be held. */
     fences?: readonly number[];
@@ -132,8 +140,8 @@ export class Connection {
     }
 
     /** Sends an atomic batch of commands in JSON. It has one number in the session, and its own request. */
-    async atomic<T>(items: readonly string[], options: CommandOptions): Promise<T> {
-        const request = atomicRequest(items, options.fences ?? []);
+    async atomic<T>(items: readonly string[], options: CommandOptions & AtomicOptions): Promise<T> {
+        const request = atomicRequest(items, options.fences ?? [], options.idempotencyKey);
         return this.#track(options, ({ session, sequence }, server, limit) => {
             const headers = { ...request.headers, ...numbers(session, String(sequence)) };
             return this.transport.http.json(server, { ...request, headers }, limit);

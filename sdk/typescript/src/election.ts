@@ -32,7 +32,7 @@ export class LockElection<Lock> {
 
     /** Waits until this client is the leader. To resign, release the lock. */
     campaign(value: string, options?: CampaignOptions): Promise<Lock> {
-        return this.#lock({ ...options, value });
+        return this.#lock({ ...options, waitMs: options?.waitMs ?? Infinity, value });
     }
 
     async leader(options?: CallOptions): Promise<Leader | null> {

@@ -63,6 +63,8 @@ export class Http {
     clusterId: string | undefined;
     /** Whether a server of the cluster has ever replied. */
     hasConnected = false;
+    /** Whether any server has ever answered, even with an error. */
+    hasAnswered = false;
     /** Says whether an attempt that waits at this server should leave it. */
     isReplaced: ((server: string) => Promise<boolean>) | undefined;
     readonly token: Token;
@@ -187,6 +189,7 @@ export class Http {
     ): Failure | undefined {
         const id = response.headers.get("quorate-cluster")?.toLowerCase();
         if (!id || !CLUSTER_ID.test(id)) return undefined;
+        this.hasAnswered = true;
         // An error, or the answer to a probe, may come from a detector or a peer port at a wrong address.
         if (response.ok && !isProbe) this.clusterId ??= id;
         this.hasConnected ||= id === this.clusterId;

@@ -8,13 +8,13 @@ export type { LockOptions } from "./acquire.js";
 export type { BatchCommand } from "./atomic.js";
 export type { KeyListOptions } from "./bulk.js";
 export type { ClientOptions, Election, Health, Lock, Reply, RequestOptions } from "./client.js";
-export type { CallOptions, PollOptions, ReadOptions } from "./connection.js";
+export type { AtomicOptions, CallOptions, PollOptions, ReadOptions } from "./connection.js";
 export type { CampaignOptions, Leader } from "./election.js";
 export type { JobRecord, WaitOptions } from "./endings.js";
 export type { Problem } from "./errors.js";
 export type { FollowOptions, KeyChanges } from "./follow.js";
 export type { Params } from "./http.js";
-export type { Job, JobHandler } from "./job.js";
+export type { Job, JobHandler, RunningJob } from "./job.js";
 export type { Fields, Int, Json } from "./json.js";
 export type {
     AddOptions,
@@ -29,6 +29,8 @@ export type {
 export type { Lease, LeaseOptions } from "./lease.js";
 export type { LeasePage, LeaseRecord, Leases, ListOptions, ShowOptions } from "./leases.js";
 export type { Limit, Rate, TakeOptions } from "./limit.js";
-export type { Queue, SubmitOptions } from "./queue.js";
+export type { Pending, Pipeline, Writes } from "./pipeline.js";
+export type { Queue, ScheduleOptions, ScheduleRecord, SubmitOptions } from "./queue.js";
 export type { TopicOptions, WatchEvent, WatchOptions } from "./watch.js";
 export type { WorkOptions } from "./worker.js";
+export type { JobOptions, Submitted } from "./writes.js";

@@ -2,11 +2,15 @@
 
 import { type BatchCommand, toItem } from "./atomic.js";
 import { shareAcrossCopies } from "./errors.js";
-import { toJson } from "./json.js";
+import { parseJson, toJson } from "./json.js";
+import { Writes } from "./pipeline.js";
 import type { components } from "./schema.js";
+import { duration } from "./time.js";
 
 const PROGRESS_MAX_BYTES = 128;
 const ERROR_MAX_BYTES = 1_024;
+const TRACEBACK_MAX_BYTES = 16 << 10;
+const CAUSES_MAX = 8;
 const RESULT_MAX_BYTES = 64 << 10;
 /** Ends a result that was cut. */
 export const TRUNCATED = "\n[truncated]";
@@ -24,7 +28,7 @@ export interface Job {
     readonly fence: number | null;
     /** What earlier attempts have reported as their progress. */
     readonly lastProgress: string | null;
-    /** Aborts when the worker has lost the job. What the handler then returns does not count. */
+    /** Aborts when the job is lost or has timed out. If the handler has read this, its result then does not count. */
     readonly signal: AbortSignal;
     /** Reports progress with the next heartbeat. The text is cut to 128 bytes. */
     progress(text: string): void;
@@ -34,6 +38,19 @@ export interface Job {
      */
     onComplete(...commands: BatchCommand[]): void;
 }
+
+/** What a handler gets. */
+export interface RunningJob extends Job {
+    /** Like `onComplete`, with the methods of a pipeline. */
+    readonly completion: Writes;
+    /** Returns the payload, parsed as JSON. An empty one is `null`. `T` is your claim; nothing checks it. */
+    json<T = unknown>(): T;
+    /** When the handler ends, the job returns to its queue for `delayMs`, and this attempt does not count. */
+    postpone(delayMs: number): void;
+}
+
+/** Like `JobHandler`. A result that is no string is stored as JSON. */
+export type Handler = (job: RunningJob) => unknown;
 
 /** Executes a job. It returns the job's result, which is cut to 64 KiB, or throws to fail this attempt. */
 export type JobHandler = (job: Job) => string | void | Promise<string | void>;
@@ -47,69 +64,127 @@ shareAcrossCopies({ FinalError });
 
 export type OnFailure = (error: unknown, job: Job) => void;
 
+/** A job as the cluster hands it out. Its token is a fence, unless `fence` is false. */
+export type Claim = components["schemas"]["queues.TakenJob"] & { fence?: boolean };
+
+/** Why an attempt has failed, in the fields of the command `fail`. */
+export type Failure = { error: string; traceback?: string; last?: boolean; still_running?: boolean };
+export type Outcome = { result: string } | Failure | { delay_ms: number };
+
 export class JobRun {
     /** Resolves when the handler has ended. */
-    readonly ended: Promise<void>;
-    outcome: { result: string } | { error: string; last: true | undefined } | undefined;
-    /** The progress that the cluster has not recorded yet. */
+    readonly ended: Promise<Outcome>;
+    hasEnded = false;
     progress = "";
-    /** The commands that the handler has attached to the completion, as JSON. */
-    readonly attached: string[] = [];
-    readonly #job: Job;
+    /** When the job was taken from its handler for good, on the clock of `performance.now()`. */
+    lostAt: number | undefined;
+    readonly completion = new Writes();
+    readonly #job: RunningJob;
     readonly #onFailure: OnFailure;
     readonly #lost = new AbortController();
+    #postponedMs: number | undefined;
+    /** Whether the handler has read its signal, so that it may have left its work unfinished. */
+    #isListening = false;
 
+    /** `isLeased` says whether the worker's lease certainly lasts. */
     constructor(
-        readonly claim: components["schemas"]["jobs.Claim"],
-        status: { progress: string; fence?: boolean },
-        handler: JobHandler,
+        readonly claim: Claim,
+        readonly isLeased: () => boolean,
+        handler: Handler,
         onFailure: OnFailure,
     ) {
+        const { id, payload, key, attempt, token } = claim;
+        const listen = () => {
+            this.#isListening = true;
+            this.checkLease();
+            return this.#lost.signal;
+        };
         this.#onFailure = onFailure;
         this.#job = {
-            ...claim,
-            fence: status.fence ? claim.token : null,
-            lastProgress: status.progress || null,
-            signal: this.#lost.signal,
+            ...{ id, payload, key, attempt, token },
+            fence: claim.fence === false ? null : token,
+            lastProgress: claim.progress || null,
+            completion: this.completion,
+            get signal() {
+                return listen();
+            },
+            json: <T>() => parseJson(payload || "null") as T,
             progress: (text) => void (this.progress = cut(text, PROGRESS_MAX_BYTES)),
+            postpone: (delayMs) => {
+                this.completion.checkOpen();
+                this.#postponedMs = Math.ceil(duration("delayMs", delayMs));
+            },
             onComplete: (...commands) => {
-                if (this.outcome)
-                    throw new Error(`cannot attach commands to job ${claim.id}: its handler has ended`);
-                this.attached.push(...commands.map(toItem));
+                this.completion.checkOpen();
+                this.completion.items.push(...commands.map(toItem));
             },
         };
         this.ended = this.#run(handler);
     }
 
-    get isLost(): boolean {
-        return this.#lost.signal.aborted;
+    /** Why the job was taken from its handler, if it was. */
+    get loss(): Error | undefined {
+        return this.#lost.signal.reason as Error | undefined;
+    }
+
+    /** Stops a handler that listens, if the lease may have ended. For any other, the cluster decides. */
+    checkLease(): void {
+        if (this.#isListening && !this.isLeased()) this.lose("its lease could not be renewed");
     }
 
     /** Stops the handler. If that has ended, the reply to its report shows whether it still counts. */
     lose(why: string): void {
-        if (!this.outcome) this.#lost.abort(new Error(`job ${this.claim.id} is lost: ${why}`));
+        if (!this.hasEnded) this.abort(why);
     }
 
-    fail(error: unknown): void {
-        const message = (error as Partial<Error> | null)?.message;
-        this.outcome = {
-            error: cut(typeof message === "string" ? message : toText(error), ERROR_MAX_BYTES),
-            last: error instanceof FinalError || undefined,
-        };
+    abort(why: string): void {
+        this.lostAt ??= performance.now();
+        this.#lost.abort(new Error(`job ${this.claim.id} is lost: ${why}`));
+    }
+
+    /** Passes an error to the program, and describes it for the cluster. */
+    fail(error: unknown): Failure {
         // An exception of the callback is the program's own, and must not disturb this run.
-        if (!this.isLost || error !== this.#lost.signal.reason)
-            queueMicrotask(() => this.#onFailure(error, this.#job));
-    }
-
-    async #run(handler: JobHandler): Promise<void> {
-        // The handler may close the client at once, so its worker must know this run first.
-        await Promise.resolve();
+        if (!this.loss || error !== this.loss) queueMicrotask(() => this.#onFailure(error, this.#job));
         try {
-            this.outcome = { result: fit(toText(await handler(this.#job))) };
-        } catch (error) {
-            this.fail(error);
+            const message = (error as Partial<Error> | null)?.message;
+            return {
+                error: cut(typeof message === "string" ? message : toText(error), ERROR_MAX_BYTES),
+                traceback: cut(traceback(error), TRACEBACK_MAX_BYTES),
+                last: error instanceof FinalError,
+            };
+        } catch {
+            // Its getters have thrown.
+            return { error: "[no message]" };
         }
     }
+
+    async #run(handler: Handler): Promise<Outcome> {
+        // The handler may close the client at once, so its worker must know this run first.
+        await Promise.resolve();
+        let outcome: Outcome;
+        try {
+            outcome = { result: fit(toText(await handler(this.#job))) };
+        } catch (error) {
+            outcome = this.fail(error);
+        }
+        this.hasEnded = true;
+        this.completion.closed = `cannot attach commands to job ${this.claim.id}: its handler has ended`;
+        return this.#postponedMs === undefined ? outcome : { delay_ms: this.#postponedMs };
+    }
+}
+
+/** The stacks of an error and of its causes. */
+function traceback(error: unknown): string {
+    const stacks: string[] = [];
+    let next = error as Partial<Error> | null | undefined;
+    for (
+        ;
+        next !== undefined && next !== null && stacks.length < CAUSES_MAX;
+        next = next.cause as typeof next
+    )
+        stacks.push(typeof next.stack === "string" ? next.stack : toText(next));
+    return stacks.join("\nCaused by: ");
 }
 
 /** Plain JavaScript can return anything. The work has succeeded, so this never throws. */

@@ -2,9 +2,18 @@
 
 import type { Caller, CallOptions, ReadOptions } from "./connection.js";
 import { isRefusal } from "./errors.js";
-import type { Fields, Int, Json } from "./json.js";
+import type { Fields, Int } from "./json.js";
 import type { components, Replies } from "./schema.js";
 import type { TopicOptions, WatchEvent, WatchOptions } from "./watch.js";
+import {
+    type Bounds,
+    checkName,
+    counterWrite,
+    exact,
+    type Expiry,
+    registerWrite,
+    type Write,
+} from "./writes.js";
 
 type Schemas = components["schemas"];
 type Outcome = Replies["keys_set"];
@@ -15,20 +24,10 @@ interface Watcher extends Caller {
     watch<T>(service: string, options: TopicOptions): AsyncGenerator<WatchEvent<T>, void>;
 }
 
-export interface WriteOptions extends CallOptions {
-    /** The key expires after this time. */
-    ttlMs?: number | undefined;
-    /** Instead of `ttlMs`: the key lives as long as the lease with this id. */
-    lease?: number | undefined;
-}
+export interface WriteOptions extends CallOptions, Expiry {}
 
 /** `ttlMs` and `lease` apply only if the counter has neither yet. */
-export interface AddOptions extends WriteOptions {
-    /** A smaller result is refused with `out_of_bounds`. */
-    min?: Int | undefined;
-    /** A larger result is refused with `out_of_bounds`. */
-    max?: Int | undefined;
-}
+export interface AddOptions extends WriteOptions, Bounds {}
 
 /** A key at one revision. */
 export interface Reading<T> {
@@ -60,16 +59,6 @@ export interface Transaction {
 
 export type TransactionReply = Replies["keys_transaction"];
 
-/** Returns `fields`. Throws if they have a number that is no integer, or that may have been rounded. */
-export function exact<T extends object>(fields: T): Fields {
-    for (const [name, value] of Object.entries(fields) as [string, Json][]) {
-        if (typeof value === "object" && value !== null) exact(value);
-        if (typeof value === "number" && !Number.isSafeInteger(value))
-            throw new RangeError(`${name} is ${value}; expected an integer, and a bigint beyond 2^53`);
-    }
-    return fields as Fields;
-}
-
 export function counterValue(value: Value): bigint {
     return BigInt((value ?? 0) as Int);
 }
@@ -87,11 +76,9 @@ abstract class Key {
 
     /** @internal */
     constructor(client: Watcher, service: "counter" | "register", name: string) {
-        // Without a name, the cluster would use the key `default`.
-        if (typeof name !== "string") throw new TypeError(`the name of a ${service} must be a string`);
         this.#client = client;
         this.#service = service;
-        this.name = name;
+        this.name = checkName(service, name);
     }
 
     async delete(options?: CallOptions): Promise<void> {
@@ -106,6 +93,11 @@ abstract class Key {
     /** Removes the key's TTL or lease. It must exist. */
     async persist(options?: CallOptions): Promise<void> {
         await this.callKeys("persist", {}, options);
+    }
+
+    /** @internal */
+    protected send<T>([write, options]: readonly [Write, CallOptions]): Promise<T> {
+        return this.#client.call(...write, options);
     }
 
     /** @internal */
@@ -201,10 +193,7 @@ export class Counter extends Key {
     }
 
     async #write(command: string, fields: Fields, options: AddOptions): Promise<bigint> {
-        const { min, max, ttlMs: ttl_ms, lease, ...call } = options;
-        const reply = await ((min ?? max ?? ttl_ms ?? lease) === undefined
-            ? this.call<Replies["counter_add"]>(command, fields, call)
-            : this.callKeys(command, { ...fields, min, max, ttl_ms, lease }, call));
+        const reply = await this.send<Outcome>(counterWrite(this.name, command, fields, options));
         return BigInt(reply.value as Int);
     }
 }
@@ -223,9 +212,7 @@ export class Register extends Key {
 
     /** Replaces the text, and the TTL or lease. */
     async set(text: string, options: WriteOptions = {}): Promise<void> {
-        const { ttlMs: ttl_ms, lease, ...call } = options;
-        if ((ttl_ms ?? lease) === undefined) await this.call("set", { text }, call);
-        else await this.callKeys("set", { value: text, ttl_ms, lease }, call);
+        await this.send(registerWrite(this.name, text, options));
     }
 
     async append(text: string, options?: CallOptions): Promise<void> {

@@ -1,27 +1,27 @@
 import type { Caller, CallOptions, ReadOptions } from "./connection.js";
 import type { Endings, JobRecord, WaitOptions } from "./endings.js";
-import type { JobHandler } from "./job.js";
+import type { Handler } from "./job.js";
 import { checkOptions } from "./options.js";
-import type { Replies } from "./schema.js";
+import type { components, Replies } from "./schema.js";
 import type { WorkOptions } from "./worker.js";
+import { checkName, type JobOptions, jobWrite, type Submitted, submitted } from "./writes.js";
 
-export interface SubmitOptions extends CallOptions {
-    /** Jobs with the same key run in order, one at a time. */
-    key?: string | undefined;
-    /** From 0 to 9. Jobs with a higher one run first. */
-    priority?: number | undefined;
-    delayMs?: number | undefined;
-    /** The number of failed attempts after which the job is a dead letter. */
-    attempts?: number | undefined;
-    /** The pause after the first failed attempt. It doubles with each further one. */
-    backoffMs?: number | undefined;
-    /** While the queue remembers this key, a repeat adds no job, and returns the id of the first. */
-    unique?: string | undefined;
-    /** How long it remembers `unique`. By default, for 24 h, and at least until the job has ended. */
-    uniqueForMs?: number | undefined;
+export interface SubmitOptions extends CallOptions, JobOptions {}
+
+/** It needs either `cron` or `everyMs`. */
+export interface ScheduleOptions extends SubmitOptions {
+    /** An expression with five fields, such as `0 3 * * *`. */
+    cron?: string | undefined;
+    /** The IANA time zone of `cron`. By default, UTC. */
+    tz?: string | undefined;
+    /** An interval of at least 1 s. */
+    everyMs?: number | undefined;
 }
 
-type Work = (handler: JobHandler, options: WorkOptions) => Promise<void>;
+/** A schedule and its state. The fields are the HTTP API's. */
+export type ScheduleRecord = components["schemas"]["schedules.ScheduleRow"];
+
+type Work = (handler: Handler, options: WorkOptions) => Promise<void>;
 
 /** A queue of jobs. A job may run more than once, but only one completion counts. */
 export class Queue {
@@ -32,26 +32,55 @@ export class Queue {
 
     /** @internal */
     constructor(client: Caller, name: string, endings: Endings, work: Work) {
-        // Without a name, the cluster would use the queue `default`.
-        if (typeof name !== "string") throw new TypeError("the name of a queue must be a string");
-        this.name = name;
+        this.name = checkName("queue", name);
         this.#client = client;
         this.#endings = endings;
         this.#work = work;
     }
 
-    /** Adds a job, and returns its id. */
-    async submit(payload: string, options: SubmitOptions = {}): Promise<number> {
-        const { key, priority, attempts, delayMs: delay_ms, backoffMs: backoff_ms, ...others } = options;
-        const { unique, uniqueForMs: unique_for_ms, ...call } = others;
-        if (unique === undefined && unique_for_ms !== undefined)
-            throw new TypeError("uniqueForMs needs unique");
-        const job = { queue: this.name, payload, key, priority, attempts, delay_ms, backoff_ms };
-        const service = unique === undefined ? "jobs" : "quorate-queues";
-        const fields = { ...job, unique, unique_for_ms };
-        return (
-            await this.#client.call<Replies["jobs_submit" | "queues_submit"]>(service, "submit", fields, call)
-        ).id;
+    /** Adds a job, and returns its id. A payload that is no string is sent as JSON. */
+    async submit(payload: unknown, options?: SubmitOptions): Promise<number> {
+        return (await this.enqueue(payload, options)).id;
+    }
+
+    /** Like `submit`, and also says whether this call has created the job. */
+    async enqueue(payload: unknown, options: SubmitOptions = {}): Promise<Submitted> {
+        const [write, call] = jobWrite(this.name, payload, options);
+        return submitted(await this.#client.call<Replies["queues_submit"]>(...write, call));
+    }
+
+    /** Lets the cluster submit a job for each slot. It replaces the schedule with this name, so it is safe to repeat. */
+    async schedule(name: string, payload: unknown, options: ScheduleOptions): Promise<void> {
+        const [[, , job], { cron, tz, everyMs: every_ms, ...call }] = jobWrite(this.name, payload, options);
+        await this.#client.call(
+            "quorate-schedules",
+            "add",
+            { name, timing: { cron, tz, every_ms }, job },
+            call,
+        );
+    }
+
+    /** Removes a schedule of this queue. It must exist. */
+    async unschedule(name: string, options?: CallOptions): Promise<void> {
+        await this.#client.call("quorate-schedules", "remove", { name, queue: this.name }, options);
+    }
+
+    /** Returns the schedules of this queue, ordered by name. */
+    async schedules(options?: ReadOptions): Promise<ScheduleRecord[]> {
+        const rows: ScheduleRecord[] = [];
+        let after: string | undefined;
+        do {
+            const params = { queue: this.name, after };
+            const page = await this.#client.query<Replies["schedules_list"]>(
+                "quorate-schedules",
+                "list",
+                params,
+                options,
+            );
+            rows.push(...page.schedules);
+            after = page.next ?? undefined;
+        } while (after !== undefined);
+        return rows;
     }
 
     /** Stops the start of jobs. Those that run can finish, and the queue still accepts new ones. */
@@ -83,11 +112,21 @@ export class Queue {
         await this.#client.call("jobs", "retry", { id }, options);
     }
 
-    /** Runs `handler` for one job after another, until the worker is stopped. It outlasts an outage. */
-    async work(handler: JobHandler, options: WorkOptions = {}): Promise<void> {
+    /** Runs `handler` for each job, until the worker is stopped. It outlasts an outage. */
+    async work(handler: Handler, options: WorkOptions = {}): Promise<void> {
         // Otherwise, the worker would fail every job of the queue.
         if (typeof handler !== "function") throw new TypeError("the handler must be a function");
-        checkOptions(options, ["name", "leaseMs", "untilEmpty", "signal", "onError", "onFailure"]);
+        checkOptions(options, [
+            "name",
+            "concurrency",
+            "leaseMs",
+            "jobTimeoutMs",
+            "untilEmpty",
+            "signal",
+            "stopOn",
+            "onError",
+            "onFailure",
+        ]);
         await this.#work(handler, options);
     }
 }

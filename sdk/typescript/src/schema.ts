@@ -295,6 +295,10 @@ export interface components {
              * @description On the primary: how far the logged time is ahead of the wall clocks of a majority.
              */
             logged_time_ahead_ms?: number | null;
+            /** @description On the primary: why some job schedules do not fire, by their names. */
+            schedule_errors?: {
+                [key: string]: string;
+            };
         };
         /** @description The body of `POST /v1/cluster/sessions`, such as `{"close":{"sessions":[17]}}`. */
         CloseSessions: {
@@ -1977,7 +1981,7 @@ export interface components {
             until_ms: number;
             /**
              * Format: uint64
-             * @description Id of the job that it holds.
+             * @description Id of the job that it holds; of several, the one that it has held longest.
              */
             job: number | null;
             /** @description The last progress that it reported for that job. */
@@ -2385,6 +2389,273 @@ export interface components {
         "keys.Value": (number | bigint) | string | {
             base64: string;
         };
+        /** @description The phase of a resize: 0 normal, 1 announce, 2 synchronise, 3 resume. */
+        "queues.Phase": number;
+        /** @description How far a job is. */
+        "queues.Progress": {
+            /**
+             * Format: uint64
+             * @description Fencing token of the attempt.
+             */
+            token: number;
+            /** @description The progress. It is truncated to 128 bytes. */
+            text: string;
+        };
+        /** @description The state of a membership. */
+        "queues.Standing": {
+            /**
+             * Format: uint64
+             * @description Member id.
+             */
+            member: number;
+            /**
+             * Format: uint64
+             * @description The end of its lease, in logged milliseconds since 1970. An outage moves it.
+             */
+            until_ms: number;
+            /**
+             * Format: uint64
+             * @description Time until the lease ends, in milliseconds.
+             */
+            left_ms: number;
+            /**
+             * Format: uint64
+             * @description Fencing token of the job that the member holds; 0: none.
+             */
+            token: number;
+            /**
+             * Format: uint64
+             * @description Number of the resize that is in progress, or else of the last one.
+             */
+            epoch: number;
+            /** @description The phase of that resize. */
+            phase: components["schemas"]["queues.Phase"];
+            /** @description Whether the phase waits for this member's acknowledgement. */
+            asked: boolean;
+        };
+        /** @description The state of a job. */
+        "queues.State": "waiting" | "delayed" | "ready" | "running" | "done" | "dead" | "cancelled";
+        /** @description A job as a worker gets it. */
+        "queues.TakenJob": {
+            /**
+             * Format: uint64
+             * @description Job id.
+             */
+            id: number;
+            /**
+             * Format: uint64
+             * @description Fencing token of the attempt. It is also a fence for any command.
+             */
+            token: number;
+            /** @description The key; null if the job has none. */
+            key: string | null;
+            /**
+             * Format: uint32
+             * @description Number of the attempt, from 1.
+             */
+            attempt: number;
+            /** @description The text that was submitted. */
+            payload: string;
+            /** @description The last progress that earlier attempts have reported. */
+            progress: string;
+        };
+        /** @description A new job. */
+        "schedules.Enqueue": {
+            /**
+             * @description Queue name. A new queue is created.
+             * @default default
+             */
+            queue?: string;
+            /** @description The text that the worker gets. */
+            payload: string;
+            /**
+             * @description Jobs of one key run one after the other, in the order of their submission.
+             * @default null
+             */
+            key?: string | null;
+            /**
+             * Format: uint8
+             * @description Priority, from 0 to 9. The highest runs first.
+             * @default 5
+             */
+            priority?: number;
+            /**
+             * Format: uint64
+             * @description Delay before the job may start, in milliseconds.
+             * @default 0
+             */
+            delay_ms?: number;
+            /**
+             * Format: uint32
+             * @description The job becomes a dead letter after this many failed attempts.
+             * @default 5
+             */
+            attempts?: number;
+            /**
+             * Format: uint64
+             * @description Pause before the second attempt, in milliseconds. It doubles for each further attempt.
+             * @default 1000
+             */
+            backoff_ms?: number;
+            /**
+             * Format: uint64
+             * @description The longest pause between two attempts, in milliseconds. Each pause is then shortened at random, by
+             *     up to half. Null: 5 minutes, without jitter.
+             * @default null
+             */
+            max_backoff_ms?: number | null;
+            /**
+             * @description A unique key. While it lasts, the queue takes no other job with it.
+             * @default null
+             */
+            unique?: string | null;
+            /**
+             * Format: uint64
+             * @description How long the unique key lasts, in milliseconds of uptime. Null: 24 hours, or until the job has
+             *     ended if that is later.
+             * @default null
+             */
+            unique_for_ms?: number | null;
+            /**
+             * @description With true, the unique key lasts exactly until the job has ended.
+             * @default false
+             */
+            unique_while_pending?: boolean;
+        };
+        /** @description A new job. */
+        "schedules.Enqueue-2": {
+            /**
+             * @description Queue name. A new queue is created.
+             * @default default
+             */
+            queue: string;
+            /** @description The text that the worker gets. */
+            payload: string;
+            /**
+             * @description Jobs of one key run one after the other, in the order of their submission.
+             * @default null
+             */
+            key: string | null;
+            /**
+             * Format: uint8
+             * @description Priority, from 0 to 9. The highest runs first.
+             * @default 5
+             */
+            priority: number;
+            /**
+             * Format: uint64
+             * @description Delay before the job may start, in milliseconds.
+             * @default 0
+             */
+            delay_ms: number;
+            /**
+             * Format: uint32
+             * @description The job becomes a dead letter after this many failed attempts.
+             * @default 5
+             */
+            attempts: number;
+            /**
+             * Format: uint64
+             * @description Pause before the second attempt, in milliseconds. It doubles for each further attempt.
+             * @default 1000
+             */
+            backoff_ms: number;
+            /**
+             * Format: uint64
+             * @description The longest pause between two attempts, in milliseconds. Each pause is then shortened at random, by
+             *     up to half. Null: 5 minutes, without jitter.
+             * @default null
+             */
+            max_backoff_ms: number | null;
+            /**
+             * @description A unique key. While it lasts, the queue takes no other job with it.
+             * @default null
+             */
+            unique: string | null;
+            /**
+             * Format: uint64
+             * @description How long the unique key lasts, in milliseconds of uptime. Null: 24 hours, or until the job has
+             *     ended if that is later.
+             * @default null
+             */
+            unique_for_ms: number | null;
+            /**
+             * @description With true, the unique key lasts exactly until the job has ended.
+             * @default false
+             */
+            unique_while_pending: boolean;
+        };
+        /** @description A schedule and its state. */
+        "schedules.ScheduleRow": {
+            /** @description Name of the schedule. */
+            name: string;
+            /** @description When it fires. */
+            timing: components["schemas"]["schedules.Timing-2"];
+            /** @description The job that it submits. */
+            job: components["schemas"]["schedules.Enqueue-2"];
+            /**
+             * Format: uint64
+             * @description The revision at which it was last added or resumed.
+             */
+            revision: number;
+            /** @description Whether it is kept from firing. */
+            paused: boolean;
+            /** @description Why the primary has paused it. */
+            error: string | null;
+            /**
+             * Format: uint64
+             * @description Its next slot, in milliseconds since 1970. Null while it is paused, and briefly after a change.
+             */
+            next_ms: number | null;
+            /**
+             * Format: uint64
+             * @description The last slot that has fired, in milliseconds since 1970.
+             */
+            last_ms: number | null;
+            /**
+             * Format: uint64
+             * @description The job of that slot.
+             */
+            last_job: number | null;
+        };
+        /** @description The slots of a schedule. It has either `cron` or `every_ms`. */
+        "schedules.Timing": {
+            /**
+             * @description A cron expression with five fields, such as `0 3 * * *`.
+             * @default null
+             */
+            cron?: string | null;
+            /**
+             * @description The IANA time zone of `cron`, such as `Europe/Berlin`. Null: UTC.
+             * @default null
+             */
+            tz?: string | null;
+            /**
+             * Format: uint64
+             * @description An interval, in milliseconds. The slots are its multiples since 1970.
+             * @default null
+             */
+            every_ms?: number | null;
+        };
+        /** @description The slots of a schedule. It has either `cron` or `every_ms`. */
+        "schedules.Timing-2": {
+            /**
+             * @description A cron expression with five fields, such as `0 3 * * *`.
+             * @default null
+             */
+            cron: string | null;
+            /**
+             * @description The IANA time zone of `cron`, such as `Europe/Berlin`. Null: UTC.
+             * @default null
+             */
+            tz: string | null;
+            /**
+             * Format: uint64
+             * @description An interval, in milliseconds. The slots are its multiples since 1970.
+             * @default null
+             */
+            every_ms: number | null;
+        };
         Replies: {
             counter_add: {
                 /**
@@ -2733,6 +3004,53 @@ export interface components {
                  */
                 revision: number;
             };
+            queues_take: {
+                /** @description The jobs. Those from a reply that the worker has missed come first. */
+                jobs: components["schemas"]["queues.TakenJob"][];
+                /**
+                 * Format: uint64
+                 * @description The value of `after` for the next `take` and `renew`.
+                 */
+                after: number;
+                /** @description Whether a `take` would return something now. Also take again after any attempt but a job's first. */
+                has_more: boolean;
+                /** @description The state of the membership. */
+                standing: components["schemas"]["queues.Standing"];
+                /**
+                 * Format: uint64
+                 * @description The revision at which the command was applied.
+                 */
+                revision: number;
+            };
+            queues_renew: {
+                /** @description The tokens in `running` whose jobs the worker no longer holds. */
+                lost: number[];
+                /** @description Whether a `take` would return something now. */
+                has_more: boolean;
+                /** @description The state of the membership. */
+                standing: components["schemas"]["queues.Standing"];
+                /**
+                 * Format: uint64
+                 * @description The revision at which the command was applied.
+                 */
+                revision: number;
+            };
+            schedules_list: {
+                /** @description One page of schedules. */
+                schedules: components["schemas"]["schedules.ScheduleRow"][];
+                /** @description The name to pass as `after` for the next page; null on the last page. */
+                next: string | null;
+                /**
+                 * Format: uint64
+                 * @description The revision of the state that was read.
+                 */
+                revision: number;
+                /**
+                 * Format: uint64
+                 * @description With `read=stale`: how old the state is at most, if the server knows it.
+                 */
+                age_ms?: number;
+            };
             jobs_submit: {
                 /**
                  * Format: uint64
@@ -2926,6 +3244,8 @@ export interface components {
                 progress: string;
                 /** @description The error of the last failed attempt. */
                 error: string | null;
+                /** @description The traceback that belongs to `error`. Absent if the worker has sent none. */
+                traceback?: string;
                 /** @description The text that was submitted. */
                 payload: string;
                 /** @description The result, if the job is done. */

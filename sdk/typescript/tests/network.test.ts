@@ -254,10 +254,26 @@ test("a session and a new watch outlast each rotation of the token", async () =>
 test("a worker waits for the first answer, and warns once", async () => {
     using warn = vi.spyOn(console, "warn").mockReturnValue();
     const until = performance.now() + 3_000;
-    const answer = () => (performance.now() < until ? reset() : reply({ standing: {}, queues: [] }));
+    const answer = () =>
+        performance.now() < until ? reset() : reply({ standing: {}, jobs: [], queues: [] });
     const { client } = stub(answer, [A], { timeoutMs: 500 });
     await timed(client.queue("a").work(() => {}, { untilEmpty: true }));
     expect(warn).toHaveBeenCalledOnce();
+});
+
+test("without a wait, a lock gives up only if no server has ever answered", async () => {
+    const { client } = stub(reset, [A], { timeoutMs: 500 });
+    const tookMs = await timed(client.lock("a").catch(() => {}));
+    expect(Math.floor(tookMs / 10_000)).toBe(6);
+
+    let isDown = false;
+    const known = stub(() => (isDown ? reset() : undefined), [A], { timeoutMs: 500 }).client;
+    await timed(known.call("counter", "add"));
+    isDown = true;
+    const stop = new AbortController();
+    setTimeout(() => stop.abort("still waiting"), 90_000);
+    expect(await end(known.lock("a", { signal: stop.signal }))).toBe("still waiting");
+    await end(known.close());
 });
 
 test("a take that waits keeps its number through an outage", async () => {

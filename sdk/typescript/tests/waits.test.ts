@@ -110,11 +110,12 @@ test("a worker keeps its lease while its completion waits for the end of an over
     const standing = { member: 1, token: 7, left_ms: 5_000 };
     const { client } = stub(({ path }) => {
         if (path === "/v1/batch") return problem(429, "overloaded");
-        if (path.endsWith("/heartbeat")) renewals.push(performance.now());
-        return reply({ ...standing, session: 1, state: "running", job: { id: 1, token: 7 }, standing });
+        if (path.endsWith("/renew")) renewals.push(performance.now());
+        return reply({ ...standing, session: 1, jobs: [{ id: 1, token: 7 }], lost: [], standing });
     });
     setTimeout(() => stop.abort(), 20_000);
-    await end(client.queue("a").work((job) => job.onComplete(add("a")), { signal: stop.signal }));
+    const options = { leaseMs: standing.left_ms, signal: stop.signal };
+    await end(client.queue("a").work((job) => job.onComplete(add("a")), options));
     const gaps = renewals.map((time, at) => (renewals[at + 1] ?? performance.now()) - time);
     expect(renewals.length).toBeGreaterThan(4);
     expect(Math.max(...gaps)).toBeLessThan(standing.left_ms);

@@ -1,0 +1,340 @@
+// A worker from its join until it leaves, or the cluster evicts it.
+//
+// The member sends one command at a time, and each of its jobs sends its own report. A heartbeat lists the
+// jobs that the member has, and the cluster takes all others back.
+
+import { ignoreFailure, type QuorateError, type RefusedError, isRefusal } from "./errors.js";
+import { type Claim, type Handler, JobRun, type OnFailure, type Outcome, TRUNCATED } from "./job.js";
+import { isOfRequest, Link, type Post, type Standing } from "./link.js";
+import type { Replies } from "./schema.js";
+import { countDown, msUntil, onAbort, sleep, Stopwatch, within } from "./time.js";
+import { watch } from "./watch.js";
+
+/** A heartbeat also shows the changes whose events were missed, so a long lease has more than three. */
+const HEARTBEAT_MAX_MS = 5_000;
+/** The pause after a temporary failure. */
+export const PAUSE_MS = 200;
+/** How long a handler gets to end after its job was lost. After that, it hangs. */
+export const GRACE_MS = 2_000;
+
+export interface Worker extends Post {
+    handler: Handler;
+    concurrency: number;
+    jobTimeoutMs: number;
+    untilEmpty: boolean;
+    /** Aborts when the worker has to stop after its current jobs. */
+    signal: AbortSignal;
+    onError: ((error: QuorateError) => void) | undefined;
+    onFailure: OnFailure;
+}
+
+/** Whether a completion may pass without its result: a proxy, a hook or a full state can refuse that. */
+function mayBeForResult({ status, refusal, problem }: RefusedError): boolean {
+    return status === 413 || refusal === "state_full" || Boolean(problem.hook);
+}
+
+export class Member {
+    readonly #worker: Worker;
+    readonly #link: Link;
+    #standing: Standing;
+    /** Runs since the request for the standing was sent. So the lease ends here first. */
+    #sinceStanding: Stopwatch;
+    /** The jobs that count towards the concurrency, each with the end of its report. */
+    readonly #jobs = new Map<JobRun, Promise<void>>();
+    /** Handlers that have passed their time limit, and still run. They only keep their keys. */
+    readonly #overdue = new Set<JobRun>();
+    /** Lost jobs whose last progress the next heartbeat records, for their next attempt. */
+    readonly #unsaved = new Set<JobRun>();
+    #heartbeatDue = 0;
+    #mayHaveJobs = true;
+    #mayBeEmpty = false;
+    #isDone = false;
+    /** What a report has thrown. It ends the worker. */
+    #failure: { error: unknown } | undefined;
+    /** Ends the wait for something to do. */
+    #wake = () => {};
+    readonly #left = new AbortController();
+
+    constructor(worker: Worker, joined: Replies["jobs_join"], began: Stopwatch) {
+        this.#worker = worker;
+        this.#link = new Link(worker, joined.member);
+        this.#standing = joined;
+        this.#sinceStanding = began;
+        this.#scheduleHeartbeat();
+        void this.#followEvents(joined.revision);
+        void this.#followLease();
+    }
+
+    async serve(): Promise<void> {
+        const { connection, signal, onError } = this.#worker;
+        const cancels = [
+            onAbort(signal, () => this.#wake()),
+            onAbort(connection.closing, () => this.#loseAll("the client is closed")),
+        ];
+        try {
+            while (this.#jobs.size > 0 || !(signal.aborted || this.#isDone)) {
+                if (this.#failure) throw this.#failure.error;
+                try {
+                    await this.#step();
+                } catch (error) {
+                    if (!connection.isTemporary(error)) throw error;
+                    onError?.(error);
+                    await sleep(PAUSE_MS);
+                }
+            }
+            if (this.#failure) throw this.#failure.error;
+            if (this.#unsaved.size > 0) await this.#heartbeat().catch(ignoreFailure);
+            // The next job of a key must not start beside a handler that runs on. It waits for the lease instead.
+            if (this.#overdue.size === 0) await this.#link.leave().catch(ignoreFailure);
+        } finally {
+            cancels.forEach((cancel) => cancel());
+            this.#left.abort();
+            this.#loseAll("the worker is no longer a member of its queue");
+            await within(Promise.all(this.#jobs.values()), { deadline: performance.now() + GRACE_MS });
+        }
+    }
+
+    get #capacity(): number {
+        return this.#link.isSingle ? 1 : this.#worker.concurrency;
+    }
+
+    get #remainingMs(): number {
+        return this.#standing.left_ms - this.#sinceStanding.elapsedMs;
+    }
+
+    async #step(): Promise<void> {
+        const { signal, untilEmpty } = this.#worker;
+        const free = this.#capacity - this.#jobs.size;
+        if (this.#standing.asked) return this.#acknowledge();
+        if (msUntil(this.#heartbeatDue) === 0) return this.#heartbeat();
+        if (free > 0 && this.#mayHaveJobs && !signal.aborted) return this.#take(free);
+        if (untilEmpty && this.#mayBeEmpty && this.#jobs.size === 0) return this.#checkEmpty();
+        await within(new Promise<void>((resolve) => (this.#wake = resolve)), {
+            deadline: this.#heartbeatDue,
+        });
+    }
+
+    #loseAll(why: string): void {
+        for (const job of this.#jobs.keys()) job.lose(why);
+    }
+
+    #scheduleHeartbeat(): void {
+        this.#heartbeatDue = performance.now() + Math.min(this.#worker.leaseMs / 3, HEARTBEAT_MAX_MS);
+    }
+
+    /** The heartbeat returns a job that was not reported, frees a key, or shows a change. */
+    #heartbeatSoon(): void {
+        this.#heartbeatDue = 0;
+        this.#wake();
+    }
+
+    #note(standing: Standing, began: Stopwatch): void {
+        this.#standing = standing;
+        this.#sinceStanding = began;
+        this.#mayBeEmpty = true;
+    }
+
+    async #heartbeat(): Promise<void> {
+        const began = new Stopwatch();
+        const jobs = [...this.#jobs.keys()];
+        const hung = jobs.filter(
+            ({ lostAt }) => lostAt !== undefined && lostAt + GRACE_MS < performance.now(),
+        );
+        const takesJobs = hung.length < this.#capacity && !this.#worker.signal.aborted;
+        this.#scheduleHeartbeat();
+        try {
+            const unsaved = [...this.#unsaved];
+            const renewed = await this.#link.renew(
+                [...new Set([...jobs, ...this.#overdue])],
+                unsaved,
+                takesJobs,
+            );
+            unsaved.forEach((job) => this.#unsaved.delete(job));
+            const lost = new Set(renewed.lost);
+            for (const job of jobs)
+                if (lost.has(job.claim.token)) job.lose("it was cancelled, or assigned to another worker");
+            this.#note(renewed.standing, began);
+            this.#mayHaveJobs ||= renewed.has_more;
+        } catch (error) {
+            this.#heartbeatDue = 0;
+            throw error;
+        }
+    }
+
+    async #acknowledge(): Promise<void> {
+        const began = new Stopwatch();
+        const [job] = this.#jobs.keys();
+        try {
+            this.#note(await this.#link.acknowledge(this.#standing, job?.claim.token ?? 0), began);
+        } catch (error) {
+            if (!isRefusal(error, "bad_phase")) throw error;
+            await this.#heartbeat();
+        }
+        // After a resize, there may be jobs for this worker.
+        this.#mayHaveJobs = true;
+    }
+
+    async #take(count: number): Promise<void> {
+        const began = new Stopwatch();
+        const wasSingle = this.#link.isSingle;
+        // An event that arrives meanwhile sets it again.
+        this.#mayHaveJobs = false;
+        const taken = await this.#link.take(count).catch((error: unknown) => {
+            this.#mayHaveJobs = true;
+            throw error;
+        });
+        if (this.#link.isSingle && !wasSingle && this.#worker.concurrency > 1)
+            console.warn("quorate: running one job at a time, because more need cluster version 5");
+        this.#note(taken.standing, began);
+        this.#mayHaveJobs ||= taken.has_more;
+        if (this.#worker.signal.aborted) {
+            this.#link.after = taken.after;
+            return this.#heartbeatSoon();
+        }
+        for (const [at, claim] of taken.jobs.entries()) {
+            // Handlers that block must not keep the heartbeat waiting for all of them.
+            if (this.#remainingMs <= 0 || (at > 0 && msUntil(this.#heartbeatDue) === 0)) {
+                // The next request returns the other jobs again, if the member still has them.
+                this.#mayHaveJobs = true;
+                return;
+            }
+            this.#begin(claim);
+            this.#link.after = claim.token;
+            // Lets the handler begin.
+            await Promise.resolve();
+        }
+        this.#link.after = taken.after;
+    }
+
+    #begin(claim: Claim): void {
+        const { handler, onFailure } = this.#worker;
+        const job = new JobRun(claim, () => this.#remainingMs > 0, handler, onFailure);
+        const settle = (isReported: boolean) => {
+            this.#jobs.delete(job);
+            this.#mayBeEmpty = true;
+            // Jobs that may have killed a worker run one after the other, and no event announces the next.
+            this.#mayHaveJobs ||= claim.attempt > 1;
+            if (isReported) this.#wake();
+            else this.#heartbeatSoon();
+        };
+        const fail = (error: unknown) => {
+            this.#failure ??= { error };
+            settle(true);
+        };
+        this.#jobs.set(job, this.#attend(job).then(settle, fail));
+    }
+
+    /** Waits for a handler, and reports its outcome. Returns whether the cluster has accepted that. */
+    async #attend(job: JobRun): Promise<boolean> {
+        const { jobTimeoutMs, queue } = this.#worker;
+        const deadline = performance.now() + jobTimeoutMs;
+        const outcome = await (deadline === Infinity ? job.ended : within(job.ended, { deadline }));
+        const isReported = outcome
+            ? !job.loss && (await this.#report(job, outcome))
+            : await this.#timeOut(job);
+        if (!isReported) console.warn("quorate: in the queue %s, %s", queue, job.loss?.message);
+        if (!isReported && job.progress) this.#unsaved.add(job);
+        return isReported;
+    }
+
+    #timeOut(job: JobRun): Promise<boolean> {
+        const cause = `the handler took longer than ${this.#worker.jobTimeoutMs} ms`;
+        job.lose(cause);
+        if (job.claim.key !== null && !this.#link.isSingle) {
+            this.#overdue.add(job);
+            void job.ended.then(() => {
+                this.#overdue.delete(job);
+                this.#heartbeatSoon();
+            });
+        }
+        const { error } = job.fail(new Error(cause));
+        return this.#report(job, { error, still_running: true });
+    }
+
+    /** Repeats the report until the cluster has answered. Returns whether it has accepted it. */
+    async #report(job: JobRun, first: Outcome): Promise<boolean> {
+        const { connection, signal, onError } = this.#worker;
+        for (let outcome: Outcome | undefined = first; outcome;) {
+            try {
+                outcome = await this.#send(job, outcome);
+            } catch (error) {
+                const isTemporary = connection.isTemporary(error);
+                if (!isTemporary && !(isOfRequest(error) && error.refusal)) throw error;
+                onError?.(error);
+                // A worker that has to stop does not wait for the end of an outage.
+                if (!isTemporary || signal.aborted || this.#left.signal.aborted) {
+                    job.abort(error.message);
+                    return false;
+                }
+                await sleep(PAUSE_MS);
+            }
+        }
+        return true;
+    }
+
+    /** Returns the outcome to send instead, if the cluster has refused this one for its contents. */
+    async #send(job: JobRun, outcome: Outcome): Promise<Outcome | undefined> {
+        try {
+            if ("error" in outcome) await this.#link.fail(job, outcome);
+            else if ("result" in outcome) await this.#link.complete(job, outcome.result);
+            else await this.#link.postpone(job, outcome.delay_ms);
+            return undefined;
+        } catch (error) {
+            if (!isOfRequest(error) || "error" in outcome) throw error;
+            if ("delay_ms" in outcome) {
+                if (![400, 404].includes(error.status) && error.refusal !== "bad_delay") throw error;
+                return job.fail(new Error("cannot postpone the job", { cause: error }));
+            }
+            if (mayBeForResult(error) && !["", TRUNCATED].includes(outcome.result))
+                return { result: TRUNCATED };
+            const isStale = error.index === 0 && error.refusal !== undefined;
+            if (job.completion.items.length > 0 && !isStale) return job.fail(error);
+            throw error;
+        }
+    }
+
+    async #checkEmpty(): Promise<void> {
+        const { connection, queue } = this.#worker;
+        const params = { prefix: queue, limit: 1 };
+        const { queues } = await connection.query<Replies["jobs_queues"]>("jobs", "queues", params);
+        this.#mayBeEmpty = false;
+        this.#isDone = queues.every(
+            ({ jobs }) => jobs.waiting + jobs.delayed + jobs.ready + jobs.running === 0,
+        );
+    }
+
+    /** Stops the handlers that listen, whenever the lease may have ended. */
+    async #followLease(): Promise<void> {
+        const { signal } = this.#left;
+        while (!signal.aborted) {
+            await countDown(() => this.#remainingMs, signal);
+            for (const job of this.#jobs.keys()) job.checkLease();
+            await sleep(PAUSE_MS, signal);
+        }
+    }
+
+    /** Events only spare the wait for the next heartbeat, which shows the same changes. */
+    async #followEvents(revision: number): Promise<void> {
+        const { connection, queue } = this.#worker;
+        const { signal } = this.#left;
+        const topics = ["ready", "cancelled", "ring"].map((kind) => `${kind}:${queue}`);
+        const has = (id: number | undefined) => [...this.#jobs.keys()].some(({ claim }) => claim.id === id);
+        for (let from: number | undefined = revision; !signal.aborted; from = undefined) {
+            try {
+                const events = watch<{ what?: string; job?: number }>(connection, "jobs", {
+                    topics,
+                    from,
+                    signal,
+                });
+                for await (const { topic, data } of events) {
+                    if (topic.startsWith("ready:")) this.#mayHaveJobs = true;
+                    else if (data.what === "phase" || has(data.job)) this.#heartbeatDue = 0;
+                    this.#wake();
+                }
+            } catch (error) {
+                if (!signal.aborted) ignoreFailure(error);
+            }
+            await sleep(HEARTBEAT_MAX_MS / 5, signal);
+        }
+    }
+}

@@ -1,0 +1,131 @@
+// Builds the commands that both the handles and a pipeline send.
+
+import { type Fields, type Int, type Json, toJson } from "./json.js";
+
+export type Write = [service: string, command: string, fields: Fields];
+
+export interface Expiry {
+    /** The key expires after this time. */
+    ttlMs?: number | undefined;
+    /** Instead of `ttlMs`: the key lives as long as the lease with this id. */
+    lease?: number | undefined;
+}
+
+export interface Bounds {
+    /** A smaller result is refused with `out_of_bounds`. */
+    min?: Int | undefined;
+    /** A larger result is refused with `out_of_bounds`. */
+    max?: Int | undefined;
+}
+
+export interface JobOptions {
+    /** Jobs with the same key run in order, one at a time. */
+    key?: string | undefined;
+    /** From 0 to 9. Jobs with a higher one run first. */
+    priority?: number | undefined;
+    delayMs?: number | undefined;
+    /** The number of failed attempts after which the job is a dead letter. */
+    attempts?: number | undefined;
+    /** The pause after the first failed attempt. It doubles with each further one. */
+    backoffMs?: number | undefined;
+    /** The longest pause, up to 30 days; by default 5 minutes. It also shortens each pause at random, by up to half. */
+    maxBackoffMs?: number | undefined;
+    /** While the queue remembers this key, a repeat adds no job, and returns the id of the first. */
+    unique?: string | undefined;
+    /** How long it remembers `unique`. By default, for 24 h, and at least until the job has ended. */
+    uniqueForMs?: number | undefined;
+    /** Instead of `uniqueForMs`: it forgets `unique` as soon as the job has ended. */
+    uniqueWhilePending?: boolean | undefined;
+}
+
+/** The result of `enqueue`. */
+export interface Submitted {
+    id: number;
+    /** False if an earlier job already had the unique key. `id` is then that job's. */
+    created: boolean;
+}
+
+/** Returns `fields`. Throws if they have a number that is no integer, or that may have been rounded. */
+export function exact<T extends object>(fields: T): Fields {
+    for (const [name, value] of Object.entries(fields) as [string, Json][]) {
+        if (typeof value === "object" && value !== null) exact(value);
+        if (typeof value === "number" && !Number.isSafeInteger(value))
+            throw new RangeError(`${name} is ${value}; expected an integer, and a bigint beyond 2^53`);
+    }
+    return fields as Fields;
+}
+
+/** Without a name, the cluster would use `default`. */
+export function checkName(kind: string, name: string): string {
+    if (typeof name !== "string") throw new TypeError(`the name of a ${kind} must be a string`);
+    return name;
+}
+
+/** A write of a counter, and the options that are left. */
+export function counterWrite<O extends Expiry & Bounds>(
+    name: string,
+    command: string,
+    fields: Fields,
+    options: O,
+) {
+    const { min, max, ttlMs: ttl_ms, lease, ...rest } = options;
+    const write: Write =
+        (min ?? max ?? ttl_ms ?? lease) === undefined
+            ? ["counter", command, exact({ name, ...fields })]
+            : ["quorate-keys", command, exact({ counter: name, ...fields, min, max, ttl_ms, lease })];
+    return [write, rest] as const;
+}
+
+/** Like `counterWrite`, to set a register. */
+export function registerWrite<O extends Expiry>(name: string, text: string, options: O) {
+    const { ttlMs: ttl_ms, lease, ...rest } = options;
+    const write: Write =
+        (ttl_ms ?? lease) === undefined
+            ? ["register", "set", exact({ name, text })]
+            : ["quorate-keys", "set", exact({ register: name, value: text, ttl_ms, lease })];
+    return [write, rest] as const;
+}
+
+/** Like `counterWrite`. It chooses the oldest command that has the options, so that older clusters accept it. */
+export function jobWrite<O extends JobOptions>(queue: string, value: unknown, options: O) {
+    const { key, priority, attempts, delayMs: delay_ms, backoffMs: backoff_ms, ...others } = options;
+    const {
+        maxBackoffMs: max_backoff_ms,
+        unique,
+        uniqueForMs: unique_for_ms,
+        uniqueWhilePending,
+        ...rest
+    } = others;
+    if (unique === undefined && (unique_for_ms !== undefined || uniqueWhilePending))
+        throw new TypeError("uniqueForMs and uniqueWhilePending need unique");
+    const fields = {
+        ...{
+            queue,
+            payload: payloadOf(value),
+            key,
+            priority,
+            attempts,
+            delay_ms,
+            backoff_ms,
+            max_backoff_ms,
+        },
+        ...{ unique, unique_for_ms, unique_while_pending: uniqueWhilePending || undefined },
+    };
+    const write: Write =
+        max_backoff_ms !== undefined || uniqueWhilePending
+            ? ["quorate-queues", "enqueue", fields]
+            : [unique === undefined ? "jobs" : "quorate-queues", "submit", fields];
+    return [write, rest] as const;
+}
+
+export function submitted({ id, created = true }: { id: number; created?: boolean }): Submitted {
+    return { id, created };
+}
+
+/** A string stays as it is, and any other value becomes JSON. */
+function payloadOf(value: unknown): string {
+    if (typeof value === "string") return value;
+    if (["undefined", "function", "symbol"].includes(typeof value) || value instanceof Promise)
+        throw new TypeError("a payload must be a string, or a value for JSON");
+    return toJson(value);
+}

@@ -1,0 +1,98 @@
+// What is special to workers and pipelines in JavaScript. tests/it/clients has the rules of all clients.
+
+import { expect, test, vi } from "vitest";
+import { aborted, connect } from "./support.js";
+
+test("the default lease outlasts a blocked event loop, and payloads are JSON", async () => {
+    const client = connect();
+    const queue = client.queue("defaults");
+    const id = await queue.submit({ total: 2n ** 60n });
+    await queue.work(
+        async (job) => {
+            type Ring = { now_ms: number; workers: { until_ms: number }[] };
+            const { now_ms, workers } = await client.query<Ring>("jobs", "ring", { queue: "defaults" });
+            return {
+                ...job.json<object>(),
+                isLong: workers.every(({ until_ms }) => until_ms - now_ms > 10_000),
+            };
+        },
+        { untilEmpty: true },
+    );
+    expect((await queue.job(id)).result).toBe('{"total":1152921504606846976,"isLong":true}');
+    await expect(queue.submit(undefined)).rejects.toThrow(TypeError);
+});
+
+test("handlers that together block for longer than the lease each run once", async () => {
+    const queue = connect().queue("blocking");
+    await Promise.all(Array.from({ length: 14 }, () => queue.submit("")));
+    let calls = 0;
+    const block = () => void (calls++, Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 500));
+    await queue.work(block, { concurrency: 14, leaseMs: 6_000, untilEmpty: true });
+    expect(calls).toBe(14);
+});
+
+test("a lost job aborts its signal, and is logged", async () => {
+    using warn = vi.spyOn(console, "warn").mockReturnValue();
+    const queue = connect().queue("logged");
+    const id = await queue.submit("");
+    await queue.work((job) => Promise.all([aborted(job.signal), queue.cancel(id)]), { untilEmpty: true });
+    expect(warn.mock.calls.flat().join()).toContain(`job ${id} is lost`);
+});
+
+test("stopOn lets the running jobs finish, and then removes its listener", async () => {
+    const queue = connect().queue("signals");
+    const ids = [await queue.submit(""), await queue.submit(""), await queue.submit("")];
+    const listeners = process.listenerCount("SIGUSR2");
+    await queue.work(() => void process.emit("SIGUSR2"), { concurrency: 2, stopOn: ["SIGUSR2"] });
+    const jobs = await Promise.all(ids.map((id) => queue.job(id)));
+    expect(jobs.map(({ state }) => state)).toEqual(["done", "done", "ready"]);
+    expect(process.listenerCount("SIGUSR2")).toBe(listeners);
+});
+
+test("a dead letter keeps the cause of its error", async () => {
+    const queue = connect().queue("causes");
+    const id = await queue.submit("", { attempts: 1 });
+    const fail = () => Promise.reject(new Error("outer", { cause: new TypeError("inner") }));
+    await queue.work(fail, { untilEmpty: true, onFailure: () => {} });
+    expect((await queue.job(id)).traceback).toMatch(/^Error: outer[^]*Caused by: TypeError: inner/);
+});
+
+test.each([{ concurrency: 0 }, { concurrency: 2_049 }, { jobTimeoutMs: 0 }, { stopOn: ["TERM"] }])(
+    "%o fails at once",
+    async (options) => {
+        const work = connect()
+            .queue("options")
+            .work(() => {}, options);
+        await expect(work).rejects.toThrow(Object.keys(options)[0]);
+    },
+);
+
+test("each call of a pipeline has the result of its usual method", async () => {
+    const client = connect();
+    const pipeline = client.pipeline();
+    const counter = pipeline.counter("piped");
+    const register = pipeline.register("piped");
+    counter.set(5, { ttlMs: 600_000 });
+    const added = counter.add(3, { max: 8 });
+    counter.minus();
+    counter.compareAndSet(7, 9);
+    counter.persist();
+    register.compareAndSet(null, "a");
+    register.set("b");
+    register.append("c");
+    register.expire(600_000);
+    const left = pipeline.limit("piped", { rate: 3, perMs: 600_000 }).take();
+    const job = pipeline
+        .queue("piped")
+        .submit([1], { unique: "u", uniqueWhilePending: true, maxBackoffMs: 9 });
+    const again = pipeline.queue("piped").enqueue("", { unique: "u" });
+    expect(() => added.value).toThrow("not been applied");
+    await pipeline.execute();
+    expect([added.value, left.value, again.value]).toEqual([8n, 2, { id: job.value, created: false }]);
+    expect([await client.counter("piped").get(), await client.register("piped").get()]).toEqual([9n, "bc"]);
+    expect(() => counter.delete()).toThrow("already executed");
+});
+
+test.each(["", "a\r\nb: c", "é", "k".repeat(257)])("the idempotency key %j fails at once", async (key) => {
+    await expect(connect().pipeline({ idempotencyKey: key }).execute()).rejects.toThrow("printable ASCII");
+});
