@@ -110,8 +110,17 @@ pub enum Request {
     /// Takes a token from a generous rate limit, and waits up to a minute.
     Take,
     /// Starts a worker, whose handler returns the payload. With `hold`, it first waits for `Finish`.
-    /// With `fail` and `final`, it fails with "out of paper", for this attempt or for good.
+    /// With `fail` and `final`, it fails with "out of paper", for this attempt or for good. With `crash`, it
+    /// does the worst that its language can. With `later`, it postpones its job once. With `count`, it adds 1
+    /// to the counter with its completion. With a path, it blocks its thread until that file exists.
     Work { lease_ms: u64 },
+    /// Like `Work`, with a long lease and several jobs at once.
+    Pool { concurrency: u32, job_timeout_ms: u64 },
+    /// In a pipeline with the idempotency key `NAME`, adds `amount` to the counter, up to 10, and enqueues a
+    /// unique job. Returns the new value, the job's id, and whether it was created.
+    Checkout { amount: i64 },
+    /// Schedules a job `count` for each second, and returns the names of the queue's schedules.
+    Schedule,
     /// Lets held jobs end, and returns how often the handler was called.
     Finish,
     /// Waits for the end of a job, and returns its state, its attempts and its result.

@@ -23,3 +23,4 @@ mod servers;
 mod soak;
 mod state;
 mod timing;
+mod workers;

@@ -12,6 +12,7 @@ mod probe;
 mod proxy;
 mod redis;
 mod registers;
+mod schedule;
 mod unique;
 mod work;
 
@@ -70,10 +71,11 @@ const LOADS: &[Load] = &[
     ("jobs", &["jobs"], Direct, |actor| Box::pin(work::jobs(actor))),
 ];
 
-/// These need cluster version 4 or its command line, so they begin after an upgrade.
+/// These need a recent cluster version or its command line, so they begin after an upgrade.
 const NEWER_LOADS: &[Load] = &[
     (completions::NAME, &["jobs", "counter"], Direct, |actor| Box::pin(completions::run(actor))),
     ("unique", &["jobs"], Direct, |actor| Box::pin(unique::run(actor))),
+    (schedule::NAME, &["jobs"], Direct, |actor| Box::pin(schedule::run(actor))),
     ("holder-cli", &["locks", "jobs"], Proxied, |actor| Box::pin(holders::commands(actor))),
     ("holder-python", &["locks", "jobs"], Proxied, |actor| Box::pin(holders::driven(actor))),
     ("holder-python-asyncio", &["locks", "jobs"], Proxied, |actor| Box::pin(holders::driven(actor))),
@@ -126,11 +128,14 @@ impl Loads {
         let Some(loads) = self.postponed.take_if(|_| !site.is_upgrading()) else { return };
         let client = site.client().build().expect("a client");
         let read = async || client.version().await.map_err(|error| error.to_string());
-        let is_old = until("the cluster reports its version", read).await.version < 4;
-        assert!(!is_old || self.shared.jobs.wanted.is_none(), "--jobs needs cluster version 4");
+        let version = until("the cluster reports its version", read).await.version;
+        assert!(version >= 4 || self.shared.jobs.wanted.is_none(), "--jobs needs cluster version 4");
         for load in loads {
-            let missing = driver::missing(load.0.trim_start_matches(holders::PREFIX)).await;
-            self.add(site, load, missing.or(is_old.then_some("cluster version 4"))).await;
+            let needed = if load.0 == schedule::NAME { 5 } else { 4 };
+            let missing =
+                driver::missing(load.0.trim_start_matches(holders::PREFIX)).await.map(str::to_owned);
+            self.add(site, load, missing.or((version < needed).then(|| format!("cluster version {needed}"))))
+                .await;
         }
     }
 

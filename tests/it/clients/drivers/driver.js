@@ -1,5 +1,6 @@
 // The TypeScript client, as a driver for the fault cases. `quorate_harness::driver` has the protocol.
 const { once } = require("node:events");
+const { appendFileSync, existsSync } = require("node:fs");
 const { createInterface } = require("node:readline");
 
 // The TTL of what must not end by itself.
@@ -28,6 +29,11 @@ async function cancel(afterMs, call) {
   });
 }
 
+function blockUntil(path) {
+  appendFileSync(`${path}.begun`, ".");
+  while (!existsSync(path)) Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 20);
+}
+
 function operations(quorate, settings) {
   const connect = () =>
     new quorate.Client(settings.servers, {
@@ -46,6 +52,21 @@ function operations(quorate, settings) {
   let events, lock, lease, finish;
   let calls = 0;
   const finished = new Promise((resolve) => (finish = resolve));
+  const handle = async (job) => {
+    const { payload } = job;
+    calls++;
+    if (payload === "hold") await finished;
+    if (payload === "fail") throw new Error("out of paper");
+    if (payload === "final") throw new quorate.FinalError("out of paper");
+    if (payload === "crash") throw Object.create(null);
+    if (payload === "count") job.completion.counter(name).add(1);
+    if (payload === "later" && !job.lastProgress) {
+      job.progress("postponed");
+      job.postpone(10);
+    }
+    if (payload.startsWith("/")) blockUntil(payload);
+    return payload;
+  };
   return {
     add: ({ timeout_ms }) => counter.add(1, { timeoutMs: timeout_ms }),
     get: ({ timeout_ms }) => counter.get({ timeoutMs: timeout_ms }),
@@ -98,14 +119,21 @@ function operations(quorate, settings) {
       await client.limit(name, { rate: 100, perMs: 60_000 }).take(1, { waitMs: 60_000 });
     },
     work({ lease_ms }) {
-      const handle = async ({ payload }) => {
-        calls++;
-        if (payload === "hold") await finished;
-        if (payload === "fail") throw new Error("out of paper");
-        if (payload === "final") throw new quorate.FinalError("out of paper");
-        return payload;
-      };
       client.queue(name).work(handle, { leaseMs: lease_ms });
+    },
+    pool({ concurrency, job_timeout_ms }) {
+      client.queue(name).work(handle, { leaseMs: LONG_MS, concurrency, jobTimeoutMs: job_timeout_ms });
+    },
+    async checkout({ amount }) {
+      const order = client.pipeline({ idempotencyKey: name });
+      const sold = order.counter(name).add(amount, { max: 10 });
+      const job = order.queue(name).enqueue({ amount }, { unique: "order" });
+      await order.execute();
+      return [sold.value, job.value.id, job.value.created];
+    },
+    async schedule() {
+      await client.queue(name).schedule(name, "count", { everyMs: 1_000 });
+      return (await client.queue(name).schedules()).map((row) => row.name);
     },
     finish() {
       finish();

@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import os
 import signal
 import sys
 import threading
@@ -39,11 +40,23 @@ def describe(error):
     return {"kind": KINDS[type(error)], "code": error.refusal or error.code, "message": str(error)}
 
 
-def result_of(job):
+def result_of(job, name):
     if job.payload == "fail":
         raise RuntimeError("out of paper")
     if job.payload == "final":
         raise quorate.FinalError("out of paper")
+    if job.payload == "crash":
+        sys.exit(2)
+    if job.payload == "count":
+        job.completion.counter(name).add(1)
+    if job.payload == "later" and not job.last_progress:
+        job.progress("postponed")
+        job.postpone(0.01)
+    if job.payload.startswith("/"):
+        with open(f"{job.payload}.begun", "a") as begun:
+            begun.write(".")
+        while not os.path.exists(job.payload):
+            time.sleep(0.02)
     return job.payload
 
 
@@ -67,7 +80,7 @@ def cancel(after_ms, function, *arguments):
 class Driver:
     def __init__(self):
         self.client, self.name = connect(quorate.Client)
-        self.calls, self.may_finish, self.ended, self.closed = 0, threading.Event(), [], []
+        self.calls, self.may_finish, self.ended, self.closed = [], threading.Event(), [], []
 
     def add(self, timeout_ms):
         return self.client.with_timeout(timeout_ms / 1000).counter(self.name).add(1)
@@ -138,18 +151,32 @@ class Driver:
     def take(self):
         self.client.limit(self.name, rate=100, per=60).take(wait=60)
 
-    def work(self, lease_ms):
-        def handle(job):
-            self.calls += 1
-            if job.payload == "hold":
-                self.may_finish.wait()
-            return result_of(job)
+    def handle(self, job):
+        self.calls.append(job.id)
+        if job.payload == "hold":
+            self.may_finish.wait()
+        return result_of(job, self.name)
 
-        spawn(self.client.queue(self.name).worker(handle, lease=lease_ms / 1000).run)
+    def work(self, lease_ms):
+        spawn(self.client.queue(self.name).worker(self.handle, lease=lease_ms / 1000).run)
+
+    def pool(self, concurrency, job_timeout_ms):
+        options = {"lease": LONG, "concurrency": concurrency, "job_timeout": job_timeout_ms / 1000}
+        spawn(self.client.queue(self.name).worker(self.handle, **options).run)
+
+    def checkout(self, amount):
+        with self.client.pipeline(idempotency_key=self.name) as order:
+            sold = order.counter(self.name).add(amount, max=10)
+            job = order.queue(self.name).enqueue({"amount": amount}, unique="order")
+        return [sold.value, job.value.id, job.value.created]
+
+    def schedule(self):
+        self.client.queue(self.name).schedule(self.name, "count", every=1)
+        return [row["name"] for row in self.client.queue(self.name).schedules()]
 
     def finish(self):
         self.may_finish.set()
-        return self.calls
+        return len(self.calls)
 
     def wait_for_job(self, job):
         ended = self.client.queue(self.name).wait(job)

@@ -1,7 +1,9 @@
 //! The Rust client, as a driver for the fault cases. `quorate_harness::driver` has the protocol.
 
 use std::error::Error;
+use std::fs::File;
 use std::io::Write as _;
+use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -9,10 +11,12 @@ use std::time::{Duration, Instant};
 use futures_util::future::{join_all, try_join_all};
 use quorate_client::{
     self as client, Attempt, BatchCommand, Client, Failed, Lease, ListQuery, LockGuard, LockOptions,
-    Position, ReadLevel, Stop, Task, Watch,
+    Pipeline, Position, ReadLevel, Stop, Task, Watch, Worker,
 };
-use quorate_services::keys::{Expiry, Key, Operation};
+use quorate_services::keys::{Amount, Expiry, Key, Operation};
 use quorate_services::limits::Take;
+use quorate_services::queues::Enqueue;
+use quorate_services::schedules::{Schedule, Timing};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::watch;
@@ -79,6 +83,9 @@ enum Request {
     IsWritable,
     Take,
     Work { lease_ms: u64 },
+    Pool { concurrency: u32, job_timeout_ms: u64 },
+    Checkout { amount: i64 },
+    Schedule,
     Finish,
     WaitForJob { job: u64 },
     BeginWaits { job: u64 },
@@ -95,16 +102,33 @@ struct Handler {
 }
 
 impl Handler {
-    async fn handle(self: Arc<Self>, task: Task) -> Attempt {
+    async fn handle(self: Arc<Self>, task: Task, counter: String) -> Attempt {
         self.calls.fetch_add(1, Ordering::Relaxed);
-        let payload = task.claim.payload;
-        if payload == "hold" {
-            self.may_finish.subscribe().wait_for(|may| *may).await.expect("the sender lives");
-        }
-        if payload == "fail" || payload == "final" {
-            return Err(Failed { cause: "out of paper".to_owned(), last: payload == "final" });
+        let payload = task.claim.payload.clone();
+        match payload.as_str() {
+            "hold" => drop(self.may_finish.subscribe().wait_for(|may| *may).await.expect("the sender lives")),
+            "fail" | "final" => {
+                task.traceback(file!());
+                return Err(Failed { cause: "out of paper".to_owned(), last: payload == "final" });
+            }
+            "crash" => panic!("the job says so"),
+            "count" => task.on_complete_with(|writes| writes.counter(counter).add(1)),
+            "later" if task.last_progress().is_none() => {
+                task.progress("postponed");
+                task.postpone(Duration::from_millis(10));
+            }
+            path if path.starts_with('/') => block_until(path),
+            _ => {}
         }
         Ok(payload)
+    }
+}
+
+fn block_until(path: &str) {
+    let begun = File::options().create(true).append(true).open(format!("{path}.begun"));
+    begun.and_then(|mut file| file.write_all(b".")).expect("a file");
+    while !Path::new(path).exists() {
+        std::thread::sleep(Duration::from_millis(20));
     }
 }
 
@@ -186,7 +210,20 @@ impl Driver {
                 self.client.take_within(&Take::new(&self.name, 100, MINUTE), MINUTE).await?;
                 Value::Null
             }
-            Request::Work { lease_ms } => json!(self.work(Duration::from_millis(lease_ms))),
+            Request::Work { lease_ms } => {
+                json!(self.work(|worker| worker.lease(Duration::from_millis(lease_ms))))
+            }
+            Request::Pool { concurrency, job_timeout_ms } => {
+                let limit = Duration::from_millis(job_timeout_ms);
+                json!(self.work(|worker| worker.lease(LONG).concurrency(concurrency).job_timeout(limit)))
+            }
+            Request::Checkout { amount } => self.checkout(amount).await?,
+            Request::Schedule => {
+                let schedules = self.client.schedules().of_queue(&self.name);
+                let job = Enqueue::new(&self.name, "count");
+                schedules.add(Schedule::new(&self.name, Timing::every(1_000), job)).await?;
+                schedules.list().await?.into_iter().map(|row| row.name).collect()
+            }
             Request::Finish => {
                 self.handler.may_finish.send_replace(true);
                 json!(self.handler.calls.load(Ordering::Relaxed))
@@ -227,12 +264,24 @@ impl Driver {
         }
     }
 
-    fn work(&self, lease: Duration) {
-        let (worker, handler) = (self.client.worker(&self.name, "W").lease(lease), Arc::clone(&self.handler));
+    fn work(&self, configure: impl FnOnce(Worker) -> Worker) {
+        let worker = configure(self.client.worker(&self.name, "W"));
+        let (handler, name) = (Arc::clone(&self.handler), self.name.clone());
+        let handle = move |task| Arc::clone(&handler).handle(task, name.clone());
         tokio::spawn(async move {
-            let (_running, stop) = watch::channel(Stop::No);
-            worker.run(|task| Arc::clone(&handler).handle(task), stop, drop).await.expect("a worker");
+            worker.run_until(handle, std::future::pending::<()>()).await.expect("a worker")
         });
+    }
+
+    async fn checkout(&self, amount: i64) -> client::Result<Value> {
+        let mut order = Pipeline::new().idempotency_key(&self.name);
+        let sold = order.change_key(Operation::add(&self.name, Amount::new(amount).max(10)));
+        let mut job = Enqueue::new(&self.name, amount.to_string());
+        job.unique = Some("order".to_owned());
+        let job = order.enqueue(job);
+        let replies = self.client.execute(&order).await?;
+        let job = replies.get(&job)?;
+        Ok(json!([replies.get(&sold)?.value, job.id, job.created]))
     }
 
     fn begin_waits(&self, job: u64) {

@@ -100,14 +100,28 @@ class Driver:
     async def take(self):
         await self.client.limit(self.name, rate=100, per=60).take(wait=60)
 
-    async def work(self, lease_ms):
-        async def handle(job):
-            self.calls += 1
-            if job.payload == "hold":
-                await self.may_finish.wait()
-            return result_of(job)
+    async def handle(self, job):
+        self.calls += 1
+        if job.payload == "hold":
+            await self.may_finish.wait()
+        return result_of(job, self.name)
 
-        spawn(self.client.queue(self.name).worker(handle, lease=lease_ms / 1000).run)
+    async def work(self, lease_ms):
+        spawn(self.client.queue(self.name).worker(self.handle, lease=lease_ms / 1000).run)
+
+    async def pool(self, concurrency, job_timeout_ms):
+        options = {"lease": LONG, "concurrency": concurrency, "job_timeout": job_timeout_ms / 1000}
+        spawn(self.client.queue(self.name).worker(self.handle, **options).run)
+
+    async def checkout(self, amount):
+        async with self.client.pipeline(idempotency_key=self.name) as order:
+            sold = order.counter(self.name).add(amount, max=10)
+            job = order.queue(self.name).enqueue({"amount": amount}, unique="order")
+        return [sold.value, job.value.id, job.value.created]
+
+    async def schedule(self):
+        await self.client.queue(self.name).schedule(self.name, "count", every=1)
+        return [row["name"] for row in await self.client.queue(self.name).schedules()]
 
     async def finish(self):
         self.may_finish.set()
