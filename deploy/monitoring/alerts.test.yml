@@ -54,6 +54,14 @@ tests:
       - {series: 'quorate_unresolved_members{job="quorate", instance="a"}', values: 0x60}
       - {series: 'quorate_clock_ahead_seconds{job="quorate", instance="a"}', values: 0x60}
       - {series: 'quorate_log_lines_lost_total{job="quorate", instance="a"}', values: 7x60}
+      - {series: 'quorate_queue_oldest_job_age_seconds{job="quorate", instance="a", queue="q"}', values: 600x60}
+      - {series: 'quorate_queue_paused{job="quorate", instance="a", queue="q"}', values: 0x60}
+      - {series: 'quorate_queue_oldest_job_age_seconds{job="quorate", instance="a", queue="paused"}', values: 9000x60}
+      - {series: 'quorate_queue_paused{job="quorate", instance="a", queue="paused"}', values: 1x60}
+      - {series: 'quorate_queue_failures_total{job="quorate", instance="a", queue="q"}', values: 0+5x60}
+      - {series: 'quorate_queue_completions_total{job="quorate", instance="a", queue="q"}', values: 0+5x60}
+      - {series: 'quorate_queue_dead_letters{job="quorate", instance="a", queue="q"}', values: 0x60}
+      - {series: 'quorate_schedules_stopped{job="quorate", instance="a"}', values: 0x60}
     promql_expr_test:
       - &never {expr: 'count_over_time(ALERTS{alertstate="firing"}[1h])', eval_time: 1h, exp_samples: []}
 
@@ -157,6 +165,12 @@ tests:
       - {series: 'quorate_unresolved_members{job="quorate", instance="a"}', values: 3x20}
       - {series: 'quorate_clock_ahead_seconds{job="quorate", instance="a"}', values: 90x20}
       - {series: 'quorate_log_lines_lost_total{job="quorate", instance="a"}', values: 0x15 1x4}
+      - {series: 'quorate_queue_oldest_job_age_seconds{job="quorate", instance="a", queue="q"}', values: 601x20}
+      - {series: 'quorate_queue_paused{job="quorate", instance="a", queue="q"}', values: 0x20}
+      - {series: 'quorate_queue_failures_total{job="quorate", instance="a", queue="q"}', values: 0+6x20}
+      - {series: 'quorate_queue_completions_total{job="quorate", instance="a", queue="q"}', values: 0+5x20}
+      - {series: 'quorate_queue_dead_letters{job="quorate", instance="a", queue="q"}', values: 1x20}
+      - {series: 'quorate_schedules_stopped{job="quorate", instance="a"}', values: 1x20}
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 20m
@@ -171,6 +185,10 @@ tests:
           - {labels: '{alertname="QuorateMemoryHigh"}', value: 1}
           - {labels: '{alertname="QuorateStateAlmostFull"}', value: 1}
           - {labels: '{alertname="QuorateDataMemoryAlmostFull"}', value: 1}
+          - {labels: '{alertname="QuorateJobsWait"}', value: 1}
+          - {labels: '{alertname="QuorateJobsFail"}', value: 1}
+          - {labels: '{alertname="QuorateDeadLetters"}', value: 1}
+          - {labels: '{alertname="QuorateScheduleStopped"}', value: 1}
           - {labels: '{alertname="QuorateServerRestarts"}', value: 1}
           - {labels: '{alertname="QuorateDetectorUnwatched"}', value: 1}
           - {labels: '{alertname="QuorateNoManagerActs"}', value: 1}

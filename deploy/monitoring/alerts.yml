@@ -173,6 +173,47 @@ groups:
             At the limit, writes that add data fail. Delete data, or raise the limit with `quorate
             cluster set max-state-size`.
 
+  - name: quorate-jobs
+    rules:
+      - alert: QuorateJobsWait
+        expr: |
+          max by (job, queue) (quorate_queue_oldest_job_age_seconds) > 600
+          and max by (job, queue) (quorate_queue_paused) == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A job of the queue {{ $labels.queue }} has waited for {{ $value | humanizeDuration }}.
+          description: >-
+            The queue has no workers, or too few. `quorate jobs ring --queue {{ $labels.queue }}` shows
+            what each one does.
+
+      - alert: QuorateJobsFail
+        expr: |
+          max by (job, queue) (rate(quorate_queue_failures_total[10m]))
+          > max by (job, queue) (rate(quorate_queue_completions_total[10m]))
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Most attempts in the queue {{ $labels.queue }} fail.
+          description: "`quorate jobs list --queue {{ $labels.queue }}` shows their errors."
+
+      - alert: QuorateDeadLetters
+        expr: max by (job, queue) (quorate_queue_dead_letters) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The queue {{ $labels.queue }} has {{ $value }} dead letters.
+          description: >-
+            `quorate jobs dead` lists them. Fix the cause and retry them, or cancel them.
+
+      - alert: QuorateScheduleStopped
+        expr: min by (job) (quorate_schedules_stopped) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A job schedule of {{ $labels.job }} does not fire.
+          description: "`quorate doctor` names it, and the cause."
+
   - name: quorate-repair
     rules:
       - alert: QuorateServerRestarts

@@ -72,3 +72,21 @@ test("a paused queue says so", async ({ page, cluster }) => {
     await cluster.run("jobs", "resume", "--queue", "resting");
     await expect(rows(page, "Queues")).not.toContainText("paused");
 });
+
+test("schedules and tracebacks are shown", async ({ page, cluster }) => {
+    await cluster.run("jobs", "schedule", "add", "nightly", "--cron=0 3 1 1 *", "--queue=traced");
+    await cluster.run("jobs", "schedule", "add", "often", "--every=90m", "--queue=elsewhere");
+    await cluster.run("jobs", "schedule", "pause", "often");
+    const id = (await cluster.run("jobs", "submit", "--queue=traced", "--attempts=1", "x")).trim();
+    const failing = ["sh", "-c", "echo '<b>the cause' >&2; seq 400 >&2; exit 1"];
+    await expect(
+        cluster.run("jobs", "work", "--queue=traced", "--until-empty", "--", ...failing),
+    ).rejects.toThrow();
+
+    await open(page, cluster.url(), "jobs?queue=traced");
+    await expect(rows(page, "Schedules")).toContainText([/0 3 1 1 \* \(UTC\)/, /every 90 min.*paused/]);
+    await expectAccessible(page);
+    await button(page, id).click();
+    await expect(page.getByRole("dialog")).toContainText("<b>the cause");
+    for (const name of ["nightly", "often"]) await cluster.run("jobs", "schedule", "remove", name);
+});

@@ -13,6 +13,7 @@ import { visible } from "../../ui/UserText";
 import { FailedJobs } from "./FailedJobs";
 import "./jobs.css";
 import { listQueues, type Queue } from "./jobs";
+import { Schedules } from "./Schedules";
 import { Workers } from "./Workers";
 
 const COUNTS: Column<Queue>[] = [
@@ -87,6 +88,7 @@ export function JobsPage() {
                     </div>
                 </Listing>
             </Card>
+            <Schedules chosen={chosen} />
             {chosen && (
                 <Fragment key={chosen}>
                     <Workers queue={chosen} />

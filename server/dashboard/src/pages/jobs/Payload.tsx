@@ -6,10 +6,10 @@ import { Dialog } from "../../ui/Dialog";
 import { ErrorNote } from "../../ui/Note";
 import { TextBlock } from "../../ui/UserText";
 
-/** The text that was submitted as a job. */
+/** The text that was submitted as a job, and the traceback of its last failure. */
 export function Payload({ id, onClose }: { id: Int; onClose: () => void }) {
     const { data, error } = useLoad(
-        (signal) => query<{ payload: string }>("jobs", "result", { id }, signal),
+        (signal) => query<{ payload: string; traceback?: string }>("jobs", "result", { id }, signal),
         [id],
     );
     return (
@@ -21,6 +21,12 @@ export function Payload({ id, onClose }: { id: Int; onClose: () => void }) {
                     ) : (
                         <p class="muted">The payload is empty.</p>
                     ))}
+                {data?.traceback && (
+                    <>
+                        <h3>Traceback</h3>
+                        <TextBlock text={data.traceback} />
+                    </>
+                )}
                 <ErrorNote error={error} />
                 <div class="row end">
                     <button type="button" onClick={onClose}>

@@ -30,7 +30,7 @@ export function Workers({ queue }: { queue: string }) {
     const empty = (
         <div class="hint">
             This queue has no worker. To start one, replace COMMAND with the program that does a job:
-            <CommandLine args={["jobs", "work", `--queue=${queue}`, "--name=W1", "--", "COMMAND"]} />
+            <CommandLine args={["jobs", "work", `--queue=${queue}`, "--", "COMMAND"]} />
         </div>
     );
     return (

@@ -1,0 +1,80 @@
+import type { ScheduleRecord } from "quorate";
+
+import { query } from "../../client";
+import { clock, count } from "../../format";
+import { may } from "../../state/access";
+import { useLoad } from "../../state/hooks";
+import { Badge } from "../../ui/Badge";
+import { Card } from "../../ui/Card";
+import { Pager, useTrail } from "../../ui/Pager";
+import { Stale } from "../../ui/Stale";
+import { type Column, Table } from "../../ui/Table";
+import { UserText, visible } from "../../ui/UserText";
+
+/** A page contains the payloads of its schedules, so it polls less often than other lists. */
+const POLL_MS = 3_000;
+const UNITS = Object.entries({ d: 86_400_000, h: 3_600_000, min: 60_000, s: 1_000 });
+
+type Page = { schedules: ScheduleRecord[]; next: string | null };
+
+/** Unlike `duration`, this does not round. */
+function interval(ms: number): string {
+    const [unit, size] = UNITS.find(([, size]) => ms % size === 0) ?? ["ms", 1];
+    return `every ${count(ms / size)} ${unit}`;
+}
+
+function NextSlot({ of: { error, paused, next_ms } }: { of: ScheduleRecord }) {
+    if (error) {
+        return (
+            <>
+                <Badge tone="bad">stopped</Badge> <UserText text={error} />
+            </>
+        );
+    }
+    return paused ? <Badge tone="warn">paused</Badge> : <>{next_ms && clock(next_ms)}</>;
+}
+
+const COLUMNS: Column<ScheduleRecord>[] = [
+    { title: "Schedule", kind: "text", cell: ({ name }) => <UserText text={name} /> },
+    { title: "Queue", kind: "text", cell: ({ job }) => <UserText text={job.queue ?? ""} /> },
+    {
+        title: "When",
+        kind: "text",
+        cell: ({ timing: { cron, tz, every_ms } }) =>
+            cron ? <UserText text={`${cron} (${tz ?? "UTC"})`} /> : interval(Number(every_ms)),
+    },
+    { title: "Last slot", cell: ({ last_ms }) => last_ms && clock(last_ms) },
+    { title: "Next slot", kind: "text", cell: (schedule) => <NextSlot of={schedule} /> },
+];
+
+/** All schedules, or those of `chosen` if the token may read only some queues. It is absent if there are none. */
+export function Schedules({ chosen }: { chosen: string }) {
+    const queue = may({ service: "jobs", level: "read" }) ? undefined : chosen;
+    const trail = useTrail<string>([queue]);
+    const page = useLoad(
+        async (signal) =>
+            queue === ""
+                ? undefined
+                : query<Page>("quorate-schedules", "list", { queue, after: trail.after }, signal),
+        [queue, trail.after],
+        POLL_MS,
+    );
+    if (!page.data?.schedules.length && trail.after === undefined) return null;
+    const aside = (
+        <>
+            <Stale of={page} />
+            <Pager nouns="schedules" trail={trail} next={page.data?.next} />
+        </>
+    );
+    return (
+        <Card title={queue ? `Schedules of ${visible(queue)}` : "Schedules"} aside={aside}>
+            <Table
+                label="Schedules"
+                columns={COLUMNS}
+                rows={page.data?.schedules}
+                rowKey={({ name }) => name}
+                empty="No schedules are left on this page."
+            />
+        </Card>
+    );
+}
