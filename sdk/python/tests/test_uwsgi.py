@@ -4,6 +4,7 @@ import os
 import shutil
 import socket
 import subprocess
+from contextlib import closing
 from http.client import HTTPConnection
 
 import pytest
@@ -11,12 +12,9 @@ import pytest
 from support import IMPORTS, PATIENCE
 
 APP = """
-import os, sys, time, quorate
+import os, quorate
 client, name = quorate.Client(timeout=60), os.environ["NAME"]
 client.counter(name).add()
-# A thread of the client now waits for the GIL, which this keeps.
-sys.setswitchinterval(0.0001)
-__import__("ctypes").PyDLL(None).usleep(1_200_000)
 
 def application(environ, start_response):
     with client.lock(name, ttl=60) as lock:
@@ -30,9 +28,11 @@ def application(environ, start_response):
 @pytest.mark.parametrize("flags", ["", "--master -p 2", "--master -p 2 --enable-threads", "--master -p 2 --lazy-apps"])
 def test_a_call_at_import_does_not_hang_the_workers(quorate_cluster, name, tmp_path, flags):
     (tmp_path / "app.py").write_text(APP)
+    # In this pause before the fork, a thread of the client would begin to wait for the GIL.
+    (tmp_path / "pause.ini").write_text("[uwsgi]\nhook-post-app = exec:sleep 1.5\n")
     with socket.create_server(("127.0.0.1", 0)) as listener, (tmp_path / "log").open("w") as log:
         server = subprocess.Popen(
-            f"uwsgi_python3 --http-socket fd://{listener.fileno()} --wsgi-file app.py --die-on-term {flags}".split(),
+            f"uwsgi_python3 --http-socket fd://{listener.fileno()} --wsgi-file app.py --ini pause.ini {flags}".split(),
             cwd=tmp_path,
             env={**os.environ, **IMPORTS, **quorate_cluster.environment, "NAME": name},
             pass_fds=[listener.fileno()],
@@ -42,10 +42,9 @@ def test_a_call_at_import_does_not_hang_the_workers(quorate_cluster, name, tmp_p
         try:
             values = []
             for _ in range(6):
-                connection = HTTPConnection(*listener.getsockname(), timeout=PATIENCE)
-                connection.request("GET", "/")
-                values.append(int(connection.getresponse().read()))
-                connection.close()
+                with closing(HTTPConnection(*listener.getsockname(), timeout=PATIENCE)) as connection:
+                    connection.request("GET", "/")
+                    values.append(int(connection.getresponse().read()))
         finally:
             os.killpg(server.pid, 9)
             server.wait()

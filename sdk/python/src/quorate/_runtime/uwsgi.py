@@ -1,7 +1,7 @@
-"""uWSGI before 2.0.27 supports threads only with the option `enable-threads`.
+"""Two defaults of uWSGI that do not suit threads.
 
-Without it, a thread runs only while its process handles a request. And if the master has a thread, that
-waits for the GIL when the workers are forked, which then hang.
+It forks its workers without telling Python. If the master has a thread that waits for the GIL, they hang.
+And before 2.0.27, a worker's threads run only while it handles a request.
 """
 
 import os
@@ -10,20 +10,29 @@ from functools import cache
 
 from .base import log
 
-
-def lacks_threads() -> bool:
-    uwsgi = sys.modules.get("uwsgi")
-    return not getattr(uwsgi, "has_threads", True)
+_FORK_OPTIONS = ("py-call-osafterfork", "py-call-fork-hooks", "py-call-uwsgi-fork-hooks")
 
 
 def forbids_threads() -> bool:
-    """Whether this process lacks threads, and is the one that forks the workers."""
-    if not lacks_threads():
+    """Whether this process will fork the workers of uWSGI, without Python's help."""
+    uwsgi = sys.modules.get("uwsgi")
+    if uwsgi is None or not hasattr(uwsgi, "has_threads"):
         return False
-    uwsgi = sys.modules["uwsgi"]
-    return uwsgi.worker_id() == 0 and uwsgi.masterpid() in (0, os.getpid())
+    is_master = uwsgi.worker_id() == 0 and uwsgi.masterpid() in (0, os.getpid())
+    return is_master and not any(option in uwsgi.opt for option in _FORK_OPTIONS)
+
+
+def warns_of_renewals() -> bool:
+    """Logs the option to set, if uWSGI keeps leases from being renewed. Returns whether it does."""
+    if forbids_threads():
+        _warn_once("locks and leases are not renewed while uWSGI imports the application: set lazy-apps = true")
+    elif not getattr(sys.modules.get("uwsgi"), "has_threads", True):
+        _warn_once("locks and leases are renewed only during requests: set enable-threads = true in uWSGI")
+    else:
+        return False
+    return True
 
 
 @cache
-def warn_once() -> None:
-    log.warning("locks and leases are renewed only during requests: set enable-threads = true in uWSGI")
+def _warn_once(message: str) -> None:
+    log.warning(message)
