@@ -78,13 +78,14 @@ export class JobRun {
     progress = "";
     /** When the job was taken from its handler for good, on the clock of `performance.now()`. */
     lostAt: number | undefined;
+    /** Why the job was taken from its handler, if it was. */
+    loss: Error | undefined;
     readonly completion = new Writes();
     readonly #job: RunningJob;
     readonly #onFailure: OnFailure;
-    readonly #lost = new AbortController();
+    /** Set once the handler has read its signal, so that it may have left its work unfinished. */
+    #listener: AbortController | undefined;
     #postponedMs: number | undefined;
-    /** Whether the handler has read its signal, so that it may have left its work unfinished. */
-    #isListening = false;
 
     /** `isLeased` says whether the worker's lease certainly lasts. */
     constructor(
@@ -95,13 +96,18 @@ export class JobRun {
     ) {
         const { id, payload, key, attempt, token } = claim;
         const listen = () => {
-            this.#isListening = true;
+            this.#listener ??= new AbortController();
             this.checkLease();
-            return this.#lost.signal;
+            if (this.loss) this.#listener.abort(this.loss);
+            return this.#listener.signal;
         };
         this.#onFailure = onFailure;
         this.#job = {
-            ...{ id, payload, key, attempt, token },
+            id,
+            payload,
+            key,
+            attempt,
+            token,
             fence: claim.fence === false ? null : token,
             lastProgress: claim.progress || null,
             completion: this.completion,
@@ -122,14 +128,9 @@ export class JobRun {
         this.ended = this.#run(handler);
     }
 
-    /** Why the job was taken from its handler, if it was. */
-    get loss(): Error | undefined {
-        return this.#lost.signal.reason as Error | undefined;
-    }
-
     /** Stops a handler that listens, if the lease may have ended. For any other, the cluster decides. */
     checkLease(): void {
-        if (this.#isListening && !this.isLeased()) this.lose("its lease could not be renewed");
+        if (this.#listener && !this.isLeased()) this.lose("its lease could not be renewed");
     }
 
     /** Stops the handler. If that has ended, the reply to its report shows whether it still counts. */
@@ -139,7 +140,8 @@ export class JobRun {
 
     abort(why: string): void {
         this.lostAt ??= performance.now();
-        this.#lost.abort(new Error(`job ${this.claim.id} is lost: ${why}`));
+        this.loss ??= new Error(`job ${this.claim.id} is lost: ${why}`);
+        this.#listener?.abort(this.loss);
     }
 
     /** Passes an error to the program, and describes it for the cluster. */
@@ -206,6 +208,7 @@ function fit(result: string): string {
 
 /** Cuts a text between two characters. A lone surrogate becomes U+FFFD. */
 function cut(text: string, bytes: number): string {
+    if (text === "") return text;
     const encoded = new TextEncoder().encode(text.slice(0, bytes));
     return decoder().decode(encoded.subarray(0, bytes), { stream: true });
 }

@@ -176,7 +176,9 @@ impl Desk<'_, '_, '_> {
 pub(super) fn first_ready(view: &impl Readable, queue: &str, level: u64, front: Front) -> Option<u64> {
     let Front { count: 1.., first: from } = front else { return None };
     let bound = |id| (queue.to_owned(), (level, id));
-    first(view, &READY, (&bound(from), &bound(u64::MAX))).map(|(_, (_, id))| id)
+    // Jobs that were submitted together have consecutive ids, and a lookup costs far less than a scan.
+    let near = [from, from.saturating_add(1)].into_iter().find(|id| view.get(&READY, &bound(*id)).is_some());
+    near.or_else(|| first(view, &READY, (&bound(from), &bound(u64::MAX))).map(|(_, (_, id))| id))
 }
 
 /// The priority, counted from the highest, so that the highest priority sorts first.
