@@ -416,10 +416,11 @@ where
         };
         if !has_ended || !member.jobs.is_empty() {
             // A handler still runs. So do not leave: until the lease expires, no other worker gets its job
-            // or the next one with its key. After this heartbeat, that costs no attempt.
-            let mut last = member.heartbeat(member.jobs.values().map(|held| &held.task));
-            last.takes_jobs = false;
-            let _ = timeout(LEAVE, link.renew(last, true)).await;
+            // or the next one with its key. After a requested stop, that costs no attempt.
+            let mut renew = member.heartbeat(member.jobs.values().map(|held| &held.task));
+            renew.takes_jobs = false;
+            renew.last = loss == Loss::Stopped;
+            let _ = timeout(LEAVE, link.renew(renew, true)).await;
             return;
         }
         let last = member.heartbeat(tasks.iter());

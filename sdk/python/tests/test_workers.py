@@ -171,3 +171,17 @@ client.queue({name!r}).worker(handler, lease=60, concurrency=2, until_empty=True
     with python(code, quorate_cluster) as child:
         child.communicate(timeout=120)
     assert client.queue(name).job(number)["result"] == "7"
+
+
+def test_handlers_that_outlast_their_time_limit_do_not_pile_up(client, name, pool):
+    queue, begun, may_end = client.queue(name), [], threading.Event()
+    numbers = [queue.submit("x", attempts=1) for _ in range(12)]
+    worker = queue.worker(lambda job: begun.append(job) or may_end.wait(), lease=60, job_timeout=0.05)
+    run = pool.submit(worker.run)
+    until(lambda: queue.job(numbers[8])["state"] == "dead")
+    until(lambda: client.query("jobs", "ring", {"queue": name})["workers"][0]["slots"] == 0)
+    assert queue.job(numbers[9])["state"] == "ready"
+    may_end.set()
+    until(lambda: len(begun) == 12)
+    worker.stop()
+    run.result()

@@ -12,6 +12,8 @@ import { watch } from "./watch.js";
 
 /** A heartbeat also shows the changes whose events were missed, so a long lease has more than three. */
 const HEARTBEAT_MAX_MS = 5_000;
+/** Overdue handlers take no place, up to this number or the concurrency. If all hang, their cause is probably shared. */
+const SPARE_PLACES = 8;
 /** The pause after a temporary failure. */
 export const PAUSE_MS = 200;
 /** How long a handler gets to end after its job was lost. After that, it hangs. */
@@ -41,10 +43,12 @@ export class Member {
     #sinceStanding: Stopwatch;
     /** The jobs that count towards the concurrency, each with the end of its report. */
     readonly #jobs = new Map<JobRun, Promise<void>>();
-    /** Handlers that have passed their time limit, and still run. They only keep their keys. */
+    /** Handlers that have passed their time limit, and still run. They keep their keys. */
     readonly #overdue = new Set<JobRun>();
     /** Lost jobs whose last progress the next heartbeat records, for their next attempt. */
     readonly #unsaved = new Set<JobRun>();
+    /** The token of the last job that has arrived, even if it has not begun. */
+    #received = 0;
     #heartbeatDue = 0;
     #mayHaveJobs = true;
     #mayBeEmpty = false;
@@ -68,7 +72,7 @@ export class Member {
     async serve(): Promise<void> {
         const { connection, signal, onError } = this.#worker;
         const cancels = [
-            onAbort(signal, () => this.#wake()),
+            onAbort(signal, () => this.#heartbeatSoon()),
             onAbort(connection.closing, () => this.#loseAll("the client is closed")),
         ];
         try {
@@ -85,7 +89,8 @@ export class Member {
             if (this.#failure) throw this.#failure.error;
             if (this.#unsaved.size > 0) await this.#heartbeat().catch(ignoreFailure);
             // The next job of a key must not start beside a handler that runs on. It waits for the lease instead.
-            if (this.#overdue.size === 0) await this.#link.leave().catch(ignoreFailure);
+            if ([...this.#overdue].every(({ claim }) => claim.key === null))
+                await this.#link.leave().catch(ignoreFailure);
         } finally {
             cancels.forEach((cancel) => cancel());
             this.#left.abort();
@@ -95,7 +100,9 @@ export class Member {
     }
 
     get #capacity(): number {
-        return this.#link.isSingle ? 1 : this.#worker.concurrency;
+        const { concurrency } = this.#worker;
+        if (this.#link.isSingle) return 1;
+        return concurrency - Math.max(this.#overdue.size - Math.max(concurrency, SPARE_PLACES), 0);
     }
 
     get #remainingMs(): number {
@@ -141,6 +148,8 @@ export class Member {
             ({ lostAt }) => lostAt !== undefined && lostAt + GRACE_MS < performance.now(),
         );
         const takesJobs = hung.length < this.#capacity && !this.#worker.signal.aborted;
+        // A worker that stops returns the jobs that it has not begun.
+        if (this.#worker.signal.aborted) this.#link.after = this.#received;
         this.#scheduleHeartbeat();
         try {
             const unsaved = [...this.#unsaved];
@@ -187,10 +196,8 @@ export class Member {
             console.warn("quorate: running one job at a time, because more need cluster version 5");
         this.#note(taken.standing, began);
         this.#mayHaveJobs ||= taken.has_more;
-        if (this.#worker.signal.aborted) {
-            this.#link.after = taken.after;
-            return this.#heartbeatSoon();
-        }
+        this.#received = taken.after;
+        if (this.#worker.signal.aborted) return this.#heartbeatSoon();
         for (const [at, claim] of taken.jobs.entries()) {
             // Handlers that block must not keep the heartbeat waiting for all of them.
             if (this.#remainingMs <= 0 || (at > 0 && msUntil(this.#heartbeatDue) === 0)) {
@@ -240,7 +247,7 @@ export class Member {
     #timeOut(job: JobRun): Promise<boolean> {
         const cause = `the handler took longer than ${this.#worker.jobTimeoutMs} ms`;
         job.lose(cause);
-        if (job.claim.key !== null && !this.#link.isSingle) {
+        if (!this.#link.isSingle) {
             this.#overdue.add(job);
             void job.ended.then(() => {
                 this.#overdue.delete(job);

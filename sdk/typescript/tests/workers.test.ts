@@ -31,6 +31,23 @@ test("handlers that together block for longer than the lease each run once", asy
     expect(calls).toBe(14);
 });
 
+test("handlers that outlast their time limit do not pile up", async () => {
+    const client = connect();
+    const queue = client.queue("piling");
+    await Promise.all(Array.from({ length: 12 }, () => queue.submit("", { attempts: 1 })));
+    const release = new AbortController();
+    let calls = 0;
+    const hang = () => (calls++, aborted(release.signal));
+    const work = queue.work(hang, { jobTimeoutMs: 20, untilEmpty: true, onFailure: () => {} });
+    const ring = () => client.query<{ workers: { slots: number }[] }>("jobs", "ring", { queue: "piling" });
+    await expect.poll(() => calls, { timeout: 60_000 }).toBeGreaterThan(8);
+    await expect.poll(async () => (await ring()).workers[0]?.slots, { timeout: 60_000 }).toBe(0);
+    expect(calls).toBe(9);
+    release.abort();
+    await work;
+    expect(calls).toBe(12);
+});
+
 test("a lost job aborts its signal, and is logged", async () => {
     using warn = vi.spyOn(console, "warn").mockReturnValue();
     const queue = connect().queue("logged");

@@ -382,7 +382,7 @@ pub(super) const STOPPED_SCHEDULE: Kind = Kind {
     title: "a job schedule does not fire",
     cause: "A schedule submits jobs with the rights of the token that added it, and only while its queue and the \
             cluster have room.",
-    fix: "If it is paused, `quorate jobs schedule resume NAME` lets it run with your token. Otherwise make room. \
+    fix: "If it is paused, `quorate jobs schedule resume NAME` lets it run with your token. If its job is refused, make room. \
           `quorate jobs schedule list` shows all schedules.",
 };
 

@@ -193,9 +193,10 @@ pub(crate) fn errors(pipeline: &Pipeline) -> Result<BTreeMap<String, String>, Re
     let error = |(name, state): (String, State)| {
         let late = state.next_ms.and_then(|slot| now.checked_sub(slot)).filter(|late| *late > LATE_MS);
         let late = late.map(|late| format!("its job has been refused for {} s", late / 1_000));
-        let is_ahead = !state.is_paused && state.last.is_some_and(|(slot, _)| slot > now + LATE_MS);
+        let due = slots::first_after(&state.timing, now + LATE_MS).ok();
+        let is_ahead = state.next_ms.zip(due).is_some_and(|(next, due)| next > due);
         let ahead =
-            is_ahead.then(|| "a wrong clock has fired a future slot; remove it, and add it again".to_owned());
+            is_ahead.then(|| "a wrong clock has moved it ahead; remove it, and add it again".to_owned());
         Some((name, state.error.or(late).or(ahead)?))
     };
     Ok(all.into_iter().filter_map(error).collect())

@@ -28,7 +28,7 @@ const TAKEN_BYTES: usize = 128 << 10;
 /// A worker may also list jobs that it has lost, and whose handlers still run.
 const MAX_LISTED: usize = 2 * MAX_CONCURRENCY as usize;
 /// What reading a hold costs, as a number of bytes.
-const HOLD_BYTES: usize = 32;
+const HOLD_BYTES: usize = 256;
 
 /// What each member holds, by member and fencing token.
 const HOLDS: Table<(u64, u64), Hold> = Table::of(SERVICE, "holds");
@@ -54,6 +54,8 @@ pub(super) struct Pool {
     pub(super) done: u64,
     /// Whether it takes no jobs, so that other members must own its keys.
     pub(super) is_off_ring: bool,
+    /// Whether it has stopped on request, so that the end of its lease costs no attempts.
+    has_stopped: bool,
     /// The token of the one of the [`SUSPECTS`] that it runs.
     suspect: Option<u64>,
 }
@@ -118,8 +120,7 @@ impl Desk<'_, '_, '_> {
     /// Ends all holds of a member whose membership ends. Returns their number.
     pub(super) fn end_pool(&mut self, member: u64, error: Option<&str>) -> usize {
         let Some(pool) = self.tables.get(&POOLS, &member) else { return 0 };
-        // It was asked to stop, and has not got the time to leave.
-        let error = error.filter(|_| !pool.is_off_ring);
+        let error = error.filter(|_| !pool.has_stopped);
         let all = holds(self.tables, member, 0, usize::MAX);
         for (token, hold) in &all {
             let is_spared = error.is_some() && all.len() > 1 && self.becomes_suspect(hold);
@@ -237,7 +238,7 @@ pub(crate) fn renew(
     context: &mut Context<'_>,
     renew: Renew,
 ) -> Result<Renewed, Refusal> {
-    let Renew { queue, member: id, after, running, progress, takes_jobs } = renew;
+    let Renew { queue, member: id, after, running, progress, takes_jobs, last } = renew;
     if running.len().max(progress.len()) > MAX_LISTED {
         return Err(Refusal::of("too_large.running").with("max", MAX_LISTED).with_status(413));
     }
@@ -265,8 +266,11 @@ pub(crate) fn renew(
         }
     }
     let pool = pool(desk.tables, id);
-    if pool.is_off_ring == takes_jobs {
-        desk.tables.put(&POOLS, &id, &Pool { is_off_ring: !takes_jobs, ..pool });
+    let (is_off_ring, has_stopped) = (!takes_jobs, pool.has_stopped || last);
+    if (is_off_ring, has_stopped) != (pool.is_off_ring, pool.has_stopped) {
+        desk.tables.put(&POOLS, &id, &Pool { is_off_ring, has_stopped, ..pool });
+    }
+    if is_off_ring != pool.is_off_ring {
         desk.resize();
         // The resize may have changed the member's row.
         member = desk.tables.get(&MEMBERS, &id).unwrap_or(member);

@@ -92,10 +92,13 @@ pub struct Renew {
     /// The new progress of some of these jobs.
     #[serde(default)]
     pub progress: Vec<Progress>,
-    /// With false, the worker's keys move to other workers, and the end of its lease costs no attempts. Send it
-    /// while the worker stops or hangs.
+    /// With false, the worker's keys move to other workers. Send it while the worker stops or hangs.
     #[serde(default = "yes")]
     pub takes_jobs: bool,
+    /// True from a worker that was told to stop, but cannot leave because handlers run on. The end of its
+    /// lease then costs no attempts.
+    #[serde(default)]
+    pub last: bool,
 }
 
 fn yes() -> bool {
@@ -105,7 +108,15 @@ fn yes() -> bool {
 impl Renew {
     /// Creates a heartbeat without progress.
     pub fn new(queue: impl Into<String>, member: u64, after: u64, running: Vec<u64>) -> Self {
-        Self { queue: queue.into(), member, after, running, progress: Vec::new(), takes_jobs: true }
+        Self {
+            queue: queue.into(),
+            member,
+            after,
+            running,
+            progress: Vec::new(),
+            takes_jobs: true,
+            last: false,
+        }
     }
 }
 

@@ -222,13 +222,17 @@ fn a_job_that_kills_its_workers_is_the_only_dead_letter() {
 }
 
 #[test]
-fn a_worker_that_is_lost_while_it_stops_costs_no_attempt() {
-    let mut world = World::new();
-    world.run(0, Step::Submit { key: None });
-    world.take(0, 1, false);
-    world.renew(0, false);
-    world.replace(0, false);
-    assert_eq!([world.field_of_all("state"), world.field_of_all("attempts")], [json!(["ready"]), json!([0])]);
+fn only_the_last_heartbeat_of_a_stopping_worker_saves_its_attempts() {
+    for (last, attempts) in [(true, 0), (false, 1)] {
+        let mut world = World::new();
+        world.run(0, Step::Submit { key: None });
+        world.take(0, 1, false);
+        let renew = json!({"member": world.workers[0].member, "takes_jobs": false, "last": last});
+        world.post("queues/renew", &renew).unwrap();
+        world.replace(0, false);
+        assert_eq!(world.field_of_all("state"), json!(["ready"]));
+        assert_eq!(world.field_of_all("attempts"), json!([attempts]));
+    }
 }
 
 #[test]

@@ -34,9 +34,7 @@ class Engine:
     def renew(self, step: Step, after: float) -> Task:
         """Starts the task that keeps a lease."""
         task = self.runtime.spawn(step, after=after)
-        if uwsgi.lacks_threads():
-            uwsgi.warn_once()
-        elif not self.runtime.runs_tasks:
+        if not uwsgi.warns_of_renewals() and not self.runtime.runs_tasks:
             log.warning("lease will not be renewed: Python cannot start a thread; call the client before main returns")
         return task
 

@@ -7,7 +7,7 @@ from typing import Any
 
 from .._core.errors import Error, RefusedError
 from .._core.job import Failure, Job
-from .._core.request import query, urgent
+from .._core.request import present, query, urgent
 from .._core.session import Command, Fences
 from .._core.writes import QUEUES
 from .._runtime.base import log
@@ -74,12 +74,12 @@ class Link:
             log.warning("cannot read the progress of job %d, starting without it: %s", id, error)
             return {}
 
-    async def renew(self, jobs: Sequence[Job], *, takes_jobs: bool, timeout: float) -> Any:
+    async def renew(self, jobs: Sequence[Job], *, takes_jobs: bool, timeout: float, last: bool = False) -> Any:
         """Returns the `lost` tokens, `has_more` and `standing`. The member's other jobs return to the queue."""
         running = [job.token for job in jobs]
         progress = [{"token": job.token, "text": job._progress} for job in jobs if job._progress]
         fields = {"after": self.after, "running": running, "progress": progress, "takes_jobs": takes_jobs}
-        if renewed := await self._send("renew", timeout, **fields):
+        if renewed := await self._send("renew", timeout, **fields, **present(last=last or None)):
             return renewed
         standing = await self._heartbeat(jobs[-1] if jobs else None, timeout)
         lost = [token for token in running if token != standing["token"]]

@@ -30,6 +30,8 @@ _PAUSE = 0.2
 _HEARTBEAT_MAX = 5
 # A handler that still runs so many seconds after the loss of its job hangs.
 _HANGS_AFTER = 2
+# Overdue handlers take no place, up to this number or the concurrency. If all hang, their cause is probably shared.
+_SPARE_PLACES = 8
 # The workers of a killed process count until their leases end.
 _JOIN_LATER = ("worker_exists", "too_many_workers")
 
@@ -77,7 +79,7 @@ class Member:
         self._timer = Timer(-math.inf, 0)
         # The jobs that count towards the concurrency, by token.
         self._jobs: dict[int, _Held] = {}
-        # Handlers that have passed their time limit, and still run. They only keep their keys.
+        # Handlers that have passed their time limit, and still run. They keep their keys.
         self._overdue: dict[int, Job] = {}
         # The epoch and phase of the ring that the cluster has announced, and that this has acknowledged.
         self._asked = self._acknowledged = (0, 0)
@@ -102,7 +104,10 @@ class Member:
 
     @property
     def _capacity(self) -> int:
-        return 1 if (link := self._link) and link.is_single else self._post.concurrency
+        if (link := self._link) and link.is_single:
+            return 1
+        concurrency = self._post.concurrency
+        return concurrency - max(len(self._overdue) - max(concurrency, _SPARE_PLACES), 0)
 
     async def next(self) -> list[Job]:
         """Waits for jobs and for room, also through an outage. Returns none when the worker has stopped."""
@@ -138,7 +143,7 @@ class Member:
         # An event that arrives meanwhile sets it again.
         self._has_more = False
         sent, was_single = clock(), link.is_single
-        taken = await link.take(self._capacity - len(self._jobs))
+        taken = await link.take(max(self._capacity - len(self._jobs), 0))
         if link.is_single and not was_single and self._post.concurrency > 1:
             log.warning("running one job at a time, because more need cluster version 5")
         self._note(taken["standing"], sent)
@@ -216,7 +221,7 @@ class Member:
                 return left
             if held.job._has_ended or not held.may_report():
                 continue
-            if held.job.key is not None and not held.link.is_single:
+            if not held.link.is_single:
                 self._overdue[token] = held.job
             # Its handler may have ended just now, without finding it there.
             if held.job._has_ended:
@@ -239,7 +244,7 @@ class Member:
         keyed = [job for job in (*jobs, *self._overdue.copy().values()) if job.key is not None and not job._has_ended]
         if link and keyed:
             with suppress(Error):
-                await link.renew(keyed, takes_jobs=False, timeout=FAREWELL)
+                await link.renew(keyed, takes_jobs=False, timeout=FAREWELL, last=True)
         elif link:
             await link.leave(jobs)
 
