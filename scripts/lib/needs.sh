@@ -51,6 +51,11 @@ ignored() {
 # with_server COMMAND…: runs it with the program in target/PROGRAM_DIR, or else with that of the tests.
 with_server() { QUORATE_BIN=$(realpath "${CARGO_TARGET_DIR:-target}/${PROGRAM_DIR:-debug}/quorate") "$@"; }
 
+# test_example NAME: runs the tests of a Python program in examples/.
+test_example() {
+    PYTHONPATH=$PWD/sdk/python/src:$PYTHONPATH with_server python3 -B -m pytest --quiet -p no:cacheprovider "examples/$1"
+}
+
 # short_form SCRIPT [ARGUMENT…]: runs a scenario or a soak with the programs of the test build.
 short_form() {
     QUORATE_TEST_PROGRAMS=${CARGO_TARGET_DIR:-target}/debug/examples QUORATE_TEST_QUICK=1 QUORATE_ROUNDS=3 \
