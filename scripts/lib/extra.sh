@@ -33,7 +33,7 @@ queue_linters() {
     check units shellcheck lint_shell
     check units npm-packages npm run --prefix server/dashboard lint
     check units npm-packages npm run --prefix sdk/typescript lint
-    check units npm-packages eslint --config tests/it/redis/eslint.config.js tests/it/redis tests/it/clients
+    check units npm-packages eslint --config tests/it/redis/eslint.config.js tests/it/{redis,clients} benches/queues
     check units pip-packages lint_python
     check units python3 test_comparison_scripts
     check units python3 scripts/promises.sh names
@@ -67,6 +67,7 @@ queue_dashboard() {
 
 queue_clients() {
     check clients pip-packages with_server env -C sdk/python python3 -m pytest --quiet
+    check clients pip-packages test_example shop
     check clients npm-packages with_server npm test --prefix sdk/typescript
     check clients 'git-history pip-packages npm-packages' scripts/promises.sh clients
     export QUORATE_TEST_CLIENTS=rust

@@ -38,4 +38,6 @@ queue_soaks() {
     check clients pip-packages short_form soak/gunicorn 4
     check clients 'pip-packages npm-packages' short_form soak/client-speed 1 64
     check clients npm-packages short_form soak/express
+    check clients 'pip-packages initdb' test_example outbox
+    check heavy 'npm python3 redis-server' short_form soak/queues --rounds 1 --backlogs 3000
 }

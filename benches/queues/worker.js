@@ -1,0 +1,27 @@
+// The Node programs of scripts/soak/queues.sh: worker.js quorate SERVERS | bullmq PORT | fill-bullmq PORT COUNT
+
+const CONCURRENCY = 256;
+const CHUNK = 1_000;
+const [program, address, count] = process.argv.slice(2);
+const connection = { host: "127.0.0.1", port: Number(address) };
+
+const programs = {
+  async quorate() {
+    const { Client } = await import("../../sdk/typescript/dist/node/index.js");
+    await new Client(address.split(",")).queue("bench").work(async () => {}, { concurrency: CONCURRENCY });
+  },
+  bullmq() {
+    const { Worker } = require("bullmq");
+    new Worker("bench", async () => {}, { connection, concurrency: CONCURRENCY });
+  },
+  async "fill-bullmq"() {
+    const { Queue } = require("bullmq");
+    const queue = new Queue("bench", { connection });
+    for (let left = Number(count); left > 0; left -= CHUNK) {
+      await queue.addBulk(Array.from({ length: Math.min(left, CHUNK) }, () => ({ name: "empty", data: {} })));
+    }
+    await queue.close();
+  },
+};
+
+programs[program]();
