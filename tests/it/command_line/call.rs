@@ -7,7 +7,7 @@ use super::{prints, run};
 #[tokio::test]
 async fn built_in_services_explain_their_fields_and_mistakes() {
     let cluster = Cluster::start(1).await;
-    assert!(prints(&cluster, "query").await.contains("counter   Signed 64-bit numbers by name.\n"));
+    assert!(prints(&cluster, "query").await.contains("counter    Signed 64-bit numbers by name.\n"));
     let listed = prints(&cluster, "call exchange").await;
     let order = "order stock=TEXT side=buy|sell quantity=INTEGER [client=TEXT]\n  Buys";
     assert!(listed.starts_with(order), "{listed}");
