@@ -52,6 +52,7 @@ mod schedules;
 #[cfg_attr(not(feature = "scripts"), path = "scripts/absent.rs")]
 mod scripts;
 mod server;
+mod slots;
 mod status;
 mod sweep;
 #[cfg(test)]

@@ -2493,7 +2493,8 @@ export interface components {
             attempts?: number;
             /**
              * Format: uint64
-             * @description Pause before the second attempt, in milliseconds. It doubles for each further attempt.
+             * @description Pause before the second attempt, in milliseconds. It doubles for each further attempt. Above
+             *     5 minutes, it needs a `max_backoff_ms` that is at least as long.
              * @default 1000
              */
             backoff_ms?: number;
@@ -2556,7 +2557,8 @@ export interface components {
             attempts: number;
             /**
              * Format: uint64
-             * @description Pause before the second attempt, in milliseconds. It doubles for each further attempt.
+             * @description Pause before the second attempt, in milliseconds. It doubles for each further attempt. Above
+             *     5 minutes, it needs a `max_backoff_ms` that is at least as long.
              * @default 1000
              */
             backoff_ms: number;

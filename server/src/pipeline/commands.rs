@@ -18,7 +18,7 @@ use super::lookups::{PermissionCheck, catch_up};
 use super::{Pipeline, REQUEST_TIMEOUT, RequestError, deadline};
 use crate::access::User;
 use crate::hooks::Call;
-use crate::schedules;
+use crate::slots;
 
 /// How many times a command is proposed, if tokens are revoked while it waits.
 const MAX_PROPOSALS: usize = 8;
@@ -157,7 +157,7 @@ impl Pipeline {
             if !is_checked || rejected.contains_key(&n) {
                 continue;
             }
-            if let Err(refusal) = schedules::check(&envelope::unwrapped(command), self.node.wall()) {
+            if let Err(refusal) = slots::check(&envelope::unwrapped(command), self.node.wall()) {
                 rejected.insert(n, reject(n, RequestError::from(refusal).not_applied())?);
             }
             // The search for a rare date takes milliseconds, and a batch can have thousands.

@@ -2,12 +2,12 @@
 
 use quorate_service::{Context, Refusal, Table, Tables};
 
-use super::desk::{Desk, JOBS, clear_holder, held};
+use super::desk::{Desk, FAILURES, JOBS, clear_holder, held};
 use super::stored::{Job, SERVICE};
+use super::work::{Ended, Fail, MAX_TRACEBACK_BYTES, Postpone};
 use super::{
     MAX_BACKOFF_MS, MAX_DELAY_MS, MAX_ERROR_BYTES, MAX_PROGRESS_BYTES, State, cut, ring, unknown_job,
 };
-use crate::queues::{Ended, Fail, MAX_TRACEBACK_BYTES, Postpone};
 
 /// From this cluster version on, each queue counts its failed attempts.
 const COUNTS_FAILURES: u32 = 5;
@@ -18,8 +18,6 @@ const TRACED_LETTERS: u64 = if cfg!(test) { 2 } else { 1_000 };
 pub(super) const MAX_BACKOFFS: Table<u64, u64> = Table::of(SERVICE, "max_backoffs");
 /// The traceback that belongs to a dead letter's error.
 pub(super) const TRACEBACKS: Table<u64, String> = Table::of(SERVICE, "tracebacks");
-/// The number of failed attempts of each queue.
-pub(super) const FAILURES: Table<String, u64> = Table::of(SERVICE, "failures");
 
 impl Desk<'_, '_, '_> {
     /// Ends an attempt that has failed. The job is tried again after `pause_ms`. It becomes a dead letter

@@ -4,8 +4,7 @@ use std::ops::{Bound, ControlFlow};
 
 use quorate_service::{Millis, View};
 
-use super::attempts::FAILURES;
-use super::desk::{JOBS, QUEUES, STATE};
+use super::desk::{FAILURES, JOBS, QUEUES, STATE};
 use super::stored::{Queue, is_paused};
 use super::{Counts, oldest, places};
 

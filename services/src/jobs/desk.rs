@@ -4,12 +4,11 @@ use quorate_service::{Context, Key, Refusal, Table, Tables};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::attempts::FAILURES;
 use super::ring::slot_of;
 use super::stored::{DROPS, Front, Job, KeyLine, LINES, MEMBERS, NOBODY, Queue, SERVICE, first, is_paused};
 use super::{
     JobEvent, MAX_OPEN, MAX_QUEUES, MAX_RESULT_BYTES, PURGED_BYTES, ReadyEvent, Reply, State, check_queue,
-    holds, unknown_job, unknown_queue,
+    pools, unknown_job, unknown_queue,
 };
 
 pub(super) const JOBS: Table<u64, Job> = Table::of(SERVICE, "jobs");
@@ -20,6 +19,8 @@ pub(super) const QUEUES: Table<String, Queue> = Table::of(SERVICE, "queues");
 const HEADS: Table<(String, String), KeyLine> = Table::of(SERVICE, "heads");
 /// Queues with a purge in progress.
 pub(super) const PURGES: Table<String, ()> = Table::of(SERVICE, "purges");
+/// The number of failed attempts of each queue.
+pub(super) const FAILURES: Table<String, u64> = Table::of(SERVICE, "failures");
 pub(super) const STATE: Table<(), Global> = Table::of(SERVICE, "state");
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -179,7 +180,7 @@ pub(super) fn held(tables: &Tables<'_>, id: u64, token: u64) -> Result<Job, Refu
 
 /// Records that the member of a job's last claim no longer holds it.
 pub(super) fn clear_holder(tables: &mut Tables<'_>, job: &Job, done: bool) {
-    if holds::remove(tables, job.member, job.token, done) {
+    if pools::remove(tables, job.member, job.token, done) {
         return;
     }
     if let Some(mut member) = tables.get(&MEMBERS, &job.member).filter(|member| member.token == job.token) {

@@ -4,22 +4,19 @@
 //! request that is lost, repeated or late does no harm.
 //!
 //! Invariants:
-//! - [`Pool::held`] is the number of the member's rows in [`HOLDS`].
-//! - A running job is either the one job of [`Member`], or has a [`Hold::Job`].
 //! - The key of a [`Hold::Key`] has [`NOBODY`] as its head.
 //! - A member runs at most one of the [`SUSPECTS`].
 
 use std::collections::BTreeSet;
-use std::ops::{Bound, ControlFlow};
 
-use quorate_service::{Context, Readable, Refusal, Table, Tables};
-use serde::{Deserialize, Serialize};
+use quorate_service::{Context, Refusal, Table, Tables};
 
 use super::desk::{Desk, JOBS, PAYLOADS};
 use super::members::{self, usable};
+use super::pools::{self, HOLDS, Hold, POOLS, Pool, holds, pool};
 use super::stored::{Job, MEMBERS, Member, NOBODY, SERVICE, is_paused};
+use super::work::{MAX_CONCURRENCY, Renew, Renewed, Take, Taken, TakenJob};
 use super::{MAX_PROGRESS_BYTES, cut};
-use crate::queues::{MAX_CONCURRENCY, Renew, Renewed, Take, Taken, TakenJob};
 
 /// Maximum number of jobs in one reply.
 const TAKEN_JOBS: usize = 256;
@@ -30,75 +27,9 @@ const MAX_LISTED: usize = 2 * MAX_CONCURRENCY as usize;
 /// What reading a hold costs, as a number of bytes.
 const HOLD_BYTES: usize = 256;
 
-/// What each member holds, by member and fencing token.
-const HOLDS: Table<(u64, u64), Hold> = Table::of(SERVICE, "holds");
-/// Only members that have used `take` or `renew` have a row.
-const POOLS: Table<u64, Pool> = Table::of(SERVICE, "pools");
 /// Jobs whose last attempt was lost together with those of other jobs. Any of them may have killed the worker,
 /// so each gets one more attempt, apart from the others.
 pub(super) const SUSPECTS: Table<u64, ()> = Table::of(SERVICE, "suspects");
-
-#[derive(Debug, Clone, Serialize, Deserialize)]
-enum Hold {
-    /// A running job.
-    Job(u64),
-    /// The key of a job that was cancelled or has timed out, while its handler may still run.
-    Key(String),
-}
-
-/// The fields that [`Member`] cannot gain.
-#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
-pub(super) struct Pool {
-    held: u32,
-    /// Number of jobs that the member has completed.
-    pub(super) done: u64,
-    /// Whether it takes no jobs, so that other members must own its keys.
-    pub(super) is_off_ring: bool,
-    /// Whether it has stopped on request, so that the end of its lease costs no attempts.
-    has_stopped: bool,
-    /// The token of the one of the [`SUSPECTS`] that it runs.
-    suspect: Option<u64>,
-}
-
-pub(super) fn pool(view: &impl Readable, member: u64) -> Pool {
-    view.get(&POOLS, &member).unwrap_or_default()
-}
-
-/// The first `most` holds of a member whose tokens are above `after`, with these tokens.
-fn holds(view: &impl Readable, member: u64, after: u64, most: usize) -> Vec<(u64, Hold)> {
-    let mut found = Vec::new();
-    let bounds = (Bound::Excluded(&(member, after)), Bound::Included(&(member, u64::MAX)));
-    view.range(&HOLDS, bounds, |(_, token), hold| {
-        if found.len() == most {
-            return ControlFlow::Break(());
-        }
-        found.push((token, hold));
-        ControlFlow::Continue(())
-    });
-    found
-}
-
-/// The job that a member has held for the longest time.
-pub(super) fn oldest_job(view: &impl Readable, member: u64) -> Option<u64> {
-    match holds(view, member, 0, 1).pop()? {
-        (_, Hold::Job(id)) => Some(id),
-        (_, Hold::Key(_)) => None,
-    }
-}
-
-/// Removes a hold. Returns whether there was one.
-pub(super) fn remove(tables: &mut Tables<'_>, member: u64, token: u64, is_done: bool) -> bool {
-    if tables.get(&HOLDS, &(member, token)).is_none() {
-        return false;
-    }
-    tables.remove(&HOLDS, &(member, token));
-    let mut pool = pool(tables, member);
-    tables.count_down("a worker's number of jobs", &mut pool.held, 1);
-    pool.done += u64::from(is_done);
-    pool.suspect.take_if(|suspect| *suspect == token);
-    tables.put(&POOLS, &member, &pool);
-    true
-}
 
 impl Desk<'_, '_, '_> {
     /// Keeps the jobs of this job's key waiting until its worker no longer lists it. Returns false if
@@ -147,7 +78,7 @@ impl Desk<'_, '_, '_> {
 
     /// Returns a job to the queue, or frees a key. The attempt counts only if it has an `error`.
     fn end_hold(&mut self, member: u64, token: u64, hold: &Hold, error: Option<&str>) {
-        remove(self.tables, member, token, false);
+        pools::remove(self.tables, member, token, false);
         match hold {
             Hold::Job(id) => match self.tables.get(&JOBS, id) {
                 Some(job) => self.take_back(*id, job, error),

@@ -10,7 +10,7 @@ use super::ring::{Slots, assign};
 use super::stored::{Job, MEMBERS, Member, NOBODY, Ring, SERVICE, is_paused};
 use super::{
     Claim, MAX_LEASE_MS, MAX_MEMBERS, MAX_NAME_BYTES, MAX_PROGRESS_BYTES, MIN_LEASE_MS, Phase, Reply,
-    RingEvent, Standing, State, check_queue, cut, holds, names, tokens,
+    RingEvent, Standing, State, check_queue, cut, names, pools, tokens,
 };
 
 /// The next check of each lease: uptime, member. A heartbeat does not move the row. Instead, a
@@ -141,7 +141,7 @@ impl Desk<'_, '_, '_> {
         let ids = members(self.tables, &self.name);
         let rows: Vec<(u64, Member)> =
             ids.into_iter().filter_map(|id| Some((id, self.tables.get(&MEMBERS, &id)?))).collect();
-        let owners = rows.iter().filter(|(id, _)| !holds::pool(self.tables, *id).is_off_ring);
+        let owners = rows.iter().filter(|(id, _)| !pools::pool(self.tables, *id).is_off_ring);
         let names: Vec<String> = owners.map(|(_, member)| member.name.clone()).collect();
         let shares = BTreeMap::from_iter(names.iter().zip(assign(&names)));
         for (id, mut member) in rows {

@@ -27,11 +27,13 @@ pub(crate) mod attempts;
 pub mod census;
 mod command;
 mod desk;
+pub(crate) mod enqueue;
 pub(crate) mod holds;
 mod members;
 mod oldest;
 pub(crate) mod pause;
 mod places;
+mod pools;
 mod query;
 mod refusals;
 mod ring;
@@ -39,6 +41,7 @@ mod stored;
 pub(crate) mod submission;
 #[cfg(test)]
 mod tests;
+pub(crate) mod work;
 
 use std::ops::{Bound, ControlFlow};
 
@@ -50,13 +53,14 @@ use serde::Serialize;
 pub use self::answer::*;
 pub use self::command::*;
 use self::desk::{Desk, Global, JOBS, PURGES, STATE};
+use self::enqueue::Enqueue;
 use self::members::EXPIRIES;
 use self::places::DELAYED;
 pub use self::ring::{SLOTS, slot_of};
 use self::stored::MEMBERS;
 pub use self::stored::{Counts, Phase, State};
+use self::work::{Ended, Fail};
 use super::names::{self, Listing};
-use super::queues::{Ended, Enqueue, Fail};
 use super::tokens;
 
 /// Maximum number of jobs that one tick makes ready, and of leases that it checks. The next tick

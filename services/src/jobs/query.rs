@@ -13,7 +13,7 @@ use super::ring::slot_of;
 use super::stored::{Job, MEMBERS, Member, Queue, is_paused};
 use super::{
     Answer, JobRow, JobStatus, Listing, MemberRow, Phase, QueueRow, QueueStatus, SLOTS, State, check_queue,
-    holds, names, tokens, unknown_job, unknown_queue,
+    names, pools, tokens, unknown_job, unknown_queue,
 };
 
 /// Maximum number of jobs in one answer.
@@ -153,7 +153,7 @@ pub(super) fn ring(view: &View<'_>, context: &QueryContext, name: String) -> Res
     let ring = queue(view, &name)?.ring;
     let time_of = |moment| time_at(moment, context.time, view.uptime());
     let row = |(id, member): (u64, Member)| {
-        let held = Some(member.job).filter(|job| *job != 0).or_else(|| holds::oldest_job(view, id));
+        let held = Some(member.job).filter(|job| *job != 0).or_else(|| pools::oldest_job(view, id));
         let job = held.and_then(|job| view.get(&JOBS, &job));
         MemberRow {
             asked: is_asked(&ring, &member),
@@ -161,7 +161,7 @@ pub(super) fn ring(view: &View<'_>, context: &QueryContext, name: String) -> Res
             until_ms: time_of(member.until_ms),
             job: held,
             progress: job.map(|job| job.progress).unwrap_or_default(),
-            done: member.done + holds::pool(view, id).done,
+            done: member.done + pools::pool(view, id).done,
             slots: member.slots.len(),
             owns: member.slots.runs(),
             next_slots: if member.epoch == ring.epoch { member.next.len() } else { 0 },

@@ -4,12 +4,12 @@ use quorate_service::{Context, Millis, Refusal, Tables};
 
 use super::attempts::MAX_BACKOFFS;
 use super::desk::{Desk, PAYLOADS, STATE, ensure_queue};
+use super::enqueue::{Enqueue, LONGEST_BACKOFF_MS};
 use super::stored::Job;
 use super::{
     MAX_ATTEMPTS, MAX_BACKOFF_MS, MAX_DELAY_MS, MAX_OPEN, MAX_PAYLOAD_BYTES, MAX_PRIORITY, State,
     check_queue, names,
 };
-use crate::queues::{Enqueue, LONGEST_BACKOFF_MS};
 
 pub(crate) fn check(job: &Enqueue, context: &Context<'_>) -> Result<(), Refusal> {
     check_queue(&job.queue)?;

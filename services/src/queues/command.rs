@@ -8,8 +8,6 @@ use crate::jobs::pause::Paused;
 
 /// The least time for which a key without `unique_for_ms` lasts, in milliseconds: 24 hours.
 pub const DEFAULT_UNIQUE_MS: u64 = 86_400_000;
-/// Maximum of `unique_for_ms`: 10 years.
-pub const MAX_UNIQUE_MS: u64 = jobs::MAX_DELAY_MS;
 
 /// A command of the service `queues`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -96,7 +94,7 @@ pub struct Submit {
     /// How long the unique key lasts, in milliseconds of uptime. Null: 24 hours, or until the job has
     /// ended if that is later.
     #[serde(default)]
-    #[cfg_attr(feature = "schemas", schemars(range(min = 1, max = MAX_UNIQUE_MS)))]
+    #[cfg_attr(feature = "schemas", schemars(range(min = 1, max = super::MAX_UNIQUE_MS)))]
     pub unique_for_ms: Option<u64>,
 }
 
@@ -113,6 +111,24 @@ impl Submit {
             backoff_ms: jobs::DEFAULT_BACKOFF_MS,
             unique: unique.into(),
             unique_for_ms: None,
+        }
+    }
+}
+
+impl From<Submit> for Enqueue {
+    fn from(submit: Submit) -> Self {
+        let Submit { queue, payload, key, priority, delay_ms, attempts, backoff_ms, unique, unique_for_ms } =
+            submit;
+        let unique = Some(unique);
+        Self {
+            key,
+            priority,
+            delay_ms,
+            attempts,
+            backoff_ms,
+            unique,
+            unique_for_ms,
+            ..Self::new(queue, payload)
         }
     }
 }

@@ -9,19 +9,17 @@
 //! - A paused queue accepts jobs and workers, and its running jobs continue, but no attempt begins.
 
 mod command;
-mod enqueue;
 pub(crate) mod unique;
-mod work;
 
 use quorate_service::{Context, Millis, Names, Need, QueryContext, Refusal, Service, Tables, View};
 
-pub use self::command::{Command, DEFAULT_UNIQUE_MS, Found, MAX_UNIQUE_MS, Query, Reply, Submit, Submitted};
-pub use self::enqueue::{Enqueue, LONGEST_BACKOFF_MS};
-pub use self::work::{
+pub use self::command::{Command, DEFAULT_UNIQUE_MS, Found, Query, Reply, Submit, Submitted};
+pub use crate::jobs::enqueue::{Enqueue, LONGEST_BACKOFF_MS, MAX_UNIQUE_MS};
+pub use crate::jobs::pause::Paused;
+pub use crate::jobs::work::{
     Ended, Fail, MAX_CONCURRENCY, MAX_TRACEBACK_BYTES, Postpone, Progress, Renew, Renewed, Take, Taken,
     TakenJob,
 };
-pub use crate::jobs::pause::Paused;
 use crate::jobs::{Jobs, attempts, holds, pause};
 
 /// The service `queues`.

@@ -325,7 +325,8 @@ class SchedulesEnqueue(TypedDict):
     attempts: int
     """The job becomes a dead letter after this many failed attempts."""
     backoff_ms: int
-    """Pause before the second attempt, in milliseconds. It doubles for each further attempt."""
+    """Pause before the second attempt, in milliseconds. It doubles for each further attempt. Above 5 minutes, it needs
+    a `max_backoff_ms` that is at least as long."""
     max_backoff_ms: int | None
     """The longest pause between two attempts, in milliseconds. Each pause is then shortened at random, by up to half.
     Null: 5 minutes, without jitter."""

@@ -4,8 +4,9 @@ use croner::Cron;
 use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
-use quorate_service::Millis;
-use quorate_services::schedules::Timing;
+use quorate_machine::delta::Command;
+use quorate_service::{Millis, Refusal, codec};
+use quorate_services::schedules::{self, MAX_CRON_BYTES, Timing};
 
 /// The year 4970, in seconds. croner searches until the year 5000, and every kind of year occurs from here on.
 /// So a search from here finds out cheaply whether an expression ever matches.
@@ -49,6 +50,20 @@ pub(crate) fn first_after(timing: &Timing, time: Millis) -> Result<Millis, Timin
 fn parse(expression: &str) -> Result<Cron, croner::CronError> {
     let parser = CronParser::builder().seconds(Seconds::Disallowed).year(Year::Disallowed);
     parser.fixed_time_rule(FixedTimeRule::NoWildcard).build().parse(expression)
+}
+
+/// Checks a command of the service `schedules`. Refuses a new schedule whose slots cannot be computed.
+/// `apply` cannot check that.
+pub(crate) fn check(command: &Command, now: Millis) -> Result<(), Refusal> {
+    match codec::decode(&command.body) {
+        Ok(schedules::Command::Add(schedule))
+            if schedule.timing.cron.as_ref().is_some_and(|cron| cron.len() <= MAX_CRON_BYTES) =>
+        {
+            let refusal = |error: TimingError| Refusal::new("bad_timing", error.to_string()).with_status(400);
+            first_after(&schedule.timing, now).map(drop).map_err(refusal)
+        }
+        _ => Ok(()),
+    }
 }
 
 #[cfg(test)]

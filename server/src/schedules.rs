@@ -1,7 +1,5 @@
 //! On the primary: fires the slots of job schedules. `quorate_services::schedules` makes that safe to repeat.
 
-mod slots;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -10,14 +8,15 @@ use quorate_machine::access::{Level, Principal};
 use quorate_machine::delta::{Command, DeltaResult};
 use quorate_machine::provenance::Role;
 use quorate_service::tables::Damage;
-use quorate_service::{Millis, Names, Refusal, Service as _, codec};
+use quorate_service::{Millis, Names, Service as _, codec};
 use quorate_services::jobs::Jobs;
-use quorate_services::schedules::{self, MAX_CRON_BYTES, Named, Schedules, State};
+use quorate_services::schedules::{self, Named, Schedules, State};
 use quorate_storage::task;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::pipeline::{Pipeline, RequestError, deadline};
+use crate::slots;
 
 /// The longest time between two looks at the schedules, in milliseconds.
 const POLL_MS: Millis = 250;
@@ -168,20 +167,6 @@ impl Scheduler {
                 }
             }
         }
-    }
-}
-
-/// Checks a command of the service. Refuses a new schedule whose slots cannot be computed. `apply` cannot check that.
-pub(crate) fn check(command: &Command, now: Millis) -> Result<(), Refusal> {
-    match codec::decode(&command.body) {
-        Ok(schedules::Command::Add(schedule))
-            if schedule.timing.cron.as_ref().is_some_and(|cron| cron.len() <= MAX_CRON_BYTES) =>
-        {
-            let refusal =
-                |error: slots::TimingError| Refusal::new("bad_timing", error.to_string()).with_status(400);
-            slots::first_after(&schedule.timing, now).map(drop).map_err(refusal)
-        }
-        _ => Ok(()),
     }
 }
 

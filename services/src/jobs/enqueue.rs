@@ -2,11 +2,12 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Submit;
 use crate::jobs;
 
 /// Maximum of `max_backoff_ms`: 30 days.
 pub const LONGEST_BACKOFF_MS: u64 = 30 * 86_400_000;
+/// Maximum of `unique_for_ms`: 10 years.
+pub const MAX_UNIQUE_MS: u64 = jobs::MAX_DELAY_MS;
 
 /// A new job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,9 +38,10 @@ pub struct Enqueue {
     #[serde(default = "jobs::default_attempts")]
     #[cfg_attr(feature = "schemas", schemars(range(min = 1, max = jobs::MAX_ATTEMPTS)))]
     pub attempts: u32,
-    /// Pause before the second attempt, in milliseconds. It doubles for each further attempt.
+    /// Pause before the second attempt, in milliseconds. It doubles for each further attempt. Above
+    /// 5 minutes, it needs a `max_backoff_ms` that is at least as long.
     #[serde(default = "jobs::default_backoff")]
-    #[cfg_attr(feature = "schemas", schemars(range(max = jobs::MAX_BACKOFF_MS)))]
+    #[cfg_attr(feature = "schemas", schemars(range(max = LONGEST_BACKOFF_MS)))]
     pub backoff_ms: u64,
     /// The longest pause between two attempts, in milliseconds. Each pause is then shortened at random, by
     /// up to half. Null: 5 minutes, without jitter.
@@ -53,7 +55,7 @@ pub struct Enqueue {
     /// How long the unique key lasts, in milliseconds of uptime. Null: 24 hours, or until the job has
     /// ended if that is later.
     #[serde(default)]
-    #[cfg_attr(feature = "schemas", schemars(range(min = 1, max = super::MAX_UNIQUE_MS)))]
+    #[cfg_attr(feature = "schemas", schemars(range(min = 1, max = MAX_UNIQUE_MS)))]
     pub unique_for_ms: Option<u64>,
     /// With true, the unique key lasts exactly until the job has ended.
     #[serde(default)]
@@ -75,24 +77,6 @@ impl Enqueue {
             unique: None,
             unique_for_ms: None,
             unique_while_pending: false,
-        }
-    }
-}
-
-impl From<Submit> for Enqueue {
-    fn from(submit: Submit) -> Self {
-        let Submit { queue, payload, key, priority, delay_ms, attempts, backoff_ms, unique, unique_for_ms } =
-            submit;
-        let unique = Some(unique);
-        Self {
-            key,
-            priority,
-            delay_ms,
-            attempts,
-            backoff_ms,
-            unique,
-            unique_for_ms,
-            ..Self::new(queue, payload)
         }
     }
 }
