@@ -60,7 +60,14 @@ test("stopOn lets the running jobs finish, and then removes its listener", async
     const queue = connect().queue("signals");
     const ids = [await queue.submit(""), await queue.submit(""), await queue.submit("")];
     const listeners = process.listenerCount("SIGUSR2");
-    await queue.work(() => void process.emit("SIGUSR2"), { concurrency: 2, stopOn: ["SIGUSR2"] });
+    const running: (() => void)[] = [];
+    const handler = () =>
+        new Promise<void>((finish) => {
+            if (running.push(finish) < 2) return;
+            process.emit("SIGUSR2");
+            running.forEach((each) => each());
+        });
+    await queue.work(handler, { concurrency: 2, stopOn: ["SIGUSR2"] });
     const jobs = await Promise.all(ids.map((id) => queue.job(id)));
     expect(jobs.map(({ state }) => state)).toEqual(["done", "done", "ready"]);
     expect(process.listenerCount("SIGUSR2")).toBe(listeners);
