@@ -31,7 +31,11 @@ function NextSlot({ of: { error, paused, next_ms } }: { of: ScheduleRecord }) {
             </>
         );
     }
-    return paused ? <Badge tone="warn">paused</Badge> : <>{next_ms && clock(next_ms)}</>;
+    return paused ? (
+        <Badge tone="warn">paused</Badge>
+    ) : (
+        <span class="unbroken">{next_ms && clock(next_ms)}</span>
+    );
 }
 
 const COLUMNS: Column<ScheduleRecord>[] = [
