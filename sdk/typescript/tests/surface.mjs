@@ -6,7 +6,7 @@ import ts from "typescript";
 const HELPERS = `
 type Keys<T> = T extends unknown ? keyof T : never;
 type Field<T, K extends Keys<T>> = T extends unknown ? (K extends keyof T ? T[K] : never) : never;
-type Item<T> = T extends PromiseLike<infer I> | AsyncIterable<infer I> | readonly (infer I)[] ? I : never;
+type Item<T> = unknown extends T ? unknown : T extends PromiseLike<infer I> | AsyncIterable<infer I> | readonly (infer I)[] ? I : never;
 type Arguments<T> = T extends ((...args: infer A) => unknown) | (new (...args: infer A) => unknown) ? A : never;
 type Result<T> = T extends (...args: never) => infer R ? R : never;
 type Fits<Given extends Wanted, Wanted> = Given;
