@@ -121,7 +121,10 @@ async fn every_query_returns_data_and_the_alerts_notice_each_lost_machine() {
     let ca = a.data.join("ca.pem");
     let prometheus = Prometheus::start(&targets, &ca, &token("prometheus", "cluster=read").await);
     let ca = fs::read_to_string(ca).expect("the CA's certificate");
-    let client = Http::with_keys(&Keys { ca, token: token("client", "counter=write").await });
+    let client =
+        Http::with_keys(&Keys { ca, token: token("client", "counter=write --allow jobs=write").await });
+    // Only a queue that exists has metrics.
+    client.post(&format!("{}/v1/jobs/submit", a.url()), &json!({"payload": ""})).await.expect("a job");
     // Each checkpoint causes a flush.
     a.admin("cluster set checkpoint-interval 500ms").await.expect(0);
     let backups = a.data.with_file_name("backups").display().to_string();
