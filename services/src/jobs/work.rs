@@ -95,8 +95,8 @@ pub struct Renew {
     /// With false, the worker's keys move to other workers. Send it while the worker stops or hangs.
     #[serde(default = "yes")]
     pub takes_jobs: bool,
-    /// True from a worker that was told to stop, but cannot leave because handlers run on. The end of its
-    /// lease then costs no attempts.
+    /// Set it if the worker stops on request while its handlers still run. When its lease expires, the
+    /// attempts of its jobs do not count.
     #[serde(default)]
     pub last: bool,
 }
