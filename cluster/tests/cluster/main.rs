@@ -24,6 +24,7 @@ mod late_replies;
 mod log;
 mod losses;
 mod members;
+mod mode;
 mod moves;
 mod overload;
 mod packet_sizes;

@@ -219,7 +219,7 @@ impl Node {
     /// When the state cannot be read, or when this server was removed and no longer knows the
     /// members.
     pub async fn cluster_status(&self) -> Result<ClusterStatus, NodeError> {
-        let Parts { core, state, fencing, .. } = &*self.parts;
+        let Parts { core, mode, fencing, .. } = &*self.parts;
         if let Some(removed) = core.removed_error() {
             return Err(removed);
         }
@@ -241,7 +241,7 @@ impl Node {
             }
         };
         let members: Vec<MemberStatus> = members.into_iter().zip(answers).map(member).collect();
-        let settings = settings(state)?;
+        let settings = mode.settings()?;
         let leader = core.working_leader().filter(|leader| serves(&members, *leader));
         let metrics = core.metrics.borrow_watched();
         let joint = config.membership().get_joint_config().len() > 1;

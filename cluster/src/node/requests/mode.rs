@@ -31,7 +31,7 @@ impl Mode {
     /// Reads the mode before the node starts, so that no client is served in the wrong mode.
     pub(crate) fn new(core: Arc<Core>, lifecycle: Arc<Lifecycle>, state: State) -> Result<Self> {
         let mode = Self { core, lifecycle, state, passive: AtomicBool::new(false) };
-        mode.read()?;
+        mode.settings()?;
         Ok(mode)
     }
 
@@ -39,13 +39,16 @@ impl Mode {
         self.passive.load(Ordering::Relaxed)
     }
 
-    /// Reads the mode from the settings.
-    fn read(&self) -> Result<()> {
-        let passive = settings(&self.state)?.passive();
+    /// Returns the settings, and adopts their mode. So a server never reports a mode before it acts on it.
+    pub(crate) fn settings(&self) -> Result<Settings> {
+        // The state's lock keeps a slower caller from storing an older mode.
+        inspect_settings(&self.state, |settings| self.adopt(settings.passive()))
+    }
+
+    fn adopt(&self, passive: bool) {
         if self.passive.swap(passive, Ordering::Relaxed) != passive {
             tracing::info!(mode = if passive { "passive" } else { "active" }, "cluster mode changed");
         }
-        Ok(())
     }
 
     /// Checks that this server serves clients. In passive mode it waits for an election, for at
@@ -109,7 +112,11 @@ impl Mode {
 
 /// Returns the cluster's settings as of the last entry that was applied here.
 pub(crate) fn settings(state: &State) -> Result<Settings> {
-    let settings = state.read(|machine| machine.settings());
+    inspect_settings(state, |_| ())
+}
+
+fn inspect_settings(state: &State, inspect: impl FnOnce(&Settings)) -> Result<Settings> {
+    let settings = state.read(|machine| machine.settings().inspect(inspect));
     settings
         .map_err(|e| e.to_string())
         .and_then(|settings| settings.map_err(|e| e.to_string()))
@@ -122,7 +129,7 @@ pub(crate) async fn follow(mode: Arc<Mode>) {
     let mut applied = mode.state.applied();
     loop {
         // If the state cannot be read, another task stops the node.
-        if mode.read().is_err() || applied.changed().await.is_err() {
+        if mode.settings().is_err() || applied.changed().await.is_err() {
             return;
         }
         // The state changes with each entry, but the mode rarely does.
