@@ -310,9 +310,10 @@ impl Batch {
     /// Takes the first groups, up to the limits of an entry. A single group may exceed them.
     ///
     /// In a slow queue, forwarded groups come first. Their requests have waited on a follower already, and
-    /// its other requests wait for them.
+    /// its other requests wait for them. Small groups are added at the end.
     fn take_entry(&mut self, max_work: usize) -> Self {
-        let (mut entry, mut prefers_forwarded) = (Self::default(), self.is_slow());
+        let is_slow = self.is_slow();
+        let (mut entry, mut prefers_forwarded) = (Self::default(), is_slow);
         loop {
             let forwarded = prefers_forwarded.then(|| self.first_that_overtakes()).flatten();
             prefers_forwarded = forwarded.is_some();
@@ -324,8 +325,28 @@ impl Batch {
             }
             entry.push(group);
         }
+        if is_slow {
+            self.add_small_groups(&mut entry);
+        }
         self.size = self.size.minus(entry.size);
         entry
+    }
+
+    /// Moves small groups into `entry`, so that a single command does not wait for a backlog of large
+    /// batches. Together they stay small, so the backlog loses little time.
+    fn add_small_groups(&mut self, entry: &mut Self) {
+        let (mut added, mut is_behind_barrier) = (Size::default(), false);
+        for group in std::mem::take(&mut self.groups) {
+            is_behind_barrier |= group.is_barrier;
+            let fits = !added.plus(group.size).is_large() && entry.size.plus(group.size).fits_entry();
+            // Forwarded groups keep their order among each other.
+            if fits && !group.forwarded && !is_behind_barrier {
+                added = added.plus(group.size);
+                entry.push(group);
+            } else {
+                self.groups.push_back(group);
+            }
+        }
     }
 }
 

@@ -306,6 +306,46 @@ async fn forwarded_commands_overtake_in_a_slow_queue_but_those_of_a_turn_do_not(
     assert_eq!(bodies(&inbox.gather(true).await), [2, 4, 1, 3, 5, 6]);
 }
 
+/// Queues requests that each have their own group, and returns the first command of each request in the
+/// next entry.
+async fn next_entry_of_a_slow_queue(requests: &[(u8, usize, Origin)]) -> Vec<u8> {
+    let (queue, mut inbox) = Queue::new(Memory::default());
+    inbox.fit_to(ENTRY_TIME);
+    let mut waiting = Vec::new();
+    for &(body, count, origin) in requests {
+        let commands = commands(&vec![body; count]);
+        let (forwarded, passes_hold) = (origin != Origin::Client, origin == Origin::Turn);
+        waiting.push(send(&queue, &Submission { forwarded, passes_hold, ..request(&commands) }));
+        sleep(SHORT_WAIT / 10).await;
+    }
+    sleep(SHORT_WAIT).await;
+    let mut entry = bodies(&inbox.gather(true).await);
+    entry.dedup();
+    assert_eq!(inbox.waiting().requests, requests.len() - entry.len());
+    entry
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Origin {
+    Client,
+    Follower,
+    Turn,
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_small_request_does_not_wait_for_a_backlog_of_large_ones() {
+    use Origin::{Client, Follower, Turn};
+    let entry = next_entry_of_a_slow_queue;
+    assert_eq!(entry(&[(1, 1_000, Client), (2, 1_000, Client), (3, 1, Client)]).await, [1, 3]);
+    assert_eq!(entry(&[(1, 1, Client), (2, 1_000, Follower), (3, 1_000, Follower)]).await, [2, 1]);
+    let too_many = [(1, 1_000, Client), (2, 100, Client), (3, 100, Client), (4, 1, Client)];
+    assert_eq!(entry(&too_many).await, [1, 2, 4], "the backlog keeps most of each entry");
+    assert_eq!(entry(&[(1, MAX_DELTAS_PER_ENTRY, Client), (2, 1, Client)]).await, [1], "the entry is full");
+    let pipeline = [(1, 1_000, Follower), (2, 1_000, Follower), (3, 1, Follower)];
+    assert_eq!(entry(&pipeline).await, [1], "submitted commands keep their order");
+    assert_eq!(entry(&[(1, 1_000, Client), (2, 1, Turn), (3, 1, Client)]).await, [1], "a script comes first");
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_wait_for_one_slow_entry_is_no_overload() {
     const ENTRY: Duration = Duration::from_millis(400);
