@@ -66,12 +66,12 @@ impl Checks {
 
     /// Checks that the servers of the hard drill keep their memory limit. Never returns.
     pub(crate) async fn watch_memory(&self, site: &Site) {
-        loop {
-            let peak = site.cluster.peak_memory(sleep(POLL)).await;
-            if peak > MEMORY {
-                self.report(site, "out of memory", format!("a server had {} MiB", peak >> 20));
+        let judge = |bytes| {
+            if bytes > MEMORY {
+                self.report(site, "out of memory", format!("a server had {} MiB", bytes >> 20));
             }
-        }
+        };
+        site.cluster.sample_memory(judge).await;
     }
 
     /// Keeps the faults until the cluster has named them, and has committed if it must.

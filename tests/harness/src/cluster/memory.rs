@@ -8,7 +8,7 @@ use crate::family::read_proc;
 use crate::net::system;
 
 const SAMPLE: Duration = Duration::from_millis(10);
-/// The processes are looked up again after this many samples.
+/// A server that has no process is looked for again after this many samples.
 const SAMPLES_PER_LOOK: usize = 25;
 
 impl Cluster {
@@ -31,21 +31,31 @@ impl Cluster {
     /// Runs `work`, and returns the most memory that a server had meanwhile, in bytes.
     pub async fn peak_memory(&self, work: impl Future<Output = ()>) -> u64 {
         let mut peak = 0;
-        let sampling = async {
-            loop {
-                let pids =
-                    Vec::from_iter(self.names().iter().filter_map(|name| self.server(name).server_pid()));
-                for _ in 0..SAMPLES_PER_LOOK {
-                    peak = pids.iter().filter_map(|pid| resident(*pid)).fold(peak, u64::max);
-                    tokio::time::sleep(SAMPLE).await;
-                }
-            }
-        };
         tokio::select! {
             () = work => {}
-            () = sampling => {}
+            () = self.sample_memory(|bytes| peak = peak.max(bytes)) => {}
         }
         peak
+    }
+
+    /// Passes the memory of each server to `note`, again and again. Never returns.
+    pub async fn sample_memory(&self, mut note: impl FnMut(u64)) {
+        let mut servers = Vec::from_iter(self.names().iter().map(|name| (self.server(name), None)));
+        loop {
+            // A search reads all of /proc. For running servers, it would take a tenth of a small machine.
+            for (server, pid) in servers.iter_mut().filter(|(_, pid)| pid.is_none()) {
+                *pid = server.server_pid();
+            }
+            for _ in 0..SAMPLES_PER_LOOK {
+                for (_, pid) in &mut servers {
+                    match pid.and_then(resident) {
+                        Some(bytes) => note(bytes),
+                        None => *pid = None,
+                    }
+                }
+                tokio::time::sleep(SAMPLE).await;
+            }
+        }
     }
 }
 
