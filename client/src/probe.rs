@@ -48,7 +48,7 @@ impl Transport {
     pub(super) async fn probe(&self, url: &Url, limit: Duration) -> bool {
         let request = Request::get(paths::HEALTH, Vec::new());
         let attempt = self.attempt(&request, url, Instant::now() + limit).await;
-        self.servers.end_probe(url);
+        self.servers.end_probe(url, matches!(attempt, Attempt::Distrusted(_)));
         match &attempt {
             Attempt::Reply(_) => self.servers.answered(url),
             Attempt::WrongCluster { cluster, .. } => self.note_foreign(url, cluster),

@@ -338,9 +338,9 @@ impl Servers {
         self.change().contact(url)?.begin_probe()
     }
 
-    pub(crate) fn end_probe(&self, url: &Url) {
+    pub(crate) fn end_probe(&self, url: &Url, is_distrusted: bool) {
         if let Some(contact) = self.lock().contacts.get_mut(url) {
-            contact.end_probe();
+            contact.end_probe(is_distrusted);
         }
     }
 

@@ -9,6 +9,8 @@ pub(crate) const PROBE_LIMIT: Duration = Duration::from_secs(1);
 const PROBE_DOUBLINGS: u32 = 3;
 /// The pause between two probes of an address.
 const PROBE_PAUSE: Duration = Duration::from_millis(200);
+/// The pause after a certificate that is not trusted. That rarely changes, and each probe costs a handshake.
+const DISTRUST_PAUSE: Duration = Duration::from_secs(5);
 
 /// The result of the last attempt or probe.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -52,7 +54,25 @@ impl Contact {
         Some(limit)
     }
 
-    pub(super) fn end_probe(&mut self) {
-        self.next_probe = Some(Instant::now() + PROBE_PAUSE);
+    pub(super) fn end_probe(&mut self, is_distrusted: bool) {
+        self.next_probe = Some(Instant::now() + if is_distrusted { DISTRUST_PAUSE } else { PROBE_PAUSE });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn an_address_whose_certificate_is_not_trusted_is_rarely_probed() {
+        let mut contact = Contact::default();
+        contact.end_probe(false);
+        tokio::time::advance(PROBE_PAUSE).await;
+        assert!(contact.begin_probe().is_some());
+        contact.end_probe(true);
+        tokio::time::advance(10 * PROBE_PAUSE).await;
+        assert!(contact.begin_probe().is_none());
+        tokio::time::advance(DISTRUST_PAUSE).await;
+        assert!(contact.begin_probe().is_some());
     }
 }

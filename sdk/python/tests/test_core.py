@@ -1,5 +1,7 @@
 import random
+import time
 from collections import deque
+from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
@@ -12,6 +14,8 @@ from quorate._core.request import query
 from quorate._core.retry import Failure, Kind, Retries, foreign, judge
 from quorate._core.servers import Servers, keeps_secret, parse
 from quorate._core.session import WINDOW, Command, Session
+from quorate._engine import probes
+from quorate._runtime.blocking import drive
 from support import problem
 
 A, B, C = (f"http://10.0.0.{n}:8001" for n in (1, 2, 3))
@@ -121,6 +125,19 @@ def test_a_long_poll_waits_a_second_at_a_time_and_not_at_all_after_a_failure():
     assert 1 < poll.next(3, 500).wait <= 10 and poll.is_final(3.5)
     poll = Poll(query("own", "get", {"wait_ms": 60_000}), 0, 1)
     assert poll.next(59.5, 1).wait == 0.5 and poll.is_final(60)
+
+
+@pytest.mark.parametrize(("is_untrusted", "after", "is_due"), [(False, 1, True), (True, 1, False), (True, 6, True)])
+def test_an_address_whose_certificate_is_not_trusted_is_rarely_probed(monkeypatch, is_untrusted, after, is_due):
+    clock, runtime = MagicMock(time), MagicMock()
+    monkeypatch.setattr(probes, "time", clock)
+    http = MagicMock(attempt=AsyncMock(return_value=Failure(Kind.STRANGER, "", is_untrusted=is_untrusted)))
+    prober = probes.Probes(runtime, http, MagicMock(), 1)
+    clock.monotonic.return_value = 0
+    drive(prober._probe(A))
+    clock.monotonic.return_value = after
+    prober.start(A)
+    assert runtime.spawn.called == is_due
 
 
 def test_a_slow_link_does_not_starve_a_long_poll():

@@ -9,6 +9,8 @@ import type { Attempt } from "./attempt.js";
 const LIMIT_MS = { min: 1_000, max: 4_000 };
 /** The shortest time between two probes of an address. */
 const GAP_MS = 250;
+/** The same after a certificate that is not trusted. That rarely changes, and each probe costs a handshake. */
+const DISTRUST_GAP_MS = 5_000;
 /** How often the server of a long wait is probed, if the wait itself cannot show that it hangs. */
 export const PROBE_EVERY_MS = 1_000;
 
@@ -35,7 +37,7 @@ export class Probes {
         if (latest && began < latest.sharedUntil) return latest.result;
         const limitMs = latest?.nextLimitMs ?? LIMIT_MS.min;
         const result = this.#send(server, limitMs).then((attempt) => {
-            probe.sharedUntil = began + GAP_MS;
+            probe.sharedUntil = began + (attempt.kind === "untrusted" ? DISTRUST_GAP_MS : GAP_MS);
             if (attempt.kind === "hung") probe.nextLimitMs = Math.min(2 * limitMs, LIMIT_MS.max);
             else if (performance.now() - began < LIMIT_MS.min) probe.nextLimitMs = LIMIT_MS.min;
             return attempt;

@@ -133,6 +133,20 @@ test("any answer to a probe counts at a given address, but only the cluster's at
     expect(to("/v1/counter").map(({ server }) => server)).toEqual([A, B]);
 });
 
+test("a member whose certificate is not trusted is rarely probed", async () => {
+    let isDown = false;
+    const { client, to } = stub(({ server }) => {
+        if (server === B) return Promise.reject(new Error("", { cause: new ConnectError("issuer", true) }));
+        return server === C || isDown ? reset() : reply(MEMBERS);
+    });
+    await end(client.query("counter", "get"));
+    isDown = true;
+    await end(client.query("counter", "get", {}, { timeoutMs: 9_000 }));
+    const probes = (member: string) => to("/healthz").filter(({ server }) => server === member).length;
+    expect(probes(B)).toBe(2);
+    expect(probes(C)).toBeGreaterThan(5);
+});
+
 test("without discovery, neither members nor hints are contacted", async () => {
     const { client, to } = stub(
         ({ path }) => (path.includes("/add") ? problem(421, "not_primary", { primary: C }) : reply(MEMBERS)),

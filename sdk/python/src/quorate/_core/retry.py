@@ -43,6 +43,8 @@ class Failure:
     problem: dict[str, Any] = field(default_factory=dict)
     # Whether the token was refused, but its file may soon have another one.
     awaits_token: bool = False
+    # Whether the server's certificate is not trusted.
+    is_untrusted: bool = False
 
     @property
     def code(self) -> str | None:

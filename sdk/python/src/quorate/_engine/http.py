@@ -116,7 +116,9 @@ class Http:
                 if self._tls is tls:
                     cause = getattr(error, "verify_message", error)
                     advice = "pass the cluster's ca.pem as ca, or run `quorate login`"
-                    return Failure(Kind.STRANGER, f"its certificate is not trusted ({cause}); {advice}")
+                    return Failure(
+                        Kind.STRANGER, f"its certificate is not trusted ({cause}); {advice}", is_untrusted=True
+                    )
             except (WireError, ssl.SSLError) as error:
                 # The reason depends on the version of OpenSSL.
                 if getattr(error, "reason", None) in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"):

@@ -14,6 +14,8 @@ from .http import Http
 _PROBE = Request("GET", "/v1/cluster/whoami")
 # The shortest time between two probes of an address.
 _INTERVAL = 0.25
+# The same after a certificate that is not trusted. That rarely changes, and each probe costs a handshake.
+_DISTRUST_INTERVAL = 5
 _GROWTH_MAX = 8
 
 
@@ -59,6 +61,8 @@ class Probes:
                 self.start_all()
         elif answer.is_useless:
             servers.disprove(server)
+            if answer.is_untrusted:
+                self._due[server] = time.monotonic() + _DISTRUST_INTERVAL
         if server in servers.usable() and server not in servers.silent:
             for other in servers.silent.copy().difference(servers.usable()):
                 self._http.pool(other).move_attempts()
