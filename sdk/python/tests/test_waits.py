@@ -116,3 +116,24 @@ def test_a_lasting_error_of_a_heartbeat_ends_the_job_and_the_worker(proxy, name,
         with pytest.raises(quorate.RefusedError) as raised:
             client.queue(name).worker(handler, lease=3600).run()
     assert raised.value.code == code and raised.value.is_lasting
+
+
+def test_a_slow_heartbeat_does_not_delay_the_next(proxy, name, monkeypatch):
+    heartbeats, clock = [], member.clock
+
+    def take_long(request):
+        if "/renew" in request.path:
+            heartbeats.append(request)
+
+    def handler(job):
+        proxy.intercept = take_long
+        worker._running[1]._heartbeat_soon()
+        until(lambda: len(heartbeats) > 1)
+
+    monkeypatch.setattr(member, "_HEARTBEAT_MAX", 1000)
+    monkeypatch.setattr(member, "clock", lambda: clock() + 1000 * bool(heartbeats))
+    with patient(quorate.Client, proxy) as client:
+        number = client.queue(name).submit("x", attempts=1)
+        worker = client.queue(name).worker(handler, lease=3600, until_empty=True)
+        worker.run()
+        assert client.queue(name).job(number)["state"] == "done"

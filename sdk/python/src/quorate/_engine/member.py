@@ -284,6 +284,8 @@ class Member:
     async def _keep(self, link: Link) -> float | None:
         if self._link is not link:
             return None
+        # The lease counts from the request, so a slow reply must not delay the next one.
+        due = clock() + self._interval
         try:
             await self._turn.run(self._heartbeat, link)
             await self._turn.run(self._acknowledge, link)
@@ -298,7 +300,7 @@ class Member:
             return None
         self._may_be_empty = True
         self._changed.set()
-        return self._interval
+        return max(due - clock(), 0)
 
     def _heartbeat_soon(self) -> None:
         """The heartbeat returns a job that was not reported, frees a key, or shows a change."""
