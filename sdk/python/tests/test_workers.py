@@ -5,6 +5,7 @@ import signal
 import socket
 import sys
 import threading
+import time
 
 import pytest
 
@@ -42,6 +43,46 @@ client.queue({name!r}).worker(lambda job: print("begun") or time.sleep(600), lea
         child.communicate(timeout=120)
     job = client.queue(name).job(number)
     assert (job["state"], job["attempts"]) == ("ready", 0)
+
+
+def run_blocking_handlers(cluster, name, jobs, block, before=lambda: None):
+    """The handlers wait for each other, and then block the event loop. Returns their number."""
+    calls = []
+
+    async def work():
+        together = asyncio.Event()
+
+        async def handle(job):
+            calls.append(job.id)
+            if len(calls) == jobs:
+                before()
+                together.set()
+            await together.wait()
+            block()
+            await asyncio.sleep(0.3)
+
+        async with cluster.async_client() as client:
+            await client.queue(name).worker(handle, lease=6, concurrency=jobs, until_empty=True).run()
+
+    asyncio.run(work())
+    return len(calls)
+
+
+def test_handlers_that_together_block_beyond_the_lease_keep_their_jobs_through_a_resize(quorate_cluster, client, name):
+    numbers = [client.queue(name).submit("x") for _ in range(5)]
+    other = client.queue(name).worker(lambda job: "stolen", lease=60, until_empty=True)
+    joining = threading.Thread(target=other.run)
+    assert run_blocking_handlers(quorate_cluster, name, 5, lambda: time.sleep(2), joining.start) == 5
+    joining.join()
+    jobs = [client.queue(name).job(number) for number in numbers]
+    assert [(job["state"], job["attempts"], job["result"]) for job in jobs] == [("done", 1, "")] * 5
+
+
+def test_a_worker_that_blocks_for_ever_loses_its_jobs(quorate_cluster, client, name):
+    queue = client.queue(name)
+    first, _ = (queue.submit("x", attempts=1) for _ in range(2))
+    run_blocking_handlers(quorate_cluster, name, 2, lambda: until(lambda: queue.job(first)["state"] != "running"))
+    assert queue.job(first)["state"] == "dead"
 
 
 def test_a_stop_lets_all_running_jobs_finish(client, name, pool):

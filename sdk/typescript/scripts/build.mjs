@@ -28,13 +28,15 @@ execFileSync(process.execPath, tsc, options);
 const { build } = await import("esbuild");
 await build({
     absWorkingDir: root,
-    entryPoints: ["src/node/index.ts", "src/node/testing.ts"],
+    entryPoints: ["src/node/index.ts", "src/node/testing.ts", "src/node/stand-in-thread.ts"],
     outdir: join(cjs, "node"),
     bundle: true,
     packages: "external",
-    // Both entry points must have the same `Client`.
+    // All entry points must have the same `Client`.
     external: ["./index.js"],
     inject: ["src/node/realm.ts"],
+    // Its only use takes a path as well as a URL.
+    define: { "import.meta.url": "__filename" },
     platform: "node",
     format: "cjs",
     target: "node20.4",

@@ -4,6 +4,7 @@ import { acquire, type LockOptions } from "./acquire.js";
 import { type BatchCommand, toItem } from "./atomic.js";
 import { getMany, type KeyListOptions, listCounters, listRegisters } from "./bulk.js";
 import {
+    type Access,
     type AtomicOptions,
     type CallOptions,
     Connection,
@@ -384,9 +385,19 @@ function connect(servers: string | readonly string[] | undefined, options: Clien
         transport,
         Math.ceil(duration("sessionTtlMs", options.sessionTtlMs ?? 60_000)),
     );
+    const access = (): Access => ({
+        servers: transport.servers.usable,
+        options: {
+            token: http.token.value,
+            ca: settings.currentCa?.(),
+            cluster: http.clusterId,
+            discover: policy.discover,
+        },
+    });
     return new Connection(transport, sessions, {
         timeoutMs: duration("timeoutMs", options.timeoutMs ?? 5_000),
         lookUp: own || options.timeoutMs !== undefined ? undefined : () => platform.lookUp?.(origins),
+        access: own ? () => undefined : access,
         closeSockets: settings.close,
     });
 }

@@ -64,15 +64,24 @@ export interface Caller {
     query<T>(service: string, query: string, params: Params, options?: ReadOptions): Promise<T>;
 }
 
+/** The arguments with which another thread creates a client like this one. */
+export interface Access {
+    servers: readonly string[];
+    options: Record<"token" | "ca" | "cluster", string | undefined> & { discover: boolean };
+}
+
 interface Setup {
     timeoutMs: number;
     /** If set, the client's time limit begins only after this lookup of its servers. */
     lookUp: (() => Promise<unknown> | undefined) | undefined;
+    /** Returns `undefined` if the client has its caller's `fetch`, which no other thread can use. */
+    access: () => Access | undefined;
     closeSockets: () => void;
 }
 
 export class Connection {
     readonly timeoutMs: number;
+    readonly access: Setup["access"];
     readonly #sessions: Sessions;
     readonly #polls: Polls;
     readonly #closeSockets: () => void;
@@ -89,9 +98,10 @@ export class Connection {
     constructor(
         readonly transport: Transport,
         sessions: Sessions,
-        { timeoutMs, lookUp, closeSockets }: Setup,
+        { timeoutMs, lookUp, access, closeSockets }: Setup,
     ) {
         this.timeoutMs = timeoutMs;
+        this.access = access;
         this.#lookUp = lookUp;
         this.#sessions = sessions;
         this.#polls = new Polls(transport);

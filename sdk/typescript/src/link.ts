@@ -6,6 +6,7 @@ import { isRefusal, RefusedError } from "./errors.js";
 import type { Claim, Failure, JobRun } from "./job.js";
 import type { Fields } from "./json.js";
 import type { components, Replies } from "./schema.js";
+import type { Heartbeat } from "./stand-in.js";
 
 const CLIENT_REFUSALS = ["wrong_cluster", "unauthenticated", "too_many_sessions"];
 
@@ -44,7 +45,7 @@ export class Link {
     }
 
     async take(count: number): Promise<Taken> {
-        const taken = await this.#send<Taken>("take", { count });
+        const taken = await this.#send<Taken>("take", { ...this.#own, count });
         if (taken) return taken;
         const { job, standing } = await this.#command<Replies["jobs_claim"]>("jobs", "claim", {
             member: this.#member,
@@ -52,16 +53,26 @@ export class Link {
         return { jobs: job ? await this.#withDetails(job) : [], after: 0, has_more: job !== null, standing };
     }
 
+    /** The fields of a `renew` that lists these jobs. */
+    heartbeat(jobs: readonly JobRun[], takesJobs: boolean): Heartbeat {
+        const running = jobs.map(({ claim }) => claim.token);
+        return { ...this.#own, running, takes_jobs: takesJobs };
+    }
+
     /** The member's other jobs return to the queue, those in `dropped` with their last progress. */
     async renew(jobs: readonly JobRun[], dropped: readonly JobRun[], takesJobs: boolean): Promise<Renewed> {
-        const running = jobs.map(({ claim }) => claim.token);
+        const heartbeat = this.heartbeat(jobs, takesJobs);
         const progress = [...jobs, ...dropped].flatMap(({ claim, progress: text }) =>
             text ? [{ token: claim.token, text }] : [],
         );
-        const renewed = await this.#send<Renewed>("renew", { running, progress, takes_jobs: takesJobs });
+        const renewed = await this.#send<Renewed>("renew", { ...heartbeat, progress });
         if (renewed) return renewed;
-        const standing = await this.#heartbeat(jobs[0] ?? dropped[0]);
-        return { lost: running.filter((token) => token !== standing.token), has_more: true, standing };
+        const standing = await this.#renewSingle(jobs[0] ?? dropped[0]);
+        return {
+            lost: heartbeat.running.filter((token) => token !== standing.token),
+            has_more: true,
+            standing,
+        };
     }
 
     /** `token` is that of any job that the worker has, or 0. */
@@ -87,7 +98,7 @@ export class Link {
         if (!this.isSingle)
             return this.#command("quorate-queues", "fail", { ...this.#attempt(job), ...failure });
         // The next attempt continues from the last progress.
-        if (job.progress) await this.#heartbeat(job);
+        if (job.progress) await this.#renewSingle(job);
         const { id, token } = job.claim;
         await this.#command("jobs", "fail", { id, token, error: failure.error, last: failure.last });
     }
@@ -104,6 +115,10 @@ export class Link {
             { member: this.#member },
             { ...this.#options, fences: [] },
         );
+    }
+
+    get #own() {
+        return { queue: this.#post.queue, member: this.#member, after: this.after };
     }
 
     /** Half of the lease leaves time for a second try. */
@@ -123,9 +138,8 @@ export class Link {
     /** Sends a command that keeps the lease. Returns `undefined` if the cluster does not have it. */
     async #send<T>(name: string, fields: Fields): Promise<T | undefined> {
         if (this.isSingle) return undefined;
-        const own = { queue: this.#post.queue, member: this.#member, after: this.after };
         try {
-            const reply = await this.#command<T>("quorate-queues", name, { ...own, ...fields }, true);
+            const reply = await this.#command<T>("quorate-queues", name, fields, true);
             this.#hasTake = true;
             return reply;
         } catch (error) {
@@ -137,7 +151,7 @@ export class Link {
         }
     }
 
-    #heartbeat(job: JobRun | undefined): Promise<Standing> {
+    #renewSingle(job: JobRun | undefined): Promise<Standing> {
         const fields = { member: this.#member, token: job?.claim.token ?? 0, progress: job?.progress };
         return this.#command("jobs", "heartbeat", fields, true);
     }

@@ -7,6 +7,7 @@ import { ignoreFailure, type QuorateError, type RefusedError, isRefusal } from "
 import { type Claim, type Handler, JobRun, type OnFailure, type Outcome, TRUNCATED } from "./job.js";
 import { isOfRequest, Link, type Post, type Standing } from "./link.js";
 import type { Replies } from "./schema.js";
+import { StandIn } from "./stand-in.js";
 import { countDown, msUntil, onAbort, sleep, Stopwatch, within } from "./time.js";
 import { watch } from "./watch.js";
 
@@ -38,6 +39,7 @@ function mayBeForResult({ status, refusal, problem }: RefusedError): boolean {
 export class Member {
     readonly #worker: Worker;
     readonly #link: Link;
+    readonly #standIn: StandIn;
     #standing: Standing;
     /** Runs since the request for the standing was sent. So the lease ends here first. */
     #sinceStanding: Stopwatch;
@@ -62,6 +64,8 @@ export class Member {
     constructor(worker: Worker, joined: Replies["jobs_join"], began: Stopwatch) {
         this.#worker = worker;
         this.#link = new Link(worker, joined.member);
+        this.#standIn = new StandIn(worker);
+        this.#standIn.brief(this.#link.heartbeat([], true));
         this.#standing = joined;
         this.#sinceStanding = began;
         this.#scheduleHeartbeat();
@@ -94,6 +98,7 @@ export class Member {
         } finally {
             cancels.forEach((cancel) => cancel());
             this.#left.abort();
+            this.#standIn.close();
             this.#loseAll("the worker is no longer a member of its queue");
             await within(Promise.all(this.#jobs.values()), { deadline: performance.now() + GRACE_MS });
         }
@@ -106,7 +111,8 @@ export class Member {
     }
 
     get #remainingMs(): number {
-        return this.#standing.left_ms - this.#sinceStanding.elapsedMs;
+        const ownMs = this.#standing.left_ms - this.#sinceStanding.elapsedMs;
+        return ownMs > 0 ? ownMs : this.#standIn.remainingMs;
     }
 
     async #step(): Promise<void> {
@@ -151,13 +157,11 @@ export class Member {
         // A worker that stops returns the jobs that it has not begun.
         if (this.#worker.signal.aborted) this.#link.after = this.#received;
         this.#scheduleHeartbeat();
+        const listed = [...new Set([...jobs, ...this.#overdue])];
+        if (!this.#link.isSingle) this.#standIn.brief(this.#link.heartbeat(listed, takesJobs));
         try {
             const unsaved = [...this.#unsaved];
-            const renewed = await this.#link.renew(
-                [...new Set([...jobs, ...this.#overdue])],
-                unsaved,
-                takesJobs,
-            );
+            const renewed = await this.#link.renew(listed, unsaved, takesJobs);
             unsaved.forEach((job) => this.#unsaved.delete(job));
             const lost = new Set(renewed.lost);
             for (const job of jobs)
@@ -192,8 +196,10 @@ export class Member {
             this.#mayHaveJobs = true;
             throw error;
         });
-        if (this.#link.isSingle && !wasSingle && this.#worker.concurrency > 1)
+        if (this.#link.isSingle && !wasSingle && this.#worker.concurrency > 1) {
             console.warn("quorate: running one job at a time, because more need cluster version 5");
+            this.#standIn.close();
+        }
         this.#note(taken.standing, began);
         this.#mayHaveJobs ||= taken.has_more;
         this.#received = taken.after;

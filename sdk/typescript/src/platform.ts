@@ -1,6 +1,7 @@
 // What differs between browsers and Node. Only src/node/ imports Node's modules.
 
 import { Semaphore } from "./semaphore.js";
+import type { StandInChannel } from "./stand-in.js";
 import type { Reread } from "./token.js";
 
 export type Fetch = (url: string, init: RequestInit) => Promise<Response>;
@@ -25,6 +26,8 @@ export interface Network {
     fetch: (url: string, init: RequestInit) => Promise<Answer>;
     /** Closes the idle sockets to an address. Behind a balancer, they may lead to a server that hangs. */
     closeIdle?: ((url: string) => void) | undefined;
+    /** Returns the CAs that are trusted now, as PEM. */
+    currentCa?: (() => string | undefined) | undefined;
     /** Closes every socket. */
     close: () => void;
 }
@@ -50,6 +53,8 @@ export interface Platform {
     connect(settings: Settings): Settings & Network;
     /** Waits until the host of one server has an address, or all lookups have failed. */
     lookUp?(servers: string[]): Promise<unknown>;
+    /** Connects to a thread that can keep a worker's lease, if there is one. */
+    openStandIn?(): StandInChannel | undefined;
     /** Reports a mistake that does not stop the program. */
     warn(message: string): void;
     /** Runs `task` after the code that is ready to run, so that its calls can share a request. */

@@ -1,7 +1,9 @@
 // What is special to workers and pipelines in JavaScript. tests/it/clients has the rules of all clients.
 
+import { join } from "node:path";
 import { expect, test, vi } from "vitest";
-import { aborted, connect } from "./support.js";
+import { run } from "./cluster.mjs";
+import { aborted, connect, shared } from "./support.js";
 
 test("the default lease outlasts a blocked event loop, and payloads are JSON", async () => {
     const client = connect();
@@ -30,6 +32,52 @@ test("handlers that together block for longer than the lease each run once", asy
     await queue.work(block, { concurrency: 14, leaseMs: 6_000, untilEmpty: true });
     expect(calls).toBe(14);
 });
+
+/** Runs a worker of the built package, whose handlers wait for each other, and then block together. */
+function blockingWorker(load: string, queue: string, jobs: number, blockMs: number) {
+    const program = `(async () => {
+        const queue = new (${load}).Client("${shared.secured}", { timeoutMs: 60_000 }).queue("${queue}");
+        for (let n = 0; n < ${jobs}; n++) await queue.submit("", { attempts: 1 });
+        let begin, calls = 0, aborted = 0;
+        const together = new Promise((resolve) => (begin = resolve));
+        const handler = async ({ signal }) => {
+            if (++calls === ${jobs}) begin();
+            await together;
+            Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ${blockMs});
+            await new Promise((resolve) => setTimeout(resolve, 300));
+            aborted += signal.aborted;
+        };
+        await queue.work(handler, { concurrency: ${jobs}, leaseMs: 6_000, untilEmpty: true });
+        console.log(calls, aborted);
+    })()`;
+    const env = {
+        QUORATE_CA: join(shared.keys, "ca.pem"),
+        QUORATE_TOKEN_FILE: join(shared.keys, "admin.token"),
+    };
+    return run(process.execPath, ["-e", program], env, shared.project);
+}
+
+test.concurrent.for([
+    ["import", 'await import("quorate")'],
+    ["require", 'require("quorate")'],
+] as const)(
+    "handlers that wait, and then block beyond the lease, keep their jobs: %s",
+    async ([name, load]) => {
+        expect(await blockingWorker(load, `standing-in-${name}`, 5, 2_000)).toEqual({
+            stdout: "5 0\n",
+            stderr: "",
+        });
+    },
+);
+
+test.concurrent(
+    "a worker that is blocked for longer than one lease for each place loses its jobs",
+    async () => {
+        const { stdout, stderr } = await blockingWorker('require("quorate")', "spinning", 2, 10_000);
+        expect(stderr).toContain("has missed its lease");
+        expect(stdout).toMatch(/ [1-9]\n$/);
+    },
+);
 
 test("handlers that outlast their time limit do not pile up", async () => {
     const client = connect();

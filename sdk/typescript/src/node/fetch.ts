@@ -51,6 +51,8 @@ export class Pool implements Network {
             if (socket && this.#origins.get(socket) === origin) socket.destroy();
     };
 
+    readonly currentCa = (): string | undefined => this.#authority.trust.ca?.toString();
+
     readonly close = (): void => {
         this.#isClosed = true;
         this.#plain.destroy();

@@ -5,6 +5,7 @@ import { Semaphore } from "../semaphore.js";
 import { Pool } from "./fetch.js";
 import { lookUp } from "./lookup.js";
 import { completeSettings } from "./settings.js";
+import { openStandIn } from "./stand-in.js";
 
 // Commands must leave even if a test fakes the timers later.
 const realSetImmediate = setImmediate;
@@ -12,10 +13,11 @@ const realSetImmediate = setImmediate;
 Object.assign(platform, {
     connect(given) {
         const settings = completeSettings(given, process.env);
-        const { fetch, closeIdle, close } = createNetwork(settings);
-        return { ...settings, fetch, closeIdle, close };
+        const { fetch, closeIdle, currentCa, close } = createNetwork(settings);
+        return { ...settings, fetch, closeIdle, currentCa, close };
     },
     lookUp,
+    openStandIn,
     warn: (message) => process.emitWarning(message, "QuorateWarning"),
     defer: (task) => void realSetImmediate(task),
     maxQueries: 128,

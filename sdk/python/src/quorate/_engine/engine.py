@@ -25,6 +25,7 @@ Release = Callable[[float], Awaitable[None]]
 class Engine:
     def __init__(self, runtime: Runtime, cluster: Cluster) -> None:
         self.runtime = runtime
+        self.cluster = cluster
         self.transport = Transport(runtime, cluster)
         self._sessions = Sessions(runtime, self.transport, cluster.session_ttl_ms)
         self.command = Commands(runtime, self.transport, self._sessions).run

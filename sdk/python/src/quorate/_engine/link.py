@@ -1,5 +1,6 @@
 """The commands of one member of a queue. Before cluster version 5, they become those of a member with one job."""
 
+import copy
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import asdict
@@ -31,6 +32,12 @@ class Link:
     def is_single(self) -> bool:
         """Whether the member can hold only one job."""
         return self._has_take is False
+
+    def through(self, engine: Engine) -> "Link":
+        """Returns a link of the same member that uses another engine."""
+        link = copy.copy(self)
+        link._engine = engine
+        return link
 
     async def _command(self, service: str, name: str, **fields: object) -> Any:
         return await self._engine.command(Command(service, name, fields, self._timeout, self._fences))

@@ -23,6 +23,7 @@ from .completion import JOB_LOST, complete
 from .engine import FAREWELL, Engine
 from .link import Link
 from .patience import Patience
+from .stand_in import StandIn
 from .stream import Stream
 
 _PAUSE = 0.2
@@ -92,6 +93,7 @@ class Member:
         self._interval = min(post.lease_ms / 3000, _HEARTBEAT_MAX)
         self._heartbeats: Task | None = None
         self._events: Task | None = None
+        self._stand_in: StandIn | None = None
         self._limits = engine.runtime.spawn(self._enforce_limit, after=post.job_timeout or math.inf)
         self._is_stopping = False
         self._patience = Patience(engine.runtime, "worker", post.name)
@@ -147,6 +149,8 @@ class Member:
         if link.is_single and not was_single and self._post.concurrency > 1:
             log.warning("running one job at a time, because more need cluster version 5")
         self._note(taken["standing"], sent)
+        if taken["jobs"] and self._link is link:
+            self._engage_stand_in(link)
         self._may_be_empty = True
         if not self._timer.remaining:
             # The next request returns the same jobs, if the worker still has them.
@@ -158,6 +162,15 @@ class Member:
         if taken["has_more"]:
             self._has_more = True
         return jobs
+
+    def _engage_stand_in(self, link: Link) -> None:
+        """Only concurrent handlers on an event loop need one."""
+        post, engine = self._post, self._engine
+        if self._stand_in or self._error or engine.runtime.blocks or post.concurrency == 1 or link.is_single:
+            return
+        lease = post.lease_ms / 1000
+        limit = min(post.concurrency * lease, post.job_timeout or math.inf)
+        self._stand_in = StandIn(engine.cluster, link, self._timer, lease, limit)
 
     async def finish(self, job: Job, outcome: str | Failure) -> None:
         """Reports a handler's result or failure, unless its job is lost. If that ends the worker, `next` raises."""
@@ -270,6 +283,9 @@ class Member:
             held.job._lose()
         for task in filter(None, (self._heartbeats, self._events)):
             task.cancel()
+        if self._stand_in:
+            self._stand_in.close()
+            self._stand_in = None
         if forget:
             self._link = None
         self._has_more = True
@@ -316,6 +332,8 @@ class Member:
         sent = clock()
         hung = sum(job._lost_at is not None and job._lost_at + _HANGS_AFTER < sent for job in jobs)
         takes_jobs = hung < self._capacity and not self._is_stopping
+        if self._stand_in:
+            self._stand_in.brief(link.after, listed, takes_jobs=takes_jobs)
         renewed = await link.renew(listed, takes_jobs=takes_jobs, timeout=self._timeout)
         for token in renewed["lost"]:
             if held := self._jobs.get(token):

@@ -1,0 +1,38 @@
+// Starts the thread that keeps workers' leases while the event loop is blocked. All workers share it.
+
+import { createRequire } from "node:module";
+import { MessageChannel, type MessagePort, receiveMessageOnPort, Worker } from "node:worker_threads";
+import type { Brief, Cover, StandInChannel } from "../stand-in.js";
+
+/** It is `null` if it cannot run, as in a bundle, which lacks its file. */
+let thread: Worker | null | undefined;
+
+export function openStandIn(): StandInChannel | undefined {
+    if (thread === undefined) thread = start();
+    if (!thread) return undefined;
+    const { port1: port, port2: remote } = new MessageChannel();
+    thread.postMessage(remote, [remote]);
+    return {
+        send: (brief: Brief) => port.postMessage(brief),
+        receive: () => receive(port),
+        close: () => port.close(),
+    };
+}
+
+/** It does not wait for the event loop, so a handler that has blocked it sees the renewals at once. */
+function receive(port: MessagePort): Cover | undefined {
+    return receiveMessageOnPort(port)?.message as Cover | undefined;
+}
+
+function start(): Worker | null {
+    try {
+        const file = createRequire(import.meta.url).resolve("./stand-in-thread.js");
+        // The program's own flags may load its code, or not suit a file.
+        const worker = new Worker(file, { execArgv: [] });
+        worker.on("error", () => (thread = null));
+        worker.unref();
+        return worker;
+    } catch {
+        return null;
+    }
+}

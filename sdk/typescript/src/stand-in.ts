@@ -1,0 +1,88 @@
+// Keeps a worker's lease while its handlers block the event loop.
+//
+// Each handler may block for less than the lease, but the times of concurrent handlers add up. So the worker
+// copies each heartbeat to a thread, which repeats it if the next one is overdue. A repeat does no harm: it
+// says nothing about the jobs that the worker has received since.
+
+import type { Access, Connection } from "./connection.js";
+import { platform } from "./platform.js";
+import { Stopwatch } from "./time.js";
+
+/** A handler that blocks for ever must not keep the worker's jobs for ever. */
+const LIMIT_MAX_MS = 300_000;
+
+/** The fields of the command `renew`. */
+export type Heartbeat = {
+    queue: string;
+    member: number;
+    after: number;
+    running: number[];
+    takes_jobs: boolean;
+};
+
+export interface Brief {
+    number: number;
+    access: Access;
+    heartbeat: Heartbeat;
+    leaseMs: number;
+    /** For how long the thread repeats this heartbeat. */
+    limitMs: number;
+}
+
+/** The lease lasts at least `forMs` from when the brief with this number was sent. */
+export interface Cover {
+    number: number;
+    forMs: number;
+}
+
+export interface StandInChannel {
+    send(brief: Brief): void;
+    receive(): Cover | undefined;
+    close(): void;
+}
+
+interface Settings {
+    connection: Connection;
+    concurrency: number;
+    leaseMs: number;
+    jobTimeoutMs: number;
+}
+
+export class StandIn {
+    readonly #settings: Settings;
+    #channel: StandInChannel | undefined;
+    #number = 0;
+    #sinceBrief = new Stopwatch();
+    #cover = { since: this.#sinceBrief, forMs: 0 };
+
+    constructor(settings: Settings) {
+        this.#settings = settings;
+    }
+
+    /** For how long the thread's renewals keep the lease. */
+    get remainingMs(): number {
+        this.#receive();
+        return this.#cover.forMs - this.#cover.since.elapsedMs;
+    }
+
+    brief(heartbeat: Heartbeat): void {
+        const { connection, concurrency, leaseMs, jobTimeoutMs } = this.#settings;
+        const access = connection.access();
+        if (concurrency === 1 || !access) return;
+        this.#channel ??= platform.openStandIn?.();
+        this.#receive();
+        this.#number += 1;
+        this.#sinceBrief = new Stopwatch();
+        const limitMs = Math.min(concurrency * leaseMs, jobTimeoutMs, LIMIT_MAX_MS);
+        this.#channel?.send({ number: this.#number, access, heartbeat, leaseMs, limitMs });
+    }
+
+    close(): void {
+        this.#channel?.close();
+    }
+
+    #receive(): void {
+        for (let cover; (cover = this.#channel?.receive());)
+            if (cover.number === this.#number) this.#cover = { since: this.#sinceBrief, forMs: cover.forMs };
+    }
+}
