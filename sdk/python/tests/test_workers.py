@@ -85,6 +85,48 @@ def test_a_worker_that_blocks_for_ever_loses_its_jobs(quorate_cluster, client, n
     assert queue.job(first)["state"] == "dead"
 
 
+def test_a_blocking_handler_sees_its_cancellation_and_its_other_keys_move_on(quorate_cluster, client, name, pool):
+    queue, seen = client.queue(name), []
+    blocked = queue.submit("block", key="a")
+    other = queue.worker(lambda job: "", lease=60)
+
+    def block(job):
+        run = pool.submit(other.run)
+        for number in [queue.submit("x", key=f"other {n}") for n in range(20)]:
+            queue.wait(number, 60)
+        seen.append(job.lost)
+        queue.cancel(blocked)
+        seen.append(until(lambda: job.lost))
+        other.stop()
+        run.result()
+
+    async def work():
+        async with quorate_cluster.async_client() as own:
+            await own.queue(name).worker(block, lease=6, concurrency=100, until_empty=True).run()
+
+    asyncio.run(work())
+    assert seen == [False, True]
+
+
+def test_a_closed_client_does_not_keep_its_jobs(quorate_cluster, client, name):
+    number = client.queue(name).submit("x")
+
+    async def work():
+        begun = asyncio.Event()
+
+        async def handle(job):
+            begun.set()
+            await asyncio.sleep(600)
+
+        async with quorate_cluster.async_client() as own:
+            run = asyncio.create_task(own.queue(name).worker(handle, lease=4, concurrency=100).run())
+            await begun.wait()
+        await run
+
+    asyncio.run(work())
+    until(lambda: client.queue(name).job(number)["state"] != "running")
+
+
 def test_a_stop_lets_all_running_jobs_finish(client, name, pool):
     queue, begun, may_end = client.queue(name), [], threading.Event()
     numbers = [queue.submit("x") for _ in range(4)]

@@ -28,7 +28,7 @@ execFileSync(process.execPath, tsc, options);
 const { build } = await import("esbuild");
 await build({
     absWorkingDir: root,
-    entryPoints: ["src/node/index.ts", "src/node/testing.ts", "src/node/stand-in-thread.ts"],
+    entryPoints: ["src/node/index.ts", "src/node/testing.ts", "src/node/standin-thread.ts"],
     outdir: join(cjs, "node"),
     bundle: true,
     packages: "external",

@@ -386,7 +386,7 @@ function connect(servers: string | readonly string[] | undefined, options: Clien
         Math.ceil(duration("sessionTtlMs", options.sessionTtlMs ?? 60_000)),
     );
     const access = (): Access => ({
-        servers: transport.servers.usable,
+        servers: transport.servers.order,
         options: {
             token: http.token.value,
             ca: settings.currentCa?.(),

@@ -6,7 +6,7 @@ import { isRefusal, RefusedError } from "./errors.js";
 import type { Claim, Failure, JobRun } from "./job.js";
 import type { Fields } from "./json.js";
 import type { components, Replies } from "./schema.js";
-import type { Heartbeat } from "./stand-in.js";
+import type { Heartbeat } from "./standin.js";
 
 const CLIENT_REFUSALS = ["wrong_cluster", "unauthenticated", "too_many_sessions"];
 

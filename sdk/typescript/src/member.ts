@@ -7,7 +7,7 @@ import { ignoreFailure, type QuorateError, type RefusedError, isRefusal } from "
 import { type Claim, type Handler, JobRun, type OnFailure, type Outcome, TRUNCATED } from "./job.js";
 import { isOfRequest, Link, type Post, type Standing } from "./link.js";
 import type { Replies } from "./schema.js";
-import { StandIn } from "./stand-in.js";
+import { StandIn } from "./standin.js";
 import { countDown, msUntil, onAbort, sleep, Stopwatch, within } from "./time.js";
 import { watch } from "./watch.js";
 

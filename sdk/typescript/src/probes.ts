@@ -55,7 +55,8 @@ export class Probes {
         let isOver = false;
         const check = async () => {
             const attempt = await this.check(server);
-            if (attempt.kind !== "reply" && attempt.status === 0 && !isOver) onSilence();
+            const isSilent = attempt.kind !== "reply" && attempt.kind !== "untrusted" && attempt.status === 0;
+            if (isSilent && !isOver) onSilence();
         };
         const timer = setInterval(() => void check(), intervalMs);
         return () => {

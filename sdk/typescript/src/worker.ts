@@ -99,7 +99,7 @@ async function run(worker: Worker, given: string | undefined): Promise<void> {
             if (!onError && isRefusal(error, "unknown_member"))
                 console.warn(
                     `quorate: a worker of the queue ${queue} has missed its lease, and joins again. ` +
-                        "If its handlers block the event loop, raise leaseMs",
+                        "If its handlers block the event loop, lower concurrency or raise leaseMs",
                 );
             onError?.(error);
             await sleep(PAUSE_MS, signal);

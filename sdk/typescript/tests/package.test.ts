@@ -91,6 +91,7 @@ test.each([
         bundle: true,
         platform: "node",
         format,
+        banner: { js: format === "esm" ? 'import { createRequire } from "module";' : "" },
         outfile,
     });
     expect(await node(outfile)).toBe("0n\n");

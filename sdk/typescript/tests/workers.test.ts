@@ -73,11 +73,29 @@ test.concurrent.for([
 test.concurrent(
     "a worker that is blocked for longer than one lease for each place loses its jobs",
     async () => {
-        const { stdout, stderr } = await blockingWorker('require("quorate")', "spinning", 2, 10_000);
+        const { stdout, stderr } = await blockingWorker('require("quorate")', "spinning", 2, 12_000);
         expect(stderr).toContain("has missed its lease");
         expect(stdout).toMatch(/ [1-9]\n$/);
     },
 );
+
+test.concurrent("a blocked worker loses its jobs soon after its lock", async () => {
+    const program = `(async () => {
+        const client = new (require("quorate").Client)("${shared.plain}", { timeoutMs: 60_000 });
+        const id = await client.queue("fenced-block").submit("", { attempts: 1 });
+        const lock = await client.lock("fenced-block", { ttlMs: 6_000 });
+        const ask = \`fetch("${shared.plain}/v1/jobs/status?id=\${id}").then((it) => it.text()).then(console.log)\`;
+        const isRunning = () => require("child_process").execFileSync(process.execPath, ["-e", ask]).includes("running");
+        const block = () => {
+            const end = Date.now() + 100_000;
+            while (isRunning() && Date.now() < end) Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 1_000);
+            console.log(isRunning());
+        };
+        const work = lock.client.queue("fenced-block").work(block, { concurrency: 100, leaseMs: 6_000 });
+        await work.catch((error) => console.log(error.refusal));
+    })()`;
+    expect((await run(process.execPath, ["-e", program], {}, shared.project)).stdout).toBe("false\nfenced\n");
+});
 
 test("handlers that outlast their time limit do not pile up", async () => {
     const client = connect();

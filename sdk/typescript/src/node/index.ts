@@ -5,7 +5,7 @@ import { Semaphore } from "../semaphore.js";
 import { Pool } from "./fetch.js";
 import { lookUp } from "./lookup.js";
 import { completeSettings } from "./settings.js";
-import { openStandIn } from "./stand-in.js";
+import { openStandIn } from "./standin.js";
 
 // Commands must leave even if a test fakes the timers later.
 const realSetImmediate = setImmediate;

@@ -91,9 +91,13 @@ class Job:
     def _end(self) -> None:
         self.completion._closed = f"the handler of {self} has ended; attach commands before it returns"
 
-    def _lose(self) -> None:
+    def _mark_lost(self) -> None:
+        """Unlike `_lose`, this is safe outside the thread of the event loop."""
         if self._lost_at is None:
             self._lost_at = clock()
+
+    def _lose(self) -> None:
+        self._mark_lost()
         if self._on_loss:
             self._on_loss()
 

@@ -170,7 +170,7 @@ class Member:
             return
         lease = post.lease_ms / 1000
         limit = min(post.concurrency * lease, post.job_timeout or math.inf)
-        self._stand_in = StandIn(engine.cluster, link, self._timer, lease, limit)
+        self._stand_in = StandIn(engine, link, self._timer, self._listed, lease=lease, limit=limit)
 
     async def finish(self, job: Job, outcome: str | Failure) -> None:
         """Reports a handler's result or failure, unless its job is lost. If that ends the worker, `next` raises."""
@@ -324,16 +324,20 @@ class Member:
         if self._heartbeats:
             self._heartbeats.wake()
 
-    async def _heartbeat(self, link: Link) -> None:
-        self._owes_heartbeat = False
+    def _listed(self) -> list[Job]:
+        """The jobs that a heartbeat lists."""
         # In this order, because a job becomes overdue before it leaves `_jobs`.
         jobs = [held.job for held in self._jobs.copy().values()]
-        listed = [job for job in self._overdue.copy().values() if job not in jobs] + jobs
-        sent = clock()
+        return [job for job in self._overdue.copy().values() if job not in jobs] + jobs
+
+    async def _heartbeat(self, link: Link) -> None:
+        self._owes_heartbeat = False
+        jobs = [held.job for held in self._jobs.copy().values()]
+        listed, sent = self._listed(), clock()
         hung = sum(job._lost_at is not None and job._lost_at + _HANGS_AFTER < sent for job in jobs)
         takes_jobs = hung < self._capacity and not self._is_stopping
         if self._stand_in:
-            self._stand_in.brief(link.after, listed, takes_jobs=takes_jobs)
+            self._stand_in.note_heartbeat(takes_jobs=takes_jobs)
         renewed = await link.renew(listed, takes_jobs=takes_jobs, timeout=self._timeout)
         for token in renewed["lost"]:
             if held := self._jobs.get(token):

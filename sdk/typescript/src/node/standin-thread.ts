@@ -3,8 +3,8 @@
 import { setTimeout as sleep } from "node:timers/promises";
 import { type MessagePort, parentPort } from "node:worker_threads";
 import type { Standing } from "../link.js";
-import type { Brief, Cover } from "../stand-in.js";
-import { Client, QuorateError } from "./index.js";
+import type { Brief, Cover, Heartbeat } from "../standin.js";
+import { Client, QuorateError, RefusedError } from "./index.js";
 
 /** The pause after a failed renewal. */
 const PAUSE_MS = 200;
@@ -19,41 +19,58 @@ parentPort?.on("message", (port: MessagePort) => {
     });
 });
 
-/** Runs until the next brief aborts `signal`, or the brief's limit has passed. */
+/** Runs until the next brief aborts `signal`, the brief's limit has passed, or the cluster refuses it. */
 async function standIn(brief: Brief, port: MessagePort, signal: AbortSignal): Promise<void> {
     const received = performance.now();
-    const { number, leaseMs, limitMs, access } = brief;
+    const { number, leaseMs, limitMs, heartbeat } = brief;
     let client: Client | undefined;
     try {
         for (let dueMs = leaseMs / 2; dueMs <= limitMs;) {
             await sleep(Math.max(received + dueMs - performance.now(), 0), undefined, { signal });
-            client ??= new Client(access.servers, { ...access.options, timeoutMs: leaseMs / 2 });
+            client ??= connect(brief);
             const sentMs = performance.now() - received;
-            const standing = await renew(client, brief, signal);
+            // After a whole lease, the keys that have not begun move to other workers.
+            const takes_jobs = heartbeat.takes_jobs && dueMs < leaseMs;
+            const standing = await renew(client, { ...heartbeat, takes_jobs }, signal);
             if (standing) port.postMessage({ number, forMs: sentMs + standing.left_ms } satisfies Cover);
             dueMs = standing ? sentMs + leaseMs / 2 : performance.now() - received + PAUSE_MS;
         }
     } catch (error) {
-        if (!signal.aborted) throw error;
+        // The worker meets a refusal too, and reports it.
+        if (!signal.aborted && !(error instanceof RefusedError)) throw error;
     } finally {
         await client?.close();
     }
 }
 
-/** Returns `undefined` after a failure. If that lasts, the worker meets it too, and reports it. */
-async function renew(client: Client, { heartbeat }: Brief, signal: AbortSignal) {
-    const post = <T>(path: string, body: Brief["heartbeat"] | Record<string, number>) =>
-        client.request<T>("POST", path, { body, signal });
+function connect({ access, fences: [fence, ...more], leaseMs }: Brief): Client {
+    const client = new Client(access.servers, { ...access.options, timeoutMs: leaseMs / 2 });
+    return fence === undefined ? client : client.fenced(fence, ...more);
+}
+
+/** Returns `undefined` after a failure that may pass. */
+async function renew(
+    client: Client,
+    heartbeat: Heartbeat,
+    signal: AbortSignal,
+): Promise<Standing | undefined> {
     try {
-        let { standing } = await post<{ standing: Standing }>("/v1/quorate-queues/renew", heartbeat);
+        let { standing } = await client.call<{ standing: Standing }>("quorate-queues", "renew", heartbeat, {
+            signal,
+        });
         // The lease of a worker that holds up a resize of its queue is not extended.
         while (standing.asked) {
             const { member, epoch, phase } = standing;
-            standing = await post<Standing>("/v1/jobs/acknowledge", { member, epoch, phase, token: 0 });
+            standing = await client.call<Standing>(
+                "jobs",
+                "acknowledge",
+                { member, epoch, phase, token: 0 },
+                { signal },
+            );
         }
         return standing;
     } catch (error) {
-        if (error instanceof QuorateError) return undefined;
+        if (error instanceof QuorateError && !(error instanceof RefusedError)) return undefined;
         throw error;
     }
 }

@@ -1,8 +1,9 @@
 // Starts the thread that keeps workers' leases while the event loop is blocked. All workers share it.
 
-import { createRequire } from "node:module";
+// Bundles often begin with their own import of this name.
+import { createRequire as requireFrom } from "node:module";
 import { MessageChannel, type MessagePort, receiveMessageOnPort, Worker } from "node:worker_threads";
-import type { Brief, Cover, StandInChannel } from "../stand-in.js";
+import type { Brief, Cover, StandInChannel } from "../standin.js";
 
 /** It is `null` if it cannot run, as in a bundle, which lacks its file. */
 let thread: Worker | null | undefined;
@@ -26,7 +27,7 @@ function receive(port: MessagePort): Cover | undefined {
 
 function start(): Worker | null {
     try {
-        const file = createRequire(import.meta.url).resolve("./stand-in-thread.js");
+        const file = requireFrom(import.meta.url).resolve("./standin-thread.js");
         // The program's own flags may load its code, or not suit a file.
         const worker = new Worker(file, { execArgv: [] });
         worker.on("error", () => (thread = null));

@@ -23,6 +23,7 @@ export type Heartbeat = {
 export interface Brief {
     number: number;
     access: Access;
+    fences: readonly number[];
     heartbeat: Heartbeat;
     leaseMs: number;
     /** For how long the thread repeats this heartbeat. */
@@ -43,6 +44,7 @@ export interface StandInChannel {
 
 interface Settings {
     connection: Connection;
+    fences: readonly number[];
     concurrency: number;
     leaseMs: number;
     jobTimeoutMs: number;
@@ -66,7 +68,7 @@ export class StandIn {
     }
 
     brief(heartbeat: Heartbeat): void {
-        const { connection, concurrency, leaseMs, jobTimeoutMs } = this.#settings;
+        const { connection, fences, concurrency, leaseMs, jobTimeoutMs } = this.#settings;
         const access = connection.access();
         if (concurrency === 1 || !access) return;
         this.#channel ??= platform.openStandIn?.();
@@ -74,7 +76,7 @@ export class StandIn {
         this.#number += 1;
         this.#sinceBrief = new Stopwatch();
         const limitMs = Math.min(concurrency * leaseMs, jobTimeoutMs, LIMIT_MAX_MS);
-        this.#channel?.send({ number: this.#number, access, heartbeat, leaseMs, limitMs });
+        this.#channel?.send({ number: this.#number, access, fences, heartbeat, leaseMs, limitMs });
     }
 
     close(): void {
