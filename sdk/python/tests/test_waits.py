@@ -128,10 +128,10 @@ def test_a_slow_heartbeat_does_not_delay_the_next(proxy, name, monkeypatch):
     def handler(job):
         proxy.intercept = take_long
         worker._running[1]._heartbeat_soon()
-        until(lambda: len(heartbeats) > 1)
+        until(lambda: len(heartbeats) > 5)
 
     monkeypatch.setattr(member, "_HEARTBEAT_MAX", 1000)
-    monkeypatch.setattr(member, "clock", lambda: clock() + 1000 * bool(heartbeats))
+    monkeypatch.setattr(member, "clock", lambda: clock() + 1000 * len(heartbeats))
     with patient(quorate.Client, proxy) as client:
         number = client.queue(name).submit("x", attempts=1)
         worker = client.queue(name).worker(handler, lease=3600, until_empty=True)
