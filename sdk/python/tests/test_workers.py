@@ -59,7 +59,8 @@ def run_blocking_handlers(cluster, name, jobs, block, before=lambda: None):
                 together.set()
             await together.wait()
             block()
-            await asyncio.sleep(0.3)
+            # A handler whose job is lost would be cancelled here.
+            await client.queue(name).job(job.id)
 
         async with cluster.async_client() as client:
             await client.queue(name).worker(handle, lease=6, concurrency=jobs, until_empty=True).run()
@@ -116,7 +117,7 @@ def test_a_closed_client_does_not_keep_its_jobs(quorate_cluster, client, name):
 
         async def handle(job):
             begun.set()
-            await asyncio.sleep(600)
+            await asyncio.Event().wait()
 
         async with quorate_cluster.async_client() as own:
             run = asyncio.create_task(own.queue(name).worker(handle, lease=4, concurrency=100).run())

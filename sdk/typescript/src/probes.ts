@@ -9,7 +9,7 @@ import type { Attempt } from "./attempt.js";
 const LIMIT_MS = { min: 1_000, max: 4_000 };
 /** The shortest time between two probes of an address. */
 const GAP_MS = 250;
-/** The same after a certificate that is not trusted. That rarely changes, and each probe costs a handshake. */
+/** The gap after an untrusted certificate. Trust rarely changes, and each probe costs a TLS handshake. */
 const DISTRUST_GAP_MS = 5_000;
 /** How often the server of a long wait is probed, if the wait itself cannot show that it hangs. */
 export const PROBE_EVERY_MS = 1_000;

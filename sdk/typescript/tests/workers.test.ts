@@ -40,12 +40,13 @@ function blockingWorker(load: string, queue: string, jobs: number, blockMs: numb
         for (let n = 0; n < ${jobs}; n++) await queue.submit("", { attempts: 1 });
         let begin, calls = 0, aborted = 0;
         const together = new Promise((resolve) => (begin = resolve));
-        const handler = async ({ signal }) => {
+        const handler = async (job) => {
+            job.signal.throwIfAborted();
             if (++calls === ${jobs}) begin();
             await together;
             Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ${blockMs});
-            await new Promise((resolve) => setTimeout(resolve, 300));
-            aborted += signal.aborted;
+            await queue.job(job.id);
+            aborted += job.signal.aborted;
         };
         await queue.work(handler, { concurrency: ${jobs}, leaseMs: 6_000, untilEmpty: true });
         console.log(calls, aborted);

@@ -5,7 +5,7 @@ import { createRequire as requireFrom } from "node:module";
 import { MessageChannel, type MessagePort, receiveMessageOnPort, Worker } from "node:worker_threads";
 import type { Brief, Cover, StandInChannel } from "../standin.js";
 
-/** It is `null` if it cannot run, as in a bundle, which lacks its file. */
+/** `null` means that the thread cannot run. For example, a bundle lacks the thread's file. */
 let thread: Worker | null | undefined;
 
 export function openStandIn(): StandInChannel | undefined {

@@ -14,7 +14,7 @@ from .http import Http
 _PROBE = Request("GET", "/v1/cluster/whoami")
 # The shortest time between two probes of an address.
 _INTERVAL = 0.25
-# The same after a certificate that is not trusted. That rarely changes, and each probe costs a handshake.
+# The interval after an untrusted certificate. Trust rarely changes, and each probe costs a TLS handshake.
 _DISTRUST_INTERVAL = 5
 _GROWTH_MAX = 8
 
