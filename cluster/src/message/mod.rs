@@ -188,6 +188,8 @@ pub enum Request {
     },
     /// Asks which addresses the voters have had. An older build rejects this as malformed.
     VoterHistory,
+    /// Asks whether the receiver flushes its tables, or is about to. An older build rejects this as malformed.
+    Flushes,
 }
 
 /// The reply to a [`Request`].
@@ -286,6 +288,8 @@ pub enum Reply {
     Alive,
     /// The reply to `VoterHistory`: sets of peer addresses, the oldest first.
     VoterHistory(Vec<BTreeSet<String>>),
+    /// The reply to `Flushes`.
+    Flushes(bool),
 }
 
 /// What decides which voter succeeds a dead primary.

@@ -142,6 +142,7 @@ fn requests() -> Vec<Request> {
         Request::Memory,
         Request::Alive { cluster: [7; 16], peer: "a:1".to_owned() },
         Request::VoterHistory,
+        Request::Flushes,
     ]
 }
 
@@ -235,6 +236,7 @@ fn replies() -> Vec<Reply> {
         Reply::Memory(Some(9)),
         Reply::Alive,
         Reply::VoterHistory(vec![["a:1".to_owned()].into()]),
+        Reply::Flushes(true),
     ]
 }
 

@@ -67,6 +67,7 @@ use self::events::file::EventFile;
 use self::events::journal::Journal;
 use self::events::primary::{Elections, Handover};
 use self::maintenance::checkpoints::Checkpoints;
+use self::maintenance::flush_turns::FlushTurns;
 use self::membership::joins::Joins;
 use self::membership::operations::Membership;
 pub use self::membership::voter_guard::VoterGuard;
@@ -139,6 +140,7 @@ struct Parts {
     joins: Arc<Joins>,
     membership: Membership,
     checkpoints: Arc<Checkpoints>,
+    flush_turns: Arc<FlushTurns>,
     file_watch: Arc<FileWatch>,
     journal: Arc<Journal>,
     event_file: Arc<EventFile>,

@@ -183,6 +183,7 @@ impl PeerHandler {
                 let disk = &parts.admission;
                 Ok(Reply::DiskWorks(disk.disk_works() && !disk.has_slow_reads() && !disk.is_damaged()))
             }
+            Request::Flushes => Ok(Reply::Flushes(parts.flush_turns.is_busy())),
             Request::CanReplace => parts.leadership.can_replace(from).await.map(Reply::CanReplace),
             Request::DataHash => {
                 Ok(Reply::DataHash(super::maintenance::refusal_texts::own_hash(&parts.state)))

@@ -29,6 +29,7 @@ use super::events::file::{self as event_file, EventFile};
 use super::events::journal::Journal;
 use super::events::primary::Elections;
 use super::maintenance::checkpoints::{self, Checkpoints};
+use super::maintenance::flush_turns::FlushTurns;
 use super::maintenance::log_limit::LogLimit;
 use super::maintenance::periodic::{self, Periodic};
 use super::maintenance::ticks::Ticker;
@@ -210,6 +211,7 @@ impl Node {
             leadership.clone(),
             journal.clone(),
         ));
+        let flush_turns = Arc::new(FlushTurns::new(core.clone(), lanes.clone(), state.clone()));
         let file_watch = Arc::new(FileWatch::new(core.clone(), lifecycle.clone(), state.clone(), presence));
         let log_view = LogView::new(state.clone());
         let ca_rotation = Arc::new(CaRotation::new(
@@ -243,6 +245,7 @@ impl Node {
                 joins,
                 membership,
                 checkpoints,
+                flush_turns,
                 file_watch,
                 journal,
                 event_file,
@@ -305,7 +308,7 @@ impl Node {
         );
         lifecycle.run("watching the Raft core", lifecycle::watch_core(lifecycle.clone()));
         lifecycle.run("watching the log", file_watch::watch_log(file_watch.clone()));
-        lifecycle.run("flushing", periodic::flush(periodic.clone()));
+        lifecycle.run("flushing", periodic::flush(periodic.clone(), parts.flush_turns.clone()));
         lifecycle.run("logging checkpoints", periodic::checkpoint(periodic));
         self.keep_time();
         let hung_disk = HungDisk {

@@ -19,6 +19,7 @@ mod checkpoints;
 mod copies;
 mod elections;
 mod events;
+mod flushes;
 mod forgeries;
 mod late_replies;
 mod log;

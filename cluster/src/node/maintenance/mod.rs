@@ -3,6 +3,7 @@
 //! | module | job | owns |
 //! |---|---|---|
 //! | `periodic` | flushes the tables, purges the log, logs checkpoints, catches up after a start | – |
+//! | `flush_turns` | lets the voters flush one after another | the claim of the turn |
 //! | `log_limit` | purges the log by its size, also if a follower lags | – |
 //! | `snapshot_files` | deletes unused snapshot files while the disk is low | – |
 //! | `ticks` | keeps the uptime running, and logs ticks | – |
@@ -11,6 +12,7 @@
 //! | `refusal_texts` | reconciles states of cluster version 1 that differ only in wording | – |
 
 pub(super) mod checkpoints;
+pub(super) mod flush_turns;
 pub(super) mod log_limit;
 pub(super) mod periodic;
 pub(super) mod refusal_texts;

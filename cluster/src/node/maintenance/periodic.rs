@@ -13,6 +13,7 @@ use quorate_storage::state_machine::State;
 use tokio::time::Instant;
 
 use super::checkpoints::Checkpoints;
+use super::flush_turns::FlushTurns;
 use super::ticks::TICK;
 use crate::node::requests::admission::Admission;
 use crate::node::requests::leader_clock::LeaderClock;
@@ -61,7 +62,7 @@ impl Periodic {
 }
 
 /// Flushes the tables when necessary.
-pub(crate) async fn flush(periodic: Arc<Periodic>) {
+pub(crate) async fn flush(periodic: Arc<Periodic>, turns: Arc<FlushTurns>) {
     let Periodic { core, lifecycle, state, .. } = &*periodic;
     let mut last = Instant::now();
     loop {
@@ -89,6 +90,7 @@ pub(crate) async fn flush(periodic: Arc<Periodic>) {
             }
             continue;
         }
+        let _turn = turns.take().await;
         if core.is_sending_snapshot() {
             // To openraft, the snapshot stays the one that is being sent.
             if let Err(e) = state.flush().await {
@@ -97,11 +99,9 @@ pub(crate) async fn flush(periodic: Arc<Periodic>) {
             last = Instant::now();
             continue;
         }
-        if forced {
-            // Do not flush through openraft, whose state machine may be waiting for this flush.
-            if let Err(e) = state.flush_for_snapshot().await {
-                return lifecycle.fail(format!("cannot flush the tables: {e}"));
-            }
+        // Do not flush through openraft, whose state machine may be waiting for this flush.
+        if let Err(e) = state.flush_for_snapshot().await {
+            return lifecycle.fail(format!("cannot flush the tables: {e}"));
         }
         // To openraft, a flush is a snapshot. It purges only entries that one covers.
         if let Err(e) = core.raft.trigger().snapshot().await {

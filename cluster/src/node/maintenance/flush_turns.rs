@@ -1,0 +1,98 @@
+//! Lets the voters flush one after another, so that a quorum is free to commit.
+//!
+//! All servers apply the same entries, so their flushes are due at the same time. A voter first claims the
+//! turn, and then asks the others for their claims. So at least one of two rivals sees the other, and the one
+//! with the higher node id withdraws. Turns only improve the latency: nothing is lost if they overlap.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quorate_storage::raft_types::NodeId;
+use quorate_storage::state_machine::State;
+use tokio::time::{sleep, timeout};
+
+use crate::message::{Reply, Request};
+use crate::node::shared::core::Core;
+use crate::node::shared::lanes::{ASK, Lanes};
+
+/// Shorter flushes do not take turns.
+const LONG_FLUSH: Duration = Duration::from_millis(100);
+/// Maximum time that a flush waits for its turn.
+const MAX_WAIT: Duration = Duration::from_secs(30);
+/// The time between two rounds of questions.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// This server's part in the turns.
+pub(crate) struct FlushTurns {
+    core: Arc<Core>,
+    lanes: Arc<Lanes>,
+    state: State,
+    claims: AtomicBool,
+}
+
+/// Other voters wait until this is dropped.
+pub(super) struct Turn<'a>(&'a FlushTurns);
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        self.0.claims.store(false, Ordering::SeqCst);
+    }
+}
+
+impl FlushTurns {
+    pub(crate) fn new(core: Arc<Core>, lanes: Arc<Lanes>, state: State) -> Self {
+        Self { core, lanes, state, claims: AtomicBool::new(false) }
+    }
+
+    /// Whether this server claims the turn, or writes its tables or a snapshot without one.
+    pub(crate) fn is_busy(&self) -> bool {
+        self.claims.load(Ordering::SeqCst) || self.state.write_time().is_some()
+    }
+
+    /// Waits until no other voter flushes, or until this server must flush anyway.
+    pub(super) async fn take(&self) -> Turn<'_> {
+        let (voters, flush_time) = (self.core.voters(), self.state.flush_time());
+        if flush_time >= LONG_FLUSH && voters.contains(&self.core.id) {
+            // The disk of another voter may hang.
+            let patience = MAX_WAIT.min(flush_time * 2 * voters.len() as u32);
+            tokio::select! {
+                biased;
+                () = self.must_flush() => {}
+                _ = timeout(patience, self.await_others()) => {}
+            }
+        }
+        self.claims.store(true, Ordering::SeqCst);
+        Turn(self)
+    }
+
+    /// Waits until the changed rows exceed the size at which a flush is due by a quarter.
+    async fn must_flush(&self) {
+        let due = self.state.dirty_limits().flush;
+        while self.state.dirty_bytes().is_ok_and(|dirty| dirty < due + due / 4) {
+            sleep(PAUSE).await;
+        }
+    }
+
+    async fn await_others(&self) {
+        loop {
+            self.claims.store(true, Ordering::SeqCst);
+            match self.first_rival().await {
+                None => return,
+                Some(rival) => self.claims.store(self.core.id < rival, Ordering::SeqCst),
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    /// The lowest id of another voter that is busy. A voter that does not answer is no rival.
+    async fn first_rival(&self) -> Option<NodeId> {
+        let others = self.core.voters().into_iter().filter(|id| *id != self.core.id);
+        let answers = others.map(async |id| {
+            let lane = self.lanes.to(id, &self.core.member(id)?);
+            matches!(lane.call(&Request::Flushes, ASK).await, Ok(Reply::Flushes(true))).then_some(id)
+        });
+        join_all(answers).await.into_iter().flatten().min()
+    }
+}

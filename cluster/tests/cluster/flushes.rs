@@ -1,0 +1,80 @@
+//! Voters take turns with long flushes.
+
+use std::time::Duration;
+
+use quorate_storage::simulated::Part;
+use tokio::time::{Instant, sleep};
+
+use crate::support::{Cluster, eventually, tally, within};
+
+const SLOW_SYNC: Duration = Duration::from_secs(1);
+
+/// Three servers that know that their flushes are long.
+async fn with_long_flushes() -> Cluster {
+    let cluster = Cluster::start_three().await;
+    let primary = cluster.primary_node().await;
+    primary.set("checkpoint-interval", "never", within(10_000)).await.unwrap();
+    for name in cluster.names() {
+        cluster.disk(&name).sim().set_sync_time(Part::Tables, SLOW_SYNC);
+    }
+    primary.propose(tally::add("hits"), within(1000)).await.unwrap();
+    cluster.converge().await;
+    let nodes = cluster.nodes.all();
+    let are_flushed = async || {
+        nodes.iter().all(|node| node.state().dirty_bytes().unwrap() == 0)
+            && nodes.iter().all(|node| node.state().flush_time() > SLOW_SYNC / 2)
+    };
+    eventually("all have flushed", are_flushed).await;
+    cluster
+}
+
+fn flushing(cluster: &Cluster) -> Vec<String> {
+    let is_writing = |name: &String| cluster.node(name).state().write_time().is_some();
+    cluster.names().into_iter().filter(is_writing).collect()
+}
+
+/// Writes `count` texts of 1 MiB. A flush is due at 40 MiB, and cannot wait from 50 MiB on.
+async fn write(cluster: &Cluster, count: usize) {
+    let primary = cluster.primary_node().await;
+    for n in 0..count {
+        primary.propose(tally::put(&format!("text{n}"), 1 << 20), within(10_000)).await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn flushes_that_are_due_together_run_one_after_another() {
+    let cluster = with_long_flushes().await;
+    write(&cluster, 41).await;
+    let (mut order, end) = (Vec::new(), Instant::now() + 10 * SLOW_SYNC);
+    while Instant::now() < end {
+        let now = flushing(&cluster);
+        assert!(now.len() <= 1, "{now:?} flush at once");
+        order.extend(now);
+        sleep(Duration::from_millis(10)).await;
+    }
+    order.dedup();
+    order.sort();
+    assert_eq!(order, cluster.names());
+    cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hung_flush_delays_the_others_only_until_they_must_flush() {
+    for (texts, longest_delay) in [(41, 8 * SLOW_SYNC), (51, SLOW_SYNC)] {
+        let cluster = with_long_flushes().await;
+        let [primary, hung, other] = cluster.roles().await;
+        cluster.node(&primary).propose(tally::add("hits"), within(1000)).await.unwrap();
+        cluster.converge().await;
+        let (hang, node) = (cluster.disk(&hung).hang(Part::Tables), cluster.node(&hung));
+        let clients = async {
+            write(&cluster, texts).await;
+            let due = Instant::now();
+            eventually("another voter flushes", async || flushing(&cluster).contains(&other)).await;
+            assert!(due.elapsed() < longest_delay, "with {texts} texts, it has waited {:?}", due.elapsed());
+            drop(hang);
+        };
+        let (flushed, ()) = tokio::join!(node.state().flush(), clients);
+        flushed.unwrap();
+        cluster.finish().await;
+    }
+}
