@@ -10,6 +10,9 @@ use crate::site::{PROXY_CA, PROXY_KEY, Site};
 /// The name of the load balancer in the book.
 pub(crate) const NAME: &str = "quorate.example";
 const PAGE: &str = "docs/book/src/operations/security.md";
+/// A load balancer has its own machine. Here it shares the cores with all servers and clients. Without the
+/// priority, its one thread could not finish the handshakes after a restart before the clients give up.
+const PROCESS: &str = "daemon off;\nuser root;\npid nginx.pid;\nworker_priority -10;\n";
 
 /// Returns why nginx cannot run.
 pub(crate) fn missing() -> Option<String> {
@@ -61,9 +64,7 @@ impl Nginx {
             .replace("/etc/nginx/quorate-ca.pem", &site.ca().to_string_lossy());
         let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"];
         let temporary = temporary.map(|kind| format!("{kind}_temp_path nginx-temp;\n")).concat();
-        let text = format!(
-            "daemon off;\nuser root;\npid nginx.pid;\nevents {{}}\nhttp {{\naccess_log off;\n{temporary}{block}\n}}\n"
-        );
+        let text = format!("{PROCESS}events {{}}\nhttp {{\naccess_log off;\n{temporary}{block}\n}}\n");
         fs::write(&self.configuration, text).expect("a file");
     }
 }
