@@ -1,7 +1,8 @@
-//! Voters take turns with long flushes.
+//! Long flushes: voters take turns, and do not repeat them.
 
 use std::time::Duration;
 
+use quorate_machine::SystemCommand;
 use quorate_storage::simulated::Part;
 use tokio::time::{Instant, sleep};
 
@@ -33,18 +34,20 @@ fn flushing(cluster: &Cluster) -> Vec<String> {
     cluster.names().into_iter().filter(is_writing).collect()
 }
 
-/// Writes `count` texts of 1 MiB. A flush is due at 40 MiB, and cannot wait from 50 MiB on.
-async fn write(cluster: &Cluster, count: usize) {
-    let primary = cluster.primary_node().await;
-    for n in 0..count {
-        primary.propose(tally::put(&format!("text{n}"), 1 << 20), within(10_000)).await.unwrap();
+/// Writes until the changes have this `percent` of the size at which a flush is due.
+async fn write(cluster: &Cluster, percent: usize) {
+    let (primary, mut number) = (cluster.primary_node().await, 0);
+    let wanted = primary.state().dirty_limits().flush * percent / 100;
+    while primary.state().dirty_bytes().unwrap() < wanted {
+        number += 1;
+        primary.propose(tally::put(&format!("text{number}"), 1 << 20), within(10_000)).await.unwrap();
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn flushes_that_are_due_together_run_one_after_another() {
     let cluster = with_long_flushes().await;
-    write(&cluster, 41).await;
+    write(&cluster, 100).await;
     let (mut order, end) = (Vec::new(), Instant::now() + 10 * SLOW_SYNC);
     while Instant::now() < end {
         let now = flushing(&cluster);
@@ -59,18 +62,32 @@ async fn flushes_that_are_due_together_run_one_after_another() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_checkpoint_under_load_costs_one_flush() {
+    let cluster = with_long_flushes().await;
+    let primary = cluster.primary_node().await;
+    primary.run_system(&SystemCommand::Checkpoint, within(1000)).await.unwrap();
+    primary.propose(tally::add("hits"), within(1000)).await.unwrap();
+    sleep(10 * SLOW_SYNC).await;
+    for node in cluster.nodes.all() {
+        let checkpoint = node.state().checkpoints().borrow().last().unwrap().revision;
+        assert_eq!(node.state().last_flush().revision, checkpoint, "at {}", node.name());
+    }
+    cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_hung_flush_delays_the_others_only_until_they_must_flush() {
-    for (texts, longest_delay) in [(41, 8 * SLOW_SYNC), (51, SLOW_SYNC)] {
+    for (percent, expected) in [(100, 5 * SLOW_SYNC..8 * SLOW_SYNC), (125, Duration::ZERO..SLOW_SYNC)] {
         let cluster = with_long_flushes().await;
         let [primary, hung, other] = cluster.roles().await;
         cluster.node(&primary).propose(tally::add("hits"), within(1000)).await.unwrap();
         cluster.converge().await;
         let (hang, node) = (cluster.disk(&hung).hang(Part::Tables), cluster.node(&hung));
         let clients = async {
-            write(&cluster, texts).await;
+            write(&cluster, percent).await;
             let due = Instant::now();
             eventually("another voter flushes", async || flushing(&cluster).contains(&other)).await;
-            assert!(due.elapsed() < longest_delay, "with {texts} texts, it has waited {:?}", due.elapsed());
+            assert!(expected.contains(&due.elapsed()), "at {percent} %, it has waited {:?}", due.elapsed());
             drop(hang);
         };
         let (flushed, ()) = tokio::join!(node.state().flush(), clients);

@@ -15,6 +15,13 @@ use crate::store::{FlushMeta, Store};
 /// Number of rows that a flush handles while the state is locked: a few milliseconds' work at most.
 const STEP: usize = 4_096;
 
+/// The changes that a flush has written.
+enum Flushed {
+    /// Those up to a checkpoint. There may be later ones.
+    Checkpoint,
+    All(FlushMeta),
+}
+
 impl State {
     /// Writes the dirty rows to disk as one atomic batch. Returns the position of the last flush.
     ///
@@ -30,12 +37,18 @@ impl State {
     }
 
     /// Flushes before openraft builds a snapshot, which is then this flush. Otherwise openraft would
-    /// flush again, which costs the same even if few rows have changed meanwhile.
+    /// flush again, which costs the same even if few rows have changed meanwhile. For the same reason, the
+    /// flush of a checkpoint leaves the later changes in memory.
     ///
     /// # Errors
     /// As [`Self::flush`].
     pub async fn flush_for_snapshot(&self) -> io::Result<()> {
-        self.flush().await?;
+        let state = self.clone();
+        to_the_end(async move {
+            let _gate = state.shared.gate.lock().await;
+            state.flush_once().await
+        })
+        .await?;
         self.shared.offered.store(true, Ordering::Relaxed);
         Ok(())
     }
@@ -80,28 +93,32 @@ impl State {
     /// Like [`Self::flush`], for callers that hold the `gate`.
     pub(super) async fn flush_gated(&self) -> io::Result<FlushMeta> {
         loop {
-            let last = self.last_flush();
-            let (held, meta, store) = {
-                let mut replica = self.replica()?;
-                let store = replica.rows().store().handle();
-                // First the rows as of a checkpoint, then the later ones.
-                match replica.take_held() {
-                    Some(held) => (true, held, store),
-                    None if replica.applied() == last.applied.as_ref() => return Ok(last),
-                    None if replica.rows().is_frozen() => {
-                        // The first error decides the exit code, even if only a backup has seen it.
-                        store.check_writable()?;
-                        let text = "an earlier flush failed; restart the server to replay the log";
-                        return Err(io::Error::other(text));
-                    }
-                    None => (false, replica.freeze()?, store),
-                }
-            };
-            let meta = self.write_frozen(meta, store).await?;
-            if !held {
+            if let Flushed::All(meta) = self.flush_once().await? {
                 return Ok(meta);
             }
         }
+    }
+
+    /// Writes the rows as of a checkpoint if one is waiting, and otherwise all rows.
+    async fn flush_once(&self) -> io::Result<Flushed> {
+        let last = self.last_flush();
+        let (held, meta, store) = {
+            let mut replica = self.replica()?;
+            let store = replica.rows().store().handle();
+            match replica.take_held() {
+                Some(held) => (true, held, store),
+                None if replica.applied() == last.applied.as_ref() => return Ok(Flushed::All(last)),
+                None if replica.rows().is_frozen() => {
+                    // The first error decides the exit code, even if only a backup has seen it.
+                    store.check_writable()?;
+                    let text = "an earlier flush failed; restart the server to replay the log";
+                    return Err(io::Error::other(text));
+                }
+                None => (false, replica.freeze()?, store),
+            }
+        };
+        let meta = self.write_frozen(meta, store).await?;
+        Ok(if held { Flushed::Checkpoint } else { Flushed::All(meta) })
     }
 
     async fn write_frozen(&self, mut meta: FlushMeta, store: Box<dyn Store>) -> io::Result<FlushMeta> {
