@@ -1,9 +1,13 @@
 //! The proposer: its limits, batches, and commands that a follower forwards.
 
+use std::time::Duration;
+
 use futures_util::future::{join_all, try_join_all};
 use quorate_cluster::error::{Attempt, Code};
 use quorate_machine::delta::{Command, DeltaResult, MAX_DELTAS_PER_ENTRY, decode_entry};
 use quorate_storage::raft_types::Payload;
+use quorate_storage::simulated::Part;
+use tokio::time::{Instant, sleep};
 
 use crate::support::client::{Client, Load};
 use crate::support::{Cluster, eventually, tally, within};
@@ -22,6 +26,49 @@ fn entry_sizes(cluster: &Cluster, name: &str) -> Vec<usize> {
         }
     }
     sizes
+}
+
+/// Sends `name` an add every 2 ms. Returns their median latency, and the number of their entries.
+async fn add_steadily(cluster: &Cluster, name: &str, adds: u32) -> (Duration, u64) {
+    let (node, first) = (cluster.node(name), cluster.status(name).applied);
+    let add = async |n| {
+        sleep(n * Duration::from_millis(2)).await;
+        let sent = Instant::now();
+        node.propose(tally::add("hits"), within(5000)).await.unwrap();
+        sent.elapsed()
+    };
+    let mut latencies = join_all((0..adds).map(add)).await;
+    latencies.sort();
+    cluster.converge().await;
+    (latencies[latencies.len() / 2], cluster.status(name).applied - first)
+}
+
+#[tokio::test(start_paused = true)]
+async fn with_distant_servers_a_command_does_not_wait_for_the_entry_in_flight() {
+    let (cluster, [primary, follower, _]) = Cluster::three_by_role().await;
+    for from in cluster.names() {
+        for to in cluster.others(&from) {
+            cluster.net.delay(&from, &to, Duration::from_millis(10));
+        }
+    }
+    sleep(Duration::from_secs(12)).await;
+    for name in [primary, follower] {
+        let (alone, _) = add_steadily(&cluster, &name, 1).await;
+        let (steady, _) = add_steadily(&cluster, &name, 100).await;
+        assert!(steady <= alone.mul_f64(1.15), "at {name}, {steady:?} against {alone:?}");
+    }
+    cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn with_slow_disks_and_near_servers_commands_share_their_entries() {
+    let (cluster, [primary, ..]) = Cluster::three_by_role().await;
+    for name in cluster.names() {
+        cluster.disk(&name).sim().set_sync_time(Part::Log, Duration::from_millis(20));
+    }
+    let (_, entries) = add_steadily(&cluster, &primary, 100).await;
+    assert!(entries <= 15, "{entries} entries");
+    cluster.finish().await;
 }
 
 #[tokio::test(start_paused = true)]

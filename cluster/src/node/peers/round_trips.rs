@@ -3,7 +3,7 @@
 //! A vote must be answered within the election timeout, and a heartbeat within the heartbeat
 //! interval. A new connection with TLS takes three more round trips, so it must exist beforehand.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,6 +22,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const PING_LIMIT: Duration = Duration::from_secs(2);
 /// A link is too slow if this many pings in a row are.
 const PINGS: usize = 4;
+/// The distance to a quorum is the shortest of this many measurements.
+const DISTANCES: usize = 10;
 /// Interval at which a slow link is logged.
 const REPORT: Duration = Duration::from_secs(30);
 
@@ -30,6 +32,7 @@ pub(crate) async fn watch(core: Arc<Core>, lanes: Arc<Lanes>) {
     let reports = Repeated::every(REPORT);
     // The peer needs some of the time, too.
     let limit = core.timing.heartbeat.min(core.timing.election.0) * 9 / 10;
+    let mut distances = VecDeque::new();
     loop {
         let (voters, members) = (core.voters(), core.members());
         lanes.retain(|id| members.contains_key(id));
@@ -39,6 +42,11 @@ pub(crate) async fn watch(core: Arc<Core>, lanes: Arc<Lanes>) {
             others.map(async |(id, info)| Some((*id, round_trip(&lanes, *id, info, limit).await?)));
         let times: BTreeMap<_, _> = join_all(measured).await.into_iter().flatten().collect();
         let slowest = times.iter().map(|(id, time)| (*time, *id)).max().filter(|(time, _)| *time >= limit);
+        if let Some(distance) = to_quorum(&times, voters.len()) {
+            distances.truncate(DISTANCES - 1);
+            distances.push_front(distance);
+            core.note_distance(distances.iter().copied().min().unwrap_or(distance));
+        }
         core.note_round_trips(times);
         core.note_slow_link(slowest.map(|(time, id)| advice(&core, id, time)));
         if let Some((time, id)) = slowest
@@ -49,6 +57,13 @@ pub(crate) async fn watch(core: Arc<Core>, lanes: Arc<Lanes>) {
         }
         core.pace(INTERVAL).await;
     }
+}
+
+/// Returns the time in which a quorum of the `voters` has answered, if it has. This server counts as one.
+fn to_quorum(times: &BTreeMap<NodeId, Duration>, voters: usize) -> Option<Duration> {
+    let mut times = Vec::from_iter(times.values().copied().chain([Duration::ZERO]));
+    times.sort();
+    times.get(voters / 2).copied()
 }
 
 /// Returns the round trip to a member, if it answers. Above `limit`, it is the shortest of several.

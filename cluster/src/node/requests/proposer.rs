@@ -1,5 +1,6 @@
 //! The proposer: combines waiting commands into log entries. While an entry is in flight, the next
-//! one collects commands. It is sent when the previous entry is done, or earlier if it is large.
+//! one collects commands. It is sent when the previous entry is done, or earlier if it is large, or if
+//! the other servers are far away.
 //!
 //! On a follower, the proposer sends its batches to the primary, which combines them with its own
 //! commands.
@@ -16,6 +17,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use futures_util::future::OptionFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader, RaftError};
 use quorate_machine as machine;
@@ -28,7 +30,7 @@ use quorate_service::codec;
 use quorate_storage::raft_types::{Deltas, NodeId, term_of};
 use quorate_storage::state_machine::State;
 use tokio::sync::Mutex;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::admission::Admission;
 use super::capacity::Capacity;
@@ -48,6 +50,10 @@ use crate::transport::lane::CallError;
 const IN_FLIGHT: usize = 4;
 /// The limit while apply is slow. More entries would add no throughput, and would delay renewals and reads.
 const IN_FLIGHT_IF_SLOW: usize = 2;
+/// The limit for small entries if the quorum is far away. They are spread evenly over a round trip.
+const IN_FLIGHT_IF_FAR: usize = 16;
+/// The minimum time between two such entries. Each one costs every server a sync and some CPU time.
+const MIN_GAP: Duration = Duration::from_micros(1_500);
 /// Apply is slow if an entry waits for it at least this long, and no shorter than for its commit.
 const SLOW_APPLY: Duration = Duration::from_millis(50);
 /// From this many commands on, or this many bytes, an entry gives way to a snapshot.
@@ -470,9 +476,16 @@ impl Flight {
     }
 }
 
+/// Returns how soon after the last batch the next one may be sent, if the quorum is so far away that it
+/// should not wait for the last one's answer.
+fn gap_at(distance: Duration) -> Option<Duration> {
+    (distance >= 2 * MIN_GAP).then(|| MIN_GAP.max(distance / IN_FLIGHT_IF_FAR as u32))
+}
+
 /// Runs the proposer's loop for one queue.
 pub(crate) async fn run(proposer: Arc<Proposer>, mut inbox: Inbox) {
     let (mut in_flight, mut window) = (FuturesUnordered::new(), IN_FLIGHT);
+    let mut last_sent = Instant::now();
     loop {
         let (waiting, is_primary) = (inbox.waiting(), proposer.core.is_leader());
         // A follower sends its batch immediately, because the primary combines it with others anyway.
@@ -481,14 +494,19 @@ pub(crate) async fn run(proposer: Arc<Proposer>, mut inbox: Inbox) {
             true => window,
             false => 1,
         };
-        if in_flight.len() < limit && waiting.requests > 0 {
+        let early = gap_at(proposer.core.distance())
+            .filter(|_| waiting.requests > 0 && window == IN_FLIGHT)
+            .filter(|_| in_flight.len() < IN_FLIGHT_IF_FAR && inbox.has_little_in_flight())
+            .map(|gap| last_sent + gap);
+        if (in_flight.len() < limit && waiting.requests > 0) || early.is_some_and(|at| at <= Instant::now()) {
             inbox.fit_to(proposer.state.command_time());
             let batch = inbox.gather(is_primary).await;
             if batch.size().requests == 0 {
                 continue;
             }
             in_flight.push(proposer.dispatch(batch));
-            assert!(in_flight.len() <= IN_FLIGHT, "too many batches are in flight");
+            last_sent = Instant::now();
+            assert!(in_flight.len() <= IN_FLIGHT_IF_FAR, "too many batches are in flight");
             // Poll the new future once, so that the batch is sent before the loop waits.
             if let Some(Some(flight)) = in_flight.next().now_or_never() {
                 window = flight.land(&inbox);
@@ -499,6 +517,7 @@ pub(crate) async fn run(proposer: Arc<Proposer>, mut inbox: Inbox) {
             biased;
             Some(flight) = in_flight.next(), if !in_flight.is_empty() => window = flight.land(&inbox),
             () = inbox.changed() => {}
+            Some(()) = OptionFuture::from(early.map(sleep_until)) => {}
         }
     }
 }

@@ -523,6 +523,11 @@ impl Inbox {
         self.queue.lock().waiting.size
     }
 
+    /// Whether all commands in flight would fit into one entry.
+    pub(super) fn has_little_in_flight(&self) -> bool {
+        self.queue.lock().in_flight.fits_entry()
+    }
+
     /// Waits until it is worth looking at [`Self::waiting`] again.
     pub(super) async fn changed(&self) {
         self.queue.changed.notified().await;

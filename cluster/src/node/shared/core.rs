@@ -58,6 +58,8 @@ pub(crate) struct Core {
     slow_link: Mutex<Option<String>>,
     /// The round trips to the other voters that have answered the latest ping.
     round_trips: Mutex<BTreeMap<NodeId, Duration>>,
+    /// The round trip to the nearest quorum, without the delays of busy servers.
+    distance: Mutex<Duration>,
     pub(crate) acknowledged: Acknowledged,
     pub(crate) confirmations: Confirmations,
     /// Whether this server leads but gets no answer from a majority. Its heartbeats then say so.
@@ -93,6 +95,7 @@ impl Core {
             last_search: LastSearch::default(),
             slow_link: Mutex::default(),
             round_trips: Mutex::default(),
+            distance: Mutex::default(),
             acknowledged: network.acknowledged.clone(),
             confirmations: network.confirmations.clone(),
             quorum_lost: Arc::clone(&network.quorum_lost),
@@ -341,6 +344,15 @@ impl Core {
     /// Records the results of the latest pings.
     pub(crate) fn note_round_trips(&self, times: BTreeMap<NodeId, Duration>) {
         *self.round_trips.lock().unwrap_or_else(PoisonError::into_inner) = times;
+    }
+
+    pub(crate) fn note_distance(&self, distance: Duration) {
+        *self.distance.lock().unwrap_or_else(PoisonError::into_inner) = distance;
+    }
+
+    /// Returns the round trip to the nearest quorum, without the delays of busy servers.
+    pub(crate) fn distance(&self) -> Duration {
+        *self.distance.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the round trips to the other voters that have answered the latest ping.
