@@ -23,6 +23,7 @@ use super::find::{Finder, cause_of};
 use super::http2::Connections;
 use super::locker::Locker;
 use super::network::Network;
+use super::pace::Pace;
 use super::request::{Commands, Gets, KEY, Keys, plain};
 use super::wire::Wire;
 
@@ -235,15 +236,15 @@ impl Worker {
     }
 
     /// Sends requests until `end`. Counts the answers that arrive after `start`.
-    pub(super) async fn run(mut self, start: Instant, end: Instant) {
-        let mut now = Instant::now();
-        while now < end && self.shared.replaced().is_none() {
+    pub(super) async fn run(mut self, mut pace: Pace, start: Instant, end: Instant) {
+        while let Some(due) = pace.due(end).await
+            && self.shared.replaced().is_none()
+        {
             self.choose();
-            let begun = now;
-            let answered = self.until_answered(begun, end).await;
-            now = Instant::now();
+            let answered = self.until_answered(end).await;
+            let now = Instant::now();
             if answered && now >= start && now < end {
-                self.shared.count(now - begun, self.plan.batch);
+                self.shared.count(now - due, self.plan.batch);
             }
         }
         // The session and the lease expire by themselves, so this may fail.
@@ -260,8 +261,8 @@ impl Worker {
 
     /// Sends the requests of the chosen operation until it succeeds, cannot succeed, or `end` is
     /// reached. Returns whether it succeeded.
-    async fn until_answered(&mut self, begun: Instant, end: Instant) -> bool {
-        let mut attempt = begun;
+    async fn until_answered(&mut self, end: Instant) -> bool {
+        let mut attempt = Instant::now();
         loop {
             let commands = match &self.requests {
                 Requests::Lock(locker) => u64::from(locker.is_command()),

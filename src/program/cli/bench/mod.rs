@@ -1,4 +1,4 @@
-//! `quorate bench`: a closed-loop load generator.
+//! `quorate bench`: a load generator, with a closed loop or a fixed rate.
 //!
 //! It often runs on the same machine as the servers, so it must need little CPU time. It uses a
 //! single thread. Each client has its own connection, or with `--connections` shares one, and sends
@@ -15,6 +15,7 @@ mod load;
 mod locker;
 mod network;
 mod one_client;
+mod pace;
 mod request;
 #[cfg(test)]
 mod tests;
@@ -30,6 +31,7 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use indicatif::{ProgressBar, ProgressStyle};
 use load::{Plan, Shared, Worker};
+use pace::Pace;
 use quorate_client::{Client, WINDOW};
 use quorate_machine::TTL_BOUNDS;
 use quorate_services::register::MAX_TEXT_BYTES;
@@ -45,6 +47,7 @@ use quorate_agent::process::signals;
 const EXAMPLE: &str = "\
 Examples:
   quorate bench --clients 64 --secs 10
+  quorate bench --clients 256 --secs 10 --rate 5000
   quorate bench --clients 1 --secs 10 --batch 1000
   quorate bench --clients 900 --secs 10 --one-client
   quorate bench --clients 256 --secs 10 --connections 4
@@ -59,7 +62,9 @@ The benchmark changes the cluster's data: --op add and --op transaction change t
 bench-000 to bench-999, or with --keys 10, bench-0 to bench-9. --op set writes registers with the
 same names. --clean removes exactly these keys, even if an earlier run created them. With --op lock,
 each client uses one lock; clients share locks if there are fewer --keys than --clients.
-Latency is measured per request, or for locks from the acquire until the release completes.";
+Latency is measured per request, or for locks from the acquire until the release completes.
+With --rate, latency counts from the time at which a request was due. If the result is below that
+rate, the cluster is overloaded, or the rate needs more --clients.";
 /// Maximum time until there is a primary and all sessions are open.
 const PATIENCE: Duration = Duration::from_secs(15);
 /// The default of `--size`.
@@ -89,6 +94,10 @@ pub(crate) struct BenchArgs {
     /// Seconds to run before the measurement, 0 to 86400
     #[arg(long, value_name = "S", default_value_t = 1.0, value_parser = seconds, help_heading = LOAD)]
     warmup: f64,
+    /// Requests or locks per second of all clients together, 1 to 10000000 [default: each client
+    /// sends as soon as it has a reply]
+    #[arg(long, value_name = "N", value_parser = config::whole(1_u32..=10_000_000), help_heading = LOAD)]
+    rate: Option<u32>,
     /// Number of adds in each request, 1 to 1000; only with --op add
     #[arg(long, value_name = "B", default_value_t = 1, value_parser = batch, help_heading = LOAD)]
     batch: u32,
@@ -316,12 +325,20 @@ async fn measure(arguments: &BenchArgs, shared: &Arc<Shared>, patience: Duration
     let start = Instant::now() + Duration::from_secs_f64(arguments.warmup);
     let end = start + Duration::from_secs_f64(arguments.secs);
     let mut running = tokio::task::JoinSet::new();
+    let paces = Pace::of_each(arguments.clients, arguments.rate);
     match load {
-        Load::Workers(workers) => workers.into_iter().for_each(|worker| {
-            running.spawn(worker.run(start, end));
+        Load::Workers(workers) => workers.into_iter().zip(paces).for_each(|(worker, pace)| {
+            running.spawn(worker.run(pace, start, end));
         }),
-        Load::OneClient(client) => (0..arguments.clients).for_each(|_| {
-            running.spawn(one_client::run(client.clone(), Arc::clone(shared), plan.clone(), start, end));
+        Load::OneClient(client) => paces.for_each(|pace| {
+            running.spawn(one_client::run(
+                client.clone(),
+                Arc::clone(shared),
+                plan.clone(),
+                pace,
+                start,
+                end,
+            ));
         }),
     }
     let finish = async {

@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Op;
 use super::load::{Plan, Shared};
+use super::pace::Pace;
 use super::request::Keys;
 
 /// The pause after a failed request.
@@ -26,23 +27,28 @@ pub(super) async fn prepare(shared: &Shared, plan: &Plan) -> Result<Client, Stri
 
 /// Adds 1 to random counters, or reads them, one after the other, until `end`. Counts the replies
 /// that arrive after `start`.
-pub(super) async fn run(client: Client, shared: Arc<Shared>, plan: Plan, start: Instant, end: Instant) {
+pub(super) async fn run(
+    client: Client,
+    shared: Arc<Shared>,
+    plan: Plan,
+    mut pace: Pace,
+    start: Instant,
+    end: Instant,
+) {
     let mut keys = Keys::new(plan.keys, rand::random());
-    let mut now = Instant::now();
-    while now < end {
+    while let Some(due) = pace.due(end).await {
         let counter = client.counter(keys.name());
         let reply = match plan.op {
             Op::Get => counter.get(plan.read.into()).await.map(drop),
             _ => counter.add(1).await.map(drop),
         };
-        let begun = std::mem::replace(&mut now, Instant::now());
+        let now = Instant::now();
         match reply {
-            Ok(()) if now >= start && now < end => shared.count(now - begun, 1),
+            Ok(()) if now >= start && now < end => shared.count(now - due, 1),
             Ok(()) => {}
             Err(error) => {
                 shared.count_error(error.to_string());
                 sleep(PAUSE).await;
-                now = Instant::now();
             }
         }
     }

@@ -95,6 +95,18 @@ async fn clients_can_share_http2_connections() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_rate_limits_the_requests_and_a_backlog_counts_as_latency() {
+    steady_clock();
+    let server = primary(|_| Act::Reply(200, json!({"previous": 0, "value": 1, "revision": 1}))).await;
+    let (light, _) = bench("--clients 3 --rate 50", &server.url()).await;
+    assert!((14..=16).contains(&light["ops"].as_u64().unwrap()), "{light}");
+    assert!(light["p99_us"].as_u64() < Some(30_000), "{light}");
+    // The stub takes 5 ms for each reply, so it answers a fifth of these.
+    let (heavy, _) = bench("--clients 1 --rate 1000", &server.url()).await;
+    assert!(heavy["p50_us"].as_u64() > Some(150_000), "{heavy}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_batch_counts_each_add() {
     steady_clock();
     let server = primary(|_| Act::Reply(200, json!([]))).await;
