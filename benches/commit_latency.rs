@@ -4,21 +4,31 @@
 //! In one iteration, *each* client sends one add: an HTTP request with a session and a sequence, on
 //! its own connection to the primary. So the time of an iteration is the latency of one client, and
 //! the throughput counts the adds of all clients. The load runs on one thread of this process, on
-//! the same machine as the servers. For percentiles, use `quorate bench`.
+//! the same machine as the servers. In the end, the counters must add up to the number of replies.
+//! For percentiles, use `quorate bench`.
 
 mod support;
 
 use std::io::{Error, ErrorKind, Result};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use criterion::{BenchmarkId, Criterion, Throughput};
 use futures_util::future::try_join_all;
+use quorate_client::ReadLevel;
 use quorate_harness::{Cluster, Setup};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::runtime::Builder;
+use tokio_rustls::TlsConnector;
 
-const NODES: [usize; 3] = [1, 3, 5];
+const CASES: [Case; 5] = [
+    Case { name: "1 node", servers: 1, is_passive: false, is_secured: false },
+    Case { name: "3 nodes", servers: 3, is_passive: false, is_secured: false },
+    Case { name: "5 nodes", servers: 5, is_passive: false, is_secured: false },
+    Case { name: "3 nodes, passive", servers: 3, is_passive: true, is_secured: false },
+    Case { name: "3 nodes, TLS", servers: 3, is_passive: false, is_secured: true },
+];
 const CLIENTS: [usize; 3] = [1, 16, 64];
 const COUNTERS: usize = 1_000;
 /// The session must not expire between two measurements.
@@ -31,21 +41,20 @@ fn main() {
     let mut group = criterion.benchmark_group("commit_latency");
     group.warm_up_time(Duration::from_secs(1)).measurement_time(Duration::from_secs(4));
     let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
-    for nodes in NODES {
+    for case in CASES {
         // The first benchmark that is not filtered out starts the cluster.
-        let mut cluster = None;
-        let setup = Setup { secured: false, ..Setup::bare(nodes).production_timing() }
-            .flags(&["--log-level", "error"]);
+        let (mut cluster, mut acknowledged) = (None, 0);
         for clients in CLIENTS {
             group.throughput(Throughput::Elements(clients as u64));
-            let name = if nodes == 1 { "1 node".to_owned() } else { format!("{nodes} nodes") };
-            group.bench_with_input(BenchmarkId::new(name, clients), &clients, |bench, &clients| {
-                let cluster = cluster.get_or_insert_with(|| runtime.block_on(Cluster::with(setup.clone())));
+            group.bench_with_input(BenchmarkId::new(case.name, clients), &clients, |bench, &clients| {
+                let cluster = cluster.get_or_insert_with(|| runtime.block_on(case.start()));
                 let primary = &cluster.server(&runtime.block_on(cluster.primary())).listen.address();
+                let open = |number| Client::open(cluster, primary, number);
                 let mut clients = runtime
-                    .block_on(try_join_all((0..clients).map(|number| Client::open(primary, number))))
+                    .block_on(try_join_all((0..clients).map(open)))
                     .expect("a session for each client");
                 bench.iter_custom(|adds| {
+                    acknowledged += adds * clients.len() as u64;
                     let begun = Instant::now();
                     let all = clients.iter_mut().map(|client| client.add(adds));
                     runtime.block_on(try_join_all(all)).expect("every add acknowledged");
@@ -53,14 +62,57 @@ fn main() {
                 });
             });
         }
+        if let Some(cluster) = cluster {
+            assert_eq!(runtime.block_on(sum(&cluster)), acknowledged, "the sum with {}", case.name);
+        }
     }
     group.finish();
     criterion.final_summary();
 }
 
+/// A kind of cluster.
+#[derive(Clone, Copy)]
+struct Case {
+    name: &'static str,
+    servers: usize,
+    is_passive: bool,
+    is_secured: bool,
+}
+
+impl Case {
+    async fn start(self) -> Cluster {
+        let setup = Setup { secured: self.is_secured, ..Setup::bare(self.servers).production_timing() };
+        let cluster = Cluster::with(setup.flags(&["--log-level", "error"])).await;
+        if self.is_passive {
+            cluster.soon("cluster set mode passive").await;
+        }
+        cluster
+    }
+}
+
+fn counter(number: usize) -> String {
+    format!("bench-{number:03}")
+}
+
+/// Reads the sum of all counters.
+async fn sum(cluster: &Cluster) -> u64 {
+    let (client, mut sum) = (cluster.client().build().expect("a client"), 0);
+    for number in 0..COUNTERS {
+        sum +=
+            client.counter(counter(number)).get(ReadLevel::Linearizable).await.expect("a value").data.value;
+    }
+    sum.try_into().expect("no negative sum")
+}
+
+trait Stream: AsyncRead + AsyncWrite + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin> Stream for T {}
+
 /// A closed loop: the client sends the next add when it has the reply to the last one.
 struct Client {
-    stream: TcpStream,
+    stream: Box<dyn Stream>,
+    /// The header with the token, or nothing.
+    authorization: String,
     number: usize,
     session: u64,
     sequence: u64,
@@ -68,27 +120,39 @@ struct Client {
 }
 
 impl Client {
-    async fn open(address: &str, number: usize) -> Result<Self> {
-        let mut stream = TcpStream::connect(address).await?;
-        stream.set_nodelay(true)?;
+    async fn open(cluster: &Cluster, address: &str, number: usize) -> Result<Self> {
+        let socket = TcpStream::connect(address).await?;
+        socket.set_nodelay(true)?;
+        let (mut stream, authorization): (Box<dyn Stream>, _) = match &cluster.keys {
+            None => (Box::new(socket), String::new()),
+            Some(keys) => {
+                let mut config = quorate_tls::client_config(&keys.ca).map_err(Error::other)?;
+                Arc::make_mut(&mut config).alpn_protocols.clear();
+                let secured =
+                    TlsConnector::from(config).connect(socket.peer_addr()?.ip().into(), socket).await?;
+                (Box::new(secured), format!("authorization: Bearer {}\r\n", keys.token))
+            }
+        };
         let mut buffer = Vec::new();
-        let reply = exchange(&mut stream, &post("/v1/sessions", "", OPEN_SESSION), &mut buffer).await?;
+        let reply =
+            exchange(&mut stream, &post("/v1/sessions", &authorization, OPEN_SESSION), &mut buffer).await?;
         let reply: serde_json::Value = serde_json::from_slice(&reply)?;
         let session = reply["session"].as_u64().ok_or(ErrorKind::InvalidData)?;
-        Ok(Self { stream, number, session, sequence: 0, buffer })
+        Ok(Self { stream, authorization, number, session, sequence: 0, buffer })
     }
 
     async fn add(&mut self, times: u64) -> Result<()> {
         for _ in 0..times {
             self.sequence += 1;
             let headers = format!(
-                "quorate-session: {}\r\nquorate-sequence: {}\r\nquorate-acked: {}\r\n",
+                "{}quorate-session: {}\r\nquorate-sequence: {}\r\nquorate-acked: {}\r\n",
+                self.authorization,
                 self.session,
                 self.sequence,
                 self.sequence - 1
             );
-            let counter = (self.number * 31 + self.sequence as usize * 17) % COUNTERS;
-            let body = format!(r#"{{"name":"bench-{counter:03}","amount":1}}"#);
+            let name = counter((self.number * 31 + self.sequence as usize * 17) % COUNTERS);
+            let body = format!(r#"{{"name":"{name}","amount":1}}"#);
             let request = post("/v1/counter/add", &headers, &body);
             exchange(&mut self.stream, &request, &mut self.buffer).await?;
         }
@@ -102,8 +166,9 @@ fn post(path: &str, headers: &str, body: &str) -> String {
 }
 
 /// Sends a request and returns the body of the response. Any status but 200 and 201 is an error.
-async fn exchange(stream: &mut TcpStream, request: &str, buffer: &mut Vec<u8>) -> Result<Vec<u8>> {
+async fn exchange(stream: &mut impl Stream, request: &str, buffer: &mut Vec<u8>) -> Result<Vec<u8>> {
     stream.write_all(request.as_bytes()).await?;
+    stream.flush().await?;
     buffer.clear();
     loop {
         if stream.read_buf(buffer).await? == 0 {
