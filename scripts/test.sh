@@ -7,8 +7,8 @@
 #   scripts/test.sh rest          the tests of `all` that the first command leaves out
 #   scripts/test.sh extra         linters, the clients, the promises, a short drill, and the tests that
 #                                 need other programs or root, which `cargo test` ignores
-#   scripts/test.sh release       packages, containers, Kubernetes, upgrades from the releases, and the
-#                                 short forms of the soak tests
+#   scripts/test.sh release       packages, containers, Kubernetes, upgrades from the releases, the long
+#                                 scenarios and searches, and the short forms of the soak tests
 #   scripts/test.sh quick         the format, and the unit and simulated tests
 #   scripts/test.sh [extra] NAME  the tests, or the ignored ones, whose names begin with NAME, such as
 #                                 it::kills:: or quorate_client::. It may end in a regular expression.
@@ -68,10 +68,8 @@ case $* in
         ;;
     extra)
         prepare_extra
-        queue units "more seeds" "${CARGO_TARGET_DIR:-target}/debug/quorate-sim" --seeds 5..14
         queue_linters
         queue_dashboard
-        repeat_with QUORATE_TEST_ALL_DAMAGE=1 units storage::damage::{table,log}_files quorate_storage::log::tests::damage::
         run_checks
         queue_builds
         queue_clients
@@ -84,6 +82,7 @@ case $* in
         prepare_extra
         queue_upgrades
         queue_packages
+        queue_long_runs
         queue_soaks
         run_checks
         queue_hard_drill

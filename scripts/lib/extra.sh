@@ -78,9 +78,7 @@ queue_clients() {
 
 queue_scenarios() {
     local name
-    for name in locks nodes secured; do scenario heavy 'root ip curl' "$name"; done
-    scenario heavy pip-packages backup-s3
-    for name in chat trading jobs upgrade; do scenario heavy '' "$name"; done
+    scenario heavy '' upgrade
     for name in active passive recovery; do scenario others '' "$name"; done
     for name in doctor backup; do scenario others cc "$name"; done
     scenario others curl compatibility

@@ -22,11 +22,22 @@ queue_hard_drill() {
     LIMIT=900 check heavy 'root ip nginx' short_drill --hard --minutes 1.5 --seed 1 --only clock-step,copy,wrong-mtu
 }
 
+queue_long_runs() {
+    local name
+    queue units "more seeds" "${CARGO_TARGET_DIR:-target}/debug/quorate-sim" --seeds 5..14
+    repeat_with QUORATE_TEST_ALL_DAMAGE=1 units storage::damage::{table,log}_files quorate_storage::log::tests::damage::
+    for name in locks nodes secured; do scenario heavy 'root ip curl' "$name"; done
+    scenario heavy pip-packages backup-s3
+    for name in chat trading jobs; do scenario heavy '' "$name"; done
+}
+
 queue_soaks() {
     local name
     for name in idle jitter jobs replacements; do check others git short_form "soak/$name" 1; done
     check others '' short_form soak/repair 1 kill
     check others '' short_form soak/failover 1
+    # As a test, criterion runs each benchmark once.
+    check cargo '' with_server cargo test "${SHARED_BUILD[@]}" --locked --bench commit_latency
     for name in keys counters; do check others 'redis-server redis-benchmark' short_form soak/large-tables "$name" 2000; done
     check others weed short_form soak/history moments 3
     check others '' short_form soak/history costs 1
