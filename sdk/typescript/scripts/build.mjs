@@ -26,21 +26,36 @@ const tsc = ["node_modules/typescript/bin/tsc", "-p", "tsconfig.build.json", "--
 execFileSync(process.execPath, tsc, options);
 
 const { build } = await import("esbuild");
-await build({
+const common = {
     absWorkingDir: root,
-    entryPoints: ["src/node/index.ts", "src/node/testing.ts", "src/node/standin-thread.ts"],
-    outdir: join(cjs, "node"),
     bundle: true,
-    packages: "external",
-    // All entry points must have the same `Client`.
-    external: ["./index.js"],
-    inject: ["src/node/realm.ts"],
-    // Its only use takes a path as well as a URL.
-    define: { "import.meta.url": "__filename" },
     platform: "node",
     format: "cjs",
     target: "node20.4",
     keepNames: true,
+};
+const thread = await build({
+    ...common,
+    entryPoints: ["src/node/standin-thread.ts"],
+    minify: true,
+    write: false,
+});
+const contents = `export const SOURCE = ${JSON.stringify(thread.outputFiles[0].text)};\n`;
+writeFileSync(join(esm, "node/standin-source.js"), contents);
+await build({
+    ...common,
+    entryPoints: ["src/node/index.ts", "src/node/testing.ts"],
+    outdir: join(cjs, "node"),
+    packages: "external",
+    // All entry points must have the same `Client`.
+    external: ["./index.js"],
+    inject: ["src/node/realm.ts"],
+    plugins: [
+        {
+            name: "thread",
+            setup: ({ onLoad }) => onLoad({ filter: /standin-source\.ts$/ }, () => ({ contents })),
+        },
+    ],
 });
 
 // The nearest package.json decides the format of a file, also that of a declaration.

@@ -75,7 +75,7 @@ export class StandIn {
         this.#receive();
         this.#number += 1;
         this.#sinceBrief = new Stopwatch();
-        const limitMs = Math.min(concurrency * leaseMs, jobTimeoutMs, LIMIT_MAX_MS);
+        const limitMs = Math.min(concurrency * Math.min(leaseMs, jobTimeoutMs), LIMIT_MAX_MS);
         this.#channel?.send({ number: this.#number, access, fences, heartbeat, leaseMs, limitMs });
     }
 

@@ -1,6 +1,7 @@
 // What is special to workers and pipelines in JavaScript. tests/it/clients has the rules of all clients.
 
 import { join } from "node:path";
+import { build } from "esbuild";
 import { expect, test, vi } from "vitest";
 import { run } from "./cluster.mjs";
 import { aborted, connect, shared } from "./support.js";
@@ -34,7 +35,7 @@ test("handlers that together block for longer than the lease each run once", asy
 });
 
 /** Runs a worker of the built package, whose handlers wait for each other, and then block together. */
-function blockingWorker(load: string, queue: string, jobs: number, blockMs: number) {
+function blockingWorker(load: string, queue: string, jobs: number, blockMs: number, options = "") {
     const program = `(async () => {
         const queue = new (${load}).Client("${shared.secured}", { timeoutMs: 60_000 }).queue("${queue}");
         for (let n = 0; n < ${jobs}; n++) await queue.submit("", { attempts: 1 });
@@ -48,7 +49,7 @@ function blockingWorker(load: string, queue: string, jobs: number, blockMs: numb
             await queue.job(job.id);
             aborted += job.signal.aborted;
         };
-        await queue.work(handler, { concurrency: ${jobs}, leaseMs: 6_000, untilEmpty: true });
+        await queue.work(handler, { concurrency: ${jobs}, leaseMs: 6_000, untilEmpty: true, ${options} });
         console.log(calls, aborted);
     })()`;
     const env = {
@@ -70,6 +71,21 @@ test.concurrent.for([
         });
     },
 );
+
+test.concurrent("a bundle of the package keeps the jobs of blocking handlers too", async () => {
+    const outfile = join(shared.project, "bundles/quorate.cjs");
+    const stdin = { contents: 'export * from "quorate";', resolveDir: shared.project };
+    await build({ stdin, outfile, bundle: true, platform: "node", format: "cjs" });
+    expect(await blockingWorker(`require(${JSON.stringify(outfile)})`, "bundled", 5, 2_000)).toEqual({
+        stdout: "5 0\n",
+        stderr: "",
+    });
+});
+
+test.concurrent("handlers that together block beyond their time limit do not cost the lease", async () => {
+    const { stderr } = await blockingWorker('require("quorate")', "limited", 5, 2_000, "jobTimeoutMs: 2_900");
+    expect(stderr).not.toContain("has missed its lease");
+});
 
 test.concurrent(
     "a worker that is blocked for longer than one lease for each place loses its jobs",

@@ -1,11 +1,11 @@
 // Starts the thread that keeps workers' leases while the event loop is blocked. All workers share it.
 
-// Bundles often begin with their own import of this name.
-import { createRequire as requireFrom } from "node:module";
 import { MessageChannel, type MessagePort, receiveMessageOnPort, Worker } from "node:worker_threads";
+import { platform } from "../platform.js";
 import type { Brief, Cover, StandInChannel } from "../standin.js";
+import { SOURCE } from "./standin-source.js";
 
-/** `null` means that the thread cannot run. For example, a bundle lacks the thread's file. */
+/** `null` means that the thread cannot run. */
 let thread: Worker | null | undefined;
 
 export function openStandIn(): StandInChannel | undefined {
@@ -26,14 +26,22 @@ function receive(port: MessagePort): Cover | undefined {
 }
 
 function start(): Worker | null {
+    if (SOURCE === undefined) return null;
     try {
-        const file = requireFrom(import.meta.url).resolve("./standin-thread.js");
-        // The program's own flags may load its code, or not suit a file.
-        const worker = new Worker(file, { execArgv: [] });
-        worker.on("error", () => (thread = null));
+        // The program's own flags may load its code, or not suit this one.
+        const worker = new Worker(SOURCE, { eval: true, execArgv: [] });
+        worker.on("error", (error) => (thread = giveUp(error)));
         worker.unref();
         return worker;
-    } catch {
-        return null;
+    } catch (error) {
+        return giveUp(error);
     }
+}
+
+function giveUp(error: unknown): null {
+    platform.warn(
+        `the thread that keeps the workers' leases has failed (${String(error)}); ` +
+            "handlers that block the event loop can now lose their jobs",
+    );
+    return null;
 }

@@ -169,7 +169,7 @@ class Member:
         if self._stand_in or self._error or engine.runtime.blocks or post.concurrency == 1 or link.is_single:
             return
         lease = post.lease_ms / 1000
-        limit = min(post.concurrency * lease, post.job_timeout or math.inf)
+        limit = post.concurrency * min(lease, post.job_timeout or math.inf)
         self._stand_in = StandIn(engine, link, self._timer, self._listed, lease=lease, limit=limit)
 
     async def finish(self, job: Job, outcome: str | Failure) -> None:
