@@ -31,6 +31,9 @@ EPILOG = """\
 parts:
   overview      the main loads beside etcd, one Redis, and a Redis with two replicas; a million counters
                 beside a thousand; and the CPU time of the serial thread. A round takes about 3 minutes
+  paced         writes at a fixed rate beside etcd: with distant servers, and with a million keys. A round
+                takes about 4 minutes
+  offered       the latency of both at rising rates, up to overload
   clients       writes and linearizable reads of three Quorate servers and three etcd members
   tls           writes of both with TLS and authenticated clients, and of Quorate without
   services      batches of 1,000 adds, orders of the exchange, and chat messages
@@ -64,9 +67,10 @@ Exit codes: 0 done, 1 failed, 2 wrong arguments.
 Example: scripts/compare.sh --quick --parts overview --rows add,incr
 """
 
-PARTS = ("overview", "clients", "tls", "locks", "transactions", "services", "scripts", *POINTS)
+PARTS = ("overview", "paced", "offered", "clients", "tls", "locks", "transactions", "services", "scripts", *POINTS)
 # The peer that a part needs. Those of the overview depend on its rows.
-PEER_OF_PART = {**dict.fromkeys(("clients", "tls", *report.COORDINATION), "etcd"), "redis": "redis", "scripts": "redis"}
+PEER_OF_PART = {**dict.fromkeys(("paced", "offered", "clients", "tls", *report.COORDINATION), "etcd"),
+                "redis": "redis", "scripts": "redis"}
 
 
 def whole(low, high):

@@ -5,6 +5,7 @@ import time
 import report
 from comparison import ATTEMPTS, CONNECT_SECS, COUNTER, FLUSH_CYCLE, KEYS, RANDOM, TURN, WARMUP, Comparison, Window, say
 from overview import Overview
+from paced import measure_offered, measure_paced
 from systems import HOUR_MS, Failed, run
 
 # For each part: the points to measure, and those of --quick.
@@ -162,7 +163,7 @@ def measure_curve(comparison: Comparison, part: str) -> None:
 def measure_part(comparison: Comparison, part: str) -> None:
     comparisons = {"clients": measure_clients, "tls": measure_tls, "services": measure_services, "redis": measure_redis,
                    "scripts": measure_scripts, "expiry": measure_expiry, "waiters": measure_waiters,
-                   "watches": measure_watches}
+                   "watches": measure_watches, "paced": measure_paced, "offered": measure_offered}
     if part == "overview":
         Overview(comparison).measure()
     elif part in comparisons:

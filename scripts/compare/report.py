@@ -1,5 +1,6 @@
 """Turns the runs into tables and plots, and puts them into the book."""
 
+import math
 import re
 import shutil
 import statistics
@@ -9,7 +10,7 @@ from functools import partial
 from html import escape
 from pathlib import Path
 
-from rows import MOMENTS, PEERS, ROWS, SERIAL_THREADS
+from rows import DISTANT, LARGE, MOMENTS, OFFERED_CLIENTS, PEERS, ROWS, SERIAL_THREADS
 from systems import Failed
 
 KEY = ("system", "part", "op", "point", "variant")
@@ -159,6 +160,31 @@ def baseline_section(results):
     return "Compared with an older binary", text, table(head, rows, 2), {}
 
 
+def milliseconds(results, key, column):
+    """The median with two significant digits."""
+    value = float(f"{results.median(key, column) / 1e3:.2g}")
+    return f"{value:,.0f}" if value >= 10 else f"{value:.2g}"
+
+
+def paced_section(results):
+    rows = [[row.title, *(milliseconds(results, row.key(name), row.column) for name in ("etcd", "quorate")),
+             ratio(results, row.key("quorate"), row.key("etcd"), row.column)]
+            for row in (DISTANT, LARGE) if row.key("quorate") in results.groups]
+    text = ("The requests arrive at a fixed rate, and each latency counts from the time at which its request was due. "
+            "A lower ratio is better. The million keys have values of 100 bytes, and their load runs for 60 s.")
+    return "Writes at a fixed rate", text, table(["load", "etcd, ms", "Quorate, ms", "ratio"], rows), {}
+
+
+def offered_section(results):
+    lines = {title: results.keys(title.lower(), "offered") for title in ("Quorate", "etcd")}
+    rows = [[number(ours[3]), *(milliseconds(results, key, column) for key in (theirs, ours) for column in ("p50_us", "p99_us"))]
+            for ours, theirs in zip(*lines.values())]
+    text = (f"{OFFERED_CLIENTS} clients send writes at a fixed rate. Beyond a system's capacity, they fall behind, and the "
+            "latency grows for as long as the load lasts.")
+    head = ["writes per second", "etcd p50, ms", "p99, ms", "Quorate p50, ms", "p99, ms"]
+    return "Latency by load", text, table(head, rows), {"offered": ("latency, by writes per second", lines)}
+
+
 def best(results, system, op, part="clients"):
     """For each number of clients, the number of connections with which the system was fastest."""
     found = {}
@@ -271,6 +297,7 @@ def curve_section(results, part):
 
 
 SECTIONS = {"overview": overview_section, "baseline": baseline_section, "clients": clients_section, "tls": tls_section,
+            "paced": paced_section, "offered": offered_section,
             **{part: partial(coordination_section, part=part) for part in COORDINATION},
             "services": services_section, "redis": redis_section, "scripts": scripts_section,
             "expiry": expiry_section, "waiters": waiters_section,
@@ -320,6 +347,23 @@ def scale_end(highest):
     return next(step * unit for step in (1, 2, 2.5, 5, 10) if step * unit >= highest)
 
 
+def linear(values):
+    """The marks of an axis, and the position of a value on it, from 0 to 1."""
+    top = scale_end(max(values))
+    return [top * step / 4 for step in range(5)], lambda value: value / top
+
+
+def logarithmic(values):
+    """The same, with a mark for each power of ten."""
+    low, high = math.floor(math.log10(min(values))), math.floor(math.log10(max(values))) + 1
+    return [10 ** power for power in range(low, high + 1)], lambda value: (math.log10(value) - low) / (high - low)
+
+
+# The two diagrams of a plot: their titles, columns and axes.
+RATES = (("operations per second", "ops_per_sec", linear), ("CPU time of the servers per operation, µs", "cpu_us", linear))
+LATENCIES = (("p50, µs", "p50_us", logarithmic), ("p99, µs", "p99_us", logarithmic))
+
+
 def short(value):
     """Formats 12500 as 12.5k."""
     for limit, letter in ((1e6, "M"), (1e3, "k")):
@@ -328,17 +372,16 @@ def short(value):
     return f"{value:g}"
 
 
-def panel(results, left, title, column, lines):
+def panel(results, left, title, column, axis, lines):
     """One diagram. The points have equal distances; a vertical bar shows the lowest and the highest
     round."""
-    top = scale_end(max(max(results.values(key, column)) for keys in lines.values() for key in keys))
+    marks, position = axis([value for keys in lines.values() for key in keys for value in results.values(key, column)])
     points = sorted({key[3] for keys in lines.values() for key in keys})
     at = {point: left + LEFT + 20 + index * (PANEL - LEFT - 50) / max(1, len(points) - 1)
           for index, point in enumerate(points)}
-    height = lambda value: BOTTOM - value / top * (BOTTOM - TOP)
+    height = lambda value: BOTTOM - position(value) * (BOTTOM - TOP)
     drawn = [f'<text x="{left + LEFT}" y="36" font-weight="bold">{escape(title)}</text>']
-    for step in range(5):
-        value = top * step / 4
+    for value in marks:
         drawn.append(f'<path d="M{left + LEFT} {height(value):.1f}H{left + PANEL - 10}" stroke="#ddd"/>'
                      f'<text x="{left + LEFT - 6}" y="{height(value) + 4:.1f}" text-anchor="end">{short(value)}</text>')
     drawn += [f'<text x="{at[point]:.1f}" y="{BOTTOM + 18}" text-anchor="middle">{short(point)}</text>'
@@ -354,8 +397,8 @@ def panel(results, left, title, column, lines):
     return drawn
 
 
-def plot(results, title, lines):
-    """An SVG with two diagrams: throughput, and CPU time."""
+def plot(results, title, lines, diagrams):
+    """An SVG with two diagrams."""
     drawn = [f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {HEIGHT}" font-family="sans-serif" '
              'font-size="12">', f'<rect width="{WIDTH}" height="{HEIGHT}" fill="white"/>',
              f'<text x="{LEFT}" y="16" fill="#555">{escape(title)}</text>']
@@ -363,8 +406,8 @@ def plot(results, title, lines):
         x = PANEL + LEFT + index * 90
         drawn.append(f'<rect x="{x}" y="7" width="10" height="10" fill="{colour}"/>'
                      f'<text x="{x + 15}" y="16">{escape(name)}</text>')
-    drawn += panel(results, 0, "operations per second", "ops_per_sec", lines)
-    drawn += panel(results, PANEL, "CPU time of the servers per operation, µs", "cpu_us", lines)
+    for left, diagram in zip((0, PANEL), diagrams):
+        drawn += panel(results, left, *diagram, lines)
     return "\n".join([*drawn, "</svg>"]) + "\n"
 
 
@@ -374,7 +417,8 @@ def write(results, setting, directory):
     shutil.rmtree(directory / "plots", ignore_errors=True)
     (directory / "plots").mkdir()
     for name, (title, lines) in plots.items():
-        (directory / "plots" / f"{name}.svg").write_text(plot(results, title, lines), encoding="utf-8")
+        image = plot(results, title, lines, LATENCIES if name == "offered" else RATES)
+        (directory / "plots" / f"{name}.svg").write_text(image, encoding="utf-8")
     (directory / "results.md").write_text(text, encoding="utf-8")
 
 

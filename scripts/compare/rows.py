@@ -55,3 +55,24 @@ PEERS = {**dict.fromkeys(("add", "distant", "get", "set"), "etcd"), "incr": "red
          "wait": "replicated"}
 # When a thousand counters are measured as the reference for a million.
 MOMENTS = ("before", "after")
+
+
+class Paced(NamedTuple):
+    """A load with a fixed rate, beside etcd. It has enough clients to keep that rate."""
+
+    title: str
+    rate: int
+    clients: int
+    # The column of runs.tsv that is compared.
+    column: str
+
+    def key(self, system: str) -> tuple[str, str, str, int, str]:
+        """The key of this row's runs (see report.KEY)."""
+        return system, "paced", "write", self.rate, ""
+
+
+DISTANT = Paced(f"500 adds a second, {ROUND_TRIP_MS} ms between servers, p50", 500, 64, "p50_us")
+LARGE = Paced("5,000 writes a second on a million keys, p99", 5_000, 256, "p99_us")
+# The writes per second of the part offered, and the clients that send them.
+OFFERED_RATES = (1_000, 2_000, 5_000, 10_000, 20_000, 40_000)
+OFFERED_CLIENTS = 256

@@ -342,6 +342,11 @@ class Etcd(System):
     def urls(self):
         return ",".join(f"{self.scheme}://127.0.0.1:{ETCD_PORT + number}" for number in (1, 2, 3))
 
+    def usage(self):
+        """The help text, which some versions write to stderr."""
+        done = subprocess.run([str(self.binary), "--help"], capture_output=True, text=True, check=False)
+        return done.stdout + done.stderr
+
     def secure(self):
         """Creates an authority, and one certificate for all members and clients. Returns the members' flags."""
         create = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
@@ -358,15 +363,19 @@ class Etcd(System):
         flags = self.secure() if self.tls else []
         urls = {number: f"{self.scheme}://127.0.0.1:{self.advertised(ETCD_PORT + 100 + number)}" for number in (1, 2, 3)}
         peers = ",".join(f"e{number}={url}" for number, url in urls.items())
+        # If gRPC shares its port with HTTP, it goes through Go's slower HTTP/2 server when TLS is on.
+        http_port = ETCD_PORT + 200 if "--listen-client-http-urls" in self.usage() else ETCD_PORT
         for number in (1, 2, 3):
+            http = [f"--listen-client-http-urls={self.scheme}://127.0.0.1:{http_port + number}"]
             client, peer = (f"{self.scheme}://127.0.0.1:{port + number}" for port in (ETCD_PORT, ETCD_PORT + 100))
             self.launch(f"e{number}", self.binary, "--name", f"e{number}", "--data-dir", self.directory / f"e{number}",
                         "--initial-cluster", peers, "--initial-cluster-state", "new",
                         "--listen-client-urls", client, "--advertise-client-urls", client,
-                        "--listen-peer-urls", peer, "--initial-advertise-peer-urls", urls[number], *flags)
+                        "--listen-peer-urls", peer, "--initial-advertise-peer-urls", urls[number], *flags,
+                        *(http if http_port != ETCD_PORT else []))
         for number in (1, 2, 3):
             self.wait_until(f"e{number} is not healthy",
-                            lambda port=ETCD_PORT + number: b"true" in self.get(port, "/health")[1])
+                            lambda port=http_port + number: b"true" in self.get(port, "/health")[1])
 
 
 class Redis(System):

@@ -80,6 +80,15 @@ class Tables(unittest.TestCase):
         self.assertRegex(text, r"\| 10,000 with a lease each \| 700 .* \*\*0.70x")
         self.assertIn("| 1,000,000 | 12.3 | 500 | 2,000 | 4,000 |", text)
 
+    def test_compares_the_latency_that_matters_for_each_paced_load(self):
+        runs = [sync(), run("etcd", "paced", "write", 500, 500, p50_us=24_000),
+                run("quorate", "paced", "write", 500, 500, p50_us=25_200),
+                run("etcd", "paced", "write", 5_000, 5_000, p99_us=184_000),
+                run("quorate", "paced", "write", 5_000, 5_000, p99_us=9_200)]
+        text, _ = report.page(report.Results(runs), HERE)
+        self.assertIn("p50 | 24 | 25 | **1.05x** |", text)
+        self.assertIn("p99 | 180 | 9.2 | **0.05x** |", text)
+
     def test_compares_a_script_with_incr_on_as_many_keys(self):
         rates = {("INCR", 1): 2_000, ("limiter", 1): 1_000, ("INCR", 1_000): 4_000, ("limiter", 1_000): 3_000}
         runs = [sync(), *(run("quorate", "scripts", op, keys, rate) for (op, keys), rate in rates.items())]
@@ -192,6 +201,11 @@ class Scale(unittest.TestCase):
     def test_the_highest_value_fits(self):
         for highest, end in ((1, 1), (7.5, 10), (20.1, 25), (100, 100), (43_000, 50_000), (999_999, 1_000_000)):
             self.assertEqual(report.scale_end(highest), end)
+
+    def test_a_logarithmic_axis_spans_whole_powers_of_ten(self):
+        marks, position = report.logarithmic([1_800, 950_000])
+        self.assertEqual(marks, [1_000, 10_000, 100_000, 1_000_000])
+        self.assertAlmostEqual(position(10_000), 1 / 3)
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-//! The closed loop of the load generators that `scripts/compare.sh` runs next to `quorate bench`.
+//! The loop of the load generators that `scripts/compare.sh` runs next to `quorate bench`.
 //!
 //! Like `quorate bench`, a generator has one thread, and each client waits for a reply before it
 //! sends the next request. The result covers only operations that end within the measured time,
@@ -21,6 +21,8 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Time limit for connecting, and for the last replies after the measurement.
 const PATIENCE: Duration = Duration::from_secs(10);
+/// Connecting may take this much longer for each key, which it may have to write.
+const PATIENCE_PER_KEY: Duration = Duration::from_micros(300);
 /// Longest latency that the histogram records, in microseconds. Longer ones count as this.
 const LONGEST_US: u64 = 60_000_000;
 /// Pause of a client after a failed request, so that it does not flood a dead server.
@@ -35,6 +37,10 @@ pub struct Load {
     /// Number of keys, which the clients choose with the same probability
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub keys: u32,
+    /// Operations per second of all clients together; latency then counts from the due time [default:
+    /// each client sends as soon as it has a reply]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
+    rate: Option<u32>,
     /// Measured time in seconds
     #[arg(long, default_value = "5", value_parser = seconds)]
     secs: Duration,
@@ -77,10 +83,38 @@ struct Tally {
     first_error: Option<String>,
 }
 
+/// When the operations of one client are due.
+struct Schedule {
+    next: Instant,
+    period: Duration,
+}
+
+impl Schedule {
+    /// Waits for the next operation, at most until `end`. Returns the time at which it was due.
+    async fn due(&mut self, end: Instant) -> Instant {
+        let due = self.next;
+        self.next += self.period;
+        if due > Instant::now() {
+            tokio::time::sleep_until(due.min(end).into()).await;
+        }
+        due
+    }
+}
+
 impl Load {
     /// An upper bound of the time from connecting to the last reply.
     pub fn lifetime(&self) -> Duration {
-        self.warmup + self.secs + 2 * PATIENCE
+        self.connect_limit() + self.warmup + self.secs + PATIENCE
+    }
+
+    fn connect_limit(&self) -> Duration {
+        PATIENCE + self.keys * PATIENCE_PER_KEY
+    }
+
+    /// With a rate, the clients take turns from `begin` on.
+    fn schedule(&self, index: u32, begin: Instant) -> Option<Schedule> {
+        let time_for = |operations: u32| Some(Duration::from_secs(operations.into()) / self.rate?);
+        Some(Schedule { next: begin + time_for(index)?, period: time_for(self.clients)? })
     }
 
     /// Measures the clients that `connect` returns, and prints the result as one JSON object.
@@ -107,19 +141,23 @@ impl Load {
         &self,
         connect: impl Future<Output = Result<Vec<impl Actor>, String>>,
     ) -> Result<Report, String> {
-        let late = |what| format!("{what} took more than {} s", PATIENCE.as_secs());
-        let actors = tokio::time::timeout(PATIENCE, connect).await.map_err(|_| late("connecting"))??;
+        let late = |what, limit: Duration| format!("{what} took more than {} s", limit.as_secs());
+        let limit = self.connect_limit();
+        let actors = tokio::time::timeout(limit, connect).await.map_err(|_| late("connecting", limit))??;
         let latencies = Histogram::new_with_bounds(1, LONGEST_US, 3).map_err(|error| error.to_string())?;
         let tally = Rc::new(RefCell::new(Tally { latencies, errors: 0, first_error: None }));
-        let start = Instant::now() + self.warmup;
+        let begin = Instant::now();
+        let start = begin + self.warmup;
         let end = start + self.secs;
-        let tasks: Vec<_> = actors
-            .into_iter()
-            .map(|actor| spawn_local(repeat(actor, start, end, Rc::clone(&tally))))
+        let tasks: Vec<_> = (0..)
+            .zip(actors)
+            .map(|(index, actor)| {
+                spawn_local(repeat(actor, self.schedule(index, begin), start, end, Rc::clone(&tally)))
+            })
             .collect();
         for task in tasks {
             let ended = tokio::time::timeout_at((end + PATIENCE).into(), task).await;
-            ended.map_err(|_| late("the last reply"))?.map_err(|error| error.to_string())?;
+            ended.map_err(|_| late("the last reply", PATIENCE))?.map_err(|error| error.to_string())?;
         }
         let Tally { latencies, errors, first_error } = &*tally.borrow();
         if latencies.is_empty() {
@@ -140,9 +178,18 @@ impl Load {
 }
 
 /// Runs one client until `end`. Operations that end before `start` are warm-up and do not count.
-async fn repeat(mut actor: impl Actor, start: Instant, end: Instant, tally: Rc<RefCell<Tally>>) {
+async fn repeat(
+    mut actor: impl Actor,
+    mut schedule: Option<Schedule>,
+    start: Instant,
+    end: Instant,
+    tally: Rc<RefCell<Tally>>,
+) {
     loop {
-        let begun = Instant::now();
+        let begun = match &mut schedule {
+            Some(schedule) => schedule.due(end).await,
+            None => Instant::now(),
+        };
         let result = actor.operate().await;
         let now = Instant::now();
         if now >= end {

@@ -16,7 +16,7 @@ use crate::actor::{EtcdActor, Op, name};
 /// The default of etcd's `--max-txn-ops`.
 const PUTS_AT_ONCE: usize = 128;
 
-/// Put closed-loop load on etcd, and print one JSON object
+/// Put load on etcd, and print one JSON object
 #[derive(Debug, Parser)]
 #[command(after_help = "Example: etcd-load --endpoints http://127.0.0.1:12379 --clients 64 --op put")]
 struct Args {
@@ -32,6 +32,9 @@ struct Args {
     /// Size of each value in bytes
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(..=1 << 20))]
     size: u32,
+    /// Write all keys first, as for --op get
+    #[arg(long)]
+    fill: bool,
     /// Use TLS, with the files ca.pem, cert.pem and key.pem in this directory
     #[arg(long, value_name = "DIR")]
     tls: Option<PathBuf>,
@@ -44,7 +47,7 @@ fn main() -> ExitCode {
     args.load.run(prepare(&args))
 }
 
-/// Connects the clients. Before a run of reads, it also writes the keys.
+/// Connects the clients. With `--fill`, or before a run of reads, it also writes the keys.
 async fn prepare(args: &Args) -> Result<Vec<EtcdActor>, String> {
     let options = args.tls.as_deref().map(tls_options).transpose()?;
     let leader = find_leader(&args.endpoints, options.as_ref()).await?;
@@ -52,7 +55,7 @@ async fn prepare(args: &Args) -> Result<Vec<EtcdActor>, String> {
     for _ in 0..args.conns {
         connections.push(connect(leader, options.as_ref()).await?);
     }
-    if args.op == Op::Get {
+    if args.fill || args.op == Op::Get {
         let keys = Vec::from_iter(0..args.load.keys);
         for keys in keys.chunks(PUTS_AT_ONCE) {
             let puts = Vec::from_iter(keys.iter().map(|key| TxnOp::put(name(*key), value(args.size), None)));

@@ -1,0 +1,79 @@
+"""Measures loads that arrive at their own pace. Each latency counts from the time at which its request was due."""
+
+from __future__ import annotations
+
+import random
+import string
+import time
+
+from comparison import CONNECTIONS, TURN, WARMUP, Comparison, Window
+from rows import DISTANT, LARGE, MILLION, OFFERED_CLIENTS, OFFERED_RATES, Paced
+from systems import Etcd, Quorate
+
+# Long enough for a checkpoint of Quorate, and for several flushes.
+LARGE_WINDOW = Window(WARMUP, 60)
+# The keys and the window of that row with --quick.
+QUICK_KEYS, QUICK_WINDOW = 10_000, Window(WARMUP, 2)
+VALUE_BYTES = 100
+# A server judges its distance by the pings of the last 10 s, and the first one has begun alone.
+PING_SECS = 11
+
+
+def command(comparison: Comparison, system: Etcd | Quorate, window: Window, **flags: object) -> list[str]:
+    """Writes of both systems. With a size, those of Quorate are sets, and otherwise adds."""
+    if isinstance(system, Etcd):
+        return comparison.etcd_command(system, window, conns=max(CONNECTIONS), **flags)
+    return comparison.bench_command(system, window, op="set" if "size" in flags else "add", **flags)
+
+
+def measure_row(comparison: Comparison, row: Paced, name: str, system: Etcd | Quorate, window: Window,
+                **flags: object) -> None:
+    load = command(comparison, system, window, clients=row.clients, rate=row.rate, **flags)
+    comparison.measure(system, row.key(name), load)
+
+
+def measure_distant(comparison: Comparison) -> None:
+    systems: dict[str, Etcd | Quorate] = {"etcd": comparison.etcd(), "quorate": comparison.quorate()}
+    for system in systems.values():
+        system.links = comparison.links
+    with systems["etcd"], systems["quorate"]:
+        time.sleep(PING_SECS)
+        for name in comparison.turns(systems):
+            measure_row(comparison, DISTANT, name, systems[name], TURN)
+
+
+def fill(cluster: Quorate, keys: int) -> None:
+    """Creates the registers that `quorate bench --op set --keys KEYS` uses."""
+    width, letters = len(str(keys - 1)), string.ascii_letters + string.digits
+
+    def set_register(number: int) -> dict[str, object]:
+        text = "".join(random.choices(letters, k=VALUE_BYTES))
+        return {"register": {"set": {"name": f"bench-{number:0{width}}", "text": text}}}
+
+    cluster.run_all(keys, set_register)
+
+
+def measure_large(comparison: Comparison) -> None:
+    keys, window = (QUICK_KEYS, QUICK_WINDOW) if comparison.flags.quick else (MILLION, LARGE_WINDOW)
+    for name in comparison.in_turn(("etcd", "quorate")):
+        if name == "etcd":
+            with comparison.etcd() as etcd:
+                measure_row(comparison, LARGE, name, etcd, window, keys=keys, size=VALUE_BYTES, fill=True)
+        else:
+            with comparison.quorate() as cluster:
+                fill(cluster, keys)
+                measure_row(comparison, LARGE, name, cluster, window, keys=keys, size=VALUE_BYTES)
+
+
+def measure_paced(comparison: Comparison) -> None:
+    measure_distant(comparison)
+    measure_large(comparison)
+
+
+def measure_offered(comparison: Comparison) -> None:
+    with comparison.etcd() as etcd, comparison.quorate() as cluster:
+        for rate in OFFERED_RATES:
+            for name, system in comparison.in_turn((("etcd", etcd), ("quorate", cluster))):
+                load = command(comparison, system, comparison.window, clients=OFFERED_CLIENTS, rate=rate)
+                comparison.measure(system, (name, "offered", "write", rate, ""), load)
+                system.settle()
