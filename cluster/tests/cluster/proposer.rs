@@ -51,6 +51,7 @@ async fn with_distant_servers_a_command_does_not_wait_for_the_entry_in_flight() 
             cluster.net.delay(&from, &to, Duration::from_millis(10));
         }
     }
+    // A server judges its distance by the pings of the last 10 s.
     sleep(Duration::from_secs(12)).await;
     for name in [primary, follower] {
         let (alone, _) = add_steadily(&cluster, &name, 1).await;

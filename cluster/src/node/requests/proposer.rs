@@ -476,8 +476,8 @@ impl Flight {
     }
 }
 
-/// Returns how soon after the last batch the next one may be sent, if the quorum is so far away that it
-/// should not wait for the last one's answer.
+/// Returns the time between two small batches if the quorum is far away. If it is near, a small batch waits
+/// for the answer to the previous one.
 fn gap_at(distance: Duration) -> Option<Duration> {
     (distance >= 2 * MIN_GAP).then(|| MIN_GAP.max(distance / IN_FLIGHT_IF_FAR as u32))
 }
