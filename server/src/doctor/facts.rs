@@ -50,8 +50,11 @@ pub struct Silence {
 }
 
 impl Facts {
+    /// A node publishes its detectors only after its server is ready. So it is also enough that the doctor
+    /// has found the name of a node in the directory of `--data`.
     pub(super) fn has_nodes(&self) -> bool {
-        self.nodes.iter().any(|node| node.detectors.is_some())
+        (self.data.is_some() && self.server.is_some())
+            || self.nodes.iter().any(|node| node.detectors.is_some())
     }
 
     pub(super) fn checkups(&self) -> impl Iterator<Item = &Checkup> {

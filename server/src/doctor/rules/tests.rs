@@ -5,7 +5,7 @@ use quorate_api::cluster::{AbsentServer, MemberStatus};
 use quorate_api::dev::{DevAction, DevCommand, DevProcess, ProcessState};
 use quorate_api::nodes::{Detectors, Node};
 use quorate_api::status::ServerStatus;
-use quorate_api::view::{Health, Viewed};
+use quorate_api::view::{Health, View, Viewed};
 use serde_json::json;
 
 use super::*;
@@ -44,6 +44,19 @@ fn codes(change: impl FnOnce(&mut Report)) -> Vec<String> {
 fn text(change: impl FnOnce(&mut Facts)) -> String {
     let [finding] = <[_; 1]>::try_from(findings(change)).unwrap();
     finding.to_string()
+}
+
+#[test]
+fn a_node_that_has_not_published_its_detectors_gets_the_commands_for_nodes() {
+    let with_name = |name: Option<&str>| {
+        text(|facts| {
+            facts.backups.age_ms = None;
+            facts.cluster.view = Some(View::default());
+            (facts.data, facts.server) = (Some("d1".into()), name.map(str::to_owned));
+        })
+    };
+    assert!(with_name(Some("S1")).contains("--to DEST --data d1`"));
+    assert!(with_name(None).contains("--to DEST`"), "the directory of a separate server has no node");
 }
 
 #[test]
