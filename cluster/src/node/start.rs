@@ -399,6 +399,7 @@ impl Node {
             state: state.clone(),
             lanes: lanes.clone(),
             admission: admission.clone(),
+            turns: self.parts.flush_turns.clone(),
             keep: log_keep,
         };
         lifecycle.run("limiting the log", log_limit.run());

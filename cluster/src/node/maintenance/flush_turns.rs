@@ -11,6 +11,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorate_storage::raft_types::NodeId;
 use quorate_storage::state_machine::State;
+use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::{sleep, timeout};
 
 use crate::message::{Reply, Request};
@@ -19,6 +20,8 @@ use crate::node::shared::lanes::{ASK, Lanes};
 
 /// Shorter flushes do not take turns.
 const LONG_FLUSH: Duration = Duration::from_millis(100);
+/// The bytes of pages that a slow machine flushes in a second.
+const FLUSH_RATE: f64 = 32e6;
 /// Maximum time that a flush waits for its turn.
 const MAX_WAIT: Duration = Duration::from_secs(30);
 /// The time between two rounds of questions.
@@ -30,20 +33,25 @@ pub(crate) struct FlushTurns {
     lanes: Arc<Lanes>,
     state: State,
     claims: AtomicBool,
+    /// Only one task of this server has a [`Turn`].
+    taker: Mutex<()>,
 }
 
 /// Other voters wait until this is dropped.
-pub(super) struct Turn<'a>(&'a FlushTurns);
+pub(super) struct Turn<'a> {
+    claims: &'a AtomicBool,
+    _taker: MutexGuard<'a, ()>,
+}
 
 impl Drop for Turn<'_> {
     fn drop(&mut self) {
-        self.0.claims.store(false, Ordering::SeqCst);
+        self.claims.store(false, Ordering::SeqCst);
     }
 }
 
 impl FlushTurns {
     pub(crate) fn new(core: Arc<Core>, lanes: Arc<Lanes>, state: State) -> Self {
-        Self { core, lanes, state, claims: AtomicBool::new(false) }
+        Self { core, lanes, state, claims: AtomicBool::new(false), taker: Mutex::default() }
     }
 
     /// Whether this server claims the turn, or writes its tables or a snapshot without one.
@@ -53,10 +61,8 @@ impl FlushTurns {
 
     /// Waits until no other voter flushes, or until this server must flush anyway.
     pub(super) async fn take(&self) -> Turn<'_> {
-        let (voters, flush_time) = (self.core.voters(), self.state.flush_time());
-        if flush_time >= LONG_FLUSH && voters.contains(&self.core.id) {
-            // The disk of another voter may hang.
-            let patience = MAX_WAIT.min(flush_time * 2 * voters.len() as u32);
+        let turn = Turn { _taker: self.taker.lock().await, claims: &self.claims };
+        if let Some(patience) = self.patience() {
             tokio::select! {
                 biased;
                 () = self.must_flush() => {}
@@ -64,7 +70,23 @@ impl FlushTurns {
             }
         }
         self.claims.store(true, Ordering::SeqCst);
-        Turn(self)
+        turn
+    }
+
+    /// How long to wait for a turn, if turns are of use. Another voter may have a hung disk, or write a long
+    /// backup. The time grows with the node id, so that the waiting voters do not give up together.
+    fn patience(&self) -> Option<Duration> {
+        let (voters, flush_time) = (self.core.voters(), self.expected_flush_time());
+        let rank = voters.iter().position(|id| *id == self.core.id)?;
+        // A quorum of two voters needs both.
+        let is_of_use = flush_time >= LONG_FLUSH && voters.len() > 2;
+        is_of_use.then(|| (flush_time * 2).min(MAX_WAIT / voters.len() as u32) * (rank as u32 + 1))
+    }
+
+    /// The last flush may have had little to do, but the next one can rewrite all pages.
+    fn expected_flush_time(&self) -> Duration {
+        let pages = self.state.read_sized(|_, size| size.paged).unwrap_or_default();
+        self.state.flush_time().max(Duration::from_secs_f64(pages as f64 / FLUSH_RATE))
     }
 
     /// Waits until the changed rows exceed the size at which a flush is due by a quarter.

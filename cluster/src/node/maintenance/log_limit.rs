@@ -11,6 +11,7 @@ use openraft::errors::Fatal;
 use quorate_storage::raft_types::{NodeId, TypeConfig};
 use quorate_storage::state_machine::State;
 
+use super::flush_turns::FlushTurns;
 use crate::node::requests::admission::Admission;
 use crate::node::shared::core::{Core, POLL, RETRY_PAUSE};
 use crate::node::shared::lanes::Lanes;
@@ -35,6 +36,7 @@ pub(crate) struct LogLimit {
     pub(crate) state: State,
     pub(crate) lanes: Arc<Lanes>,
     pub(crate) admission: Arc<Admission>,
+    pub(crate) turns: Arc<FlushTurns>,
     /// See [`NodeOptions::log_keep`](crate::node::NodeOptions::log_keep).
     pub(crate) keep: u64,
 }
@@ -50,10 +52,8 @@ impl LogLimit {
     }
 
     async fn enforce(&self) -> Result<(), Fatal<TypeConfig>> {
-        let (log, disk, raft) = (self.state.log(), &self.admission.disk, &self.core.raft);
-        let bytes = log.disk_bytes();
-        let room = disk.free().saturating_add(bytes).saturating_sub(disk.reserve());
-        let limit = (room / 2).clamp(MIN_BYTES, MAX_BYTES);
+        let (log, raft) = (self.state.log(), &self.core.raft);
+        let (bytes, limit) = (log.disk_bytes(), self.limit());
         log.limit_files(limit / FILES);
         if bytes <= limit && self.core.is_sending_snapshot() {
             // The receiver needs the entries after the snapshot.
@@ -64,11 +64,11 @@ impl LogLimit {
         }
         // A purge keeps half of the limit, so that it is rare.
         let Some(wanted) = log.purge_point(limit / 2) else { return Ok(()) };
-        let flushed = self.core.metrics.borrow_watched().snapshot.map_or(0, |id| id.index);
+        let flushed = self.flushed();
         let applied = self.state.applied().borrow().log_id.map_or(0, |id| id.index);
         if flushed < wanted.min(applied) {
-            // To openraft, a flush is a snapshot. It begins early, to be done when the purge is due.
-            raft.trigger().snapshot().await?;
+            // The flush begins early, to be done when the purge is due.
+            self.begin_flush(wanted.min(applied)).await?;
         }
         let spared = self.matched().into_iter().filter(|(id, _)| bytes <= LAG_BYTES && self.core.alive(*id));
         let upto = spared.map(|(_, index)| index).fold(wanted.min(flushed), u64::min);
@@ -83,6 +83,40 @@ impl LogLimit {
             // purge with one by the number of entries, which can reach up to the flush.
             let laggards = self.matched().into_iter().filter(|(_, index)| *index < flushed);
             self.lanes.end_streams(laggards.map(|(id, _)| id));
+        }
+        Ok(())
+    }
+
+    /// The limit of the log, in bytes.
+    fn limit(&self) -> u64 {
+        let disk = &self.admission.disk;
+        let room = disk.free().saturating_add(self.state.log().disk_bytes()).saturating_sub(disk.reserve());
+        (room / 2).clamp(MIN_BYTES, MAX_BYTES)
+    }
+
+    /// The last entry that openraft may purge. To openraft, a flush is a snapshot.
+    fn flushed(&self) -> u64 {
+        self.core.metrics.borrow_watched().snapshot.map_or(0, |id| id.index)
+    }
+
+    /// Begins a flush that covers the entry `index`. Waits for a turn only while the log is within its limit.
+    async fn begin_flush(&self, index: u64) -> Result<(), Fatal<TypeConfig>> {
+        let is_full = async {
+            while self.state.log().disk_bytes() <= self.limit() {
+                self.core.pace(POLL).await;
+            }
+        };
+        let turn = tokio::select! {
+            biased;
+            () = is_full => None,
+            turn = self.turns.take() => Some(turn),
+        };
+        if self.flushed() < index {
+            self.core.raft.trigger().snapshot().await?;
+            if turn.is_some() {
+                // From then on, the other voters see the flush itself.
+                self.core.pace(POLL).await;
+            }
         }
         Ok(())
     }

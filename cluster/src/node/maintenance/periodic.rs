@@ -91,6 +91,12 @@ pub(crate) async fn flush(periodic: Arc<Periodic>, turns: Arc<FlushTurns>) {
             continue;
         }
         let _turn = turns.take().await;
+        let has_flushed = state.last_flush().applied.is_some_and(|id| id.index > flushed);
+        if has_flushed && !forced {
+            // The wait has ended with another flush, such as that of a backup.
+            last = Instant::now();
+            continue;
+        }
         if core.is_sending_snapshot() {
             // To openraft, the snapshot stays the one that is being sent.
             if let Err(e) = state.flush().await {
