@@ -62,6 +62,20 @@ async fn with_distant_servers_a_command_does_not_wait_for_the_entry_in_flight() 
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_follower_that_is_far_from_only_the_primary_forwards_commands_early_too() {
+    let (cluster, [primary, follower, _]) = Cluster::three_by_role().await;
+    for other in cluster.others(&primary) {
+        cluster.net.delay(&primary, &other, Duration::from_millis(10));
+        cluster.net.delay(&other, &primary, Duration::from_millis(10));
+    }
+    sleep(Duration::from_secs(12)).await;
+    let (alone, _) = add_steadily(&cluster, &follower, 1).await;
+    let (steady, _) = add_steadily(&cluster, &follower, 100).await;
+    assert!(steady <= alone.mul_f64(1.15), "{steady:?} against {alone:?}");
+    cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn with_slow_disks_and_near_servers_commands_share_their_entries() {
     let (cluster, [primary, ..]) = Cluster::three_by_role().await;
     for name in cluster.names() {

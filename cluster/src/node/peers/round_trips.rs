@@ -43,8 +43,12 @@ pub(crate) async fn watch(core: Arc<Core>, lanes: Arc<Lanes>) {
         let times: BTreeMap<_, _> = join_all(measured).await.into_iter().flatten().collect();
         let slowest = times.iter().map(|(id, time)| (*time, *id)).max().filter(|(time, _)| *time >= limit);
         if let Some(distance) = to_quorum(&times, voters.len()) {
+            // The commands of a follower travel to the primary first, however near a quorum is.
+            let to_primary = core.working_leader().and_then(|id| times.get(&id).copied());
+            // The zero of a single voter says nothing about those that join it.
+            distances.retain(|earlier: &Duration| !earlier.is_zero());
             distances.truncate(DISTANCES - 1);
-            distances.push_front(distance);
+            distances.push_front(distance.max(to_primary.unwrap_or_default()));
             core.note_distance(distances.iter().copied().min().unwrap_or(distance));
         }
         core.note_round_trips(times);
