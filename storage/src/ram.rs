@@ -34,6 +34,11 @@ impl Memory {
         self.0
     }
 
+    /// Whether caches and buffers have their full size.
+    pub fn is_ample(self) -> bool {
+        self.0.is_none_or(|limit| limit >= AMPLE_BYTES)
+    }
+
     /// The size for a cache or a buffer that has `full` bytes on a large machine.
     pub fn scale(self, full: usize) -> usize {
         let limit = self.0.map_or(AMPLE_BYTES, |limit| limit.clamp(LEAST_BYTES, AMPLE_BYTES));

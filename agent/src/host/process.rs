@@ -7,6 +7,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::PathBuf;
 
+use quorate_storage::ram::Memory;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use tokio::process::{Child, Command};
@@ -14,6 +15,9 @@ use tokio::sync::oneshot;
 
 use super::{Ended, Process};
 use crate::process::children::{self, Own};
+
+/// The variable with jemalloc's options. It reads them only at the start of a process.
+const ALLOCATOR_OPTIONS: &str = "_RJEM_MALLOC_CONF";
 
 /// A process with its file descriptor (pidfd). Signals go to the descriptor, because the system can
 /// reuse the pid for another process.
@@ -33,6 +37,14 @@ fn current(program: PathBuf) -> PathBuf {
     }
 }
 
+/// Returns the allocator's options for a server, unless the operator has `given` some.
+///
+/// The exit of a process shows only after the kernel has freed its memory, which is several times faster with
+/// huge pages. They take more memory, which a small machine cannot spare.
+fn allocator_options(given: Option<OsString>, memory: Memory) -> Option<OsString> {
+    given.or_else(|| memory.is_ample().then(|| "thp:always".into()))
+}
+
 /// How the detector learns that the process has exited.
 #[derive(Debug)]
 enum End {
@@ -46,6 +58,8 @@ impl OsProcess {
     /// Launches this program with `arguments`. The new process survives if its parent is killed.
     pub(super) fn launch(arguments: &[OsString]) -> io::Result<Self> {
         let mut command = Command::new(current(std::env::current_exe()?));
+        let options = allocator_options(std::env::var_os(ALLOCATOR_OPTIONS), Memory::of_process());
+        command.envs(options.map(|options| (ALLOCATOR_OPTIONS, options)));
         // In a process group of its own, the server does not get Ctrl-C from the terminal. The
         // detector stops it.
         let (mut child, own) = children::spawn(command.args(arguments).process_group(0))?;
@@ -117,6 +131,13 @@ fn descriptor(pid: u32) -> io::Result<OwnedFd> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_server_gets_huge_pages_unless_its_memory_is_small_or_the_operator_has_chosen() {
+        assert_eq!(allocator_options(None, Memory::of(2 << 30)), Some("thp:always".into()));
+        assert_eq!(allocator_options(None, Memory::of(1 << 30)), None);
+        assert_eq!(allocator_options(Some("".into()), Memory::of(2 << 30)), Some("".into()));
+    }
 
     #[test]
     fn launches_the_new_version_after_an_upgrade() {
