@@ -78,7 +78,9 @@ struct Report {
 
 /// What the clients have measured so far.
 struct Tally {
+    /// With a rate, this includes the operations that have no reply at the end.
     latencies: Histogram<u64>,
+    succeeded: u64,
     errors: u64,
     first_error: Option<String>,
 }
@@ -98,6 +100,12 @@ impl Schedule {
             tokio::time::sleep_until(due.min(end).into()).await;
         }
         due
+    }
+
+    /// How long the operation that was due at `first`, and all later ones, have waited at the `end`.
+    fn overdue(&self, first: Instant, end: Instant) -> impl Iterator<Item = Duration> {
+        let times = std::iter::successors(Some(first), |due| Some(*due + self.period));
+        times.take_while(move |due| *due < end).map(move |due| end - due)
     }
 }
 
@@ -145,7 +153,7 @@ impl Load {
         let limit = self.connect_limit();
         let actors = tokio::time::timeout(limit, connect).await.map_err(|_| late("connecting", limit))??;
         let latencies = Histogram::new_with_bounds(1, LONGEST_US, 3).map_err(|error| error.to_string())?;
-        let tally = Rc::new(RefCell::new(Tally { latencies, errors: 0, first_error: None }));
+        let tally = Rc::new(RefCell::new(Tally { latencies, succeeded: 0, errors: 0, first_error: None }));
         let begin = Instant::now();
         let start = begin + self.warmup;
         let end = start + self.secs;
@@ -159,8 +167,8 @@ impl Load {
             let ended = tokio::time::timeout_at((end + PATIENCE).into(), task).await;
             ended.map_err(|_| late("the last reply", PATIENCE))?.map_err(|error| error.to_string())?;
         }
-        let Tally { latencies, errors, first_error } = &*tally.borrow();
-        if latencies.is_empty() {
+        let Tally { latencies, succeeded, errors, first_error } = &*tally.borrow();
+        if *succeeded == 0 {
             return Err(format!("no operation succeeded: {}", first_error.as_deref().unwrap_or("no reply")));
         }
         if let Some(error) = first_error {
@@ -168,7 +176,7 @@ impl Load {
         }
         Ok(Report {
             secs: self.secs.as_secs_f64(),
-            ops_per_sec: (latencies.len() as f64 / self.secs.as_secs_f64()).round(),
+            ops_per_sec: (*succeeded as f64 / self.secs.as_secs_f64()).round(),
             p50_us: latencies.value_at_quantile(0.5),
             p99_us: latencies.value_at_quantile(0.99),
             p999_us: latencies.value_at_quantile(0.999),
@@ -193,12 +201,18 @@ async fn repeat(
         let result = actor.operate().await;
         let now = Instant::now();
         if now >= end {
+            for waited in schedule.iter().flat_map(|schedule| schedule.overdue(begun, end)) {
+                tally.borrow_mut().latencies.saturating_record(waited.as_micros() as u64);
+            }
             return;
         }
         if now >= start {
             let mut tally = tally.borrow_mut();
             match &result {
-                Ok(()) => tally.latencies.saturating_record((now - begun).as_micros() as u64),
+                Ok(()) => {
+                    tally.succeeded += 1;
+                    tally.latencies.saturating_record((now - begun).as_micros() as u64);
+                }
                 Err(error) => {
                     tally.errors += 1;
                     tally.first_error.get_or_insert_with(|| error.to_string());

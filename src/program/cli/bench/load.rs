@@ -243,10 +243,15 @@ impl Worker {
             self.choose();
             let answered = self.until_answered(end).await;
             let now = Instant::now();
-            if answered && now >= start && now < end {
+            if now >= end {
+                break;
+            }
+            if answered && now >= start {
                 self.shared.count(now - due, self.plan.batch);
             }
+            pace.advance();
         }
+        pace.overdue(end).for_each(|waited| self.shared.count(waited, 0));
         // The session and the lease expire by themselves, so this may fail.
         let _ = timeout(CLOSE_TIMEOUT, self.close()).await;
     }

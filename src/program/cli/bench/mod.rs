@@ -63,8 +63,9 @@ bench-000 to bench-999, or with --keys 10, bench-0 to bench-9. --op set writes r
 same names. --clean removes exactly these keys, even if an earlier run created them. With --op lock,
 each client uses one lock; clients share locks if there are fewer --keys than --clients.
 Latency is measured per request, or for locks from the acquire until the release completes.
-With --rate, latency counts from the time at which a request was due. If the result is below that
-rate, the cluster is overloaded, or the rate needs more --clients.";
+With --rate, latency counts from the time at which a request was due, also for requests that have no
+reply at the end. A batch is one request. If the result is below that rate, the cluster is
+overloaded, or the rate needs more --clients.";
 /// Maximum time until there is a primary and all sessions are open.
 const PATIENCE: Duration = Duration::from_secs(15);
 /// The default of `--size`.

@@ -43,6 +43,9 @@ pub(super) async fn run(
             _ => counter.add(1).await.map(drop),
         };
         let now = Instant::now();
+        if now < end {
+            pace.advance();
+        }
         match reply {
             Ok(()) if now >= start && now < end => shared.count(now - due, 1),
             Ok(()) => {}
@@ -52,4 +55,5 @@ pub(super) async fn run(
             }
         }
     }
+    pace.overdue(end).for_each(|waited| shared.count(waited, 0));
 }

@@ -26,19 +26,33 @@ impl Pace {
     }
 
     /// Waits until the next request is due, and returns the time from which its latency counts. Returns
-    /// `None` if the run ends first.
-    pub(super) async fn due(&mut self, end: Instant) -> Option<Instant> {
+    /// `None` at the `end`, and no earlier: a client that closes its session would disturb the others.
+    pub(super) async fn due(&self, end: Instant) -> Option<Instant> {
         let now = Instant::now();
         let due = match self {
             Self::Closed => now,
-            Self::Fixed { next, period } => std::mem::replace(next, *next + *period),
+            Self::Fixed { next, .. } => *next,
         };
-        if due.max(now) >= end {
-            return None;
-        }
         if due > now {
-            sleep_until(due).await;
+            sleep_until(due.min(end)).await;
         }
-        Some(due)
+        (due.max(now) < end).then_some(due)
+    }
+
+    /// Goes on to the next request, after one has ended within the run.
+    pub(super) fn advance(&mut self) {
+        if let Self::Fixed { next, period } = self {
+            *next += *period;
+        }
+    }
+
+    /// How long the requests that are still due have waited at the `end`. Without them, a pause that lasts
+    /// until the end would not show.
+    pub(super) fn overdue(mut self, end: Instant) -> impl Iterator<Item = Duration> {
+        std::iter::from_fn(move || {
+            let Self::Fixed { next, .. } = self else { return None };
+            self.advance();
+            (next < end).then(|| end - next)
+        })
     }
 }

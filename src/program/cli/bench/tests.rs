@@ -107,6 +107,27 @@ async fn a_rate_limits_the_requests_and_a_backlog_counts_as_latency() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn with_a_rate_a_pause_that_lasts_until_the_end_counts_as_latency() {
+    steady_clock();
+    let adds = AtomicUsize::new(0);
+    let server = primary(move |_| {
+        let reply = Act::Reply(200, json!({"previous": 0, "value": 1, "revision": 1}));
+        let is_paused = adds.fetch_add(1, Ordering::Relaxed) >= 20;
+        if is_paused { Act::After(Duration::from_secs(1), Box::new(reply)) } else { reply }
+    })
+    .await;
+    let (report, _) = bench("--clients 2 --rate 100", &server.url()).await;
+    assert!(report["ops"].as_u64() > Some(0) && report["p99_us"].as_u64() > Some(100_000), "{report}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_whose_last_request_is_done_waits_for_the_end() {
+    let end = Instant::now() + Duration::from_secs(1);
+    let last = Pace::of_each(10, Some(1)).last().unwrap();
+    assert_eq!((last.due(end).await, Instant::now()), (None, end));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_batch_counts_each_add() {
     steady_clock();
     let server = primary(|_| Act::Reply(200, json!([]))).await;
