@@ -1,41 +1,87 @@
-//! The longest pause of a client while the primary of three secured nodes is killed or paused.
+//! The longest pause of a client while the primary of three secured nodes fails.
 
 use std::time::Duration;
 
 use quorate_harness::process::kill;
-use quorate_harness::{Cluster, Load, Setup, Signal, ok, step};
+use quorate_harness::{Cluster, Load, Setup, Signal, ok, step, story};
+use serde_json::json;
 use tokio::time::sleep;
 
+use crate::fill::send;
 use crate::report::spread;
 
 /// Longer than the time between two heartbeats of a detector, from which it learns who leads.
 const CALM: Duration = Duration::from_secs(1);
+const BATCH: u64 = 2_000;
+
+#[derive(Clone, Copy)]
+enum Fault {
+    /// `kill -9` of the server. Its detector survives.
+    Crash,
+    /// `SIGSTOP` of the server and its node. Like a machine without power, they answer nothing.
+    Freeze,
+}
 
 pub(crate) async fn run(rounds: u32) {
-    let cluster = Cluster::with(Setup::nodes(3).production_timing()).await;
-    for (what, signal) in [("kill -9", Signal::KILL), ("SIGSTOP", Signal::STOP)] {
-        step!("Send {what} to the primary's server {rounds} times");
-        let mut pauses = Vec::new();
-        for _ in 0..rounds {
-            pauses.push(round(&cluster, signal).await.as_millis());
+    let keys = if story::quick() { BATCH } else { 1_000_000 };
+    let small = Cluster::with(Setup::nodes(3).production_timing()).await;
+    let large = Cluster::with(Setup::nodes(3).production_timing()).await;
+    step!("Give one of two clusters {keys} keys of 100 bytes");
+    fill(&large, keys).await;
+
+    let cases = [
+        ("kill -9 with little data", &small, Fault::Crash),
+        ("kill -9 with many keys", &large, Fault::Crash),
+        ("a frozen machine", &small, Fault::Freeze),
+    ];
+    step!("Let the primary fail in {rounds} rounds");
+    let mut pauses = cases.map(|_| Vec::new());
+    for _ in 0..rounds {
+        wear(&large, keys).await;
+        for ((_, cluster, fault), pauses) in cases.iter().zip(&mut pauses) {
+            pauses.push(pause_by(cluster, *fault).await.as_millis());
         }
+    }
+    for ((what, ..), pauses) in cases.iter().zip(pauses) {
         let [shortest, median, longest] = spread(pauses);
         ok!("longest pause after {what}: median {median} ms, range {shortest} to {longest} ms");
     }
 }
 
-async fn round(cluster: &Cluster, signal: Signal) -> Duration {
+/// Creates the registers that `quorate bench` uses.
+async fn fill(cluster: &Cluster, keys: u64) {
+    let width = (keys - 1).to_string().len();
+    let set =
+        |n| json!({"register": {"set": {"name": format!("bench-{n:0width$}"), "text": format!("{n:0100}")}}});
+    for batch in 0..keys / BATCH {
+        assert_eq!(send(cluster, batch * BATCH..(batch + 1) * BATCH, set).await, None);
+    }
+}
+
+/// Overwrites keys for a while. That splits the huge pages of a server, whose exit then takes longer.
+async fn wear(cluster: &Cluster, keys: u64) {
+    let secs = if story::quick() { 1 } else { 20 };
+    cluster
+        .soon(&format!("bench --op set --size 100 --keys {keys} --clients 64 --rate 1000 --secs {secs}"))
+        .await;
+}
+
+async fn pause_by(cluster: &Cluster, fault: Fault) -> Duration {
     cluster.settled().await;
     sleep(CALM).await;
-    let pid = cluster.server(&cluster.primary().await).server_pid().expect("the primary runs");
+    let primary = cluster.primary().await;
+    let pid = cluster.server(&primary).server_pid().expect("the primary runs");
     // Each load checks a counter of its own.
     let load = Load::start(1, &[&format!("hits-{}", rand::random::<u64>())], &cluster.client());
     load.progress(cluster, 50).await;
-    assert!(kill(signal, pid));
+    match fault {
+        Fault::Crash => assert!(kill(Signal::KILL, pid)),
+        Fault::Freeze => cluster.pause(&primary),
+    }
     load.progress(cluster, 50).await;
     let pause = load.longest_pause();
-    if signal == Signal::STOP {
-        kill(Signal::CONT, pid);
+    if let Fault::Freeze = fault {
+        cluster.resume(&primary);
     }
     load.verify(cluster).await;
     cluster.wait_all_ready().await;

@@ -96,7 +96,11 @@ async fn survive(cluster: &Cluster, data: Data) {
 }
 
 /// Sends a batch until it is not overloaded. Returns the code with which any part of it was refused.
-async fn send(cluster: &Cluster, numbers: Range<u64>, command: impl Fn(u64) -> Value) -> Option<String> {
+pub(crate) async fn send(
+    cluster: &Cluster,
+    numbers: Range<u64>,
+    command: impl Fn(u64) -> Value,
+) -> Option<String> {
     let (url, batch) = (format!("{}/v1/batch", cluster.url("S1")), numbers.map(command).collect());
     let attempt = async || {
         let reply = cluster.http.post(&url, &batch).await?;

@@ -39,7 +39,9 @@ enum Soak {
         #[arg(default_value = "30000")]
         adds: NonZeroU32,
     },
-    /// Measures the longest pause of a client when the primary of three secured nodes is killed or paused
+    /// Measures the longest pause of a client when the primary of three secured nodes fails
+    ///
+    /// Kills its server, with little data and with a million keys in turns, and freezes its whole machine.
     Failover {
         #[arg(default_value = "11")]
         rounds: NonZeroU32,
