@@ -43,20 +43,25 @@ def drain(system: System, worker: list[str], waiting: Callable[[], int]) -> floa
             return (first - left) / elapsed
 
 
+def fill(cluster: Quorate, backlog: int) -> None:
+    cluster.run_all(backlog, lambda _: {"jobs": {"submit": {"queue": "bench", "payload": ""}}})
+
+
+def jobs(cluster: Quorate, port: int) -> dict[str, int]:
+    """The number of jobs in each state, as the server with this HTTP port reports it."""
+    return dict(json.loads(cluster.get(port, "/v1/jobs/queues")[1])["queues"][0]["jobs"])
+
+
 def ours(flags: argparse.Namespace, backlog: int, worker: list[str]) -> float:
     with Quorate(flags.dir / "quorate", flags.binary, 3) as cluster:
-        cluster.run_all(backlog, lambda _: {"jobs": {"submit": {"queue": "bench", "payload": ""}}})
+        fill(cluster, backlog)
         port = cluster.http(cluster.primary())
-
-        def waiting() -> int:
-            return int(json.loads(cluster.get(port, "/v1/jobs/queues")[1])["queues"][0]["jobs"]["ready"])
-
-        return drain(cluster, [*worker, cluster.urls], waiting)
+        return drain(cluster, [*worker, cluster.urls], lambda: jobs(cluster, port)["ready"])
 
 
-def theirs(flags: argparse.Namespace, backlog: int, fill: list[str], worker: list[str], key: str) -> float:
+def theirs(flags: argparse.Namespace, backlog: int, filler: list[str], worker: list[str], key: str) -> float:
     with Redis(flags.dir / "redis", "redis-server", 0) as redis:
-        subprocess.run([*fill, str(REDIS_PORT), str(backlog)], check=True)
+        subprocess.run([*filler, str(REDIS_PORT), str(backlog)], check=True)
         return drain(redis, worker, lambda: int(run("redis-cli", "-p", REDIS_PORT, "LLEN", key)))
 
 
