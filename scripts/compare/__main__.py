@@ -111,7 +111,7 @@ def read_flags():
     parser.add_argument("--tls", action="store_true",
                         help="measure only the part tls, which needs openssl 3")
     parser.add_argument("--baseline", metavar="PATH",
-                        help="measure only the overview, and this older Quorate binary in it, too")
+                        help="measure this older Quorate binary in the overview, too; --parts is then overview by default")
     parser.add_argument("--quick", action="store_true",
                         help="rough results: one round, fewer points")
     parser.add_argument("--etcd", metavar="PATH", help="etcd binary [default: the newest in the PATH]")
@@ -123,9 +123,9 @@ def read_flags():
     flags = parser.parse_args()
     if flags.tls and flags.parts:
         parser.error("--tls is short for --parts tls: give only one of them")
-    if flags.baseline and (flags.tls or flags.parts not in (None, ["overview"])):
-        parser.error("--baseline measures only the overview: leave out --parts and --tls")
-    flags.parts = ["overview"] if flags.baseline else ["tls"] if flags.tls else flags.parts or list(PARTS)
+    if flags.baseline and (flags.tls or "overview" not in (flags.parts or PARTS)):
+        parser.error("--baseline needs the part overview")
+    flags.parts = flags.parts or (["overview"] if flags.baseline else ["tls"] if flags.tls else list(PARTS))
     flags.secs = flags.secs or 2
     flags.rounds = flags.rounds or (1 if flags.quick else 3)
     flags.clients = flags.clients or ([1, 64] if flags.quick else [1, 16, 64, 256])
@@ -185,7 +185,7 @@ def find_programs(flags):
         if not programs["baseline"]:
             raise Failed(f"--baseline {flags.baseline} is not a program: give the path of a Quorate binary")
     programs["quorate"] = build_quorate()
-    if peers & {"etcd", "replicated"}:
+    if peers & {"etcd", "redis", "replicated"}:
         programs.update(build_peer_load())
     return programs
 
@@ -195,7 +195,9 @@ def compare(flags):
     flags.dir = flags.dir.resolve()
     environment.check_disk(flags.dir)
     programs = find_programs(flags)
-    setting = report.Setting(f"{'--quick ' * flags.quick}--rounds {flags.rounds} --secs {flags.secs}",
+    rows = f"--rows {','.join(flags.rows)} " * (tuple(flags.rows) != GROUPS)
+    more = "--baseline OLD_BINARY " * bool(flags.baseline) + "--quick " * flags.quick
+    setting = report.Setting(f"{rows}{more}--rounds {flags.rounds} --secs {flags.secs}",
                              environment.describe_machine(flags.dir), environment.describe_systems(programs))
     (flags.dir / "runs.tsv").write_text("\t".join(report.COLUMNS) + "\n", encoding="utf-8")
     comparison = Comparison(flags, programs)

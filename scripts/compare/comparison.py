@@ -187,7 +187,7 @@ class Comparison:
     def incr_command(self, system: Quorate | Redis, window: Window, clients: int) -> list[str]:
         """Redis needs `WAIT` to reply only after a replica has the write. Quorate always waits for that."""
         return words(self.programs["redis-load"], address=f"127.0.0.1:{system.redis_port}", clients=clients,
-                     wait=isinstance(system, Redis), **window._asdict())
+                     wait=isinstance(system, Redis) and system.replicas > 0, **window._asdict())
 
     def bench_expiry(self, cluster: Quorate, keys: int, begin: float, last: str) -> None:
         """Measures adds of 64 clients from the monotonic time `begin` until the counter `last` is removed."""

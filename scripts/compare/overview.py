@@ -99,9 +99,10 @@ class Overview:
             flags["op"] = "get" if row.op == "get" else "put"
             connections = self.etcd_connections(row, system, flags)
             comparison.measure(system, key, comparison.etcd_command(system, window, conns=connections, **flags))
-        elif row.group in REDIS_COMMANDS:
+        elif row.group in REDIS_COMMANDS and row.size > 1:
+            # Without pipelines, redis-benchmark is slower than Redis.
             comparison.redis_benchmark(system, key, REDIS_COMMANDS[row.group], row.clients, row.size, secs=window.secs)
-        elif isinstance(system, Redis) or row.group == "wait":
+        elif row.op == "INCR":
             comparison.measure(system, key, comparison.incr_command(system, window, row.clients))
         else:
             comparison.measure(system, key, comparison.bench_command(system, window, **flags))

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
+import base64
 import random
-import string
-import time
 
 from comparison import CONNECTIONS, TURN, WARMUP, Comparison, Window
 from rows import DISTANT, LARGE, MILLION, OFFERED_CLIENTS, OFFERED_RATES, Paced
@@ -15,8 +14,6 @@ LARGE_WINDOW = Window(WARMUP, 60)
 # The keys and the window of that row with --quick.
 QUICK_KEYS, QUICK_WINDOW = 10_000, Window(WARMUP, 2)
 VALUE_BYTES = 100
-# A server judges its distance by the pings of the last 10 s, and the first one has begun alone.
-PING_SECS = 11
 
 
 def command(comparison: Comparison, system: Etcd | Quorate, window: Window, **flags: object) -> list[str]:
@@ -37,17 +34,16 @@ def measure_distant(comparison: Comparison) -> None:
     for system in systems.values():
         system.links = comparison.links
     with systems["etcd"], systems["quorate"]:
-        time.sleep(PING_SECS)
         for name in comparison.turns(systems):
             measure_row(comparison, DISTANT, name, systems[name], TURN)
 
 
 def fill(cluster: Quorate, keys: int) -> None:
     """Creates the registers that `quorate bench --op set --keys KEYS` uses."""
-    width, letters = len(str(keys - 1)), string.ascii_letters + string.digits
+    width = len(str(keys - 1))
 
     def set_register(number: int) -> dict[str, object]:
-        text = "".join(random.choices(letters, k=VALUE_BYTES))
+        text = base64.b64encode(random.randbytes(VALUE_BYTES * 3 // 4)).decode()
         return {"register": {"set": {"name": f"bench-{number:0{width}}", "text": text}}}
 
     cluster.run_all(keys, set_register)

@@ -21,6 +21,8 @@ SYNC = ("disk", "disk", "sync", 1, "")
 # The lines around the results of a part, in results.md and in the book.
 BEGIN, END = "<!-- results: {} -->", "<!-- end of the results -->"
 BLOCK = re.compile(f"{BEGIN.format('([a-z]+)')}.*?{END}", re.S)
+# The name of the block that says how all others were measured.
+METHOD = "method"
 # How the results were measured: the flags of compare.sh, the machine, and the version of each system.
 Setting = namedtuple("Setting", "flags machine versions")
 
@@ -85,8 +87,16 @@ class Results:
         return [run for key, runs in self.groups.items() if key[1] == part for run in runs]
 
 
-def number(value, digits=0):
-    return "–" if value is None else f"{value:,.{digits}f}"
+def number(value):
+    return f"{value:,.0f}"
+
+
+def rounded(value):
+    """A measured value with two significant digits. Further ones would show only noise."""
+    if value is None:
+        return "–"
+    value = float(f"{value:.2g}")
+    return f"{value:,.{0 if value >= 10 else 1 if value >= 1 else 2}f}"
 
 
 def table(head, rows, texts=1):
@@ -96,7 +106,7 @@ def table(head, rows, texts=1):
 
 
 def cells(results, key, columns=("ops_per_sec", "p50_us", "p99_us", "cpu_us")):
-    return [number(results.median(key, column), int(column == "cpu_us")) for column in columns]
+    return [rounded(results.median(key, column)) for column in columns]
 
 
 def spread(ours, theirs):
@@ -104,7 +114,7 @@ def spread(ours, theirs):
     of these ratios, or for fewer than four, their range."""
     ratios = [our / their for our, their in zip(ours, theirs)]
     low, _, high = statistics.quantiles(ratios) if len(ratios) > 3 else (min(ratios), None, max(ratios))
-    return f"**{statistics.median(ratios):.2f}x**" + (f" ({low:.2f}–{high:.2f})" if len(ratios) > 1 else "")
+    return f"**{rounded(statistics.median(ratios))}x**" + (f" ({rounded(low)}–{rounded(high)})" if len(ratios) > 1 else "")
 
 
 def ratio(results, ours, theirs, column="ops_per_sec"):
@@ -112,8 +122,7 @@ def ratio(results, ours, theirs, column="ops_per_sec"):
 
 
 def figure(values, column):
-    median = statistics.median(values)
-    return f"{median:,.0f}/s" if column == "ops_per_sec" else f"{median:,.{0 if median >= 100 else 1}f} µs"
+    return rounded(statistics.median(values)) + ("/s" if column == "ops_per_sec" else " µs")
 
 
 def measured_rows(results, system="quorate"):
@@ -134,8 +143,8 @@ def overview_section(results):
         key = row.key("quorate")
         ours = results.values(key, row.column)
         if row.group == "serial":
-            serial.append([row.title, f"{figure(ours, row.column)} ({min(ours):.1f}–{max(ours):.1f})",
-                           f"{round(1e6 / statistics.median(ours), -3):,.0f} adds/s"])
+            serial.append([row.title, f"{figure(ours, row.column)} ({rounded(min(ours))}–{rounded(max(ours))})",
+                           f"{rounded(1e6 / statistics.median(ours))} adds/s"])
         else:
             theirs = reference(results, row, "quorate")
             rows.append([row.title, PEER_TITLES.get(PEERS.get(row.group), "1,000 counters"), figure(theirs, row.column),
@@ -161,9 +170,7 @@ def baseline_section(results):
 
 
 def milliseconds(results, key, column):
-    """The median with two significant digits."""
-    value = float(f"{results.median(key, column) / 1e3:.2g}")
-    return f"{value:,.0f}" if value >= 10 else f"{value:.2g}"
+    return rounded(results.median(key, column) / 1e3)
 
 
 def paced_section(results):
@@ -236,7 +243,7 @@ def coordination_section(results, part):
 
 def expiry_section(results):
     columns = ("ops_per_sec", "p50_us", "p99_us", "p999_us")
-    rows = [[number(key[3]), number(results.median(key, "work_secs"), 1), *cells(results, key, columns)]
+    rows = [[number(key[3]), rounded(results.median(key, "work_secs")), *cells(results, key, columns)]
             for key in results.keys("quorate", "expiry")]
     text = ("The TTLs of all keys end at about the same moment, and no read finds a key after that. The "
             "table shows the time until the primary has removed the last row, and the adds of 64 clients to other "
@@ -311,14 +318,14 @@ def runs_of(results, section):
     return [run for run in results.runs(section) if run["system"] != "baseline"]
 
 
-def source(results, section, setting):
-    """Says how a section was measured."""
-    runs = runs_of(results, section)
+def method(results, setting):
+    """Says how the results were measured."""
+    runs = [run for section in SECTIONS for run in runs_of(results, section)]
     systems, errors = {run["system"] for run in runs}, sum(run.get("errors") or 0 for run in runs)
     versions = ", ".join(version for name, version in setting.versions.items() if name in systems)
-    part = "overview --baseline OLD_BINARY" if section == "baseline" else section
-    return (f"*Measured with `scripts/compare.sh --parts {part} {setting.flags}` {setting.machine}: {versions}. A sync "
-            f"of 100 bytes took {number(results.median(SYNC, 'p50_us'))} µs. "
+    parts = ",".join(dict.fromkeys(run["part"] for run in runs))
+    return (f"*Measured with `scripts/compare.sh --parts {parts} {setting.flags}` {setting.machine}: {versions}. A sync "
+            f"of 100 bytes took {rounded(results.median(SYNC, 'p50_us'))} µs. "
             f"{number(errors) if errors else 'No'} operations failed.*")
 
 
@@ -331,8 +338,8 @@ def page(results, setting):
             title, text, rows, drawn = make(results)
             plots.update(drawn)
             images = [f"![{caption}](plots/{name}.svg)" for name, (caption, _) in drawn.items()]
-            texts += [f"## {title}", BEGIN.format(section), wrap(text), rows, *images,
-                      wrap(source(results, section, setting)), END]
+            texts += [f"## {title}", BEGIN.format(section), wrap(text), rows, *images, END]
+    texts += ["## Method", BEGIN.format(METHOD), wrap(method(results, setting)), END]
     return "\n\n".join(texts) + "\n", plots
 
 
@@ -424,15 +431,20 @@ def write(results, setting, directory):
 
 def publish(directory, book):
     """Replaces the results of each part that was measured, and that the book's page about performance
-    shows. Copies its plot and its runs, too."""
+    shows. Copies its plot and its runs, too. If the page keeps other parts, it also keeps their method, and each
+    new part gets a note of its own."""
     directory, target = Path(directory), book / "performance.md"
     if not (directory / "results.md").exists():
         raise Failed(f"there are no results in {directory}: run compare.sh first")
     blocks = {found[1]: found[0] for found in BLOCK.finditer((directory / "results.md").read_text(encoding="utf-8"))}
     text = target.read_text(encoding="utf-8")
-    parts = [part for part in BLOCK.findall(text) if part in blocks]
+    shown = [part for part in BLOCK.findall(text) if part != METHOD]
+    parts = [part for part in shown if part in blocks]
     if not parts:
         raise Failed(f"{target} shows none of the parts in {directory}: add the lines {BEGIN.format('PART')} and {END}")
+    if parts != shown:
+        note = blocks[METHOD].removeprefix(BEGIN.format(METHOD)).lstrip()
+        blocks = {part: blocks[part].removesuffix(END) + note for part in parts}
     target.write_text(BLOCK.sub(lambda found: blocks.get(found[1], found[0]), text), encoding="utf-8")
     (book / "plots").mkdir(exist_ok=True)
     head, *runs = (directory / "runs.tsv").read_text(encoding="utf-8").splitlines(keepends=True)

@@ -22,6 +22,8 @@ IDLE_CORES, SETTLE_TIMEOUT = 0.2, 2
 CONNECTIONS, BATCH = 8, 1_000
 # The TTL of sessions and leases that must outlive a measurement.
 HOUR_MS = 3_600_000
+# The time until the servers have measured their distance.
+PING_SECS = 2
 # Maximum time until the servers have removed the keys that expire together.
 EXPIRY_TIMEOUT = 300
 
@@ -193,6 +195,8 @@ class Quorate(System):
                             lambda port=self.http(number): self.get(port, "/readyz")[0] == 200)
             # The cluster refuses until the server has caught up.
             self.wait_until(f"{name} is not a voter", lambda name=name: self.is_voter(name) or self.promote(name))
+        if self.links:
+            time.sleep(PING_SECS)
 
     def create(self, identity):
         """Creates the cluster. If it is secured, later requests come from its administrator."""

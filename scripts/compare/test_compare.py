@@ -45,7 +45,7 @@ class Tables(unittest.TestCase):
         rates = (1_000, 9_000, 3_000)
         runs = [sync() for _ in rates] + [run("quorate", "watches", "add", 100, rate, errors=2) for rate in rates]
         text, _ = report.page(report.Results(runs), HERE)
-        self.assertIn("| 100 | 3,000 | 333 | 667 | – | 20.0 |", text)
+        self.assertIn("| 100 | 3,000 | 330 | 670 | – | 20 |", text)
         self.assertIn("--parts watches --rounds 3` here: quorate 1. A sync", text.replace("\n", " "))
         self.assertIn("6 operations failed", text.replace("\n", " "))
 
@@ -57,7 +57,7 @@ class Tables(unittest.TestCase):
                 run("quorate", "clients", "get", 64, 20_000)]
         text, plots = report.page(report.Results(runs), HERE)
         self.assertIn("| put / add | 64 | 4,000 |", text)
-        self.assertIn("**2.50x**", text)
+        self.assertIn("**2.5x**", text)
         self.assertEqual(list(plots), ["clients"])
 
     def test_compares_each_case_of_locks_with_the_same_case_in_etcd(self):
@@ -66,10 +66,10 @@ class Tables(unittest.TestCase):
                 run("etcd", "locks", "lock", 16, 200, "1-conn"), run("etcd", "locks", "recipe", 16, 500, "1-conn"),
                 run("quorate", "locks", "lock", 16, 1_000)]
         text, _ = report.page(report.Results(runs), HERE)
-        self.assertRegex(text, r"each client \(etcd's service\) \| 64 \| 2,000 .* \*\*4.50x")
-        self.assertRegex(text, r"each client \(tuned recipe\) \| 64 \| 3,000 .* \*\*3.00x")
-        self.assertRegex(text, r"handed over \(etcd's service\) \| 16 \| 200 .* \*\*5.00x")
-        self.assertRegex(text, r"handed over \(tuned recipe\) \| 16 \| 500 .* \*\*2.00x")
+        self.assertRegex(text, r"each client \(etcd's service\) \| 64 \| 2,000 .* \*\*4.5x")
+        self.assertRegex(text, r"each client \(tuned recipe\) \| 64 \| 3,000 .* \*\*3.0x")
+        self.assertRegex(text, r"handed over \(etcd's service\) \| 16 \| 200 .* \*\*5.0x")
+        self.assertRegex(text, r"handed over \(tuned recipe\) \| 16 \| 500 .* \*\*2.0x")
 
     def test_shows_what_other_work_costs_the_adds(self):
         waiters = {"own": 700, "shared": 900, "none": 1_000}
@@ -78,15 +78,15 @@ class Tables(unittest.TestCase):
         text, _ = report.page(report.Results(runs), HERE)
         self.assertRegex(text, r"\| 10,000 that share a lease \| 900 .* \*\*0.90x")
         self.assertRegex(text, r"\| 10,000 with a lease each \| 700 .* \*\*0.70x")
-        self.assertIn("| 1,000,000 | 12.3 | 500 | 2,000 | 4,000 |", text)
+        self.assertIn("| 1,000,000 | 12 | 500 | 2,000 | 4,000 |", text)
 
     def test_compares_the_latency_that_matters_for_each_paced_load(self):
         runs = [sync(), run("etcd", "paced", "write", 500, 500, p50_us=24_000),
-                run("quorate", "paced", "write", 500, 500, p50_us=25_200),
+                run("quorate", "paced", "write", 500, 500, p50_us=26_400),
                 run("etcd", "paced", "write", 5_000, 5_000, p99_us=184_000),
                 run("quorate", "paced", "write", 5_000, 5_000, p99_us=9_200)]
         text, _ = report.page(report.Results(runs), HERE)
-        self.assertIn("p50 | 24 | 25 | **1.05x** |", text)
+        self.assertIn("p50 | 24 | 26 | **1.1x** |", text)
         self.assertIn("p99 | 180 | 9.2 | **0.05x** |", text)
 
     def test_compares_a_script_with_incr_on_as_many_keys(self):
@@ -115,24 +115,24 @@ class Overview(unittest.TestCase):
     def test_compares_each_turn_with_its_neighbour(self):
         # The medians of the two systems would give 3x.
         text = self.page("add, 64 clients", {"etcd": (100, 200, 400), "quorate": (500, 600, 2_400)})
-        self.assertIn("| add, 64 clients | etcd | 200/s | 600/s | **5.00x** (3.00–6.00) |", text)
+        self.assertIn("| add, 64 clients | etcd | 200/s | 600/s | **5.0x** (3.0–6.0) |", text)
         self.assertNotIn("baseline", text)
 
     def test_an_outlier_does_not_widen_the_quartiles(self):
-        self.assertEqual(report.spread([1, 4, 4, 5, 6, 6, 90], [1] * 7), "**5.00x** (4.00–6.00)")
+        self.assertEqual(report.spread([1, 4, 4, 5, 6, 6, 90], [1] * 7), "**5.0x** (4.0–6.0)")
 
     def test_compares_the_baseline_with_the_peer_and_the_current_binary(self):
         text = self.page("add, 1 client, p50", {"etcd": [1_000], "quorate": [400], "baseline": [500]})
         self.assertIn("| etcd | 1,000 µs | 400 µs | **0.40x** |", text)
-        self.assertIn("| etcd | 500 µs | **0.50x** | **0.80x** | **1.00x** |", text)
+        self.assertIn("| etcd | 500 µs | **0.50x** | **0.80x** | **1.0x** |", text)
 
     def test_compares_a_million_counters_with_a_thousand_before_and_after(self):
         text = self.page("the same in batches", {"quorate before": [4], "quorate": [15], "quorate after": [6]})
-        self.assertIn("| 1,000 counters | 5.0 µs | 15.0 µs | **3.00x** |", text)
+        self.assertIn("| 1,000 counters | 5.0 µs | 15 µs | **3.0x** |", text)
 
     def test_derives_the_ceiling_from_the_serial_thread(self):
         text = self.page("serial thread, 64 clients", {"quorate": (7, 8, 10)})
-        self.assertIn("| 8.0 µs (7.0–10.0) | 125,000 adds/s |", text)
+        self.assertIn("| 8.0 µs (7.0–10) | 120,000 adds/s |", text)
 
     def test_systems_go_first_equally_often(self):
         comparison = Comparison(Namespace(secs=2), {})
@@ -179,11 +179,24 @@ class Files(unittest.TestCase):
             image = xml.parse(book / "plots/servers.svg").getroot()
             self.assertEqual(len(image.findall("{*}circle")), 6)
 
+    def test_a_page_whose_parts_are_all_new_has_one_note_on_the_method(self):
+        with tempfile.TemporaryDirectory() as name:
+            runs = [sync(), *(run("quorate", part, "add", 3, 1_000) for part in ("servers", "flight"))]
+            report.write(report.Results(runs), HERE, Path(name))
+            Path(name, "runs.tsv").write_text("head\n")
+            page = Path(name, "book/performance.md")
+            page.parent.mkdir()
+            blocks = (f"{report.BEGIN.format(part)}\nstale\n{report.END}\n" for part in ("servers", "flight", "method"))
+            page.write_text("".join(blocks), encoding="utf-8")
+            report.publish(name, page.parent)
+            text = page.read_text(encoding="utf-8")
+            self.assertEqual((text.count("Measured with"), text.count("stale")), (1, 0), text)
+
     def test_the_page_of_the_book_has_marks_of_known_parts(self):
         text = (Path(__file__).parents[2] / "docs/book/src/performance.md").read_text(encoding="utf-8")
         parts = report.BLOCK.findall(text)
         self.assertIn("overview", parts)
-        self.assertLessEqual(set(parts), set(report.SECTIONS))
+        self.assertLessEqual(set(parts), {*report.SECTIONS, report.METHOD})
         self.assertEqual(len(parts), text.count(report.END))
 
 

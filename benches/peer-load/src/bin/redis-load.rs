@@ -1,5 +1,5 @@
-//! A load generator for `INCR` with `WAIT`. `redis-benchmark` cannot send this pair, because it
-//! repeats a single command.
+//! A load generator for `INCR`, alone or with `WAIT`. `redis-benchmark` cannot send this pair, and
+//! without pipelines it is slower than Redis.
 
 use std::io::{Error, ErrorKind, Result, Write as _};
 use std::net::SocketAddr;
