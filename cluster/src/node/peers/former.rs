@@ -60,7 +60,7 @@ impl FormerPeers {
         let mut asked = BTreeSet::from([self.core.id]);
         let mut called = Voters::new();
         loop {
-            let voters = self.voters();
+            let (change, voters) = (self.core.membership_change(), self.voters());
             // Other parts report an unreadable state.
             match self.state.read(Facts::read) {
                 Ok(Ok(Facts { is_on: false, .. })) => history.sets.clear(),
@@ -94,7 +94,7 @@ impl FormerPeers {
             tokio::select! {
                 biased;
                 () = self.core.pace(PAUSE) => {}
-                () = self.core.leader_may_change(PAUSE) => {}
+                () = change => {}
             }
         }
     }
