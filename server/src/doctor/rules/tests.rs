@@ -5,7 +5,7 @@ use quorate_api::cluster::{AbsentServer, MemberStatus};
 use quorate_api::dev::{DevAction, DevCommand, DevProcess, ProcessState};
 use quorate_api::nodes::{Detectors, Node};
 use quorate_api::status::ServerStatus;
-use quorate_api::view::{Health, View, Viewed};
+use quorate_api::view::{Health, Viewed};
 use serde_json::json;
 
 use super::*;
@@ -49,11 +49,11 @@ fn text(change: impl FnOnce(&mut Facts)) -> String {
 #[test]
 fn a_node_that_has_not_published_its_detectors_gets_the_commands_for_nodes() {
     let with_name = |name: Option<&str>| {
-        text(|facts| {
+        let all = findings(|facts| {
             facts.backups.age_ms = None;
-            facts.cluster.view = Some(View::default());
             (facts.data, facts.server) = (Some("d1".into()), name.map(str::to_owned));
-        })
+        });
+        all.into_iter().find(|finding| finding.code == "no_backup").unwrap().fix
     };
     assert!(with_name(Some("S1")).contains("--to DEST --data d1`"));
     assert!(with_name(None).contains("--to DEST`"), "the directory of a separate server has no node");
