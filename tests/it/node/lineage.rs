@@ -272,6 +272,9 @@ async fn the_old_machine_does_not_restore_beside_a_cluster_that_has_moved_away_f
     old.boot(&[]).await;
     old.schedule(&mounted).await.expect(0);
     old.until_backed_up(&old.backups).await;
+    // A server stores the voters' addresses up to a second after its first backup has begun.
+    let history = old.node().data.join("node/former-peers");
+    until("the server has stored its address", async || ensure(history.exists(), "no file")).await;
     old.node().stop(Signal::TERM).await.expect(0);
 
     fs::remove_file(&mounted).expect("a link");
