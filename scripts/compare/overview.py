@@ -102,7 +102,7 @@ class Overview:
         elif row.group in REDIS_COMMANDS and row.size > 1:
             # Without pipelines, redis-benchmark is slower than Redis.
             comparison.redis_benchmark(system, key, REDIS_COMMANDS[row.group], row.clients, row.size, secs=window.secs)
-        elif row.op == "INCR":
+        elif isinstance(system, Redis) or row.op == "INCR":
             comparison.measure(system, key, comparison.incr_command(system, window, row.clients))
         else:
             comparison.measure(system, key, comparison.bench_command(system, window, **flags))
