@@ -272,9 +272,6 @@ async fn the_old_machine_does_not_restore_beside_a_cluster_that_has_moved_away_f
     old.boot(&[]).await;
     old.schedule(&mounted).await.expect(0);
     old.until_backed_up(&old.backups).await;
-    // A server stores the voters' addresses up to a second after its first backup has begun.
-    let history = old.node().data.join("node/former-peers");
-    until("the server has stored its address", async || ensure(history.exists(), "no file")).await;
     old.node().stop(Signal::TERM).await.expect(0);
 
     fs::remove_file(&mounted).expect("a link");
@@ -304,6 +301,18 @@ async fn the_old_machine_does_not_restore_beside_a_cluster_that_has_moved_away_f
     })
     .await;
     old.boot(&["--restore-from", &old.backups]).await;
+}
+
+#[tokio::test]
+async fn a_server_stores_the_addresses_of_the_voters_before_the_first_backup() {
+    let cluster = Cluster::start(1).await;
+    let server = cluster.server("S1");
+    until("the server has stored its address", async || {
+        let stored = fs::read(server.data.join("node/former-peers")).unwrap_or_default();
+        let stored = String::from_utf8_lossy(&stored).into_owned();
+        ensure(stored.contains(&server.peer.address()), stored)
+    })
+    .await;
 }
 
 #[tokio::test]

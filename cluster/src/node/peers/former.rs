@@ -60,26 +60,17 @@ impl FormerPeers {
         let mut asked = BTreeSet::from([self.core.id]);
         let mut called = Voters::new();
         loop {
-            let (change, voters) = (self.core.membership_change(), self.voters());
+            let change = self.core.membership_change();
+            let voters = self.voters();
             // Other parts report an unreadable state.
-            match self.state.read(Facts::read) {
-                Ok(Ok(Facts { is_on: false, .. })) => history.sets.clear(),
-                Ok(Ok(Facts { has_backups: true, .. })) => {
-                    self.inherit(&mut history, &mut asked).await;
-                    history.record(voters.clone());
-                }
-                _ => {}
+            let facts = self.state.read(Facts::read).ok().and_then(Result::ok);
+            // A backup can list the voters at any moment, so they are stored before there is one, and before
+            // this task waits for the network.
+            match facts {
+                Some(Facts { is_on: false, .. }) => history.sets.clear(),
+                _ if voters.is_empty() => {}
+                _ => history.record(voters.clone()),
             }
-            let abandoned = history.abandoned(&voters);
-            if !abandoned.is_subset(&called) {
-                tracing::info!(
-                    addresses = ?abandoned,
-                    hint = "when those machines are retired: quorate cluster set call-former-peers off",
-                    "calling former addresses of the voters, so that no restore starts there"
-                );
-            }
-            called = abandoned;
-            self.call(&called).await;
             if history != stored {
                 match history.store(&self.state).await {
                     Ok(()) => stored.clone_from(&history),
@@ -89,6 +80,19 @@ impl FormerPeers {
                         }
                     }
                 }
+            }
+            if let Some(Facts { is_on: true, has_backups: true }) = facts {
+                self.inherit(&mut history, &mut asked).await;
+                let abandoned = history.abandoned(&voters);
+                if !abandoned.is_subset(&called) {
+                    tracing::info!(
+                        addresses = ?abandoned,
+                        hint = "when those machines are retired: quorate cluster set call-former-peers off",
+                        "calling former addresses of the voters, so that no restore starts there"
+                    );
+                }
+                called = abandoned;
+                self.call(&called).await;
             }
             // A voter can come and go within one pause, so a change of the members also wakes this task.
             tokio::select! {

@@ -1,4 +1,4 @@
-//! The addresses that the voters have had since the first backup, in the file `DIR/node/former-peers`.
+//! The addresses that the voters have had, in the file `DIR/node/former-peers`.
 //!
 //! A backup may list any of them. No newer backup outdates one: the old machines may read another location,
 //! a mirror, or a directory of their own.
