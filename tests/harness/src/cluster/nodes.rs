@@ -40,7 +40,9 @@ impl Cluster {
         }
         names.iter().for_each(|name| self.start_peer(name));
         let first = self.server(&names[0]);
-        let token = first.soon("token create harness --allow *=admin").await.stdout.trim().to_owned();
+        // After an unknown outcome, only the same process can repeat the command, because it has the secret.
+        let created = first.soon("token create harness --allow *=admin --timeout 30s").await;
+        let token = created.stdout.trim().to_owned();
         let ca = std::fs::read_to_string(first.data.join("ca.pem")).expect("a certificate");
         self.use_keys(Keys { ca, token });
     }
