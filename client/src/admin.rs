@@ -3,11 +3,17 @@
 use quorate_api::paths;
 use quorate_api::session::{CloseSessions, SessionPage, SessionsClosed};
 use quorate_api::tokens::{JoinTokens, Rotation, TokenChanged};
+use quorate_api::whoami::Whoami;
 
 use super::request::{Repeat, Request, body};
 use super::{Client, Reply, Result, decode};
 
 impl Client {
+    /// The name and the permissions of this client's token.
+    pub async fn whoami(&self) -> Result<Reply<Whoami>> {
+        self.get(paths::cluster::WHOAMI, Vec::new()).await
+    }
+
     /// The tokens with which servers can join, without their secrets. To revoke one, pass its name to
     /// [`Client::change_token`].
     pub async fn join_tokens(&self) -> Result<Reply<JoinTokens>> {

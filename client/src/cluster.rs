@@ -170,6 +170,23 @@ impl Client {
         self.change(paths::cluster::MEMBERS, &change).await
     }
 
+    /// Gives the vote of the server `name` to the learner with the node id `by`, in one change, and removes
+    /// `name`. With `if_membership`, this is only done if the membership still has this log id.
+    pub async fn replace_voter(
+        &self,
+        name: &str,
+        by: u64,
+        if_membership: Option<&str>,
+    ) -> Result<Reply<Members>> {
+        let change = MembersChange {
+            name: Some(name.to_owned()),
+            by: Some(by),
+            if_membership: if_membership.map(str::to_owned),
+            ..MembersChange::new(MemberOp::Replace)
+        };
+        self.change(paths::cluster::MEMBERS, &change).await
+    }
+
     /// Transfers the leadership to the server `to`, or to one that the primary chooses. With
     /// `if_membership`, this is only done if the membership still has this log id.
     pub async fn transfer(&self, to: Option<&str>, if_membership: Option<&str>) -> Result<Reply<Members>> {

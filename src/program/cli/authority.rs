@@ -3,12 +3,14 @@
 use std::path::{Path, PathBuf};
 
 use quorate_api::authority::Step;
+use quorate_api::tokens::TokenChange;
 use quorate_client::{Client, Error};
 use quorate_storage::fence::AUTHORITY;
 use quorate_tls::{Keyring, show_fingerprint};
 
 use super::output::{CliError, Output, Printed};
-use super::status;
+use super::terminal::cell;
+use super::{login, status};
 use crate::config::{self, Config};
 
 /// Reads the keys of the server whose data directory is `data`.
@@ -47,18 +49,61 @@ pub(super) fn for_browsers(keyring: &Keyring) -> String {
     )
 }
 
-/// Replaces the authority, or finishes that.
-pub(super) async fn replace(client: &Client, finish: bool) -> Result<Printed, Error> {
-    let (step, note) = match finish {
-        false => (
-            Step::Begin,
-            "the servers have new certificates, and still trust the earlier authority. Give all clients the \
-             new ca.pem from a server's data directory, and run `quorate login` with it. Give nodes \
-             with --secret-file the output of `quorate node secret --data DIR`. After two minutes, run `quorate cluster ca rotate --finish`",
-        ),
-        true => (Step::Finish, "the earlier authority is no longer trusted"),
-    };
+/// The first step of a rotation.
+pub(super) async fn begin(client: &Client) -> Result<Printed, Error> {
+    let note = "the servers have new certificates, and still trust the earlier authority. Give all clients the \
+                new ca.pem from a server's data directory, and run `quorate login` with it. Give nodes with \
+                --secret-file the output of `quorate node secret --data DIR`. After two minutes, run `quorate \
+                cluster ca rotate --finish`";
+    take_step(client, Step::Begin, note).await
+}
+
+/// The second step. Tokens that the earlier secret has created outlive it, unless they are revoked.
+pub(super) async fn finish(client: &Client, revoke_logins: bool) -> Result<Printed, Error> {
+    let printed = take_step(client, Step::Finish, "the earlier authority is no longer trusted").await?;
+    // Only now, because the earlier secret could create further tokens until this step.
+    let listed = logins(client).await;
+    match &listed {
+        Ok(names) if names.is_empty() => {}
+        Ok(names) if !revoke_logins => Output::note(&format!(
+            "warning: these tokens from `login --secret-file` are still administrators: {}. To end one, run \
+             `quorate token revoke NAME`",
+            cell(&names.join(", "))
+        )),
+        Err(error) if !revoke_logins => {
+            Output::note(&format!("warning: cannot list the tokens from `login --secret-file`: {error}"));
+        }
+        _ => revoke(client, listed).await.inspect_err(|_| {
+            Output::note(
+                "the rotation is finished, but tokens may be left: see `quorate token list`, and revoke those \
+                 that begin with `login-`",
+            );
+        })?,
+    }
+    Ok(printed)
+}
+
+async fn take_step(client: &Client, step: Step, note: &str) -> Result<Printed, Error> {
     let reply = client.replace_authority(step).await?;
     let hash = show_fingerprint(&reply.authority.0);
     Ok(Printed { note: Some(note.to_owned()), ..Printed::new(hash, reply.body) })
+}
+
+/// The names of the tokens that `login --secret-file` has created.
+async fn logins(client: &Client) -> Result<Vec<String>, Error> {
+    let tokens = client.tokens().await?.data.tokens;
+    Ok(tokens.into_iter().filter(login::is_from_secret).map(|token| token.name).collect())
+}
+
+async fn revoke(client: &Client, names: Result<Vec<String>, Error>) -> Result<(), Error> {
+    let mut names = names?;
+    // The caller's own token comes last, because it revokes the others.
+    let own = client.whoami().await?.data.name;
+    names.sort_by_key(|name| Some(name) == own.as_ref());
+    for name in names {
+        let done = format!("{} is revoked", cell(&name));
+        client.change_token(&TokenChange::Revoke { name }).await?;
+        Output::note(&done);
+    }
+    Ok(())
 }

@@ -8,7 +8,7 @@ use clap::Args;
 use quorate_api::paths;
 use quorate_api::problem::code;
 use quorate_api::status::Role;
-use quorate_api::tokens::{Hash, TokenChange};
+use quorate_api::tokens::{Hash, Token, TokenChange};
 use quorate_client::{Client, Error};
 use quorate_machine::access::Grant;
 use quorate_ports::client::chain;
@@ -42,6 +42,8 @@ For a proxy with its own certificate, --ca names the proxy's CA.";
 const CONTACT: Duration = Duration::from_secs(5);
 /// Maximum time to create a token with the secret. The cluster may have just been started.
 const FOUNDING: Duration = Duration::from_secs(30);
+/// The names of the tokens that this command creates begin with it.
+const TOKEN_PREFIX: &str = "login-";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLE)]
@@ -99,13 +101,20 @@ pub(crate) fn run(arguments: LoginArgs, config: &Config) -> Result<Exit, CliErro
 
 /// Creates an administrator's token, which can be revoked without replacing the secret.
 async fn create_token(secret: &ClusterSecret, urls: &[String]) -> Result<String, CliError> {
-    let name = format!("login-{:.40}-{:06x}", machine_name(), rand::random::<u32>() >> 8);
+    let name = format!("{TOKEN_PREFIX}{:.40}-{:06x}", machine_name(), rand::random::<u32>() >> 8);
     let client = Client::builder().servers(urls).tls_config(as_holder(secret)?).timeout(FOUNDING).build()?;
     let token = Secret::new().map_err(CliError::failed)?;
     let (hash, allow) = (Hash(token.hash()), vec![Grant::everything().to_string()]);
     client.change_token(&TokenChange::Create { name: name.clone(), hash, allow, ttl_ms: None }).await?;
     Output::note(&format!("created the administrator's token {name}; `quorate token revoke` ends it"));
     Ok(token.to_token().to_string())
+}
+
+/// Whether the token has the name and the permissions that [`create_token`] gives.
+pub(super) fn is_from_secret(token: &Token) -> bool {
+    let number = token.name.strip_prefix(TOKEN_PREFIX).and_then(|rest| Some(rest.rsplit_once('-')?.1));
+    number.is_some_and(|number| number.len() == 6 && number.bytes().all(|digit| digit.is_ascii_hexdigit()))
+        && token.allow == [Grant::everything().to_string()]
 }
 
 /// Asks a server for the certificate of its cluster's authority, and the user whether it is the

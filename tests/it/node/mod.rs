@@ -10,6 +10,7 @@ pub(crate) mod peers;
 mod repair;
 mod rotation;
 mod start;
+mod stopping;
 
 use std::sync::Arc;
 

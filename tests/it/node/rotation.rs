@@ -6,6 +6,7 @@ use std::time::Duration;
 use quorate_harness::{Cluster, Server, Setup, ensure};
 use quorate_tls::{ClusterKeys, Keyring};
 
+use super::peers::{as_user, log_in};
 use super::{ALL, until_settled};
 
 fn keyring(node: &Server) -> Keyring {
@@ -115,4 +116,39 @@ async fn a_repeated_finish_reaches_a_member_that_an_earlier_primary_has_missed()
     };
     cluster.until("all servers have answered", repeat).await;
     check_keys(&cluster, &rotating.without_earlier());
+}
+
+/// Returns a cluster before the second step, in which a user has logged in twice with the secret.
+async fn with_logins() -> Cluster {
+    let (cluster, _) = rotating_cluster().await;
+    let first = cluster.server("S1");
+    let secret = cluster.run(&["node", "secret", "--data", &first.data.to_string_lossy()]).await.expect(0);
+    fs::write(cluster.dir().join("secret"), secret.stdout).expect("a file");
+    first.soon("token create login-service --allow *=admin").await;
+    log_in(&cluster).await;
+    log_in(&cluster).await;
+    ALL.iter().for_each(|name| cluster.advance_clock(name, Duration::from_secs(120)));
+    cluster
+}
+
+async fn count_logins(cluster: &Cluster) -> usize {
+    cluster.server("S1").soon("token list").await.stdout.matches("login-").count()
+}
+
+#[tokio::test]
+async fn the_second_step_names_the_tokens_of_the_secret() {
+    let cluster = with_logins().await;
+    let finished = cluster.server("S1").soon("cluster ca rotate --finish").await;
+    assert_eq!(finished.stderr.matches("login-").count(), 2, "{}", finished.stderr);
+    assert_eq!(count_logins(&cluster).await, 3);
+}
+
+#[tokio::test]
+async fn the_second_step_can_revoke_them_even_if_the_caller_has_one() {
+    let cluster = with_logins().await;
+    as_user(&cluster, "cluster ca rotate --revoke-logins").await.fails(2, "--finish");
+    let finish = async || as_user(&cluster, "cluster ca rotate --finish --revoke-logins").await.ok();
+    cluster.until("the rotation is finished", finish).await;
+    assert_eq!(count_logins(&cluster).await, 1, "only the user's own name is left");
+    as_user(&cluster, "token list").await.expect(1);
 }

@@ -4,6 +4,9 @@ mod events;
 mod follow;
 mod live;
 mod log;
+mod resize;
+mod safe_to_stop;
+mod waiting;
 mod watch;
 
 use std::ffi::OsStr;
@@ -26,7 +29,7 @@ use super::output::{CliError, Exit, Printed};
 use super::sessions::SessionsAction;
 use super::status;
 use super::terminal::cell;
-use super::upgrade::{self, UpgradeAction};
+use super::upgrade::UpgradeAction;
 use crate::config::{self, Config};
 
 const EXAMPLE: &str = "\
@@ -140,6 +143,9 @@ enum ClusterAction {
     /// Remove a server from the cluster, or retire one that is absent
     #[command(after_help = "Example:\n  quorate cluster remove S2")]
     Remove(Change),
+    /// Change the number of voters, and choose the servers that leave
+    #[command(after_help = resize::HELP)]
+    Resize(resize::Flags),
     /// Transfer leadership to another server
     #[command(after_help = "Example:\n  quorate cluster transfer S2")]
     Transfer {
@@ -161,18 +167,8 @@ enum ClusterAction {
     #[command(subcommand, after_help = "Example:\n  quorate cluster upgrade status")]
     Upgrade(UpgradeAction),
     /// Check that the cluster keeps working if a server stops now. Exit code 0: yes; 1: no
-    #[command(after_help = "Example:\n  quorate cluster safe-to-stop S2 && systemctl restart quorate")]
-    SafeToStop {
-        /// Name of the server [default: that of the node on this machine]
-        name: Option<String>,
-        /// Retry for up to this long until the answer is yes. Gives up after 10 s without a primary,
-        /// because there is then no majority to protect
-        #[arg(long, value_name = "TIME", value_parser = config::duration)]
-        wait: Option<Duration>,
-        /// After a yes, wait this long before exiting, so that load balancers can drain the server
-        #[arg(long, value_name = "TIME", value_parser = config::duration)]
-        linger: Option<Duration>,
-    },
+    #[command(after_help = safe_to_stop::HELP)]
+    SafeToStop(safe_to_stop::Flags),
     /// Change a cluster-wide setting
     #[command(after_help = "\
 Example:
@@ -230,6 +226,9 @@ enum CaAction {
         /// Stop trusting the old CA. Allowed from two minutes after the first step
         #[arg(long)]
         finish: bool,
+        /// Also revoke the admin tokens that `quorate login --secret-file` has created
+        #[arg(long, requires = "finish")]
+        revoke_logins: bool,
     },
 }
 
@@ -287,14 +286,11 @@ pub(crate) fn run(
         ClusterAction::Ca(CaAction::Show { data }) => authority::show(data, &server()?)?,
         ClusterAction::Init(flags) => founding::init(flags, &server()?, registry)?,
         ClusterAction::Restore(flags) => founding::restore(flags, &server()?, registry)?,
-        ClusterAction::SafeToStop { name, wait, linger } => {
-            let connection = arguments.connect.resolve(&config()?)?;
-            return upgrade::safe_to_stop(
-                &connection,
-                name,
-                wait.unwrap_or_default(),
-                linger.unwrap_or_default(),
-            );
+        ClusterAction::SafeToStop(flags) => {
+            return safe_to_stop::run(flags, &arguments.connect.resolve(&config()?)?);
+        }
+        ClusterAction::Resize(flags) => {
+            resize::run(&flags, &arguments.connect.resolve_with(&config()?, CHANGE_TIMEOUT)?)?;
         }
         ClusterAction::Status { watch: true } => {
             live::run(&arguments.connect.resolve(&config()?)?, watch::run)?
@@ -368,9 +364,13 @@ async fn perform(client: &Client, action: &ClusterAction, node: Option<&Path>) -
         // `run` has handled it.
         ClusterAction::Init(_)
         | ClusterAction::Restore(_)
-        | ClusterAction::SafeToStop { .. }
+        | ClusterAction::SafeToStop(_)
+        | ClusterAction::Resize(_)
         | ClusterAction::Ca(CaAction::Show { .. }) => Ok(Printed::new(String::new(), String::new())),
-        ClusterAction::Ca(CaAction::Rotate { finish }) => authority::replace(client, *finish).await,
+        ClusterAction::Ca(CaAction::Rotate { finish: false, .. }) => authority::begin(client).await,
+        ClusterAction::Ca(CaAction::Rotate { revoke_logins, .. }) => {
+            authority::finish(client, *revoke_logins).await
+        }
         ClusterAction::Status { .. } => {
             let reply = client.detailed_cluster().await?;
             Ok(Printed::new(status::render(&reply, node), reply.body))

@@ -1,0 +1,80 @@
+//! Judges from the status alone whether a server may stop.
+
+use quorate_api::cluster::{ClusterStatus, MemberStatus};
+use quorate_api::status::Role;
+use quorate_cluster::node::CAUGHT_UP;
+
+/// Whether a server may stop, and why.
+#[derive(Debug)]
+pub(super) enum Answer {
+    Yes(String),
+    NotYet(String),
+    /// Waiting cannot help.
+    Never(String),
+}
+
+/// Whether the member can acknowledge the next write.
+pub(in crate::cli::cluster) fn is_fit(member: &MemberStatus) -> bool {
+    let is_current = member.heard == Some(true) && member.lag.is_some_and(|lag| lag <= CAUGHT_UP);
+    is_current && member.ready == Some(true) && member.disk_low != Some(true)
+}
+
+pub(super) fn judge(status: &ClusterStatus, name: &str) -> Answer {
+    if status.servers.iter().all(|member| member.name != name) {
+        let name = quorate_machine::secrets::redact(name);
+        return Answer::NotYet(format!("no member is called {name}; `quorate cluster members` lists them"));
+    }
+    if status.primary.is_none() {
+        return Answer::NotYet("the cluster has no primary; `quorate doctor` shows why".to_owned());
+    }
+    if status.membership.joint {
+        return Answer::NotYet("a membership change is in progress; wait until it is finished".to_owned());
+    }
+    let voters: Vec<_> = status.servers.iter().filter(|member| member.voter == Some(true)).collect();
+    let (fit, unfit): (Vec<&MemberStatus>, Vec<_>) =
+        voters.iter().filter(|member| member.name != name).partition(|member| is_fit(member));
+    let count = format!("{} of {} voters remain without {name}", fit.len(), voters.len());
+    if fit.len() * 2 > voters.len() && fit.iter().any(|member| member.role != Some(Role::Witness)) {
+        return Answer::Yes(count);
+    }
+    let unfit: Vec<&str> = unfit.iter().map(|member| member.name.as_str()).collect();
+    Answer::NotYet(match unfit.is_empty() {
+        true => format!("only {count}. Add a server or a witness first"),
+        false => format!("only {count}. Down, behind or out of disk space: {}", unfit.join(", ")),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_api::status::ServerStatus;
+
+    use super::*;
+
+    #[test]
+    fn a_server_may_stop_if_a_majority_of_fit_voters_remains() {
+        let member = |name: &str| MemberStatus {
+            server: ServerStatus { name: name.to_owned(), ready: Some(true), ..ServerStatus::default() },
+            voter: Some(name != "learner"),
+            heard: Some(true),
+            lag: Some(0),
+            ..MemberStatus::default()
+        };
+        let names = ["S1", "S2", "S3", "learner"];
+        let healthy = ClusterStatus {
+            primary: Some("S1".to_owned()),
+            servers: names.map(member).into(),
+            ..ClusterStatus::default()
+        };
+        let after = |change: fn(&mut ClusterStatus)| {
+            let mut status = healthy.clone();
+            change(&mut status);
+            Vec::from_iter(names.into_iter().filter(|name| matches!(judge(&status, name), Answer::Yes(_))))
+        };
+        assert_eq!(after(|_| ()), names);
+        assert_eq!(after(|status| status.servers[2].heard = Some(false)), ["S3", "learner"]);
+        assert_eq!(after(|status| status.servers[2].lag = Some(CAUGHT_UP + 1)), ["S3", "learner"]);
+        assert_eq!(after(|status| drop(status.servers.remove(2))), ["learner"]);
+        assert!(after(|status| status.membership.joint = true).is_empty());
+        assert!(after(|status| status.primary = None).is_empty());
+    }
+}

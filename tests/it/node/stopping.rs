@@ -1,0 +1,109 @@
+//! `cluster safe-to-stop --reserve` and `cluster resize`, which the Helm chart runs.
+
+use quorate_harness::{Cluster, Server, Setup, Signal, ensure, until};
+
+use super::until_settled;
+
+const RESERVE: &str = "cluster safe-to-stop --reserve";
+
+async fn nodes(count: usize) -> Cluster {
+    let mut cluster = Cluster::new(Setup { has_secret: true, ..Setup::nodes(count) }).await;
+    cluster.launch().await;
+    let first = cluster.server("S1");
+    first.soon("cluster set stabilization 1s").await;
+    until_voters(first, count).await;
+    cluster
+}
+
+async fn until_voters(node: &Server, count: usize) {
+    node.until_status("all servers vote", |it| {
+        it.settled == Some(true) && it.membership.voters.len() == count
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn only_one_of_two_callers_may_stop_until_its_server_has_restarted() {
+    let cluster = nodes(3).await;
+    let pair = ["S2", "S3"].map(|name| cluster.server(name));
+    let answers = until("one caller gets a yes", async || {
+        let answers = tokio::join!(pair[0].admin(RESERVE), pair[1].admin(RESERVE));
+        let answers = [answers.0.code, answers.1.code];
+        ensure(answers.contains(&0), answers).map(|()| answers)
+    })
+    .await;
+    let (first, second) = match answers {
+        [0, 1] => (pair[0], pair[1]),
+        [1, 0] => (pair[1], pair[0]),
+        other => panic!("exit codes {other:?}"),
+    };
+    second.soon("cluster safe-to-stop").await;
+    first.soon(RESERVE).await;
+    second.admin(&format!("{RESERVE} --wait 1s")).await.expect(1).says(&first.name);
+
+    first.stop(Signal::TERM).await.expect(0);
+    cluster.start_server(&first.name);
+    // Sooner than the permit expires.
+    second.soon(RESERVE).await;
+    first.admin(RESERVE).await.expect(1);
+}
+
+#[tokio::test]
+async fn a_reservation_does_not_wait_where_that_cannot_help() {
+    let cluster = nodes(3).await;
+    let first = cluster.server("S1");
+    let wait = format!("{RESERVE} --wait 1h");
+    first.admin(&format!("{wait} nobody")).await.expect(1).says("no: ");
+
+    // The only voter can pass on its vote too.
+    first.soon("cluster resize 1 --drain S1,S3").await;
+    first.soon("cluster resize 1 --drain S2,S3").await;
+    // The manager takes back a server whose vote was replaced.
+    for name in ["S2", "S3"] {
+        first.soon(&format!("{wait} {name}")).await.says("no vote");
+    }
+    cluster.kill9("S2");
+    cluster.kill9("S3");
+    first.soon("cluster resize 1 --retire S2,S3").await;
+    first.admin(&wait).await.expect(1).says("no: ");
+}
+
+#[tokio::test]
+async fn a_full_cluster_can_still_restart_its_servers() {
+    let cluster = nodes(3).await;
+    let first = cluster.server("S1");
+    first.soon("cluster set max-state-size 1").await;
+    cluster.cli("kv set new value").await.fails(1, "max-state-size");
+    first.soon(RESERVE).await;
+}
+
+#[tokio::test]
+async fn five_nodes_become_three_and_five_again() {
+    let cluster = nodes(5).await;
+    let first = cluster.server("S1");
+    first.soon("cluster transfer S5").await;
+    cluster.kill9("S2");
+    first.until_status("S2 is missed", |it| it.servers.iter().any(|it| it.heard == Some(false))).await;
+    first.admin("cluster resize 3 --drain S4,S5 --wait 1s").await.fails(1, "Nothing was changed");
+    assert_eq!(first.status().await.expect("a status").settings["target-size"], "5");
+
+    cluster.start_server("S2");
+    let resized = first.soon("cluster resize 3 --drain S4,S5 --json").await.json();
+    let mut voters: Vec<String> = serde_json::from_value(resized["voters"].clone()).expect("names");
+    voters.sort();
+    assert_eq!(voters, ["S1", "S2", "S3"]);
+    first.admin("cluster resize 3 --retire S4,S5 --wait 1s").await.fails(1, "has not stopped");
+    for name in ["S4", "S5"] {
+        cluster.server(name).stop(Signal::TERM).await.expect(0);
+    }
+    first.soon("cluster resize 3 --retire S4,S5").await;
+    let status = until_settled(first).await;
+    assert!(status.servers.len() == 3 && status.absent.is_empty(), "{status:?}");
+
+    // One returns with its old disk, and one with an empty one.
+    first.soon("cluster resize 5").await;
+    cluster.start_server("S4");
+    cluster.wipe("S5");
+    cluster.join("S5", "S1").await;
+    until_voters(first, 5).await;
+}
