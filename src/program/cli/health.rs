@@ -9,12 +9,13 @@ use quorate_api::paths;
 use quorate_ports::client::chain;
 use quorate_tls::Introduction;
 use quorate_tls::rustls::ClientConfig;
+use reqwest::StatusCode;
 
 use super::addresses::socket;
 use super::admin::{local_node, unreadable};
 use super::connect::runtime;
 use super::output::{CliError, Exit};
-use crate::config::Config;
+use crate::config::{self, Config};
 use crate::node::addresses::{Ports, reachable};
 use crate::node::store::Store;
 
@@ -26,7 +27,7 @@ The command checks the node in DIR, or else the address in QUORATE_LISTEN, or 12
 needs no token. A healthy server responds, but may have no primary or still be waiting for peers.
 
 Exit codes: 0 healthy, 1 unhealthy.";
-/// Time limit for each of the two requests, with TLS and without.
+/// Default time limit for each of the two requests, with TLS and without.
 const LIMIT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Args)]
@@ -38,9 +39,15 @@ pub(crate) struct HealthArgs {
     /// Data directory of the node [default: as for `quorate node`]
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
+    /// How long to wait for the answer [default: 2s]
+    #[arg(long, value_name = "TIME", value_parser = config::duration)]
+    timeout: Option<Duration>,
 }
 
-pub(crate) fn run(HealthArgs { ready, data }: HealthArgs, config: &Config) -> Result<Exit, CliError> {
+pub(crate) fn run(
+    HealthArgs { ready, data, timeout }: HealthArgs,
+    config: &Config,
+) -> Result<Exit, CliError> {
     let dir = data.map_or_else(|| local_node(config), Ok)?;
     let address = match Store::of(&dir).settings().map_err(|error| unreadable(&dir, &error))? {
         Some(settings) => settings.addresses.local(settings.addresses.ports.clients),
@@ -48,7 +55,8 @@ pub(crate) fn run(HealthArgs { ready, data }: HealthArgs, config: &Config) -> Re
             .pick("listen", None, socket)?
             .map_or(SocketAddr::from((Ipv4Addr::LOCALHOST, Ports::USUAL.clients)), reachable),
     };
-    runtime()?.block_on(check(address, if ready { paths::READY } else { paths::HEALTH }))?;
+    let path = if ready { paths::READY } else { paths::HEALTH };
+    runtime()?.block_on(check(address, path, timeout.unwrap_or(LIMIT)))?;
     Ok(Exit::Done)
 }
 
@@ -57,22 +65,26 @@ pub(super) fn why_not_ready(dir: &Path) -> Option<String> {
     let addresses = Store::of(dir).settings().ok()??.addresses;
     let address = addresses.local(addresses.ports.clients);
     let asking = async {
-        check(address, paths::HEALTH).await.ok()?;
-        check(address, paths::READY).await.err()
+        check(address, paths::HEALTH, LIMIT).await.ok()?;
+        check(address, paths::READY, LIMIT).await.err()
     };
     runtime().ok()?.block_on(asking).map(|error| error.message)
 }
 
-async fn check(address: SocketAddr, path: &str) -> Result<(), CliError> {
+async fn check(address: SocketAddr, path: &str, limit: Duration) -> Result<(), CliError> {
     // The request stays on this machine and has no secret, so any cluster's certificate will do.
     let tls = Introduction::new().config().map_err(CliError::failed)?;
-    let builder = quorate_resolver::http::builder().no_proxy().timeout(LIMIT);
+    let builder = quorate_resolver::http::builder().no_proxy().timeout(limit);
     let client =
         builder.tls_backend_preconfigured(ClientConfig::clone(&tls)).build().map_err(CliError::failed)?;
     let get = |scheme| client.get(format!("{scheme}://{address}{path}")).send();
     let answer = match get("https").await {
         Ok(answer) => answer,
-        Err(error) => get("http").await.map_err(|_| CliError::failed(chain(&error)))?,
+        Err(error) => match get("http").await {
+            // A secured port refuses plain requests, which says nothing about why the first one has failed.
+            Ok(answer) if answer.status() != StatusCode::BAD_REQUEST => answer,
+            _ => return Err(CliError::failed(chain(&error))),
+        },
     };
     if answer.status().is_success() {
         return Ok(());

@@ -114,3 +114,25 @@ async fn another_user_is_told_to_log_in() {
     }
     fs::set_permissions(&data, fs::Permissions::from_mode(0o700)).unwrap();
 }
+
+#[tokio::test]
+async fn a_slow_handshake_is_not_reported_as_a_lack_of_tls() {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    let port = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = port.local_addr().unwrap().to_string();
+    let serving = async {
+        let _handshake = port.accept().await.unwrap();
+        let (mut plain, _) = port.accept().await.unwrap();
+        assert!(plain.read(&mut [0; 4096]).await.unwrap() > 0);
+        plain.write_all(b"HTTP/1.1 400 Bad Request\r\ncontent-length: 0\r\n\r\n").await.unwrap();
+        std::future::pending().await
+    };
+    let dir = quorate_harness::temp_dir("health-");
+    let words = ["health", "--timeout", "1s", "--data", &dir.path().to_string_lossy()];
+    let variables = [("QUORATE_LISTEN", address.as_str())];
+    tokio::select! {
+        run = quorate_harness::cli::with_environment(words, &variables) => drop(run.fails(1, "timed out")),
+        () = serving => {}
+    }
+}
