@@ -16,7 +16,7 @@ use quorate_storage::identity::Identity;
 use quorate_storage::raft_types::NodeInfo;
 use quorate_tls::rustls::pki_types::UnixTime;
 use quorate_tls::rustls::time_provider::DefaultTimeProvider;
-use quorate_tls::{Joining, KeyError, KeyFiles as _, Keyring, SealingKey, Secret};
+use quorate_tls::{ClusterSecret, Joining, KeyError, KeyFiles as _, Keyring, SealingKey, Secret};
 
 use crate::clock::Clock;
 use crate::key_files::KeysOn;
@@ -67,6 +67,26 @@ pub fn secure_on(
     ];
     let commands = commands.map(|command| Command::sessionless(ACCESS_SERVICE, codec::encode(&command)));
     Ok(commands.into())
+}
+
+/// Like [`secure_on`], but with the authority of `secret`, and without a first token.
+///
+/// # Errors
+/// When the files cannot be written.
+pub fn secure_with(
+    secret: &ClusterSecret,
+    fs: &Arc<dyn FileSystem>,
+    data: &Path,
+    identity: &Identity,
+    info: &NodeInfo,
+    clock: &dyn Clock,
+) -> Result<Vec<Command>, KeyError> {
+    let now = UnixTime::since_unix_epoch(Duration::from_millis(clock.wall()));
+    let subject = subject_of(identity.cluster_id.clone(), identity.node_id, info);
+    secret.issue(&subject, now)?.store_in(&KeysOn(Arc::clone(fs)), data)?;
+    let keys = secret.keys();
+    let authority = Authority { certificates: keys.authorities.clone(), sealed_key: keys.sealed_key.clone() };
+    Ok(vec![Command::sessionless(ACCESS_SERVICE, codec::encode(&AccessCommand::SetAuthority(authority)))])
 }
 
 /// Removes the keys of an earlier server, which would make the new one expect a secured cluster.

@@ -283,6 +283,17 @@ pub(crate) async fn bootstrap(
     Ok(builder.bind().await?.bootstrap(backups, interrupt).await?)
 }
 
+/// Answers `/healthz` in the place of the server until `work` is done. `doing` describes that work.
+pub(crate) async fn answer_while<T>(
+    args: ServerArgs,
+    doing: &str,
+    registry: &Registry,
+    work: impl Future<Output = T>,
+) -> Result<T, ServerError> {
+    let builder = builder(args, Services { registry: registry.clone(), hooks: None });
+    Ok(builder.bind().await?.answer_while(doing, work).await?)
+}
+
 fn check_files() -> Result<(), ServerError> {
     Budget::of_process().too_few().map_or(Ok(()), |why| Err(ServerError::TooFewFiles(why)))
 }

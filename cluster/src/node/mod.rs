@@ -54,7 +54,7 @@ use quorate_tls::{ClusterSecret, Keyring, Role, Subject};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-pub use self::bootstrap::{Backups, Bootstrap, LONG_SILENCE, LastState, Target};
+pub use self::bootstrap::{Backups, Bootstrap, Holding, LONG_SILENCE, LastState, Target};
 use self::consensus::fencing::Fencing;
 use self::consensus::follower::Follower;
 use self::consensus::leadership::Leadership;

@@ -25,6 +25,9 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use super::peer::Peer;
 use super::{Dial, Stream};
 
+/// The end of the error if an empty server answers in the place of a member. The doctor looks for this text,
+/// because released servers report no code.
+pub const WITHOUT_DATA: &str = "runs there without data, and waits for its peers";
 /// Time limit for a handshake. It takes milliseconds, unless the other side hangs.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The server sends this byte when it has accepted the client's certificate.
@@ -168,7 +171,7 @@ impl Dial for TlsDial {
                 let server = server_of(stream.get_ref().1.peer_certificates().unwrap_or_default())?;
                 if id != 0 && server.node_id != id {
                     return Err(io::Error::other(match server.node_id {
-                        0 => format!("{} runs there without data, and waits for its peers", server.name),
+                        0 => format!("{} {WITHOUT_DATA}", server.name),
                         other => format!(
                             "{} (node {other}) has that address now, instead of node {id}",
                             server.name

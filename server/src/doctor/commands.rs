@@ -12,20 +12,6 @@ const OF_ADMINISTRATORS: [&str; 8] =
 /// Those among them whose `--data` is a directory to create.
 const FOUNDING: [&str; 2] = ["cluster init", "cluster restore"];
 
-/// Whether systemd runs the node in `dir`. This assumes that all machines are set up like this one.
-pub(super) fn is_unit(dir: &Path) -> bool {
-    dir == Path::new(SYSTEM_DATA) && Path::new("/run/systemd/system").exists()
-}
-
-/// Returns the command that starts the node in `dir`.
-pub fn start_node(dir: &Path) -> String {
-    if is_unit(dir) {
-        "sudo systemctl restart quorate-node".to_owned()
-    } else {
-        format!("quorate node --data {}", shell::path(dir))
-    }
-}
-
 /// Adds `--data` to each administrator's command that `text` has between backticks.
 pub fn with_data(text: &str, dir: &Path) -> String {
     let needs_data = |words: &str| {

@@ -10,8 +10,10 @@ use quorate_api::nodes::Node;
 use quorate_api::status::ServerStatus;
 use quorate_api::version::ClusterVersion;
 use quorate_api::view::Viewed;
+use quorate_cluster::transport::tls::WITHOUT_DATA;
 
 use super::commands::SYSTEM_DATA;
+use super::place::Place;
 
 /// What the servers have reported.
 #[derive(Debug, Default)]
@@ -87,6 +89,22 @@ impl Facts {
     pub(super) fn foreign_cluster(&self, name: &str) -> Option<&str> {
         let cluster = &self.viewed(name)?.replica.as_ref()?.cluster_id;
         (Some(cluster) != self.cluster.cluster_id.as_ref()).then_some(cluster)
+    }
+
+    /// Whether a node without a replica answers at the server's address.
+    pub(super) fn is_empty(&self, name: &str) -> bool {
+        let mut errors =
+            self.links().filter(|(_, to)| to.name == name).filter_map(|(_, to)| to.error.as_ref());
+        errors.any(|error| error.contains(WITHOUT_DATA))
+    }
+
+    pub(super) fn place<'a>(&'a self, name: &'a str) -> Place<'a> {
+        let peer =
+            self.servers().find(|server| server.name == name).and_then(|server| server.peer.as_deref());
+        // A server that is no longer a member has only its URL.
+        let absent = self.absent.iter().find(|server| server.name == name);
+        let address = peer.or_else(|| absent?.url.split('/').nth(2));
+        Place::new(name, address.unwrap_or_default(), self.dir(name))
     }
 
     pub(super) fn is_member(&self, name: &str) -> bool {

@@ -8,6 +8,7 @@ pub mod commands;
 mod facts;
 pub mod finding;
 mod outage;
+mod place;
 mod rules;
 
 use std::time::Duration;
@@ -16,6 +17,7 @@ use quorate_api::cluster::MemberStatus;
 use quorate_api::status::ServerState;
 
 pub use self::facts::{Facts, Silence};
+pub use self::place::Place;
 
 /// Time limit for the measurements of one server.
 pub const CHECKUP_LIMIT: Duration = Duration::from_secs(15);

@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 
 use quorate_api::dev::{DevAction, DevProcess};
 use quorate_api::doctor::{Finding, Severity};
+use quorate_api::status::{Role, ServerStatus};
 use quorate_api::view::Health;
 use quorate_storage::fence::HELD;
 use quorate_text::shell;
 
-use super::commands::{is_unit, start_node};
 use super::facts::{Facts, suspects};
 use super::finding::{self, Kind, list};
 
@@ -19,6 +19,8 @@ use super::finding::{self, Kind, list};
 enum Fault {
     /// Nothing answers on the machine. From outside, a partition looks the same.
     Silent,
+    /// A node without a replica answers, and waits to join.
+    Empty,
     /// The local detector answers, but its server has ended or hangs.
     Down,
     /// An operator has told the local detector to keep the server down.
@@ -32,7 +34,7 @@ enum Fault {
 impl Fault {
     fn kind(self) -> Kind {
         match self {
-            Self::Silent => finding::SILENT,
+            Self::Silent | Self::Empty => finding::SILENT,
             Self::Down => finding::DOWN,
             Self::Held => finding::HELD,
             Self::CutOff => finding::CUT_OFF,
@@ -57,6 +59,7 @@ impl<'a> Outage<'a> {
         let names = names
             .chain(removed.filter(|name| facts.viewed(name).is_none_or(|seen| seen.state != Health::Alive)));
         let fault = |name| match facts.viewed(name).filter(|seen| !seen.lfd_silent) {
+            _ if facts.is_empty(name) => Fault::Empty,
             None => Fault::Silent,
             Some(_) if facts.foreign_cluster(name).is_some() => Fault::Foreign,
             Some(seen) if seen.state == Health::Alive => Fault::CutOff,
@@ -108,11 +111,37 @@ impl<'a> Outage<'a> {
         let mut finding = finding::NO_PRIMARY.about(&names, evidence)?;
         self.advise(&mut finding, &names);
         // A recovery can lose writes, so it is no advice while enough machines show signs of life.
-        let may_be_lost = !self.facts.is_majority(|name| self.faults.get(name) != Some(&Fault::Silent));
-        if may_be_lost && self.facts.dev.is_none() {
-            finding.fix += " Only if a majority is lost for good: `quorate recover plan`";
+        let may_have_data = |name: &str| !matches!(self.faults.get(name), Some(Fault::Silent | Fault::Empty));
+        if !self.facts.is_majority(may_have_data) && self.facts.dev.is_none() {
+            match self.only_survivor() {
+                Some(survivor) => self.advise_recovery(&mut finding, survivor),
+                None => finding.fix += " Only if a majority is lost for good: `quorate recover plan`",
+            }
         }
         Some(finding)
+    }
+
+    /// The data server that `--recover` can continue with, because all other voters are empty.
+    fn only_survivor(&self) -> Option<&ServerStatus> {
+        let facts = self.facts;
+        let is_left = |name: &str| facts.votes(name) && self.faults.get(name) != Some(&Fault::Empty);
+        match Vec::from_iter(facts.servers().filter(|server| is_left(&server.name)))[..] {
+            [only] if !self.includes(&only.name) && only.role != Some(Role::Witness) => Some(only),
+            _ => None,
+        }
+    }
+
+    fn advise_recovery(&self, finding: &mut Finding, survivor: &ServerStatus) {
+        let name = &survivor.name;
+        finding.fix = format!(
+            "Only {name} has data; the other nodes run with empty directories. If you can bring their disks \
+             back, do that. Otherwise restart {name} as the survivor. That keeps the CA, the tokens and all up to \
+             revision {}. Later writes may be lost, even if they were acknowledged.",
+            survivor.revision.unwrap_or_default()
+        );
+        let place = self.facts.place(name);
+        let commands = place.recover(self.facts.cluster.cluster_id.as_deref().unwrap_or("ID"));
+        finding.commands = commands.iter().map(|command| place.located(command)).collect();
     }
 
     /// Describes machines with the same fault, in a cluster that has a majority without them.
@@ -183,6 +212,15 @@ impl<'a> Outage<'a> {
         let (facts, machines) = (self.facts, list(names));
         let relaunches = facts.cluster.settings.get("restart").is_none_or(|policy| policy != "never");
         match (fault, facts.has_nodes()) {
+            (Fault::Empty, _) => format!(
+                "The node on {machines} runs without data, and can join only while a majority has its data. \
+                 Its log says what it waits for."
+            ),
+            (Fault::Silent, true) if names.iter().all(|name| facts.place(name).is_pod()) => {
+                format!(
+                    "Find out why {machines} does not run. If it runs, check its log, the network and DNS."
+                )
+            }
             (Fault::Silent, true) => {
                 format!("Start the node on {machines}. If it runs, check its log, the network and DNS.")
             }
@@ -216,11 +254,11 @@ impl<'a> Outage<'a> {
         }
     }
 
-    /// Each command ends with a comment that says where to run it.
     fn commands(&self, name: &str) -> Vec<String> {
-        let (facts, dir) = (self.facts, self.facts.dir(name));
-        let of_unit = |command: &str| is_unit(dir).then(|| command.to_owned());
+        let facts = self.facts;
+        let place = facts.place(name);
         let commands = match self.faults[name] {
+            Fault::CutOff if place.is_pod() => Vec::from_iter(place.network_rules()),
             Fault::CutOff => {
                 let member = facts.servers().find(|server| server.name == name);
                 let peer = member.and_then(|server| server.peer.as_ref()?.rsplit_once(':'));
@@ -235,18 +273,12 @@ impl<'a> Outage<'a> {
             }
             _ if !facts.has_nodes() => Vec::new(),
             Fault::Foreign => Vec::new(),
-            Fault::Silent => vec![Some(start_node(dir))],
-            Fault::Down => vec![
-                Some(format!("df -h {}", shell::path(dir))),
-                of_unit("sudo journalctl -u quorate-node -n 50"),
-                of_unit(&start_node(dir)),
-            ],
-            Fault::Held => {
-                let release = format!("rm {}", shell::path(dir.join(HELD)));
-                vec![of_unit(&format!("sudo {release}")).or(Some(release)), of_unit(&start_node(dir))]
-            }
+            Fault::Silent => place.if_silent(),
+            Fault::Empty => Vec::from_iter(place.log()),
+            Fault::Down => place.if_down(),
+            Fault::Held => place.if_held(),
         };
-        commands.into_iter().flatten().map(|command| format!("{command}  # on {name}")).collect()
+        commands.iter().map(|command| place.located(command)).collect()
     }
 }
 

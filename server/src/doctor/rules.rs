@@ -1,7 +1,5 @@
 //! Judges the facts about a running cluster. Each rule returns the evidence for one finding.
 
-use std::path::Path;
-
 use quorate_api::checkup::{Checkup, Report};
 use quorate_api::cluster::MEMORY_FULL;
 use quorate_api::doctor::{Finding, Severity};
@@ -10,13 +8,13 @@ use quorate_api::version::ClusterVersion;
 use quorate_machine::versions::FIRST_RELEASE;
 use quorate_policy::hashes::{DIFFER, disagreement, first_difference};
 use quorate_storage::ram;
-use quorate_text::shell;
 use quorate_tls::HttpCertificate;
 
-use super::commands::{start_node, with_data};
+use super::commands::with_data;
 use super::facts::{Facts, suspects};
 use super::finding::{self, Kind, Observations};
 use super::outage::{Outage, advise_dev};
+use super::place::Place;
 use crate::checkup::STATE_FULL;
 
 /// The shortest session lasts a second.
@@ -53,7 +51,7 @@ impl Facts {
         let lacks_inodes =
             self.checkups().any(|server| server.inodes_free.is_some_and(|free| free < MIN_INODES));
         let columns = if lacks_inodes { " --output=avail,iavail" } else { "" };
-        let free_space = |dir: &Path| format!("df -h{columns} {}", shell::path(dir));
+        let free_space = |place: &Place<'_>| place.free_space(columns);
         // In cluster version 1, servers that differ only in the texts of refusals converge by themselves.
         let is_final = self.no_majority() && self.version.version >= FIRST_RELEASE;
         let hashes_differ = if is_final { finding::NO_MAJORITY } else { finding::HASHES_DIFFER };
@@ -150,12 +148,11 @@ impl Facts {
         &self,
         kind: Kind,
         servers: &Observations<'_>,
-        command: impl Fn(&Path) -> String,
+        command: impl Fn(&Place<'_>) -> String,
     ) -> Option<Finding> {
         let mut finding = kind.on(servers)?;
-        finding
-            .commands
-            .extend(servers.keys().map(|name| format!("{}  # on {name}", command(self.dir(name)))));
+        let places = servers.keys().map(|name| self.place(name));
+        finding.commands.extend(places.map(|place| place.located(&command(&place))));
         Some(finding)
     }
 
@@ -349,7 +346,7 @@ impl Facts {
         };
         unwatched.retain(|name, _| !outage.includes(name) && !is_joining(name));
         if self.has_nodes() {
-            return Vec::from_iter(self.with_commands(finding::NO_NODE, &unwatched, start_node));
+            return Vec::from_iter(self.with_commands(finding::NO_NODE, &unwatched, |place| place.start()));
         }
         let managers = self.checkups().filter_map(|server| server.managers).max();
         let no_manager = (managers == Some(0)).then(|| unmanaged.to_owned()).or(self.manager_error.clone());

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use quorate_cluster::founding::{remove_keys_on, secure_on};
+use quorate_cluster::founding::{remove_keys_on, secure_on, secure_with};
 use quorate_machine::delta::{Command, SYSTEM_SERVICE};
 use quorate_machine::{FIRST_NODE_ID, Succession, SystemCommand, id_base};
 use quorate_service::codec;
@@ -92,9 +92,10 @@ impl Builder {
             services: self.registry.names(),
         };
         let fs = &self.host.medium.fs;
-        let commands = match secured {
-            true => secure_on(fs, &self.data, &identity, &info, &*self.host.clock),
-            false => remove_keys_on(fs, &self.data).map(|()| Vec::new()),
+        let commands = match &self.secret {
+            Some(secret) => secure_with(secret, fs, &self.data, &identity, &info, &*self.host.clock),
+            None if secured => secure_on(fs, &self.data, &identity, &info, &*self.host.clock),
+            None => remove_keys_on(fs, &self.data).map(|()| Vec::new()),
         };
         let commands = commands.map_err(|error| ServerError::Keys { dir: self.data.clone(), error })?;
         Ok((identity, Founding { commands, ..info.into() }))

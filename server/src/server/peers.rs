@@ -41,6 +41,27 @@ impl Builder {
 }
 
 impl Bound {
+    /// Answers only `/healthz` until `work` is done, and closes the ports. This method is not stable.
+    #[doc(hidden)]
+    pub async fn answer_while<T>(self, doing: &str, work: impl Future<Output = T>) -> Result<T, ServerError> {
+        let Self { options, info, listener, peer_listener, redis_listeners, .. } = self;
+        drop((peer_listener, redis_listeners));
+        let http_options = options.http_options(&info, &Keys::default(), false, None, Default::default())?;
+        let medium = &options.host.medium;
+        let answering = http::starting::answer(
+            &listener,
+            || doing.to_owned(),
+            medium,
+            &options.data,
+            None,
+            &http_options,
+        );
+        tokio::select! {
+            done = work => Ok(done),
+            never = answering => match never {},
+        }
+    }
+
     /// Gives the empty data directory a replica, as [`Bootstrap`] describes, and closes the ports.
     /// `/healthz` answers meanwhile. Returns false if `interrupt` has ended the wait. This method is not
     /// stable.

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::ArgMatches;
-use quorate_server::doctor::commands::{start_node, with_data};
+use quorate_server::doctor::Place;
+use quorate_server::doctor::commands::with_data;
 use quorate_storage::fs::{FileSystem as _, Os};
-use quorate_text::shell;
 
 use super::admin::local_node;
 use super::health;
@@ -42,7 +42,7 @@ pub(super) fn message(error: &CliError, data: Option<&Path>, file: Option<&Path>
     }
     let better = error.unanswered.then(|| why_server_is_down(&dir)).flatten().or_else(|| {
         error.advice?.is_to_start.then(|| {
-            let start = start_node(&dir);
+            let start = start_command(&dir);
             format!("start the nodes (on this machine: `{start}`), or set other addresses with --servers")
         })
     });
@@ -59,14 +59,22 @@ pub(super) fn upgrade(error: &str) -> Option<&'static str> {
     TOO_NEW.iter().any(|text| error.contains(text)).then_some(hint)
 }
 
+/// Returns the command that starts the node in `dir`.
+pub(super) fn start_command(dir: &Path) -> String {
+    let settings = Store::of(dir).settings().ok().flatten();
+    let own = settings.map(|own| (own.name, own.addresses.public(own.addresses.ports.peers)));
+    let (name, peer) = own.unwrap_or_default();
+    Place::new(&name, &peer, dir).start()
+}
+
 /// Says what to do if the server in `dir` is down, and starting its node would not help.
 fn why_server_is_down(dir: &Path) -> Option<String> {
     let Settings { name, addresses, .. } = Store::of(dir).settings().ok()??;
     let listens = |port| TcpStream::connect_timeout(&addresses.local(port), CONNECT_TIMEOUT).is_ok();
     if Os.free_bytes(dir).is_ok_and(|free| free < FULL_DISK) {
         return Some(format!(
-            "the disk is full on {name} (`df -h {}`). Free some space, but delete no file in the data directory",
-            shell::path(dir)
+            "the disk is full on {name} (`{}`). Free some space, but delete no file in the data directory",
+            Place::new(&name, &addresses.public(addresses.ports.peers), dir).free_space("")
         ));
     }
     (listens(addresses.ports.lfd) && !listens(addresses.ports.clients))

@@ -12,7 +12,6 @@ use quorate_ports::client::{Client, Keys, chain};
 use quorate_ports::identity::Kind;
 use quorate_ports::probe::why;
 use quorate_resolver::Resolver;
-use quorate_server::doctor::commands::start_node;
 use quorate_tls::{Keyring, client_config, is_cluster_authority};
 use reqwest::Url;
 use reqwest::header::CONTENT_TYPE;
@@ -149,7 +148,11 @@ impl LocalNode {
             None => Client::new(Keys::default()),
         };
         let manager = addresses.local(addresses.ports.rm).to_string();
-        Ok(Self { manager, start: start_node(dir), client: client.map_err(|error| failed(&error))? })
+        Ok(Self {
+            manager,
+            start: super::hints::start_command(dir),
+            client: client.map_err(|error| failed(&error))?,
+        })
     }
 }
 

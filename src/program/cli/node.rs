@@ -7,7 +7,9 @@ mod init;
 mod join;
 mod parts;
 mod peers;
+mod recovery;
 mod secret;
+mod waiting;
 
 use std::convert::Infallible;
 use std::fs::File;
@@ -108,6 +110,10 @@ fn start(flags: RunFlags, file: Option<&Path>, registry: &Registry) -> Result<()
     crate::server::keep_private();
     Resolver::system().load(&data);
 
+    let recover = flags.peers.recover(&config)?;
+    if recover.is_some() {
+        recovery::finish_interrupted(&data)?;
+    }
     let (store, has_joined) = (Store::of(&data), has_joined(&data)?);
     // A server that has joined needs a token only to rejoin, so the file may be long gone.
     let token = if has_joined { token.unwrap_or_default() } else { token? };
@@ -153,6 +159,11 @@ fn start(flags: RunFlags, file: Option<&Path>, registry: &Registry) -> Result<()
             saved => saved.map_err(unusable(&data))?,
         }
         token.map(|token| store.save_token(&token.to_token())).transpose().map_err(unusable(&data))?;
+        if recover.is_some_and(|request| request.names(&data))
+            && !recovery::run(&settings, parts(&settings)?.server, registry)?
+        {
+            return Ok(());
+        }
     } else if let Some(secret) = secret.clone().filter(|_| settings.founds) {
         if flags.no_start {
             return Err(CliError::usage(

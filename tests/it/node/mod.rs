@@ -7,6 +7,7 @@ mod failover;
 mod lineage;
 mod migration;
 pub(crate) mod peers;
+mod recovery;
 mod repair;
 mod rotation;
 mod start;

@@ -214,7 +214,7 @@ async fn an_existing_cluster_changes_to_the_secret_and_the_doctor_checks_it() {
     waited.expect(0).says("without S1");
 }
 
-async fn until_archived(cluster: &Cluster, revision: u64) {
+pub(super) async fn until_archived(cluster: &Cluster, revision: u64) {
     until(&format!("the archive has revision {revision}"), async || {
         let backups: Vec<Value> = cluster.cli("backup list backups --json").await.ok()?.parse();
         ensure(backups.iter().any(|it| it["archive_until"]["revision"].as_u64() >= Some(revision)), backups)

@@ -12,6 +12,7 @@
 mod backoff;
 mod backups;
 mod calls;
+mod holding;
 mod judge;
 mod loss;
 mod replica;
@@ -33,6 +34,7 @@ use tokio::time::Instant;
 use self::backoff::{Backoff, Rounds};
 pub use self::backups::{Backups, LastState, Target};
 use self::calls::Calls;
+pub use self::holding::Holding;
 use self::judge::Agreement;
 pub use self::loss::LONG_SILENCE;
 use self::loss::Observation;
@@ -187,13 +189,7 @@ impl Bootstrap {
         if peer == self.options.info.peer {
             return Ok(self.standing.borrow().clone());
         }
-        match self.call(peer, &Request::Standing(nonce)).await {
-            Ok(Reply::Standing(standing)) => Ok(standing),
-            // Only a member can be of an older build.
-            Err(CallError::Peer(error)) if error.code == Code::BadRequest => Ok(Standing::Member(None)),
-            Ok(_) => Err(format!("{peer} sent a reply of the wrong type")),
-            Err(error) => Err(error.to_string()),
-        }
+        standing_in(self.call(peer, &Request::Standing(nonce)).await, peer)
     }
 
     async fn call(&self, peer: &str, request: &Request) -> Result<Reply, CallError> {
@@ -313,6 +309,17 @@ impl Bootstrap {
             }
         }
         Ok(Err(causes.join("; ")))
+    }
+}
+
+/// Reads the answer of `peer` to [`Request::Standing`].
+fn standing_in(answer: Result<Reply, CallError>, peer: &str) -> Result<Standing, String> {
+    match answer {
+        Ok(Reply::Standing(standing)) => Ok(standing),
+        // Only a member can be of an older build.
+        Err(CallError::Peer(error)) if error.code == Code::BadRequest => Ok(Standing::Member(None)),
+        Ok(_) => Err(format!("{peer} sent a reply of the wrong type")),
+        Err(error) => Err(error.to_string()),
     }
 }
 

@@ -3,20 +3,15 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
-use std::{fs, io};
 
 use clap::Args;
-use quorate_agent::node::Stage;
-use quorate_agent::process::signals::Signals;
 use quorate_cluster::node::Backups;
 use quorate_machine::Registry;
 use quorate_server::restore::{Moment, PeerBackups};
 use quorate_tls::{ClusterSecret, Keyring};
-use tokio::sync::watch;
 
-use super::{notify_systemd, unusable};
-use crate::cli::connect::runtime;
+use super::waiting::{PULSE, until_stopped, use_for_temporary_files};
+use super::{recovery, unusable};
 use crate::cli::output::CliError;
 use crate::cli::source;
 use crate::config::{self, Config};
@@ -26,8 +21,6 @@ use crate::server::args::ServerArgs;
 
 /// All peers vote, and this is the highest `target-size`.
 const MAX_PEERS: usize = 9;
-/// Interval at which a waiting node shows systemd that it lives, and reads its secret again.
-const PULSE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 pub(super) struct PeerFlags {
@@ -52,6 +45,10 @@ pub(super) struct PeerFlags {
     /// Repeat --peers here to confirm that the whole cluster has moved, and that DIR is not a copy
     #[arg(long, value_name = "HOST[:PORT],…", value_delimiter = ',')]
     confirm_move: Vec<String>,
+    /// If all other voters of the cluster ID are empty, continue with the data of NAME. This can lose
+    /// acknowledged writes. `quorate doctor` prints the value
+    #[arg(long, value_name = "ID:NAME")]
+    recover: Option<recovery::Request>,
 }
 
 impl PeerFlags {
@@ -73,6 +70,10 @@ impl PeerFlags {
 
     pub(super) fn confirmed_move(&self, config: &Config, default_port: u16) -> Result<Vec<String>, CliError> {
         parse("--confirm-move", &config.pick_list("confirm-move", self.confirm_move.clone())?, default_port)
+    }
+
+    pub(super) fn recover(&self, config: &Config) -> Result<Option<recovery::Request>, CliError> {
+        Ok(config.pick("recover", self.recover.clone(), config::parsed)?)
     }
 
     pub(super) fn restore_from(&self, config: &Config, has_peers: bool) -> Result<Option<String>, CliError> {
@@ -165,48 +166,17 @@ pub(super) fn bootstrap(
         peers = settings.join.join(","),
         "this node has no data, asking its peers"
     );
-    // A service manager must not end the wait, or hold back the start of the other machines.
-    let (stage, stages) = watch::channel(Stage::Started);
-    let pulse = async {
-        loop {
-            stage.send_replace(Stage::Started);
-            tokio::time::sleep(PULSE).await;
-        }
-    };
     let bootstrapping = async {
         loop {
             let (used, replaced) =
                 (secret.clone(), Box::pin(reread(settings.secret_file.as_deref(), &mut secret)));
             if crate::server::bootstrap(server()?, used, backups.clone(), registry, replaced).await? {
-                return Ok(true);
+                return Ok(());
             }
             tracing::info!("the secret was replaced, asking the peers again");
         }
     };
-    runtime()?.block_on(async {
-        let mut signals = Signals::listen()
-            .map_err(|error| CliError::failed(format!("cannot listen for signals: {error}")))?;
-        tokio::select! {
-            biased;
-            () = signals.stop() => Ok(false),
-            done = bootstrapping => done,
-            (never, _) = futures_util::future::join(notify_systemd(stages), pulse) => match never {},
-        }
-    })
-}
-
-/// From now on, this process keeps temporary files in `dir`, unless TMPDIR is set. A container may have no
-/// other place.
-fn use_for_temporary_files(dir: &Path) -> io::Result<()> {
-    if dir.exists() {
-        fs::remove_dir_all(dir)?;
-    }
-    if std::env::var_os("TMPDIR").is_none() {
-        fs::create_dir(dir)?;
-        // It fails only if it was called before.
-        let _ = tempfile::env::override_temp_dir(dir);
-    }
-    Ok(())
+    Ok(until_stopped(bootstrapping)?.is_some())
 }
 
 /// Returns when it has replaced `secret` by another one from `file`.

@@ -1,19 +1,14 @@
-//! `quorate recover apply`: restores the state at the end of a survivor's log as a new cluster, in the
-//! survivor's own directory.
+//! `quorate recover apply`: checks a person's word that the majority is lost, and recovers a survivor.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use quorate_cluster::clock::{Clock as _, SystemClock};
-use quorate_cluster::node::CopyMark;
 use quorate_machine::{Registry, Succession};
 use quorate_resolver::Resolver;
 use quorate_server::Server;
 use quorate_server::restore::scratch;
-use quorate_storage::fs::Os;
 use quorate_storage::identity;
 use quorate_storage::offline::{Exchange, Inspection, OldCluster};
 use quorate_storage::raft_types::NodeInfo;
@@ -21,6 +16,7 @@ use quorate_text::shell;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
+use super::replace::{self, Replaced};
 use super::survivor::Survivor;
 use crate::cli::founding::login;
 use crate::cli::handover::write_for_owner;
@@ -70,12 +66,7 @@ pub(super) async fn run(flags: Flags, config: &Config, registry: &Registry) -> R
 }
 
 async fn recover(dir: &Path, destroyed: &[String], registry: &Registry) -> Result<(), CliError> {
-    let failed = |error| {
-        CliError::failed(format!(
-            "cannot recover {}: {error}. Fix that, and run the command again",
-            dir.display()
-        ))
-    };
+    let failed = replace::failed(dir);
     // On a volume that root owns, the files show who runs the server.
     let owner = dir.join(identity::FILE).metadata().or_else(|_| dir.metadata()).map_err(failed)?.uid();
     let user = rustix::process::geteuid();
@@ -95,14 +86,8 @@ async fn recover(dir: &Path, destroyed: &[String], registry: &Registry) -> Resul
 
     let found = Inspection::of(dir, registry.clone()).await.map_err(CliError::failed)?;
     let survivor = Survivor::stopped(dir, &found)?;
-    CopyMark::of(Arc::new(Os), dir, survivor.node_id).check_absent().map_err(CliError::failed)?;
+    let own = replace::own_info(dir, &found)?;
     let membership = found.membership.membership();
-    let own = membership.get_node(&survivor.node_id).cloned().ok_or_else(|| {
-        CliError::failed(format!(
-            "{} is not a member of its cluster. Recover another server, or restore a backup",
-            survivor.name
-        ))
-    })?;
     let others: Vec<_> = membership.nodes().filter(|(_, info)| info.name != own.name).collect();
     if others.is_empty() && survivor.defect.is_none() && OldCluster::read(dir).map_err(failed)?.is_some() {
         return Ok(Output::line(&format!(
@@ -112,31 +97,13 @@ async fn recover(dir: &Path, destroyed: &[String], registry: &Registry) -> Resul
     }
     check_destroyed(&survivor, &others, destroyed).await?;
 
-    let server = Server::builder(&own.name, exchange.prepare().map_err(failed)?)
-        .services(registry.clone())
-        .advertise(&own.url)
-        .peer_advertise(&own.peer);
-    let succession =
-        Succession { predecessor: Some(survivor.cluster_id.clone()), keep_tokens: true, keep_schedule: true };
-    let snapshot = found.snapshot().await.map_err(failed)?;
-    let cluster_id = server.restore_cluster(&snapshot, succession).await.map_err(CliError::failed)?;
-    let peers = others.iter().map(|(id, info)| (**id, info.peer.clone())).collect();
-    let old = OldCluster {
-        cluster_id: survivor.cluster_id.clone(),
-        node_id: survivor.node_id,
-        peers,
-        recovered_ms: SystemClock.wall(),
-    };
-    exchange.commit(&old).map_err(failed)?;
-    drop(found);
-    exchange.finish().map_err(failed)?;
-
+    let Replaced { cluster_id, kept_in } = replace::replace(dir, found, &survivor, None, registry).await?;
     let done = format!(
         "{} is now the only member of cluster {cluster_id}.\nIt continues cluster {} after revision {}.\nThe old files are in {}.",
         own.name,
-        old.cluster_id,
+        survivor.cluster_id,
         survivor.revision,
-        old.kept_in(dir).display()
+        kept_in.display()
     );
     Output::line(&format!("{done}\n\n{}", next_steps(dir, &own, &survivor)))
         .map_err(|error| CliError::unseen(&error))

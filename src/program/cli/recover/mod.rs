@@ -1,7 +1,9 @@
 //! `quorate recover`: regains control of a cluster with the files of one of its servers.
 
 mod apply;
+mod backups;
 mod plan;
+mod replace;
 mod survivor;
 mod token;
 mod verify;
@@ -11,6 +13,9 @@ use std::path::Path;
 use clap::{Args, Subcommand};
 use quorate_machine::Registry;
 
+pub(super) use self::backups::Comparison;
+pub(super) use self::replace::replace;
+pub(super) use self::survivor::Survivor;
 use super::connect::runtime;
 use super::output::{CliError, Exit};
 use crate::config::Config;

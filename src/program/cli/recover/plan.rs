@@ -3,29 +3,23 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use clap::Args;
 use futures_util::future::{join, join_all};
-use quorate_backup::Depth;
 use quorate_client::Client;
 use quorate_machine::Registry;
 use quorate_storage::node_disk::DiskError;
 use quorate_storage::offline::Inspection;
 use quorate_text::shell;
 use serde::Serialize;
-use tokio::time::timeout;
 
+use super::backups::Comparison;
 use super::survivor::{Survivor, membership_id};
 use crate::cli::admin::AdminFlags;
 use crate::cli::output::{CliError, Output, Printed};
-use crate::cli::source;
 use crate::cli::status::{table, trimmed};
 use crate::cli::terminal::{cell, whole};
 use crate::config::Config;
-
-/// Time limit for the listing of the backups.
-const LIST_LIMIT: Duration = Duration::from_secs(10);
 
 const EXAMPLE: &str = "\
 Examples:
@@ -104,33 +98,9 @@ pub(super) async fn run(flags: Flags, config: &Config, registry: &Registry) -> R
 }
 
 async fn compare_backups(survivor: &Survivor, to: &str) -> String {
-    let newest = async {
-        let location = source::location(to)?;
-        let listing = timeout(LIST_LIMIT, location.listing(Depth::Recent))
-            .await
-            .map_err(|_| location.timed_out(LIST_LIMIT))??;
-        let lineage = listing.lineage().map_err(|cause| location.explain(cause))?;
-        let newest = lineage.newest().map_err(|cause| location.explain(cause))?;
-        Ok::<_, CliError>(lineage.includes(&survivor.cluster_id).then_some(newest))
-    };
-    match newest.await {
+    match Comparison::of(survivor, to).await {
+        Ok(comparison) => comparison.describe(to),
         Err(error) => format!("The backups cannot be compared: {}.", error.message),
-        Ok(None) => format!("{to} has no backup of this cluster."),
-        Ok(Some(newest)) if newest.cluster_id != survivor.cluster_id => {
-            format!(
-                "Warning: in {to}, cluster {} has replaced this one. A recovery would create a rival.",
-                newest.cluster_id
-            )
-        }
-        Ok(Some(newest)) if newest.revision > survivor.revision => {
-            format!(
-                "Warning: {to} reaches revision {}, so a restore loses less than a recovery.",
-                newest.revision
-            )
-        }
-        Ok(Some(newest)) => {
-            format!("The backups in {to} are not newer: they reach revision {}.", newest.revision)
-        }
     }
 }
 
@@ -241,6 +211,13 @@ impl Plan<'_> {
             format!("Stop all servers, detectors and managers. Then run this on the machine of {name}:"),
             command,
         ]);
+        if best.dir.is_none() && !best.witness {
+            lines.push(format!(
+                "Or, if all other voters are nodes with --peers that run without data, keep the CA: restart \
+                 {name} with QUORATE_RECOVER={}:{name}",
+                best.cluster_id
+            ));
+        }
         lines
     }
 }

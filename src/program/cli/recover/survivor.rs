@@ -15,18 +15,18 @@ use crate::cli::status::utc;
 
 /// A server whose data still exists.
 #[derive(Debug, Clone, Default, Serialize)]
-pub(super) struct Survivor {
-    pub(super) name: String,
-    pub(super) node_id: NodeId,
-    pub(super) cluster_id: String,
+pub(in crate::cli) struct Survivor {
+    pub(in crate::cli) name: String,
+    pub(in crate::cli) node_id: NodeId,
+    pub(in crate::cli) cluster_id: String,
     /// The settings of its cluster.
     #[serde(skip)]
-    pub(super) settings: Settings,
+    pub(in crate::cli) settings: Settings,
     /// Its data directory; `None` if the server is running and was asked.
     pub(super) dir: Option<String>,
     pub(super) witness: bool,
     /// Why the server cannot simply continue as a member.
-    pub(super) defect: Option<String>,
+    pub(in crate::cli) defect: Option<String>,
     /// Whether its state is known to differ from the majority's.
     pub(super) differs: bool,
     pub(super) term: u64,
@@ -34,7 +34,7 @@ pub(super) struct Survivor {
     pub(super) last_log: (u64, u64),
     pub(super) applied: u64,
     /// The revision that a recovery keeps, with its hash and time. A running server may hold more.
-    pub(super) revision: u64,
+    pub(in crate::cli) revision: u64,
     pub(super) state_hash: String,
     pub(super) time_ms: u64,
     pub(super) checkpoint: Option<Checkpoint>,
@@ -64,7 +64,7 @@ fn absurd(term: u64) -> Option<String> {
 
 impl Survivor {
     /// Fails if the server's cluster was recovered already. There must not be two successors.
-    pub(super) fn stopped(dir: &Path, found: &Inspection) -> Result<Self, CliError> {
+    pub(in crate::cli) fn stopped(dir: &Path, found: &Inspection) -> Result<Self, CliError> {
         if let Some(fence) = found.fence.as_ref().filter(|fence| fence.superseded) {
             return Err(CliError::failed(format!(
                 "{dir} is out of date: {}. Only if all servers of the new cluster are lost, delete \
@@ -140,7 +140,7 @@ impl Survivor {
     }
 
     /// Whether the nodes for which `remains` is true can elect a primary.
-    pub(super) fn has_quorum(&self, remains: impl Fn(NodeId) -> bool) -> bool {
+    pub(in crate::cli) fn has_quorum(&self, remains: impl Fn(NodeId) -> bool) -> bool {
         let is_majority =
             |voters: &BTreeSet<NodeId>| voters.iter().filter(|id| remains(**id)).count() * 2 > voters.len();
         !self.voters.is_empty() && self.voters.iter().all(is_majority)

@@ -1,0 +1,204 @@
+//! `quorate node --recover`: the survivor of a lost majority becomes the first member of a new cluster.
+//!
+//! Invariant: the setting changes only the replica that it names, and only while all other voters answer that
+//! they are empty. The result has a new cluster id, so the setting cannot match again.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::str::FromStr;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use quorate_client::internals::is_cluster_id;
+use quorate_cluster::node::Holding;
+use quorate_machine::Registry;
+use quorate_storage::identity::{Identity, valid_name};
+use quorate_storage::offline::{Exchange, Inspection};
+use quorate_tls::ClusterSecret;
+use tokio::sync::oneshot;
+
+use super::unusable;
+use super::waiting::{PULSE, until_stopped, use_for_temporary_files};
+use crate::cli::authority::open_keys;
+use crate::cli::connect::runtime;
+use crate::cli::output::CliError;
+use crate::cli::recover::{Comparison, Survivor, replace};
+use crate::node::store::{Settings, Store};
+use crate::server::args::ServerArgs;
+
+/// How long the survivor waits for the other voters. They may be restarting with the same setting.
+const ANSWER_LIMIT: Duration = Duration::from_secs(60);
+
+/// The value of `--recover`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Request {
+    cluster_id: String,
+    survivor: String,
+}
+
+impl FromStr for Request {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match text.split_once(':') {
+            Some((id, name)) if is_cluster_id(id) && valid_name(name) => {
+                Ok(Self { cluster_id: id.to_ascii_lowercase(), survivor: name.to_owned() })
+            }
+            _ => Err(
+                "expected the lost cluster's id, a colon and the survivor's name, as `quorate doctor` prints it",
+            ),
+        }
+    }
+}
+
+impl Request {
+    /// Whether it names the replica in `data`.
+    pub(super) fn names(&self, data: &Path) -> bool {
+        // The server names any damage of this file when it starts.
+        let identity = Identity::read(data).ok().flatten();
+        identity.is_some_and(|own| own.cluster_id == self.cluster_id && own.name == self.survivor)
+    }
+}
+
+/// Moves the remaining files of a recovery that was decided before a crash.
+pub(super) fn finish_interrupted(data: &Path) -> Result<(), CliError> {
+    let exchange = Exchange::new(data);
+    if exchange.is_committed().map_err(unusable(data))? {
+        exchange.finish().map_err(unusable(data))?;
+    }
+    Ok(())
+}
+
+/// Recovers the replica, or logs why it stays as it is. Returns false if a signal has come first.
+pub(super) fn run(settings: &Settings, server: ServerArgs, registry: &Registry) -> Result<bool, CliError> {
+    let data = server.data.clone();
+    let recovery = Recovery { settings: settings.clone(), data: data.clone(), registry: registry.clone() };
+    // It has its own thread, because it blocks, and the node must answer probes meanwhile.
+    let recovering = async {
+        let (done, result) = oneshot::channel();
+        thread::Builder::new().name("recovery".to_owned()).spawn(move || {
+            let _ = done.send(runtime().and_then(|runtime| runtime.block_on(recovery.run())));
+        })?;
+        result.await.map_err(CliError::failed)?
+    };
+    let answering = crate::server::answer_while(server, "is recovering its cluster", registry, recovering);
+    match until_stopped(async { answering.await? }) {
+        Ok(recovered) => Ok(recovered.is_some()),
+        Err(error) => {
+            let hint = "the node starts as usual; restart it to try again";
+            tracing::warn!(cause = error.message, hint, "--recover refused");
+            finish_interrupted(&data).map(|()| true)
+        }
+    }
+}
+
+struct Recovery {
+    settings: Settings,
+    data: PathBuf,
+    registry: Registry,
+}
+
+impl Recovery {
+    async fn run(self) -> Result<(), CliError> {
+        let Self { settings, data, registry } = &self;
+        if settings.witness || !settings.founds {
+            return Err(CliError::failed("it needs a data server with --peers; use `quorate recover apply`"));
+        }
+        let secret = ClusterSecret::of(&open_keys(data)?);
+        let mut others = BTreeSet::from_iter(settings.join.iter().cloned());
+        // Before the inspection, which copies the whole directory.
+        self.check_peers(&secret, &others, &BTreeSet::new()).await?;
+
+        use_for_temporary_files(&Store::of(data).restore_dir()).map_err(unusable(data))?;
+        let found = Inspection::of(data, registry.clone()).await.map_err(CliError::failed)?;
+        let survivor = Survivor::stopped(data, &found)?;
+        if survivor.has_quorum(|id| id == survivor.node_id && survivor.defect.is_none()) {
+            return Err(CliError::failed("this server is a majority by itself"));
+        }
+        let membership = found.membership.membership();
+        let mut voters = BTreeSet::new();
+        for (id, info) in membership.nodes().filter(|(_, info)| info.name != survivor.name) {
+            others.insert(info.peer.clone());
+            if membership.voter_ids().any(|voter| voter == *id) {
+                voters.insert(info.peer.clone());
+            }
+        }
+        self.check_peers(&secret, &others, &voters).await?;
+        self.check_backups(&survivor).await?;
+
+        let replaced = replace(data, found, &survivor, Some(secret), registry).await?;
+        tracing::warn!(
+            cluster = replaced.cluster_id,
+            lost_cluster = survivor.cluster_id,
+            revision = survivor.revision,
+            old_files = %replaced.kept_in.display(),
+            hint = "restart the clients, and check `quorate token list`",
+            "cluster recovered, writes after this revision are lost"
+        );
+        Ok(())
+    }
+
+    /// Succeeds when none of the `peers` answers with data, and all `voters` among them answer without.
+    async fn check_peers(
+        &self,
+        secret: &ClusterSecret,
+        peers: &BTreeSet<String>,
+        voters: &BTreeSet<String>,
+    ) -> Result<(), CliError> {
+        let Settings { name, addresses, .. } = &self.settings;
+        let own = addresses.public(addresses.ports.peers);
+        let peers = Vec::from_iter(peers.iter().filter(|peer| **peer != own || voters.contains(*peer)));
+        let begun = Instant::now();
+        loop {
+            let answers = join_all(peers.iter().map(|peer| Holding::ask(peer, secret, name))).await;
+            let mut silent = Vec::new();
+            for (peer, answer) in peers.iter().zip(answers) {
+                match answer {
+                    Holding::Replica => return Err(CliError::failed(format!("{peer} still has its data"))),
+                    Holding::Unknown(cause) if voters.contains(*peer) => silent.push(cause),
+                    Holding::Unknown(_) | Holding::Nothing => {}
+                }
+            }
+            if silent.is_empty() {
+                return Ok(());
+            }
+            if begun.elapsed() >= ANSWER_LIMIT {
+                let silent = silent.join("; ");
+                return Err(CliError::failed(format!(
+                    "all other voters must run without data, but {silent}"
+                )));
+            }
+            tokio::time::sleep(PULSE).await;
+        }
+    }
+
+    async fn check_backups(&self, survivor: &Survivor) -> Result<(), CliError> {
+        let scheduled = survivor.settings.backup_schedule().map(|schedule| schedule.to);
+        for location in BTreeSet::from_iter(scheduled.iter().chain(&self.settings.restore_from)) {
+            let comparison = Comparison::of(survivor, location).await?;
+            if matches!(comparison, Comparison::Further { .. } | Comparison::Replaced { .. }) {
+                return Err(CliError::failed(format!(
+                    "{} To restore, start this node with an empty directory too, and all with --restore-from",
+                    comparison.describe(location)
+                )));
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_needs_a_whole_id_and_a_name() {
+        let id = "0f".repeat(16);
+        let request = Request { cluster_id: id.clone(), survivor: "db-1".to_owned() };
+        assert_eq!(format!("{id}:db-1").parse(), Ok(request));
+        for text in ["", "db-1", "0f0f:db-1", &id, &format!("{id}:"), &format!("{id}:a b")] {
+            assert!(text.parse::<Request>().is_err(), "{text}");
+        }
+    }
+}
