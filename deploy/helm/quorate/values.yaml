@@ -1,7 +1,17 @@
 # See the chapter "Kubernetes" of the Quorate book.
 
-# The number of nodes. If you later raise it above 3, also raise the cluster's target-size.
+# The number of nodes. An upgrade that changes it also changes the voters. 0 only stops the nodes.
 replicas: 3
+# Only for tools that use `helm template`, such as Argo CD: the old value, while you change `replicas`.
+previousReplicas: 0
+
+# For the condition of a parent chart. This chart ignores it.
+enabled: true
+# They replace "quorate" in names and labels, and the whole name of the objects. Never change them later.
+nameOverride: ""
+fullnameOverride: ""
+# A name for a cluster that has none yet, such as staging.
+clusterName: ""
 
 image:
   # No public registry has the image, so push it to your own.
@@ -32,6 +42,8 @@ resources:
 separateMachines: true
 # If true, a pod stays pending rather than upset the balance between zones.
 requireZones: false
+# It adds to the rule of separateMachines.
+affinity: {}
 nodeSelector: {}
 tolerations: []
 podAnnotations: {}
@@ -40,6 +52,30 @@ priorityClassName: ""
 # An existing account, for example one whose role may use the bucket of the backups.
 serviceAccountName: ""
 clusterDomain: cluster.local
+
+# If true, the pods name no user or group, because OpenShift assigns them.
+openshift: false
+# They override single fields of the defaults, which meet the Pod Security Standard `restricted`.
+podSecurityContext: {}
+securityContext: {}
+
+# They override single fields of the probes, such as timeoutSeconds.
+livenessProbe: {}
+readinessProbe: {}
+
+extraVolumes: []
+extraVolumeMounts: []
+
+# The Service for clients. Add any outside name to env.QUORATE_ALLOW_HOST.
+service:
+  type: ClusterIP
+  annotations: {}
+
+networkPolicy:
+  # If true, only the nodes reach the internal ports, and only `clients` the others.
+  enabled: false
+  # The entries of an ingress rule's `from`. Empty: all pods of this namespace.
+  clients: []
 
 # How long a pod that must stop waits while the cluster needs it for its majority.
 safeToStopSeconds: 3600
@@ -55,6 +91,14 @@ backups:
   credentials: ""
   # A PersistentVolumeClaim with ReadWriteMany, which all pods mount at /var/backups/quorate.
   claim: ""
+
+clone:
+  # If all volumes are empty, the nodes create a separate cluster from these backups. It needs its own secret.
+  from: ""
+# Clones or restores as of this revision or time.
+at: ""
+# Confirms that the volumes were moved here from another release, which will never run again.
+confirmMove: false
 
 redis:
   # Opens the port 6379, and a Sentinel at 26379. Both need TLS and a token.

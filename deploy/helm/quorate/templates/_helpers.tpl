@@ -1,47 +1,64 @@
+{{/* `helm upgrade --reuse-values` keeps the defaults of the old chart, so newer values may be absent. */}}
+
 {{/* Leaves room for the suffixes of pods and of their revisions. */}}
 {{- define "quorate.name" -}}
-{{- if contains "quorate" .Release.Name }}{{ .Release.Name | trunc 45 | trimSuffix "-" }}
-{{- else }}{{ .Release.Name | trunc 37 | trimSuffix "-" }}-quorate{{ end }}
+{{- $app := .Values.nameOverride | default "quorate" }}
+{{- if .Values.fullnameOverride }}{{ .Values.fullnameOverride }}
+{{- else if contains $app .Release.Name }}{{ .Release.Name | trunc 45 | trimSuffix "-" }}
+{{- else }}{{ .Release.Name | trunc (int (sub 44 (len $app))) | trimSuffix "-" }}-{{ $app }}{{ end }}
+{{- end }}
+
+{{- define "quorate.instance" -}}
+app.kubernetes.io/name: {{ .Values.nameOverride | default "quorate" | quote }}
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end }}
 
 {{- define "quorate.selector" -}}
-app.kubernetes.io/name: quorate
-app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{ include "quorate.instance" . }}
 app.kubernetes.io/component: node
 {{- end }}
 
 {{- define "quorate.labels" -}}
-app.kubernetes.io/name: quorate
-app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{ include "quorate.instance" . }}
 app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end }}
 
-{{/* The DNS names of all pods, with commas between them. */}}
-{{- define "quorate.peers" -}}
-{{- $name := include "quorate.name" . }}
-{{- range $n := until (int .Values.replicas) }}
-{{- if $n }},{{ end }}{{ $name }}-{{ $n }}.{{ $name }}-peers.{{ $.Release.Namespace }}.svc.{{ $.Values.clusterDomain }}
+{{/* Takes the root and a number. The DNS names of that many pods, with commas between them. */}}
+{{- define "quorate.hosts" -}}
+{{- $root := first . }}
+{{- $name := include "quorate.name" $root }}
+{{- range $n := until (int (last .)) }}
+{{- if $n }},{{ end }}{{ $name }}-{{ $n }}.{{ $name }}-peers.{{ $root.Release.Namespace }}.svc.{{ $root.Values.clusterDomain }}
 {{- end }}
 {{- end }}
 
-{{- define "quorate.servers" -}}
-https://{{ include "quorate.peers" . | replace "," ":8001,https://" }}:8001
+{{/* The installed `replicas`. Empty at an install, and if Helm cannot ask the API server. */}}
+{{- define "quorate.runningNodes" -}}
+{{- lookup "apps/v1" "StatefulSet" .Release.Namespace (include "quorate.name" .) | dig "spec" "replicas" "" }}
 {{- end }}
 
-{{/* What the nodes' pods and that of the job have in common. */}}
+{{/* The number of nodes before this upgrade, whether they run or not. Empty if it is not known. */}}
+{{- define "quorate.previousNodes" -}}
+{{- $set := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "quorate.name" .) }}
+{{- dig "metadata" "annotations" "quorate/nodes" (dig "spec" "replicas" .Values.previousReplicas $set) $set | default "" }}
+{{- end }}
+
+{{/* The number of nodes after it. replicas=0 only stops them. */}}
+{{- define "quorate.nodes" -}}
+{{- int .Values.replicas | default (include "quorate.previousNodes" .) | default 0 }}
+{{- end }}
+
+{{/* What the nodes' pods and those of the jobs have in common. */}}
 {{- define "quorate.pod" -}}
 automountServiceAccountToken: false
 # Otherwise, a Service named quorate would set variables such as QUORATE_PORT.
 enableServiceLinks: false
-securityContext:
-  runAsNonRoot: true
-  runAsUser: 10001
-  runAsGroup: 10001
-  fsGroup: 10001
-  fsGroupChangePolicy: OnRootMismatch
-  seccompProfile:
-    type: RuntimeDefault
+{{- $context := dict "runAsNonRoot" true "seccompProfile" (dict "type" "RuntimeDefault") "fsGroupChangePolicy" "OnRootMismatch" }}
+{{- if not .Values.openshift }}
+{{- $context = merge $context (dict "runAsUser" 10001 "runAsGroup" 10001 "fsGroup" 10001) }}
+{{- end }}
+securityContext: {{ mergeOverwrite $context (.Values.podSecurityContext | default dict) | toJson }}
 {{- with .Values.image.pullSecrets }}
 imagePullSecrets:
   {{- range . }}
@@ -65,11 +82,15 @@ tolerations: {{ toJson . }}
 {{- define "quorate.container" -}}
 image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}
-securityContext:
-  readOnlyRootFilesystem: true
-  allowPrivilegeEscalation: false
-  capabilities:
-    drop: [ALL]
+{{- $context := dict "readOnlyRootFilesystem" true "allowPrivilegeEscalation" false "capabilities" (dict "drop" (list "ALL")) }}
+securityContext: {{ mergeOverwrite $context (.Values.securityContext | default dict) | toJson }}
+{{- end }}
+
+{{/* Takes the defaults, the user's fields, and flags. The command may make two requests in the probe's time. */}}
+{{- define "quorate.probe" -}}
+{{- $probe := mergeOverwrite (first .) (index . 1 | default dict) }}
+{{- $command := concat (list "quorate" "health" (printf "--timeout=%dms" (mul $probe.timeoutSeconds 450))) (last .) }}
+{{- merge $probe (dict "exec" (dict "command" $command)) | toJson }}
 {{- end }}
 
 {{- define "quorate.secretVolume" -}}

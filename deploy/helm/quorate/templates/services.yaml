@@ -18,7 +18,13 @@ kind: Service
 metadata:
   name: {{ include "quorate.name" . }}
   labels: {{- include "quorate.labels" . | nindent 4 }}
+  {{- with (.Values.service).annotations }}
+  annotations: {{ toJson . }}
+  {{- end }}
 spec:
+  {{- with (.Values.service).type }}
+  type: {{ . }}
+  {{- end }}
   selector: {{- include "quorate.selector" . | nindent 4 }}
   ports:
     - {name: https, port: 8001}

@@ -3,11 +3,23 @@
 {{- if and (hasPrefix "/" $backups.destination) (not $backups.claim) }}
 {{- fail "a directory in backups.destination needs backups.claim" }}
 {{- end }}
+{{- $clone := .Values.clone | default dict }}
+{{- if and $clone.from (eq (clean $clone.from) (clean $backups.destination)) }}
+{{- fail "backups.destination is clone.from, so the clone would write to the backups of its original. Give it its own destination, or none" }}
+{{- end }}
+{{- $restores := and $backups.destination $backups.restore }}
+{{- if and .Values.at (not (or $clone.from $restores)) }}
+{{- fail "`at` needs clone.from, or backups.destination with backups.restore" }}
+{{- end }}
+{{- $nodes := include "quorate.nodes" . }}
+{{- $peers := include "quorate.hosts" (list . (max (int $nodes) 1)) }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ $name }}
   labels: {{- include "quorate.labels" . | nindent 4 }}
+  annotations:
+    quorate/nodes: {{ $nodes | quote }}
 spec:
   serviceName: {{ $name }}-peers
   replicas: {{ .Values.replicas }}
@@ -41,13 +53,15 @@ spec:
           whenUnsatisfiable: {{ ternary "DoNotSchedule" "ScheduleAnyway" .Values.requireZones }}
           labelSelector:
             matchLabels: {{- include "quorate.selector" . | nindent 14 }}
+      {{- $affinity := .Values.affinity | default dict | deepCopy }}
       {{- if .Values.separateMachines }}
-      affinity:
-        podAntiAffinity:
-          requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector:
-                matchLabels: {{- include "quorate.selector" . | nindent 18 }}
+      {{- $apart := $affinity.podAntiAffinity | default dict }}
+      {{- $rule := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (include "quorate.selector" . | fromYaml)) }}
+      {{- $rules := append ($apart.requiredDuringSchedulingIgnoredDuringExecution | default list) $rule }}
+      {{- $_ := set $affinity "podAntiAffinity" (set $apart "requiredDuringSchedulingIgnoredDuringExecution" $rules) }}
+      {{- end }}
+      {{- with $affinity }}
+      affinity: {{ toJson . }}
       {{- end }}
       containers:
         - name: quorate
@@ -55,12 +69,24 @@ spec:
           args:
             - node
             - --secret-file=/etc/quorate/cluster.secret
-            - --peers={{ include "quorate.peers" . }}
+            - --peers={{ $peers }}
             # A node stores its flags, so only 0 closes a port again.
             - --redis-port={{ ternary 6379 0 .Values.redis.enabled }}
             - --sentinel-port={{ ternary 26379 0 .Values.redis.enabled }}
-            {{- if and $backups.destination $backups.restore }}
+            {{- if $restores }}
             - {{ print "--restore-from=" $backups.destination | quote }}
+            {{- end }}
+            {{- with $clone.from }}
+            - {{ print "--clone-from=" . | quote }}
+            {{- end }}
+            {{- with .Values.at }}
+            - {{ print "--at=" (kindIs "string" . | ternary . (int64 .)) | quote }}
+            {{- end }}
+            {{- with .Values.clusterName }}
+            - {{ print "--cluster-name=" . | quote }}
+            {{- end }}
+            {{- if .Values.confirmMove }}
+            - --confirm-move={{ $peers }}
             {{- end }}
           env:
             {{- $service := printf "%s.%s" $name .Release.Namespace }}
@@ -84,22 +110,13 @@ spec:
             {{- end }}
           # A node is alive while it waits for its peers, or replays its log. It restarts a server that
           # hangs for a minute, so this is only the last resort.
-          livenessProbe:
-            exec:
-              command: [quorate, health]
-            periodSeconds: 10
-            timeoutSeconds: 8
-            failureThreshold: 18
-          readinessProbe:
-            exec:
-              command: [quorate, health, --ready]
-            periodSeconds: 3
-            timeoutSeconds: 5
+          livenessProbe: {{ include "quorate.probe" (list (dict "periodSeconds" 10 "timeoutSeconds" 8 "failureThreshold" 18) .Values.livenessProbe list) }}
+          readinessProbe: {{ include "quorate.probe" (list (dict "periodSeconds" 3 "timeoutSeconds" 5) .Values.readinessProbe (list "--ready")) }}
           # A rolling update ignores the disruption budget, and stops a pod even if another one is down.
           lifecycle:
             preStop:
               exec:
-                command: [quorate, cluster, safe-to-stop, --wait={{ int .Values.safeToStopSeconds }}s, --linger=3s]
+                command: [quorate, cluster, safe-to-stop, --reserve, --wait={{ int .Values.safeToStopSeconds }}s, --linger=3s]
           resources: {{ toJson .Values.resources }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/quorate}
@@ -107,11 +124,17 @@ spec:
             {{- if $backups.claim }}
             - {name: backups, mountPath: /var/backups/quorate}
             {{- end }}
+            {{- range .Values.extraVolumeMounts }}
+            - {{ toJson . }}
+            {{- end }}
       volumes:
         {{- include "quorate.secretVolume" . | nindent 8 }}
         {{- with $backups.claim }}
         - name: backups
           persistentVolumeClaim: {claimName: {{ . | quote }}}
+        {{- end }}
+        {{- range .Values.extraVolumes }}
+        - {{ toJson . }}
         {{- end }}
   volumeClaimTemplates:
     - metadata:

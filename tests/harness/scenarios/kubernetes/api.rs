@@ -1,4 +1,4 @@
-//! A kube-apiserver and its etcd on loopback, without controllers.
+//! A kube-apiserver and its etcd in the scenario's network namespace, without controllers.
 
 use std::path::Path;
 
@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::operator::{patiently, shell, slow_sh};
 
 const KUBECONFIG: &str = "\
-clusters: [{name: test, cluster: {server: 'https://127.0.0.1:6443', certificate-authority: certs/apiserver.crt}}]
+clusters: [{name: test, cluster: {server: 'https://10.0.0.254:6443', certificate-authority: certs/apiserver.crt}}]
 users: [{name: test, user: {token: test}}]
 contexts: [{name: test, context: {cluster: test, user: test, namespace: store}}]
 current-context: test";
@@ -29,16 +29,17 @@ const API_SERVER: &str = "\
 openssl genrsa -out accounts.key 2048
 echo test,test,test,system:masters >tokens.csv
 exec kube-apiserver --etcd-servers http://127.0.0.1:2379 --cert-dir certs --token-auth-file tokens.csv \
-  --bind-address 127.0.0.1 --advertise-address 10.0.0.254 --service-cluster-ip-range 10.1.0.0/24 \
+  --bind-address 10.0.0.254 --advertise-address 10.0.0.254 --kubelet-preferred-address-types InternalIP \
+  --service-cluster-ip-range 10.1.0.0/24 \
   --service-account-issuer test --service-account-key-file accounts.key \
   --service-account-signing-key-file accounts.key";
 
 /// Its processes end when it is dropped.
-pub(super) struct Api([Process; 2]);
+pub(crate) struct Api([Process; 2]);
 
 impl Api {
     /// Starts the server, with a namespace that admits only restricted pods.
-    pub(super) async fn start() -> Self {
+    pub(crate) async fn start() -> Self {
         std::fs::write("kubeconfig", KUBECONFIG).expect("a file");
         std::fs::write("pod-monitor.yaml", POD_MONITOR).expect("a file");
         let api = Self(["etcd", "kube-apiserver"].map(|name| Process::new(name, Path::new("."))));

@@ -1,7 +1,8 @@
 //! Installs the Helm chart, and runs its pods through lost volumes, new addresses and an update.
 
-mod api;
+pub(crate) mod api;
 mod pod;
+mod values;
 
 use std::time::{Duration, Instant};
 
@@ -79,7 +80,9 @@ async fn install() -> (Value, Value) {
         .await
         .says("quorate.store.svc,")
         .says(",lb.example");
-    (api.get("statefulset quorate").await, api.get("job quorate-schedule").await)
+    let installed = (api.get("statefulset quorate").await, api.get("job quorate-schedule").await);
+    values::check(&api).await;
+    installed
 }
 
 async fn progress(load: &Load) {

@@ -1,0 +1,34 @@
+{{/* A hook that runs `quorate ARGS…` against the first `servers` nodes. A failed pod stays, with its log. */}}
+{{- define "quorate.job" -}}
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ include "quorate.name" .root }}-{{ .name }}
+  labels: {{- include "quorate.labels" .root | nindent 4 }}
+  annotations:
+    helm.sh/hook: {{ .hook }}
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+spec:
+  backoffLimit: {{ .retries | default 0 }}
+  template:
+    metadata:
+      labels:
+        {{- include "quorate.instance" .root | nindent 8 }}
+        app.kubernetes.io/component: job
+    spec:
+      {{- include "quorate.pod" .root | nindent 6 }}
+      restartPolicy: Never
+      containers:
+        - name: {{ .name }}
+          {{- include "quorate.container" .root | nindent 10 }}
+          args:
+            {{- range .args }}
+            - {{ . | quote }}
+            {{- end }}
+            - --secret-file=/etc/quorate/cluster.secret
+            - --servers=https://{{ include "quorate.hosts" (list .root .servers) | replace "," ":8001,https://" }}:8001
+          volumeMounts:
+            - {name: secret, mountPath: /etc/quorate, readOnly: true}
+      volumes: {{- include "quorate.secretVolume" .root | nindent 8 }}
+{{- end }}

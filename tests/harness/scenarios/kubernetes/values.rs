@@ -1,0 +1,73 @@
+//! What the chart makes of its values, and of the StatefulSet that is installed.
+
+use quorate_harness::ok;
+
+use super::api::Api;
+use crate::operator::refused;
+
+const MANY: &str = r#"
+secret: {existing: given}
+openshift: true
+securityContext: {readOnlyRootFilesystem: false}
+affinity: {podAntiAffinity: {requiredDuringSchedulingIgnoredDuringExecution: [{topologyKey: rack, labelSelector: {}}]}}
+extraVolumes: [{name: source, emptyDir: {}}]
+extraVolumeMounts: [{name: source, mountPath: /source}]
+service: {type: NodePort, annotations: {a: b}}
+networkPolicy: {enabled: true, clients: [{namespaceSelector: {}}]}
+clone: {from: /source}
+at: 2000000001
+clusterName: staging
+confirmMove: true
+"#;
+
+/// The release `least` must be installed, with three replicas.
+pub(super) async fn check(api: &Api) {
+    for (replicas, hooks) in [
+        (5, "pre-upgrade resize 5"),
+        (5, ""),
+        (
+            3,
+            "pre-upgrade resize 3 --drain=least-quorate-3,least-quorate-4 \
+             post-upgrade resize 3 --retire=least-quorate-3,least-quorate-4",
+        ),
+        (0, ""),
+        (3, ""),
+        (0, ""),
+    ] {
+        let found = format!(
+            "{}; helm get hooks least | grep -Eo '(pre|post)-upgrade|\"(resize|[0-9]|--drain.*|--retire.*)\"$' | xargs || true",
+            scale(replicas)
+        );
+        assert_eq!(api.run(&found).await.expect(0).stdout.trim(), hooks, "replicas={replicas}");
+    }
+    refused("start it with replicas=3", api.run(&scale(1)).await);
+    ok!("only a change of the number of nodes has jobs");
+
+    std::fs::write("many.yaml", MANY).expect("a file");
+    let install = "helm install many $CHART --values many.yaml";
+    refused(
+        "its own destination",
+        api.run(&format!("{install} --set clone.from=s3://b/p/,backups.destination=s3://b/p")).await,
+    );
+    assert_eq!(api.run(install).await.expect(0).stderr, "", "the API server has warnings");
+    let pod = api.get("statefulset many-quorate").await["spec"]["template"]["spec"].take();
+    let container = &pod["containers"][0];
+    assert!(pod["securityContext"]["runAsUser"].is_null());
+    assert_eq!(container["securityContext"]["readOnlyRootFilesystem"], false);
+    let rules = &pod["affinity"]["podAntiAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"];
+    assert_eq!(rules.as_array().map(Vec::len), Some(2));
+    assert!(container["args"].to_string().contains(r#""--at=2000000001""#));
+
+    let parent = r#"mkdir -p parent/charts; cp -r $CHART parent/charts/
+        echo '{apiVersion: v2, name: shop, version: 1.0.0, dependencies: [
+            {name: quorate, version: ">=0.0.0-0", alias: locks, condition: locks.enabled},
+            {name: quorate, version: ">=0.0.0-0", alias: jobs}]}' >parent/Chart.yaml
+        helm install shop parent --set locks.secret.existing=given,jobs.secret.existing=given,locks.nameOverride=locks
+        kubectl get statefulsets shop-locks shop-quorate"#;
+    api.run(parent).await.expect(0);
+    ok!("the API server accepts the other values, and a parent that has the chart twice");
+}
+
+fn scale(replicas: u8) -> String {
+    format!("helm upgrade least $CHART --no-hooks --reuse-values --set replicas={replicas} >/dev/null")
+}
