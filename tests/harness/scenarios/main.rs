@@ -1,4 +1,4 @@
-//! The program behind `scripts/scenarios/`. Each subcommand has a script of the same name.
+//! The program behind `scripts/scenarios/`. Most subcommands have a script of the same name.
 
 mod backup;
 mod backup_s3;
@@ -18,11 +18,12 @@ mod recovery;
 mod secured;
 mod trading;
 mod upgrade;
+mod vm;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{CommandFactory as _, FromArgMatches as _, Parser};
+use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser};
 use quorate_harness::{net, program, story};
 
 const EPILOGUE: &str = "QUORATE_BIN names the binary to test. A failure keeps its logs.\n\
@@ -89,6 +90,20 @@ enum Scenario {
     ///
     /// Without QUORATE_TEST_QUICK=1, it also checks how many seconds the loss of all volumes costs.
     Kubernetes,
+    /// Follows the chapter "systemd" in a virtual machine. scripts/soak/vm.sh prepares and runs it.
+    VmSystemd(VmFiles),
+    /// Runs the Helm chart under a kubelet in a virtual machine. scripts/soak/vm.sh prepares and runs it.
+    VmKubernetes(VmFiles),
+}
+
+#[derive(Debug, Args)]
+struct VmFiles {
+    /// The output of scripts/soak/vm/guest.sh.
+    #[arg(value_parser = existing)]
+    guest: PathBuf,
+    /// The source tree of the last release, with its program as `quorate`.
+    #[arg(value_parser = existing)]
+    release: PathBuf,
 }
 
 fn main() -> ExitCode {
@@ -113,6 +128,8 @@ fn main() -> ExitCode {
             isolated(compose::run(&binary, release.as_ref().unwrap_or(&binary)))
         }
         Scenario::Kubernetes => isolated(kubernetes::run()),
+        Scenario::VmSystemd(files) => isolated(vm::systemd::run(&files.guest, &files.release)),
+        Scenario::VmKubernetes(files) => isolated(vm::kubernetes::run(&files.guest, &files.release)),
     }
 }
 

@@ -1,0 +1,9 @@
+apiVersion: kubelet.config.k8s.io/v1beta1
+kind: KubeletConfiguration
+authentication: {anonymous: {enabled: true}, webhook: {enabled: false}}
+authorization: {mode: AlwaysAllow}
+cgroupDriver: systemd
+clusterDNS: [10.0.0.254]
+clusterDomain: cluster.local
+makeIPTablesUtilChains: false
+runtimeRequestTimeout: 10m
