@@ -143,11 +143,13 @@ async fn resize(client: &Client, flags: &Flags, connection: &Connection) -> Resu
             Err(error) if error.is_lasting() => return Err(admin::explain(connection, error)),
             Err(error) => Some(error.to_string()),
         };
+        // Also after a step that has worked, because the manager may undo it each time.
+        if begun.elapsed() >= flags.wait.unwrap_or(DEFAULT_WAIT) {
+            let reason = reason.as_deref().unwrap_or("the time of --wait is over");
+            let done = if has_changed { "Repeat the command to finish" } else { "Nothing was changed" };
+            return Err(CliError::failed(format!("cannot resize the cluster: {reason}. {done}")));
+        }
         if let Some(reason) = reason {
-            if begun.elapsed() >= flags.wait.unwrap_or(DEFAULT_WAIT) {
-                let done = if has_changed { "Repeat the command to finish" } else { "Nothing was changed" };
-                return Err(CliError::failed(format!("cannot resize the cluster: {reason}. {done}")));
-            }
             notes.note(reason);
         }
         sleep(PAUSE).await;
