@@ -40,6 +40,9 @@ impl Cluster {
         }
         names.iter().for_each(|name| self.start_peer(name));
         let first = self.server(&names[0]);
+        // Before that, the command would ask the default servers until its timeout.
+        let identity = first.data.join("identity.json");
+        until("the first node has a replica", async || ensure(identity.exists(), "no file")).await;
         // After an unknown outcome, only the same process can repeat the command, because it has the secret.
         let created = first.soon("token create harness --allow *=admin --timeout 30s").await;
         let token = created.stdout.trim().to_owned();
