@@ -2,8 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::error::Error;
-use std::sync::Arc;
-use std::time::Duration;
 
 use quorate_machine::access::{AccessCommand, Authority};
 use quorate_machine::delta::{ACCESS_SERVICE, Command, SYSTEM_SERVICE};
@@ -14,15 +12,13 @@ use quorate_storage::FORMAT_VERSION;
 use quorate_storage::identity::Identity;
 use quorate_storage::node_disk::{self, Founding};
 use quorate_storage::offline::{Restored, Successor};
-use quorate_tls::rustls::pki_types::UnixTime;
 
 use super::backoff::Backoff;
 use super::{Attempt, Bootstrap};
-use crate::key_files::KeysOn;
+use crate::founding::secure_with;
 use crate::message::bootstrap::{InitialCluster, InitialMember, Origin};
 use crate::node::directory::bootstrap_files::BootstrapFiles;
 use crate::node::options::NodeOptions;
-use crate::node::security::keys::subject_of;
 use crate::sometimes;
 
 type Failure = Box<dyn Error + Send + Sync>;
@@ -125,9 +121,8 @@ impl Bootstrap {
         };
         BootstrapFiles::of(&*medium.fs, dir).store(initial)?;
         if let Some(secret) = secret {
-            let now = UnixTime::since_unix_epoch(Duration::from_millis(clock.wall()));
-            let keys = secret.issue(&subject_of(identity.cluster_id.clone(), node_id, info), now)?;
-            keys.store_in(&KeysOn(Arc::clone(&medium.fs)), dir)?;
+            // The initial commands already name the CA.
+            secure_with(secret, &medium.fs, dir, &identity, info, &**clock)?;
         }
         match successor {
             Some(successor) => successor.complete(&identity, founding).await?,
