@@ -19,10 +19,10 @@ use crate::message::{Reply, Request};
 use crate::node::options::NodeOptions;
 use crate::node::security::keys;
 use crate::node::shared::core::Core;
-use crate::node::shared::lanes::ASK;
+use crate::node::shared::lanes::{ASK, Lanes};
 use crate::repeated::Repeated;
 use crate::transport::Dial;
-use crate::transport::frame::{ClusterId, Route};
+use crate::transport::frame::Route;
 use crate::transport::lane::{CallError, Lane};
 use crate::transport::tls::{Handshakes, TlsDial};
 
@@ -70,19 +70,25 @@ impl Predecessor {
         Ok(lanes.collect())
     }
 
-    /// Asks the old servers to stop. Skips addresses that members of the new cluster `by` use.
+    /// Asks the old servers to stop. Skips an address while a member of the new cluster answers there.
     ///
     /// Returns the address of this server's original, if an old server says that a copy was recovered.
-    pub(crate) async fn stop_servers(self, core: &Core, by: ClusterId) -> Option<String> {
-        let mut lanes =
-            self.lanes(core).await.inspect_err(|error| warn(&self.kept, error)).unwrap_or_default();
+    pub(crate) async fn stop_servers(self, core: &Core, current: &Lanes) -> Option<String> {
+        let lanes = self.lanes(core).await.inspect_err(|error| warn(&self.kept, error)).unwrap_or_default();
+        let request = Request::Superseded { by: current.cluster() };
         let refusals = Repeated::every(LOG_PERIOD);
         while self.is_recent() && !lanes.is_empty() {
             let members = core.members();
-            lanes.retain(|lane| members.values().all(|member| member.peer != lane.peer()));
-            let request = Request::Superseded { by };
-            let answers = join_all(lanes.iter().map(|lane| lane.call(&request, ASK))).await;
+            let stop = async |lane: &Lane| {
+                let member = members.iter().find(|(_, member)| member.peer == lane.peer());
+                match member {
+                    Some((id, member)) if current.status(*id, member).await.is_ok() => None,
+                    _ => Some(lane.call(&request, ASK).await),
+                }
+            };
+            let answers = join_all(lanes.iter().map(stop)).await;
             for (peer, answer) in lanes.iter().map(Lane::peer).zip(answers) {
+                let Some(answer) = answer else { continue };
                 match answer {
                     Ok(Reply::OriginalRuns(original)) => return Some(original),
                     Ok(_) => tracing::warn!(peer, "stopped a server of the old cluster"),
