@@ -132,15 +132,14 @@ impl<'a> Outage<'a> {
     }
 
     fn advise_recovery(&self, finding: &mut Finding, survivor: &ServerStatus) {
-        let name = &survivor.name;
+        let (name, revision) = (&survivor.name, survivor.revision.unwrap_or_default());
         finding.fix = format!(
             "Only {name} has data; the other nodes run with empty directories. If you can bring their disks \
              back, do that. Otherwise restart {name} as the survivor. That keeps the CA, the tokens and all up to \
-             revision {}. Later writes may be lost, even if they were acknowledged.",
-            survivor.revision.unwrap_or_default()
+             revision {revision}. Later writes may be lost, even if they were acknowledged."
         );
         let place = self.facts.place(name);
-        let commands = place.recover(self.facts.cluster.cluster_id.as_deref().unwrap_or("ID"));
+        let commands = place.recover(self.facts.cluster.cluster_id.as_deref().unwrap_or("ID"), revision);
         finding.commands = commands.iter().map(|command| place.located(command)).collect();
     }
 

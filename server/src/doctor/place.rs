@@ -105,8 +105,8 @@ impl<'a> Place<'a> {
     }
 
     /// Makes this node the survivor of the cluster.
-    pub(super) fn recover(&self, cluster_id: &str) -> Vec<String> {
-        let request = format!("{cluster_id}:{}", self.name);
+    pub(super) fn recover(&self, cluster_id: &str, revision: u64) -> Vec<String> {
+        let request = format!("{cluster_id}:{}:{revision}", self.name);
         let setting = shell::quote(format!("QUORATE_RECOVER={request}"));
         match self.runner {
             Runner::Person => vec![format!("{} --recover {}", self.start(), shell::quote(request))],
@@ -139,10 +139,12 @@ mod tests {
         let place = |peer| Place::new("db-0", peer, Path::new("/d"));
         for peer in ["db-0.db-peers.shop.svc.cluster.local:9001", "db-0.db-peers.shop.svc:9001"] {
             let commands = ["kubectl -n shop set env statefulset db", "kubectl -n shop delete pod db-0"];
-            assert!(place(peer).recover("c").iter().zip(commands).all(|(is, start)| is.starts_with(start)));
+            assert!(
+                place(peer).recover("c", 7).iter().zip(commands).all(|(is, start)| is.starts_with(start))
+            );
         }
         for peer in ["", "10.0.0.1:9001", "db-0.example.org:9001"] {
-            assert_eq!(place(peer).recover("c"), ["quorate node --data /d --recover c:db-0"]);
+            assert_eq!(place(peer).recover("c", 7), ["quorate node --data /d --recover c:db-0:7"]);
         }
     }
 }

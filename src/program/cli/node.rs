@@ -159,8 +159,8 @@ fn start(flags: RunFlags, file: Option<&Path>, registry: &Registry) -> Result<()
             saved => saved.map_err(unusable(&data))?,
         }
         token.map(|token| store.save_token(&token.to_token())).transpose().map_err(unusable(&data))?;
-        if recover.is_some_and(|request| request.names(&data))
-            && !recovery::run(&settings, parts(&settings)?.server, registry)?
+        if let Some(request) = recover.filter(|request| request.names(&data))
+            && !recovery::run(request, &settings, parts(&settings)?.server, registry)?
         {
             return Ok(());
         }

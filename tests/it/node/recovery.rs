@@ -1,12 +1,15 @@
 //! `quorate node --recover`
 
 use std::fs;
+use std::path::PathBuf;
 
 use quorate_harness::{Cluster, Signal, cli, ensure, until};
 use serde_json::Value;
 
 use super::peers::{as_user, log_in, machines, start, until_archived};
 use super::{ALL, until_settled};
+
+const LOST: [&str; 2] = ["S2", "S3"];
 
 /// Returns three nodes whose counter is 5, and the cluster's id.
 async fn cluster_with_data() -> (Cluster, String) {
@@ -29,21 +32,43 @@ async fn restart(cluster: &Cluster, name: &str, flags: &[&str]) {
     start(cluster, &[name], flags);
 }
 
+/// Waits until the doctor advises a recovery, and returns the flag's value.
+async fn doctors_value(cluster: &Cluster) -> String {
+    until("the doctor names the step", async || {
+        let report = cluster.server("S1").admin("doctor").await.stdout;
+        ensure(!report.contains("Start the node"), &report)?;
+        let value = report.split_whitespace().skip_while(|word| *word != "--recover").nth(1);
+        value.map(str::to_owned).ok_or(report.clone())
+    })
+    .await
+}
+
+/// Gives the other nodes a new directory, and returns their old ones.
+fn swap_disks(cluster: &Cluster, suffix: &str, replacements: Option<[PathBuf; 2]>) -> [PathBuf; 2] {
+    LOST.iter().for_each(|name| cluster.kill9(name));
+    let kept = LOST.map(|name| {
+        let data = &cluster.server(name).data;
+        let kept = data.with_extension(suffix);
+        fs::rename(data, &kept).expect("a move");
+        kept
+    });
+    for (name, dir) in LOST.iter().zip(replacements.into_iter().flatten()) {
+        fs::rename(dir, &cluster.server(name).data).expect("a move");
+    }
+    start(cluster, &LOST, &[]);
+    kept
+}
+
 #[tokio::test]
 async fn the_doctors_step_recovers_once_and_keeps_the_ca_and_the_tokens() {
     let (cluster, lost) = cluster_with_data().await;
     let survivor = cluster.server("S1");
-    let request = format!("{lost}:S1");
+    swap_disks(&cluster, "old", None);
+    let request = doctors_value(&cluster).await;
     let flags = ["--recover", &request];
 
+    cluster.kill9("S3");
     restart(&cluster, "S1", &flags).await;
-    survivor.until_says("--recover refused").await;
-    assert_eq!(id(&cluster).await, lost, "the other voters have their data");
-
-    ["S2", "S3"].iter().for_each(|name| cluster.wipe(name));
-    start(&cluster, &["S2"], &flags);
-    survivor.stop(Signal::TERM).await.expect(0);
-    start(&cluster, &["S1"], &flags);
     // While S3 is silent, the survivor lives, and changes nothing.
     until("S1 waits for S3", async || {
         let answer = survivor.admin("health --ready").await;
@@ -53,11 +78,7 @@ async fn the_doctors_step_recovers_once_and_keeps_the_ca_and_the_tokens() {
     survivor.admin("health").await.expect(0);
     restart(&cluster, "S1", &[]).await;
     start(&cluster, &["S3"], &flags);
-    until("the doctor names the step", async || {
-        let report = survivor.admin("doctor").await.stdout;
-        ensure(report.contains(&format!("--recover {request}")) && !report.contains("Start the node"), report)
-    })
-    .await;
+    assert_eq!(doctors_value(&cluster).await, request);
     assert_eq!(id(&cluster).await, lost);
 
     restart(&cluster, "S1", &flags).await;
@@ -67,10 +88,44 @@ async fn the_doctors_step_recovers_once_and_keeps_the_ca_and_the_tokens() {
     assert_eq!(as_user(&cluster, "client add 1").await.expect(0).parse::<i64>(), 6);
 
     // A second loss needs a person again.
-    ["S2", "S3"].iter().for_each(|name| cluster.wipe(name));
-    start(&cluster, &["S2", "S3"], &flags);
+    LOST.iter().for_each(|name| cluster.wipe(name));
+    start(&cluster, &LOST, &flags);
     restart(&cluster, "S1", &flags).await;
     assert_eq!(id(&cluster).await, recovered);
+}
+
+#[tokio::test]
+async fn a_refused_setting_does_not_act_after_a_later_loss() {
+    let (cluster, lost) = cluster_with_data().await;
+    let survivor = cluster.server("S1");
+    let disks = swap_disks(&cluster, "old", None);
+    let request = doctors_value(&cluster).await;
+    let flags = ["--recover", &request];
+
+    swap_disks(&cluster, "empty", Some(disks));
+    as_user(&cluster, "client add 1 --timeout 60s").await.expect(0);
+    restart(&cluster, "S1", &flags).await;
+    survivor.until_says("still has its data").await;
+    until_settled(survivor).await;
+    as_user(&cluster, "client add 1 --copies all").await.expect(0);
+
+    swap_disks(&cluster, "later", None);
+    restart(&cluster, "S1", &flags).await;
+    survivor.until_says("the cluster has continued after revision").await;
+    assert_eq!(id(&cluster).await, lost);
+}
+
+#[tokio::test]
+async fn the_survivor_stops_old_disks_that_return_to_the_addresses_of_new_members() {
+    let (cluster, lost) = cluster_with_data().await;
+    let disks = swap_disks(&cluster, "old", None);
+    restart(&cluster, "S1", &["--recover", &doctors_value(&cluster).await]).await;
+    assert_ne!(until_settled(cluster.server("S1")).await.cluster_id, Some(lost));
+
+    swap_disks(&cluster, "new", Some(disks));
+    for name in LOST {
+        cluster.server(name).until_says("has replaced its cluster").await;
+    }
 }
 
 #[tokio::test]
@@ -86,8 +141,8 @@ async fn a_survivor_that_is_behind_the_archive_stays_as_it_is() {
     until_archived(&cluster, added["revision"].as_u64().expect("a revision")).await;
 
     cluster.kill9_all();
-    ["S2", "S3"].iter().for_each(|name| cluster.wipe(name));
-    start(&cluster, &ALL, &["--recover", &format!("{lost}:S1")]);
+    LOST.iter().for_each(|name| cluster.wipe(name));
+    start(&cluster, &ALL, &["--recover", &format!("{lost}:S1:{}", added["revision"])]);
     survivor.until_says("a restore loses less").await;
     assert_eq!(id(&cluster).await, lost);
 }

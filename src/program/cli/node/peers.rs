@@ -45,9 +45,9 @@ pub(super) struct PeerFlags {
     /// Repeat --peers here to confirm that the whole cluster has moved, and that DIR is not a copy
     #[arg(long, value_name = "HOST[:PORT],…", value_delimiter = ',')]
     confirm_move: Vec<String>,
-    /// If all other voters of the cluster ID are empty, continue with the data of NAME. This can lose
-    /// acknowledged writes. `quorate doctor` prints the value
-    #[arg(long, value_name = "ID:NAME")]
+    /// If all other voters of the cluster ID are empty, continue with the data of NAME at REVISION.
+    /// This can lose acknowledged writes. `quorate doctor` prints the value
+    #[arg(long, value_name = "ID:NAME:REVISION")]
     recover: Option<recovery::Request>,
 }
 

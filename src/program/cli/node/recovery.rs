@@ -1,7 +1,7 @@
 //! `quorate node --recover`: the survivor of a lost majority becomes the first member of a new cluster.
 //!
 //! Invariant: the setting changes only the replica that it names, and only while all other voters answer that
-//! they are empty. The result has a new cluster id, so the setting cannot match again.
+//! they are empty. It cannot match once that replica has continued, under a new id or beyond the revision.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -35,19 +35,22 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(60);
 pub(super) struct Request {
     cluster_id: String,
     survivor: String,
+    /// The survivor's revision when a person decided to recover.
+    revision: u64,
 }
 
 impl FromStr for Request {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        match text.split_once(':') {
-            Some((id, name)) if is_cluster_id(id) && valid_name(name) => {
-                Ok(Self { cluster_id: id.to_ascii_lowercase(), survivor: name.to_owned() })
-            }
-            _ => Err(
-                "expected the lost cluster's id, a colon and the survivor's name, as `quorate doctor` prints it",
-            ),
+        const EXPECTED: &str = "expected ID:NAME:REVISION, as `quorate doctor` prints it";
+        match Vec::from_iter(text.split(':'))[..] {
+            [id, name, revision] if is_cluster_id(id) && valid_name(name) => Ok(Self {
+                cluster_id: id.to_ascii_lowercase(),
+                survivor: name.to_owned(),
+                revision: revision.parse().map_err(|_| EXPECTED)?,
+            }),
+            _ => Err(EXPECTED),
         }
     }
 }
@@ -71,9 +74,15 @@ pub(super) fn finish_interrupted(data: &Path) -> Result<(), CliError> {
 }
 
 /// Recovers the replica, or logs why it stays as it is. Returns false if a signal has come first.
-pub(super) fn run(settings: &Settings, server: ServerArgs, registry: &Registry) -> Result<bool, CliError> {
+pub(super) fn run(
+    request: Request,
+    settings: &Settings,
+    server: ServerArgs,
+    registry: &Registry,
+) -> Result<bool, CliError> {
     let data = server.data.clone();
-    let recovery = Recovery { settings: settings.clone(), data: data.clone(), registry: registry.clone() };
+    let recovery =
+        Recovery { request, settings: settings.clone(), data: data.clone(), registry: registry.clone() };
     // It has its own thread, because it blocks, and the node must answer probes meanwhile.
     let recovering = async {
         let (done, result) = oneshot::channel();
@@ -94,6 +103,7 @@ pub(super) fn run(settings: &Settings, server: ServerArgs, registry: &Registry) 
 }
 
 struct Recovery {
+    request: Request,
     settings: Settings,
     data: PathBuf,
     registry: Registry,
@@ -101,7 +111,7 @@ struct Recovery {
 
 impl Recovery {
     async fn run(self) -> Result<(), CliError> {
-        let Self { settings, data, registry } = &self;
+        let Self { request, settings, data, registry } = &self;
         if settings.witness || !settings.founds {
             return Err(CliError::failed("it needs a data server with --peers; use `quorate recover apply`"));
         }
@@ -112,6 +122,12 @@ impl Recovery {
 
         use_for_temporary_files(&Store::of(data).restore_dir()).map_err(unusable(data))?;
         let found = Inspection::of(data, registry.clone()).await.map_err(CliError::failed)?;
+        if found.committed.revision > request.revision {
+            return Err(CliError::failed(format!(
+                "the cluster has continued after revision {}. If it is lost again, ask `quorate doctor` for a new value",
+                request.revision
+            )));
+        }
         let survivor = Survivor::stopped(data, &found)?;
         if survivor.has_quorum(|id| id == survivor.node_id && survivor.defect.is_none()) {
             return Err(CliError::failed("this server is a majority by itself"));
@@ -193,12 +209,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_needs_a_whole_id_and_a_name() {
+    fn a_request_needs_a_whole_id_a_name_and_a_revision() {
         let id = "0f".repeat(16);
-        let request = Request { cluster_id: id.clone(), survivor: "db-1".to_owned() };
-        assert_eq!(format!("{id}:db-1").parse(), Ok(request));
-        for text in ["", "db-1", "0f0f:db-1", &id, &format!("{id}:"), &format!("{id}:a b")] {
-            assert!(text.parse::<Request>().is_err(), "{text}");
+        let request = Request { cluster_id: id.clone(), survivor: "db-1".to_owned(), revision: 7 };
+        assert_eq!(format!("{id}:db-1:7").parse(), Ok(request));
+        for text in ["", "db-1", "0f0f:db-1:7", "ID", "ID:db-1", "ID::7", "ID:a b:7", "ID:a:-1", "ID:a:7:"] {
+            assert!(text.replace("ID", &id).parse::<Request>().is_err(), "{text}");
         }
     }
 }
