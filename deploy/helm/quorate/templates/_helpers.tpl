@@ -79,6 +79,11 @@ tolerations: {{ toJson . }}
 {{- end }}
 {{- end }}
 
+{{/* Not empty if the tag names a release whose program lacks `--reserve` and `cluster resize`. */}}
+{{- define "quorate.oldImage" -}}
+{{- regexFind `^v?0\.[0-4]\.` (toString .Values.image.tag) }}
+{{- end }}
+
 {{- define "quorate.container" -}}
 image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}
@@ -86,11 +91,15 @@ imagePullPolicy: {{ .Values.image.pullPolicy }}
 securityContext: {{ mergeOverwrite $context (.Values.securityContext | default dict) | toJson }}
 {{- end }}
 
-{{/* Takes the defaults, the user's fields, and flags. The command may make two requests in the probe's time. */}}
+{{/* Takes the defaults, the user's fields, and flags. */}}
 {{- define "quorate.probe" -}}
-{{- $probe := mergeOverwrite (first .) (index . 1 | default dict) }}
-{{- $command := concat (list "quorate" "health" (printf "--timeout=%dms" (mul $probe.timeoutSeconds 450))) (last .) }}
-{{- merge $probe (dict "exec" (dict "command" $command)) | toJson }}
+{{- $fields := index . 1 | default dict }}
+{{- $command := concat (list "quorate" "health") (last .) }}
+{{- with $fields.timeoutSeconds }}
+{{- /* The command may make two requests in the probe's time. */}}
+{{- $command = append $command (printf "--timeout=%dms" (mul . 450)) }}
+{{- end }}
+{{- merge (mergeOverwrite (first .) $fields) (dict "exec" (dict "command" $command)) | toJson }}
 {{- end }}
 
 {{- define "quorate.secretVolume" -}}

@@ -2,7 +2,7 @@
 {{- $name := include "quorate.name" . }}
 {{- $replicas := int .Values.replicas }}
 {{- $previous := include "quorate.previousNodes" . | int }}
-{{- if and $replicas $previous (ne $replicas $previous) }}
+{{- if and $replicas $previous (ne $replicas $previous) (not (include "quorate.oldImage" .)) }}
 {{- $leaving := list }}
 {{- range untilStep $replicas $previous 1 }}{{ $leaving = append $leaving (printf "%s-%d" $name .) }}{{ end }}
 {{- $resize := list "cluster" "resize" (toString $replicas) "--wait=4m" }}

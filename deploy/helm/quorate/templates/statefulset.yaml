@@ -116,7 +116,8 @@ spec:
           lifecycle:
             preStop:
               exec:
-                command: [quorate, cluster, safe-to-stop, --reserve, --wait={{ int .Values.safeToStopSeconds }}s, --linger=3s]
+                {{- $reserve := empty (include "quorate.oldImage" .) | ternary " --reserve," "" }}
+                command: [quorate, cluster, safe-to-stop,{{ $reserve }} --wait={{ int .Values.safeToStopSeconds }}s, --linger=3s]
           resources: {{ toJson .Values.resources }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/quorate}

@@ -43,6 +43,14 @@ pub(super) async fn check(api: &Api) {
     refused("start it with replicas=3", api.run(&scale(1)).await);
     ok!("only a change of the number of nodes has jobs");
 
+    let render = "helm template $CHART --set secret.existing=given,previousReplicas=5";
+    let old = api.run(&format!("{render},image.tag=0.4.0")).await.expect(0).stdout;
+    let new = api.run(&format!("{render},readinessProbe.timeoutSeconds=9")).await.expect(0).stdout;
+    for words in ["--reserve", r#""resize""#, r#""--ready","--timeout"#] {
+        assert!(new.contains(words) && !old.contains(words), "{words}");
+    }
+    ok!("the image of 0.4.0 gets no command that it lacks");
+
     std::fs::write("many.yaml", MANY).expect("a file");
     let install = "helm install many $CHART --values many.yaml";
     refused(
