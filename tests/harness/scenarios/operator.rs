@@ -1,5 +1,6 @@
 //! Runs commands as an operator types them, or as the book shows them.
 
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 use std::{env, fs};
@@ -47,15 +48,35 @@ pub(crate) async fn on(server: &Server, line: &str) -> Run {
     cli::run(shell(&server.wrapper, line)).await
 }
 
-/// The `quorate` commands in the first example that contains `words`, in a chapter of the book's part
-/// on operations.
-pub(crate) fn book_commands(chapter: &str, words: &str) -> Vec<String> {
+/// The lines of the first example that contains `words`, in a chapter of the book's part on operations.
+pub(crate) fn book_example(chapter: &str, words: &str) -> Vec<String> {
     let path = root().join(format!("docs/book/src/operations/{chapter}.md"));
     let text = fs::read_to_string(path).expect("the chapter").replace("\\\n    ", "");
     let example =
         text.split("```").skip(1).step_by(2).find(|example| example.contains(words)).expect("an example");
-    let commands = example.lines().filter_map(|line| line.strip_prefix("$ "));
+    example.lines().skip(1).map(str::to_owned).collect()
+}
+
+/// The `quorate` commands of a [`book_example`].
+pub(crate) fn book_commands(chapter: &str, words: &str) -> Vec<String> {
+    let example = book_example(chapter, words);
+    let commands = example.iter().filter_map(|line| line.strip_prefix("$ "));
     commands.filter(|line| !line.starts_with('#') && line.contains("quorate ")).map(str::to_owned).collect()
+}
+
+/// Builds the image `tag` with the scripts in `tree`, in a storage of its own. Then runs `commands` on it.
+pub(crate) async fn build_image(tree: &Path, binary: &Path, tag: &str, commands: &str) -> Run {
+    let here = env::current_dir().expect("the scenario's directory").display().to_string();
+    let storage = format!("[storage]\ndriver='vfs'\ngraphroot='{here}/images'\nrunroot='/run/images'");
+    fs::write("storage.conf", storage).expect("a file");
+    let script = format!(
+        "export CONTAINERS_STORAGE_CONF={here}/storage.conf TMPDIR={here}
+        '{}/scripts/image.sh' '{}' {tag} >&2
+        {commands}",
+        tree.display(),
+        binary.display()
+    );
+    slow_sh(&script).await.expect(0)
 }
 
 /// The book's machines 10.0.0.1, 10.0.0.2, …, on which nothing runs yet.

@@ -10,7 +10,7 @@ use quorate_harness::{Process, program, root};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::operator::{sh, slow_sh};
+use crate::operator::{build_image, sh};
 
 /// The minimal image, unpacked.
 pub(super) struct Image {
@@ -19,20 +19,9 @@ pub(super) struct Image {
 }
 
 impl Image {
-    /// Builds the image with Podman, in a storage of its own.
     pub(super) async fn build() -> Self {
-        let here = absolute(".").expect("the current directory").display().to_string();
-        let storage = format!("[storage]\ndriver='vfs'\ngraphroot='{here}/images'\nrunroot='/run/images'");
-        fs::write("storage.conf", storage).expect("a file");
-        let script = format!(
-            "export CONTAINERS_STORAGE_CONF={here}/storage.conf TMPDIR={here}
-            '{}/scripts/image.sh' '{}' quorate >&2
-            podman image mount quorate >image.path
-            podman image inspect quorate",
-            root().display(),
-            program().display()
-        );
-        let config = slow_sh(&script).await.expect(0).json()[0].take();
+        let unpack = "podman image mount quorate >image.path; podman image inspect quorate";
+        let config = build_image(root(), &program(), "quorate", unpack).await.json()[0].take();
         Self { files: fs::read_to_string("image.path").expect("a file").trim().into(), config }
     }
 

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::guest::{ADDRESS, Guest};
 use super::{eventually, host};
 use crate::kubernetes::api::Api;
-use crate::operator::shell;
+use crate::operator::{build_image, shell};
 
 const SERVICES: [(&str, &str); 3] = [
     (
@@ -60,7 +60,8 @@ impl Site {
             process
         });
         for (tree, binary, tag) in [(release, release.join("quorate"), "old"), (root(), program(), "new")] {
-            build_image(tree, &binary, tag).await;
+            let image = format!("localhost/quorate:{tag}");
+            build_image(tree, &binary, &image, &format!("podman save --output {tag}.tar {image}")).await;
         }
         let network = format!(
             "echo nameserver 10.0.0.254 >resolv.conf; mount --bind resolv.conf /etc/resolv.conf
@@ -98,18 +99,6 @@ impl Site {
         )
         .await;
     }
-}
-
-async fn build_image(tree: &Path, binary: &Path, tag: &str) {
-    let script = format!(
-        "printf '[storage]\\ndriver=\"vfs\"\\ngraphroot=\"%s/images\"\\nrunroot=\"/run/images\"' $PWD >storage.conf
-        export CONTAINERS_STORAGE_CONF=$PWD/storage.conf TMPDIR=$PWD
-        '{}/scripts/image.sh' '{}' localhost/quorate:{tag}
-        podman save --output {tag}.tar localhost/quorate:{tag}",
-        tree.display(),
-        binary.display()
-    );
-    host(&script).await.expect(0);
 }
 
 fn volume(name: &str, dir: &str, mode: &str) -> Value {

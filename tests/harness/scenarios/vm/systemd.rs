@@ -1,6 +1,5 @@
 //! The guest is db1, and follows the chapter "systemd". db2 and db3 are plain processes outside it.
 
-use std::fs;
 use std::path::Path;
 
 use quorate_api::cluster::DetailedStatus;
@@ -11,7 +10,7 @@ use quorate_harness::{Load, Process, Signal, ensure, ok, program, root, step};
 
 use super::guest::{ADDRESS, Guest};
 use super::{LIMIT, TIMEOUTS, eventually, host, progress, recovery_commands, settled};
-use crate::operator::shell;
+use crate::operator::{book_example, shell};
 
 const OTHERS: [u8; 2] = [2, 3];
 const MEMORY_MAX_MIB: u64 = 256;
@@ -57,12 +56,9 @@ pub(crate) async fn run(guest: &Path, release: &Path) {
     ok!("the node has stopped, and its data is kept");
 }
 
-/// The commands of the example that contains `words`, in a chapter on operations.
+/// All commands of a [`book_example`], as one script.
 fn example(chapter: &str, words: &str) -> String {
-    let text = fs::read_to_string(root().join(format!("docs/book/src/operations/{chapter}.md")));
-    let text = text.expect("the chapter");
-    let found = text.split("```").skip(1).step_by(2).find(|it| it.contains(words)).expect("an example");
-    Vec::from_iter(found.lines().skip(1).map(|line| line.trim_start_matches("$ "))).join("\n")
+    Vec::from_iter(book_example(chapter, words).iter().map(|line| line.trim_start_matches("$ "))).join("\n")
 }
 
 impl Site {
@@ -164,21 +160,25 @@ impl Site {
         self.guest.run(&format!("sed -n 's/^oom_kill //p' {CGROUP}/memory.events")).await.expect(0).parse()
     }
 
-    /// The server must hold data, or the kernel may take the node for the largest process.
+    /// The server must hold data, so that it is the unit's largest process.
     async fn exhaust_memory(&self, clients: &ClientBuilder) {
-        step!("Lower MemoryMax until the kernel kills the server");
-        let set = |max: &str| format!("systemctl set-property --runtime quorate-node MemoryMax={max}");
+        step!("Use up the unit's memory, so that the kernel kills the server");
         let before = self.property("MainPID").await;
-        let used = format!("$(awk '$1 == \"anon\" {{ printf \"%d\", $2 * 0.8 }}' {CGROUP}/memory.stat)");
-        let until_killed = format!(
-            "timeout 60 sh -c 'while grep -qx \"oom_kill 0\" {CGROUP}/memory.events; do sleep 0.2; done'"
+        let server = async || self.guest.run("pgrep -f '[s]erver --data'").await.expect(0).stdout;
+        let killed = server().await;
+        // The kernel may kill again before the server's pages are free. The score then protects the node.
+        let exceed = format!(
+            "used=$(awk '$1 == \"anon\" {{ print int($2 / 2^20) }}' {CGROUP}/memory.stat)
+            (echo $BASHPID >{CGROUP}/cgroup.procs
+            exec choom -n 200 -- dd if=/dev/zero of=/dev/null count=1 bs=$(({MEMORY_MAX_MIB} + 16 - used))M) || true"
         );
-        self.guest.run(&[set(&used), until_killed, set("infinity")].join("\n")).await.expect(0);
+        self.guest.run(&exceed).await.expect(0);
         self.settled(1).await;
         let first = clients.clone().build().expect("a client").register(format!("{:0250}", 1));
         assert!(first.get(ReadLevel::Linearizable).await.expect("a text").text.is_some());
         assert_eq!(self.property("MainPID").await, before, "systemd has stopped the node too");
         assert!(self.oom_kills().await > 0);
+        assert_ne!(server().await, killed);
         ok!("the node has relaunched it");
     }
 
