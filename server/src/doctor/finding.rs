@@ -67,7 +67,7 @@ pub(super) const DOWN: Kind = Kind {
 
 pub(super) const HELD: Kind = Kind {
     title: "{names} is held down",
-    cause: "Somebody has told its detector to keep the server down.",
+    cause: "Somebody has told its detector to keep the server down, or the server has fenced itself.",
     ..SILENT
 };
 

@@ -23,7 +23,7 @@ enum Fault {
     Empty,
     /// The local detector answers, but its server has ended or hangs.
     Down,
-    /// An operator has told the local detector to keep the server down.
+    /// The local detector keeps the server down, for an operator or because of a fence.
     Held,
     /// The server runs, but some connections to it or from it fail.
     CutOff,
@@ -121,10 +121,15 @@ impl<'a> Outage<'a> {
         Some(finding)
     }
 
-    /// The data server that `--recover` can continue with, because all other voters are empty.
+    /// The data server that `--recover` can continue with, because all other voters are empty, and no learner
+    /// answers.
     fn only_survivor(&self) -> Option<&ServerStatus> {
         let facts = self.facts;
-        let is_left = |name: &str| facts.votes(name) && self.faults.get(name) != Some(&Fault::Empty);
+        let is_left = |name: &str| match self.faults.get(name) {
+            Some(Fault::Empty) => false,
+            Some(Fault::Silent) => facts.votes(name),
+            _ => true,
+        };
         match Vec::from_iter(facts.servers().filter(|server| is_left(&server.name)))[..] {
             [only] if !self.includes(&only.name) && only.role != Some(Role::Witness) => Some(only),
             _ => None,
@@ -234,7 +239,10 @@ impl<'a> Outage<'a> {
             (Fault::Down, false) => {
                 format!("Check the disk and the log of {machines}, and restart the server.")
             }
-            (Fault::Held, true) => format!("Delete the file `{HELD}` on {machines}, and restart the node."),
+            (Fault::Held, true) => format!(
+                "If the log on {machines} says that the server is fenced, follow that message. Otherwise delete \
+                 the file `{HELD}` there, and restart the node."
+            ),
             (Fault::Held, false) => {
                 let urls =
                     Vec::from_iter(names.iter().filter_map(|name| Some(&*facts.viewed(name)?.lfd_url)));

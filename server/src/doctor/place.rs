@@ -85,17 +85,16 @@ impl<'a> Place<'a> {
         [self.free_space("")].into_iter().chain(self.log()).chain(self.restart()).collect()
     }
 
-    /// For a node whose server an operator holds down.
+    /// For a node whose server is held down.
     pub(super) fn if_held(&self) -> Vec<String> {
         let remove = format!("rm {}", shell::path(self.dir.join(HELD)));
         let remove = match self.runner {
-            Runner::Person => remove,
-            Runner::Systemd => format!("sudo {remove}"),
-            Runner::Kubernetes { pod, namespace } => {
-                format!("{} -- {remove}", kubectl(namespace, "exec", pod))
-            }
+            Runner::Person => Some(remove),
+            Runner::Systemd => Some(format!("sudo {remove}")),
+            // The chart's image has no `rm`.
+            Runner::Kubernetes { .. } => None,
         };
-        [remove].into_iter().chain(self.restart()).collect()
+        self.log().into_iter().chain(remove).chain(self.restart()).collect()
     }
 
     /// For a pod that others cannot reach.
@@ -111,7 +110,11 @@ impl<'a> Place<'a> {
         match self.runner {
             Runner::Person => vec![format!("{} --recover {}", self.start(), shell::quote(request))],
             Runner::Systemd => {
-                vec![format!("echo {setting} | sudo tee -a /etc/quorate/quorate.env"), self.start()]
+                // The file's last line may lack its end.
+                vec![
+                    format!("printf '\\n%s\\n' {setting} | sudo tee -a /etc/quorate/quorate.env"),
+                    self.start(),
+                ]
             }
             Runner::Kubernetes { pod, namespace } => {
                 let set = pod.rsplit_once('-').map_or(pod, |(set, _)| set);

@@ -6,6 +6,7 @@ use quorate_api::dev::{DevAction, DevCommand, DevProcess, ProcessState};
 use quorate_api::nodes::{Detectors, Node};
 use quorate_api::status::ServerStatus;
 use quorate_api::view::{Health, Viewed};
+use quorate_cluster::transport::tls::WITHOUT_DATA;
 use serde_json::json;
 
 use super::*;
@@ -278,6 +279,25 @@ fn a_lost_majority_is_one_finding_whose_commands_need_no_majority() {
     };
     assert!(outage(power_off, None) && outage(power_off, Some("S1")));
     assert!(!outage(crash, None), "two machines are up");
+}
+
+#[test]
+fn a_voter_is_not_the_only_survivor_while_a_learner_has_data() {
+    let advice = |has_learner: bool| {
+        let found = among_nodes(|facts| {
+            (1..3).for_each(|server| power_off(facts, server));
+            for link in &mut facts.reports[0].checkup.links {
+                link.error = Some(WITHOUT_DATA.to_owned());
+            }
+            (facts.cluster.primary, facts.backups.age_ms) = (None, None);
+            let mut learner = facts.cluster.servers[0].clone();
+            (learner.server.name, learner.voter) = ("S4".to_owned(), Some(false));
+            facts.cluster.servers.extend(has_learner.then_some(learner));
+        });
+        found.fix
+    };
+    assert!(advice(false).contains("Only S1 has data"), "{}", advice(false));
+    assert!(advice(true).contains("recover plan"), "{}", advice(true));
 }
 
 #[test]

@@ -213,7 +213,7 @@ impl Plan<'_> {
         ]);
         if best.dir.is_none() && !best.witness {
             lines.push(format!(
-                "Or, if all other voters are nodes with --peers that run without data, keep the CA: restart \
+                "Or, if all other members are nodes with --peers that run without data, keep the CA: restart \
                  {name} with QUORATE_RECOVER={}:{name}:{}",
                 best.cluster_id, best.revision
             ));
