@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use quorate_api::authority::Step;
-use quorate_api::tokens::TokenChange;
+use quorate_api::tokens::{Hash, TokenChange};
 use quorate_client::{Client, Error};
 use quorate_storage::fence::AUTHORITY;
 use quorate_tls::{Keyring, show_fingerprint};
@@ -54,7 +54,7 @@ pub(super) async fn begin(client: &Client) -> Result<Printed, Error> {
     let note = "the servers have new certificates, and still trust the earlier authority. Give all clients the \
                 new ca.pem from a server's data directory, and run `quorate login` with it. Give nodes with \
                 --secret-file the output of `quorate node secret --data DIR`. After two minutes, run `quorate \
-                cluster ca rotate --finish`";
+                cluster ca rotate --finish`, with --revoke-logins if the earlier secret has leaked";
     take_step(client, Step::Begin, note).await
 }
 
@@ -101,9 +101,18 @@ async fn revoke(client: &Client, names: Result<Vec<String>, Error>) -> Result<()
     let own = client.whoami().await?.data.name;
     names.sort_by_key(|name| Some(name) == own.as_ref());
     for name in names {
-        let done = format!("{} is revoked", cell(&name));
-        client.change_token(&TokenChange::Revoke { name }).await?;
-        Output::note(&done);
+        let shown = cell(&name);
+        match client.change_token(&TokenChange::Revoke { name: name.clone() }).await {
+            // The cluster keeps its last administrator, but nobody needs to know that token.
+            Err(error) if error.is_refusal("last_admin") => {
+                client.change_token(&TokenChange::Rotate { name, hash: Hash(rand::random()) }).await?;
+                Output::note(&format!("{shown} no longer works. It stays listed, as the last administrator"));
+            }
+            revoked => {
+                revoked?;
+                Output::note(&format!("{shown} is revoked"));
+            }
+        }
     }
     Ok(())
 }

@@ -124,7 +124,6 @@ async fn with_logins() -> Cluster {
     let first = cluster.server("S1");
     let secret = cluster.run(&["node", "secret", "--data", &first.data.to_string_lossy()]).await.expect(0);
     fs::write(cluster.dir().join("secret"), secret.stdout).expect("a file");
-    first.soon("token create login-service --allow *=admin").await;
     log_in(&cluster).await;
     log_in(&cluster).await;
     ALL.iter().for_each(|name| cluster.advance_clock(name, Duration::from_secs(120)));
@@ -138,6 +137,7 @@ async fn count_logins(cluster: &Cluster) -> usize {
 #[tokio::test]
 async fn the_second_step_names_the_tokens_of_the_secret() {
     let cluster = with_logins().await;
+    cluster.server("S1").soon("token create login-service --allow *=admin").await;
     let finished = cluster.server("S1").soon("cluster ca rotate --finish").await;
     assert_eq!(finished.stderr.matches("login-").count(), 2, "{}", finished.stderr);
     assert_eq!(count_logins(&cluster).await, 3);
@@ -149,6 +149,6 @@ async fn the_second_step_can_revoke_them_even_if_the_caller_has_one() {
     as_user(&cluster, "cluster ca rotate --revoke-logins").await.fails(2, "--finish");
     let finish = async || as_user(&cluster, "cluster ca rotate --finish --revoke-logins").await.ok();
     cluster.until("the rotation is finished", finish).await;
-    assert_eq!(count_logins(&cluster).await, 1, "only the user's own name is left");
+    assert!(count_logins(&cluster).await <= 1, "only the last administrator may be listed");
     as_user(&cluster, "token list").await.expect(1);
 }
