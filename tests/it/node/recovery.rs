@@ -129,7 +129,7 @@ async fn the_survivor_stops_old_disks_that_return_to_the_addresses_of_new_member
 }
 
 #[tokio::test]
-async fn a_survivor_that_is_behind_the_archive_stays_as_it_is() {
+async fn a_survivor_that_is_behind_the_archive_stays_as_it_is_until_that_is_given_up() {
     let (cluster, lost) = cluster_with_data().await;
     let (survivor, other) = (cluster.server("S1"), cluster.server("S2"));
     let backups = cluster.dir().join("backups");
@@ -142,9 +142,16 @@ async fn a_survivor_that_is_behind_the_archive_stays_as_it_is() {
 
     cluster.kill9_all();
     LOST.iter().for_each(|name| cluster.wipe(name));
-    start(&cluster, &ALL, &["--recover", &format!("{lost}:S1:{}", added["revision"])]);
+    let request = format!("{lost}:S1:{}", added["revision"]);
+    start(&cluster, &ALL, &["--recover", &request]);
     survivor.until_says("a restore loses less").await;
     assert_eq!(id(&cluster).await, lost);
+
+    fs::remove_dir_all(&backups).expect("the backups");
+    restart(&cluster, "S1", &["--recover", &request]).await;
+    survivor.until_says("append :ignore-backups").await;
+    restart(&cluster, "S1", &["--recover", &format!("{request}:ignore-backups")]).await;
+    assert_ne!(until_settled(survivor).await.cluster_id, Some(lost));
 }
 
 #[tokio::test]

@@ -30,6 +30,9 @@ use crate::server::args::ServerArgs;
 /// How long the survivor waits for the other voters. They may be restarting with the same setting.
 const ANSWER_LIMIT: Duration = Duration::from_secs(60);
 
+/// The optional end of the value, for backups that are lost too.
+const IGNORE_BACKUPS: &str = ":ignore-backups";
+
 /// The value of `--recover`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Request {
@@ -37,6 +40,7 @@ pub(super) struct Request {
     survivor: String,
     /// The survivor's revision when a person decided to recover.
     revision: u64,
+    ignores_backups: bool,
 }
 
 impl FromStr for Request {
@@ -44,11 +48,13 @@ impl FromStr for Request {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         const EXPECTED: &str = "expected ID:NAME:REVISION, as `quorate doctor` prints it";
-        match Vec::from_iter(text.split(':'))[..] {
+        let shortened = text.strip_suffix(IGNORE_BACKUPS);
+        match Vec::from_iter(shortened.unwrap_or(text).split(':'))[..] {
             [id, name, revision] if is_cluster_id(id) && valid_name(name) => Ok(Self {
                 cluster_id: id.to_ascii_lowercase(),
                 survivor: name.to_owned(),
                 revision: revision.parse().map_err(|_| EXPECTED)?,
+                ignores_backups: shortened.is_some(),
             }),
             _ => Err(EXPECTED),
         }
@@ -141,7 +147,9 @@ impl Recovery {
             }
         }
         self.check_peers(&secret, &others, &voters).await?;
-        self.check_backups(&survivor).await?;
+        if !request.ignores_backups {
+            self.check_backups(&survivor).await?;
+        }
 
         let replaced = replace(data, found, &survivor, Some(secret), registry).await?;
         tracing::warn!(
@@ -192,7 +200,13 @@ impl Recovery {
     async fn check_backups(&self, survivor: &Survivor) -> Result<(), CliError> {
         let scheduled = survivor.settings.backup_schedule().map(|schedule| schedule.to);
         for location in BTreeSet::from_iter(scheduled.iter().chain(&self.settings.restore_from)) {
-            let comparison = Comparison::of(survivor, location).await?;
+            let comparison = Comparison::of(survivor, location).await.map_err(|error| {
+                CliError::failed(format!(
+                    "the backups may have later writes, but cannot be read: {}. To recover without them, \
+                     append {IGNORE_BACKUPS} to the value",
+                    error.message
+                ))
+            })?;
             if matches!(comparison, Comparison::Further { .. } | Comparison::Replaced { .. }) {
                 return Err(CliError::failed(format!(
                     "{} To restore, start this node with an empty directory too, and all with --restore-from",
@@ -211,7 +225,12 @@ mod tests {
     #[test]
     fn a_request_needs_a_whole_id_a_name_and_a_revision() {
         let id = "0f".repeat(16);
-        let request = Request { cluster_id: id.clone(), survivor: "db-1".to_owned(), revision: 7 };
+        let request = Request {
+            cluster_id: id.clone(),
+            survivor: "db-1".to_owned(),
+            revision: 7,
+            ignores_backups: false,
+        };
         assert_eq!(format!("{id}:db-1:7").parse(), Ok(request));
         for text in ["", "db-1", "0f0f:db-1:7", "ID", "ID:db-1", "ID::7", "ID:a b:7", "ID:a:-1", "ID:a:7:"] {
             assert!(text.replace("ID", &id).parse::<Request>().is_err(), "{text}");
