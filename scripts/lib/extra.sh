@@ -114,6 +114,8 @@ queue_ignored_tests() {
     ignored others fish it::command_line::completions::fish
     ignored others script it::locks::terminal::
     ignored others 7000-open-files it::{hostile::limits,web::places}::idle_connections linked::peers::foreign
+    # scripts/test.sh release runs it.
+    take ignored it::node::stopping::
     # Other tests start these as their child processes.
     take ignored storage::{damage::worker,power_cut::writer,rules::directory::holder}_process
     [[ ! -s $scratch/ignored ]] || fail "scripts/lib/extra.sh does not name these ignored tests: $(<"$scratch/ignored")"

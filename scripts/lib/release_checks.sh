@@ -27,6 +27,7 @@ queue_long_runs() {
     queue units "more seeds" "${CARGO_TARGET_DIR:-target}/debug/quorate-sim" --seeds 5..14
     repeat_with QUORATE_TEST_ALL_DAMAGE=1 units storage::damage::{table,log}_files quorate_storage::log::tests::damage::
     for name in locks nodes secured; do scenario heavy 'root ip curl' "$name"; done
+    ignored others '' it::node::stopping::
     scenario heavy pip-packages backup-s3
     for name in chat trading jobs; do scenario heavy '' "$name"; done
 }

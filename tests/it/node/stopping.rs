@@ -1,8 +1,11 @@
 //! `cluster safe-to-stop --reserve` and `cluster resize`, which the Helm chart runs.
 
+use std::time::Duration;
+
+use quorate_harness::cli::{self, Run};
 use quorate_harness::{Cluster, Server, Setup, Signal, ensure, until};
 
-use super::until_settled;
+use super::{ALL, until_settled};
 
 const RESERVE: &str = "cluster safe-to-stop --reserve";
 
@@ -20,6 +23,14 @@ async fn until_voters(node: &Server, count: usize) {
         it.settled == Some(true) && it.membership.voters.len() == count
     })
     .await;
+}
+
+/// Runs the chart's stop hook.
+async fn hook(node: &Server, flags: &[&str]) -> Run {
+    let mut command = node.command(&["cluster", "safe-to-stop", "--reserve", "--wait=1h"]);
+    command.env("QUORATE_DATA", &node.data).env("XDG_CONFIG_HOME", node.data.with_extension("config"));
+    command.args(flags);
+    cli::run_within(Duration::from_secs(150), command).await
 }
 
 #[tokio::test]
@@ -69,6 +80,56 @@ async fn a_reservation_does_not_wait_where_that_cannot_help() {
 }
 
 #[tokio::test]
+async fn a_caller_goes_on_waiting_while_the_cluster_is_only_slow() {
+    let cluster = nodes(3).await;
+    ALL.iter().for_each(|name| cluster.pause(name));
+    let resume = async {
+        // Longer than a caller waits for a cluster that has no primary.
+        tokio::time::sleep(Duration::from_secs(12)).await;
+        ALL.iter().for_each(|name| cluster.resume(name));
+    };
+    let (answer, ()) = tokio::join!(hook(cluster.server("S2"), &["--timeout=1s"]), resume);
+    answer.expect(0);
+}
+
+#[tokio::test]
+#[ignore = "waits for a minute"]
+async fn callers_give_up_when_all_voters_wait_to_stop() {
+    let cluster = nodes(3).await;
+    cluster.server("S1").soon(RESERVE).await;
+    cluster.server("S1").stop(Signal::TERM).await.expect(0);
+    let stop = async |name| {
+        let answer = hook(cluster.server(name), &[]).await;
+        cluster.server(name).stop(Signal::TERM).await.expect(0);
+        answer.expect(1).text()
+    };
+    let answers = tokio::join!(stop("S2"), stop("S3"));
+    assert!((answers.0 + &answers.1).contains("the cluster is shutting down"));
+}
+
+#[tokio::test]
+#[ignore = "waits for a minute"]
+async fn the_permit_lasts_while_its_caller_lingers() {
+    let cluster = nodes(3).await;
+    cluster.server("S1").soon(RESERVE).await;
+    tokio::select! {
+        first = hook(cluster.server("S1"), &["--linger=70s"]) => first.expect(0),
+        second = hook(cluster.server("S2"), &[]) => panic!("{}", second.text()),
+    };
+}
+
+#[tokio::test]
+async fn a_reservation_waits_for_a_machine_that_is_no_longer_a_member() {
+    let cluster = nodes(3).await;
+    let first = cluster.server("S1");
+    first.soon("cluster transfer S1").await;
+    cluster.wipe("S3");
+    first.soon("cluster demote S3").await;
+    first.until_status("S3 is only absent", |it| it.servers.len() == 2 && it.absent.len() == 1).await;
+    first.admin(&format!("{RESERVE} --wait 1s")).await.expect(1).says("waiting: ");
+}
+
+#[tokio::test]
 async fn a_full_cluster_can_still_restart_its_servers() {
     let cluster = nodes(3).await;
     let first = cluster.server("S1");
@@ -82,6 +143,7 @@ async fn five_nodes_become_three_and_five_again() {
     let cluster = nodes(5).await;
     let first = cluster.server("S1");
     first.soon("cluster transfer S5").await;
+    first.admin("cluster resize 3 --drain S4,db5").await.fails(1, "no member is called db5");
     cluster.kill9("S2");
     first.until_status("S2 is missed", |it| it.servers.iter().any(|it| it.heard == Some(false))).await;
     first.admin("cluster resize 3 --drain S4,S5 --wait 1s").await.fails(1, "Nothing was changed");

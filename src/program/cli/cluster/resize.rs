@@ -9,13 +9,14 @@ use clap::Args;
 use quorate_api::cluster::{DetailedStatus, MemberStatus};
 use quorate_api::status::Role;
 use quorate_client::{Client, Error, MembershipChange};
+use quorate_machine::secrets::redact;
 use tokio::time::sleep;
 
 use super::safe_to_stop::is_fit;
 use super::waiting::{PAUSE, WaitNotes};
 use crate::cli::admin;
 use crate::cli::connect::{Connection, runtime};
-use crate::cli::output::{CliError, Printed};
+use crate::cli::output::{CliError, Output, Printed};
 use crate::cli::terminal::whole;
 use crate::config;
 
@@ -24,8 +25,9 @@ Example:
   quorate cluster resize 3 --drain db4,db5
   quorate cluster resize 3 --retire db4,db5
 
-Stop db4 and db5 between the two commands. No vote moves until SIZE other servers are ready. You can
-repeat both commands; they ignore names that the cluster does not know.";
+Stop db4 and db5 between the two commands, each after `safe-to-stop --reserve`: a drained server gets a
+vote again if another one fails. No vote moves until SIZE other servers are ready. You can repeat both
+commands. An unknown name is an error only if too many voters would stay.";
 
 const TARGET_SIZE: &str = "target-size";
 const DEFAULT_WAIT: Duration = Duration::from_secs(60);
@@ -35,7 +37,7 @@ pub(super) struct Flags {
     /// Number of voting data servers, 1 to 9. It becomes the setting target-size
     #[arg(value_parser = config::whole(1_usize..=9))]
     size: usize,
-    /// Take the votes from these servers, so that they can stop together
+    /// Take the votes from these servers
     #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
     drain: Vec<String>,
     /// Like --drain, and then remove these servers when they have stopped
@@ -49,6 +51,7 @@ pub(super) struct Flags {
 #[derive(Debug, PartialEq, Eq)]
 enum Step {
     Wait(String),
+    Refuse(String),
     SetTargetSize(usize),
     Transfer(String),
     Promote(String),
@@ -59,6 +62,13 @@ enum Step {
 }
 
 impl Flags {
+    /// The names to drain or retire that no server has.
+    fn unknown(&self, status: &DetailedStatus) -> Option<String> {
+        let names = self.drain.iter().chain(&self.retire).filter(|name| !is_known(status, name));
+        let names = Vec::from_iter(names.map(|name| redact(name)));
+        (!names.is_empty()).then(|| format!("no member is called {}", names.join(" or ")))
+    }
+
     fn next_step(&self, status: &DetailedStatus) -> Step {
         if status.primary.is_none() {
             return Step::Wait("the cluster has no primary".to_owned());
@@ -69,6 +79,12 @@ impl Flags {
         let data_servers = || status.servers.iter().filter(|member| member.role != Some(Role::Witness));
         let staying = Vec::from_iter(data_servers().filter(|member| !leaves(member) && is_fit(member)));
         let leaving_voter = status.servers.iter().find(|member| leaves(member) && votes(member));
+        // The manager would choose the servers that lose their votes, and the caller would stop others.
+        if let Some(unknown) = self.unknown(status)
+            && data_servers().filter(|member| !leaves(member) && votes(member)).count() > self.size
+        {
+            return Step::Refuse(format!("{unknown}; `quorate cluster members` lists them"));
+        }
         if leaving_voter.is_some() && staying.len() < self.size {
             return Step::Wait(format!(
                 "only {} of the {} servers that stay are ready",
@@ -113,13 +129,20 @@ fn retirement(status: &DetailedStatus, name: &String) -> Option<Step> {
     {
         return Some(Step::Wait(format!("{name} has not stopped")));
     }
-    let is_known = member.is_some() || status.absent.iter().any(|server| server.name == *name);
-    is_known.then(|| Step::Remove(name.clone()))
+    is_known(status, name).then(|| Step::Remove(name.clone()))
+}
+
+fn is_known(status: &DetailedStatus, name: &str) -> bool {
+    status.servers.iter().any(|member| member.name == name)
+        || status.absent.iter().any(|server| server.name == name)
 }
 
 pub(super) fn run(flags: &Flags, connection: &Connection) -> Result<(), CliError> {
     let client = connection.builder().build()?;
     let status = runtime()?.block_on(resize(&client, flags, connection))?;
+    for name in flags.drain.iter().filter(|name| !is_known(&status, name)) {
+        Output::note(&format!("warning: no member is called {}", whole(redact(name).to_string())));
+    }
     let voters = whole(status.membership.voters.join(", "));
     let text = format!("{TARGET_SIZE} = {}; the voters are {voters}", flags.size);
     let printed = Printed::local(text, &status.membership);
@@ -135,6 +158,7 @@ async fn resize(client: &Client, flags: &Flags, connection: &Connection) -> Resu
             Ok(status) => match flags.next_step(&status) {
                 Step::Done => return Ok(status.data),
                 Step::Wait(reason) => Some(reason),
+                Step::Refuse(reason) => return Err(failure(&reason, has_changed)),
                 step => {
                     has_changed = true;
                     take(client, step, &status).await.err().map(|error| error.to_string())
@@ -146,14 +170,18 @@ async fn resize(client: &Client, flags: &Flags, connection: &Connection) -> Resu
         // Also after a step that has worked, because the manager may undo it each time.
         if begun.elapsed() >= flags.wait.unwrap_or(DEFAULT_WAIT) {
             let reason = reason.as_deref().unwrap_or("the time of --wait is over");
-            let done = if has_changed { "Repeat the command to finish" } else { "Nothing was changed" };
-            return Err(CliError::failed(format!("cannot resize the cluster: {reason}. {done}")));
+            return Err(failure(reason, has_changed));
         }
         if let Some(reason) = reason {
             notes.note(reason);
         }
         sleep(PAUSE).await;
     }
+}
+
+fn failure(reason: &str, has_changed: bool) -> CliError {
+    let done = if has_changed { "Repeat the command to finish" } else { "Nothing was changed" };
+    CliError::failed(format!("cannot resize the cluster: {reason}. {done}"))
 }
 
 async fn take(client: &Client, step: Step, status: &DetailedStatus) -> Result<(), Error> {
@@ -166,7 +194,7 @@ async fn take(client: &Client, step: Step, status: &DetailedStatus) -> Result<()
         Step::Demote(name) => change(MembershipChange::Demote, name).await,
         Step::Replace { old, by } => client.replace_voter(&old, by, seen).await.map(drop),
         Step::Remove(name) => change(MembershipChange::Remove, name).await,
-        Step::Wait(_) | Step::Done => Ok(()),
+        Step::Wait(_) | Step::Refuse(_) | Step::Done => Ok(()),
     }
 }
 

@@ -7,7 +7,7 @@ mod reservation;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use quorate_client::{Client, Error};
+use quorate_client::{Client, Error, ErrorKind};
 use serde::Serialize;
 use tokio::time::sleep;
 
@@ -30,13 +30,15 @@ help: with fewer than three servers, and when all running voters have waited to 
 
 /// `--wait` ends after this time without a primary, which is far longer than an election.
 const LEADERLESS: Duration = Duration::from_secs(10);
+/// The same while requests time out. A cluster that is only slow still has a majority to protect.
+const SILENT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Args)]
 pub(super) struct Flags {
     /// Name of the server [default: that of the node on this machine]
     name: Option<String>,
     /// Retry for up to this long until the answer is yes. Gives up after 10 s without a primary,
-    /// because there is then no majority to protect
+    /// because there is then no majority to protect, or after 60 s without an answer
     #[arg(long, value_name = "TIME", value_parser = config::duration)]
     wait: Option<Duration>,
     /// After a yes, wait this long before exiting, so that load balancers can drain the server
@@ -70,27 +72,33 @@ pub(super) fn run(flags: Flags, connection: &Connection) -> Result<Exit, CliErro
 
 async fn decide(client: &Client, name: &str, flags: &Flags) -> Result<Verdict, Error> {
     let begun = Instant::now();
-    let mut last_led = begun;
+    let (mut last_led, mut maybe_led) = (begun, begun);
     let mut notes = WaitNotes::default();
     let mut reservation = flags.reserve.then(|| Reservation::new(client, name));
     loop {
-        let status = client.cluster().await;
-        if status.as_ref().is_ok_and(|status| status.primary.is_some()) {
-            last_led = Instant::now();
+        let status = client.detailed_cluster().await;
+        match status.as_ref().map(|status| &status.primary).map_err(Error::kind) {
+            Ok(Some(_)) => (last_led, maybe_led) = (Instant::now(), Instant::now()),
+            Err(ErrorKind::NetworkTimeout | ErrorKind::TimedOut) => maybe_led = Instant::now(),
+            Ok(None) | Err(_) => {}
         }
+        let may_be_led = maybe_led.elapsed() < LEADERLESS && last_led.elapsed() < SILENT;
         let answer = match (status, &reservation) {
             (Ok(status), Some(reservation)) => reservation.ask(&status).await,
             (status, _) => status.map(|status| judge(&status, name)),
         };
-        let may_wait = begun.elapsed() < flags.wait.unwrap_or_default() && last_led.elapsed() < LEADERLESS;
+        let may_wait = begun.elapsed() < flags.wait.unwrap_or_default() && may_be_led;
         match answer {
             Ok(Answer::Yes(reason)) => {
-                sleep(flags.linger.unwrap_or_default()).await;
+                tokio::select! {
+                    () = sleep(flags.linger.unwrap_or_default()) => {}
+                    never = permit::keep(client, name), if flags.reserve => match never {},
+                }
                 return Ok(Verdict { safe: true, reason });
             }
             Ok(Answer::NotYet(reason)) if may_wait => notes.note(reason),
             Ok(Answer::NotYet(reason) | Answer::Never(reason)) => return Ok(Verdict { safe: false, reason }),
-            Err(_) if may_wait => {}
+            Err(error) if may_wait => notes.note(error.to_string()),
             Err(error) => return Err(error),
         }
         if let Some(reservation) = &mut reservation

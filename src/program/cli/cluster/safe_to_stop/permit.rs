@@ -1,7 +1,8 @@
-//! The permit to stop: a lock whose value is a server's name. Nobody renews its lease in the background.
+//! The permit to stop: a lock whose value is a server's name. It outlives the command that takes it.
 //!
 //! Invariant: a permit is taken from a server only after that server has restarted.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use quorate_api::cluster::ClusterStatus;
@@ -52,6 +53,20 @@ pub(super) async fn take(client: &Client, name: &str) -> Result<Permit, Error> {
         Err(error) if error.is_refusal("locked") => Ok(Permit::HeldBy("another server".to_owned())),
         Err(error) if matches!(error.code(), Some("state_full" | code::DISK_FULL)) => Ok(Permit::NoRoom),
         Err(error) => Err(error),
+    }
+}
+
+/// Renews the server's permit, if it has one.
+pub(super) async fn keep(client: &Client, name: &str) -> Infallible {
+    let locks = client.locks();
+    loop {
+        tokio::time::sleep(LIFETIME / 4).await;
+        // After an error, the next round is early enough.
+        if let Ok(lock) = locks.show(LOCK).await
+            && let Some(holder) = lock.data.holders.iter().find(|holder| holder.value == name)
+        {
+            let _ = locks.renew_lease(holder.lease).await;
+        }
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use quorate_api::cluster::ClusterStatus;
+use quorate_api::cluster::DetailedStatus;
 use quorate_client::{Client, Error, LockGuard, LockOptions};
 
 use super::judge::{Answer, judge};
@@ -28,17 +28,20 @@ impl<'a> Reservation<'a> {
         Self { client, name, announcement: None, all_wait_since: None }
     }
 
-    pub(super) async fn ask(&self, status: &ClusterStatus) -> Result<Answer, Error> {
+    pub(super) async fn ask(&self, status: &DetailedStatus) -> Result<Answer, Error> {
         let name = self.name;
         let members = BTreeSet::from_iter(status.servers.iter().map(|member| member.name.as_str()));
         let votes = status.membership.voters.iter().any(|voter| voter == name);
         if status.primary.is_some() && members.contains(name) && !votes {
             return Ok(Answer::Yes(format!("{name} has no vote")));
         }
+        // The manager may have removed a machine that will return.
+        let absent = status.absent.iter().map(|server| server.name.as_str());
+        let machines = BTreeSet::from_iter(members.iter().copied().chain(absent));
         // This first look keeps a long wait from writing to the log twice a second.
         match judge(status, name) {
             Answer::Yes(_) => self.take_and_judge().await,
-            Answer::NotYet(reason) if !members.contains(name) || members.len() < MIN_SERVERS => {
+            Answer::NotYet(reason) if !members.contains(name) || machines.len() < MIN_SERVERS => {
                 Ok(Answer::Never(reason))
             }
             answer => Ok(answer),
