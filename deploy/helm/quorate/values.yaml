@@ -53,6 +53,12 @@ priorityClassName: ""
 serviceAccountName: ""
 clusterDomain: cluster.local
 
+# For the pods that scale the cluster and schedule its backups, for example to meet a ResourceQuota.
+jobs:
+  resources: {}
+  podAnnotations: {}
+  podLabels: {}
+
 # If true, the pods name no user or group, because OpenShift assigns them.
 openshift: false
 # They override single fields of the defaults, which meet the Pod Security Standard `restricted`.
@@ -97,8 +103,9 @@ clone:
   from: ""
 # Clones or restores as of this revision or time.
 at: ""
-# Confirms that the volumes were moved here from another release, which will never run again.
-confirmMove: false
+# This release's NAMESPACE/NAME confirms that its volumes came from another release, which will never run
+# again. A copy of these values confirms nothing elsewhere.
+confirmMove: ""
 
 redis:
   # Opens the port 6379, and a Sentinel at 26379. Both need TLS and a token.

@@ -79,9 +79,9 @@ tolerations: {{ toJson . }}
 {{- end }}
 {{- end }}
 
-{{/* Not empty if the tag names a release whose program lacks `--reserve` and `cluster resize`. */}}
+{{/* Not empty if the tag names the release 0.4.0, whose program lacks the newer flags and `cluster resize`. */}}
 {{- define "quorate.oldImage" -}}
-{{- regexFind `^v?0\.[0-4]\.` (toString .Values.image.tag) }}
+{{- regexFind `^v?0\.4(\.0)?($|[-_@])` (toString .Values.image.tag) }}
 {{- end }}
 
 {{- define "quorate.container" -}}
@@ -91,15 +91,15 @@ imagePullPolicy: {{ .Values.image.pullPolicy }}
 securityContext: {{ mergeOverwrite $context (.Values.securityContext | default dict) | toJson }}
 {{- end }}
 
-{{/* Takes the defaults, the user's fields, and flags. */}}
+{{/* Takes the root, the defaults, the user's fields, and flags. */}}
 {{- define "quorate.probe" -}}
-{{- $fields := index . 1 | default dict }}
+{{- $fields := index . 2 | default dict }}
 {{- $command := concat (list "quorate" "health") (last .) }}
-{{- with $fields.timeoutSeconds }}
+{{- if and $fields.timeoutSeconds (not (include "quorate.oldImage" (first .))) }}
 {{- /* The command may make two requests in the probe's time. */}}
-{{- $command = append $command (printf "--timeout=%dms" (mul . 450)) }}
+{{- $command = append $command (printf "--timeout=%dms" (mul $fields.timeoutSeconds 450)) }}
 {{- end }}
-{{- merge (mergeOverwrite (first .) $fields) (dict "exec" (dict "command" $command)) | toJson }}
+{{- merge (mergeOverwrite (index . 1) $fields) (dict "exec" (dict "command" $command)) | toJson }}
 {{- end }}
 
 {{- define "quorate.secretVolume" -}}

@@ -1,5 +1,6 @@
 {{/* A hook that runs `quorate ARGS…` against the first `servers` nodes. A failed pod stays, with its log. */}}
 {{- define "quorate.job" -}}
+{{- $values := .root.Values.jobs | default dict -}}
 ---
 apiVersion: batch/v1
 kind: Job
@@ -16,8 +17,15 @@ spec:
       labels:
         {{- include "quorate.instance" .root | nindent 8 }}
         app.kubernetes.io/component: job
+        {{- with $values.podLabels }}{{ toYaml . | nindent 8 }}{{ end }}
+      {{- with $values.podAnnotations }}
+      annotations: {{ toJson . }}
+      {{- end }}
     spec:
       {{- include "quorate.pod" .root | nindent 6 }}
+      {{- with (.root.Values.affinity | default dict).nodeAffinity }}
+      affinity: {nodeAffinity: {{ toJson . }}}
+      {{- end }}
       restartPolicy: Never
       containers:
         - name: {{ .name }}
@@ -28,6 +36,7 @@ spec:
             {{- end }}
             - --secret-file=/etc/quorate/cluster.secret
             - --servers=https://{{ include "quorate.hosts" (list .root .servers) | replace "," ":8001,https://" }}:8001
+          resources: {{ $values.resources | default dict | toJson }}
           volumeMounts:
             - {name: secret, mountPath: /etc/quorate, readOnly: true}
       volumes: {{- include "quorate.secretVolume" .root | nindent 8 }}

@@ -11,6 +11,9 @@
 {{- if and .Values.at (not (or $clone.from $restores)) }}
 {{- fail "`at` needs clone.from, or backups.destination with backups.restore" }}
 {{- end }}
+{{- if and (include "quorate.oldImage" .) (or $clone.from .Values.at .Values.clusterName .Values.confirmMove) }}
+{{- fail "clone.from, at, clusterName and confirmMove need an image of 0.5.0 or later" }}
+{{- end }}
 {{- $nodes := include "quorate.nodes" . }}
 {{- $peers := include "quorate.hosts" (list . (max (int $nodes) 1)) }}
 apiVersion: apps/v1
@@ -85,7 +88,7 @@ spec:
             {{- with .Values.clusterName }}
             - {{ print "--cluster-name=" . | quote }}
             {{- end }}
-            {{- if .Values.confirmMove }}
+            {{- if eq (.Values.confirmMove | default "") (print .Release.Namespace "/" .Release.Name) }}
             - --confirm-move={{ $peers }}
             {{- end }}
           env:
@@ -110,8 +113,8 @@ spec:
             {{- end }}
           # A node is alive while it waits for its peers, or replays its log. It restarts a server that
           # hangs for a minute, so this is only the last resort.
-          livenessProbe: {{ include "quorate.probe" (list (dict "periodSeconds" 10 "timeoutSeconds" 8 "failureThreshold" 18) .Values.livenessProbe list) }}
-          readinessProbe: {{ include "quorate.probe" (list (dict "periodSeconds" 3 "timeoutSeconds" 5) .Values.readinessProbe (list "--ready")) }}
+          livenessProbe: {{ include "quorate.probe" (list . (dict "periodSeconds" 10 "timeoutSeconds" 8 "failureThreshold" 18) .Values.livenessProbe list) }}
+          readinessProbe: {{ include "quorate.probe" (list . (dict "periodSeconds" 3 "timeoutSeconds" 5) .Values.readinessProbe (list "--ready")) }}
           # A rolling update ignores the disruption budget, and stops a pod even if another one is down.
           lifecycle:
             preStop:

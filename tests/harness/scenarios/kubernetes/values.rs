@@ -17,7 +17,8 @@ networkPolicy: {enabled: true, clients: [{namespaceSelector: {}}]}
 clone: {from: /source}
 at: 2000000001
 clusterName: staging
-confirmMove: true
+confirmMove: store/many
+jobs: {resources: {limits: {cpu: 1}}, podLabels: {a: b}, podAnnotations: {c: d}}
 "#;
 
 /// The release `least` must be installed, with three replicas.
@@ -35,7 +36,8 @@ pub(super) async fn check(api: &Api) {
         (0, ""),
     ] {
         let found = format!(
-            "{}; helm get hooks least | grep -Eo '(pre|post)-upgrade|\"(resize|[0-9]|--drain.*|--retire.*)\"$' | xargs || true",
+            "{}; helm get hooks least | sed '/post-rollback/,/^---/d' |
+                grep -Eo '(pre|post)-upgrade|\"(resize|[0-9]|--drain.*|--retire.*)\"$' | xargs || true",
             scale(replicas)
         );
         assert_eq!(api.run(&found).await.expect(0).stdout.trim(), hooks, "replicas={replicas}");
@@ -43,12 +45,14 @@ pub(super) async fn check(api: &Api) {
     refused("start it with replicas=3", api.run(&scale(1)).await);
     ok!("only a change of the number of nodes has jobs");
 
-    let render = "helm template $CHART --set secret.existing=given,previousReplicas=5";
+    let render =
+        "helm template $CHART --set secret.existing=given,previousReplicas=5,readinessProbe.timeoutSeconds=9";
     let old = api.run(&format!("{render},image.tag=0.4.0")).await.expect(0).stdout;
-    let new = api.run(&format!("{render},readinessProbe.timeoutSeconds=9")).await.expect(0).stdout;
+    let new = api.run(render).await.expect(0).stdout;
     for words in ["--reserve", r#""resize""#, r#""--ready","--timeout"#] {
         assert!(new.contains(words) && !old.contains(words), "{words}");
     }
+    refused("0.5.0 or later", api.run(&format!("{render},image.tag=0.4.0,clusterName=a")).await);
     ok!("the image of 0.4.0 gets no command that it lacks");
 
     std::fs::write("many.yaml", MANY).expect("a file");
@@ -65,6 +69,11 @@ pub(super) async fn check(api: &Api) {
     let rules = &pod["affinity"]["podAntiAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"];
     assert_eq!(rules.as_array().map(Vec::len), Some(2));
     assert!(container["args"].to_string().contains(r#""--at=2000000001""#));
+
+    assert!(container["args"].to_string().contains("--confirm-move"));
+    let copy = api.run("helm template many $CHART --values many.yaml --namespace staging").await.expect(0);
+    assert!(!copy.stdout.contains("--confirm-move"), "the values confirm a copy too");
+    api.run("helm get hooks many | kubectl create --dry-run=server --filename -").await.expect(0);
 
     let parent = r#"mkdir -p parent/charts; cp -r $CHART parent/charts/
         echo '{apiVersion: v2, name: shop, version: 1.0.0, dependencies: [
