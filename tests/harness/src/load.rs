@@ -79,6 +79,7 @@ struct Pace {
     count: AtomicU64,
     goal: AtomicU64,
     longest_ms: AtomicU64,
+    pause_ms: AtomicU64,
 }
 
 impl Load {
@@ -98,6 +99,12 @@ impl Load {
         let (pace, counters) = (Arc::default(), Vec::from_iter(counters.iter().map(ToString::to_string)));
         let start = |(n, client)| tokio::spawn(add(n, counters.clone(), client, Arc::clone(&pace)));
         Self { clients: clients.into_iter().enumerate().map(start).collect(), pace, to_close }
+    }
+
+    /// Makes each client wait after each add, for servers that are emulated.
+    pub fn paced(self, pause: Duration) -> Self {
+        self.pace.pause_ms.store(pause.as_millis() as u64, Ordering::Relaxed);
+        self
     }
 
     /// Number of acknowledged adds so far.
@@ -170,6 +177,9 @@ async fn add(client: usize, counters: Vec<String>, connection: Client, pace: Arc
         acknowledged.entry(name.clone()).or_default().push(Added { amount, reply: reply.data });
         if pace.count.fetch_add(1, Ordering::Relaxed) > pace.goal.load(Ordering::Relaxed) + OVERRUN {
             tokio::time::sleep(POLL * 4).await;
+        }
+        if let pause @ 1.. = pace.pause_ms.load(Ordering::Relaxed) {
+            tokio::time::sleep(Duration::from_millis(pause)).await;
         }
     }
     acknowledged

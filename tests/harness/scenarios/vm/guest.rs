@@ -16,8 +16,9 @@ pub(super) struct Guest {
 }
 
 impl Guest {
-    /// `files` is the output of `scripts/soak/vm/guest.sh`.
-    pub(super) async fn boot(files: &Path) -> Self {
+    /// `files` is the output of `scripts/soak/vm/guest.sh`. The guest's clock runs `slowdown` times slower
+    /// than ours, which also raises the time limits that have no setting.
+    pub(super) async fn boot(files: &Path, slowdown: u32) -> Self {
         std::os::unix::fs::symlink(files, "guest").expect("a link");
         let settings = "IdentityFile guest/key\nUser root\nBatchMode yes\nLogLevel error\n\
             StrictHostKeyChecking no\nUserKnownHostsFile /dev/null\nConnectTimeout 30\nServerAliveInterval 30\n\
@@ -25,14 +26,17 @@ impl Guest {
         std::fs::write("ssh.conf", settings).expect("a file");
         host("ip tuntap add tap0 mode tap; ip link set tap0 up master hub").await.expect(0);
         let qemu = Process::new("qemu", Path::new("."));
-        qemu.start(shell(
-            &[],
-            "TMPDIR=$PWD exec qemu-system-x86_64 -accel tcg,tb-size=1024 -cpu Nehalem -smp 2 -m 6G \
+        // The guest reads this machine's cycle counter, and believes the frequency that it is told.
+        let line = format!(
+            "khz=$(awk '/^cpu MHz/ {{ printf \"%d\", $4 * 1000 * {slowdown}; exit }}' /proc/cpuinfo)
+             TMPDIR=$PWD exec qemu-system-x86_64 -accel tcg,tb-size=1024 -cpu Nehalem -smp 2 -m 6G \
              -nodefaults -display none -serial file:console.log -device virtio-rng-pci \
-             -kernel guest/kernel -initrd guest/initrd -append 'root=/dev/vda console=ttyS0 mitigations=off norandmaps' \
+             -kernel guest/kernel -initrd guest/initrd \
+             -append \"root=/dev/vda console=ttyS0 mitigations=off norandmaps tsc=reliable tsc_early_khz=$khz\" \
              -drive file=guest/disk,format=raw,if=virtio,snapshot=on \
-             -nic tap,ifname=tap0,script=no,downscript=no,model=virtio-net-pci",
-        ));
+             -nic tap,ifname=tap0,script=no,downscript=no,model=virtio-net-pci"
+        );
+        qemu.start(shell(&[], &line));
         let guest = Self { _qemu: qemu };
         eventually("the guest boots", async || guest.run("true").await.ok()).await;
         guest

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
 use quorate_api::cluster::DetailedStatus;
 use quorate_client::{Client, ClientBuilder, ReadLevel};
@@ -15,7 +16,7 @@ use crate::operator::refused;
 
 const BACKUPS: &str = "/var/backups/quorate";
 /// Each probe starts several programs, which is slow under emulation.
-const PROBES: &str = "--set readinessProbe.periodSeconds=15,readinessProbe.timeoutSeconds=60 \
+const PROBES: &str = "--set readinessProbe.periodSeconds=6,readinessProbe.timeoutSeconds=60 \
     --set livenessProbe.periodSeconds=120,livenessProbe.timeoutSeconds=60";
 
 pub(crate) async fn run(guest: &Path, release: &Path) {
@@ -27,15 +28,17 @@ pub(crate) async fn run(guest: &Path, release: &Path) {
     ok!("{}", sh("kubectl get nodes --no-headers --output wide").await.expect(0).stdout.trim());
 
     let clients = install(release).await;
-    let load = Load::start(1, &["a", "b"], &clients);
+    // At full speed, three emulated servers leave the kubelet too little time.
+    let load = Load::start(1, &["a", "b"], &clients).paced(Duration::from_millis(700));
     upgrade(&load).await;
     evict(&load).await;
     step!("Delete a volume");
     lose_volumes(&[1]).await;
     voters(3).await;
-    for replicas in [5, 3, 5, 3] {
+    for replicas in [5, 3, 5] {
         scale(replicas, &load).await;
     }
+    roll_back(&load).await;
     let adds = load.verify_with(&clients.clone().build().expect("a client")).await.values().flatten().count();
     ok!("{adds} adds, each applied once");
 
@@ -45,6 +48,7 @@ pub(crate) async fn run(guest: &Path, release: &Path) {
     lose_all(&clients).await;
     assert_eq!(read(&clients).await, value);
     clone(&site, value).await;
+    other_user().await;
 
     step!("Uninstall");
     // Within the time limit, which is far below safeToStopSeconds.
@@ -96,7 +100,7 @@ async fn install(release: &Path) -> ClientBuilder {
         kubectl create secret generic quorate-secret --from-file cluster.secret
         cp -r '{}/deploy/helm/quorate' old-chart
         # It has no values for its probes.
-        sed -i 's/timeoutSeconds: .*/timeoutSeconds: 60/; s/periodSeconds: 3$/periodSeconds: 15/; \
+        sed -i 's/timeoutSeconds: .*/timeoutSeconds: 60/; s/periodSeconds: 3$/periodSeconds: 6/; \
             s/periodSeconds: 10$/periodSeconds: 120/' old-chart/templates/statefulset.yaml
         helm install quorate old-chart --values values.json --timeout 15m",
         release.display()
@@ -133,13 +137,13 @@ async fn evict(load: &Load) {
     eventually("both pods are replaced", async || {
         let now = sh(ids).await.ok()?.stdout;
         let left = before.split(' ').filter(|id| now.contains(id)).count();
-        let status = sh(&format!("quorate cluster status --json {}", admin())).await.ok()?;
-        let running =
-            status.parse::<DetailedStatus>().servers.iter().filter(|it| it.revision.is_some()).count();
-        assert!(running >= 2, "both pods have stopped at once");
+        let started = "kubectl get pods --output 'jsonpath={..containerStatuses[*].state.running.startedAt}'";
+        assert!(sh(started).await.ok()?.stdout.split_whitespace().count() >= 2, "both pods have stopped");
         ensure(left == 0, now)
     })
     .await;
+    let failed = sh("kubectl get events --field-selector reason=FailedPreStopHook --no-headers").await;
+    assert_eq!(failed.expect(0).stdout, "", "a pod has stopped without a yes");
     voters(3).await;
     progress(load).await;
 }
@@ -157,6 +161,13 @@ async fn scale(replicas: usize, load: &Load) {
     step!("Scale to {replicas}");
     helm_upgrade(&format!("--set replicas={replicas}")).await;
     voters(replicas).await;
+    progress(load).await;
+}
+
+async fn roll_back(load: &Load) {
+    step!("Roll back to three nodes");
+    sh("helm rollback quorate --timeout 15m").await.expect(0);
+    voters(3).await;
     progress(load).await;
 }
 
@@ -188,7 +199,7 @@ async fn lose_all(clients: &ClientBuilder) {
 }
 
 async fn clone(site: &Site, value: i64) {
-    step!("Clone into a second namespace, with a user id as OpenShift assigns it");
+    step!("Clone into a second namespace");
     let prepare = "kubectl create namespace staging
         quorate node secret >staging.secret
         kubectl create secret generic quorate-secret -n staging --from-file cluster.secret=staging.secret";
@@ -196,8 +207,7 @@ async fn clone(site: &Site, value: i64) {
     site.share_backups("staging").await;
     let install = format!(
         "helm install quorate $CHART -n staging --values values.json {PROBES} --wait --timeout 15m \
-         --set image.tag=new,replicas=1,clone.from={BACKUPS},clusterName=staging,openshift=true \
-         --set podSecurityContext.runAsUser=1000660000,podSecurityContext.fsGroup=1000660000"
+         --set image.tag=new,replicas=1,clone.from={BACKUPS},clusterName=staging"
     );
     refused("its own destination", sh(&install).await);
     sh(&format!("{install} --set backups.destination=")).await.expect(0);
@@ -213,4 +223,16 @@ async fn clone(site: &Site, value: i64) {
     .await
     .expect(0);
     ok!("the clone has the data, and replicas=0 stops it");
+}
+
+async fn other_user() {
+    step!("Run a single node with a user id as OpenShift assigns it");
+    let run = format!(
+        "helm install single $CHART -n staging --values values.json {PROBES} --wait --timeout 15m \
+         --set image.tag=new,replicas=1,backups.destination=,backups.claim=,openshift=true \
+         --set podSecurityContext.runAsUser=1000660000,podSecurityContext.fsGroup=1000660000
+        helm uninstall single -n staging; kubectl wait -n staging --for delete pods --all --timeout 15m"
+    );
+    sh(&run).await.expect(0);
+    ok!("it becomes ready, and its hook does not wait");
 }

@@ -28,6 +28,8 @@ const COREFILE: &str = "\
         kubeconfig kubeconfig test
     }
 }";
+/// With less, five emulated nodes cannot finish their TLS handshakes in time on two cores.
+const SLOWDOWN: u32 = 3;
 /// Enough for all claims, because a released volume is never used again.
 const VOLUMES: usize = 20;
 
@@ -51,7 +53,7 @@ pub(super) async fn run(line: &str) -> Run {
 impl Site {
     /// The node has the images `localhost/quorate:old` and `localhost/quorate:new`.
     pub(super) async fn start(guest: &Path, release: &Path) -> Self {
-        let guest = Guest::boot(guest).await;
+        let guest = Guest::boot(guest, SLOWDOWN).await;
         let api = Api::start().await;
         fs::write("Corefile", COREFILE).expect("a file");
         let services = SERVICES.map(|(name, line)| {

@@ -37,7 +37,7 @@ pub(crate) async fn run(guest: &Path, release: &Path) {
         .expect(0);
     }
     let others = OTHERS.map(|n| Process::new(&format!("db{n}"), Path::new(".")));
-    let site = Site { net, guest: Guest::boot(guest).await, others };
+    let site = Site { net, guest: Guest::boot(guest, 1).await, others };
 
     let clients = site.install().await;
     let load = Load::start(1, &["a", "b"], &clients);
@@ -173,7 +173,8 @@ impl Site {
             exec choom -n 200 -- dd if=/dev/zero of=/dev/null count=1 bs=$(({MEMORY_MAX_MIB} + 16 - used))M) || true"
         );
         self.guest.run(&exceed).await.expect(0);
-        self.settled(1).await;
+        // A full cluster is never settled.
+        eventually("the server is back", async || self.guest.run("quorate health --ready").await.ok()).await;
         let first = clients.clone().build().expect("a client").register(format!("{:0250}", 1));
         assert!(first.get(ReadLevel::Linearizable).await.expect("a text").text.is_some());
         assert_eq!(self.property("MainPID").await, before, "systemd has stopped the node too");
