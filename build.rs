@@ -1,10 +1,18 @@
-//! Finds the git commit for `quorate --version`. A source tree without git is no error.
+//! Refuses other systems than Linux, and finds the git commit for `quorate --version`. A source tree without
+//! git is no error.
 
 use std::path::Path;
 use std::process::Command;
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
+    if std::env::var("CARGO_CFG_TARGET_OS").is_ok_and(|system| system != "linux") {
+        println!(
+            "cargo::error=Quorate's server runs only on Linux: use its container on macOS, or WSL 2 on Windows \
+             (see docs/book/src/install.md)"
+        );
+        return;
+    }
     let commit = packaged_commit().or_else(|| git(&["rev-parse", "HEAD"]));
     println!("cargo::rustc-env=QUORATE_COMMIT={}", commit.as_deref().unwrap_or("unknown"));
     for path in ["HEAD", "logs/HEAD"].into_iter().filter_map(git_file) {

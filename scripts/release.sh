@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds the files of a release for this machine's platform. It publishes nothing.
+# Builds the files of a release for this machine's platform, and for Linux on Arm. It publishes nothing.
 #
 # Usage: scripts/release.sh [--allow-dirty]
 #
@@ -11,18 +11,21 @@
 #   quorate-VERSION.tgz              the TypeScript client, for npm
 #   server/                          the wheel and the npm package `quorate-server`, with the binary
 #   containers/                      the minimal image, for `docker load`, and the Helm chart
+#   arm64/                           the archive, server/ and the image for 64-bit Arm
 #   SHA256SUMS                       checksums of these files
 #
 # Without --allow-dirty, it fails if there are uncommitted changes, because `quorate --version` would
 # name a commit that lacks them.
 #
-# scripts/pgo.sh builds the binary, unless QUORATE_BIN names one.
+# scripts/pgo.sh builds the binary, unless QUORATE_BIN names one. scripts/arm.sh builds the one for Arm,
+# unless QUORATE_ARM_BIN names it.
 #
 # Needs git, GNU tar, gzip, sha256sum, objdump, python3 with venv, npm, and what scripts/pgo.sh needs.
-# Without cargo-deb and dpkg-dev, podman, or helm, it skips the Debian package, the image, or the chart,
-# and says so. Exit code 0: the files were written.
+# Without cargo-deb and dpkg-dev, podman, helm, or what scripts/arm.sh needs, it skips the Debian package,
+# the images, the chart, or arm64/, and says so. Exit code 0: the files were written.
 set -euo pipefail
 [[ -z ${QUORATE_BIN:-} ]] || QUORATE_BIN=$(realpath -m "$QUORATE_BIN")
+[[ -z ${QUORATE_ARM_BIN:-} ]] || QUORATE_ARM_BIN=$(realpath -m "$QUORATE_ARM_BIN")
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 source scripts/lib/packages.sh
 source scripts/lib/share.sh
@@ -44,8 +47,41 @@ if [[ -n ${QUORATE_BIN:-} ]]; then
     [[ -f $binary && -x $binary ]] || fail "QUORATE_BIN=$binary is not an executable file"
     [[ $("$binary" -V) == "quorate $version" ]] || fail "QUORATE_BIN is $("$binary" -V), but Cargo.toml has the version $version"
 fi
+if [[ -n ${QUORATE_ARM_BIN:-} ]]; then
+    [[ -f $QUORATE_ARM_BIN && $(machine_of "$QUORATE_ARM_BIN") == aarch64 ]] || fail "QUORATE_ARM_BIN is no program for Arm"
+fi
 rm -rf "$out"
-mkdir -p "$out"/{sdist,server,containers}
+mkdir -p "$out"/{sdist,containers}
+
+# package_program PROGRAM DIR: writes the files that differ between processors to DIR.
+package_program() {
+    local dir=$2 machine name tag=quorate:$version
+    machine=$(machine_of "$1")
+    mkdir -p "$dir"/{server,containers}
+
+    step "wheel and npm package of the server, for $machine"
+    package_server "$PWD" "$(realpath "$1")" "$dir/server" "$version"
+
+    step "image for $machine"
+    if command -v podman >/dev/null; then
+        [[ $dir == "$out" ]] || tag+=-arm64
+        scripts/image.sh "$1" "$tag"
+        podman save "$tag" | gzip --no-name >"$dir/containers/quorate-$version-image.tar.gz"
+    else
+        echo "SKIPPED: it needs podman."
+    fi
+
+    step "archive for $machine"
+    name=quorate-$version-$(rustc --print host-tuple | sed "s/^$(uname -m)-/$machine-/")
+    # bin/ and share/ have the layout of /usr/local.
+    install -D "$1" "$dir/$name/bin/quorate"
+    write_share "$binary" "$dir/$name/share"
+    cp -r --parents LICENSE-APACHE LICENSE-MIT README.md CHANGELOG.md deploy docs/book/src "$dir/$name"
+    # The same files give the same archive, whatever the user, the umask and the time.
+    tar --create --directory "$dir" --sort=name --owner=0 --group=0 --numeric-owner --mode=u=rwX,go=rX \
+        --mtime="@$(git log -1 --format=%ct)" "$name" | gzip -9 --no-name >"$dir/$name.tar.gz"
+    rm -r "${dir:?}/$name"
+}
 
 # The clients come first: they take seconds, and the binary takes long.
 step "Python package"
@@ -72,27 +108,19 @@ step "binary"
 stat -c %s "$binary" | awk '{ printf "%d bytes, %.1f MiB\n", $1, $1 / 2^20 }'
 echo "it needs glibc $(needed_glibc "$binary")"
 
-step "wheel and npm package of the server"
-package_server "$PWD" "$(realpath "$binary")" "$out/server"
+package_program "$binary" "$out"
 
-step "image"
-if command -v podman >/dev/null; then
-    scripts/image.sh "$binary" "quorate:$version"
-    podman save "quorate:$version" | gzip --no-name >"$out/containers/quorate-$version-image.tar.gz"
+step "arm64"
+if [[ -n ${QUORATE_ARM_BIN:-} ]]; then
+    package_program "$QUORATE_ARM_BIN" "$out/arm64"
+elif [[ -n ${QUORATE_BIN:-} || $(uname -m) == aarch64 ]]; then
+    echo "SKIPPED: this machine is Arm itself, or QUORATE_BIN is set without QUORATE_ARM_BIN."
+elif can_build_for_arm; then
+    scripts/arm.sh "$CARGO_TARGET_DIR/arm64/quorate"
+    package_program "$CARGO_TARGET_DIR/arm64/quorate" "$out/arm64"
 else
-    echo "SKIPPED: it needs podman."
+    echo "SKIPPED: it needs the cross compiler that scripts/arm.sh names."
 fi
-
-step "archive"
-name=quorate-$version-$(rustc --print host-tuple)
-# bin/ and share/ have the layout of /usr/local.
-install -D "$binary" "$out/$name/bin/quorate"
-write_share "$binary" "$out/$name/share"
-cp -r --parents LICENSE-APACHE LICENSE-MIT README.md CHANGELOG.md deploy docs/book/src "$out/$name"
-# The same files give the same archive, whatever the user, the umask and the time.
-tar --create --directory "$out" --sort=name --owner=0 --group=0 --numeric-owner --mode=u=rwX,go=rX \
-    --mtime="@$(git log -1 --format=%ct)" "$name" | gzip -9 --no-name >"$out/$name.tar.gz"
-rm -r "${out:?}/$name"
 
 step "Debian package"
 if cargo deb --version >/dev/null 2>&1 && command -v dpkg-shlibdeps >/dev/null; then

@@ -36,12 +36,12 @@ package_typescript() (
     npm pack --loglevel error --pack-destination "$2" >/dev/null
 )
 
-# package_server TREE BINARY DIR: writes the wheel and the npm package `quorate-server` to DIR, which is an
+# package_server TREE BINARY DIR [VERSION]: writes the wheel and the npm package `quorate-server` to DIR, which is an
 # absolute path. They contain only the binary. Neither depends on a client: on PyPI and npm, the name
-# `quorate` is not ours.
+# `quorate` is not ours. A binary for another processor cannot print its VERSION.
 package_server() (
     summary='The program quorate: a store for small, important, shared state'
-    version=$("$2" -V) glibc=$(needed_glibc "$2") work=$(mktemp -d)
+    version=${4:-$("$2" -V)} glibc=$(needed_glibc "$2") machine=$(machine_of "$2") work=$(mktemp -d)
     version=${version#* }
     trap 'rm -rf "$work"' EXIT
 
@@ -51,7 +51,7 @@ package_server() (
     printf '%s\n' 'Metadata-Version: 2.4' 'Name: quorate-server' "Version: $(python_version "$version")" "Summary: $summary" \
         'License-Expression: MIT OR Apache-2.0' 'License-File: LICENSE-'{APACHE,MIT} >"$name.dist-info/METADATA"
     printf '%s\n' 'Wheel-Version: 1.0' 'Generator: quorate' 'Root-Is-Purelib: false' \
-        "Tag: py3-none-manylinux_${glibc/./_}_$(uname -m)" >"$name.dist-info/WHEEL"
+        "Tag: py3-none-manylinux_${glibc/./_}_$machine" >"$name.dist-info/WHEEL"
     python3 -m venv "$work/venv"
     "$work/venv/bin/pip" install --quiet --disable-pip-version-check wheel==0.45.1
     "$work/venv/bin/wheel" pack --dest-dir "$3" "$work/wheel" >/dev/null
@@ -60,7 +60,8 @@ package_server() (
     cp "$1"/LICENSE-* "$work/npm"
     cd "$work/npm" || exit
     echo '{}' >package.json
+    if [[ $machine == aarch64 ]]; then cpu=arm64; else cpu=$(node -p process.arch); fi
     npm pkg set name=quorate-server "version=$version" "description=$summary" 'license=MIT OR Apache-2.0' \
-        bin.quorate=bin/quorate 'os[]=linux' "cpu[]=$(node -p process.arch)" 'libc[]=glibc'
+        bin.quorate=bin/quorate 'os[]=linux' "cpu[]=$cpu" 'libc[]=glibc'
     npm pack --loglevel error --pack-destination "$3" >/dev/null
 )

@@ -1,5 +1,6 @@
 //! The program behind `scripts/scenarios/`. Most subcommands have a script of the same name.
 
+mod arm;
 mod backup;
 mod backup_s3;
 mod certificate;
@@ -90,6 +91,13 @@ enum Scenario {
     ///
     /// Without QUORATE_TEST_QUICK=1, it also checks how many seconds the loss of all volumes costs.
     Kubernetes,
+    /// Runs a server for Arm beside two native ones. scripts/soak/arm.sh runs it. Needs qemu-aarch64,
+    /// Debian's libc6-arm64-cross, and redis-cli.
+    Arm {
+        /// The program for Arm.
+        #[arg(value_parser = existing)]
+        binary: PathBuf,
+    },
     /// Follows the chapter "systemd" in a virtual machine. scripts/soak/vm.sh prepares and runs it.
     VmSystemd(VmFiles),
     /// Runs the Helm chart under a kubelet in a virtual machine. scripts/soak/vm.sh prepares and runs it.
@@ -128,6 +136,7 @@ fn main() -> ExitCode {
             isolated(compose::run(&binary, release.as_ref().unwrap_or(&binary)))
         }
         Scenario::Kubernetes => isolated(kubernetes::run()),
+        Scenario::Arm { binary } => story::run(arm::run(binary)),
         Scenario::VmSystemd(files) => isolated(vm::systemd::run(&files.guest, &files.release)),
         Scenario::VmKubernetes(files) => isolated(vm::kubernetes::run(&files.guest, &files.release)),
     }
