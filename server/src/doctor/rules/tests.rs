@@ -284,7 +284,7 @@ fn a_lost_majority_is_one_finding_whose_commands_need_no_majority() {
 #[test]
 fn a_voter_is_not_the_only_survivor_while_a_learner_has_data() {
     let advice = |has_learner: bool| {
-        let found = among_nodes(|facts| {
+        let found = all_among_nodes(|facts| {
             (1..3).for_each(|server| power_off(facts, server));
             for link in &mut facts.reports[0].checkup.links {
                 link.error = Some(WITHOUT_DATA.to_owned());
@@ -294,7 +294,7 @@ fn a_voter_is_not_the_only_survivor_while_a_learner_has_data() {
             (learner.server.name, learner.voter) = ("S4".to_owned(), Some(false));
             facts.cluster.servers.extend(has_learner.then_some(learner));
         });
-        found.fix
+        found.into_iter().find(|finding| finding.code == "no_primary").unwrap().fix
     };
     assert!(advice(false).contains("Only S1 has data"), "{}", advice(false));
     assert!(advice(true).contains("recover plan"), "{}", advice(true));
