@@ -110,7 +110,7 @@ impl<'a> Place<'a> {
         match self.runner {
             Runner::Person => vec![format!("{} --recover {}", self.start(), shell::quote(request))],
             Runner::Systemd => {
-                // The file's last line may lack its end.
+                // The file may not end with a newline.
                 vec![
                     format!("printf '\\n%s\\n' {setting} | sudo tee -a /etc/quorate/quorate.env"),
                     self.start(),

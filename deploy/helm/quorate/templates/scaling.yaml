@@ -20,7 +20,7 @@
 {{ include "quorate.job" (merge (dict "name" "resize" "hook" (ternary "post-upgrade" "pre-upgrade" $isStopped) "args" $resize) $job) }}
 {{- end }}
 
-{{- /* Helm can return here from any number of nodes. Nothing runs before that, because the cluster may be down. */}}
+{{- /* A rollback can start from any number of nodes. No job runs before it, because the cluster may be down. */}}
 {{- $rollback := empty $higher | ternary $resize (append $resize (print "--retire=" (join "," $higher))) }}
 {{ include "quorate.job" (merge (dict "name" "rollback" "hook" "post-rollback" "args" $rollback) $job) }}
 {{- end }}

@@ -30,7 +30,7 @@ help: with fewer than three servers, and when all running voters have waited to 
 
 /// `--wait` ends after this time without a primary, which is far longer than an election.
 const LEADERLESS: Duration = Duration::from_secs(10);
-/// The same while requests time out. A cluster that is only slow still has a majority to protect.
+/// `--wait` ends after this time without an answer. A slow cluster still has a majority to protect.
 const SILENT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Args)]

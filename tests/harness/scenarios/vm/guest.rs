@@ -26,7 +26,7 @@ impl Guest {
         std::fs::write("ssh.conf", settings).expect("a file");
         host("ip tuntap add tap0 mode tap; ip link set tap0 up master hub").await.expect(0);
         let qemu = Process::new("qemu", Path::new("."));
-        // The guest reads this machine's cycle counter, and believes the frequency that it is told.
+        // The guest divides the host's cycle counter by `tsc_early_khz`, so a higher value slows its clock.
         let line = format!(
             "khz=$(awk '/^cpu MHz/ {{ printf \"%d\", $4 * 1000 * {slowdown}; exit }}' /proc/cpuinfo)
              TMPDIR=$PWD exec qemu-system-x86_64 -accel tcg,tb-size=1024 -cpu Nehalem -smp 2 -m 6G \
