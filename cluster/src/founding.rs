@@ -19,8 +19,8 @@ use quorate_tls::rustls::time_provider::DefaultTimeProvider;
 use quorate_tls::{ClusterSecret, Joining, KeyError, KeyFiles as _, Keyring, SealingKey, Secret};
 
 use crate::clock::Clock;
-use crate::key_files::KeysOn;
-use crate::node::{subject_of, write_authority};
+use crate::key_files::{KeysOn, write_authority};
+use crate::subject::subject_of;
 
 /// The name of the first administrator's token.
 const ADMINISTRATOR: &str = "admin";

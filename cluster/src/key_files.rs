@@ -4,9 +4,10 @@ use std::io::{self, Write as _};
 use std::path::Path;
 use std::sync::Arc;
 
+use quorate_storage::fence::AUTHORITY;
 use quorate_storage::files;
 use quorate_storage::fs::{FileSystem, Open};
-use quorate_tls::KeyFiles;
+use quorate_tls::{KeyError, KeyFiles, Keyring};
 
 /// The files of keys on a real or simulated file system.
 pub struct KeysOn(pub Arc<dyn FileSystem>);
@@ -31,5 +32,18 @@ impl KeyFiles for KeysOn {
         file.sync_all()?;
         self.0.rename(&temp, path)?;
         files::sync_parent(&*self.0, path)
+    }
+}
+
+/// Writes the certificate of the cluster's authority to `ca.pem` in the data directory. Callers need
+/// a copy of that file.
+///
+/// # Errors
+/// When the file cannot be written.
+pub fn write_authority(keyring: &Keyring) -> Result<(), KeyError> {
+    let (path, pem) = (keyring.path().with_file_name(AUTHORITY), keyring.authority_pem());
+    match keyring.files().read(&path) {
+        Ok(current) if current == pem.as_bytes() => Ok(()),
+        _ => keyring.files().write_private(&path, pem.as_bytes()),
     }
 }

@@ -34,6 +34,7 @@ pub mod open_files;
 pub mod repeated;
 pub mod sometimes;
 pub mod stages;
+pub mod subject;
 pub mod transport;
 
 mod acknowledged;

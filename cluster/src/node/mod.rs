@@ -94,7 +94,6 @@ pub use self::requests::reader::{ReadLevel, ReadPoint};
 pub use self::requests::scripts::ScriptRunner;
 use self::requests::scripts::Scripts;
 use self::security::ca_rotation::CaRotation;
-pub use self::security::keys::{subject_of, write_authority};
 pub use self::shared::core::CAUGHT_UP;
 use self::shared::core::Core;
 use self::shared::lanes::{ASK, Lanes};

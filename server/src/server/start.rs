@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use quorate_api::paths;
-use quorate_cluster::node::{Node, NodeOptions, subject_of};
+use quorate_cluster::node::{Node, NodeOptions};
 use quorate_cluster::open_files::Budget;
+use quorate_cluster::subject::subject_of;
 use quorate_cluster::transport::tls::Handshakes;
 use quorate_ports::client::{Client, Keys};
 use quorate_ports::socket::Listener;

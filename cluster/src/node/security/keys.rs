@@ -5,19 +5,19 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_storage::fence::AUTHORITY;
 use quorate_storage::identity::Identity;
 use quorate_storage::medium::Medium;
 use quorate_storage::raft_types::NodeInfo;
 use quorate_storage::task::Blocking;
 use quorate_tls::rustls::pki_types::UnixTime;
 use quorate_tls::rustls::time_provider::TimeProvider;
-use quorate_tls::{KeyError, Keyring, Role, Subject};
+use quorate_tls::{KeyError, Keyring, Subject};
 
 use crate::clock::Clock;
-use crate::key_files::KeysOn;
+use crate::key_files::{KeysOn, write_authority};
 use crate::node::options::NodeOptions;
 use crate::node::shared::core::Core;
+use crate::subject::{hosts_of, subject_of};
 
 /// Interval at which a server checks whether its certificate is due for renewal. It is short,
 /// because the certificate may have expired while the machine was suspended.
@@ -58,19 +58,6 @@ pub(crate) async fn open(
     let Some(keyring) = Keyring::open_in(files, dir, time_of(clock))? else { return Ok(None) };
     renew(&keyring, info, medium.blocking).await;
     Ok(Some(keyring))
-}
-
-/// Writes the certificate of the cluster's authority to `ca.pem` in the data directory. Callers need
-/// a copy of that file.
-///
-/// # Errors
-/// When the file cannot be written.
-pub fn write_authority(keyring: &Keyring) -> Result<(), KeyError> {
-    let (path, pem) = (keyring.path().with_file_name(AUTHORITY), keyring.authority_pem());
-    match keyring.files().read(&path) {
-        Ok(current) if current == pem.as_bytes() => Ok(()),
-        _ => keyring.files().write_private(&path, pem.as_bytes()),
-    }
 }
 
 /// [`write_authority`] on another thread. Only logs an error, because the server itself does not need
@@ -119,12 +106,6 @@ pub(crate) async fn watch(keyring: Keyring, core: Arc<Core>, blocking: Blocking)
     }
 }
 
-/// Returns what the certificate of a server says.
-pub fn subject_of(cluster: String, node_id: u64, info: &NodeInfo) -> Subject {
-    let role = if info.witness { Role::Witness } else { Role::Server };
-    Subject { cluster, role, node_id, name: info.name.clone(), hosts: hosts_of(info) }
-}
-
 /// Returns the keys of a server that has only the secret, if it has that.
 pub(crate) fn of_secret(options: &NodeOptions) -> Result<Option<Keyring>, KeyError> {
     let Subject { role, name, hosts, .. } = subject_of(String::new(), 0, &options.info);
@@ -133,34 +114,4 @@ pub(crate) fn of_secret(options: &NodeOptions) -> Result<Option<Keyring>, KeyErr
         .as_ref()
         .map(|secret| secret.keyring(role, &name, hosts, time_of(&options.clock)))
         .transpose()
-}
-
-/// Returns the hosts at which a server is reached: those of its URL and of its peer address.
-fn hosts_of(info: &NodeInfo) -> Vec<String> {
-    let authority = info.url.split_once("://").map_or(&*info.url, |(_, rest)| rest);
-    let authority = authority.split('/').next().unwrap_or_default();
-    let host = |address: &str| match address.rsplit_once(':') {
-        // The rest of an IPv6 address without a port.
-        Some((_, port)) if port.ends_with(']') => address.to_owned(),
-        Some((host, _)) => host.to_owned(),
-        None => address.to_owned(),
-    };
-    let mut hosts = vec![host(authority), host(&info.peer)];
-    hosts.dedup();
-    hosts
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_certificate_names_the_advertised_hosts() {
-        let hosts = |url: &str, peer: &str| {
-            hosts_of(&NodeInfo { url: url.to_owned(), peer: peer.to_owned(), ..NodeInfo::default() })
-        };
-        assert_eq!(hosts("http://10.0.0.1:8001", "10.0.0.1:9001"), ["10.0.0.1"]);
-        assert_eq!(hosts("https://db.example/path", "[fe80::1]:9001"), ["db.example", "[fe80::1]"]);
-        assert_eq!(hosts("https://[::1]/", "a:1"), ["[::1]", "a"]);
-    }
 }

@@ -38,11 +38,11 @@ use crate::message::{Found, JoinReply, JoinRequest, JoinWithToken, Removal, Requ
 use crate::node::directory::join::check_name;
 use crate::node::peers::moves;
 use crate::node::requests::proposer::Proposer;
-use crate::node::security::keys::subject_of;
 use crate::node::shared::core::{Core, RETRY_PAUSE};
 use crate::node::shared::lanes::Lanes;
 use crate::node::shared::log_ids::show_log_id;
 use crate::sometimes;
+use crate::subject::subject_of;
 use crate::transport::server::note_refused;
 
 /// A server that was just removed asks about its membership within this time.
