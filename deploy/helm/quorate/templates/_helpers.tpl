@@ -79,9 +79,10 @@ tolerations: {{ toJson . }}
 {{- end }}
 {{- end }}
 
-{{/* Not empty if the tag names the release 0.4.0, whose program lacks the newer flags and `cluster resize`. */}}
+{{/* Not empty if the image may be that of 0.4.0, whose program lacks the newer flags and `cluster resize`. */}}
 {{- define "quorate.oldImage" -}}
-{{- regexFind `^v?0\.4(\.0)?($|[-_@])` (toString .Values.image.tag) }}
+{{- $version := .Values.image.version | default .Values.image.tag | toString }}
+{{- if and $version (not (regexMatch `^v?0\.([5-9]|\d\d)($|\D)` $version)) }}old{{ end }}
 {{- end }}
 
 {{- define "quorate.container" -}}

@@ -14,13 +14,17 @@
 {{- else if gt $previous $replicas }}
 {{- $leaving := slice $higher 0 (sub $previous $replicas) | join "," }}
 {{ include "quorate.job" (merge (dict "name" "drain" "hook" "pre-upgrade" "args" (append $resize (print "--drain=" $leaving))) $job) }}
-{{ include "quorate.job" (merge (dict "name" "retire" "hook" "post-upgrade" "args" (append $resize (print "--retire=" $leaving))) $job) }}
 {{- else if lt $previous $replicas }}
 {{- /* Before the new pods start, so that they are ready only when they vote. */}}
 {{ include "quorate.job" (merge (dict "name" "resize" "hook" (ternary "post-upgrade" "pre-upgrade" $isStopped) "args" $resize) $job) }}
 {{- end }}
 
+{{- /* Helm deletes a job that has succeeded, so one that exists must run again. */}}
+{{- $retire := empty $higher | ternary $resize (append $resize (print "--retire=" (join "," $higher))) }}
+{{- if or (gt $previous $replicas) (lookup "batch/v1" "Job" .Release.Namespace (print $name "-retire")) }}
+{{ include "quorate.job" (merge (dict "name" "retire" "hook" "post-upgrade" "args" $retire) $job) }}
+{{- end }}
+
 {{- /* A rollback can start from any number of nodes. No job runs before it, because the cluster may be down. */}}
-{{- $rollback := empty $higher | ternary $resize (append $resize (print "--retire=" (join "," $higher))) }}
-{{ include "quorate.job" (merge (dict "name" "rollback" "hook" "post-rollback" "args" $rollback) $job) }}
+{{ include "quorate.job" (merge (dict "name" "rollback" "hook" "post-rollback" "args" $retire) $job) }}
 {{- end }}

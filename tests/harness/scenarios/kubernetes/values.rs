@@ -23,37 +23,35 @@ jobs: {resources: {limits: {cpu: 1}}, podLabels: {a: b}, podAnnotations: {c: d}}
 
 /// The release `least` must be installed, with three replicas.
 pub(super) async fn check(api: &Api) {
-    for (replicas, hooks) in [
-        (5, "pre-upgrade resize 5"),
-        (5, ""),
-        (
-            3,
-            "pre-upgrade resize 3 --drain=least-quorate-3,least-quorate-4 \
-             post-upgrade resize 3 --retire=least-quorate-3,least-quorate-4",
-        ),
-        (0, ""),
-        (3, ""),
-        (0, ""),
-    ] {
-        let found = format!(
-            "{}; helm get hooks least | sed '/post-rollback/,/^---/d' |
-                grep -Eo '(pre|post)-upgrade|\"(resize|[0-9]|--drain.*|--retire.*)\"$' | xargs || true",
-            scale(replicas)
-        );
-        assert_eq!(api.run(&found).await.expect(0).stdout.trim(), hooks, "replicas={replicas}");
+    let retire = format!(
+        "post-upgrade resize 3 --retire={}",
+        [3, 4, 5, 6, 7, 8].map(|n| format!("least-quorate-{n}")).join(",")
+    );
+    let shrink = format!("pre-upgrade resize 3 --drain=least-quorate-3,least-quorate-4 {retire}");
+    for (replicas, hooks) in [(5, "pre-upgrade resize 5"), (5, ""), (3, &shrink), (0, ""), (3, ""), (0, "")] {
+        assert_eq!(hooks_at(api, replicas).await, hooks, "replicas={replicas}");
     }
     refused("start it with replicas=3", api.run(&scale(1)).await);
-    ok!("only a change of the number of nodes has jobs");
+    api.run("kubectl create job least-quorate-retire --image failed").await.expect(0);
+    assert_eq!(hooks_at(api, 3).await, retire);
+    ok!("only a change of the number of nodes has jobs, and a failed one is repeated");
 
     let render =
         "helm template $CHART --set secret.existing=given,previousReplicas=5,readinessProbe.timeoutSeconds=9";
-    let old = api.run(&format!("{render},image.tag=0.4.0")).await.expect(0).stdout;
-    let new = api.run(render).await.expect(0).stdout;
-    for words in ["--reserve", r#""resize""#, r#""--ready","--timeout"#] {
-        assert!(new.contains(words) && !old.contains(words), "{words}");
+    for (image, is_new) in [
+        ("tag=", true),
+        ("tag=0.5.0-arm64", true),
+        ("tag=prod,image.version=0.5.0", true),
+        ("tag=0.4.0", false),
+        ("tag=prod", false),
+    ] {
+        let manifest = api.run(&format!("{render},image.{image}")).await.expect(0).stdout;
+        for words in ["--reserve", r#""resize""#, r#""--ready","--timeout"#] {
+            assert_eq!(manifest.contains(words), is_new, "{image}: {words}");
+        }
     }
     refused("0.5.0 or later", api.run(&format!("{render},image.tag=0.4.0,clusterName=a")).await);
-    ok!("the image of 0.4.0 gets no command that it lacks");
+    ok!("an image that may be that of 0.4.0 gets no command that it lacks");
 
     std::fs::write("many.yaml", MANY).expect("a file");
     let install = "helm install many $CHART --values many.yaml";
@@ -83,6 +81,16 @@ pub(super) async fn check(api: &Api) {
         kubectl get statefulsets shop-locks shop-quorate"#;
     api.run(parent).await.expect(0);
     ok!("the API server accepts the other values, and a parent that has the chart twice");
+}
+
+/// Upgrades to this number of replicas, and returns the hooks with their arguments.
+async fn hooks_at(api: &Api, replicas: u8) -> String {
+    let found = format!(
+        "{}; helm get hooks least | sed '/post-rollback/,/^---/d' |
+            grep -Eo '(pre|post)-upgrade|\"(resize|[0-9]|--drain.*|--retire.*)\"$' | xargs || true",
+        scale(replicas)
+    );
+    api.run(&found).await.expect(0).stdout.trim().to_owned()
 }
 
 fn scale(replicas: u8) -> String {
