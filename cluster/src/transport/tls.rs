@@ -28,8 +28,9 @@ use super::{Dial, Stream};
 /// The end of the error if an empty server answers in the place of a member. The doctor looks for this text,
 /// because released servers report no code.
 pub const WITHOUT_DATA: &str = "runs there without data, and waits for its peers";
-/// Time limit for a handshake. It takes milliseconds, unless the other side hangs.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time limit for a handshake. It takes milliseconds, but far longer on a machine that lacks CPU time.
+/// Handshakes that begin again would keep such a machine busy for ever.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The server sends this byte when it has accepted the client's certificate.
 const WELCOME: u8 = 1;
 

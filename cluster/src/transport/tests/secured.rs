@@ -2,6 +2,7 @@
 
 use std::sync::atomic::AtomicU64;
 
+use futures_util::future::BoxFuture;
 use quorate_tls::rustls::pki_types::UnixTime;
 use quorate_tls::rustls::time_provider::TimeProvider;
 use quorate_tls::{Authority, Joining, Keyring, Role, SealingKey, Subject, joining_config};
@@ -192,4 +193,26 @@ async fn half_open_connections_make_room_for_members() {
     }
     let dial = TlsDial::new(Arc::new(TcpDial), issuer.keys(ROUTE.from), Handshakes::default());
     Lane::new(Arc::new(dial), address, ROUTE).call(&QUICK, LIMIT).await.unwrap();
+}
+
+/// A server on a machine without CPU time, which begins each handshake after five seconds.
+struct Starved(PeerAcceptor);
+
+impl Dial for Starved {
+    fn dial<'a>(&'a self, _: &'a str) -> BoxFuture<'a, std::io::Result<Box<dyn Stream>>> {
+        let (acceptor, (near, far)) = (self.0.clone(), tokio::io::duplex(64 << 10));
+        tokio::spawn(async move {
+            tokio::time::sleep(Duration::from_secs(5)).await;
+            acceptor.accept(Box::new(far)).await.map(drop)
+        });
+        Box::pin(async { Ok(Box::new(near) as Box<dyn Stream>) })
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_handshake_may_take_seconds() {
+    let issuer = Issuer::new();
+    let server = Arc::new(Starved(acceptor(issuer.keys(LOCAL.node))));
+    let dial = TlsDial::new(server, issuer.keys(ROUTE.from), Handshakes::default());
+    assert_eq!(dial.dial("any").await.err().map(|error| error.to_string()), None);
 }
