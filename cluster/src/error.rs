@@ -5,6 +5,8 @@ use serde::{Deserialize, Serialize};
 /// A part of the refusal of a server whose name or address is in use. It belongs to the peer protocol:
 /// released servers send no code for this case, and could not decode a new one.
 pub(crate) const NAME_TAKEN: &str = "is already a live member";
+/// The refusal of the second step of a CA rotation, if all servers have taken it. It has no code either.
+pub const NOT_REPLACING: &str = "the authority is not being replaced: begin with `quorate cluster ca rotate`";
 
 /// What a failed attempt may have done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use quorate_api::authority::Step;
 use quorate_api::tokens::{Hash, TokenChange};
 use quorate_client::{Client, Error};
+use quorate_cluster::error::NOT_REPLACING;
 use quorate_storage::fence::AUTHORITY;
 use quorate_tls::{Keyring, show_fingerprint};
 
@@ -60,14 +61,19 @@ pub(super) async fn begin(client: &Client) -> Result<Printed, Error> {
 
 /// The second step. Tokens that the earlier secret has created outlive it, unless they are revoked.
 pub(super) async fn finish(client: &Client, revoke_logins: bool) -> Result<Printed, Error> {
-    let printed = take_step(client, Step::Finish, "the earlier authority is no longer trusted").await?;
+    let printed = match take_step(client, Step::Finish, "the earlier authority is no longer trusted").await {
+        Err(Error::Refused(refused)) if revoke_logins && refused.detail == NOT_REPLACING => {
+            Printed::local("no rotation is in progress".to_owned(), &serde_json::json!({}))
+        }
+        finished => finished?,
+    };
     // Only now, because the earlier secret could create further tokens until this step.
     let listed = logins(client).await;
     match &listed {
         Ok(names) if names.is_empty() => {}
         Ok(names) if !revoke_logins => Output::note(&format!(
-            "warning: these tokens from `login --secret-file` are still administrators: {}. To end one, run \
-             `quorate token revoke NAME`",
+            "warning: these tokens from `login --secret-file` are still administrators: {}. To end them, repeat \
+             the command with --revoke-logins",
             cell(&names.join(", "))
         )),
         Err(error) if !revoke_logins => {

@@ -152,3 +152,11 @@ async fn the_second_step_can_revoke_them_even_if_the_caller_has_one() {
     assert!(count_logins(&cluster).await <= 1, "only the last administrator may be listed");
     as_user(&cluster, "token list").await.expect(1);
 }
+
+#[tokio::test]
+async fn they_can_also_be_revoked_after_the_second_step() {
+    let cluster = with_logins().await;
+    cluster.server("S1").soon("cluster ca rotate --finish").await;
+    cluster.server("S1").soon("cluster ca rotate --finish --revoke-logins").await;
+    as_user(&cluster, "token list").await.expect(1);
+}

@@ -25,7 +25,7 @@ use tokio::time::Instant;
 
 use super::keys::{publish_authority, time_of};
 use crate::clock::Clock;
-use crate::error::{Code, NodeError};
+use crate::error::{Code, NOT_REPLACING, NodeError};
 use crate::message::{Reply, Request};
 use crate::node::requests::proposer::Proposer;
 use crate::node::shared::core::Core;
@@ -120,10 +120,11 @@ impl CaRotation {
     /// Returns the refusal of a second step without a first one. An earlier primary may have failed in the
     /// middle of that step, so all members first get this server's `keys`.
     async fn finish_again(&self, keys: &ClusterKeys) -> NodeError {
-        let text = "the authority is not being replaced: begin with `quorate cluster ca rotate`";
         refused(&match self.send_to_members(keys).await {
-            Ok(()) => text.to_owned(),
-            Err(error) => format!("{text}. If an earlier `--finish` has failed, it is incomplete: {error}"),
+            Ok(()) => NOT_REPLACING.to_owned(),
+            Err(error) => {
+                format!("{NOT_REPLACING}. If an earlier `--finish` has failed, it is incomplete: {error}")
+            }
         })
     }
 
