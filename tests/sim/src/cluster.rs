@@ -80,6 +80,12 @@ impl Cluster {
         lock(&self.protected).clear();
     }
 
+    /// Whether the replica `id` of the server `name` is protected, and has never had a reason to lose its vote.
+    pub(crate) fn must_keep_vote(&self, name: &str, id: NodeId) -> bool {
+        lock(&self.protected).contains(&id)
+            && self.machine(name).is_some_and(|machine| !lock(&machine.state).ever_lost_disk)
+    }
+
     /// Whether `machine` has a protected replica that some server no longer counts as a voter.
     pub(crate) fn has_lost_vote(&self, machine: &Machine) -> bool {
         let id = machine.replica().map(|node| node.node_id()).filter(|id| lock(&self.protected).contains(id));
@@ -136,6 +142,7 @@ struct State {
     /// The last node that has started, and its process.
     node: Option<(Process, Node)>,
     lost_disk: bool,
+    ever_lost_disk: bool,
     /// The last node whose disk was replaced with an older copy.
     reverted: Option<NodeId>,
     observers: Vec<Observer>,
@@ -262,7 +269,8 @@ impl Machine {
     /// Kills the server, and returns the disk, so that the caller can wipe or damage it.
     pub(crate) fn lose_disk(&self) -> &SimDisk {
         self.server().into_iter().for_each(Process::kill);
-        lock(&self.state).lost_disk = true;
+        let mut state = lock(&self.state);
+        (state.lost_disk, state.ever_lost_disk) = (true, true);
         &self.disk
     }
 

@@ -1,7 +1,8 @@
 //! The manager never removes a live majority. Each change that it asks for
 //!
-//! - leaves voters of whom a majority runs, and
-//! - removes no server with which the primary is in contact.
+//! - leaves voters of whom a majority runs,
+//! - removes no server with which the primary is in contact, and
+//! - takes no vote from a server that can return, unless a spare, a witness or a setting is the reason.
 //!
 //! This checks the requests, not their effect, because the primary refuses some bad changes itself.
 //! A manager cannot know what has happened since it last asked for the status, so that is not held
@@ -92,6 +93,8 @@ struct Facts<'a> {
     dead: BTreeSet<&'a str>,
     /// Whether the primary is in contact with that member.
     in_contact: bool,
+    /// Whether that member must keep its vote, however long it is away.
+    is_protected: bool,
 }
 
 fn check(cluster: &Cluster, looked: &Truth, change: &MembersChange) -> Result<(), Broken> {
@@ -107,6 +110,7 @@ fn check(cluster: &Cluster, looked: &Truth, change: &MembersChange) -> Result<()
             down.iter().filter(|(_, since)| **since < noticed).map(|(name, _)| *name).collect()
         }),
         in_contact: looked.has_stayed_in_contact(&Truth::now(cluster), recent, id),
+        is_protected: membership.get_node(&id).is_some_and(|info| cluster.must_keep_vote(&info.name, id)),
     };
     judge(&facts, change, id)
 }
@@ -121,6 +125,9 @@ fn judge(facts: &Facts<'_>, change: &MembersChange, id: NodeId) -> Result<(), Br
     let removes = change.op == MemberOp::Remove || change.op == MemberOp::Replace && !is_witness;
     if removes && facts.in_contact {
         return broken("the primary is in contact with it");
+    }
+    if facts.is_protected && facts.voters.contains(&id) && change.op != MemberOp::Promote {
+        return broken("it can return with its data, and no other server can take its vote");
     }
 
     let added = if change.op == MemberOp::Promote { Some(id) } else { change.by };
@@ -153,7 +160,7 @@ mod tests {
         let info = |id| NodeInfo { name: format!("S{id}"), witness: id == 3, ..NodeInfo::default() };
         let infos = [1, 2, 3, 4].map(info);
         let (members, dead) = ((1..).zip(&infos).collect(), dead.iter().copied().collect());
-        let facts = Facts { members, voters: [1, 2, 3].into(), dead, in_contact };
+        let facts = Facts { members, voters: [1, 2, 3].into(), dead, in_contact, is_protected: false };
         let change = MembersChange { by: (op == Replace).then_some(4), ..MembersChange::new(op) };
         judge(&facts, &change, id).is_ok()
     }
@@ -165,6 +172,16 @@ mod tests {
         assert!(!allows(Replace, 2, &[], true));
         assert!(allows(Demote, 2, &[], true));
         assert!(allows(Replace, 3, &[], true));
+    }
+
+    #[test]
+    fn a_protected_voter_must_stay_although_it_is_dead() {
+        let info = NodeInfo { name: "S1".to_owned(), ..NodeInfo::default() };
+        let (members, voters, dead) = ([(1, &info)].into(), [1, 2, 3].into(), ["S1"].into());
+        let mut facts = Facts { members, voters, dead, in_contact: false, is_protected: true };
+        assert!(judge(&facts, &MembersChange::new(Remove), 1).is_err());
+        facts.is_protected = false;
+        assert!(judge(&facts, &MembersChange::new(Remove), 1).is_ok());
     }
 
     #[test]
