@@ -7,6 +7,9 @@
 //! The name of a part has its first and last revision, and its last logged time. So a listing shows what
 //! can be restored. Parts can overlap, because committed entries are equal on all servers.
 
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
+
 use std::io;
 
 use bytes::{Buf as _, BufMut as _, Bytes};

@@ -30,6 +30,8 @@ mod catalog;
 mod directory;
 mod error;
 mod format;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 mod line;
 mod lineage;
 mod listing;
@@ -40,6 +42,8 @@ mod settings;
 mod tests;
 mod upload;
 
+#[cfg(any(test, fuzzing))]
+pub use self::archive::fuzz as fuzz_archive;
 pub use self::archive::{Archive, Entries, PART_BYTES, Part};
 pub use self::catalog::{Entry, Stored};
 pub use self::error::{BackupError, LineageError};

@@ -1,5 +1,8 @@
 //! Deltas, which are commands as stored in the log, and their outcomes.
 
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
+
 use std::borrow::Cow;
 
 use bytes::Bytes;

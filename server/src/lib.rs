@@ -61,6 +61,9 @@ mod text_port;
 mod tolerance;
 mod upgrade;
 
+#[cfg(any(test, fuzzing))]
+pub use self::{redis::fuzz as fuzz_redis, text_port::fuzz as fuzz_text};
+
 /// The version of axum that [`Builder::routes`] takes.
 pub use axum;
 pub use quorate_api::status::{OwnStatus, Role};

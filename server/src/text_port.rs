@@ -19,6 +19,8 @@
 //! been applied, it is `<C1, S1, 8, REASON, unknown>`.
 
 mod command;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 mod primary;
 
 use std::collections::HashMap;

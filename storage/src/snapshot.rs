@@ -8,6 +8,9 @@
 //! in the [`FlushMeta`]. So a snapshot without some of its rows is rejected, even if all frames are
 //! intact.
 
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
+
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Seek as _, Write};
 use std::ops::Bound;

@@ -10,6 +10,8 @@
 
 pub(crate) mod connection;
 pub mod frame;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 pub mod lane;
 pub mod peer;
 pub(crate) mod pipeline;

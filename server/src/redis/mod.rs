@@ -21,6 +21,8 @@ mod clients;
 mod command;
 mod connection;
 mod errors;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 mod info;
 mod listeners;
 mod port;

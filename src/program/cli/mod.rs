@@ -77,6 +77,8 @@ use quorate_ports::outlet;
 use quorate_tls::ClusterSecret;
 use server_args::ServerFlags;
 
+#[cfg(any(test, fuzzing))]
+pub use self::import::fuzz as fuzz_import;
 use crate::config::{self, Config};
 use crate::server::Services;
 use crate::{logging, supervisor};

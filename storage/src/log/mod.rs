@@ -40,6 +40,8 @@ use self::group_commit::{SyncCallback, SyncProgress, failed};
 pub(crate) use self::mark::FILE as MARK_FILE;
 use self::mark::MarkFile;
 pub(crate) use self::renewal::{DAMAGED as DAMAGED_DIR, begin_after};
+#[cfg(any(test, fuzzing))]
+pub use self::segments::fuzz;
 use self::segments::{Page, SegmentLog, Writer};
 pub(crate) use self::segments::{intact_batches, segment_number};
 pub use self::tail::{LostTail, TornTail};

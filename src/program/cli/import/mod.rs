@@ -3,6 +3,8 @@
 //! It first checks the whole input, and copies its keys to a temporary file. So bad input changes nothing,
 //! and the memory does not grow with the input.
 
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 mod json;
 mod redis;
 mod sheet;

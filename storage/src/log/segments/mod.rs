@@ -12,6 +12,8 @@
 
 mod batch;
 mod disk;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 mod index;
 mod page;
 mod recovery;
