@@ -229,7 +229,10 @@ impl Modules {
         while at < tokens.len() {
             at = match &tokens[at..] {
                 // Skip only whole items. The end of a field, variant or match arm is hard to find.
-                ["#", "[", "cfg", "(", "test", ")", "]", item @ ..] if is_item(item) => {
+                ["#", "[", "cfg", "(", "test", ")", "]", item @ ..]
+                | ["#", "[", "cfg", "(", "any", "(", "test", ",", "fuzzing", ")", ")", "]", item @ ..]
+                    if is_item(item) =>
+                {
                     tokens.len() - item.len() + end_of_item(item)
                 }
                 // Re-exports do not count.

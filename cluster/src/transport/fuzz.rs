@@ -27,9 +27,10 @@ pub fn run(input: &[u8]) -> bool {
 pub fn samples() -> Vec<Vec<u8>> {
     let frame = |line: &str| {
         let (name, hex) = line.split_once(' ')?;
-        let kind = match name.split_once("::")?.0 {
-            "Request" => Kind::Request,
-            "Reply" => Kind::Reply,
+        let (kind, hex) = match name.split_once("::")?.0 {
+            "Request" => (Kind::Request, hex.to_owned()),
+            // `Ok` follows the version.
+            "Reply" => (Kind::Reply, hex.replacen("01", "0100", 1)),
             _ => return None,
         };
         let content = (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).ok());
