@@ -56,7 +56,7 @@ fi
 copy_tree
 cd "$work/tree"
 # Not the usual directory: cargo would take a patched crate for the user's own.
-export CARGO_TARGET_DIR=$work/target
+export CARGO_TARGET_DIR=$work/target CARGO_INCREMENTAL=1
 # Without optimisation: an optimised build takes minutes for each bug, far longer than its search.
 build() { cargo build --quiet --package quorate-sim 2>"$1" || { cat "$1" >&2 && exit 1; }; }
 simulator=$CARGO_TARGET_DIR/debug/quorate-sim
