@@ -269,6 +269,14 @@ impl<'a> Reader<'a> {
         self.view(access::NAMESPACE, |view| access::has_joined(view, node_id))
     }
 
+    /// The principal with this id, unless its token has ended.
+    ///
+    /// # Errors
+    /// [`Damage`] if a row cannot be read.
+    pub fn principal_by_id(&self, id: u64) -> Result<Option<Principal>, Damage> {
+        self.view(access::NAMESPACE, |view| access::principal_by_id(view, id))
+    }
+
     /// All principals, in the order of their creation.
     ///
     /// # Errors

@@ -32,8 +32,7 @@ pub(crate) fn start(pipeline: &Pipeline, stop: watch::Receiver<bool>) {
     }
     let pipeline = pipeline.clone();
     task::spawn_restarting("job schedules", move || {
-        let scheduler =
-            Scheduler { pipeline: pipeline.clone(), authors: Authors::default(), refused: Refused::new() };
+        let scheduler = Scheduler { pipeline: pipeline.clone(), refused: Refused::new() };
         let mut stop = stop.clone();
         async move {
             tokio::select! {
@@ -49,34 +48,20 @@ type Refused = BTreeMap<String, Millis>;
 
 struct Scheduler {
     pipeline: Pipeline,
-    authors: Authors,
     refused: Refused,
 }
 
-/// A copy of the principals.
-#[derive(Default)]
-struct Authors {
-    /// The revision of the permissions.
-    revision: u64,
-    by_id: BTreeMap<u64, Principal>,
+/// The principals that have added the schedules, by id. Those whose tokens have ended are missing.
+type Authors = BTreeMap<u64, Principal>;
+
+fn authors_of(schedules: &[(String, State)], reader: &Reader<'_>) -> Result<Authors, Damage> {
+    let ids = BTreeSet::from_iter(schedules.iter().filter_map(|(_, state)| state.author));
+    let found = ids.into_iter().filter_map(|id| reader.principal_by_id(id).transpose());
+    found.map(|principal| principal.map(|principal| (principal.id, principal))).collect()
 }
 
-impl Authors {
-    fn update(&mut self, reader: &Reader<'_>) -> Result<(), Damage> {
-        let is_outdated = self.revision != reader.permissions();
-        if is_outdated {
-            self.by_id =
-                reader.principals()?.into_iter().map(|principal| (principal.id, principal)).collect();
-            self.revision = reader.permissions();
-        }
-        Ok(())
-    }
-
-    fn may_submit(&self, author: u64, queue: &str) -> bool {
-        let principal = self.by_id.get(&author);
-        principal
-            .is_some_and(|principal| principal.check(Jobs::NAME, Names::Prefix(queue), Level::Write).is_ok())
-    }
+fn may_submit(author: Option<&Principal>, queue: &str) -> bool {
+    author.is_some_and(|author| author.check(Jobs::NAME, Names::Prefix(queue), Level::Write).is_ok())
 }
 
 impl Scheduler {
@@ -96,15 +81,12 @@ impl Scheduler {
 
     /// Logs the commands that are due at `now`. Returns the pause until the next round.
     async fn round(&mut self, now: Millis) -> Result<Millis, RequestError> {
-        let (active, cloned_at) = self.pipeline.look(|reader| {
+        let (active, authors, cloned_at) = self.pipeline.look(|reader| {
             let mut active = reader.view(Schedules::NAME, schedules::states)?;
             active.retain(|(_, state)| !state.is_paused);
-            if active.is_empty() {
-                return Ok((active, 0));
-            }
-            self.authors.update(reader)?;
+            let authors = authors_of(&active, reader)?;
             let clone = reader.provenance()?.fork.filter(|fork| fork.role == Role::Clone);
-            Ok((active, clone.map_or(0, |clone| clone.first_revision)))
+            Ok((active, authors, clone.map_or(0, |clone| clone.first_revision)))
         })?;
         let names = BTreeSet::from_iter(active.iter().map(|(name, _)| name));
         self.refused.retain(|name, _| names.contains(name));
@@ -113,7 +95,7 @@ impl Scheduler {
         let (names, commands): (Vec<&String>, Vec<Command>) = active
             .iter()
             .filter(|(name, _)| may_try(name))
-            .filter_map(|(name, state)| Some((name, self.step(name, state, cloned_at, now)?)))
+            .filter_map(|(name, state)| Some((name, step(name, state, &authors, cloned_at, now)?)))
             .map(|(name, command)| (name, Command::sessionless(Schedules::NAME, codec::encode(&command))))
             .unzip();
         if commands.is_empty() {
@@ -125,33 +107,6 @@ impl Scheduler {
             self.note(name, &outcome.result, now);
         }
         Ok(1)
-    }
-
-    /// The command that a schedule needs now. Those from before the revision `cloned_at` are another
-    /// cluster's.
-    fn step(&self, name: &str, state: &State, cloned_at: u64, now: Millis) -> Option<schedules::Command> {
-        let name = name.to_owned();
-        if state.revision < cloned_at {
-            return Some(schedules::Command::Pause(Named::new(name, None)));
-        }
-        let next = if state.author.is_some_and(|author| !self.authors.may_submit(author, &state.queue)) {
-            Err("the access token that added it was revoked or has expired".to_owned())
-        } else {
-            let from = match state.next_ms {
-                None => state.since_ms,
-                // One job stands for all slots that were missed.
-                Some(slot) if slot <= now => now,
-                Some(_) => return None,
-            };
-            slots::first_after(&state.timing, from).map_err(|error| error.to_string())
-        };
-        Some(match next {
-            Ok(next) => schedules::Command::Fire(state.fire(name, next)),
-            Err(error) => {
-                tracing::warn!(schedule = name, error, "pausing a job schedule");
-                schedules::Command::Suspend(state.suspend(name, error))
-            }
-        })
     }
 
     fn note(&mut self, name: &str, result: &DeltaResult, now: Millis) {
@@ -168,6 +123,39 @@ impl Scheduler {
             }
         }
     }
+}
+
+/// The command that a schedule needs now. Those from before the revision `cloned_at` are another
+/// cluster's.
+fn step(
+    name: &str,
+    state: &State,
+    authors: &Authors,
+    cloned_at: u64,
+    now: Millis,
+) -> Option<schedules::Command> {
+    let name = name.to_owned();
+    if state.revision < cloned_at {
+        return Some(schedules::Command::Pause(Named::new(name, None)));
+    }
+    let next = if state.author.is_some_and(|author| !may_submit(authors.get(&author), &state.queue)) {
+        Err("the access token that added it was revoked or has expired".to_owned())
+    } else {
+        let from = match state.next_ms {
+            None => state.since_ms,
+            // One job stands for all slots that were missed.
+            Some(slot) if slot <= now => now,
+            Some(_) => return None,
+        };
+        slots::first_after(&state.timing, from).map_err(|error| error.to_string())
+    };
+    Some(match next {
+        Ok(next) => schedules::Command::Fire(state.fire(name, next)),
+        Err(error) => {
+            tracing::warn!(schedule = name, error, "pausing a job schedule");
+            schedules::Command::Suspend(state.suspend(name, error))
+        }
+    })
 }
 
 /// Says why each schedule does not fire, unless a person has paused it.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_harness::{Cluster, ensure};
+use quorate_harness::{Cluster, Setup, ensure};
 use quorate_services::jobs::JobRow;
 
 use super::{client, jobs};
@@ -57,4 +57,22 @@ async fn a_schedule_is_listed_paused_and_removed() {
     cluster.cli("jobs schedule remove report").await.expect(0);
     cluster.cli("jobs schedule resume report").await.fails(1, "there is no schedule report");
     assert_eq!(cluster.cli("jobs schedule list --json").await.expect(0).stdout, "{\"schedules\":[]}\n");
+}
+
+#[tokio::test]
+async fn a_schedule_fires_with_a_token_that_is_newer_than_the_other_schedules() {
+    let cluster = Cluster::with(Setup { servers: 1, secured: true, ..Setup::default() }).await;
+    let has_job = async |queue: &str| {
+        let list = cluster.cli(&format!("jobs list --queue {queue}")).await.ok()?.stdout;
+        ensure(list.contains("ready"), list)
+    };
+    for name in ["old", "new"] {
+        let (token, file) =
+            (cluster.cli(&format!("token create {name} --allow jobs=write")).await, cluster.dir().join(name));
+        std::fs::write(&file, token.expect(0).stdout).unwrap();
+        let add =
+            format!("jobs schedule add {name} --every 1s --queue {name} --token-file {} x", file.display());
+        cluster.cli(&add).await.expect(0);
+        cluster.until("the schedule fires", async || has_job(name).await).await;
+    }
 }
