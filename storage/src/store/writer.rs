@@ -108,11 +108,13 @@ impl Writer {
 
     /// Flushes sled until it has freed the replaced pages. Otherwise its files would grow with each
     /// flush. Also returns the number of pages that it wrote.
-    fn flush_pages(mut self) -> io::Result<(Self, u64)> {
-        let mut pages = self.db.flush()?.objects_flushed;
-        *self.db = Db::clone(&self.db);
+    fn flush_pages(self) -> io::Result<(Self, u64)> {
+        // The handle that writes must live on: it frees the memory of emptied pages only after 128 of its
+        // own splits and merges.
+        let mut pages = Db::clone(&self.db).flush()?.objects_flushed;
+        let flusher = Db::clone(&self.db);
         for _ in 0..FLUSHES_TO_FREE {
-            pages += self.db.flush()?.objects_flushed;
+            pages += flusher.flush()?.objects_flushed;
         }
         Ok((self, pages))
     }
