@@ -66,6 +66,7 @@ impl State {
     /// # Errors
     /// As [`Self::flush`].
     pub async fn close(&self) -> io::Result<()> {
+        self.shared.is_closing.store(true, Ordering::Relaxed);
         self.flush().await?;
         let store = self.store()?;
         self.blocking().run(move || store.settle()).await?
@@ -135,6 +136,17 @@ impl State {
             tokio::task::yield_now().await;
         }
         let mut changes = self.replica()?.rows_mut().take_frozen();
+        if self.may_lack_room()? {
+            let store = store.handle();
+            let estimating = move || {
+                // A failed estimate must not prevent the flush.
+                let needed = store.least_room(&mut changes.sorted()).unwrap_or(0);
+                (changes, needed)
+            };
+            let needed;
+            (changes, needed) = self.blocking().run(estimating).await?;
+            self.await_room(needed).await?;
+        }
         let (dir, version) = (self.shared.dir.clone(), self.read(|reader| reader.versions().cluster)?);
         let fs = Arc::clone(self.fs());
         let writing = move || {

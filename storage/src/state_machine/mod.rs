@@ -196,6 +196,8 @@ struct Shared {
     skipping: Mutex<Skipping>,
     /// The last flush is the next snapshot that openraft builds.
     offered: AtomicBool,
+    /// Ends the wait of a flush for disk space.
+    is_closing: AtomicBool,
     /// Held by a flush, by the writing of a snapshot file, and by an install.
     gate: tokio::sync::Mutex<()>,
     /// Counts up before an install changes the link, and again when `replica` has the new tables.
@@ -253,6 +255,7 @@ impl State {
                 applying: tokio::sync::Mutex::default(),
                 skipping: Mutex::default(),
                 offered: AtomicBool::new(false),
+                is_closing: AtomicBool::new(false),
                 gate: tokio::sync::Mutex::new(()),
                 switches: AtomicU64::new(0),
                 failed_builds: Mutex::default(),

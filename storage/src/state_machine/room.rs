@@ -1,9 +1,14 @@
 //! How much disk space a replica needs to flush its tables and to write a snapshot of them.
 
 use std::io;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use super::State;
 use crate::files::tree_size;
+
+/// How often a waiting flush looks at the disk.
+const POLL: Duration = Duration::from_millis(250);
 
 /// What the tables and one snapshot may take on the disk, in bytes.
 #[derive(Debug, Clone, Copy)]
@@ -33,6 +38,34 @@ impl State {
         // value also exists twice until its flush has ended.
         let tables = 2 * (paged + paged / 4) + apart + dirty.min(apart);
         Ok(Peak { tables, snapshot: size.snapshot_bytes() })
+    }
+
+    /// Whether other files have taken the room of the next flush.
+    pub(super) fn may_lack_room(&self) -> io::Result<bool> {
+        let (peak, free) = (self.peak()?, self.free_bytes());
+        Ok(free < peak.total() && self.missing_for(peak).is_ok_and(|missing| free < missing))
+    }
+
+    /// Waits until this many bytes are free. A flush that fails would stop the server, also at each start.
+    pub(super) async fn await_room(&self, needed: u64) -> io::Result<()> {
+        if self.free_bytes() < needed {
+            tracing::error!(needed, free = self.free_bytes(), "flush waits for disk space, free some");
+        }
+        while self.free_bytes() < needed {
+            if self.shared.is_closing.load(Ordering::Relaxed) {
+                return Err(io::Error::new(
+                    io::ErrorKind::StorageFull,
+                    "the disk has no room for the last flush",
+                ));
+            }
+            tokio::time::sleep(POLL).await;
+        }
+        Ok(())
+    }
+
+    /// If the free space is unknown, a flush just tries.
+    fn free_bytes(&self) -> u64 {
+        self.fs().free_bytes(self.dir()).unwrap_or(u64::MAX)
     }
 
     /// The part of the `peak` that the files do not have yet. A flush or a snapshot reuses or frees the

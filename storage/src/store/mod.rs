@@ -1,6 +1,7 @@
 //! The store: the rows on disk, as the last flush wrote them. Only this folder uses sled.
 
 mod compaction;
+mod demand;
 mod flat;
 mod frames;
 mod journal;
@@ -107,6 +108,14 @@ pub trait Store: Send {
     /// If the batch cannot be written or synced. The node must then stop. The disk has none of the
     /// batch, or all of it if the error came after its last write.
     fn flush(&self, changes: &mut dyn Iterator<Item = Change<'_>>, meta: &FlushMeta) -> io::Result<()>;
+
+    /// The free disk space, in bytes, without which a flush of `_changes` would fail. It may need more.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    fn least_room(&self, _changes: &mut dyn Iterator<Item = Change<'_>>) -> io::Result<u64> {
+        Ok(0)
+    }
 
     /// Writes rows without syncing them, to fill a new store.
     ///

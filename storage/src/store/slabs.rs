@@ -28,6 +28,16 @@ pub(super) struct Slab {
 /// The slabs of the store in `dir`, if they waste much of a disk with `free` bytes. The journal's
 /// position must be that of sled's last flush.
 pub(super) fn wasteful(dir: &Path, free: u64) -> io::Result<Option<Vec<Slab>>> {
+    Ok(read(dir, MIN_WASTE)?.filter(|slabs| {
+        let length: u64 = slabs.iter().map(|slab| slab.length).sum();
+        let used: u64 = slabs.iter().map(|slab| slab.used).sum();
+        // Flushes need free slots for the new versions of pages. A disk with room keeps them.
+        length > used + MIN_WASTE + (2 * used).min(free / 16)
+    }))
+}
+
+/// The slabs of the store in `dir`, if they are longer than `least` bytes in all.
+fn read(dir: &Path, least: u64) -> io::Result<Option<Vec<Slab>>> {
     let unknown = || io::Error::new(io::ErrorKind::InvalidData, "slabs/ does not match the journal");
     let mut slabs = Vec::new();
     for entry in std::fs::read_dir(dir.join("slabs"))? {
@@ -36,7 +46,7 @@ pub(super) fn wasteful(dir: &Path, free: u64) -> io::Result<Option<Vec<Slab>>> {
         slabs.push(Slab { path: entry.path(), slot_bytes, length: entry.metadata()?.len(), used: 0, end: 0 });
     }
     let length: u64 = slabs.iter().map(|slab| slab.length).sum();
-    if length <= MIN_WASTE || slabs.len() != SLABS {
+    if length <= least || slabs.len() != SLABS {
         return Ok(None);
     }
     slabs.sort_unstable_by_key(|slab| slab.slot_bytes);
@@ -46,9 +56,16 @@ pub(super) fn wasteful(dir: &Path, free: u64) -> io::Result<Option<Vec<Slab>>> {
         slab.used += slab.slot_bytes;
         slab.end = slab.end.max((slot + 1) * slab.slot_bytes);
     }
+    Ok(Some(slabs))
+}
+
+/// By how much the slabs grow for new copies of this many average pages, if each free slot fits.
+pub(super) fn growth(dir: &Path, pages: u64) -> io::Result<u64> {
+    let Some(slabs) = read(dir, 0)? else { return Ok(0) };
     let used: u64 = slabs.iter().map(|slab| slab.used).sum();
-    // Flushes need free slots for the new versions of pages. A disk with room keeps them.
-    Ok((length > used + MIN_WASTE + (2 * used).min(free / 16)).then_some(slabs))
+    let count: u64 = slabs.iter().map(|slab| slab.used / slab.slot_bytes).sum();
+    let free = slabs.iter().map(|slab| slab.length).sum::<u64>().saturating_sub(used);
+    Ok((pages * used.checked_div(count).unwrap_or(0)).saturating_sub(free))
 }
 
 /// Frees the space of a flush that has failed or was interrupted. The store in `dir` must be closed.

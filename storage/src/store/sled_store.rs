@@ -180,6 +180,10 @@ impl Store for SledStore {
         self.write("write", |writer| writer.make_room(&self.shared.reads)?.write(changes)?.commit(meta))
     }
 
+    fn least_room(&self, changes: &mut dyn Iterator<Item = Change<'_>>) -> io::Result<u64> {
+        self.shared.read(|| super::demand::least_room(&self.tree, &self.shared.dir, changes))
+    }
+
     fn fill(&self, rows: &[(&[u8], &[u8])]) -> io::Result<()> {
         let mut changes = rows.iter().map(|(key, value)| (key.to_vec(), Some(*value)));
         self.write("write", |writer| writer.write(&mut changes))

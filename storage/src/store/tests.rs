@@ -194,6 +194,47 @@ fn a_moving_window_of_keys_leaves_no_pages_behind() {
 }
 
 #[test]
+fn small_flushes_free_the_memory_of_emptied_pages() {
+    const ALONE: &str = "QUORATE_TEST_ALONE";
+    const WINDOW: u64 = 4_000;
+    // Other tests would add to the memory of this process.
+    if std::env::var_os(ALONE).is_none() {
+        let name = std::thread::current().name().unwrap().to_owned();
+        let mut test = Command::new(std::env::current_exe().unwrap());
+        let output = test.args(["--exact", &name]).env(ALONE, "1").output().unwrap();
+        let said = String::from_utf8_lossy(&output.stdout);
+        return assert!(said.contains("1 passed"), "{said}");
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let store = SledStore::open(dir.path()).unwrap();
+    let memory_after = |rounds: std::ops::Range<u64>| {
+        for from in rounds.map(|round| round * WINDOW) {
+            put(&store, &(from..from + WINDOW).map(|number| (key(number), vec![1])).collect());
+            remove(&store, from.saturating_sub(WINDOW)..from);
+        }
+        let status = std::fs::read_to_string("/proc/self/status").unwrap();
+        let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
+        line.trim_end_matches("kB").trim().parse::<u64>().unwrap()
+    };
+    let (before, after) = (memory_after(0..40), memory_after(40..100));
+    assert!(after < before + 3_000, "from {before} to {after} KiB");
+}
+
+#[test]
+fn a_flush_needs_room_for_large_values_and_for_the_pages_that_keep_rows() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = separated(dir.path());
+    put(&store, &rows_of(20_000, 100, 1));
+    let need = |numbers: &mut dyn Iterator<Item = u64>, value: Option<&[u8]>| {
+        store.least_room(&mut numbers.map(|number| (key(number), value))).unwrap()
+    };
+    assert_eq!(need(&mut (0..20_000), None), 0);
+    assert!(need(&mut (0..200), None) < 200_000);
+    assert!(need(&mut (0..20_000).step_by(100), None) > 1_000_000);
+    assert!(need(&mut (0..10), Some(&[0; 100_000])) >= 1_000_000);
+}
+
+#[test]
 fn a_damaged_or_deleted_file_of_values_is_detected() {
     let dir = tempfile::tempdir().unwrap();
     let (store, file) = (separated(dir.path()), dir.path().join(FILE));

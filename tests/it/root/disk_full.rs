@@ -7,7 +7,7 @@ use std::process::Command;
 use quorate_harness::cli::quorate;
 use quorate_harness::disk::Disk;
 use quorate_harness::sink::Sink;
-use quorate_harness::{Cluster, Load, Setup, ensure};
+use quorate_harness::{Cluster, Load, Setup, Signal, ensure};
 use serde_json::{Value, json};
 
 use crate::support::{until_answers, until_applied};
@@ -201,6 +201,37 @@ async fn new_ttls_take_only_a_part_of_the_reserve() {
     assert!((1..35_000).contains(&refusals.len()), "{} TTLs were refused", refusals.len());
     assert!(refusals.iter().all(|code| code == "state_full"), "{:?}", refusals.first());
     assert!(for_all_counters(|name| json!({"counter": {"delete": {"name": name}}})).await.is_empty());
+}
+
+/// A new TTL rewrites the whole value.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root, loop devices and mkfs.ext4"]
+async fn a_flush_that_does_not_fit_waits_for_space_and_so_does_the_next_start() {
+    let disk = Disk::new(DISK);
+    let cluster = Cluster::with(on(&disk, 1, RESERVE / 2)).await;
+    for first in (0..120).step_by(10) {
+        until_applied(&cluster, "S1", "batch", large(first..first + 10)).await;
+    }
+    let (value, server) = (accepted(&cluster, "S1").await, cluster.server("S1"));
+    server.stop(Signal::TERM).await.expect(0);
+    cluster.restart("S1").await;
+    disk.fill(16 * MIB);
+    let has_shrunk = async || {
+        let files = std::fs::read_dir(server.data.join("log")).expect("the log").flatten();
+        let bytes: u64 = files.filter_map(|file| file.metadata().ok()).map(|file| file.len()).sum();
+        ensure(bytes < 8 * MIB, bytes)
+    };
+    cluster.until("the log has given its space back", has_shrunk).await;
+    disk.fill(16 * MIB);
+    let expire = |n| json!({"keys": {"expire": {"register": format!("r{n}"), "ttl_ms": 86_400_000}}});
+    until_applied(&cluster, "S1", "batch", (0..120).map(expire).collect()).await;
+    server.stop(Signal::TERM).await.expect(0);
+    assert!(server.log().contains("flush waits for disk space"), "{}", server.tail());
+
+    cluster.restart("S1").await;
+    assert_eq!(get(&cluster, "S1", "linearizable").await, Ok(value));
+    disk.empty();
+    assert_eq!(accepted(&cluster, "S1").await, value + 1);
 }
 
 /// Instead of a small disk, this test sets a reserve that exceeds the free space. Even if no backup
