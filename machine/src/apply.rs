@@ -59,6 +59,17 @@ enum Target {
     Unknown,
 }
 
+/// The meter counts stored replies from this size on. An entry full of shorter ones takes little memory.
+const LONG_REPLY: usize = 512;
+
+fn reply_size(result: &DeltaResult) -> usize {
+    match result {
+        DeltaResult::Reply(reply) => reply.len(),
+        DeltaResult::Refused(refusal) => refusal.current.as_ref().map_or(0, |json| json.len()),
+        _ => 0,
+    }
+}
+
 impl Machine {
     /// Applies a committed log entry, encoded by [`encode_entry`](crate::delta::encode_entry).
     /// Returns an outcome per delta, in order.
@@ -181,6 +192,18 @@ impl Machine {
         intact(tables)?;
         match admission.map_err(ApplyError::Replies)? {
             Admission::Answer(mut outcome) => {
+                // A short repeat can have a long reply.
+                let reply = reply_size(&outcome.result);
+                if reply >= LONG_REPLY {
+                    let sender = (principal, delta.session);
+                    if self.meter.postpones(sender) {
+                        return Ok(Outcome {
+                            revision: self.revision,
+                            result: DeltaResult::withheld_reply(),
+                        });
+                    }
+                    self.meter.charge(sender, Usage { rows: 0, events: 0, reply });
+                }
                 if let DeltaResult::Refused(refusal) = &mut outcome.result {
                     let service = self.refusing_service(delta, target, refusal);
                     let text = |key: &str| refusal_text(key).or_else(|| service?.refusal_text(key));
@@ -408,11 +431,7 @@ impl Machine {
         let result =
             self.call(&mut rows, call, apply)?.unwrap_or_else(|full| Some(DeltaResult::Refused(full)));
         self.budget.spend(call.spender(), spent);
-        let reply = match &result {
-            Some(DeltaResult::Reply(reply)) => reply.len(),
-            Some(DeltaResult::Refused(refusal)) => refusal.current.as_ref().map_or(0, |json| json.len()),
-            _ => 0,
-        };
+        let reply = result.as_ref().map_or(0, reply_size);
         let usage = Usage { rows: rows.written(), events: self.emitted.bytes() - events, reply };
         let has_only_read = usage.rows == 0 && usage.events == 0;
         self.meter.charge(call.sender(), usage);

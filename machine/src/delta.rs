@@ -415,6 +415,18 @@ impl DeltaResult {
     pub fn is_postponed(&self) -> bool {
         matches!(self, Self::Refused(refusal) if refusal.code == POSTPONED)
     }
+
+    /// The result of a repeated command if the entry has no room for its stored reply.
+    pub(crate) fn withheld_reply() -> Self {
+        let text =
+            "the command was applied earlier, but its reply has no room. Repeat it with the same sequence";
+        Self::Refused(Refusal::new(POSTPONED, text).with_status(503).with_current(true).into())
+    }
+
+    /// Whether the command [is postponed](Self::is_postponed), although an earlier attempt has applied it.
+    pub fn is_withheld_reply(&self) -> bool {
+        matches!(self, Self::Refused(refusal) if refusal.code == POSTPONED && refusal.current.is_some())
+    }
 }
 
 #[cfg(test)]

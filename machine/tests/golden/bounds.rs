@@ -52,6 +52,18 @@ fn a_full_entry_postpones_the_rest_of_a_heavy_sender_and_later_everybody() {
 }
 
 #[test]
+fn the_stored_replies_of_repeats_count_like_new_ones() {
+    let mut replicas = Replicas::new(registry());
+    apply(&mut replicas, None, &[open(None, None)]);
+    let long = in_session(1, 1, single(&Show(100_000)));
+    let first = apply(&mut replicas, Some(ROOMY), std::slice::from_ref(&long)).remove(0);
+    let repeats = apply(&mut replicas, Some(ROOMY), &vec![long; 100]);
+    let answered = repeats.iter().take_while(|result| **result == first).count();
+    assert!((1..20).contains(&answered), "{answered} replies");
+    assert!(repeats[answered..].iter().all(DeltaResult::is_withheld_reply));
+}
+
+#[test]
 fn an_atomic_batch_beyond_the_bound_changes_nothing_but_an_old_entry_replays_whole() {
     let mut replicas = Replicas::new(registry());
     let large = [batch(&[Write { rows: 1, bytes: MIB }; 6])];

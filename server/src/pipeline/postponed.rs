@@ -57,6 +57,11 @@ impl Pipeline {
                 Err(_) => break,
             }
         }
+        // After a refusal, a client would send the command with a new sequence.
+        if outcomes.iter().any(|outcome| outcome.result.is_withheld_reply()) {
+            let text = "the log had no room for the stored replies in time; repeat the request";
+            return Err(NodeError::unknown(Code::Timeout, text).into());
+        }
         // Clients take a refusal for final, and would give up a lease whose renewal has met one.
         if outcomes.iter().all(|outcome| outcome.result.is_postponed()) {
             let text = "the log had no room for the request in time; retry later";
