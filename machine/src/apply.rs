@@ -105,12 +105,13 @@ impl Machine {
         self.budget = Budget::default();
         let deltas = EntryReader::new(entry).map_err(ApplyError::Entry)?;
         let Header { time, uptime, bounds } = deltas.header();
-        let Bounds { entry_bytes, full_at, rations_replies, is_disk_overgrown } =
+        let Bounds { entry_bytes, full_at, rations_replies, is_disk_overgrown, is_nearly_full } =
             bounds.unwrap_or(Bounds::NONE);
         self.meter = Meter::new(entry_bytes);
         self.full_at = full_at;
         self.rations_replies = rations_replies;
         self.is_disk_overgrown = is_disk_overgrown;
+        self.is_memory_nearly_full = is_nearly_full;
         // An entry without deltas has no revision of its own, so it must not change the rows.
         if deltas.left() > 0 {
             self.advance_clocks(rows, time, uptime)?;
@@ -494,7 +495,8 @@ impl Machine {
     fn store_events(&mut self, rows: &mut dyn Rows) -> Result<(), Damage> {
         let mut tables = Tables::new(rows, &self.scratch, events::NAMESPACE);
         self.events.store(&mut tables, &mut self.emitted);
-        self.events.evict(&mut tables, self.retention, self.clocks.uptime);
+        let retention = if self.is_memory_nearly_full { self.retention.shortest() } else { self.retention };
+        self.events.evict(&mut tables, retention, self.clocks.uptime);
         intact(tables)
     }
 }

@@ -21,12 +21,24 @@ pub struct Bounds {
     pub rations_replies: bool,
     /// Set while the data has grown well beyond a full disk. Commands that pass that disk then add no rows.
     pub is_disk_overgrown: bool,
+    /// Set while the rows [nearly fill](is_nearly_full) the memory that they may take.
+    pub is_nearly_full: bool,
 }
 
 impl Bounds {
     /// The bounds of an entry that carries none.
-    pub(crate) const NONE: Self =
-        Self { entry_bytes: u64::MAX, full_at: None, rations_replies: false, is_disk_overgrown: false };
+    pub(crate) const NONE: Self = Self {
+        entry_bytes: u64::MAX,
+        full_at: None,
+        rations_replies: false,
+        is_disk_overgrown: false,
+        is_nearly_full: false,
+    };
+}
+
+/// Whether services should give up old history, so that the data does not reach its `limit`.
+pub fn is_nearly_full(bytes: u64, limit: u64) -> bool {
+    bytes >= limit - limit / 20
 }
 
 /// By how many bytes commands that pass a full memory may grow it. With long names, a TTL on each key

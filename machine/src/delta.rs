@@ -169,13 +169,17 @@ where
     if let Some(uptime) = uptime {
         push_mark(UPTIME_MARK, (uptime, 0), &mut entry);
     }
-    if let Some(Bounds { entry_bytes, full_at, rations_replies, is_disk_overgrown }) = bounds {
+    if let Some(Bounds { entry_bytes, full_at, rations_replies, is_disk_overgrown, is_nearly_full }) = bounds
+    {
         push_mark(BOUNDS_MARK, (entry_bytes, full_at.unwrap_or(0)), &mut entry);
         if rations_replies {
             push_mark(RATION_MARK, (0, 0), &mut entry);
         }
         if is_disk_overgrown {
             push_mark(DISK_MARK, (0, 0), &mut entry);
+        }
+        if is_nearly_full {
+            push_mark(NEARLY_FULL_MARK, (0, 0), &mut entry);
         }
     }
     while let Some(first) = commands.next() {
@@ -228,6 +232,7 @@ const UPTIME_MARK: u64 = 2;
 const BOUNDS_MARK: u64 = 3;
 const RATION_MARK: u64 = 4;
 const DISK_MARK: u64 = 5;
+const NEARLY_FULL_MARK: u64 = 6;
 
 fn push_mark(kind: u64, values: (u64, u64), entry: &mut Vec<u8>) {
     push_head((values.0, values.1, kind, "", 0), entry);
@@ -275,6 +280,7 @@ impl<'a> EntryReader<'a> {
             full_at: (full_at > 0).then_some(full_at),
             rations_replies: take_mark(RATION_MARK, &mut rest).is_some(),
             is_disk_overgrown: take_mark(DISK_MARK, &mut rest).is_some(),
+            is_nearly_full: take_mark(NEARLY_FULL_MARK, &mut rest).is_some(),
         });
         let header = Header { time, uptime, bounds };
         let (head, author) = ((0, 0, 0, "", 0), Author::default());
@@ -455,16 +461,23 @@ mod tests {
 
     #[test]
     fn the_encoding_of_bounds_is_pinned_and_survives_shortening() {
-        for (full_at, rations_replies, is_disk_overgrown, mark) in [
-            (None, false, false, &b"\x09\x00\x03\x00\x00"[..]),
-            (Some(7), false, false, b"\x09\x07\x03\x00\x00"),
-            (Some(7), true, false, b"\x09\x07\x03\x00\x00\x00\x00\x04\x00\x00"),
-            (None, true, true, b"\x09\x00\x03\x00\x00\x00\x00\x04\x00\x00\x00\x00\x05\x00\x00"),
+        for (full_at, rations_replies, is_disk_overgrown, is_nearly_full, mark) in [
+            (None, false, false, false, &b"\x09\x00\x03\x00\x00"[..]),
+            (None, false, false, true, b"\x09\x00\x03\x00\x00\x00\x00\x06\x00\x00"),
+            (Some(7), false, false, false, b"\x09\x07\x03\x00\x00"),
+            (Some(7), true, false, false, b"\x09\x07\x03\x00\x00\x00\x00\x04\x00\x00"),
+            (None, true, true, false, b"\x09\x00\x03\x00\x00\x00\x00\x04\x00\x00\x00\x00\x05\x00\x00"),
         ] {
             let header = Header {
                 time: 250,
                 uptime: Some(40),
-                bounds: Some(Bounds { entry_bytes: 9, full_at, rations_replies, is_disk_overgrown }),
+                bounds: Some(Bounds {
+                    entry_bytes: 9,
+                    full_at,
+                    rations_replies,
+                    is_disk_overgrown,
+                    is_nearly_full,
+                }),
             };
             let entry = encode_entry_with(header, &[command(3, 2, 1, 7), command(3, 3, 1, 8)]);
             let wanted = [&[1, 250, 1, 40, 0, 2, 0, 0][..], mark, b"\x03\x02\x01\x07counter\x01\x01\x07"];

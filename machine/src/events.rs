@@ -50,6 +50,11 @@ pub(super) struct Retention {
 }
 
 impl Retention {
+    /// Keeps only the events that are always kept.
+    pub(super) fn shortest(self) -> Self {
+        Self { ms: 0, ..self }
+    }
+
     pub(super) fn of(settings: &Settings, cluster_version: u32) -> Self {
         if cluster_version < VERSION_4 {
             return Self::default();

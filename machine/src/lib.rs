@@ -164,6 +164,8 @@ pub struct Machine {
     rations_replies: bool,
     /// [`Bounds::is_disk_overgrown`] of the current entry.
     is_disk_overgrown: bool,
+    /// [`Bounds::is_nearly_full`] of the current entry.
+    is_memory_nearly_full: bool,
     /// See [`Reader::data_hash`].
     data_hash: Option<(u64, u128)>,
     events: events::Kept,
@@ -210,6 +212,7 @@ impl Machine {
             limit_by_memory: false,
             full_at: None,
             rations_replies: false,
+            is_memory_nearly_full: false,
             is_disk_overgrown: false,
             data_hash: None,
             events,

@@ -7,12 +7,12 @@ use quorate_service::tables::draft::{self, Changes, Draft};
 use quorate_service::tables::{Damage, Rows, Tables};
 use quorate_service::{Context, Refusal};
 
-use crate::bounds::{ROW_OVERHEAD, memory_reserve};
+use crate::bounds::{ROW_OVERHEAD, is_nearly_full, memory_reserve};
 use crate::budget::Spender;
 use crate::fence::LOCKS_SERVICE;
 use crate::sessions::{self, MAX_SESSIONS, Sender};
 use crate::state_size::{self, Count, Growth, Overdraft};
-use crate::versions::{VERSION_3, VERSION_4};
+use crate::versions::{VERSION_3, VERSION_4, VERSION_5};
 use crate::{ApplyError, ErasedService, Machine, access, meter, reader, system};
 
 /// Maximum number of sessions that end after one entry, because their tokens have ended.
@@ -53,12 +53,14 @@ impl Machine {
         work: impl FnOnce(&dyn ErasedService, &mut Tables<'_>, &mut Context<'_>) -> R,
     ) -> Result<Result<R, Box<Refusal>>, Damage> {
         let (service, at) = (self.registry.at(call.place), self.moment(call.version, call.principal));
+        let is_nearly_full = self.is_nearly_full();
         let run = |rows: &mut dyn Rows, emitted: &mut _| {
             let mut tables = Tables::new(rows, &self.scratch, service.name()).at_uptime(at.uptime);
             let mut context = Context::new(service.name(), at, call.session, emitted)
                 .with_extra_ids(self.extra_ids)
                 .with_max_written(self.meter.limit())
-                .with_atomic(call.is_atomic);
+                .with_atomic(call.is_atomic)
+                .with_nearly_full(is_nearly_full);
             let result = work(service, &mut tables, &mut context);
             tables.damage().map_or(Ok(result), Err)
         };
@@ -73,6 +75,14 @@ impl Machine {
             self.emitted.rewind(mark);
         }
         Ok(committed.map(|()| result))
+    }
+
+    /// Whether the data is close to its share of the memory, or to `max-state-size`.
+    fn is_nearly_full(&self) -> bool {
+        let counted = self.state_size.as_ref().zip(self.max_state_size);
+        self.is_memory_nearly_full
+            || self.versions.cluster >= VERSION_5
+                && counted.is_some_and(|(count, limit)| is_nearly_full(count.bytes, limit))
     }
 
     /// Writes the `changes` of a call, unless a limit forbids their growth.

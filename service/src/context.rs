@@ -41,6 +41,7 @@ pub struct Context<'a> {
     max_written: usize,
     extra_ids: u64,
     is_atomic: bool,
+    is_nearly_full: bool,
     pub(crate) emitted: &'a mut Emitted,
 }
 
@@ -65,6 +66,7 @@ impl<'a> Context<'a> {
             max_written: usize::MAX,
             extra_ids: 0,
             is_atomic: false,
+            is_nearly_full: false,
             emitted,
         }
     }
@@ -88,6 +90,13 @@ impl<'a> Context<'a> {
     #[must_use]
     pub fn with_atomic(self, is_atomic: bool) -> Self {
         Self { is_atomic, ..self }
+    }
+
+    /// Sets [`Self::is_nearly_full`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_nearly_full(self, is_nearly_full: bool) -> Self {
+        Self { is_nearly_full, ..self }
     }
 
     /// The revision of the current command. The commands of an atomic batch share one, so use
@@ -154,6 +163,12 @@ impl<'a> Context<'a> {
     #[doc(hidden)]
     pub fn is_atomic(&self) -> bool {
         self.is_atomic
+    }
+
+    /// Whether the cluster will soon refuse new data. Always false before cluster version 5.
+    #[doc(hidden)]
+    pub fn is_nearly_full(&self) -> bool {
+        self.is_nearly_full
     }
 
     /// Charges the log entry for work, in bytes that were read or written. When its budget is spent,

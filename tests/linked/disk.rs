@@ -454,6 +454,7 @@ fn the_bytes_of_growth_beyond_a_full_memory_never_change() {
         full_at: Some(10_000),
         rations_replies: true,
         is_disk_overgrown: false,
+        is_nearly_full: false,
     });
     let expire = parse(r#"1 keys/expire {"counter":"hits","ttl_ms":1000}"#);
     let entry = encode_entry_with(Header { bounds, ..Header::default() }, &expire);

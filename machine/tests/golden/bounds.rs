@@ -10,8 +10,13 @@ use super::atomic::{EXEMPT_BYTES, batch, refused, registry, single};
 use super::script::open;
 
 const MIB: usize = 1 << 20;
-const ROOMY: Bounds =
-    Bounds { entry_bytes: 4 * MIB as u64, full_at: None, rations_replies: false, is_disk_overgrown: false };
+const ROOMY: Bounds = Bounds {
+    entry_bytes: 4 * MIB as u64,
+    full_at: None,
+    rations_replies: false,
+    is_disk_overgrown: false,
+    is_nearly_full: false,
+};
 const FULL: Bounds = Bounds { full_at: Some(1_000), ..ROOMY };
 
 fn apply(replicas: &mut Replicas, bounds: Option<Bounds>, commands: &[Command]) -> Vec<DeltaResult> {

@@ -264,7 +264,8 @@ pub(super) const DATA_MEMORY: Kind = Kind {
     title: "the data is near its share of the memory on {names}",
     cause: "When it fills that share on a majority of the voters, the cluster refuses writes that add data. A \
             server with less memory than the others can be killed before that.",
-    fix: "Delete data, or restart the servers with more memory, one at a time.",
+    fix: "Delete data, such as finished jobs (`quorate jobs purge`). Or restart the servers with more memory, \
+          one at a time.",
 };
 
 pub(super) const MEMORY_FULL: Kind = Kind {
@@ -279,7 +280,8 @@ pub(super) const STATE_SIZE: Kind = Kind {
     severity: Severity::Warning,
     title: "the data is near max-state-size",
     cause: "At the limit, the cluster refuses writes that add data. Reads and deletions still work.",
-    fix: "Delete data. If the servers have enough memory: `quorate cluster set max-state-size SIZE`",
+    fix: "Delete data, such as finished jobs (`quorate jobs purge`). If the servers have enough memory: \
+          `quorate cluster set max-state-size SIZE`",
 };
 
 pub(super) const STATE_FULL: Kind =

@@ -9,6 +9,9 @@ use super::ring::{Slots, slot_of};
 use super::stored::{DROPS, Front, Job, LEVELS, LINES, SERVICE, first};
 use super::{KEPT, MAX_PRIORITY, SLOTS, State, tokens};
 
+/// Replaces [`KEPT`] while the cluster is nearly full, so that history does not stop the work.
+const KEPT_WHEN_FULL: u64 = KEPT / 100;
+
 /// Dead letters: queue, job.
 pub(super) const DEAD: Table<(String, u64), ()> = Table::of(SERVICE, "dead");
 /// Delayed jobs: due time, job.
@@ -144,8 +147,9 @@ impl Desk<'_, '_, '_> {
     }
 
     fn drop_old(&mut self) {
+        let most = if self.context.is_nearly_full() { KEPT_WHEN_FULL } else { KEPT };
         for _ in 0..DROPS {
-            if self.queue.kept > KEPT {
+            if self.queue.kept > most {
                 self.drop_place();
             }
         }

@@ -3,7 +3,7 @@
 use quorate_machine::Registry;
 use quorate_machine::SystemCommand;
 use quorate_machine::delta::{Command, DeltaResult, SYSTEM_SERVICE};
-use quorate_machine::versions::{VERSION_3, Versions};
+use quorate_machine::versions::{VERSION_3, VERSION_5, Versions};
 use quorate_service::codec;
 use quorate_testing::Replicas;
 use serde_json::{Value, json};
@@ -99,4 +99,18 @@ fn a_claim_clears_the_progress_until_version_3_is_finalized() {
     cluster.let_the_lease_end();
     cluster.system(&SystemCommand::Finalize(cluster.replicas.registry().versions().clone()));
     cluster.attempt("40", "");
+}
+
+#[test]
+fn finished_jobs_make_room_before_the_cluster_is_full() {
+    let mut cluster = Cluster::at_version(VERSION_5);
+    cluster.system(&SystemCommand::Set { name: "max-state-size".to_owned(), value: "256KiB".to_owned() });
+    let is_kept =
+        |cluster: &Cluster, id: u64| cluster.replicas.query("jobs", "status", &format!("id={id}")).is_ok();
+    for id in 2..100_u64 {
+        cluster.post("submit", json!({"payload": "x".repeat(8 << 10)}));
+        cluster.post("cancel", json!({"id": id}));
+        assert!(is_kept(&cluster, id.saturating_sub(20).max(2)), "too few of {id} jobs are kept");
+    }
+    assert!(!is_kept(&cluster, 2));
 }

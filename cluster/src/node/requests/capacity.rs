@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_machine::Reader;
-use quorate_machine::bounds::{Bounds, memory_reserve};
+use quorate_machine::bounds::{Bounds, is_nearly_full, memory_reserve};
 use quorate_machine::versions::VERSION_5;
 use quorate_storage::data_size::DataSize;
 use quorate_storage::raft_types::NodeId;
@@ -83,6 +83,7 @@ impl Capacity {
             rations_replies: is_disk_overgrown
                 || usage.limit.is_some_and(|limit| usage.data >= limit + memory_reserve(limit)),
             is_disk_overgrown,
+            is_nearly_full: usage.limit.is_some_and(|limit| is_nearly_full(usage.data, limit)),
         })
     }
 
