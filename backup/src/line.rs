@@ -148,6 +148,11 @@ impl Line {
         }
     }
 
+    /// If two parts have different entries: the last revision before the later of them.
+    pub fn end_of_agreement(&self) -> Option<u64> {
+        self.conflict.map(|[_, later]| later.first - 1)
+    }
+
     /// Checks that one cluster can have written all objects: it has one state for each revision and one
     /// backup for each run, and its runs and its logged time grow with the revision.
     ///

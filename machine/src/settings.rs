@@ -40,7 +40,13 @@ struct Known {
     check: fn(&str) -> Result<(), String>,
 }
 
-const KNOWN: [Known; 19] = [
+const KNOWN: [Known; 20] = [
+    Known {
+        name: BACKUP_CONFLICT,
+        since: VERSION_5,
+        default: "",
+        check: |value| backup_conflict(value).map(drop),
+    },
     Known {
         name: BACKUP_CONTINUOUS,
         since: VERSION_4,
@@ -112,6 +118,8 @@ const KNOWN: [Known; 19] = [
     Known { name: TARGET_SIZE, since: 1, default: "3", check: |value| target_size(value).map(drop) },
 ];
 
+/// The name of the setting for [`Settings::backup_conflict`].
+pub const BACKUP_CONFLICT: &str = "backup-conflict";
 /// The name of the setting that is `on` if the primary archives the log beside the scheduled backups.
 pub const BACKUP_CONTINUOUS: &str = "backup-continuous";
 /// The name of the setting with the [`Retention`] of the last schedule that was turned off.
@@ -149,6 +157,10 @@ fn cluster_name(value: &str) -> Result<(), String> {
     let is_valid = (1..=64).contains(&value.len())
         && value.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
     is_valid.then_some(()).ok_or_else(|| "it must be 1 to 64 letters, digits, '-', '_' or '.'".to_owned())
+}
+
+fn backup_conflict(value: &str) -> Result<u64, String> {
+    number::parse(value, &(0..=u64::MAX))
 }
 
 fn cluster_id(value: &str) -> Result<(), String> {
@@ -328,6 +340,11 @@ impl Settings {
     /// When and where the cluster writes backups, if it does.
     pub fn backup_schedule(&self) -> Option<Schedule> {
         self.parsed(BACKUP_SCHEDULE, schedule)
+    }
+
+    /// The revision that the backups had when this cluster found itself behind them; otherwise 0.
+    pub fn backup_conflict(&self) -> u64 {
+        self.values.get(BACKUP_CONFLICT).and_then(|value| backup_conflict(value).ok()).unwrap_or(0)
     }
 
     /// Whether the servers tell the former addresses of the voters that the cluster lives.

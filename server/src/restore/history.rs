@@ -22,8 +22,9 @@ const PARTS_UNTIL_SLEW: usize = 3;
 /// The jump may have come this long before the primary has noticed it.
 const SLEW_DELAY_MS: u64 = 2_000;
 
-/// A line that has a backup and only one history, and the means to read it.
+/// A line that has a backup, and the means to read it as far as it has only one history.
 pub struct History<'a> {
+    location: Location,
     /// Its objects.
     pub line: &'a Line,
     /// The backup that a person has named. It is the first choice, so that a person can avoid another one.
@@ -57,6 +58,9 @@ impl<'a> History<'a> {
         named: Option<&'a Stored>,
     ) -> Result<Self, BackupError> {
         match line.newest() {
+            Err(_) if line.end_of_agreement().is_some() && !line.backups.is_empty() => {
+                Ok(Self::unchecked(location, line, named))
+            }
             Err(cause) if line.backups.is_empty() || matches!(cause, LineageError::Diverged { .. }) => {
                 Err(location.explain(cause))
             }
@@ -66,7 +70,7 @@ impl<'a> History<'a> {
 
     /// Like [`Self::new`], only for [`Self::commands_after`].
     pub(super) fn unchecked(location: &Location, line: &'a Line, named: Option<&'a Stored>) -> Self {
-        Self { line, named, archive: Archive::new(location, line.cluster_id()) }
+        Self { location: location.clone(), line, named, archive: Archive::new(location, line.cluster_id()) }
     }
 
     /// The revision at a moment that can be restored.
@@ -80,6 +84,7 @@ impl<'a> History<'a> {
             (Some(_), Moment::Revision(revision)) => Some(revision),
             _ => None,
         };
+        self.check_undisputed(found.unwrap_or(u64::MAX))?;
         found.ok_or_else(|| {
             let before = spans.iter().map(|span| span.to).rfind(|end| wanted.place_of(*end).is_lt());
             let after = span.or_else(|| spans.iter().find(|span| wanted.place_of(span.from).is_gt()));
@@ -96,6 +101,16 @@ impl<'a> History<'a> {
         })
     }
 
+    /// Fails if the line has two histories at this revision.
+    fn check_undisputed(&self, revision: u64) -> Result<(), BackupError> {
+        match self.line.end_of_agreement() {
+            Some(end) if revision > end => {
+                self.line.check_one_history().map_err(|cause| self.location.explain(cause))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// The last revision of a span whose time is at most `time_ms`; `None` if its backup is later.
     async fn revision_by(&self, span: &Span, time_ms: u64) -> Result<Option<u64>, RestoreError> {
         let chain = Part::chain(&self.line.parts, span.from.revision);
@@ -110,6 +125,7 @@ impl<'a> History<'a> {
 
     /// Downloads the nearest intact backup from which the archive leads to `revision`.
     pub async fn base(&self, revision: u64) -> Result<Source, RestoreError> {
+        self.check_undisputed(revision)?;
         let mut bases = self.line.bases(revision);
         bases.sort_by_key(|base| self.named.is_none_or(|named| named.describe() != base.describe()));
         let mut damaged = Vec::new();
@@ -190,6 +206,7 @@ impl<'a> History<'a> {
         until: u64,
         mut apply: impl FnMut(&mut Replay, &Entry) -> Result<ControlFlow<()>, E>,
     ) -> Result<(), E> {
+        self.check_undisputed(until).map_err(RestoreError::from)?;
         let mut chain = Part::chain(&self.line.parts, replay.reader().revision());
         chain.retain(|part| part.first <= until);
         let mut parts = self.read(chain);

@@ -83,6 +83,8 @@ async fn an_exact_copy_deletes_no_backup_and_raises_the_alarm() {
     let backup =
         sh(&cluster, &format!("rm -r '{data}'; mv copy '{data}'; ls -d backups/2*")).await.expect(0).stdout;
     cluster.restart("S1").await;
+    // A copy that is behind the backups would recognise itself.
+    sh(&cluster, "for _ in $(seq 20); do quorate client add 1; done").await.expect(0);
     sh(&cluster, "quorate backup schedule --every 1s --keep 1 --to backups").await.expect(0);
     let has_refused =
         async || ensure(server.log().matches("old backups not deleted").count() > 1, "not twice");
@@ -91,6 +93,35 @@ async fn an_exact_copy_deletes_no_backup_and_raises_the_alarm() {
     assert_eq!(gauge(&cluster, "restore_conflict").await, 1);
     sh(&cluster, "quorate export --from backups").await.fails(1, "two histories");
     sh(&cluster, &format!("quorate backup verify {backup}")).await.expect(0);
+}
+
+#[tokio::test]
+async fn old_disks_write_nothing_beside_later_backups_even_when_they_have_overtaken_them() {
+    let cluster = Cluster::start(1).await;
+    let server = cluster.server("S1");
+    let data = server.data.display();
+    begin_archive(&cluster).await;
+    server.stop(Signal::TERM).await.expect(0);
+    sh(&cluster, &format!("cp -a '{data}' copy")).await.expect(0);
+    cluster.restart("S1").await;
+    let add = |times: u32| format!("for _ in $(seq {times}); do quorate client add 1; done");
+    sh(&cluster, &add(10)).await.expect(0);
+    server.stop(Signal::TERM).await.expect(0);
+    let objects = async || sh(&cluster, "find backups/ -type f | sort").await.expect(0).stdout;
+    let before = objects().await;
+
+    sh(&cluster, &format!("rm -r '{data}'; mv copy '{data}'")).await.expect(0);
+    cluster.restart("S1").await;
+    let has_refused = async || ensure(server.log().contains("have not written"), "no refusal");
+    cluster.until("the copy finds itself behind", has_refused).await;
+    sh(&cluster, &add(20)).await.expect(0);
+    server.stop(Signal::TERM).await.expect(0);
+    assert_eq!(objects().await, before);
+    sh(&cluster, "quorate export --from backups").await.expect(0).says(r#""value":10"#);
+
+    sh(&cluster, "mkdir old; mv backups/* old").await.expect(0);
+    cluster.restart("S1").await;
+    until_archived(&cluster, write(&cluster, "add 1").await).await;
 }
 
 #[tokio::test]
