@@ -34,6 +34,16 @@ async fn one_data_server_and_the_witness_continue_and_the_witness_serves_no_clie
     cluster.finish().await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_witness_awaits_its_vote_only_beside_two_voters() {
+    let mut cluster = Cluster::start_with(Options { servers: 2, ..Options::default() }).await;
+    cluster.join("W").await;
+    assert!(cluster.node("W").awaits_vote().unwrap());
+    cluster.join_as_voter("S3").await;
+    eventually("three data servers vote", async || !cluster.node("W").awaits_vote().unwrap()).await;
+    cluster.finish().await;
+}
+
 /// A witness serves no clients, so an operator must not make it the primary.
 #[tokio::test(start_paused = true)]
 async fn leadership_cannot_be_transferred_to_a_witness() {

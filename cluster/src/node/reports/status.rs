@@ -131,7 +131,7 @@ impl Node {
         }
     }
 
-    /// Returns whether this data server lacks a vote that it is meant to get: its old replica still has it,
+    /// Returns whether this server lacks a vote that it is meant to get: its old replica still has it,
     /// or too few servers vote. Until then, no other server may stop.
     ///
     /// # Errors
@@ -139,13 +139,15 @@ impl Node {
     pub fn awaits_vote(&self) -> Result<bool, NodeError> {
         let Parts { core, state, .. } = &*self.parts;
         let voter_sets = core.voter_sets();
-        if core.info.witness || voter_sets.iter().all(|voters| voters.contains(&core.id)) {
+        if voter_sets.iter().all(|voters| voters.contains(&core.id)) {
             return Ok(false);
         }
         let (members, target) = (core.members(), settings(state)?.target_size());
         let has_vacancy = |voters: &BTreeSet<NodeId>| {
             let others = voters.iter().filter(|id| **id != core.id).filter_map(|id| members.get(id));
-            others.filter(|info| !info.witness && info.name != core.info.name).count() < target
+            let others = others.filter(|info| info.name != core.info.name);
+            let data = others.clone().filter(|info| !info.witness).count();
+            if core.info.witness { data == 2 && others.count() == 2 && target >= 2 } else { data < target }
         };
         Ok(voter_sets.iter().any(has_vacancy))
     }
