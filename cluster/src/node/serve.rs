@@ -121,7 +121,12 @@ impl PeerHandler {
             Request::Standing(nonce) => {
                 let (state, cluster_id) = (parts.state.clone(), parts.core.identity.cluster_id.clone());
                 let initial = move || {
-                    BootstrapFiles::of(&**state.fs(), state.dir()).initial_cluster_for(&cluster_id, nonce)
+                    let logged = state.read(|reader| reader.time()).ok()?;
+                    BootstrapFiles::of(&**state.fs(), state.dir()).initial_cluster_for(
+                        &cluster_id,
+                        nonce,
+                        logged,
+                    )
                 };
                 Ok(Reply::Standing(Standing::Member(
                     parts.state.blocking().run(initial).await.ok().flatten(),
