@@ -216,7 +216,10 @@ impl Backups for PeerBackups {
     fn inspect<'a>(&'a self, target: &'a Target) -> BoxFuture<'a, Result<LastState, String>> {
         let target = target.clone();
         let at = self.at.filter(|_| target.at.is_some());
-        if at != self.at && !self.clones() {
+        if at != self.at && self.clones() {
+            let hint = "to go back in the clone's own history, leave out --clone-from";
+            tracing::warn!(hint, "--at ignored: the clone has backups of its own");
+        } else if at != self.at {
             let hint = "to return there again, give the moment's time for its revision, or the reverse";
             tracing::warn!(hint, "--at ignored: an earlier restore has used this value");
         }

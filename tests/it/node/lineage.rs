@@ -166,8 +166,9 @@ async fn a_clone_needs_its_own_secret_and_returns_from_its_own_backups() {
     assert_eq!((clone.balance().await, clone.has_token().await), (100, false));
     clone
         .node()
-        .until_status("it has its own name", |it| {
+        .until_status("it has its own name and size", |it| {
             it.settings.get("cluster-name").is_some_and(|it| it == "staging")
+                && it.settings.get("target-size") == Some(&it.servers.len().to_string())
         })
         .await;
     clone.run("backup schedule").await.expect(0).says("never");

@@ -244,7 +244,7 @@ impl Bootstrap {
             fork.ended_tokens =
                 backups.ended_tokens(&target).await.inspect_err(|cause| backoff.record(cause))?;
         }
-        let initial = self.initial_cluster(members, Some(target.origin.clone()));
+        let initial = self.initial_cluster(members, Some(&target));
         // Otherwise a second loss before the first backup would undo the way back in time.
         if fork.role == Role::Successor && fork.at.is_some() {
             backups.record(&initial.cluster_id, &target).await.inspect_err(|cause| backoff.record(cause))?;

@@ -14,6 +14,7 @@ use quorate_storage::node_disk::{self, Founding};
 use quorate_storage::offline::{Restored, Successor};
 
 use super::backoff::Backoff;
+use super::backups::Target;
 use super::{Attempt, Bootstrap};
 use crate::founding::secure_with;
 use crate::message::bootstrap::{InitialCluster, InitialMember, Origin};
@@ -27,20 +28,21 @@ impl Bootstrap {
     pub(super) fn initial_cluster(
         &self,
         members: Vec<InitialMember>,
-        origin: Option<Origin>,
+        target: Option<&Target>,
     ) -> InitialCluster {
         let NodeOptions { registry, secret, clock, .. } = &self.options;
         let mut system = Vec::new();
-        if origin.is_none() {
+        if target.is_none() {
             system.push(SystemCommand::Init {
                 base: id_base(rand::random()),
                 versions: registry.versions().clone(),
             });
-            let size = members.iter().filter(|member| !member.info.witness).count();
-            // One or two data servers alone are usually a cluster that will grow.
-            if size > Settings::default().target_size() || size < members.len() {
-                system.push(SystemCommand::Set { name: "target-size".to_owned(), value: size.to_string() });
-            }
+        }
+        let size = members.iter().filter(|member| !member.info.witness).count();
+        // One or two data servers alone are usually a new cluster that will grow.
+        let is_complete = size > Settings::default().target_size() || size < members.len();
+        if target.map_or(is_complete, |target| target.is_clone) {
+            system.push(SystemCommand::Set { name: "target-size".to_owned(), value: size.to_string() });
         }
         system.extend(
             members
@@ -61,7 +63,7 @@ impl Bootstrap {
         InitialCluster {
             cluster_id: format!("{:032x}", rand::random::<u128>()),
             members,
-            origin,
+            origin: target.map(|target| target.origin.clone()),
             time: clock.wall(),
             commands,
             fork: None,
@@ -70,10 +72,11 @@ impl Bootstrap {
 
     pub(super) async fn become_member(&self, initial: &InitialCluster, backoff: &mut Backoff) -> Attempt {
         let InitialCluster { cluster_id, origin, .. } = initial;
+        let hint = origin.as_ref().map_or("", |_| ". If that backup was deleted meanwhile, empty all peers");
         let node_id = self
             .create(initial)
             .await
-            .map_err(|error| format!("cannot create this node's replica: {error}"))
+            .map_err(|error| format!("cannot create this node's replica: {error}{hint}"))
             .inspect_err(|cause| backoff.record(cause))?;
         sometimes::INITIAL_MEMBER.reach();
         let (restored_cluster, restored_revision) =
