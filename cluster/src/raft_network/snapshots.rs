@@ -23,6 +23,8 @@ const SNAPSHOT_CHUNK: usize = 1 << 20;
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit for the last piece, which is answered when the snapshot is installed.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(300);
+/// That limit grows by a second for this many bytes of the snapshot.
+const INSTALL_BYTES_PER_SECOND: u64 = 1 << 20;
 /// Pause before the next attempt when this server or the receiver has no room for a snapshot. It is
 /// long because each attempt reads all rows.
 const NO_ROOM_PAUSE: Duration = Duration::from_secs(5);
@@ -93,6 +95,7 @@ impl Link {
         // The node id keeps transfers from different primaries apart.
         let transfer =
             self.network.node << 32 | TRANSFERS.fetch_add(1, Ordering::Relaxed) & u64::from(u32::MAX);
+        let install_limit = INSTALL_TIMEOUT + Duration::from_secs(size / INSTALL_BYTES_PER_SECOND);
         let mut offset = 0;
         loop {
             let reading = blocking.run(move || {
@@ -105,7 +108,7 @@ impl Link {
             let next = offset + bytes.len() as u64;
             let last = next >= size;
             let chunk = SnapshotChunk { transfer, vote, offset, bytes: Bytes::from(bytes), last };
-            let limit = if last { INSTALL_TIMEOUT } else { CHUNK_TIMEOUT };
+            let limit = if last { install_limit } else { CHUNK_TIMEOUT };
             let reply = lane.call(&piece(chunk), limit).await;
             if let Err(CallError::Peer(e)) = &reply
                 && e.code == Code::Failed
