@@ -64,7 +64,8 @@ impl BackedUpMembers {
 impl VoterGuard for Backups {
     fn check(&self, voters: &BTreeSet<String>) -> Result<(), String> {
         let schedule = self.schedule().map_err(|problem| problem.detail().to_owned())?;
-        if self.restore_from.is_none() || schedule.is_none() {
+        let has_no_backup = matches!(self.pipeline.look(|reader| reader.last_backup()), Ok(None));
+        if self.restore_from.is_none() || schedule.is_none() || has_no_backup {
             return Ok(());
         }
         let mut known = self.backed_up();

@@ -141,7 +141,8 @@ impl<'a> Outage<'a> {
         finding.fix = format!(
             "Only {name} has data; the other nodes run with empty directories. If you can bring their disks \
              back, do that. Otherwise restart {name} as the survivor. That keeps the CA, the tokens and all up to \
-             revision {revision}. Later writes may be lost, even if they were acknowledged."
+             revision {revision}. Later writes may be lost, even if they were acknowledged. If the backups reach \
+             further, or cannot be read, {name} logs `--recover refused` with what to do instead."
         );
         let place = self.facts.place(name);
         let commands = place.recover(self.facts.cluster.cluster_id.as_deref().unwrap_or("ID"), revision);

@@ -111,9 +111,7 @@ fn start(flags: RunFlags, file: Option<&Path>, registry: &Registry) -> Result<()
     Resolver::system().load(&data);
 
     let recover = flags.peers.recover(&config)?;
-    if recover.is_some() {
-        recovery::finish_interrupted(&data)?;
-    }
+    recovery::finish_interrupted(&data)?;
     let (store, has_joined) = (Store::of(&data), has_joined(&data)?);
     // A server that has joined needs a token only to rejoin, so the file may be long gone.
     let token = if has_joined { token.unwrap_or_default() } else { token? };

@@ -147,11 +147,21 @@ async fn a_survivor_that_is_behind_the_archive_stays_as_it_is_until_that_is_give
     survivor.until_says("a restore loses less").await;
     assert_eq!(id(&cluster).await, lost);
 
-    fs::remove_dir_all(&backups).expect("the backups");
+    // A mount point without its volume, and then nothing at all.
+    fs::remove_dir_all(&backups).and_then(|()| fs::create_dir(&backups)).expect("the backups");
     restart(&cluster, "S1", &["--recover", &request]).await;
-    survivor.until_says("append :ignore-backups").await;
-    restart(&cluster, "S1", &["--recover", &format!("{request}:ignore-backups")]).await;
+    survivor.until_says("has no backup of this cluster. To recover without them").await;
+    fs::remove_dir(&backups).and_then(|()| fs::write(&backups, "")).expect("a file in its place");
+    let request = format!("{request}:ignore-backups");
+    restart(&cluster, "S1", &["--recover", &request, "--restore-from", &backups.to_string_lossy()]).await;
     assert_ne!(until_settled(survivor).await.cluster_id, Some(lost));
+
+    let is_stored =
+        || fs::read_to_string(survivor.data.join("node/settings.json")).unwrap().contains("/backups");
+    assert!(is_stored());
+    restart(&cluster, "S1", &["--restore-from", "none"]).await;
+    until_settled(survivor).await;
+    assert!(!is_stored());
 }
 
 #[tokio::test]

@@ -276,8 +276,14 @@ impl RunFlags {
             dir: Some(data.to_string_lossy().into_owned()),
             secret_file,
             founds,
-            restore_from: self.peers.restore_from(config, founds)?.or_else(|| stored?.restore_from.clone()),
-            clone_from: self.peers.clone_source(config, founds)?.or_else(|| stored?.clone_from.clone()),
+            restore_from: self
+                .peers
+                .restore_from(config, founds)?
+                .unwrap_or_else(|| stored?.restore_from.clone()),
+            clone_from: self
+                .peers
+                .clone_source(config, founds)?
+                .unwrap_or_else(|| stored?.clone_from.clone()),
             cluster_name: self.machine.cluster_name(config)?.or_else(|| stored?.cluster_name.clone()),
             witness: is_witness.unwrap_or(wants_witness || stored.is_some_and(|stored| stored.witness)),
             insecure: insecure.unwrap_or(stored.is_some_and(|stored| stored.insecure)),

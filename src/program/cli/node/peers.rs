@@ -31,7 +31,8 @@ pub(super) struct PeerFlags {
     /// node joins their cluster. If all are empty, they bootstrap one
     #[arg(long, value_name = "HOST[:PORT],…", value_delimiter = ',')]
     peers: Vec<String>,
-    /// If all --peers are empty, restore the cluster from this backup location and its archive
+    /// If all --peers are empty, restore the cluster from this backup location and its archive.
+    /// The node stores it; `none` removes it
     #[arg(long, value_name = "DEST")]
     restore_from: Option<String>,
     /// If all --peers are empty, create a separate cluster from this backup location, without its
@@ -76,11 +77,11 @@ impl PeerFlags {
         Ok(config.pick("recover", self.recover.clone(), config::parsed)?)
     }
 
-    pub(super) fn restore_from(&self, config: &Config, has_peers: bool) -> Result<Option<String>, CliError> {
+    pub(super) fn restore_from(&self, config: &Config, has_peers: bool) -> Result<Choice, CliError> {
         location(config, "restore-from", self.restore_from.clone(), has_peers)
     }
 
-    pub(super) fn clone_source(&self, config: &Config, has_peers: bool) -> Result<Option<String>, CliError> {
+    pub(super) fn clone_source(&self, config: &Config, has_peers: bool) -> Result<Choice, CliError> {
         location(config, "clone-from", self.clone_from.clone(), has_peers)
     }
 
@@ -93,19 +94,26 @@ impl PeerFlags {
     }
 }
 
+/// `None` keeps the stored location, and `Some(None)` removes it.
+type Choice = Option<Option<String>>;
+
 fn location(
     config: &Config,
     key: &'static str,
     given: Option<String>,
     has_peers: bool,
-) -> Result<Option<String>, CliError> {
+) -> Result<Choice, CliError> {
     let Some(text) = config.pick(key, given, config::parsed)? else { return Ok(None) };
+    // Not the empty string, which a script passes by mistake.
+    if text == "none" {
+        return Ok(Some(None));
+    }
     if !has_peers {
         return Err(CliError::usage(format!("--{key} needs --peers")));
     }
     // A wrong URL must fail now, not on the day of the loss.
     source::location(&text).map_err(|error| CliError::usage(format!("--{key}: {}", error.message)))?;
-    source::absolute(&text).map(Some)
+    source::absolute(&text).map(|location| Some(Some(location)))
 }
 
 /// Returns the `HOST:PORT` of each peer, sorted.

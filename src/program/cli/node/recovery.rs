@@ -200,13 +200,19 @@ impl Recovery {
     async fn check_backups(&self, survivor: &Survivor) -> Result<(), CliError> {
         let scheduled = survivor.settings.backup_schedule().map(|schedule| schedule.to);
         for location in BTreeSet::from_iter(scheduled.iter().chain(&self.settings.restore_from)) {
-            let comparison = Comparison::of(survivor, location).await.map_err(|error| {
+            let unreadable = |cause: &str| {
                 CliError::failed(format!(
                     "the backups may have later writes, but cannot be read: {}. To recover without them, \
                      append {IGNORE_BACKUPS} to the value",
-                    error.message
+                    cause.trim_end_matches('.')
                 ))
-            })?;
+            };
+            let comparison =
+                Comparison::of(survivor, location).await.map_err(|error| unreadable(&error.message))?;
+            // A schedule begins with a backup, so this may be an empty mount point.
+            if matches!(comparison, Comparison::NoBackup) && scheduled.as_ref() == Some(location) {
+                return Err(unreadable(&comparison.describe(location)));
+            }
             if matches!(comparison, Comparison::Further { .. } | Comparison::Replaced { .. }) {
                 return Err(CliError::failed(format!(
                     "{} To restore, start this node with an empty directory too, and all with --restore-from",
