@@ -231,8 +231,9 @@ impl<'a> Outage<'a> {
             }
             (Fault::Silent, false) => format!("Start {machines}, or check the network and --peer-advertise."),
             (Fault::Down, true) if relaunches => format!(
-                "The node on {machines} relaunches its server, and kills one that hangs for 60 s. If the \
-                 server stays down, check the disk, the node's log and `quorate cluster events`."
+                "The node on {machines} relaunches its server, and kills one that hangs for 60 s, or for \
+                 10 min while it starts. If the server stays down, check the disk, the node's log and \
+                 `quorate cluster events`."
             ),
             (Fault::Down, true) => {
                 format!("Restart the node on {machines}: the setting `restart` is `never`.")

@@ -12,6 +12,8 @@ use crate::detectors::DetectorError;
 
 /// A node kills its server after this time without an answer. A kill loses no acknowledged command.
 const HUNG: Duration = Duration::from_secs(60);
+/// A server that still opens its data may be silent this many times as long.
+const SLOW_START: u32 = 10;
 /// A second failure within this time after the node's start counts as a failure to start. The cluster may
 /// refuse a server after it has opened its data, for example because another one has its name.
 const STARTING: Duration = Duration::from_secs(30);
@@ -91,9 +93,9 @@ impl InNode {
         self.silence = Duration::ZERO;
     }
 
-    /// Records a heartbeat to a server that has opened its data. Returns whether to kill the server.
-    pub(super) fn is_hung_after(&mut self, interval: Duration) -> bool {
-        self.silence += interval;
+    /// Records a heartbeat. Returns whether to kill the server.
+    pub(super) fn is_hung_after(&mut self, interval: Duration, has_started: bool) -> bool {
+        self.silence += if has_started { interval } else { interval / SLOW_START };
         let is_hung = self.silence >= HUNG && self.may_relaunch();
         if is_hung {
             self.silence = Duration::ZERO;
@@ -134,8 +136,10 @@ mod tests {
 
     #[test]
     fn a_silent_server_is_killed_once_unless_restarts_are_off() {
-        let kills = |node: &mut InNode, beats| (0..beats).filter(|_| node.is_hung_after(HUNG / 10)).count();
+        let kills =
+            |node: &mut InNode, beats| (0..beats).filter(|_| node.is_hung_after(HUNG / 10, true)).count();
         let mut node = in_node(true);
+        assert_eq!((1..20).find(|_| node.is_hung_after(HUNG, false)), Some(SLOW_START));
         assert_eq!(kills(&mut node, 9), 0);
         node.answered();
         assert_eq!(kills(&mut node, 9), 0);

@@ -69,12 +69,9 @@ impl<L: Launcher> Lfd<L> {
     }
 
     fn kill_if_hung_in_node(&mut self) {
-        if let (Some(node), Some(process)) = (&mut self.in_node, &self.process)
-            // A server that still replays its log may be slow to answer.
-            && (self.replica.is_some() || process.is_adopted() && self.accrual.is_none())
-            && !self.supervisor.held()
-            && node.is_hung_after(self.args.heartbeat)
-        {
+        let (Some(node), Some(process)) = (&mut self.in_node, &self.process) else { return };
+        let has_started = self.replica.is_some() || process.is_adopted() && self.accrual.is_none();
+        if !self.supervisor.held() && node.is_hung_after(self.args.heartbeat, has_started) {
             // The signal fails if the process has just exited.
             let _ = process.kill();
             self.metrics.kills.inc();
