@@ -80,6 +80,7 @@ use server_args::ServerFlags;
 #[cfg(any(test, fuzzing))]
 pub use self::import::fuzz as fuzz_import;
 use crate::config::{self, Config};
+use crate::node::store::Store;
 use crate::server::Services;
 use crate::{logging, supervisor};
 use quorate_agent::process::children;
@@ -328,11 +329,12 @@ fn dispatch(cli: Cli, services: Services) -> Result<Exit, CliError> {
             let (threads, sentinel) = (flags.threads(&config)?, flags.sentinel_listen(&config)?);
             let restore_check = flags.restore_check();
             let cluster_name = flags.cluster_name.clone();
-            let in_node = flags.in_node;
             // The server needs the secret only if it was removed, and must rejoin.
             let secret = restore_check.secret_file.as_deref().and_then(|file| ClusterSecret::read(file).ok());
             let arguments = flags.resolve(&config)?;
             role_log(&arguments.log_level)?;
+            // Not a flag: after a rollback, a running node launches a program that would not know it.
+            let in_node = arguments.incarnation > 0 && Store::of(&arguments.data).exists();
             crate::server::run_with(arguments, services, |mut builder| {
                 if let Some(address) = sentinel {
                     builder = builder.sentinel_listen(address);

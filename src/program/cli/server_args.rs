@@ -118,9 +118,6 @@ pub(crate) struct ServerFlags {
     /// Number of this launch, which the local fault detector assigns
     #[arg(long, value_name = "N", value_parser = config::whole(0..=u64::MAX), hide = true)]
     incarnation: Option<u64>,
-    /// Whether a node launches this server
-    #[arg(long, hide = true)]
-    pub(crate) in_node: bool,
     /// The --peers of the node that launches this server
     #[arg(long, value_delimiter = ',', hide = true)]
     peers: Vec<String>,

@@ -99,7 +99,6 @@ fn server_command(settings: &Settings, data: &Path) -> Vec<OsString> {
         settings;
     let ports = addresses.ports;
     let mut flags = vec![
-        "--in-node".to_owned(),
         // A name may begin with a dash.
         format!("--name={name}"),
         format!("--listen={}", addresses.listen(ports.clients)),
