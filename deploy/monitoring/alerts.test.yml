@@ -110,6 +110,8 @@ tests:
       - {series: 'quorate_settled{job="quorate-two-left", instance="a"}', values: 0x20}
       - {series: 'quorate_absent_servers{job="quorate-replaced", instance="a"}', values: 1x20}
       - {series: 'quorate_settled{job="quorate-replaced", instance="a"}', values: 1x20}
+      - {series: 'quorate_primary_known{job="quorate-shared", quorate_cluster="production"}', values: 0x20}
+      - {series: 'quorate_primary_known{job="quorate-shared", quorate_cluster="staging"}', values: 1x20}
       # One server is cut off, and the others are fine.
       - {series: 'quorate_primary_known{job="quorate-cut", instance="a"}', values: 0x20}
       - {series: 'quorate_primary_known{job="quorate-cut", instance="b"}', values: 1x20}
@@ -120,6 +122,7 @@ tests:
           - {labels: '{alertname="QuorateNoPrimary", job="quorate-all-down", severity="critical"}', value: 1}
           - {labels: '{alertname="QuorateTargetDown", job="quorate-all-down", severity="warning"}', value: 1}
           - {labels: '{alertname="QuorateNoPrimary", job="quorate-two-down", severity="critical"}', value: 1}
+          - {labels: '{alertname="QuorateNoPrimary", job="quorate-shared", severity="critical"}', value: 1}
           - {labels: '{alertname="QuorateServerNotReady", job="quorate-two-down", severity="warning"}', value: 1}
           - {labels: '{alertname="QuorateNoFailureTolerated", job="quorate-one-down", severity="warning"}', value: 1}
           - {labels: '{alertname="QuorateUnsettled", job="quorate-one-down", severity="warning"}', value: 1}

@@ -75,8 +75,13 @@ async fn a_reservation_does_not_wait_where_that_cannot_help() {
     }
     cluster.kill9("S2");
     cluster.kill9("S3");
+    first.admin(&wait).await.expect(1).says("no: ");
     first.soon("cluster resize 1 --retire S2,S3").await;
     first.admin(&wait).await.expect(1).says("no: ");
+
+    let impossible = "cluster resize 1 --drain S1 --wait 1s";
+    first.admin(impossible).await.fails(1, "cannot resize");
+    first.admin(&format!("{impossible} --best-effort")).await.expect(0).complains(&["cannot resize"]);
 }
 
 #[tokio::test]

@@ -12,6 +12,9 @@ spec:
   podMetricsEndpoints:
     - port: https
       scheme: https
+      # All releases share the job, so the alert rules tell them apart by this label.
+      relabelings:
+        - {targetLabel: quorate_cluster, replacement: {{ printf "%s/%s" .Release.Namespace (include "quorate.name" .) | quote }}}
       # Prometheus asks a pod's IP address, which no certificate names. It sends no token.
       tlsConfig:
         insecureSkipVerify: true

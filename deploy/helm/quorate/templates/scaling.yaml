@@ -25,6 +25,12 @@
 {{ include "quorate.job" (merge (dict "name" "retire" "hook" "post-upgrade" "args" $retire) $job) }}
 {{- end }}
 
-{{- /* A rollback can start from any number of nodes. No job runs before it, because the cluster may be down. */}}
+{{- /* Without an API server, the caller may apply hooks as plain jobs, and cannot roll back. */}}
+{{- if lookup "apps/v1" "StatefulSet" .Release.Namespace "" }}
+{{- /* A rollback can start from any number of nodes, and must also work while the cluster is down. */}}
+{{- $drain := list "cluster" "resize" (toString $replicas) "--wait=1m" "--best-effort" }}
+{{- with $higher }}{{ $drain = append $drain (print "--drain=" (join "," .)) }}{{ end }}
+{{ include "quorate.job" (merge (dict "name" "rollback-drain" "hook" "pre-rollback" "args" $drain) $job) }}
 {{ include "quorate.job" (merge (dict "name" "rollback" "hook" "post-rollback" "args" $retire) $job) }}
+{{- end }}
 {{- end }}

@@ -39,13 +39,9 @@ spec:
         {{ $key | quote }}: {{ $value | quote }}
         {{- end }}
       annotations:
-        {{- range $key, $value := .Values.podAnnotations }}
+        {{- $scrape := dict "prometheus.io/scrape" true "prometheus.io/scheme" "https" "prometheus.io/port" 8001 }}
+        {{- range $key, $value := mergeOverwrite (ternary $scrape dict .Values.monitoring.enabled) (.Values.podAnnotations | default dict) }}
         {{ $key | quote }}: {{ $value | quote }}
-        {{- end }}
-        {{- if .Values.monitoring.enabled }}
-        prometheus.io/scrape: "true"
-        prometheus.io/scheme: https
-        prometheus.io/port: "8001"
         {{- end }}
     spec:
       {{- include "quorate.pod" . | nindent 6 }}
@@ -94,7 +90,12 @@ spec:
           env:
             {{- $service := printf "%s.%s" $name .Release.Namespace }}
             {{- $hosts := printf "%s,%s,%s.svc,%s.svc.%s" $name $service $service $service .Values.clusterDomain }}
-            {{- $env := mergeOverwrite (dict "QUORATE_METRICS_OPEN" .Values.monitoring.enabled) .Values.env }}
+            {{- $env := dict "QUORATE_METRICS_OPEN" .Values.monitoring.enabled }}
+            {{- if not (include "quorate.oldImage" .) }}
+            {{- /* Without their flags, these remove the stored locations. */}}
+            {{- $env = merge $env (dict "QUORATE_RESTORE_FROM" "none" "QUORATE_CLONE_FROM" "none") }}
+            {{- end }}
+            {{- $env = mergeOverwrite $env .Values.env }}
             {{- $hosts = list $hosts $env.QUORATE_ALLOW_HOST | compact | join "," }}
             {{- range $key, $value := set $env "QUORATE_ALLOW_HOST" $hosts }}
             - {name: {{ $key | quote }}, value: {{ kindIs "string" $value | ternary $value (toJson $value) | quote }}}

@@ -46,6 +46,9 @@ pub(super) struct Flags {
     /// Give up after this time [default: 60s]
     #[arg(long, value_name = "TIME", value_parser = config::duration)]
     wait: Option<Duration>,
+    /// If the cluster cannot be resized, only print a warning
+    #[arg(long)]
+    best_effort: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -139,7 +142,13 @@ fn is_known(status: &DetailedStatus, name: &str) -> bool {
 
 pub(super) fn run(flags: &Flags, connection: &Connection) -> Result<(), CliError> {
     let client = connection.builder().build()?;
-    let status = runtime()?.block_on(resize(&client, flags, connection))?;
+    let status = match runtime()?.block_on(resize(&client, flags, connection)) {
+        Err(error) if flags.best_effort => {
+            Output::note(&format!("warning: {}", error.message));
+            return Ok(());
+        }
+        resized => resized?,
+    };
     for name in flags.drain.iter().filter(|name| !is_known(&status, name)) {
         Output::note(&format!("warning: no member is called {}", whole(redact(name).to_string())));
     }
@@ -214,7 +223,7 @@ mod tests {
         let status =
             json!({"primary": "S1", "servers": servers, "strays": [], "settings": {TARGET_SIZE: target}});
         let retire = vec!["S4".to_owned(), "S5".to_owned()];
-        Flags { size: 3, drain: Vec::new(), retire, wait: None }
+        Flags { size: 3, drain: Vec::new(), retire, wait: None, best_effort: false }
             .next_step(&serde_json::from_value(status).unwrap())
     }
 

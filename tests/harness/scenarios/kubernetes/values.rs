@@ -34,6 +34,8 @@ pub(super) async fn check(api: &Api) {
     refused("start it with replicas=3", api.run(&scale(1)).await);
     api.run("kubectl create job least-quorate-retire --image failed").await.expect(0);
     assert_eq!(hooks_at(api, 3).await, retire);
+    let hooks = api.run("helm get hooks least").await.expect(0).stdout;
+    assert!(hooks.contains("pre-rollback") && hooks.contains("--drain=least-quorate-3,"), "{hooks}");
     ok!("only a change of the number of nodes has jobs, and a failed one is repeated");
 
     let render =
@@ -46,6 +48,7 @@ pub(super) async fn check(api: &Api) {
         ("tag=prod", false),
     ] {
         let manifest = api.run(&format!("{render},image.{image}")).await.expect(0).stdout;
+        assert!(!manifest.contains("rollback"), "kubectl would run these hooks at once");
         for words in ["--reserve", r#""resize""#, r#""--ready","--timeout"#] {
             assert_eq!(manifest.contains(words), is_new, "{image}: {words}");
         }
@@ -86,7 +89,7 @@ pub(super) async fn check(api: &Api) {
 /// Upgrades to this number of replicas, and returns the hooks with their arguments.
 async fn hooks_at(api: &Api, replicas: u8) -> String {
     let found = format!(
-        "{}; helm get hooks least | sed '/post-rollback/,/^---/d' |
+        "{}; helm get hooks least | sed -E '/(pre|post)-rollback/,/^---/d' |
             grep -Eo '(pre|post)-upgrade|\"(resize|[0-9]|--drain.*|--retire.*)\"$' | xargs || true",
         scale(replicas)
     );

@@ -15,8 +15,15 @@ pub(super) enum Answer {
 
 /// Whether the member can acknowledge the next write.
 pub(in crate::cli::cluster) fn is_fit(member: &MemberStatus) -> bool {
-    let is_current = member.heard == Some(true) && member.lag.is_some_and(|lag| lag <= CAUGHT_UP);
-    is_current && member.ready == Some(true) && member.disk_low != Some(true)
+    is_current(member) && has_room(member)
+}
+
+fn is_current(member: &MemberStatus) -> bool {
+    member.heard == Some(true) && member.lag.is_some_and(|lag| lag <= CAUGHT_UP) && member.ready == Some(true)
+}
+
+fn has_room(member: &MemberStatus) -> bool {
+    member.disk_low != Some(true)
 }
 
 pub(super) fn judge(status: &ClusterStatus, name: &str) -> Answer {
@@ -31,8 +38,11 @@ pub(super) fn judge(status: &ClusterStatus, name: &str) -> Answer {
         return Answer::NotYet("a membership change is in progress; wait until it is finished".to_owned());
     }
     let voters: Vec<_> = status.servers.iter().filter(|member| member.voter == Some(true)).collect();
+    // If writes have stopped anyway, restarts with larger disks must be possible.
+    let has_stopped = voters.iter().filter(|member| has_room(member)).count() * 2 <= voters.len();
+    let counts = if has_stopped { is_current } else { is_fit };
     let (fit, unfit): (Vec<&MemberStatus>, Vec<_>) =
-        voters.iter().filter(|member| member.name != name).partition(|member| is_fit(member));
+        voters.iter().filter(|member| member.name != name).partition(|member| counts(member));
     let count = format!("{} of {} voters remain without {name}", fit.len(), voters.len());
     if fit.len() * 2 > voters.len() && fit.iter().any(|member| member.role != Some(Role::Witness)) {
         return Answer::Yes(count);
@@ -74,6 +84,11 @@ mod tests {
         assert_eq!(after(|status| status.servers[2].heard = Some(false)), ["S3", "learner"]);
         assert_eq!(after(|status| status.servers[2].lag = Some(CAUGHT_UP + 1)), ["S3", "learner"]);
         assert_eq!(after(|status| drop(status.servers.remove(2))), ["learner"]);
+        assert_eq!(after(|status| status.servers[2].server.disk_low = Some(true)), ["S3", "learner"]);
+        assert_eq!(
+            after(|status| status.servers.iter_mut().for_each(|it| it.server.disk_low = Some(true))),
+            names
+        );
         assert!(after(|status| status.membership.joint = true).is_empty());
         assert!(after(|status| status.primary = None).is_empty());
     }

@@ -21,7 +21,7 @@ pub(super) enum Permit {
     New { lease: u64 },
     /// The server had it already, and may be stopping on an earlier yes.
     Renewed,
-    /// Another server has it.
+    /// Another server has it, or a caller with another token.
     HeldBy(String),
     /// The cluster stores nothing new. Restarts with more memory or disk must still be possible.
     NoRoom,
@@ -40,7 +40,12 @@ pub(super) async fn take(client: &Client, name: &str) -> Result<Permit, Error> {
         if has_started_within(&client.cluster().await?.data, &holder.value, age) {
             locks.force_revoke(holder.lease).await?;
         } else if holder.value == name {
-            return locks.renew_lease(holder.lease).await.map(|()| Permit::Renewed);
+            return match locks.renew_lease(holder.lease).await {
+                Err(error) if error.is_refusal("not_owner") => {
+                    Ok(Permit::HeldBy(format!("another caller for {name}")))
+                }
+                renewed => renewed.map(|()| Permit::Renewed),
+            };
         } else {
             return Ok(Permit::HeldBy(holder.value));
         }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use quorate_api::cluster::DetailedStatus;
+use quorate_api::status::Role;
 use quorate_client::{Client, Error, LockGuard, LockOptions};
 
 use super::judge::{Answer, judge};
@@ -38,10 +39,15 @@ impl<'a> Reservation<'a> {
         // The manager may have removed a machine that will return.
         let absent = status.absent.iter().map(|server| server.name.as_str());
         let machines = BTreeSet::from_iter(members.iter().copied().chain(absent));
+        // With a smaller target, the other machines are leaving, or get no vote.
+        let has_witness = status.servers.iter().any(|member| member.role == Some(Role::Witness));
+        let target =
+            status.settings.get("target-size").and_then(|size| size.parse().ok()).filter(|_| !has_witness);
+        let usable = machines.len().min(target.unwrap_or(usize::MAX));
         // This first look keeps a long wait from writing to the log twice a second.
         match judge(status, name) {
             Answer::Yes(_) => self.take_and_judge().await,
-            Answer::NotYet(reason) if !members.contains(name) || machines.len() < MIN_SERVERS => {
+            Answer::NotYet(reason) if !members.contains(name) || usable < MIN_SERVERS => {
                 Ok(Answer::Never(reason))
             }
             answer => Ok(answer),
