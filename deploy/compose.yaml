@@ -80,11 +80,12 @@ services:
     command:
       - |
         cd /var/lib
-        if [ -s quorate-front/token ]; then exit 0; fi
         secret=--secret-file=quorate-join/secret
+        quorate node ca $$secret >quorate-front/ca.new
+        mv quorate-front/ca.new quorate-front/ca.pem
+        if [ -s quorate-front/token ]; then exit 0; fi
         quorate token revoke front $$secret 2>/dev/null || true
         quorate token create front $$secret --allow exchange=write >quorate-front/token.new
-        quorate node ca $$secret >quorate-front/ca.pem
         mv quorate-front/token.new quorate-front/token
         sync quorate-front/* quorate-front
     volumes: [join:/var/lib/quorate-join, front:/var/lib/quorate-front]

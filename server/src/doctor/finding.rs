@@ -365,7 +365,8 @@ pub(super) const WRONG_SECRET: Kind = Kind {
     severity: Severity::Warning,
     title: "the secret on {names} would not let an empty node join",
     cause: "The file is missing or of another cluster, or a rotation or a recovery has replaced the CA.",
-    fix: "On a node, run `quorate node secret --data DIR`. Put its output into the --secret-file of {names}.",
+    fix: "On a node, run `quorate node secret --data DIR`. Put its output into the --secret-file of {names}. \
+          But if a machine was away during a rotation, its secret is right: give it an empty directory.",
 };
 
 pub(super) const NO_RESTORE: Kind = Kind {

@@ -81,8 +81,8 @@ pub(super) async fn finish(client: &Client, revoke_logins: bool) -> Result<Print
         }
         _ => revoke(client, listed).await.inspect_err(|_| {
             Output::note(
-                "the rotation is finished, but tokens may be left: see `quorate token list`, and revoke those \
-                 that begin with `login-`",
+                "the rotation is finished, but tokens may be left: log in with the new secret, and repeat the \
+                 command",
             );
         })?,
     }
