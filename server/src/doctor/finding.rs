@@ -328,6 +328,14 @@ pub(super) const TWO_NODES: Kind = Kind {
     ..TWO_VOTERS
 };
 
+pub(super) const IDLE_WITNESS: Kind = Kind {
+    code: "idle_witness",
+    severity: Severity::Warning,
+    title: "the witness does not break a tie",
+    cause: "It votes only beside two data servers. So the cluster stops if half of the voters fail together.",
+    fix: "Make the witness a data server, or run `quorate cluster resize 2`.",
+};
+
 pub(super) const TIMEOUTS: Kind = Kind {
     code: "timeouts",
     severity: Severity::Warning,

@@ -3,7 +3,7 @@
 use quorate_api::checkup::{Checkup, Report};
 use quorate_api::cluster::MEMORY_FULL;
 use quorate_api::doctor::{Finding, Severity};
-use quorate_api::status::ServerState;
+use quorate_api::status::{Role, ServerState};
 use quorate_api::version::ClusterVersion;
 use quorate_machine::versions::FIRST_RELEASE;
 use quorate_policy::hashes::{DIFFER, disagreement, first_difference};
@@ -224,6 +224,11 @@ impl Facts {
             self.cluster.settings.get("target-size").and_then(|size| size.parse().ok()).unwrap_or(0);
         let evidence = if voters.len() + returning < target {
             vec![format!("{} of {target} servers vote", voters.len())]
+        } else if target > 2
+            && target.is_multiple_of(2)
+            && self.servers().any(|it| it.role == Some(Role::Witness))
+        {
+            return finding::IDLE_WITNESS.given([format!("{target} data servers vote")]);
         } else if is_explained || self.cluster.settled == Some(true) {
             return None;
         } else if self.cluster.missing.is_empty() {
