@@ -186,10 +186,10 @@ impl Cache {
     fn pushed(&self, revision: u64, name: &str, data: serde_json::Value) {
         let mut kept = self.kept();
         kept.has_changed(revision);
-        let newer = |entry: &&mut Entry| {
-            entry.revision < revision || entry.revision == revision && entry.stock.is_none()
+        // The events of an atomic batch share their revision, and the last one counts.
+        let Some(entry) = kept.entries.get_mut(name).filter(|entry| entry.revision <= revision) else {
+            return;
         };
-        let Some(entry) = kept.entries.get_mut(name).filter(newer) else { return };
         self.pushes.fetch_add(1, Ordering::Relaxed);
         // The event of a deleted stock has no price, so this returns `None`.
         let row = serde_json::from_value::<StockRow>(data).ok();
@@ -221,6 +221,16 @@ mod tests {
 
     fn push(cache: &Cache, quantity: u64, revision: u64) {
         cache.pushed(revision, "A", serde_json::to_value(stock(quantity, revision).row).unwrap());
+    }
+
+    #[test]
+    fn the_last_event_of_a_revision_counts() {
+        let cache = cache();
+        cache.ask("A");
+        fill(&cache, &stock(80, 3));
+        push(&cache, 70, 4);
+        push(&cache, 60, 4);
+        assert_eq!(cache.get("A"), Some(stock(60, 4)));
     }
 
     #[test]
