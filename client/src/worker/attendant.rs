@@ -250,16 +250,17 @@ impl Attendant {
                 fail.still_running = *still_running;
                 self.link.fail(fail).await.map(Some)
             }
-            Outcome::Postponed(_) if self.link.is_single() => {
-                *outcome = Outcome::failure("a job can only be postponed from cluster version 5".to_owned());
-                Ok(None)
-            }
             Outcome::Postponed(delay) => {
                 let delay_ms =
                     u64::try_from(delay.as_millis()).map_or(MAX_DELAY_MS, |ms| ms.min(MAX_DELAY_MS));
                 let mut postpone = Postpone::new(&self.link.queue, id, token, delay_ms);
                 postpone.progress = progress;
-                self.link.postpone(postpone).await.map(Some)
+                let state = self.link.postpone(postpone).await?;
+                if state.is_none() {
+                    *outcome =
+                        Outcome::failure("a job can only be postponed from cluster version 5".to_owned());
+                }
+                Ok(state)
             }
         }
     }

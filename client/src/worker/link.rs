@@ -178,9 +178,13 @@ impl Link {
         self.complete(&jobs::Command::Fail { id, token, error, last }).await
     }
 
-    pub(super) async fn postpone(&self, postpone: Postpone) -> Result<State> {
+    /// Returns `None` if the cluster lacks the command. It may have gained it since the member joined.
+    pub(super) async fn postpone(&self, postpone: Postpone) -> Result<Option<State>> {
         let command = queues::Command::Postpone(postpone);
-        Ok(self.client.service::<Queues>().call::<Reported>(&command).await?.state)
+        match self.client.service::<Queues>().call::<Reported>(&command).await {
+            Err(error) if is_unknown_command(&error) => Ok(None),
+            reported => Ok(Some(reported?.state)),
+        }
     }
 
     /// Returns all jobs to the queue.

@@ -15,6 +15,11 @@ from .._runtime.base import log
 from .engine import FAREWELL, Engine
 
 
+def _is_understood(error: RefusedError) -> bool:
+    """Whether the cluster knows the command. The hook of an embedded server may also refuse an unknown one."""
+    return error._may_pass or error.is_lasting or error.refusal in ("unknown_member", "fenced", "bad_delay")
+
+
 class Link:
     def __init__(self, engine: Engine, queue: str, member: int, timeout: float, fences: Fences) -> None:
         self._engine = engine
@@ -50,9 +55,7 @@ class Link:
         try:
             reply = await self._engine.transport.call(request, timeout)
         except RefusedError as error:
-            # The hook of an embedded server may also refuse a command that it does not know.
-            is_understood = error._may_pass or error.is_lasting or error.refusal in ("unknown_member", "fenced")
-            if self._has_take or is_understood:
+            if self._has_take or _is_understood(error):
                 raise
             self._has_take = False
             return None
@@ -115,12 +118,13 @@ class Link:
 
     async def postpone(self, job: Job, delay_ms: int) -> Failure | None:
         """Returns why the attempt has failed instead, if it has."""
-        if self.is_single:
-            return Failure("a job can only be postponed from cluster version 5")
         fields = {"queue": self._queue, "id": job.id, "token": job.token, "progress": job._progress}
         try:
             await self._command(QUEUES, "postpone", **fields, delay_ms=delay_ms)
         except RefusedError as error:
+            # The cluster may have gained the command since the member joined.
+            if self.is_single and not _is_understood(error):
+                return Failure(f"a job can only be postponed from cluster version 5: {error}")
             if error.refusal != "bad_delay" and error.code != "bad_request":
                 raise
             return Failure(f"cannot postpone the job: {error}")
