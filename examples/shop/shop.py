@@ -75,7 +75,7 @@ def work() -> None:
     queue = client.queue("shop.tickets")
     queue.schedule("shop.report", "report", cron="0 3 * * *", tz="Europe/Berlin")
     worker = queue.worker(handle, concurrency=16, job_timeout=60)
-    signal.signal(signal.SIGTERM, lambda *_: worker.stop())
+    worker.stop_on(signal.SIGTERM)
     worker.run()
 
 

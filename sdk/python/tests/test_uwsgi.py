@@ -23,8 +23,29 @@ def application(environ, start_response):
     return [str(value).encode()]
 """
 
+WORKER = """
+import os, threading, quorate
+worker = quorate.Client(timeout=60).queue(os.environ["NAME"]).worker(lambda job: "ran", concurrency=2, lease=60)
+threading.Thread(target=worker.run, daemon=True).start()
+application = None
+"""
 
-@pytest.mark.skipif(not shutil.which("uwsgi_python3"), reason="needs Debian's uwsgi-plugin-python3")
+pytestmark = pytest.mark.skipif(not shutil.which("uwsgi_python3"), reason="needs Debian's uwsgi-plugin-python3")
+
+
+def test_a_worker_on_a_thread_of_the_master_runs_its_jobs(quorate_cluster, client, name, tmp_path):
+    (tmp_path / "app.py").write_text(WORKER)
+    number = client.queue(name).submit("x")
+    flags = ["--socket", "socket", "--wsgi-file", "app.py", "--master", "--enable-threads"]
+    env = {**os.environ, **IMPORTS, **quorate_cluster.environment, "NAME": name}
+    server = subprocess.Popen(["uwsgi_python3", *flags], cwd=tmp_path, env=env, start_new_session=True)
+    try:
+        assert client.queue(name).wait(number, PATIENCE)["result"] == "ran"
+    finally:
+        os.killpg(server.pid, 9)
+        server.wait()
+
+
 @pytest.mark.parametrize("flags", ["", "--master -p 2", "--master -p 2 --enable-threads", "--master -p 2 --lazy-apps"])
 def test_a_call_at_import_does_not_hang_the_workers(quorate_cluster, name, tmp_path, flags):
     (tmp_path / "app.py").write_text(APP)

@@ -1,6 +1,7 @@
 """What a handler or a signal can do to its worker or its lock. tests/it/clients has the rules of all clients."""
 
 import asyncio
+import contextvars
 import signal
 import socket
 import sys
@@ -269,3 +270,54 @@ def test_handlers_that_outlast_their_time_limit_do_not_pile_up(client, name, poo
     until(lambda: len(begun) == 12)
     worker.stop()
     run.result()
+
+
+def test_concurrent_handlers_do_not_share_the_context_of_the_caller(client, name):
+    session = contextvars.ContextVar("session", default="none")
+    session.set("shared")
+    queue = client.queue(name)
+    number = queue.submit("x")
+    worker = queue.worker(lambda job: worker.stop() or session.get(), concurrency=2, lease=60)
+    worker.run()
+    assert queue.job(number)["result"] == "none"
+
+
+def test_a_signal_stops_the_worker_but_ends_its_forked_children(quorate_cluster, client, name):
+    number = client.queue(name).submit("x")
+    code = f"""
+import multiprocessing, time
+context = multiprocessing.get_context("fork")
+
+def handle(job):
+    begun = context.Event()
+    child = context.Process(target=lambda: begun.set() or time.sleep(600), daemon=True)
+    child.start()
+    begun.wait()
+    child.terminate()
+    child.join()
+    os.kill(os.getpid(), signal.SIGTERM)
+    return str(child.exitcode)
+
+worker = client.queue({name!r}).worker(handle, lease=600)
+worker.stop_on(signal.SIGTERM)
+worker.run()
+"""
+    with python(code, quorate_cluster) as child:
+        child.communicate(timeout=120)
+    assert client.queue(name).job(number)["result"] == "-15"
+
+
+def test_a_statement_that_ends_in_another_context_releases_its_own_permit(client, name):
+    shared = client.lock(name, permits=2)
+
+    def dependency():
+        with shared:
+            yield shared.token
+
+    first, second = dependency(), dependency()
+    tokens = [contextvars.Context().run(next, request) for request in (first, second)]
+    contextvars.Context().run(second.close)
+    assert [holder["token"] for holder in client.query("quorate-locks", "show", {"name": name})["holders"]] == tokens[
+        :1
+    ]
+    first.close()

@@ -207,8 +207,11 @@ class Bridge(_Base):
         return handler(job)
 
     def start(self, work: Callable[[Unpack[Args]], None], *args: Unpack[Args]) -> None:
-        """Runs the program's own code on a pooled thread, with the caller's context variables."""
-        context = contextvars.copy_context()
+        """Runs the program's own code on a pooled thread, with empty context variables as in a new thread.
+
+        A copy would share their objects, such as a database session, among all handlers.
+        """
+        context = contextvars.Context()
 
         async def step() -> None:
             context.run(work, *args)

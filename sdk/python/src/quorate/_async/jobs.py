@@ -5,9 +5,11 @@ import inspect
 import json
 import os
 import secrets
+import signal
 import socket
 import threading
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from typing_extensions import Unpack
@@ -87,6 +89,16 @@ class AsyncWorker:
         if running := self._running:
             bridge, member = running
             bridge.soon(member.stop)
+
+    def stop_on(self, *signals: int) -> None:
+        """Calls `stop` on these signals. Call it on the main thread.
+
+        A forked child gets the earlier handlers back, so that a process pool can still end it.
+        """
+        for number in signals:
+            earlier = signal.signal(number, lambda *_: self.stop())
+            if hasattr(os, "register_at_fork"):
+                os.register_at_fork(after_in_child=partial(signal.signal, number, earlier or signal.SIG_DFL))
 
     async def _work_aside(self, bridge: AsyncBridge, member: Member, job: Job) -> None:
         # The client was closed, which `run` notices too.

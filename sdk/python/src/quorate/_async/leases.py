@@ -41,7 +41,7 @@ class AsyncLease:
         return await self._grant_for(entered(self))
 
     @watched
-    async def __aexit__(self, *_: object) -> None:
+    async def __aexit__(self, *_: object, **__: object) -> None:
         await self.revoke()
 
     async def grant(self) -> Self:

@@ -12,7 +12,7 @@ from typing import Any, Generic
 from typing_extensions import Self, TypeVar
 
 from .._bridge import AsyncBridge
-from .._core.block import Block, entered, watched
+from .._core.block import Block, entered, is_of, watched
 from .._core.errors import Error
 from .._core.timer import Duration, either, millis, time_left
 from .._engine.engine import FAREWELL
@@ -89,8 +89,10 @@ class AsyncLock(Generic[C]):
         return self
 
     @watched
-    async def __aexit__(self, *_: object) -> None:
-        await self.release()
+    async def __aexit__(self, *_: object, statement: object = None) -> None:
+        # A generator may leave its statement in another thread or task than that which entered it.
+        entered_with = (grant for grant in self._open() if is_of(grant.hold.block, statement))
+        await self._release(next(entered_with, None) or self._granted())
 
     async def acquire(
         self, blocking: bool | None = None, timeout: Duration | None = None, *, blocking_timeout: Duration | None = None

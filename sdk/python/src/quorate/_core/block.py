@@ -14,7 +14,7 @@ from typing import Any, TypeVar, cast
 F = TypeVar("F", bound=Callable[..., Any])
 
 # It returns None once its statement has ended.
-Block = Callable[[], object]
+Block = Callable[[], "partial[Any] | None"]
 
 _LAST: ContextVar["weakref.ref[partial[Any]] | None"] = ContextVar("quorate.block", default=None)
 
@@ -26,13 +26,13 @@ class _Exit:
     def __get__(self, instance: object, _: type | None = None) -> Callable[..., Any]:
         if instance is None:
             return self._method
-        bound = partial(self._method, instance)
+        bound = partial(self._method, instance, statement=object())
         _LAST.set(weakref.ref(bound))
         return bound
 
 
 def watched(method: F) -> F:
-    """Decorates `__exit__`."""
+    """Decorates `__exit__`. It gets the keyword `statement`, unless it is looked up in the class."""
     return cast(F, _Exit(method))
 
 
@@ -42,3 +42,9 @@ def entered(instance: object) -> Block | None:
     _LAST.set(None)
     bound = last() if last else None
     return last if bound and bound.args[0] is instance else None
+
+
+def is_of(block: Block | None, statement: object) -> bool:
+    """Whether `block` is the statement whose `__exit__` has got this keyword."""
+    bound = block() if block else None
+    return bound is not None and bound.keywords["statement"] is statement

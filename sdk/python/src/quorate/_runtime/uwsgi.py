@@ -6,6 +6,7 @@ And before 2.0.27, a worker's threads run only while it handles a request.
 
 import os
 import sys
+import threading
 from functools import cache
 
 from .base import log
@@ -14,9 +15,12 @@ _FORK_OPTIONS = ("py-call-osafterfork", "py-call-fork-hooks", "py-call-uwsgi-for
 
 
 def forbids_threads() -> bool:
-    """Whether this process will fork the workers of uWSGI, without Python's help."""
+    """Whether this thread will fork the workers of uWSGI, without Python's help.
+
+    A program that calls from a thread of its own has already taken that risk.
+    """
     uwsgi = sys.modules.get("uwsgi")
-    if uwsgi is None or not hasattr(uwsgi, "has_threads"):
+    if uwsgi is None or not hasattr(uwsgi, "has_threads") or threading.current_thread() is not threading.main_thread():
         return False
     is_master = uwsgi.worker_id() == 0 and uwsgi.masterpid() in (0, os.getpid())
     return is_master and not any(option in uwsgi.opt for option in _FORK_OPTIONS)

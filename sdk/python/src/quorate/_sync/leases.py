@@ -42,7 +42,7 @@ class Lease:
         return self._grant_for(entered(self))
 
     @watched
-    def __exit__(self, *_: object) -> None:
+    def __exit__(self, *_: object, **__: object) -> None:
         self.revoke()
 
     def grant(self) -> Self:

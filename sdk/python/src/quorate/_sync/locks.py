@@ -13,7 +13,7 @@ from typing import Any, Generic
 from typing_extensions import Self, TypeVar
 
 from .._bridge import Bridge
-from .._core.block import Block, entered, watched
+from .._core.block import Block, entered, is_of, watched
 from .._core.errors import Error
 from .._core.timer import Duration, either, millis, time_left
 from .._engine.engine import FAREWELL
@@ -90,8 +90,10 @@ class Lock(Generic[C]):
         return self
 
     @watched
-    def __exit__(self, *_: object) -> None:
-        self.release()
+    def __exit__(self, *_: object, statement: object = None) -> None:
+        # A generator may leave its statement in another thread or task than that which entered it.
+        entered_with = (grant for grant in self._open() if is_of(grant.hold.block, statement))
+        self._release(next(entered_with, None) or self._granted())
 
     def acquire(
         self, blocking: bool | None = None, timeout: Duration | None = None, *, blocking_timeout: Duration | None = None
