@@ -274,8 +274,9 @@ export class Member {
                 const isTemporary = connection.isTemporary(error);
                 if (!isTemporary && !(isOfRequest(error) && error.refusal)) throw error;
                 onError?.(error);
-                // A worker that has to stop does not wait for the end of an outage.
-                if (!isTemporary || signal.aborted || this.#left.signal.aborted) {
+                // A worker that has to stop waits for its lease, but not for the end of an outage.
+                const givesUp = signal.aborted && this.#remainingMs <= 0;
+                if (!isTemporary || givesUp || this.#left.signal.aborted) {
                     job.abort(error.message);
                     return false;
                 }

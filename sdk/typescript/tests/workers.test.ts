@@ -34,6 +34,23 @@ test("handlers that together block for longer than the lease each run once", asy
     expect(calls).toBe(14);
 });
 
+test("a stopping worker repeats a report that has timed out, while its lease lasts", async () => {
+    let isDown = false;
+    const queue = connect({
+        timeoutMs: 3_000,
+        fetch: (url, init) => (isDown ? Promise.reject(new Error("down")) : fetch(url, init)),
+    }).queue("stopping");
+    const id = await connect().queue("stopping").submit("");
+    const stop = new AbortController();
+    const handler = () => {
+        isDown = true;
+        stop.abort();
+    };
+    const onError = () => void (isDown = false);
+    await queue.work(handler, { leaseMs: 600_000, signal: stop.signal, onError });
+    expect((await connect().queue("stopping").job(id)).state).toBe("done");
+});
+
 /** Runs a worker of the built package, whose handlers wait for each other, and then block together. */
 function blockingWorker(load: string, queue: string, jobs: number, blockMs: number, options = "") {
     const program = `(async () => {

@@ -29,7 +29,8 @@ function start(): Worker | null {
     if (SOURCE === undefined) return null;
     try {
         // The program's own flags may load its code, or not suit this one.
-        const worker = new Worker(SOURCE, { eval: true, execArgv: [] });
+        const env = { ...process.env, NODE_OPTIONS: "" };
+        const worker = new Worker(SOURCE, { eval: true, execArgv: [], env });
         worker.on("error", (error) => (thread = giveUp(error)));
         worker.unref();
         return worker;
