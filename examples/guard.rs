@@ -20,11 +20,13 @@ struct Guard;
 
 impl Hooks for Guard {
     fn before_call(&self, call: &Call) -> Result<(), Refusal> {
-        let name = call.fields["name"].as_str().unwrap_or_default();
-        if call.service == "counter" && name.starts_with("locked") {
-            return Err(Refusal::new("locked", format!("{name} is locked")).with_status(403));
-        }
-        Ok(())
+        let locked = match call.service.as_str() {
+            "counter" => locked(&call.fields["name"]),
+            "quorate-keys" => find_locked(&call.fields),
+            _ => None,
+        };
+        locked
+            .map_or(Ok(()), |name| Err(Refusal::new("locked", format!("{name} is locked")).with_status(403)))
     }
 
     fn after_reply(&self, call: &Call, reply: &Result<Value, Refusal>) {
@@ -34,6 +36,19 @@ impl Hooks for Guard {
         };
         // `eprintln!` would panic if stderr is closed.
         let _ = writeln!(std::io::stderr(), "{} {}: {result}", call.service, call.command);
+    }
+}
+
+fn locked(name: &Value) -> Option<&str> {
+    name.as_str().filter(|name| name.starts_with("locked"))
+}
+
+/// A transaction names its counters at any depth.
+fn find_locked(fields: &Value) -> Option<&str> {
+    match fields {
+        Value::Object(all) => locked(&fields["counter"]).or_else(|| all.values().find_map(find_locked)),
+        Value::Array(all) => all.iter().find_map(find_locked),
+        _ => None,
     }
 }
 

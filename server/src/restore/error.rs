@@ -23,7 +23,9 @@ pub enum RestoreError {
         nearest: [Option<Point>; 2],
     },
     /// The state has this service.
-    #[error("this program lacks the service {0}. Restore the backup with the program that the servers run")]
+    #[error(
+        "this program lacks the service {0}. Restore the backup with the program that the servers run, or with one from `quorate::cli::run_with` and the same services"
+    )]
     LacksService(String),
     /// The snapshot file of this backup is damaged.
     #[error("cannot use {0}: {1}")]
