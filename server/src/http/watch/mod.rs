@@ -48,6 +48,8 @@ use crate::pipeline::{NO_PRIMARY_PATIENCE, find_service};
 const MAX_TOPICS: usize = 16;
 /// Maximum length of a prefix, in bytes.
 const MAX_PREFIX: usize = 1024;
+/// Maximum size of all topics of a watch, on a server with ample memory. No URL is longer.
+const TOPIC_BYTES: usize = 64 << 10;
 /// Maximum number of events that are read from the table at once.
 const PAGE: usize = 256;
 /// A chunk of the stream ends when it has this many bytes.
@@ -176,6 +178,11 @@ pub(super) async fn watch(
     string_ints: Option<Extension<StringInts>>,
 ) -> Answer {
     let mut params = Params::read(input::params(&uri)?)?;
+    let most = app.node.state().memory().scale(TOPIC_BYTES);
+    if params.filter.topics.iter().map(String::len).sum::<usize>() > most {
+        let text = format!("with this server's memory, the topics of a watch may have {most} bytes in all");
+        return Err(ErrorResponse::bad_request(text));
+    }
     let after = begin(&headers, &params)?;
     if let Some(id) = &params.cluster {
         app.cluster.check_id("cluster", id)?;
