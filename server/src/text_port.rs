@@ -311,6 +311,11 @@ impl TextPort {
                 DeltaResult::SequenceAcked => format!(
                     "the number is {KEPT} or more below the highest that {client} has used: go on above that"
                 ),
+                // The client of this port cannot acknowledge replies, and only a full cluster asks for that.
+                DeltaResult::SessionFull => {
+                    "the cluster is too full to store another reply: delete data, or add memory or disk space"
+                        .to_owned()
+                }
                 other => {
                     RequestError::of_result(other).map_or_else(String::new, |error| error.detail().to_owned())
                 }
