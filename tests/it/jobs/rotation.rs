@@ -25,6 +25,9 @@ async fn workers_read_a_rotated_token_from_its_file_or_from_the_login() {
         worker.until_says("joined").await;
     }
 
+    let elsewhere = format!("jobs work --until-empty --servers {} -- true", cluster.url("S1"));
+    run(as_user(&elsewhere)).await.expect(0).complains(&["uses your saved login"]);
+
     log_in_after("token rotate web").await;
     for (worker, queue) in workers.iter().zip(["file", "login"]) {
         cluster.cli(&format!("jobs submit x --queue {queue}")).await.expect(0);

@@ -262,6 +262,14 @@ pub(crate) fn run(arguments: JobsArgs, config: &Config) -> Result<Exit, CliError
         Action::Ring(_) => arguments.delivery.check(false)?,
         Action::Request(request) => arguments.delivery.check(request.changes())?,
     }
+    let has_servers = arguments.connect.variables().any(|(name, _)| name == "QUORATE_SERVERS");
+    let has_login = config::profile_file().is_some_and(|file| file.exists());
+    if matches!(arguments.action, Action::Work(_)) && has_servers && has_login {
+        Output::note(
+            "warning: if the command calls `quorate`, it uses your saved login, and not --servers. To give both the \
+             same cluster, set QUORATE_SERVERS instead",
+        );
+    }
     let connection = arguments.connect.resolve(config)?;
     let set = config.pick("queue", None, config::parsed)?;
     // The queue of commands that name none.
