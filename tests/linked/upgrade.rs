@@ -1,11 +1,11 @@
-//! A program whose own service is named `locks` is upgraded to a build that ships one.
+//! Programs around an upgrade: one whose own service is named `locks`, and a running worker.
 
 use std::path::Path;
 
 use quorate::client::{Client, ReadLevel};
 use quorate::{Context, Handle, QueryContext, Refusal, Registry, Server, Service, Table, Tables, View};
-use quorate_harness::cli::quorate;
-use quorate_harness::{PATIENCE, until};
+use quorate_harness::cli::{quorate, quorate_command};
+use quorate_harness::{PATIENCE, Process, ensure, until};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -97,4 +97,28 @@ async fn a_users_service_named_locks_keeps_its_rows_and_its_url() {
     assert_eq!(show("locks").await["times"], 3);
     assert_eq!(show("quorate-locks").await["held"], 1);
     server.shutdown(PATIENCE).await.expect("a clean stop");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_worker_from_before_the_finalize_can_postpone_after_it() {
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
+    unpack(dir.path());
+    let (server, client) = start(&dir.path().join("data"), quorate::services::registry()).await;
+    let jobs = |words: &str| format!("jobs {words} --queue later --servers {}", server.url());
+    let mut command = quorate_command();
+    command.args(jobs("work --lease 1h --postpone-on 1").split(' ')).args(["--", "false"]);
+    let worker = Process::spawn("worker", command);
+    quorate(jobs("submit --attempts 1 early").split(' ')).await.expect(0);
+    worker.until_says("only be postponed from cluster version 5").await;
+
+    until("the upgrade is finalized", async || {
+        client.finalize_upgrade().await.map_err(|error| error.to_string())
+    })
+    .await;
+    quorate(jobs("submit --attempts 1 late").split(' ')).await.expect(0);
+    until("the job is postponed", async || {
+        let list = quorate(jobs("list").split(' ')).await.ok()?.stdout;
+        ensure(list.contains("delayed"), list)
+    })
+    .await;
 }

@@ -8,7 +8,7 @@ use quorate_services::queues::{self, Fail, Postpone, Queues, Renew, Take};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use crate::{Client, Error, ReadLevel, Result};
+use crate::{Client, Error, ReadLevel, Refused, Result};
 
 #[derive(Debug)]
 pub(super) struct Link {
@@ -194,9 +194,14 @@ impl Link {
     }
 }
 
-/// The hook of an embedded server may allow only the commands that it knows.
+/// The hook of an embedded server may allow only the commands that it knows. At cluster version 1, the server
+/// itself refuses.
 fn is_unknown_command(error: &Error) -> bool {
-    error.is_too_new() || error.refused().is_some_and(|refused| refused.problem.get("hook").is_some())
+    let is_by_server = |refused: &Refused| refused.code == code::REFUSED && !refused.is_by_service();
+    error.is_too_new()
+        || error
+            .refused()
+            .is_some_and(|refused| refused.problem.get("hook").is_some() || is_by_server(refused))
 }
 
 /// Whether a retry cannot help.

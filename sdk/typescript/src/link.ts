@@ -145,7 +145,8 @@ export class Link {
         } catch (error) {
             if (this.#hasTake || !isOfRequest(error) || error.code === "not_a_server") throw error;
             // The hook of an embedded server may also refuse a command that it does not know.
-            if (!error.problem.hook && (error.refusal || ![400, 404].includes(error.status))) throw error;
+            const isUnknown = [400, 404].includes(error.status) || error.code === "refused";
+            if (!error.problem.hook && (error.refusal || !isUnknown)) throw error;
             this.#hasTake = false;
             return undefined;
         }

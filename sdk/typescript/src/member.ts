@@ -296,7 +296,9 @@ export class Member {
         } catch (error) {
             if (!isOfRequest(error) || "error" in outcome) throw error;
             if ("delay_ms" in outcome) {
-                if (![400, 404].includes(error.status) && error.refusal !== "bad_delay") throw error;
+                const isUnknown =
+                    [400, 404].includes(error.status) || (error.code === "refused" && !error.refusal);
+                if (!isUnknown && error.refusal !== "bad_delay") throw error;
                 return job.fail(new Error("cannot postpone the job", { cause: error }));
             }
             if (mayBeForResult(error) && !["", TRUNCATED].includes(outcome.result))
