@@ -58,6 +58,14 @@ async fn the_replies_of_a_batch_are_bounded() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_small_server_refuses_a_watch_with_long_topics() {
+    let [primary, ..] = &start([256; 3]).await;
+    let topics = format!("&topic={}", "x".repeat(3_000)).repeat(3);
+    let (status, problem) = primary.ask(&format!("GET /v1/watch?service=counter{topics}"), "").await;
+    assert!(status == 400 && problem.contains("8192 bytes in all"), "{status} {problem}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_memory_of_a_majority_limits_the_data_until_some_is_deleted() {
     let [primary, follower, _] = &start([1_024, 2, 1]).await;
     let keys = |command: &str, first: usize, mut fields: Value| {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use quorate_harness::cli::{self, Run};
 use quorate_harness::{Cluster, Server, Setup, Signal, ensure, until};
 
+use super::peers::as_user;
 use super::{ALL, until_settled};
 
 const RESERVE: &str = "cluster safe-to-stop --reserve";
@@ -51,6 +52,10 @@ async fn only_one_of_two_callers_may_stop_until_its_server_has_restarted() {
     second.soon("cluster safe-to-stop").await;
     first.soon(RESERVE).await;
     second.admin(&format!("{RESERVE} --wait 1s")).await.expect(1).says(&first.name);
+
+    let login = format!("login --secret-file cluster.secret --servers {}", cluster.url("S1"));
+    as_user(&cluster, &login).await.expect(0);
+    as_user(&cluster, &format!("{RESERVE} {}", first.name)).await.expect(1).says("another caller for");
 
     first.stop(Signal::TERM).await.expect(0);
     cluster.start_server(&first.name);

@@ -419,3 +419,13 @@ fn no_return_is_offered_to_a_program_from_before_the_conversion() {
     assert!(!upgraded_from(1).contains("return"));
     assert!(upgraded_from(2).contains("you can return"));
 }
+
+#[test]
+fn a_witness_beside_four_voters_is_reported() {
+    let said = text(|facts| {
+        facts.cluster.membership.voters.push("S4".to_owned());
+        facts.cluster.settings.insert("target-size".to_owned(), "4".to_owned());
+        facts.cluster.servers[2].server.role = Some(Role::Witness);
+    });
+    assert!(said.contains("idle_witness"), "{said}");
+}
