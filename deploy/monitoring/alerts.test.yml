@@ -110,8 +110,8 @@ tests:
       - {series: 'quorate_settled{job="quorate-two-left", instance="a"}', values: 0x20}
       - {series: 'quorate_absent_servers{job="quorate-replaced", instance="a"}', values: 1x20}
       - {series: 'quorate_settled{job="quorate-replaced", instance="a"}', values: 1x20}
-      - {series: 'quorate_primary_known{job="quorate-shared", quorate_cluster="production"}', values: 0x20}
-      - {series: 'quorate_primary_known{job="quorate-shared", quorate_cluster="staging"}', values: 1x20}
+      - {series: 'quorate_primary_known{job="quorate-shared", quorate="production"}', values: 0x20}
+      - {series: 'quorate_primary_known{job="quorate-shared", quorate="staging"}', values: 1x20}
       # One server is cut off, and the others are fine.
       - {series: 'quorate_primary_known{job="quorate-cut", instance="a"}', values: 0x20}
       - {series: 'quorate_primary_known{job="quorate-cut", instance="b"}', values: 1x20}

@@ -1,7 +1,7 @@
 # Alert rules for Prometheus. The chapter Monitoring of the Quorate book explains the set-up.
 #
 # The rules expect one job for each cluster, with all its servers, detectors and managers as targets.
-# The job's name must begin with `quorate`. Clusters that share a job need the label `quorate_cluster`.
+# The job's name must begin with `quorate`. Clusters that share a job need the label `quorate`.
 #
 # critical: clients are affected, or data is at risk. warning: act before the next failure.
 groups:
@@ -10,8 +10,8 @@ groups:
       - alert: QuorateNoPrimary
         # The second term covers a cluster in which no server answers at all.
         expr: |
-          (max by (job, quorate_cluster) (quorate_primary_known)
-          or 0 * max by (job, quorate_cluster) (up{job=~"quorate.*"})) == 0
+          (max by (job, quorate) (quorate_primary_known)
+          or 0 * max by (job, quorate) (up{job=~"quorate.*"})) == 0
         for: 30s
         labels: {severity: critical}
         annotations:
@@ -23,9 +23,9 @@ groups:
       - alert: QuorateNoFailureTolerated
         # A cluster that is meant to have two voters is settled.
         expr: |
-          max by (job, quorate_cluster) (quorate_failures_tolerated) == 0
-          and max by (job, quorate_cluster) (quorate_voters) > 1
-          and max by (job, quorate_cluster) (quorate_settled) == 0
+          max by (job, quorate) (quorate_failures_tolerated) == 0
+          and max by (job, quorate) (quorate_voters) > 1
+          and max by (job, quorate) (quorate_settled) == 0
         for: 2m
         labels: {severity: warning}
         annotations:
@@ -35,7 +35,7 @@ groups:
             server. `quorate cluster status` names them.
 
       - alert: QuorateUnsettled
-        expr: max by (job, quorate_cluster) (quorate_settled) == 0
+        expr: max by (job, quorate) (quorate_settled) == 0
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -46,7 +46,7 @@ groups:
 
       - alert: QuorateServerAbsent
         # QuorateUnsettled covers a server that nothing has replaced.
-        expr: max by (job, quorate_cluster) (quorate_absent_servers * quorate_settled) > 0
+        expr: max by (job, quorate) (quorate_absent_servers * quorate_settled) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -74,7 +74,7 @@ groups:
             It may be cut off, or be catching up. `quorate cluster status` shows the reason.
 
       - alert: QuorateFrequentElections
-        expr: max by (job, quorate_cluster) (increase(quorate_elections_total[15m])) > 6
+        expr: max by (job, quorate) (increase(quorate_elections_total[15m])) > 6
         labels: {severity: warning}
         annotations:
           summary: The primary of {{ $labels.job }} keeps changing.
@@ -155,8 +155,8 @@ groups:
 
       - alert: QuorateDataMemoryAlmostFull
         expr: |
-          max by (job, quorate_cluster) (quorate_data_memory_bytes)
-          > 0.8 * max by (job, quorate_cluster) (quorate_data_memory_limit_bytes > 0)
+          max by (job, quorate) (quorate_data_memory_bytes)
+          > 0.8 * max by (job, quorate) (quorate_data_memory_limit_bytes > 0)
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -167,8 +167,8 @@ groups:
 
       - alert: QuorateStateAlmostFull
         expr: |
-          max by (job, quorate_cluster) (quorate_state_size_bytes)
-          > 0.8 * max by (job, quorate_cluster) (quorate_state_size_limit_bytes)
+          max by (job, quorate) (quorate_state_size_bytes)
+          > 0.8 * max by (job, quorate) (quorate_state_size_limit_bytes)
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -181,8 +181,8 @@ groups:
     rules:
       - alert: QuorateJobsWait
         expr: |
-          max by (job, quorate_cluster, queue) (quorate_queue_oldest_job_age_seconds) > 600
-          and max by (job, quorate_cluster, queue) (quorate_queue_paused) == 0
+          max by (job, quorate, queue) (quorate_queue_oldest_job_age_seconds) > 600
+          and max by (job, quorate, queue) (quorate_queue_paused) == 0
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -193,8 +193,8 @@ groups:
 
       - alert: QuorateJobsFail
         expr: |
-          max by (job, quorate_cluster, queue) (rate(quorate_queue_failures_total[10m]))
-          > max by (job, quorate_cluster, queue) (rate(quorate_queue_completions_total[10m]))
+          max by (job, quorate, queue) (rate(quorate_queue_failures_total[10m]))
+          > max by (job, quorate, queue) (rate(quorate_queue_completions_total[10m]))
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -202,7 +202,7 @@ groups:
           description: "`quorate jobs list --queue {{ $labels.queue }}` shows their errors."
 
       - alert: QuorateDeadLetters
-        expr: max by (job, quorate_cluster, queue) (quorate_queue_dead_letters) > 0
+        expr: max by (job, quorate, queue) (quorate_queue_dead_letters) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -211,7 +211,7 @@ groups:
             `quorate jobs dead` lists them. Fix the cause and retry them, or cancel them.
 
       - alert: QuorateScheduleStopped
-        expr: min by (job, quorate_cluster) (quorate_schedules_stopped) > 0
+        expr: min by (job, quorate) (quorate_schedules_stopped) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -239,7 +239,7 @@ groups:
             `gfd`. The local detector's log names the cause.
 
       - alert: QuorateNoManagerActs
-        expr: max by (job, quorate_cluster) (quorate_rm_acting * quorate_rm_sees_view) == 0
+        expr: max by (job, quorate) (quorate_rm_acting * quorate_rm_sees_view) == 0
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -249,7 +249,7 @@ groups:
             runs with `--dry-run`, or is not in the primary's node.
 
       - alert: QuorateRepairFails
-        expr: sum by (job, quorate_cluster) (increase(quorate_rm_changes_total{outcome="failed"}[15m])) > 5
+        expr: sum by (job, quorate) (increase(quorate_rm_changes_total{outcome="failed"}[15m])) > 5
         labels: {severity: warning}
         annotations:
           summary: The manager's changes to {{ $labels.job }} keep failing.
@@ -258,7 +258,7 @@ groups:
   - name: quorate-upkeep
     rules:
       - alert: QuorateBackupFailed
-        expr: sum by (job, quorate_cluster) (increase(quorate_backup_failures_total[1h])) > 0
+        expr: sum by (job, quorate) (increase(quorate_backup_failures_total[1h])) > 0
         labels: {severity: warning}
         annotations:
           summary: A backup of {{ $labels.job }} has failed.
@@ -268,9 +268,9 @@ groups:
 
       - alert: QuorateBackupTooOld
         expr: |
-          min by (job, quorate_cluster) (quorate_backup_age_seconds)
-          > 2 * max by (job, quorate_cluster) (quorate_backup_interval_seconds)
-          and max by (job, quorate_cluster) (quorate_backup_interval_seconds) > 0
+          min by (job, quorate) (quorate_backup_age_seconds)
+          > 2 * max by (job, quorate) (quorate_backup_interval_seconds)
+          and max by (job, quorate) (quorate_backup_interval_seconds) > 0
         for: 15m
         labels: {severity: critical}
         annotations:
@@ -280,7 +280,7 @@ groups:
 
       - alert: QuorateArchiveTooOld
         # Even an idle cluster writes to its archive once a minute.
-        expr: min by (job, quorate_cluster) (quorate_archive_age_seconds) > 150
+        expr: min by (job, quorate) (quorate_archive_age_seconds) > 150
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -291,7 +291,7 @@ groups:
       - alert: QuorateRestoreTooOld
         # The limit is 5 minutes with an archive, two intervals with a schedule, and otherwise a day.
         expr: |
-          max by (job, quorate_cluster) (
+          max by (job, quorate) (
             (quorate_restore_age_seconds > 300 and max_over_time(quorate_archive_age_seconds[5m]) > 0)
             or quorate_restore_age_seconds > 300 + 2 * (quorate_backup_interval_seconds > 0)
             or (quorate_restore_age_seconds > 86400 and quorate_backup_interval_seconds == 0)
@@ -304,7 +304,7 @@ groups:
             Run `quorate doctor`, which compares --restore-from with what the cluster has backed up.
 
       - alert: QuorateRestoreConflict
-        expr: max by (job, quorate_cluster) (quorate_restore_conflict) == 1
+        expr: max by (job, quorate) (quorate_restore_conflict) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -313,7 +313,7 @@ groups:
             A restore would wait for a person. `quorate doctor` names the other cluster.
 
       - alert: QuorateRestoreUnconfirmed
-        expr: max by (job, quorate_cluster) (quorate_restore_unconfirmed) == 1
+        expr: max by (job, quorate) (quorate_restore_unconfirmed) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -346,7 +346,7 @@ groups:
             Replace the files of `--http-cert` and `--http-key`. The server needs no restart.
 
       - alert: QuorateDnsFails
-        expr: max by (job, quorate_cluster) (quorate_unresolved_members) > 0
+        expr: max by (job, quorate) (quorate_unresolved_members) > 0
         for: 5m
         labels: {severity: warning}
         annotations:

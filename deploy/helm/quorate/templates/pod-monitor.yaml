@@ -14,7 +14,7 @@ spec:
       scheme: https
       # All releases share the job, so the alert rules tell them apart by this label.
       relabelings:
-        - {targetLabel: quorate_cluster, replacement: {{ printf "%s/%s" .Release.Namespace (include "quorate.name" .) | quote }}}
+        - {targetLabel: quorate, replacement: {{ printf "%s/%s" .Release.Namespace (include "quorate.name" .) | quote }}}
       # Prometheus asks a pod's IP address, which no certificate names. It sends no token.
       tlsConfig:
         insecureSkipVerify: true
