@@ -266,7 +266,8 @@ export class Member {
 
     /** Repeats the report until the cluster has answered. Returns whether it has accepted it. */
     async #report(job: JobRun, first: Outcome): Promise<boolean> {
-        const { connection, signal, onError } = this.#worker;
+        const { connection, signal, onError, leaseMs } = this.#worker;
+        const begun = performance.now();
         for (let outcome: Outcome | undefined = first; outcome;) {
             try {
                 outcome = await this.#send(job, outcome);
@@ -274,8 +275,8 @@ export class Member {
                 const isTemporary = connection.isTemporary(error);
                 if (!isTemporary && !(isOfRequest(error) && error.refusal)) throw error;
                 onError?.(error);
-                // A worker that has to stop waits for its lease, but not for the end of an outage.
-                const givesUp = signal.aborted && this.#remainingMs <= 0;
+                // A worker that has to stop tries for one lease, and does not wait for the end of an outage.
+                const givesUp = signal.aborted && performance.now() - begun >= leaseMs;
                 if (!isTemporary || givesUp || this.#left.signal.aborted) {
                     job.abort(error.message);
                     return false;

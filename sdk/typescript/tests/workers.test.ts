@@ -34,7 +34,7 @@ test("handlers that together block for longer than the lease each run once", asy
     expect(calls).toBe(14);
 });
 
-test("a stopping worker repeats a report that has timed out, while its lease lasts", async () => {
+test("a stopping worker repeats a report that has timed out", async () => {
     let isDown = false;
     const queue = connect({
         timeoutMs: 3_000,
