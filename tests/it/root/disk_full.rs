@@ -23,6 +23,20 @@ pub(super) fn on(disk: &Disk, servers: usize, reserve: u64) -> Setup {
     Setup { places, ..Setup::bare(servers) }.flags(&["--disk-reserve", &reserve.to_string()])
 }
 
+/// Moves the tables of S1 to `disk`. The server watches only its data directory, so a flush then meets a
+/// full disk without warning.
+pub(super) async fn move_tables(cluster: &Cluster, disk: &Disk) {
+    cluster.kill9("S1");
+    let link = cluster.server("S1").data.join("state");
+    let copied =
+        Command::new("cp").arg("-a").args([&link.canonicalize().expect("the tables"), &disk.path()]).status();
+    assert!(copied.expect("cp").success());
+    let moved = disk.path().join(link.read_link().expect("a link"));
+    std::fs::remove_file(&link).expect("a link");
+    std::os::unix::fs::symlink(moved, &link).expect("a new link");
+    cluster.restart("S1").await;
+}
+
 fn one() -> Value {
     json!({"name": "disk", "amount": 1})
 }
@@ -317,14 +331,7 @@ async fn a_failed_write_of_the_tables_stops_the_server_without_losing_data() {
     let disk = Disk::new(DISK);
     let cluster = Cluster::start(1).await;
     accepted(&cluster, "S1").await;
-    cluster.kill9("S1");
-    let link = cluster.server("S1").data.join("state");
-    let copied = Command::new("cp").arg("-a").args([&link.canonicalize().unwrap(), &disk.path()]).status();
-    assert!(copied.unwrap().success());
-    let moved = disk.path().join(link.read_link().unwrap());
-    std::fs::remove_file(&link).unwrap();
-    std::os::unix::fs::symlink(moved, &link).unwrap();
-    cluster.restart("S1").await;
+    move_tables(&cluster, &disk).await;
     let value = accepted(&cluster, "S1").await;
     disk.fill(0);
     // Four at a time, because a part of a single one might still fit.

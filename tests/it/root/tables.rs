@@ -4,7 +4,7 @@ use quorate_harness::disk::Disk;
 use quorate_harness::{Cluster, ensure};
 use serde_json::json;
 
-use super::disk_full::on;
+use super::disk_full::{move_tables, on};
 use crate::support::until_applied;
 
 const MIB: u64 = 1 << 20;
@@ -26,23 +26,13 @@ async fn flush(cluster: &Cluster) {
     until_applied(cluster, "S1", "cluster/snapshot", json!({})).await;
 }
 
-/// If the disk filled while the log prepares its next file, the log would give that file's space back.
-async fn await_log_file(cluster: &Cluster) {
-    let pid = cluster.server("S1").server_pid().expect("a running server");
-    let is_prepared = async || {
-        let threads = std::fs::read_dir(format!("/proc/{pid}/task")).expect("its threads").flatten();
-        let mut names = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("comm")).ok());
-        ensure(names.all(|name| name != "delta-log-next\n"), "its thread runs")
-    };
-    cluster.until("the log has prepared its next file", is_prepared).await;
-}
-
 /// The first value of the last flush fits into freed space, and so does sled's page. The others do not.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs root, loop devices and mkfs.ext4"]
 async fn a_disk_that_fills_between_writes_and_their_flush_loses_nothing() {
     let disk = Disk::new(128 * MIB);
-    let cluster = Cluster::with(on(&disk, 1, 32 * MIB)).await;
+    let cluster = Cluster::start(1).await;
+    move_tables(&cluster, &disk).await;
     let texts = |length: usize| {
         (0..20).map(move |n| (n, "x".repeat(if n == 0 { 1_100 + length % 7 } else { length })))
     };
@@ -56,7 +46,6 @@ async fn a_disk_that_fills_between_writes_and_their_flush_loses_nothing() {
         }
         disk.empty();
         set(&cluster, texts(length)).await;
-        await_log_file(&cluster).await;
         disk.leave(0);
         cluster.terminate("S1").await;
         let log = cluster.server("S1").log();
