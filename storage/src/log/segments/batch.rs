@@ -40,6 +40,9 @@ const ENTRY: usize = 25;
 /// Maximum size of an entry, in bytes. The proposer keeps entries far smaller.
 const MAX_ENTRY: usize = 64 << 20;
 
+/// No log reaches this index.
+const MAX_INDEX: u64 = u64::MAX / 2;
+
 const BLANK: u8 = 0;
 const DELTAS: u8 = 1;
 const MEMBERSHIP: u8 = 2;
@@ -82,7 +85,13 @@ impl Header {
         if crc32fast::hash(&header[4..PREFIX + length]).to_le_bytes() != header[..4] {
             return None;
         }
-        codec::decode(record).ok()
+        codec::decode(record).ok().filter(Self::is_possible)
+    }
+
+    /// Whether a writer can have made this header. Larger numbers would overflow.
+    fn is_possible(&self) -> bool {
+        let Extent { last, purged, .. } = &self.extent;
+        self.length <= u64::from(u32::MAX) && last.iter().chain(purged).all(|id| id.index <= MAX_INDEX)
     }
 
     /// Length of the batch in bytes, with the unused rest of its last block.
@@ -179,6 +188,9 @@ pub(super) fn read_entry(record: &[u8]) -> io::Result<Entry> {
         }
         other => return Err(damaged(&format!("a log entry has the unknown kind {other}"))),
     };
+    if number(16) > MAX_INDEX {
+        return Err(damaged("a log entry has an impossible index"));
+    }
     Ok(Entry { log_id: log_id(number(8), number(16)), payload })
 }
 

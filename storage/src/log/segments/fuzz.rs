@@ -59,13 +59,16 @@ pub fn run(input: &[u8]) -> bool {
 
 /// Returns a valid input.
 pub fn sample() -> Vec<u8> {
-    let batches = [(0, 1), (1, 1), (2, 2)].map(|(index, segment)| {
-        let extent = Extent { last: Some(log_id(1, index)), ..Extent::default() };
-        let header = Header { log: 7, segment, from: index, to: index + 1, length: 0, digest: 0, extent };
-        let entry = [&1_u64.to_le_bytes()[..], &index.to_le_bytes(), b"\x01deltas"].concat();
-        Batch { header, entries: vec![entry], damage: Vec::new() }
-    });
-    codec::encode(&batches[..])
+    codec::encode(&[batch(1, 0, 0), batch(1, 1, 1), batch(2, 2, 2)][..])
+}
+
+/// A batch with the entry `index`, whose header names the entry `last`.
+fn batch(segment: u64, index: u64, last: u64) -> Batch {
+    let extent = Extent { last: Some(log_id(1, last)), ..Extent::default() };
+    let header =
+        Header { log: 7, segment, from: index, to: index.wrapping_add(1), length: 0, digest: 0, extent };
+    let entry = [&1_u64.to_le_bytes()[..], &index.to_le_bytes(), b"\x01deltas"].concat();
+    Batch { header, entries: vec![entry], damage: Vec::new() }
 }
 
 fn is_intact(files: &BTreeMap<u64, Vec<u8>>) -> io::Result<bool> {
@@ -81,4 +84,11 @@ fn is_intact(files: &BTreeMap<u64, Vec<u8>>) -> io::Result<bool> {
 #[test]
 fn the_sample_is_accepted() {
     assert!(run(&sample()));
+}
+
+#[test]
+fn the_highest_index_is_damage() {
+    for (index, last) in [(u64::MAX, 0), (0, u64::MAX)] {
+        assert!(!run(&codec::encode(&[batch(1, index, last)][..])));
+    }
 }
