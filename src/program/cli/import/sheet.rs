@@ -43,7 +43,10 @@ pub(super) fn read(input: impl BufRead, start: &str, spool: &mut Spool) -> Resul
         csv::ReaderBuilder::new().delimiter(separator).has_headers(false).flexible(true).from_reader(input);
     let (mut row, mut columns, mut skips_row) = (StringRecord::new(), None, named.is_some());
     loop {
-        reader.read_record(&mut row).map_err(|error| error.to_string())?;
+        if !reader.read_record(&mut row).map_err(|error| error.to_string())? {
+            // Only this separator can hide the `END`.
+            return Err("its separator is a zero byte, so it is not a text".to_owned());
+        }
         let breaks = row.as_slice().matches('\n').count() as u64;
         // The record's own position is that of the empty lines before it.
         let next_line = reader.position().line() - breaks;

@@ -158,3 +158,8 @@ fn invalid_keys_can_be_skipped_but_broken_input_cannot() {
         refused(input, "--skip-invalid");
     }
 }
+
+#[test]
+fn a_zero_byte_as_the_separator_is_refused() {
+    refused("sep=\0\n", "zero byte");
+}
