@@ -64,15 +64,16 @@ impl BackedUpMembers {
 impl VoterGuard for Backups {
     fn check(&self, voters: &BTreeSet<String>) -> Result<(), String> {
         let schedule = self.schedule().map_err(|problem| problem.detail().to_owned())?;
-        let has_no_backup = matches!(self.pipeline.look(|reader| reader.last_backup()), Ok(None));
-        if self.restore_from.is_none() || schedule.is_none() || has_no_backup {
+        if self.restore_from.is_none() || schedule.is_none() {
             return Ok(());
         }
+        let has_no_backup = matches!(self.pipeline.look(|reader| reader.last_backup()), Ok(None));
         let mut known = self.backed_up();
         let cause = match known.last_read.as_ref().map(|reading| &reading.members) {
             Some(None) => return Ok(()),
             Some(Some(members)) if members.cover(voters) => return Ok(()),
             Some(Some(_)) => "the newest backup lacks a majority of the future voters",
+            None if has_no_backup => return Ok(()),
             None => "the primary cannot read which members the newest backup has",
         };
         known.waiting = Some(voters.clone());

@@ -72,7 +72,9 @@ impl Bootstrap {
 
     pub(super) async fn become_member(&self, initial: &InitialCluster, backoff: &mut Backoff) -> Attempt {
         let InitialCluster { cluster_id, origin, .. } = initial;
-        let hint = origin.as_ref().map_or("", |_| ". If that backup was deleted meanwhile, empty all peers");
+        let hint = origin
+            .as_ref()
+            .map_or("", |_| ". If that backup is gone, and no peer has ever been ready, empty all peers");
         let node_id = self
             .create(initial)
             .await
