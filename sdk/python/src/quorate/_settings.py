@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 
 from ._core.errors import redacted
 from ._core.servers import is_tls, keeps_secret, parse
+from ._runtime.forks import between_forks
 
 if sys.version_info >= (3, 11):
     import tomllib
@@ -87,7 +88,7 @@ def find_access(
                 token, reread = login.token, login.reread
     urls = urls or _DEFAULT_SERVERS
     if tls is None and any(map(is_tls, urls)):
-        tls = ssl.create_default_context()
+        tls = between_forks(ssl.create_default_context)
     for url in urls:
         if tls and not is_tls(url):
             raise ValueError(f"{url} does not use TLS, unlike the other settings; use https://")
@@ -137,9 +138,9 @@ def _authority(ca: Authority | None) -> tuple[ssl.SSLContext | None, Callable[[]
 
 @lru_cache(maxsize=16)
 def _trust(pem: str) -> ssl.SSLContext:
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context = between_forks(ssl.SSLContext, ssl.PROTOCOL_TLS_CLIENT)
     try:
-        context.load_verify_locations(cadata=_tidy(pem).encode("ascii", "ignore").decode())
+        between_forks(context.load_verify_locations, cadata=_tidy(pem).encode("ascii", "ignore").decode())
     except (ssl.SSLError, ValueError):
         raise ValueError("ca is not a certificate in PEM format; use a server's file ca.pem") from None
     # A cluster's own CA signs only its servers, so they are accepted at any address.

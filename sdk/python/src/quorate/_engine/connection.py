@@ -6,6 +6,7 @@ import time
 import httptools
 
 from .._runtime.base import Endpoint, SilenceError, Socket, WireError
+from .._runtime.forks import between_forks
 
 _HEAD_BYTES = 1 << 20
 _BODY_BYTES = 64 << 20
@@ -73,11 +74,12 @@ class Connection:
     async def secure(self, context: ssl.SSLContext, host: str, deadline: float) -> None:
         """Makes the TLS handshake. `wrap_socket` would block gevent if the context is older than its patch."""
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
-        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_hostname=host.removesuffix("."))
+        name = host.removesuffix(".")
+        self._tls = between_forks(context.wrap_bio, self._incoming, self._outgoing, server_hostname=name)
         while True:
             try:
                 # Its last message goes out with the first request.
-                return self._tls.do_handshake()
+                return between_forks(self._tls.do_handshake)
             except ssl.SSLWantReadError:
                 pass
             await self.socket.send(self._outgoing.read(), deadline - time.monotonic())
@@ -87,7 +89,7 @@ class Connection:
 
     async def send(self, message: bytes, deadline: float) -> None:
         if self._tls:
-            self._tls.write(message)
+            between_forks(self._tls.write, message)
             message = self._outgoing.read()
         try:
             await self.socket.send(message, deadline - time.monotonic())
@@ -125,7 +127,7 @@ class Connection:
     def _decrypt(self, tls: ssl.SSLObject, data: bytes) -> None:
         self._incoming.write(data)
         try:
-            while text := tls.read(_RECORD_BYTES):
+            while text := between_forks(tls.read, _RECORD_BYTES):
                 self.response.feed(text)
         except ssl.SSLWantReadError:
             return
