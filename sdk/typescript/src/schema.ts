@@ -3014,7 +3014,7 @@ export interface components {
                  * @description The value of `after` for the next `take` and `renew`.
                  */
                 after: number;
-                /** @description Whether a `take` would return something now. Also take again after any attempt but a job's first. */
+                /** @description Whether a `take` would return something now. While a retry runs, also take again after each job. */
                 has_more: boolean;
                 /** @description The state of the membership. */
                 standing: components["schemas"]["queues.Standing"];

@@ -45,7 +45,7 @@ pub struct Taken {
     pub jobs: Vec<TakenJob>,
     /// The value of `after` for the next `take` and `renew`.
     pub after: u64,
-    /// Whether a `take` would return something now. Also take again after any attempt but a job's first.
+    /// Whether a `take` would return something now. While a retry runs, also take again after each job.
     pub has_more: bool,
     /// The state of the membership.
     pub standing: Standing,
