@@ -77,7 +77,12 @@ impl ClusterSecret {
 
     /// Whether this is the secret of the authority that a server uses now.
     pub fn is_current(&self, keyring: &Keyring) -> bool {
-        fingerprint(&self.certificate().into()) == Some(keyring.fingerprint())
+        self.fingerprint() == Some(keyring.fingerprint())
+    }
+
+    /// The SHA-256 hash of the authority's public key.
+    pub fn fingerprint(&self) -> Option<[u8; 32]> {
+        fingerprint(&self.certificate().into())
     }
 
     /// Creates the keys of a server.

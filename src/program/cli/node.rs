@@ -8,6 +8,7 @@ mod join;
 mod parts;
 mod peers;
 mod recovery;
+mod rotation;
 mod secret;
 mod waiting;
 
@@ -132,8 +133,8 @@ fn start(flags: RunFlags, file: Option<&Path>, registry: &Registry) -> Result<()
         copies::check(&settings, &data, secret.as_ref().and_then(|read| read.as_ref().ok()), &confirmed)?;
     }
     let secret = match secret {
-        Some(secret) if has_joined => {
-            peers::check_secret(secret, &data);
+        Some(Err(error)) if has_joined => {
+            peers::check_secret(Err(error), &data);
             None
         }
         secret => secret.transpose()?,
@@ -150,6 +151,10 @@ fn start(flags: RunFlags, file: Option<&Path>, registry: &Registry) -> Result<()
         settings.addresses.check_free(&needed).map_err(CliError::failed)?;
     }
     if has_joined {
+        if let Some(secret) = secret {
+            rotation::catch_up(&secret, &data, &settings.join)?;
+            peers::check_secret(Ok(secret), &data);
+        }
         match store.save(&settings) {
             Err(error) if error.kind() == io::ErrorKind::StorageFull && !flags.no_start => {
                 tracing::warn!(%error, "cannot store the node's flags, repeat them at the next start");

@@ -19,7 +19,9 @@ const PAUSE: Duration = Duration::from_secs(3);
 /// Waits until some of `peers` answer, but none completes a handshake with the CA that the token names.
 /// Returns the address of one of them, with the cause. It never sends the token's secret.
 pub(crate) async fn until_mismatch(token: Option<JoinToken>, peers: &[String]) -> String {
-    let Some(connector) = token.as_ref().and_then(connector) else { return std::future::pending().await };
+    let Some(connector) = token.as_ref().and_then(|token| connector(token.authority)) else {
+        return std::future::pending().await;
+    };
     loop {
         sleep(PAUSE).await;
         let answers = ask_all(&connector, peers).await;
@@ -31,16 +33,16 @@ pub(crate) async fn until_mismatch(token: Option<JoinToken>, peers: &[String]) -
     }
 }
 
-/// Returns the id of the token's cluster, if one of `peers` belongs to it and answers.
-pub(crate) async fn cluster_of(token: &JoinToken, peers: &[String]) -> Option<String> {
+/// Returns the id of the cluster that has this CA, if one of `peers` belongs to it and answers.
+pub(crate) async fn cluster_of(authority: [u8; 32], peers: &[String]) -> Option<String> {
     // A slow name server must not use up the time limit.
     join_all(peers.iter().map(|peer| Resolver::system().resolve(host_of(peer)))).await;
-    ask_all(&connector(token)?, peers).await.into_iter().find_map(Result::ok)
+    ask_all(&connector(authority)?, peers).await.into_iter().find_map(Result::ok)
 }
 
-fn connector(token: &JoinToken) -> Option<TlsConnector> {
+fn connector(authority: [u8; 32]) -> Option<TlsConnector> {
     let time: Arc<dyn TimeProvider> = Arc::new(DefaultTimeProvider);
-    joining_config(token.authority, &time).ok().map(TlsConnector::from)
+    joining_config(authority, &time).ok().map(TlsConnector::from)
 }
 
 /// Returns the results of the peers that answer in time.

@@ -160,3 +160,36 @@ async fn they_can_also_be_revoked_after_the_second_step() {
     cluster.server("S1").soon("cluster ca rotate --finish --revoke-logins").await;
     as_user(&cluster, "token list").await.expect(1);
 }
+
+#[tokio::test]
+async fn a_removed_machine_that_has_missed_a_rotation_returns_with_the_new_secret() {
+    let mut cluster = Cluster::new(Setup { has_secret: true, ..Setup::nodes(3) }).await;
+    cluster.use_preloaded_faults();
+    cluster.launch().await;
+    let [first, _, last] = ALL.map(|name| cluster.server(name));
+    first.soon("cluster set stabilization 1s").await;
+    until_settled(first).await;
+    first.soon("cluster transfer S1").await;
+    cluster.kill9("S3");
+    first.soon("cluster remove S3").await;
+    first.soon("cluster ca rotate").await;
+    finish(&cluster, "S1").await;
+    let secret_of =
+        async |data: &str| cluster.cli(&format!("node secret --data {data}")).await.expect(0).stdout;
+    let use_secret = |secret| fs::write(cluster.dir().join("cluster.secret"), secret).expect("a file");
+
+    // The CA of another cluster is newer too.
+    let earlier = keys(last);
+    let identity = "--name X --data other --listen 127.0.0.1:1 --peer-listen 127.0.0.1:2";
+    cluster.cli(&format!("cluster init --tls {identity}")).await.expect(0);
+    use_secret(secret_of("other").await);
+    cluster.start_server("S3");
+    cluster.until_logged("S3", "another CA than the cluster").await;
+    assert_eq!(keys(last), earlier);
+
+    cluster.kill9("S3");
+    use_secret(secret_of("S1").await);
+    cluster.start_server("S3");
+    until_settled(first).await;
+    check_keys(&cluster, &keys(first));
+}

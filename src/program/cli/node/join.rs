@@ -66,7 +66,7 @@ pub(super) fn check_same_cluster(
     }
     // The cluster may have replaced its CA, so only a server knows whose token it is.
     let own = Identity::read(data).ok().flatten();
-    match (runtime()?.block_on(cluster_of(&token, peers)), own) {
+    match (runtime()?.block_on(cluster_of(token.authority, peers)), own) {
         (Some(wanted), Some(own)) if wanted != own.cluster_id => Err(CliError::usage(format!(
             "{} holds {} of cluster {}, but the token is for cluster {wanted}, so nothing was changed. To join \
              that cluster, stop this node and move its directory away, or name an empty one with --data",
