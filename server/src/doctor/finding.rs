@@ -220,6 +220,21 @@ pub(super) const NOT_SETTLED_NODES: Kind = Kind {
     ..NOT_SETTLED
 };
 
+pub(super) const REMOVED: Kind = Kind {
+    code: "not_settled",
+    severity: Severity::Warning,
+    title: "{names} is not a member of the cluster",
+    cause: "A person or the manager has removed it, so it serves no clients.",
+    fix: "To bring {names} back with its data, let it run, and add it with `quorate cluster promote NAME`. To \
+          retire it, keep it stopped.",
+};
+
+pub(super) const REMOVED_NODE: Kind = Kind {
+    fix: "To bring {names} back with its data, let its node run: the manager then adds it. To retire it, keep \
+          its node stopped.",
+    ..REMOVED
+};
+
 pub(super) const NOT_READY: Kind = Kind {
     title: "the server is not ready on {names}",
     cause: "It is catching up, or its replica must be replaced.",
@@ -374,7 +389,7 @@ pub(super) const WRONG_SECRET: Kind = Kind {
     title: "the secret on {names} would not let an empty node join",
     cause: "The file is missing or of another cluster, or a rotation or a recovery has replaced the CA.",
     fix: "On a node, run `quorate node secret --data DIR`. Put its output into the --secret-file of {names}. \
-          But if a machine was away during a rotation, its secret is right: give it an empty directory.",
+          But if a machine was away during a rotation, its secret is right: restart its node.",
 };
 
 pub(super) const NO_RESTORE: Kind = Kind {

@@ -80,6 +80,7 @@ impl Facts {
         if self.can_commit() {
             findings.extend(finding::STATE_FULL.given(self.missing(STATE_FULL)));
             findings.extend(finding::MEMORY_FULL.given(self.missing(MEMORY_FULL)));
+            findings.extend(self.either(finding::REMOVED, finding::REMOVED_NODE).on(&self.removed(&outage)));
             findings.extend(self.redundancy(&outage, !findings.is_empty()));
         }
         let risks = [
@@ -101,10 +102,31 @@ impl Facts {
             findings.extend(self.upkeep());
         }
         findings.sort_by_key(|finding| finding.severity != Severity::Error);
-        if let Some(dir) = self.own_dir().filter(|_| self.has_nodes()) {
-            findings.iter_mut().for_each(|finding| finding.fix = with_data(&finding.fix, dir));
+        if self.has_nodes() {
+            findings.iter_mut().for_each(|finding| self.locate_commands(&mut finding.fix));
         }
         findings
+    }
+
+    /// Adds `--data` to the commands in a fix. The keys of a removed server permit no changes, so its
+    /// operator must use another node.
+    fn locate_commands(&self, fix: &mut String) {
+        let is_removed = self.server.as_ref().is_some_and(|name| !self.is_member(name));
+        if let Some(primary) =
+            self.cluster.primary.as_ref().filter(|_| is_removed && fix.contains("`quorate "))
+        {
+            *fix = format!("{} (Run `quorate` on {primary}.)", with_data(fix, self.dir(primary)));
+        } else if let Some(dir) = self.own_dir() {
+            *fix = with_data(fix, dir);
+        }
+    }
+
+    /// Finds the removed servers that still run, and that of the doctor's own machine.
+    fn removed(&self, outage: &Outage<'_>) -> Observations<'_> {
+        let own = self.server.iter().map(|name| (name, "it is the server of this machine"));
+        let running = self.cluster.strays.iter().flatten().map(|name| (name, "it still runs"));
+        let removed = own.chain(running).filter(|(name, _)| !self.is_member(name) && !outage.includes(name));
+        removed.map(|(name, evidence)| (name.as_str(), evidence.to_owned())).collect()
     }
 
     /// Returns only what is wrong at this moment. This needs neither measurements nor versions.

@@ -3,7 +3,7 @@
 use std::fs;
 
 use quorate_harness::cli::quorate;
-use quorate_harness::{Cluster, Server, Setup, Signal, until};
+use quorate_harness::{Cluster, Server, Setup, Signal, ensure, until};
 use serde_json::{Value, json};
 
 use super::{ALL, until_settled};
@@ -81,4 +81,32 @@ async fn no_hint_says_to_start_a_node_that_runs() {
         if hint.is_some_and(|hint| !hint.contains("`quorate")) { Ok(()) } else { Err(format!("{run:?}")) }
     })
     .await;
+}
+
+#[tokio::test]
+async fn on_a_removed_machine_the_doctor_says_so_and_gives_commands_for_a_member() {
+    let cluster = Cluster::with(Setup::nodes(3)).await;
+    let [member, _, removed] = ALL.map(|name| cluster.server(name));
+    until_settled(removed).await;
+    member.soon("cluster transfer S1").await;
+    cluster.kill9("S3");
+    member.soon("cluster remove S3").await;
+    let advises = async || {
+        let report = removed.admin("doctor").await.stdout;
+        let uses_own_keys = report.contains(&format!("--data {}", removed.data.display()));
+        ensure(report.contains("S3 is not a member") && !uses_own_keys, report)
+    };
+    cluster.until("the doctor knows of the removal", advises).await;
+}
+
+#[tokio::test]
+async fn the_doctor_finds_a_removed_server_that_still_runs() {
+    let cluster = Cluster::start(3).await;
+    let removed = cluster.backup().await;
+    cluster.soon(&format!("cluster remove {removed}")).await;
+    let finds = async || {
+        let report = cluster.cli("doctor").await.stdout;
+        ensure(report.contains(&format!("{removed} is not a member")), report)
+    };
+    cluster.until("the doctor finds it", finds).await;
 }
