@@ -22,6 +22,18 @@ pub fn write_atomically(fs: &dyn FileSystem, path: &Path, content: &[u8]) -> io:
     sync_parent(fs, path)
 }
 
+/// Like [`write_atomically`], and first creates the file's directory if that is missing.
+///
+/// # Errors
+/// I/O errors.
+pub fn write_with_parent(fs: &dyn FileSystem, path: &Path, content: &[u8]) -> io::Result<()> {
+    if let Some(dir) = path.parent() {
+        fs.create_dirs(dir, 0o700)?;
+        sync_parent(fs, dir)?;
+    }
+    write_atomically(fs, path, content)
+}
+
 /// The remedy for an I/O error at `path`, to append to its message; empty if none is known.
 pub(crate) fn remedy(path: &Path, error: &io::Error) -> String {
     match error.kind() {

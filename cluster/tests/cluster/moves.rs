@@ -105,3 +105,27 @@ async fn a_move_to_an_address_that_the_primary_cannot_reach_can_be_undone() {
     cluster.start_ready(&moved).await;
     cluster.finish().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_member_that_crashes_as_its_move_commits_can_return_to_its_old_address() {
+    let (mut cluster, [primary, moved, _]) = Cluster::three_by_role().await;
+    let id = cluster.status(&moved).node_id;
+    let listed = |cluster: &Cluster, by: &str| cluster.node(by).members()[&id].peer.clone();
+    let old = cluster.address(&moved);
+    cluster.converge().await;
+    cluster.kill(&moved).await;
+    cluster.move_server(&moved);
+    cluster.net.delay(&primary, &moved, Duration::from_millis(60));
+    cluster.start(&moved).await;
+    eventually("the primary has the move", async || listed(&cluster, &primary) != old).await;
+    assert_eq!(listed(&cluster, &moved), old);
+    cluster.kill(&moved).await;
+
+    cluster.net.heal();
+    cluster.move_to(&moved, old.clone());
+    cluster.start_ready(&moved).await;
+    eventually("the member is back", async || listed(&cluster, &primary) == old).await;
+    let mark = cluster.dir(&moved).join(format!("node/moving-{id}"));
+    eventually("its move is over", async || !cluster.disk(&moved).fs().exists(&mark).unwrap()).await;
+    cluster.finish().await;
+}

@@ -18,15 +18,13 @@ use quorate_storage::state_machine::State;
 #[derive(Clone)]
 pub struct CopyMark {
     fs: Arc<dyn FileSystem>,
-    dir: PathBuf,
     file: PathBuf,
 }
 
 impl CopyMark {
     /// The mark of the replica `node_id` in the directory `data`.
     pub fn of(fs: Arc<dyn FileSystem>, data: &Path, node_id: NodeId) -> Self {
-        let dir = data.join(NODE);
-        Self { fs, file: dir.join(format!("copy-of-{node_id}")), dir }
+        Self { fs, file: data.join(NODE).join(format!("copy-of-{node_id}")) }
     }
 
     /// # Errors
@@ -51,9 +49,7 @@ impl CopyMark {
     }
 
     fn write(&self, original: &str) -> io::Result<()> {
-        self.fs.create_dirs(&self.dir, 0o700)?;
-        files::sync_parent(&*self.fs, &self.dir)?;
-        files::write_atomically(&*self.fs, &self.file, format!("{original}\n").as_bytes())
+        files::write_with_parent(&*self.fs, &self.file, format!("{original}\n").as_bytes())
     }
 
     fn explain(&self, original: &str) -> String {

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
@@ -12,6 +13,7 @@ use super::joins::Joins;
 use crate::error::{Code, NodeError};
 use crate::message::{Found, Reply, Request};
 use crate::node::directory::copy_mark::CopyMark;
+use crate::node::directory::move_mark;
 use crate::node::peers::member_search::MemberSearch;
 use crate::node::peers::moves;
 use crate::node::shared::core::Core;
@@ -62,8 +64,12 @@ impl Announcer {
 
     /// Runs until the node stops or the cluster refuses this server.
     pub(crate) async fn run(mut self) {
+        // Without the mark, the cluster errs on the safe side: it refuses a return to the old address.
+        let was_moving = move_mark::exists(&self.state, self.core.id).await.unwrap_or(false);
+        self.core.is_moving.store(was_moving, Ordering::Relaxed);
         let mut is_first_round = true;
         loop {
+            self.update_move_mark().await;
             // The copy of a single server is its own primary at once.
             let is_in_doubt = std::mem::take(&mut is_first_round) || self.core.working_leader().is_none();
             if is_in_doubt && let Some(original) = self.find_original().await {
@@ -90,6 +96,20 @@ impl Announcer {
                 tracing::debug!(error = %e, "reporting this server to the cluster failed, retrying");
             }
             tokio::time::sleep(PAUSE).await;
+        }
+    }
+
+    async fn update_move_mark(&self) {
+        let is_moving = match self.standing() {
+            Standing::Moved => true,
+            Standing::Settled if self.core.working_leader().is_some() => false,
+            Standing::New | Standing::Settled => return,
+        };
+        if is_moving != self.core.is_moving.load(Ordering::Relaxed) {
+            match move_mark::set(&self.state, self.core.id, is_moving).await {
+                Ok(()) => self.core.is_moving.store(is_moving, Ordering::Relaxed),
+                Err(error) => tracing::debug!(%error, "cannot update the mark of a move, retrying"),
+            }
         }
     }
 

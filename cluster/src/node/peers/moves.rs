@@ -4,6 +4,7 @@
 //! known: the list of peers, who answers at a member's address, and the committed membership.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
 use quorate_storage::raft_types::{NodeId, NodeInfo, StoredMembership};
@@ -46,7 +47,8 @@ pub(crate) fn here(core: &Core) -> Found {
     let is_listed = [committed, &metrics.membership_config]
         .iter()
         .all(|membership| address_in(membership, core.id) == Some(&core.info.peer));
-    Found { node_id: core.id, info: core.info.clone(), listed_in: committed.log_id().filter(|_| is_listed) }
+    let listed_in = committed.log_id().filter(|_| is_listed && !core.is_moving.load(Ordering::Relaxed));
+    Found { node_id: core.id, info: core.info.clone(), listed_in }
 }
 
 /// Whether a process other than `boot_id` answers as the member to which `lane` leads.

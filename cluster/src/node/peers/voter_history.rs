@@ -68,13 +68,7 @@ impl VoterHistory {
 
     pub(super) async fn store(&self, state: &State) -> io::Result<()> {
         let (fs, file, record) = (Arc::clone(state.fs()), path(state), codec::encode(self));
-        let dir = state.dir().join(NODE);
-        let write = move || {
-            fs.create_dirs(&dir, 0o700)?;
-            files::sync_parent(&*fs, &dir)?;
-            files::write_atomically(&*fs, &file, &record)
-        };
-        state.blocking().run(write).await.flatten()
+        state.blocking().run(move || files::write_with_parent(&*fs, &file, &record)).await.flatten()
     }
 }
 

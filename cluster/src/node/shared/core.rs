@@ -49,6 +49,8 @@ pub(crate) struct Core {
     pub(crate) metrics: WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
     pub(crate) started: Instant,
     pub(crate) boot_id: BootId,
+    /// Whether this replica has run at an address that its membership lacks.
+    pub(crate) is_moving: AtomicBool,
     /// When this server last heard the primary.
     heard: Mutex<Option<Instant>>,
     /// Set when the cluster has confirmed that this server was removed from the membership.
@@ -90,6 +92,7 @@ impl Core {
             standby: network.standby.clone(),
             started,
             boot_id: BootId(rand::random()),
+            is_moving: AtomicBool::default(),
             heard: Mutex::default(),
             removed: watch::Sender::new(None),
             last_search: LastSearch::default(),
