@@ -4,7 +4,7 @@ use quorate_machine::delta::Command;
 use quorate_machine::provenance::Fork;
 use quorate_machine::versions::Versions;
 use quorate_service::Millis;
-use quorate_storage::raft_types::NodeInfo;
+use quorate_storage::raft_types::{NodeId, NodeInfo};
 use serde::{Deserialize, Serialize};
 
 /// A random number that stands for one empty data directory. It ends with that directory, or when a
@@ -88,4 +88,7 @@ pub struct InitialCluster {
     /// How the cluster derives from its origin. An extension: release 0.4.0 does not send it.
     #[serde(skip)]
     pub fork: Option<Box<Fork>>,
+    /// The node id of the first member, once a member has created its replica. An extension too.
+    #[serde(skip)]
+    pub first_node_id: Option<NodeId>,
 }

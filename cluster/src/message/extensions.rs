@@ -19,6 +19,8 @@ const CLONES: u32 = 3;
 const FORK: u32 = 4;
 /// The tag of [`super::NodeStatus::boot_id`].
 const BOOT_ID: u32 = 5;
+/// The tag of [`super::bootstrap::InitialCluster::first_node_id`].
+const FIRST_NODE_ID: u32 = 6;
 
 pub(crate) fn encode_request(request: &Request) -> Vec<u8> {
     let mut record = codec::encode(request);
@@ -56,7 +58,8 @@ pub(crate) fn encode_answer(answer: &Answer) -> Vec<u8> {
         Ok(Reply::Met { here, .. }) => codec::extend(&mut record, LISTED_IN, &here.listed_in),
         Ok(Reply::Standing(Standing::Empty(peer))) => codec::extend(&mut record, CLONES, &peer.clones),
         Ok(Reply::Standing(Standing::Member(Some(initial)))) => {
-            codec::extend(&mut record, FORK, &initial.fork)
+            codec::extend(&mut record, FORK, &initial.fork);
+            codec::extend(&mut record, FIRST_NODE_ID, &initial.first_node_id);
         }
         _ => {}
     }
@@ -73,7 +76,8 @@ pub(crate) fn decode_answer(record: &[u8]) -> Result<Answer, CodecError> {
         Ok(Reply::Met { here, .. }) => here.listed_in = extension::<Answer, _>(record, LISTED_IN)?,
         Ok(Reply::Standing(Standing::Empty(peer))) => peer.clones = extension::<Answer, _>(record, CLONES)?,
         Ok(Reply::Standing(Standing::Member(Some(initial)))) => {
-            initial.fork = extension::<Answer, _>(record, FORK)?
+            initial.fork = extension::<Answer, _>(record, FORK)?;
+            initial.first_node_id = extension::<Answer, _>(record, FIRST_NODE_ID)?;
         }
         _ => {}
     }

@@ -262,6 +262,7 @@ fn the_messages_of_a_founding_keep_their_bytes() {
         time: 7,
         commands: Vec::new(),
         fork: None,
+        first_node_id: None,
     };
     let (member, origin) = ((5_u8, "a", "u", "p", false), Some(("c", 9_u8)));
     assert_eq!(

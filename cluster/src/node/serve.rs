@@ -10,7 +10,7 @@ use quorate_storage::raft_types::NodeId;
 use tokio::time::Instant;
 
 use super::Node;
-use super::directory::bootstrap_files::BootstrapFiles;
+use super::directory::bootstrap_files;
 use super::events::primary::Handover;
 use super::peers::moves;
 use super::peers::voter_history::VoterHistory;
@@ -120,14 +120,8 @@ impl PeerHandler {
             },
             Request::Standing(nonce) => {
                 let (state, cluster_id) = (parts.state.clone(), parts.core.identity.cluster_id.clone());
-                let initial = move || {
-                    let logged = state.read(|reader| reader.time()).ok()?;
-                    BootstrapFiles::of(&**state.fs(), state.dir()).initial_cluster_for(
-                        &cluster_id,
-                        nonce,
-                        logged,
-                    )
-                };
+                let now = parts.clock.wall();
+                let initial = move || bootstrap_files::offer(&state, &cluster_id, nonce, now);
                 Ok(Reply::Standing(Standing::Member(
                     parts.state.blocking().run(initial).await.ok().flatten(),
                 )))

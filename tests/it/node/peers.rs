@@ -364,3 +364,29 @@ async fn one_peer_grows_to_three_voters_although_a_newcomer_first_has_a_wrong_se
     Cluster::start(1).await.run(&["backup", "create", &destination.to_string_lossy()]).await.expect(0);
     assert!(findings(first).await.contains(&"no_restore".to_owned()));
 }
+
+#[tokio::test]
+async fn peers_whose_backup_has_vanished_get_the_state_from_the_one_that_has_read_it() {
+    let cluster = machines().await;
+    let original = Cluster::start(1).await;
+    original.cli("client add 7").await.expect(0);
+    let backup = PathBuf::from(original.cli("backup create backups").await.expect(0).stdout.trim());
+    let copy = |name: &str, file: &str| {
+        let dir = cluster.dir().join(format!("seen-by-{name}")).join(backup.file_name().unwrap());
+        fs::create_dir_all(&dir).and_then(|()| fs::copy(backup.join(file), dir.join(file))).unwrap();
+    };
+    for name in ALL {
+        copy(name, "manifest.json");
+        start(&cluster, &[name], &["--clone-from", &format!("seen-by-{name}")]);
+    }
+    let first = until("one peer reads the backup", async || {
+        let reads = |name: &&str| cluster.server(name).log().contains("reading the backups");
+        ALL.into_iter().find(reads).ok_or_else(|| "none does".to_owned())
+    })
+    .await;
+    copy(first, "000000.zst");
+
+    assert_eq!(until_settled(cluster.server(first)).await.membership.voters.len(), 3);
+    log_in(&cluster).await;
+    assert_eq!(as_user(&cluster, "client add 1").await.expect(0).parse::<i64>(), 8);
+}

@@ -12,6 +12,7 @@ use quorate_storage::FORMAT_VERSION;
 use quorate_storage::identity::Identity;
 use quorate_storage::node_disk::{self, Founding};
 use quorate_storage::offline::{Restored, Successor};
+use quorate_storage::raft_types::NodeId;
 
 use super::backoff::Backoff;
 use super::backups::Target;
@@ -23,6 +24,16 @@ use crate::node::options::NodeOptions;
 use crate::sometimes;
 
 type Failure = Box<dyn Error + Send + Sync>;
+
+/// What a first voter's replica begins with.
+enum Contents {
+    /// The first entries of an empty cluster.
+    New,
+    /// Tables from the backups, and the commands that the cluster carries over.
+    Restored(Box<Successor>, Vec<Command>),
+    /// Nothing. The replica votes for a member that has the tables, and gets a snapshot from it.
+    Blank { first_node_id: NodeId },
+}
 
 impl Bootstrap {
     pub(super) fn initial_cluster(
@@ -67,18 +78,16 @@ impl Bootstrap {
             time: clock.wall(),
             commands,
             fork: None,
+            first_node_id: None,
         }
     }
 
     pub(super) async fn become_member(&self, initial: &InitialCluster, backoff: &mut Backoff) -> Attempt {
         let InitialCluster { cluster_id, origin, .. } = initial;
-        let hint = origin
-            .as_ref()
-            .map_or("", |_| ". If that backup is gone, and no peer has ever been ready, empty all peers");
         let node_id = self
             .create(initial)
             .await
-            .map_err(|error| format!("cannot create this node's replica: {error}{hint}"))
+            .map_err(|error| format!("cannot create this node's replica: {error}"))
             .inspect_err(|cause| backoff.record(cause))?;
         sometimes::INITIAL_MEMBER.reach();
         let (restored_cluster, restored_revision) =
@@ -105,17 +114,21 @@ impl Bootstrap {
         };
         let place =
             initial.members.iter().position(is_own).ok_or("it had another name or role at the founding")?;
-        let (successor, carried) = match &initial.origin {
-            Some(origin) => self.restore(origin, initial).await.map(|(it, commands)| (Some(it), commands))?,
-            None => (None, Vec::new()),
+        let contents = match &initial.origin {
+            Some(origin) => self.restore(origin, initial).await?,
+            None => Contents::New,
         };
-        let first = successor.as_ref().map_or(FIRST_NODE_ID, |successor| successor.node_id);
+        let first = match &contents {
+            Contents::New => FIRST_NODE_ID,
+            Contents::Restored(successor, _) => successor.node_id,
+            Contents::Blank { first_node_id } => *first_node_id,
+        };
         let node_id = first + place as u64;
         let mut others =
             BTreeMap::from_iter((first..).zip(initial.members.iter().map(|member| member.info.clone())));
         others.remove(&node_id);
-        let commands = initial.commands.iter().cloned().chain(carried).collect();
-        let founding = Founding { info: initial.members[place].info.clone(), others, commands };
+        let commands = initial.commands.clone();
+        let mut founding = Founding { info: initial.members[place].info.clone(), others, commands };
         let identity = Identity {
             cluster_id: initial.cluster_id.clone(),
             node_id,
@@ -124,29 +137,37 @@ impl Bootstrap {
             seeds: join.clone(),
             services: registry.names(),
         };
-        BootstrapFiles::of(&*medium.fs, dir).store(initial)?;
+        BootstrapFiles::of(&*medium.fs, dir)
+            .store(&InitialCluster { first_node_id: Some(first), ..initial.clone() })?;
         if let Some(secret) = secret {
             // The initial commands already name the CA.
             secure_with(secret, &medium.fs, dir, &identity, info, &**clock)?;
         }
-        match successor {
-            Some(successor) => successor.complete(&identity, founding).await?,
-            None => node_disk::create_on(medium, dir, &identity, Some(founding)).await?,
+        match contents {
+            Contents::New => node_disk::create_on(medium, dir, &identity, Some(founding)).await?,
+            Contents::Restored(successor, carried) => {
+                founding.commands.extend(carried);
+                successor.complete(&identity, founding).await?;
+            }
+            Contents::Blank { .. } => node_disk::create_on(medium, dir, &identity, None).await?,
         }
         Ok(node_id)
     }
 
-    /// Builds the tables of a restored cluster. Returns them with the commands that it carries over.
-    async fn restore(
-        &self,
-        origin: &Origin,
-        initial: &InitialCluster,
-    ) -> Result<(Successor, Vec<Command>), Failure> {
+    /// Builds the tables of a restored cluster.
+    async fn restore(&self, origin: &Origin, initial: &InitialCluster) -> Result<Contents, Failure> {
         let backups =
             self.backups.clone().ok_or("the peers restore a backup, but --restore-from is missing")?;
         tracing::info!(cluster = origin.cluster_id, revision = origin.revision, "restoring the backups");
         let InitialCluster { fork, time, .. } = initial.clone();
-        let snapshot = backups.fetch(origin, fork.as_deref()).await?;
+        let snapshot = match (backups.fetch(origin, fork.as_deref()).await, initial.first_node_id) {
+            // A running original may have pruned that backup since the first member has read it.
+            (Err(error), Some(first_node_id)) => {
+                tracing::warn!(error, "cannot read the backup, waiting for a snapshot from a peer");
+                return Ok(Contents::Blank { first_node_id });
+            }
+            (fetched, _) => fetched?,
+        };
         if let Some(fork) = fork.as_ref().filter(|fork| fork.role == Role::Unconfirmed) {
             let hint = format!(
                 "clients need the output of `quorate node ca`. This cluster writes nothing to the original's backups. \
@@ -167,7 +188,7 @@ impl Bootstrap {
         let load = move || {
             let restored = Restored::load(&medium, &dir, registry, &snapshot)?;
             let carried = if is_clone { Vec::new() } else { backups.carry_over(&restored.reader())? };
-            Ok((restored.succeed(succession, fork.as_deref(), time)?, carried))
+            Ok(Contents::Restored(Box::new(restored.succeed(succession, fork.as_deref(), time)?), carried))
         };
         self.options.medium.blocking.run(load).await?
     }

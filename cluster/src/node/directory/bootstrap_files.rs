@@ -12,6 +12,7 @@ use quorate_service::{Millis, codec};
 use quorate_storage::fence::NODE;
 use quorate_storage::files;
 use quorate_storage::fs::FileSystem;
+use quorate_storage::state_machine::State;
 
 use crate::message::bootstrap::{InitialCluster, Nonce};
 
@@ -19,9 +20,13 @@ const NONCE: &str = "ticket";
 const INITIAL_CLUSTER: &str = "charter";
 /// The tag of the extension with [`InitialCluster::fork`].
 const FORK: u32 = 1;
-/// If the cluster has committed this long after its founding, an empty first voter joins as a new replica. It
-/// may be a copy from before the founding, whose original has voted and acknowledged since.
+/// The tag of the extension with [`InitialCluster::first_node_id`].
+const FIRST_NODE_ID: u32 = 2;
+/// This long after the bootstrap, an empty first voter joins as a new replica, if the cluster can admit one. It
+/// may be a copy from before the bootstrap, whose original has voted and acknowledged since.
 const OPEN_MS: Millis = 60_000;
+/// The first voters write the entries up to this index themselves. Later ones come from a primary.
+const LAST_INITIAL_INDEX: u64 = 1;
 
 pub(crate) struct BootstrapFiles<'a> {
     fs: &'a dyn FileSystem,
@@ -66,44 +71,23 @@ impl<'a> BootstrapFiles<'a> {
     pub(crate) fn store(&self, initial: &InitialCluster) -> io::Result<()> {
         let mut record = codec::encode(initial);
         codec::extend(&mut record, FORK, &initial.fork);
+        codec::extend(&mut record, FIRST_NODE_ID, &initial.first_node_id);
         files::write_atomically(self.fs, &self.path(INITIAL_CLUSTER), &record)
     }
 
-    /// Returns the initial cluster of `cluster_id`, if it still has a place for `nonce` at that logged time.
-    pub(crate) fn initial_cluster_for(
-        &self,
-        cluster_id: &str,
-        nonce: Nonce,
-        logged: Millis,
-    ) -> Option<InitialCluster> {
+    fn load(&self) -> Option<InitialCluster> {
         let record = self.fs.read(&self.path(INITIAL_CLUSTER)).ok()?;
-        let (mut initial, fork): (InitialCluster, Option<_>) = codec::decode_extended(&record, FORK).ok()?;
-        initial.fork = fork.flatten();
-        let is_member = initial.members.iter().any(|member| member.nonce == nonce);
-        let is_open = logged <= initial.time.saturating_add(OPEN_MS);
-        (is_member && is_open && initial.cluster_id == cluster_id).then_some(initial)
+        let (initial, fork) = codec::decode_extended::<InitialCluster, Option<_>>(&record, FORK).ok()?;
+        let (_, first) = codec::decode_extended::<InitialCluster, Option<_>>(&record, FIRST_NODE_ID).ok()?;
+        Some(InitialCluster { fork: fork.flatten(), first_node_id: first.flatten(), ..initial })
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use quorate_storage::fs::Os;
-
-    use super::*;
-    use crate::message::bootstrap::InitialMember;
-
-    #[test]
-    fn a_place_is_not_offered_once_the_cluster_has_run_for_a_while() {
-        let dir = tempfile::tempdir().unwrap();
-        let files = BootstrapFiles::of(&Os, dir.path());
-        let nonce = files.nonce().unwrap();
-        let members = vec![InitialMember { nonce, info: Default::default() }];
-        let (cluster_id, commands) = ("a".to_owned(), Vec::new());
-        files
-            .store(&InitialCluster { cluster_id, members, origin: None, time: 5, commands, fork: None })
-            .unwrap();
-        let offered =
-            [0, OPEN_MS, 2 * OPEN_MS].map(|logged| files.initial_cluster_for("a", nonce, logged).is_some());
-        assert_eq!(offered, [true, true, false]);
-    }
+/// Returns the initial cluster of `cluster_id`, if it still has a place for `nonce`. This reads the disk.
+pub(crate) fn offer(state: &State, cluster_id: &str, nonce: Nonce, now: Millis) -> Option<InitialCluster> {
+    let initial = BootstrapFiles::of(&**state.fs(), state.dir()).load()?;
+    let is_member = initial.members.iter().any(|member| member.nonce == nonce);
+    let has_had_quorum = state.applied().borrow().log_id.is_some_and(|id| id.index > LAST_INITIAL_INDEX);
+    let is_closed = has_had_quorum && now.abs_diff(initial.time) > OPEN_MS;
+    (is_member && !is_closed && initial.cluster_id == cluster_id).then_some(initial)
 }

@@ -1,5 +1,6 @@
 //! Tests of the parts of a node, on a cluster of one server in this process.
 
+mod bootstrap;
 mod follower;
 mod membership;
 mod proposer;
