@@ -50,7 +50,7 @@ pub use self::error::{BackupError, LineageError};
 pub use self::format::{Ancestry, FORMAT, Position, Takeover, short_id};
 pub use self::line::{Line, Point, Span};
 pub use self::lineage::{Lineage, Listing};
-pub use self::listing::Depth;
+pub use self::listing::{Depth, ManifestCache};
 pub use self::location::Location;
 pub use self::settings::Credentials;
 pub use self::upload::Upload;

@@ -93,7 +93,8 @@ impl Line {
         backups.chain(self.parts.iter().map(|part| part.bytes)).sum()
     }
 
-    fn points(&self) -> impl Iterator<Item = Point> {
+    /// The points of all its objects.
+    pub fn points(&self) -> impl Iterator<Item = Point> {
         self.backups.iter().map(Point::of).chain(self.parts.iter().map(Point::after))
     }
 

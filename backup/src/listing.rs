@@ -1,13 +1,15 @@
 //! Reads the listing of a location, and the records of takeovers.
 
+use std::collections::BTreeMap;
 use std::io;
 
 use futures_util::{StreamExt as _, stream};
 
 use crate::archive::{self, Archive};
-use crate::catalog::Stored;
+use crate::catalog::{Entry, Stored};
 use crate::error::{BackupError, LineageError};
 use crate::format::{self, Takeover, is_short_id, short_id};
+use crate::line::Line;
 use crate::lineage::Listing;
 use crate::location::Location;
 
@@ -27,18 +29,68 @@ pub enum Depth {
     Recent,
 }
 
+/// Manifests that an earlier listing has read, by their location. A manifest never changes, unless it is damaged.
+#[derive(Default)]
+pub struct ManifestCache(BTreeMap<String, Stored>);
+
+impl ManifestCache {
+    /// Keeps all but the newest one of each line, on which a restore would rest.
+    pub fn of(listing: &Listing) -> Self {
+        let older = listing.lines().flat_map(|line| line.backups.iter().rev().skip(1));
+        Self(older.map(|backup| (backup.location.to_string(), backup.clone())).collect())
+    }
+
+    async fn read(&self, entry: &Entry) -> Result<Option<Stored>, BackupError> {
+        match self.0.get(&entry.location().to_string()) {
+            Some(stored) => Ok(Some(stored.clone())),
+            None => entry.read().await,
+        }
+    }
+}
+
 impl Location {
     /// Reads the manifests and the records here, and lists the archives.
     ///
     /// # Errors
     /// If the location does not exist or cannot be listed, or a record is damaged.
     pub async fn listing(&self, depth: Depth) -> Result<Listing, BackupError> {
-        let mut folders = self.folders().await?;
+        self.listing_with(depth, &ManifestCache::default()).await
+    }
+
+    /// Like [`Self::listing`], but reads only the manifests that the cache lacks.
+    ///
+    /// # Errors
+    /// As [`Self::listing`].
+    pub async fn listing_with(&self, depth: Depth, cache: &ManifestCache) -> Result<Listing, BackupError> {
+        self.read_folders(self.folders().await?, depth, cache).await
+    }
+
+    /// Lists the backups and the recent archive of one cluster. No damaged object makes this fail.
+    ///
+    /// # Errors
+    /// If the location exists, but cannot be listed.
+    pub async fn objects_of(&self, cluster_id: &str) -> Result<Line, BackupError> {
+        let mut folders = match self.folders().await {
+            Err(BackupError::Missing(_)) => Vec::new(),
+            listed => listed?,
+        };
+        folders.retain(|name| name.contains(short_id(cluster_id)) && !name.starts_with(PREFIX));
+        let mut listing = self.read_folders(folders, Depth::Recent, &ManifestCache::default()).await?;
+        Ok(listing.remove(cluster_id).unwrap_or_default())
+    }
+
+    async fn read_folders(
+        &self,
+        mut folders: Vec<String>,
+        depth: Depth,
+        cache: &ManifestCache,
+    ) -> Result<Listing, BackupError> {
         folders.sort();
         let mut listing = Listing::default();
         let entries = Vec::from_iter(folders.iter().filter_map(|name| self.entry(name)));
-        let mut reads =
-            stream::iter(entries).map(|entry| async move { (entry.read().await, entry) }).buffered(READS);
+        let mut reads = stream::iter(entries)
+            .map(|entry| async move { (cache.read(&entry).await, entry) })
+            .buffered(READS);
         while let Some((read, entry)) = reads.next().await {
             match read {
                 Ok(Some(stored)) => listing.add(stored),

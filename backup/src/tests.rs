@@ -10,7 +10,8 @@ use quorate_api::backup::Manifest;
 
 use crate::format::{self, BLOCK_BYTES, Block, Contents};
 use crate::{
-    Archive, BackupError, Credentials, Depth, Entries, FORMAT, LineageError, Location, Part, Upload,
+    Archive, BackupError, Credentials, Depth, Entries, FORMAT, LineageError, Location, ManifestCache, Part,
+    Upload,
 };
 
 const CLUSTER: &str = "0123456789abcdef0123456789abcdef";
@@ -193,4 +194,21 @@ async fn an_earlier_run_with_a_later_revision_is_that_of_a_copy() {
         Upload::new(&to, manifest).finish().await.unwrap();
     }
     assert!(has_two_histories(&to).await);
+}
+
+#[tokio::test]
+async fn a_listing_with_a_cache_rereads_only_the_newest_manifest_and_sees_deletions() {
+    let (_dir, to) = destination();
+    let deleted = write(&to, 1, b"rows").await;
+    let kept = [write(&to, 2, b"rows").await, write(&to, 3, b"rows").await];
+    let cache = ManifestCache::of(&to.listing(Depth::Recent).await.unwrap());
+    fs::remove_dir_all(deleted).unwrap();
+    for backup in kept {
+        fs::write(format!("{backup}/manifest.json"), "").unwrap();
+    }
+    write(&to, 4, b"rows").await;
+
+    let line = to.listing_with(Depth::Recent, &cache).await.unwrap().remove(CLUSTER).unwrap();
+    assert_eq!(Vec::from_iter(line.backups.iter().filter_map(|backup| backup.manifest().run)), [2, 4]);
+    assert_eq!(line.unreadable.len(), 1);
 }

@@ -4,6 +4,7 @@
 //! destination does not hold back flushes. Without room for that file, it copies straight from its tables.
 
 mod archive;
+mod conflict;
 mod lineage;
 mod prune;
 mod source;
@@ -255,7 +256,8 @@ impl Backups {
             // The guard needs them even if the next run is always due.
             self.read_members(&last).await;
         }
-        if !schedule.is_due(&last, holder, self.node.wall()) && !self.lacks_a_voter(&last).await? {
+        let is_due = schedule.is_due(&last, holder, self.node.wall()) || self.is_taken_for_lost(&last);
+        if !is_due && !self.lacks_a_voter(&last).await? {
             return Ok(());
         }
         if self

@@ -2,21 +2,18 @@
 //!
 //! Invariants:
 //! - A copy writes nothing to a location of its original.
-//! - A cluster that has found itself behind its own backups writes nothing beside them.
 //! - A successor records its takeover before its first scheduled backup, and before its archive.
 
 use std::time::Duration;
 
-use quorate_backup::{Ancestry, Depth, Line, LineageError, Location, Position, Takeover, short_id};
-use quorate_cluster::node::{LONG_SILENCE, ReadLevel};
+use quorate_backup::{Ancestry, Depth, LineageError, Location, Position, Takeover};
+use quorate_cluster::node::LONG_SILENCE;
+use quorate_machine::GAP;
 use quorate_machine::provenance::{Provenance, Role};
-use quorate_machine::versions::VERSION_5;
-use quorate_machine::{BACKUP_CONFLICT, GAP, SystemCommand};
 use quorate_ports::ErrorResponse;
 use quorate_service::Millis;
 
 use super::{Backups, STEP_LIMIT, failed, limited, list, refused};
-use crate::pipeline::deadline;
 
 impl Backups {
     pub(crate) fn provenance(&self) -> Result<Provenance, ErrorResponse> {
@@ -69,39 +66,6 @@ impl Backups {
             )));
         }
         Ok(())
-    }
-
-    /// Fails if another cluster has written there under this id: the original of these disks, or a copy.
-    async fn check_not_behind(&self, location: &Location) -> Result<(), ErrorResponse> {
-        // A damaged object must not stop the backups. The doctor reports it.
-        let Ok(listing) = list(location, Depth::Recent).await else { return Ok(()) };
-        let end = listing.line(self.node.cluster_id()).map_or(0, |line| line.end().revision);
-        let (known, version) = self
-            .pipeline
-            .look(|reader| Ok((reader.settings()?.backup_conflict(), reader.versions().cluster)))?;
-        let is_foreign = (1..=end).contains(&known) || self.is_behind(end).await?;
-        // This cluster will soon be further than those objects, so it has to remember them.
-        if is_foreign == (known == 0) && version >= VERSION_5 {
-            let value = if is_foreign { end } else { 0 }.to_string();
-            self.node
-                .run_system(&SystemCommand::Set { name: BACKUP_CONFLICT.to_owned(), value }, deadline())
-                .await?;
-        }
-        if !is_foreign {
-            return Ok(());
-        }
-        Err(refused(format!(
-            "{location} has revision {end} of this cluster, which these servers have not written. Either their disks \
-             are old copies, or a copy writes there too. To get those writes, restore them. To go on without them, \
-             choose another destination, or move the folders with the id {} away",
-            short_id(self.node.cluster_id())
-        )))
-    }
-
-    /// Whether the cluster, and not only this server, has not reached the revision.
-    async fn is_behind(&self, revision: u64) -> Result<bool, ErrorResponse> {
-        let lags = || self.pipeline.look(|reader| Ok(revision > reader.revision()));
-        Ok(lags()? && self.node.read_point(ReadLevel::Linearizable, deadline()).await.is_ok() && lags()?)
     }
 
     /// Opens the destination of the schedule for writing.
@@ -171,16 +135,6 @@ impl Backups {
             at: fork.and_then(|fork| fork.at.clone()),
             keeps_tokens: fork.is_some(),
         }))
-    }
-
-    /// Says why this cluster cannot have written all objects of its `line`.
-    pub(super) async fn contradiction(&self, line: &Line) -> Result<Option<LineageError>, ErrorResponse> {
-        let end = line.end().revision;
-        if self.is_behind(end).await? {
-            let evidence = format!("it has revision {end}, which this cluster has not reached");
-            return Ok(Some(LineageError::Diverged { cluster: line.id.clone(), evidence }));
-        }
-        Ok(line.check_one_history().err())
     }
 }
 

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use quorate_backup::{BackupError, Depth, Line, LineageError, Listing, Location, short_id};
+use quorate_backup::{BackupError, Depth, Line, LineageError, Listing, Location, ManifestCache, short_id};
+use quorate_machine::backups::Run;
 use quorate_ports::ErrorResponse;
 use tokio::time::{Instant, sleep};
 
@@ -22,6 +23,8 @@ pub(crate) struct Verdict {
     restorable_ms: Option<u64>,
     /// The location, if the checks have seen all its objects, and found no rival.
     cleared: Option<String>,
+    /// This cluster's last run, if another cluster has succeeded it in the destination of that run.
+    succeeded_after: Option<u64>,
 }
 
 impl Verdict {
@@ -33,6 +36,12 @@ impl Verdict {
 impl Backups {
     pub(crate) fn last_verdict(&self) -> Verdict {
         self.verdict.borrow().clone()
+    }
+
+    /// Whether a restore would take the successor of this running cluster, such as a rehearsal with its secret.
+    /// One more backup shows that this cluster lives, and makes that restore wait for a person.
+    pub(super) fn is_taken_for_lost(&self, last: &Run) -> bool {
+        self.verdict.borrow().succeeded_after == Some(last.number)
     }
 
     /// How much of a location a check must list. A restore lists all of it, so an old conflict blocks it too.
@@ -55,13 +64,14 @@ impl Backups {
 
     pub(super) async fn follow_location(&self) {
         let mut checked = None;
+        let mut cache = ManifestCache::default();
         let mut due = Instant::now();
         loop {
             sleep(POLL).await;
             let inputs =
                 self.pipeline.look(|reader| Ok((reader.settings()?.revision, reader.last_backup()?))).ok();
             if self.node.ready() && (inputs != checked || Instant::now() >= due) {
-                self.check_within(PERIOD).await;
+                self.check_within(PERIOD, &mut cache).await;
                 checked = inputs;
                 due = Instant::now() + PERIOD;
             }
@@ -70,18 +80,17 @@ impl Backups {
 
     /// Checks the location of `--restore-from`, or else that of the schedule.
     pub(crate) async fn check_restore(&self) -> Verdict {
-        self.check_within(PROBE_LIMIT).await
+        self.check_within(PROBE_LIMIT, &mut ManifestCache::default()).await
     }
 
     /// `limit` is the time limit for a listing.
-    async fn check_within(&self, limit: Duration) -> Verdict {
-        let judge =
-            async || self.judge(limit).await.unwrap_or_else(|problem| Verdict::failed(problem.detail()));
+    async fn check_within(&self, limit: Duration, cache: &mut ManifestCache) -> Verdict {
+        let failure = |problem: ErrorResponse| Verdict::failed(problem.detail());
         let begun = Instant::now();
-        let mut verdict = judge().await;
+        let mut verdict = self.judge(limit, cache).await.unwrap_or_else(failure);
         // The primary may have replaced a backup during the listing.
         if verdict.error.is_some() && begun.elapsed() < PROBE_LIMIT / 2 {
-            verdict = judge().await;
+            verdict = self.judge(limit, cache).await.unwrap_or_else(failure);
         }
         if !self.verdict.send_replace(verdict.clone()).has_rival && verdict.has_rival {
             tracing::error!(error = verdict.error, "another cluster writes to the backup location");
@@ -89,20 +98,23 @@ impl Backups {
         verdict
     }
 
-    async fn judge(&self, limit: Duration) -> Result<Verdict, ErrorResponse> {
+    async fn judge(&self, limit: Duration, cache: &mut ManifestCache) -> Result<Verdict, ErrorResponse> {
         let scheduled = self.schedule()?.map(|schedule| schedule.to);
         // A witness writes no backups, but as an empty peer it must read them.
         let from = self.restore_from.as_ref().or(scheduled.as_ref().filter(|_| !self.node.is_witness()));
         let Some(from) = from else { return Ok(Verdict::default()) };
         let location = self.open(from).await?;
         let expected = self.backed_up_revision()?;
-        let listing = match limited(limit, &location, location.listing(self.depth_for(&location))).await? {
+        let run = self.pipeline.look(|reader| reader.backup_run())?;
+        let reading = location.listing_with(self.depth_for(&location), cache);
+        let listing = match limited(limit, &location, reading).await? {
             // Peers wait for a missing directory, but the schedule creates it.
             Err(BackupError::Missing(_)) if location.dir().is_none() || self.restore_from.is_none() => {
                 Listing::default()
             }
             listed => listed.map_err(failed)?,
         };
+        *cache = ManifestCache::of(&listing);
         let own = listing.line(self.node.cluster_id());
         let contradiction = match own {
             Some(own) => self.contradiction(own).await?,
@@ -122,12 +134,15 @@ impl Backups {
             && (expected.is_some() || !self.continues(head)?)
         {
             let error = format!("{location} would restore cluster {}, not this one", head.title());
-            return Ok(Verdict { has_rival: own.is_some_and(Line::has_data), ..Verdict::failed(error) });
+            let has_rival = own.is_some_and(Line::has_data);
+            let succeeded_after =
+                (has_rival && run.is_done && location.is_named_by(&run.to)).then_some(run.number);
+            return Ok(Verdict { has_rival, succeeded_after, ..Verdict::failed(error) });
         }
         let restorable = head.and_then(|head| head.spans().pop()).map(|span| span.to).unwrap_or_default();
         let error = expected.and_then(|expected| shortfall(&location, head, expected, scheduled.as_deref()));
         let cleared = Some(location.to_string());
-        Ok(Verdict { error, has_rival: false, restorable_ms: Some(restorable.time_ms), cleared })
+        Ok(Verdict { error, restorable_ms: Some(restorable.time_ms), cleared, ..Verdict::default() })
     }
 
     /// Whether this cluster was restored from that line.

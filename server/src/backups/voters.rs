@@ -73,6 +73,7 @@ impl VoterGuard for Backups {
             Some(None) => return Ok(()),
             Some(Some(members)) if members.cover(voters) => return Ok(()),
             Some(Some(_)) => "the newest backup lacks a majority of the future voters",
+            // If a failed run has left a backup, the calls to former addresses prevent its restore.
             None if has_no_backup => return Ok(()),
             None => "the primary cannot read which members the newest backup has",
         };

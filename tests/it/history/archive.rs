@@ -21,7 +21,7 @@ async fn hits(cluster: &Cluster, flags: &str) -> i64 {
     lines.filter_map(|line| line["value"].as_i64()).sum()
 }
 
-async fn restore(cluster: &Cluster, words: &[&str]) -> (Cluster, cli::Run) {
+pub(super) async fn restore(cluster: &Cluster, words: &[&str]) -> (Cluster, cli::Run) {
     let mut restored = Cluster::new(Setup { secured: cluster.setup.secured, ..Setup::bare(1) }).await;
     let mut command = restored.server("S1").command(&["cluster", "restore"]);
     command.arg(cluster.dir().join("backups")).args(words).args(restored.server("S1").identity());

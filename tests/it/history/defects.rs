@@ -6,6 +6,7 @@ use std::os::unix::fs::FileExt as _;
 use quorate_harness::{Cluster, Setup, Signal, ensure};
 use serde_json::json;
 
+use super::archive::restore;
 use super::{begin_archive, sh, until_archived, write};
 
 async fn gauge(cluster: &Cluster, name: &str) -> u64 {
@@ -97,16 +98,30 @@ async fn an_exact_copy_deletes_no_backup_and_raises_the_alarm() {
 
 #[tokio::test]
 async fn old_disks_write_nothing_beside_later_backups_even_when_they_have_overtaken_them() {
-    let cluster = Cluster::start(1).await;
+    check_old_disks(Cluster::start(1).await).await;
+}
+
+#[tokio::test]
+async fn old_disks_write_nothing_beside_later_backups_before_cluster_version_5() {
+    let recorded = Cluster::new(Setup { secured: true, ..Setup::bare(1) }).await;
+    let recording = concat!(env!("CARGO_MANIFEST_DIR"), "/pins/archive.tar.gz");
+    sh(&recorded, &format!("tar -xzf '{recording}'")).await.expect(0);
+    check_old_disks(restore(&recorded, &[]).await.0).await;
+}
+
+async fn check_old_disks(cluster: Cluster) {
     let server = cluster.server("S1");
     let data = server.data.display();
     begin_archive(&cluster).await;
     server.stop(Signal::TERM).await.expect(0);
     sh(&cluster, &format!("cp -a '{data}' copy")).await.expect(0);
     cluster.restart("S1").await;
-    let add = |times: u32| format!("for _ in $(seq {times}); do quorate client add 1; done");
+    let add = |times: u32| format!("for _ in $(seq {times}); do quorate client add later 1; done");
     sh(&cluster, &add(10)).await.expect(0);
     server.stop(Signal::TERM).await.expect(0);
+    // With this record, a listing of the whole location fails.
+    let damaged = "backups/lineage-0123456789ab";
+    sh(&cluster, &format!("mkdir {damaged}; touch {damaged}/takeover.json")).await.expect(0);
     let objects = async || sh(&cluster, "find backups/ -type f | sort").await.expect(0).stdout;
     let before = objects().await;
 
@@ -117,7 +132,10 @@ async fn old_disks_write_nothing_beside_later_backups_even_when_they_have_overta
     sh(&cluster, &add(20)).await.expect(0);
     server.stop(Signal::TERM).await.expect(0);
     assert_eq!(objects().await, before);
-    sh(&cluster, "quorate export --from backups").await.expect(0).says(r#""value":10"#);
+    sh(&cluster, &format!("rm -r {damaged}; quorate export --from backups"))
+        .await
+        .expect(0)
+        .says(r#""later","value":10"#);
 
     sh(&cluster, "mkdir old; mv backups/* old").await.expect(0);
     cluster.restart("S1").await;

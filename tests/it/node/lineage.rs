@@ -317,12 +317,61 @@ async fn a_server_stores_the_addresses_of_the_voters_before_the_first_backup() {
 }
 
 #[tokio::test]
+async fn a_cluster_that_was_taken_for_lost_keeps_a_restore_from_choosing_its_successor() {
+    let site = Site::new().await;
+    let flags = ["--restore-from", &site.backups];
+    site.boot(&flags).await;
+    site.run("backup schedule --every 1h --to backups").await.expect(0);
+    until("the run is recorded", async || {
+        let report = site.run("backup schedule --json").await.ok()?.json();
+        ensure(report["age_ms"].is_u64(), report)
+    })
+    .await;
+    site.node().stop(Signal::TERM).await.expect(0);
+    let aside = site.cluster.dir().join("aside");
+    fs::rename(&site.node().data, &aside).unwrap();
+    site.boot(&flags).await;
+    site.until_backed_up(&site.backups).await;
+    site.lose_disk().await;
+
+    fs::rename(&aside, &site.node().data).unwrap();
+    site.boot(&flags).await;
+    until("the original has a second backup", async || {
+        let backups: Vec<Value> = site.run("backup list backups --json").await.ok()?.parse();
+        ensure(backups.iter().any(|backup| backup["manifest"]["run"] == 2), backups)
+    })
+    .await;
+    site.lose_disk().await;
+    site.start(&flags);
+    until_waits(site.node(), "does not continue").await;
+}
+
+#[tokio::test]
 async fn a_server_calls_the_address_of_a_voter_that_left_before_it_joined() {
-    let mut cluster = Cluster::start(1).await;
+    let cluster = Cluster::start(1).await;
     let backups = cluster.dir().join("backups").display().to_string();
     fs::create_dir(&backups).expect("a directory");
     cluster.soon(&format!("backup schedule --every 1h --to {backups}")).await;
     cluster.soon(&format!("backup verify {backups}")).await;
+    check_calls_after_replacements(cluster).await;
+}
+
+/// The primary then allows any change of the voters, although the run may have left a backup.
+#[tokio::test]
+async fn a_server_calls_former_addresses_although_no_backup_has_succeeded() {
+    let cluster = Cluster::start(1).await;
+    // Each run fails at this part, which the cluster has not written.
+    let backups = cluster.dir().join("backups");
+    let day =
+        backups.join(format!("archive-{:.12}/19700101", cluster.own_status("S1").await.unwrap().cluster_id));
+    fs::create_dir_all(&day).unwrap();
+    fs::write(day.join(format!("{0:020}-{0:020}-0.zst", 1_000_000)), "").unwrap();
+    cluster.soon(&format!("backup schedule --every 1h --to {}", backups.display())).await;
+    cluster.until_logged("S1", "scheduled backup failed").await;
+    check_calls_after_replacements(cluster).await;
+}
+
+async fn check_calls_after_replacements(mut cluster: Cluster) {
     let first = cluster.server("S1").peer.address();
     for (old, new) in [("S1", "S2"), ("S2", "S3")] {
         cluster.add(new);

@@ -1,0 +1,87 @@
+//! Finds objects under this cluster's id that it has not written: those of its original, or of a copy.
+//!
+//! Invariant: a cluster that has found itself behind its own backups writes nothing beside them. It will soon
+//! be further than those objects, so it remembers them in the setting `backup-conflict`. Before cluster
+//! version 5, the primary uses the file `DIR/node/backup-conflict` instead.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use quorate_backup::{BackupError, Line, LineageError, Location, Point, short_id};
+use quorate_cluster::node::ReadLevel;
+use quorate_machine::versions::VERSION_5;
+use quorate_machine::{BACKUP_CONFLICT, SystemCommand};
+use quorate_ports::ErrorResponse;
+use quorate_service::codec;
+use quorate_storage::fence::NODE;
+use quorate_storage::files;
+
+use super::{Backups, failed, refused};
+use crate::pipeline::deadline;
+
+impl Backups {
+    /// Fails if another cluster has written there under this id: the original of these disks, or a copy.
+    pub(super) async fn check_not_behind(&self, location: &Location) -> Result<(), ErrorResponse> {
+        let line = location.objects_of(self.node.cluster_id()).await.map_err(failed)?;
+        let end = line.end().revision;
+        let (known, version) = self
+            .pipeline
+            .look(|reader| Ok((reader.settings()?.backup_conflict(), reader.versions().cluster)))?;
+        let is_foreign =
+            (1..=end).contains(&known) || self.has_noted_conflict(&line).await || self.is_behind(end).await?;
+        if is_foreign && version < VERSION_5 {
+            self.note_conflict(line.end()).await.map_err(BackupError::Local).map_err(failed)?;
+        }
+        if is_foreign == (known == 0) && version >= VERSION_5 {
+            let value = if is_foreign { end } else { 0 }.to_string();
+            self.node
+                .run_system(&SystemCommand::Set { name: BACKUP_CONFLICT.to_owned(), value }, deadline())
+                .await?;
+        }
+        if !is_foreign {
+            return Ok(());
+        }
+        Err(refused(format!(
+            "{location} has revision {end} of this cluster, which these servers have not written. Either their disks \
+             are old copies, or a copy writes there too. To get those writes, restore them. To go on without them, \
+             choose another destination, or move the folders with the id {} away",
+            short_id(self.node.cluster_id())
+        )))
+    }
+
+    /// Whether the cluster, and not only this server, has not reached the revision.
+    async fn is_behind(&self, revision: u64) -> Result<bool, ErrorResponse> {
+        let lags = || self.pipeline.look(|reader| Ok(revision > reader.revision()));
+        Ok(lags()? && self.node.read_point(ReadLevel::Linearizable, deadline()).await.is_ok() && lags()?)
+    }
+
+    fn conflict_file(&self) -> PathBuf {
+        self.node.state().dir().join(NODE).join(BACKUP_CONFLICT)
+    }
+
+    async fn note_conflict(&self, object: Point) -> io::Result<()> {
+        let fs = Arc::clone(self.node.state().fs());
+        let file = self.conflict_file();
+        let write = move || files::write_with_parent(&*fs, &file, &codec::encode(&object));
+        self.node.state().blocking().run(write).await.flatten()
+    }
+
+    /// Whether the object that the file names is still there.
+    async fn has_noted_conflict(&self, line: &Line) -> bool {
+        let fs = Arc::clone(self.node.state().fs());
+        let file = self.conflict_file();
+        let noted = self.node.state().blocking().run(move || fs.read(&file)).await.flatten();
+        noted.is_ok_and(|noted| line.points().any(|object| codec::encode(&object) == noted))
+    }
+
+    /// Says why this cluster cannot have written all objects of its `line`.
+    pub(super) async fn contradiction(&self, line: &Line) -> Result<Option<LineageError>, ErrorResponse> {
+        let end = line.end().revision;
+        if self.is_behind(end).await? {
+            let evidence = format!("it has revision {end}, which this cluster has not reached");
+            return Ok(Some(LineageError::Diverged { cluster: line.id.clone(), evidence }));
+        }
+        Ok(line.check_one_history().err())
+    }
+}
