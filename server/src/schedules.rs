@@ -24,6 +24,8 @@ const POLL_MS: Millis = 250;
 const RETRY_MS: Millis = 2_000;
 /// The doctor reports a slot that has not fired after this many milliseconds.
 const LATE_MS: Millis = 60_000;
+/// A schedule follows a clock that is set back by more than this many milliseconds.
+const SET_BACK_MS: Millis = 60_000;
 
 /// Fires schedules whenever this server is the primary, until `stop` becomes true.
 pub(crate) fn start(pipeline: &Pipeline, stop: watch::Receiver<bool>) {
@@ -81,13 +83,16 @@ impl Scheduler {
 
     /// Logs the commands that are due at `now`. Returns the pause until the next round.
     async fn round(&mut self, now: Millis) -> Result<Millis, RequestError> {
-        let (active, authors, cloned_at) = self.pipeline.look(|reader| {
+        let knows_lead = self.pipeline.node().logged_time_lead().is_some();
+        let (active, authors, cloned_at, slew) = self.pipeline.look(|reader| {
             let mut active = reader.view(Schedules::NAME, schedules::states)?;
             active.retain(|(_, state)| !state.is_paused);
             let authors = authors_of(&active, reader)?;
             let clone = reader.provenance()?.fork.filter(|fork| fork.role == Role::Clone);
-            Ok((active, authors, clone.map_or(0, |clone| clone.first_revision)))
+            Ok((active, authors, clone.map_or(0, |clone| clone.first_revision), reader.slew()))
         })?;
+        // A new primary has not compared the clocks yet, so its time may still be ahead.
+        let now = if knows_lead { now } else { now.saturating_sub(slew.lead(now)) };
         let names = BTreeSet::from_iter(active.iter().map(|(name, _)| name));
         self.refused.retain(|name, _| names.contains(name));
 
@@ -145,7 +150,9 @@ fn step(
             None => state.since_ms,
             // One job stands for all slots that were missed.
             Some(slot) if slot <= now => now,
-            Some(_) => return None,
+            Some(slot) => {
+                return Some(schedules::Command::Fire(state.fire(name, corrected(state, slot, now)?)));
+            }
         };
         slots::first_after(&state.timing, from).map_err(|error| error.to_string())
     };
@@ -158,6 +165,18 @@ fn step(
     })
 }
 
+/// The next slot of a schedule, if a wrong clock has moved it ahead to `stored`.
+fn corrected(state: &State, stored: Millis, now: Millis) -> Option<Millis> {
+    if state.since_ms <= now + SET_BACK_MS {
+        return None;
+    }
+    let mut next = slots::first_after(&state.timing, now).ok()?;
+    if state.last.is_some_and(|(last, _)| last == next) {
+        next = slots::first_after(&state.timing, next).ok()?;
+    }
+    (next < stored).then_some(next)
+}
+
 /// Says why each schedule does not fire, unless a person has paused it.
 pub(crate) fn errors(pipeline: &Pipeline) -> Result<BTreeMap<String, String>, RequestError> {
     // Unlike the wall clock, the logged time stops in an outage.
@@ -166,11 +185,7 @@ pub(crate) fn errors(pipeline: &Pipeline) -> Result<BTreeMap<String, String>, Re
     let error = |(name, state): (String, State)| {
         let late = state.next_ms.and_then(|slot| now.checked_sub(slot)).filter(|late| *late > LATE_MS);
         let late = late.map(|late| format!("its job has been refused for {} s", late / 1_000));
-        let due = slots::first_after(&state.timing, now + LATE_MS).ok();
-        let is_ahead = state.next_ms.zip(due).is_some_and(|(next, due)| next > due);
-        let ahead =
-            is_ahead.then(|| "a wrong clock has moved it ahead; remove it, and add it again".to_owned());
-        Some((name, state.error.or(late).or(ahead)?))
+        Some((name, state.error.or(late)?))
     };
     Ok(all.into_iter().filter_map(error).collect())
 }

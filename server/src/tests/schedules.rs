@@ -1,4 +1,7 @@
-//! The rights with which schedules run, and the checks before they are logged.
+//! The rights with which schedules run, wrong clocks, and the checks before they are logged.
+
+use quorate_storage::task::Blocking;
+use tokio::time::sleep;
 
 use super::*;
 
@@ -56,4 +59,31 @@ async fn a_timing_without_slots_is_refused_in_every_kind_of_request() {
         }
     }
     assert_eq!(plain.get("", "/v1/schedules/list").await.1["schedules"], json!([]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn schedules_return_with_a_clock_that_was_ahead() {
+    const HOUR: u64 = 3_600_000;
+    let [primary, ..] = &simulated::start(Blocking::Inline, queueing).await;
+    let listed = async |queue: &str| {
+        let (_, text) = primary.ask(&format!("GET /v1/schedules/list?queue={queue}"), "").await;
+        text.parse::<Value>().unwrap()["schedules"][0].take()
+    };
+    let next = async |queue: &str| listed(queue).await["next_ms"].as_u64().unwrap();
+    primary.post("schedules/add", &schedule("often", &json!({ "every_ms": 1_000 }))).await;
+    primary.post("schedules/add", &schedule("hourly", &json!({ "every_ms": HOUR }))).await;
+    sleep(Duration::from_secs(1)).await;
+    let first = next("hourly").await;
+
+    primary.set_clocks_ahead(1_000 * HOUR);
+    sleep(Duration::from_secs(15)).await;
+    primary.post("schedules/add", &schedule("new", &json!({ "every_ms": HOUR }))).await;
+    assert_eq!(next("hourly").await, first + 1_000 * HOUR);
+
+    primary.set_clocks_ahead(0);
+    sleep(Duration::from_secs(5)).await;
+    assert_eq!(next("hourly").await, first + HOUR, "the first slot has fired early, and is not repeated");
+    assert_eq!(next("new").await, first);
+    assert!(listed("new").await["last_job"].is_null());
+    assert!(listed("often").await["last_ms"].as_u64().unwrap() < first);
 }

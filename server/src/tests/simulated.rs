@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -17,6 +18,7 @@ use quorate_storage::medium::Medium;
 use quorate_storage::ram::Memory;
 use quorate_storage::simulated::SimDisk;
 use quorate_storage::task::Blocking;
+use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
@@ -60,11 +62,14 @@ impl Listen for Port {
 }
 
 /// A wall clock that follows the simulated time.
-struct Wall(Instant);
+struct Wall {
+    start: Instant,
+    ahead: AtomicU64,
+}
 
 impl Clock for Wall {
     fn wall(&self) -> Millis {
-        1_800_000_000_000 + self.0.elapsed().as_millis() as Millis
+        1_800_000_000_000 + self.start.elapsed().as_millis() as Millis + self.ahead.load(Ordering::Relaxed)
     }
 }
 
@@ -72,9 +77,22 @@ pub(crate) struct Simulated {
     pub(crate) handle: Handle,
     pub(crate) disk: SimDisk,
     network: Arc<Network>,
+    clock: Arc<Wall>,
 }
 
 impl Simulated {
+    /// Sets how far the wall clocks of all servers are ahead.
+    pub(crate) fn set_clocks_ahead(&self, ahead: Millis) {
+        self.clock.ahead.store(ahead, Ordering::Relaxed);
+    }
+
+    /// Sends a command that must succeed to a path below `/v1/`. Returns its reply.
+    pub(crate) async fn post(&self, path: &str, body: &Value) -> Value {
+        let (status, text) = self.ask(&format!("POST /v1/{path}"), &body.to_string()).await;
+        assert_eq!(status, 200, "{text}");
+        serde_json::from_str(&text).unwrap()
+    }
+
     /// Begins a request whose body never arrives.
     pub(crate) async fn stall(&self) -> Box<dyn Stream> {
         let address = self.handle.url().trim_start_matches("http://");
@@ -109,7 +127,7 @@ pub(crate) async fn start_within(
     configure: impl Fn(Builder) -> Builder,
 ) -> [Simulated; 3] {
     let (network, mut members) = (Arc::new(Network::default()), Vec::<Simulated>::new());
-    let clock = Arc::new(Wall(Instant::now()));
+    let clock = Arc::new(Wall { start: Instant::now(), ahead: AtomicU64::new(0) });
     for (number, memory) in (1..).zip(memory) {
         let (name, disk) = (format!("S{number}"), SimDisk::new(number));
         let (http, peer) = (format!("127.0.0.{number}:1"), format!("127.0.0.{number}:2"));
@@ -132,7 +150,7 @@ pub(crate) async fn start_within(
             }
         }
         disk.set_sync_time(Part::Log, SYNC);
-        members.push(Simulated { handle, disk, network: Arc::clone(&network) });
+        members.push(Simulated { handle, disk, network: Arc::clone(&network), clock: Arc::clone(&clock) });
     }
     members.try_into().ok().expect("three servers")
 }

@@ -33,7 +33,7 @@ pub struct State {
     pub author: Option<u64>,
     /// The revision of that command.
     pub revision: u64,
-    /// If it has no next slot yet, that is the first one after this time.
+    /// The time from which its next slot is computed.
     pub since_ms: Millis,
     /// The only slot that can fire.
     pub next_ms: Option<Millis>,
@@ -52,7 +52,8 @@ impl State {
         self.next_ms = None;
     }
 
-    /// The command that fires the stored slot of the schedule `name`, if there is one.
+    /// The command that fires the stored slot of the schedule `name`, if there is one. With an earlier
+    /// `next_ms`, it only replaces that slot.
     pub fn fire(&self, name: String, next_ms: Millis) -> Fire {
         Fire { name, revision: self.revision, slot_ms: self.next_ms, next_ms }
     }
@@ -188,14 +189,21 @@ fn unchanged(tables: &Tables<'_>, name: &String, revision: u64) -> Option<State>
 /// If the queue refuses the job, the slot stays due.
 pub(super) fn fire(tables: &mut Tables<'_>, context: &mut Context<'_>, fire: Fire) -> Result<bool, Refusal> {
     let Fire { name, revision, slot_ms, next_ms } = fire;
-    let is_next = |state: &State| state.next_ms == slot_ms && next_ms > slot_ms.unwrap_or(state.since_ms);
+    let is_next = |state: &State| {
+        state.next_ms == slot_ms && slot_ms.map_or(next_ms > state.since_ms, |slot| next_ms != slot)
+    };
     let Some(mut state) = unchanged(tables, &name, revision).filter(is_next) else { return Ok(false) };
-    if let Some(slot) = slot_ms {
+    if let Some(slot) = slot_ms.filter(|slot| *slot < next_ms) {
         tables.check(state.last.is_none_or(|(last, _)| last < slot), "no slot of a schedule fires twice");
         let job = tables.get(&JOBS, &name);
         tables.check(job.is_some(), "every schedule has a job");
         let Some(job) = job else { return Ok(false) };
         state.last = Some((slot, unique::submit(tables, context, job, slot)?.id));
+    }
+    // Only a wrong clock has fired such a slot.
+    state.last.take_if(|(last, _)| *last >= next_ms);
+    if slot_ms.is_some() {
+        state.since_ms = context.wall_time();
     }
     state.next_ms = Some(next_ms);
     tables.put(&STATES, &name, &state);
