@@ -202,9 +202,10 @@ where
                 }
             }
             Note::Finished { token, is_settled } => {
-                // Jobs that may have killed a worker run one after the other, and no event announces the next.
-                member.may_have_jobs |=
-                    member.jobs.remove(&token).is_some_and(|held| held.task.claim.attempt > 1);
+                // A job that may have killed a worker limits the concurrency, and no event announces a free place.
+                member.may_have_jobs =
+                    member.may_have_jobs || member.jobs.values().any(|held| held.task.claim.attempt > 1);
+                member.jobs.remove(&token);
                 // The heartbeat returns the job, or frees its key.
                 self.owes_heartbeat |= !is_settled;
                 self.may_be_empty = true;
@@ -373,6 +374,8 @@ where
         match self.request(member, link.acknowledge(asked, token)).await {
             Ok(Some(standing)) => {
                 member.acknowledged = asked;
+                // After an eviction, a new member gets slots only once it has sent a heartbeat.
+                self.owes_heartbeat |= member.owns.is_empty();
                 // After a resize, there may be jobs for this worker.
                 member.may_have_jobs = true;
                 member.update_standing(&standing, sent);

@@ -223,10 +223,10 @@ export class Member {
         const { handler, onFailure } = this.#worker;
         const job = new JobRun(claim, () => this.#remainingMs > 0, handler, onFailure);
         const settle = (isReported: boolean) => {
+            // A job that may have killed a worker limits the concurrency, and no event announces a free place.
+            this.#mayHaveJobs ||= [...this.#jobs.keys()].some((each) => each.claim.attempt > 1);
             this.#jobs.delete(job);
             this.#mayBeEmpty = true;
-            // Jobs that may have killed a worker run one after the other, and no event announces the next.
-            this.#mayHaveJobs ||= claim.attempt > 1;
             if (isReported) this.#wake();
             else this.#heartbeatSoon();
         };

@@ -348,3 +348,25 @@ async fn the_first_200_queues_have_metrics() {
     let age = of_a("oldest_job_age_seconds");
     until("the oldest job ages", async || secured.scrape().await.get([&age])[0] >= 1.0).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_hung_handler_ages_until_it_frees_its_key() {
+    let [primary, ..] = &simulated::start(Blocking::Inline, queueing).await;
+    let age = async || {
+        let (_, text) = primary.ask("GET /metrics", "").await;
+        let series = r#"quorate_queue_oldest_handler_age_seconds{queue="default"} "#;
+        text.lines().find_map(|line| line.strip_prefix(series)).unwrap().to_owned()
+    };
+    let join = json!({ "worker": "W", "lease_ms": 600_000 });
+    let member = primary.post("jobs/join", &join).await["member"].take();
+    primary.post("jobs/acknowledge", &json!({ "member": member, "epoch": 1, "phase": 2 })).await;
+    primary.post("jobs/submit", &json!({ "payload": "", "key": "a" })).await;
+    let job = primary.post("queues/take", &json!({ "member": member, "count": 1 })).await["jobs"][0].take();
+    sleep(Duration::from_millis(3_100)).await;
+    assert_eq!(age().await, "3");
+    let fail = json!({ "id": job["id"], "token": job["token"], "error": "x", "still_running": true });
+    primary.post("queues/fail", &fail).await;
+    assert_eq!(age().await, "3");
+    primary.post("queues/renew", &json!({ "member": member, "after": job["token"] })).await;
+    assert_eq!(age().await, "0");
+}

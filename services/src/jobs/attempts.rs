@@ -3,6 +3,7 @@
 use quorate_service::{Context, Refusal, Table, Tables};
 
 use super::desk::{Desk, FAILURES, JOBS, clear_holder, held};
+use super::pools::SUSPECTS;
 use super::stored::{Job, SERVICE};
 use super::work::{Ended, Fail, MAX_TRACEBACK_BYTES, Postpone};
 use super::{
@@ -130,6 +131,7 @@ pub(crate) fn postpone(
     tables.count_down("a job's number of attempts", &mut job.attempts, 1);
     job.due_ms = context.time() + delay_ms;
     let mut desk = Desk::open(tables, context, &job.queue);
+    desk.discard(&SUSPECTS, &id);
     let state = desk.first_state(id, &job);
     desk.set_state(id, &mut job, state);
     desk.close();

@@ -5,7 +5,9 @@ use std::ops::{Bound, ControlFlow};
 use quorate_service::{Millis, View};
 
 use super::desk::{FAILURES, JOBS, QUEUES, STATE};
-use super::stored::{Queue, is_paused};
+use super::members::members;
+use super::pools::{Hold, holds};
+use super::stored::{MEMBERS, Queue, is_paused};
 use super::{Counts, oldest, places};
 
 /// The figures of one queue.
@@ -23,6 +25,8 @@ pub struct QueueCensus {
     pub is_paused: bool,
     /// The logged time since which its oldest ready job has been due.
     pub ready_since: Option<Millis>,
+    /// The logged time at which its oldest handler began. One that only holds a key counts too.
+    pub running_since: Option<Millis>,
 }
 
 /// Returns the number of all queues.
@@ -43,6 +47,7 @@ pub fn first(view: &View<'_>, most: usize) -> Vec<QueueCensus> {
         failures: view.get(&FAILURES, &name).unwrap_or(0),
         is_paused: is_paused(view, &name),
         ready_since: ready_since(view, &name, &queue),
+        running_since: members(view, &name).into_iter().filter_map(|id| running_since(view, id)).min(),
         name,
     };
     rows.into_iter().map(census).collect()
@@ -54,4 +59,14 @@ fn ready_since(view: &View<'_>, name: &str, queue: &Queue) -> Option<Millis> {
         (0..).zip(queue.plain).filter_map(|(level, front)| places::first_ready(view, name, level, front));
     let keyed = if queue.levels == 0 { Vec::new() } else { oldest::of_each_level(view, name) };
     plain.chain(keyed).filter_map(|id| view.get(&JOBS, &id)).map(|job| job.due_ms).min()
+}
+
+/// When the oldest handler of a member began.
+fn running_since(view: &View<'_>, member: u64) -> Option<Millis> {
+    let id = match holds(view, member, 0, 1).pop() {
+        Some((_, Hold::Key { claimed_ms, .. })) => return Some(claimed_ms),
+        Some((_, Hold::Job(id))) => id,
+        None => view.get(&MEMBERS, &member)?.job,
+    };
+    view.get(&JOBS, &id).map(|job| job.claimed_ms)
 }

@@ -327,6 +327,7 @@ pub(super) fn retry(tables: &mut Tables<'_>, context: &mut Context<'_>, id: u64)
     if job.state == State::Cancelled && desk.queue.counts.open() >= MAX_OPEN {
         return Err(Refusal::of("queue_full.retry").with("queue", &job.queue).with_status(429));
     }
+    desk.discard(&pools::SUSPECTS, &id);
     let state = desk.first_state(id, &job);
     desk.set_state(id, &mut job, state);
     desk.close();

@@ -5,16 +5,16 @@
 //!
 //! Invariants:
 //! - The key of a [`Hold::Key`] has [`NOBODY`] as its head.
-//! - A member runs at most one of the [`SUSPECTS`].
+//! - A member gets no job beyond the limit of any of the [`SUSPECTS`] that it runs.
 
 use std::collections::BTreeSet;
 
-use quorate_service::{Context, Refusal, Table, Tables};
+use quorate_service::{Context, Millis, Refusal, Tables};
 
 use super::desk::{Desk, JOBS, PAYLOADS};
 use super::members::{self, usable};
-use super::pools::{self, HOLDS, Hold, POOLS, Pool, holds, pool};
-use super::stored::{Job, MEMBERS, Member, NOBODY, SERVICE, is_paused};
+use super::pools::{self, HOLDS, Hold, POOLS, Pool, SUSPECTS, holds, pool};
+use super::stored::{Job, MEMBERS, Member, NOBODY, is_paused};
 use super::work::{MAX_CONCURRENCY, Renew, Renewed, Take, Taken, TakenJob};
 use super::{MAX_PROGRESS_BYTES, cut};
 
@@ -26,10 +26,10 @@ const TAKEN_BYTES: usize = 128 << 10;
 const MAX_LISTED: usize = 2 * MAX_CONCURRENCY as usize;
 /// What reading a hold costs, as a number of bytes.
 const HOLD_BYTES: usize = 256;
-
-/// Jobs whose last attempt was lost together with those of other jobs. Any of them may have killed the worker,
-/// so each gets one more attempt, apart from the others.
-pub(super) const SUSPECTS: Table<u64, ()> = Table::of(SERVICE, "suspects");
+/// Each loss divides the limit of a suspect by this number.
+const SPLIT: u32 = if cfg!(test) { 2 } else { 4 };
+/// How long a suspect waits for a worker to get below its limit. It holds up newer jobs meanwhile.
+const DRAIN_MS: Millis = 60_000;
 
 impl Desk<'_, '_, '_> {
     /// Keeps the jobs of this job's key waiting until its worker no longer lists it. Returns false if
@@ -39,11 +39,11 @@ impl Desk<'_, '_, '_> {
         let Some(key) = job.key.as_ref().filter(|_| self.tables.get(&HOLDS, &row).is_some()) else {
             return false;
         };
-        self.tables.put(&HOLDS, &row, &Hold::Key(key.clone()));
+        self.tables.put(&HOLDS, &row, &Hold::Key { key: key.clone(), claimed_ms: job.claimed_ms });
         self.update_line(key, |_, line| line.head = NOBODY);
-        let pool = pool(self.tables, job.member);
-        if pool.suspect == Some(job.token) {
-            self.tables.put(&POOLS, &job.member, &Pool { suspect: None, ..pool });
+        let mut pool = pool(self.tables, job.member);
+        if pool.limits.remove(&job.token).is_some() {
+            self.tables.put(&POOLS, &job.member, &pool);
         }
         true
     }
@@ -54,26 +54,23 @@ impl Desk<'_, '_, '_> {
         let error = error.filter(|_| !pool.has_stopped);
         let all = holds(self.tables, member, 0, usize::MAX);
         for (token, hold) in &all {
-            let is_spared = error.is_some() && all.len() > 1 && self.becomes_suspect(hold);
+            let is_spared = error.is_some() && self.spare(hold, pool.held);
             self.end_hold(member, *token, hold, error.filter(|_| !is_spared));
         }
         self.tables.remove(&POOLS, &member);
         all.len()
     }
 
-    /// Adds a job in its last attempt to the [`SUSPECTS`], once. One with a single attempt never runs again.
-    fn becomes_suspect(&mut self, hold: &Hold) -> bool {
+    /// Lets a job that was lost as one of `held` repeat its last attempt in a smaller group, if there is one.
+    /// A job with a single attempt never runs again.
+    fn spare(&mut self, hold: &Hold, held: u32) -> bool {
         let Hold::Job(id) = hold else { return false };
-        let is_last = |job: Job| job.attempts >= job.most_attempts.max(2);
-        let is_new = self.tables.get(&JOBS, id).is_some_and(is_last) && !self.is_suspect(*id);
-        if is_new {
-            self.tables.put_new(&SUSPECTS, id, &());
-        }
-        is_new
-    }
-
-    fn is_suspect(&self, id: u64) -> bool {
-        self.tables.get(&SUSPECTS, &id).is_some()
+        let group = self.tables.get(&SUSPECTS, id).map_or(held, |limit| limit.min(held));
+        let may_repeat = |job: &Job| group > 1 && job.attempts >= job.most_attempts.max(2);
+        let Some(job) = self.tables.get(&JOBS, id).filter(may_repeat) else { return false };
+        self.tables.put(&JOBS, id, &Job { due_ms: self.context.time(), ..job });
+        self.tables.put(&SUSPECTS, id, &group.div_ceil(SPLIT));
+        true
     }
 
     /// Returns a job to the queue, or frees a key. The attempt counts only if it has an `error`.
@@ -84,22 +81,28 @@ impl Desk<'_, '_, '_> {
                 Some(job) => self.take_back(*id, job, error),
                 None => self.tables.check(false, "every held job is stored"),
             },
-            Hold::Key(key) => self.advance_key(key.clone(), NOBODY),
+            Hold::Key { key, .. } => self.advance_key(key.clone(), NOBODY),
         }
     }
 
-    /// The job that a member would get next.
-    fn next_for(&mut self, member: &Member, pool: Pool) -> Option<u64> {
-        if pool.held >= MAX_CONCURRENCY || is_paused(self.tables, &self.name) {
+    /// The job that a member would get next, and its limit if it is a suspect.
+    fn next_for(&mut self, member: &Member, pool: &Pool) -> Option<(u64, Option<u32>)> {
+        let most = pool.limits.values().copied().min().unwrap_or(MAX_CONCURRENCY);
+        if pool.held >= most || is_paused(self.tables, &self.name) {
             return None;
         }
         let (id, _) = self.pick(&usable(&self.queue.ring, member), 0)?;
-        (pool.suspect.is_none() || !self.is_suspect(id)).then_some(id)
+        let limit = self.tables.get(&SUSPECTS, &id);
+        let has_waited = |job: Job| job.due_ms + DRAIN_MS <= self.context.time();
+        let may_start = limit.is_none_or(|limit| pool.held < limit)
+            || pool.limits.is_empty() && self.tables.get(&JOBS, &id).is_some_and(has_waited);
+        may_start.then_some((id, limit))
     }
 
     /// Whether `take` would give the member anything above the token `after`.
     fn has_more(&mut self, id: u64, member: &Member, after: u64) -> bool {
-        !holds(self.tables, id, after, 1).is_empty() || self.next_for(member, pool(self.tables, id)).is_some()
+        !holds(self.tables, id, after, 1).is_empty()
+            || self.next_for(member, &pool(self.tables, id)).is_some()
     }
 
     /// Adds a running job to a reply. Returns the size of its payload, in bytes.
@@ -145,14 +148,12 @@ pub(crate) fn take(tables: &mut Tables<'_>, context: &mut Context<'_>, take: Tak
             }
             continue;
         }
-        let Some(number) = desk.next_for(&member, pool) else { break };
+        let Some((number, limit)) = desk.next_for(&member, &pool) else { break };
         let Some(mut job) = desk.tables.get(&JOBS, &number) else { break };
         desk.begin_attempt(number, &mut job, id, &member);
         desk.tables.put_new(&HOLDS, &(id, job.token), &Hold::Job(number));
         pool.held += 1;
-        if job.attempts > 1 && desk.is_suspect(number) {
-            pool.suspect = Some(job.token);
-        }
+        pool.limits.extend(limit.map(|limit| (job.token, limit)));
         after = job.token;
         bytes += desk.deliver(number, job, &mut jobs);
     }
@@ -198,10 +199,11 @@ pub(crate) fn renew(
     }
     let pool = pool(desk.tables, id);
     let (is_off_ring, has_stopped) = (!takes_jobs, pool.has_stopped || last);
-    if (is_off_ring, has_stopped) != (pool.is_off_ring, pool.has_stopped) {
+    let changes_ring = is_off_ring != pool.is_off_ring;
+    if changes_ring || has_stopped != pool.has_stopped {
         desk.tables.put(&POOLS, &id, &Pool { is_off_ring, has_stopped, ..pool });
     }
-    if is_off_ring != pool.is_off_ring {
+    if changes_ring {
         desk.resize();
         // The resize may have changed the member's row.
         member = desk.tables.get(&MEMBERS, &id).unwrap_or(member);

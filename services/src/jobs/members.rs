@@ -6,11 +6,12 @@ use std::ops::{Bound, ControlFlow};
 use quorate_service::{Context, Millis, Readable, Refusal, Table, Tables};
 
 use super::desk::{Desk, JOBS, PAYLOADS, ensure_queue};
+use super::pools::{POOLS, Pool, pool};
 use super::ring::{Slots, assign};
 use super::stored::{Job, MEMBERS, Member, NOBODY, Ring, SERVICE, is_paused};
 use super::{
     Claim, MAX_LEASE_MS, MAX_MEMBERS, MAX_NAME_BYTES, MAX_PROGRESS_BYTES, MIN_LEASE_MS, Phase, Reply,
-    RingEvent, Standing, State, check_queue, cut, names, pools, tokens,
+    RingEvent, Standing, State, check_queue, cut, names, tokens,
 };
 
 /// The next check of each lease: uptime, member. A heartbeat does not move the row. Instead, a
@@ -139,11 +140,16 @@ impl Desk<'_, '_, '_> {
     /// Ends phase 1: distributes the slots among the current members.
     fn compute_ring(&mut self) {
         let ids = members(self.tables, &self.name);
-        let rows: Vec<(u64, Member)> =
-            ids.into_iter().filter_map(|id| Some((id, self.tables.get(&MEMBERS, &id)?))).collect();
-        let owners = rows.iter().filter(|(id, _)| !pools::pool(self.tables, *id).is_off_ring);
+        let is_on_ring = |id: &u64| !pool(self.tables, *id).is_off_ring;
+        let rows: Vec<(u64, Member)> = ids
+            .into_iter()
+            .filter_map(|id| Some((id, self.tables.get(&MEMBERS, &id)?)))
+            .filter(|(id, member)| member.epoch > 0 || is_on_ring(id))
+            .collect();
+        let owners = rows.iter().filter(|(id, _)| is_on_ring(id));
         let names: Vec<String> = owners.map(|(_, member)| member.name.clone()).collect();
         let shares = BTreeMap::from_iter(names.iter().zip(assign(&names)));
+        self.queue.ring.pending = rows.len() as u32;
         for (id, mut member) in rows {
             member.next = shares.get(&member.name).copied().unwrap_or_default();
             member.epoch = self.queue.ring.epoch;
@@ -151,7 +157,6 @@ impl Desk<'_, '_, '_> {
         }
         self.queue.ring.changed = false;
         self.queue.ring.sync = self.context.revision();
-        self.queue.ring.pending = self.queue.members;
     }
 
     /// Ends phase 2: the new slots take effect.
@@ -201,6 +206,18 @@ impl Desk<'_, '_, '_> {
         }
     }
 
+    /// Keeps the members that are not on the ring yet off it, until their next `renew`. In a crash loop,
+    /// most of them are dead, and their slots would be served by nobody.
+    fn defer_new_members(&mut self) {
+        for id in members(self.tables, &self.name) {
+            if let Some(pool) = self.tables.get(&POOLS, &id).filter(|pool| !pool.is_off_ring)
+                && self.tables.get(&MEMBERS, &id).is_some_and(|member| member.epoch == 0)
+            {
+                self.tables.put(&POOLS, &id, &Pool { is_off_ring: true, ..pool });
+            }
+        }
+    }
+
     /// Ends a membership. The member's jobs can be claimed again at once. Their attempts count only if
     /// the member was lost. Returns the number of its holds.
     fn end_membership(&mut self, id: u64, member: &Member, lost: bool) -> usize {
@@ -218,6 +235,9 @@ impl Desk<'_, '_, '_> {
         self.tables.count_down("a queue's number of workers", &mut self.queue.members, 1);
         self.tables.count_down(PENDING, &mut self.queue.ring.pending, u32::from(asked));
         self.emit_ring_event(Some(&member.name), if lost { "evicted" } else { "left" });
+        if lost {
+            self.defer_new_members();
+        }
         self.resize();
         holds
     }

@@ -4,7 +4,7 @@ use quorate_service::{Readable, Table};
 
 use super::attempts::{MAX_BACKOFFS, TRACEBACKS};
 use super::desk::{Desk, JOBS, PAYLOADS, RESULTS};
-use super::holds::SUSPECTS;
+use super::pools::SUSPECTS;
 use super::ring::{Slots, slot_of};
 use super::stored::{DROPS, Front, Job, LEVELS, LINES, SERVICE, first};
 use super::{KEPT, MAX_PRIORITY, SLOTS, State, tokens};

@@ -188,6 +188,31 @@ impl World {
         }
     }
 
+    fn submit(&mut self, count: usize) {
+        for _ in 0..count {
+            self.run(0, Step::Submit { key: None });
+        }
+    }
+
+    fn complete_all(&mut self, at: usize) {
+        while !self.workers[at].running.is_empty() {
+            self.end(at, 0, End::Complete);
+        }
+    }
+
+    /// The first worker takes jobs, and completes them unless one of the `killers` is among them. Returns
+    /// their number.
+    fn work(&mut self, killers: &[u64]) -> usize {
+        self.renew(0, true);
+        self.take(0, 8, false);
+        let taken = self.workers[0].running.len();
+        if self.workers[0].running.iter().any(|job| killers.iter().any(|id| job["id"] == *id)) {
+            self.replace(0, false);
+        }
+        self.complete_all(0);
+        taken
+    }
+
     fn field_of_all(&self, field: &str) -> Value {
         let result = |id| self.replicas.query("jobs", "result", &format!("id={id}")).unwrap();
         self.submitted.iter().map(|id| result(id).parse::<Value>().unwrap()[field].take()).collect()
@@ -202,23 +227,65 @@ impl World {
 }
 
 #[test]
-fn a_job_that_kills_its_workers_is_the_only_dead_letter() {
+fn jobs_that_kill_their_workers_are_the_only_dead_letters() {
+    // The second one arrives in each round in turn.
+    for arrival in 0..8 {
+        let mut world = World::new();
+        world.submit(5);
+        for round in 0..20 {
+            world.submit(usize::from(round == arrival));
+            world.work(&[3, 6]);
+        }
+        assert_eq!(world.field_of_all("state"), json!(["done", "done", "dead", "done", "done", "dead"]));
+    }
+}
+
+#[test]
+fn suspects_run_in_ever_smaller_groups_until_a_retry() {
     let mut world = World::new();
-    for _ in 0..5 {
-        world.run(0, Step::Submit { key: None });
-    }
-    let poison = world.submitted[2];
-    for _ in 0..20 {
-        world.renew(0, true);
-        world.take(0, 8, false);
-        if world.workers[0].running.iter().any(|job| job["id"] == poison) {
-            world.replace(0, false);
+    world.submit(6);
+    assert_eq!([(); 7].map(|()| world.work(&[6])), [6, 6, 6, 3, 3, 2, 1]);
+    world.post("jobs/retry", &json!({"id": 6})).unwrap();
+    world.submit(5);
+    assert_eq!(world.work(&[]), 6);
+}
+
+#[test]
+fn a_suspect_waits_only_for_a_while_for_a_job_that_never_ends() {
+    let mut world = World::new();
+    world.submit(3);
+    world.take(1, 1, false);
+    assert_eq!([(); 3].map(|()| world.work(&[3])), [2; 3]);
+    world.post("jobs/leave", &json!({"member": world.workers[0].member})).unwrap();
+    let held = [(); 4].map(|()| {
+        world.renew(1, true);
+        world.take(1, 8, false);
+        world.time += LEASE_MS / 3;
+        world.workers[1].running.len()
+    });
+    assert_eq!(held, [1, 1, 2, 2]);
+}
+
+#[test]
+fn a_crash_loop_with_new_names_starves_no_key() {
+    for has_healthy_worker in [false, true] {
+        let mut world = World::new();
+        // The jobs arrive when the loop has run for a lease.
+        for round in 0..16 {
+            for key in (0..6).filter(|_| round == 4) {
+                world.run(0, Step::Submit { key: Some(key) });
+            }
+            world.join(0);
+            for at in (0..=usize::from(has_healthy_worker)).cycle().take(6) {
+                world.renew(at, true);
+                world.take(at, 8, false);
+                world.complete_all(at);
+            }
+            world.time += LEASE_MS / 3;
+            world.replicas.apply(world.time, &[tick()]);
         }
-        while !world.workers[0].running.is_empty() {
-            world.end(0, 0, End::Complete);
-        }
+        assert_eq!(world.open_jobs(), 0, "with a healthy worker: {has_healthy_worker}");
     }
-    assert_eq!(world.field_of_all("state"), json!(["done", "done", "dead", "done", "done"]));
 }
 
 #[test]
@@ -266,9 +333,7 @@ proptest! {
             if world.open_jobs() == 0 {
                 break;
             }
-            while !world.workers[at].running.is_empty() {
-                world.end(at, 0, End::Complete);
-            }
+            world.complete_all(at);
             world.renew(at, true);
             world.take(at, 8, false);
         }

@@ -33,6 +33,11 @@ pub(super) fn add(scrape: &mut Scrape, pipeline: &Pipeline) -> Result<(), Reques
         "How long the oldest ready job of `queue` has been due; 0 if there is none",
         series(&|queue| queue.ready_since.map_or(0, |since| now.saturating_sub(since) / 1000)),
     );
+    scrape.gauges(
+        "queue_oldest_handler_age_seconds",
+        "How long the oldest handler of `queue` has run, also if it has timed out and still blocks its key",
+        series(&|queue| queue.running_since.map_or(0, |since| now.saturating_sub(since) / 1000)),
+    );
     scrape.gauges("queue_running", "Running jobs of `queue`", series(&|queue| queue.jobs.running));
     scrape.gauges("queue_dead_letters", "Dead letters of `queue`", series(&|queue| queue.jobs.dead));
     scrape.gauges("queue_workers", "Workers of `queue`", series(&|queue| queue.workers.into()));

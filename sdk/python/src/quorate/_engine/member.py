@@ -192,8 +192,8 @@ class Member:
             log.warning("job lost: %d: it was cancelled, or the worker's lease has ended", job.id)
         self._jobs.pop(job.token, None)
         self._may_be_empty = True
-        if job.attempt > 1:
-            # Jobs that may have killed a worker run one after the other, and no event announces the next.
+        if job.attempt > 1 or (not self._has_more and any(each.job.attempt > 1 for each in self._jobs.copy().values())):
+            # A job that may have killed a worker limits the concurrency, and no event announces a free place.
             self._has_more = True
         if not is_reported or is_overdue:
             self._heartbeat_soon()
