@@ -9,7 +9,8 @@ use super::*;
 const MIB: u64 = 1 << 20;
 
 async fn start(mib: [u64; 3]) -> [Simulated; 3] {
-    let services = |builder: crate::Builder| coordinating(builder.service(Counter).service(Register));
+    let services =
+        |builder: crate::Builder| coordinating(builder.service(Jobs).service(Counter).service(Register));
     let servers =
         simulated::start_within(mib.map(|mib| Memory::of(mib * MIB)), Blocking::Inline, services).await;
     // They ask each other for their memory.
@@ -20,6 +21,19 @@ async fn start(mib: [u64; 3]) -> [Simulated; 3] {
 async fn post(server: &Simulated, path: &str, body: &Value) -> (u16, Value) {
     let (status, text) = server.ask(&format!("POST /v1/{path}"), &body.to_string()).await;
     (status, serde_json::from_str(&text).unwrap())
+}
+
+/// Checks that the data shrinks shortly before the memory is full.
+async fn fill_until_the_data_shrinks(server: &Simulated, fill: impl AsyncFn()) {
+    let usage = || server.handle.node().memory_use().unwrap();
+    let mut peak = 0;
+    while usage().data > peak {
+        peak = usage().data;
+        fill().await;
+        assert!(!usage().is_full(), "{:?}", usage());
+    }
+    let percent = peak * 100 / usage().limit.unwrap();
+    assert!(percent >= 93, "the data has shrunk at {percent} %");
 }
 
 async fn set_documents(server: &Simulated, count: usize, bytes: usize) {
@@ -63,6 +77,25 @@ async fn a_small_server_refuses_a_watch_with_long_topics() {
     let topics = format!("&topic={}", "x".repeat(3_000)).repeat(3);
     let (status, problem) = primary.ask(&format!("GET /v1/watch?service=counter{topics}"), "").await;
     assert!(status == 400 && problem.contains("8192 bytes in all"), "{status} {problem}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn old_events_make_room_before_the_memory_is_full() {
+    let [primary, ..] = &start([6; 3]).await;
+    let adds = json!(vec![json!({ "counter": { "add": { "name": "x".repeat(30), "amount": 1 } } }); 500]);
+    fill_until_the_data_shrinks(primary, async || drop(primary.post("batch", &adds).await)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn finished_jobs_make_room_before_the_memory_is_full() {
+    let [primary, ..] = &start([16; 3]).await;
+    let submissions = json!(vec![json!({ "jobs": { "submit": { "payload": "x".repeat(2_000) } } }); 20]);
+    fill_until_the_data_shrinks(primary, async || {
+        let jobs = primary.post("batch", &submissions).await;
+        let cancel = |job: &Value| json!({ "jobs": { "cancel": { "id": job["id"] } } });
+        primary.post("batch", &jobs.as_array().unwrap().iter().map(cancel).collect()).await;
+    })
+    .await;
 }
 
 #[tokio::test(start_paused = true)]
