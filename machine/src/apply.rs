@@ -177,7 +177,11 @@ impl Machine {
         }
         let uses_session = delta.session != 0 && !built_in;
         // To other principals, a session does not exist.
-        if principal != 0 && uses_session && self.owners.of(delta.session) != principal {
+        if principal != 0
+            && uses_session
+            && self.owners.of(delta.session) != principal
+            && !self.is_shared_with(rows, delta.session, principal)?
+        {
             return Ok(Outcome { revision: self.revision, result: DeltaResult::SessionExpired });
         }
         if !uses_session || delta.sequence == 0 {
@@ -212,7 +216,7 @@ impl Machine {
                 }
                 Ok(outcome)
             }
-            Admission::Apply if self.rations_replies && self.sessions.exceeds_ration(delta) => {
+            Admission::Apply if self.rations_replies && self.exceeds_ration(rows, delta)? => {
                 Ok(Outcome { revision: self.revision, result: DeltaResult::SessionFull })
             }
             Admission::Apply => {
@@ -232,6 +236,18 @@ impl Machine {
                 Ok(outcome)
             }
         }
+    }
+
+    #[cold]
+    fn is_shared_with(&self, rows: &mut dyn Rows, session: u64, principal: u64) -> Result<bool, Damage> {
+        self.change(rows, sessions::NAMESPACE, |tables| sessions::users(tables, session).contains(&principal))
+    }
+
+    #[cold]
+    fn exceeds_ration(&self, rows: &mut dyn Rows, delta: &Delta<'_>) -> Result<bool, Damage> {
+        let is_shared =
+            self.change(rows, sessions::NAMESPACE, |tables| sessions::is_shared(tables, delta.session))?;
+        Ok(self.sessions.exceeds_ration(delta, is_shared))
     }
 
     /// The service that knows the text of a delta's refusal, unless the machine itself does.
@@ -301,7 +317,9 @@ impl Machine {
                 };
                 let closed = match command {
                     SessionCommand::Close { session } => Some(session),
-                    SessionCommand::Open { .. } | SessionCommand::KeepAlive { .. } => None,
+                    SessionCommand::Open { .. }
+                    | SessionCommand::OpenShared { .. }
+                    | SessionCommand::KeepAlive { .. } => None,
                 };
                 let sender = self.sender(rows, delta.author.principal)?;
                 let mut tables = Tables::new(rows, &self.scratch, sessions::NAMESPACE);

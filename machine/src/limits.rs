@@ -241,8 +241,11 @@ impl Machine {
         if self.has_orphans() {
             self.settle_sessions(rows)?;
             for session in Vec::from_iter(self.owners.orphans().take(ORPHANS_PER_ENTRY)) {
-                self.change(rows, sessions::NAMESPACE, |tables| sessions::end_orphan(tables, session))?;
-                self.session_ended(rows, session)?;
+                if self.change(rows, sessions::NAMESPACE, |tables| sessions::end_orphan(tables, session))? {
+                    self.session_ended(rows, session)?;
+                } else {
+                    self.owners.ended(session);
+                }
             }
         }
         Ok(())

@@ -1,5 +1,8 @@
 //! Sessions, which make retries harmless. This module opens, expires and closes them; [`replies`](super::replies)
 //! stores their replies. Their deadlines are on the uptime, so an outage ends no session.
+//!
+//! A client of the text port knows only its name, so it cannot notice that it has got a new session. Its
+//! session is therefore *shared*: it serves the tokens of all text ports, and outlasts them and a restore.
 
 use std::ops::{Bound, ControlFlow};
 
@@ -28,6 +31,10 @@ const EXPIRIES_PER_TICK: usize = 128;
 const NAMES: Table<String, u64> = Table::new("names");
 /// The sessions of principals by name. Each principal has names of its own.
 const OWNED_NAMES: Table<(u64, String), u64> = Table::new("owned_names");
+const SHARED_NAMES: Table<String, u64> = Table::new("shared_names");
+/// The last principals that have opened each shared session. Only they and its owner may use it.
+const USERS: Table<u64, Vec<u64>> = Table::new("users");
+const MAX_USERS: usize = 32;
 /// The uptime of each session's next check. Requests do not change it: if a tick finds that the
 /// session was used meanwhile, it sets a new deadline. Each open session has exactly one row here.
 const DEADLINES: Table<(u64, u64), ()> = Table::new("deadlines");
@@ -53,6 +60,12 @@ pub enum SessionCommand {
     Close {
         /// The number of the session.
         session: u64,
+    },
+    /// Opens a shared session with the longest time to live, or returns the open one with this name.
+    /// Only text ports may send this. Needs cluster version 5.
+    OpenShared {
+        /// The name of the client.
+        name: String,
     },
 }
 
@@ -148,12 +161,8 @@ pub(super) fn apply(
     let principal = sender.principal;
     match command {
         SessionCommand::Open { name, ttl_ms } => open(tables, name, ttl_ms, sender, now, id_base),
-        SessionCommand::KeepAlive { session: id } => {
-            let mut session = find(tables, id, principal)?;
-            session.touch(now);
-            session.write(tables, id);
-            Ok(reply(id, &session, false))
-        }
+        SessionCommand::OpenShared { name } => open_shared(tables, &name, sender, now, id_base),
+        SessionCommand::KeepAlive { session: id } => keep_alive(tables, id, principal, now),
         SessionCommand::Close { session: id } => {
             let session = find(tables, id, principal)?;
             let reply = reply(id, &session, false);
@@ -161,6 +170,46 @@ pub(super) fn apply(
             Ok(reply)
         }
     }
+}
+
+fn keep_alive(
+    tables: &mut Tables<'_>,
+    id: u64,
+    principal: u64,
+    now: Clocks,
+) -> Result<SessionReply, Refusal> {
+    let mut session = find(tables, id, principal)?;
+    session.touch(now);
+    session.write(tables, id);
+    Ok(reply(id, &session, false))
+}
+
+fn open_shared(
+    tables: &mut Tables<'_>,
+    name: &String,
+    sender: Sender,
+    now: Clocks,
+    id_base: u64,
+) -> Result<SessionReply, Refusal> {
+    let reply = match tables.get(&SHARED_NAMES, name) {
+        Some(id) => keep_alive(tables, id, 0, now)?,
+        // This also finds the session that the client had before cluster version 5.
+        None => open(tables, Some(name.clone()), Some(TTL_BOUNDS.1), sender, now, id_base)?,
+    };
+    let others = users(tables, reply.session).into_iter().filter(|user| *user != sender.principal);
+    let latest = Vec::from_iter(std::iter::once(sender.principal).chain(others).take(MAX_USERS));
+    tables.put(&USERS, &reply.session, &latest);
+    tables.put(&SHARED_NAMES, name, &reply.session);
+    Ok(reply)
+}
+
+/// The principals that share a session. There are none unless it is shared.
+pub(super) fn users(tables: &Tables<'_>, id: u64) -> Vec<u64> {
+    tables.get(&USERS, &id).unwrap_or_default()
+}
+
+pub(super) fn is_shared(tables: &Tables<'_>, id: u64) -> bool {
+    !users(tables, id).is_empty()
 }
 
 fn open(
@@ -244,14 +293,27 @@ fn expired(id: u64) -> Refusal {
         .with_status(410)
 }
 
-fn end(tables: &mut Tables<'_>, id: u64, session: Session) {
-    reply_rows::remove_all(tables, id, &session);
+/// Takes a session and its name from its owner.
+fn disown(tables: &mut Tables<'_>, id: u64, session: &Session) {
     match (&session.name, owner(tables, id)) {
+        // A shared session that has outlasted its owner has no such row.
+        (Some(name), 0) if tables.get(&NAMES, name) != Some(id) => {}
         (Some(name), 0) => tables.remove(&NAMES, name),
         (Some(name), principal) => tables.remove(&OWNED_NAMES, &(principal, name.clone())),
         (None, _) => {}
     }
     tables.remove(&OWNERS, &id);
+}
+
+fn end(tables: &mut Tables<'_>, id: u64, session: Session) {
+    reply_rows::remove_all(tables, id, &session);
+    disown(tables, id, &session);
+    if let Some(name) = &session.name
+        && is_shared(tables, id)
+    {
+        tables.remove(&SHARED_NAMES, name);
+        tables.remove(&USERS, &id);
+    }
     tables.remove(&DEADLINES, &(session.deadline, id));
     tables.remove(&SESSIONS, &id);
     let mut counts = tables.get(&COUNTS, &()).unwrap_or_default();
@@ -259,20 +321,32 @@ fn end(tables: &mut Tables<'_>, id: u64, session: Session) {
     tables.put(&COUNTS, &(), &counts);
 }
 
-/// Ends a session whose token has ended.
-pub(super) fn end_orphan(tables: &mut Tables<'_>, id: u64) {
+/// Ends a session whose token has ended, and returns true. A shared one only loses its owner.
+pub(super) fn end_orphan(tables: &mut Tables<'_>, id: u64) -> bool {
+    let ends = !is_shared(tables, id);
     match Session::read(tables, id) {
-        Some(session) => end(tables, id, session),
+        Some(session) if ends => end(tables, id, session),
+        Some(session) => disown(tables, id, &session),
         None => tables.check(false, "every owner has a session"),
     }
+    ends
 }
 
-/// Ends all sessions, and returns their numbers.
+/// Ends all sessions but the shared ones, and returns their numbers.
 pub(super) fn end_all(tables: &mut Tables<'_>) -> Vec<u64> {
-    std::iter::repeat_with(|| tick(tables, Millis::MAX))
-        .take_while(|ended| !ended.is_empty())
-        .flatten()
-        .collect()
+    let mut ended = Vec::new();
+    tables.range(&DEADLINES, (Bound::Unbounded, Bound::Unbounded), |(_, id), ()| {
+        ended.push(id);
+        ControlFlow::Continue(())
+    });
+    ended.retain(|id| !is_shared(tables, *id));
+    for &id in &ended {
+        match Session::read(tables, id) {
+            Some(session) => end(tables, id, session),
+            None => tables.check(false, "every deadline has a session"),
+        }
+    }
+    ended
 }
 
 /// The earliest uptime at which a session can expire.

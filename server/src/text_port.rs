@@ -33,6 +33,7 @@ use quorate_cluster::node::Node;
 use quorate_cluster::stages;
 use quorate_machine::delta::{Command, DeltaResult};
 use quorate_machine::number::whole;
+use quorate_machine::versions::VERSION_5;
 use quorate_machine::{SessionCommand, TTL_BOUNDS, secrets};
 use quorate_ports::line::{Input, MAX_LINE, Message, Offer, Reader, Request, refusal};
 use quorate_ports::pipelined::{BLOCKS_OF_PORT, OVERFLOW, Pipelined};
@@ -72,9 +73,16 @@ pub(crate) struct TextPort {
     transcript: Transcript,
     /// The memory for lines that wait behind unread answers.
     backlogs: Arc<Quota>,
-    /// A cache of the sessions' ids by the clients' names.
-    sessions: Mutex<HashMap<String, u64>>,
+    /// A cache of the sessions by the clients' names.
+    sessions: Mutex<HashMap<String, Session>>,
     finder: Finder,
+}
+
+#[derive(Clone, Copy)]
+struct Session {
+    id: u64,
+    /// False if it was opened before cluster version 5. It is then opened again after the upgrade.
+    is_shared: bool,
 }
 
 /// Why a request has no reply.
@@ -297,7 +305,8 @@ impl TextPort {
         let mut encoded = Vec::new();
         let checked = service.command_from_tagged_json(&tagged, &mut encoded);
         checked.map_err(|error| Failed::refused(error.to_string()))?;
-        let session = self.session(client).await?;
+        // If this fails, the client's command was not proposed, so it was certainly not applied.
+        let session = self.session(client).await.map_err(RequestError::not_applied)?;
         let acked = sequence.saturating_sub(KEPT);
         let command = Command { session, sequence, acked, ..Command::sessionless(service.name(), encoded) };
         let user = self.pipeline.identify(&self.caller).await?;
@@ -333,23 +342,30 @@ impl TextPort {
 
     /// Returns the id of the session with the client's name. Opens the session if it does not
     /// exist.
-    async fn session(&self, client: &str) -> Result<u64, Failed> {
-        if let Some(session) = self.sessions().get(client) {
-            return Ok(*session);
+    async fn session(&self, client: &str) -> Result<u64, RequestError> {
+        let cached = self.sessions().get(client).copied();
+        if let Some(Session { id, is_shared }) = cached
+            && (is_shared || self.pipeline.look(|reader| Ok(reader.versions().cluster < VERSION_5))?)
+        {
+            return Ok(id);
         }
-        let open = SessionCommand::Open { name: Some(client.to_owned()), ttl_ms: Some(TTL_BOUNDS.1) };
-        // If this fails, the client's command was not proposed, so it was certainly not applied.
-        let opened = self.pipeline.run_session(&self.caller, open).await;
-        let session = opened.map_err(|error| Failed { maybe_applied: false, ..error.into() })?.session;
+        let name = client.to_owned();
+        let is_shared = self.pipeline.has_version(VERSION_5).await?;
+        let open = if is_shared {
+            SessionCommand::OpenShared { name }
+        } else {
+            SessionCommand::Open { name: Some(name), ttl_ms: Some(TTL_BOUNDS.1) }
+        };
+        let id = self.pipeline.run_session(&self.caller, open).await?.session;
         let mut sessions = self.sessions();
         if sessions.len() >= MAX_NAMES {
             sessions.clear();
         }
-        sessions.insert(client.to_owned(), session);
-        Ok(session)
+        sessions.insert(client.to_owned(), Session { id, is_shared });
+        Ok(id)
     }
 
-    fn sessions(&self) -> MutexGuard<'_, HashMap<String, u64>> {
+    fn sessions(&self) -> MutexGuard<'_, HashMap<String, Session>> {
         self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

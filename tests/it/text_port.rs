@@ -2,7 +2,7 @@
 
 use quorate_harness::cli::{Run, quorate};
 use quorate_harness::wire::Connection;
-use quorate_harness::{Cluster, Setup};
+use quorate_harness::{Cluster, Port, Setup};
 use regex::Regex;
 
 async fn cluster() -> Cluster {
@@ -159,4 +159,42 @@ async fn a_command_to_all_servers_is_applied_once_and_the_first_reply_wins() {
     cluster.resume(&backup);
     assert_eq!(run("C1", "get").await.expect(0).stdout, "7\n");
     run("off", "add 1").await.expect(2);
+}
+
+/// Restarts S1 with a text port, and sends the same two requests at each call.
+async fn restart_and_repeat(cluster: &mut Cluster, flags: &[&str]) {
+    let port = Port::reserve();
+    let address = port.address();
+    cluster.kill9("S1");
+    cluster.server_mut("S1").flags =
+        ["--text-listen", &address].iter().chain(flags).map(ToString::to_string).collect();
+    cluster.restart("S1").await;
+    let mut nc = Nc(Connection::open(&address).await.expect("a connection"));
+    assert_eq!(nc.say("<C1, S1, 1, add 5, request>").await, "<C1, S1, 1, 5, reply>");
+    assert_eq!(nc.say("<C1, S1, 2, add 1, request>").await, "<C1, S1, 2, 6, reply>");
+}
+
+#[tokio::test]
+async fn a_retry_counts_once_under_another_token_even_if_the_first_is_revoked() {
+    let mut cluster = Cluster::with(Setup { secured: true, ..Setup::bare(1) }).await;
+    let file = cluster.dir().join("text.token");
+    for name in ["first", "second", "third"] {
+        let token = cluster.cli(&format!("token create {name} --allow counter=write")).await.expect(0);
+        std::fs::write(&file, token.stdout).expect("a file");
+        restart_and_repeat(&mut cluster, &["--text-token-file", &file.to_string_lossy()]).await;
+        if name == "second" {
+            cluster.cli("token revoke first").await.expect(0);
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_retry_counts_once_after_a_restore() {
+    let mut cluster = Cluster::with(Setup { secured: false, ..Setup::bare(1) }).await;
+    restart_and_repeat(&mut cluster, &[]).await;
+    cluster.cli("backup create backups").await.expect(0);
+    cluster.wipe("S1");
+    let identity = cluster.server("S1").identity().join(" ");
+    cluster.cli(&format!("cluster restore backups {identity}")).await.expect(0);
+    restart_and_repeat(&mut cluster, &[]).await;
 }

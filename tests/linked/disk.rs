@@ -465,6 +465,13 @@ fn the_bytes_of_growth_beyond_a_full_memory_never_change() {
 }
 
 #[test]
+fn the_bytes_of_a_shared_session_never_change() {
+    let open = SessionCommand::OpenShared { name: "C1".to_owned() };
+    let entry = vec![Command::sessionless(SESSION_SERVICE, codec::encode(&open))];
+    check("shared-session", &applied_with_new_tables(VERSION_5, [entry].into_iter()));
+}
+
+#[test]
 fn the_bytes_of_an_unfinished_sweep_never_change() {
     let many =
         |count, line: &str| (0..count).flat_map(|n: u32| parse(&line.replace('N', &n.to_string()))).collect();

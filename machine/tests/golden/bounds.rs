@@ -7,7 +7,7 @@ use quorate_testing::Replicas;
 
 use super::atomic::Change::{Clear, IsAtomic, Show, Write};
 use super::atomic::{EXEMPT_BYTES, batch, refused, registry, single};
-use super::script::open;
+use super::script::{open, open_shared};
 
 const MIB: usize = 1 << 20;
 const ROOMY: Bounds = Bounds {
@@ -157,4 +157,21 @@ fn with_rationed_replies_a_session_stores_no_long_read() {
         let results = apply(&mut replicas, Some(Bounds { rations_replies, ..ROOMY }), &[command]);
         assert!(matches!(&results[0], DeltaResult::Refused(refusal) if refusal.code == code), "{results:?}");
     }
+}
+
+#[test]
+fn with_rationed_replies_a_shared_session_continues_while_its_replies_are_short() {
+    let mut replicas = Replicas::new(registry());
+    let rationed = Some(Bounds { rations_replies: true, ..ROOMY });
+    apply(&mut replicas, None, &[open_shared("C1")]);
+    let mut passes = |first: u64, change| {
+        let command = |sequence: u64| Command {
+            acked: sequence.saturating_sub(1_024),
+            ..in_session(1, sequence, single(&change))
+        };
+        let commands = Vec::from_iter((first..first + 100).map(command));
+        !apply(&mut replicas, rationed, &commands).contains(&DeltaResult::SessionFull)
+    };
+    assert!((1..2_000).step_by(100).all(|first| passes(first, IsAtomic)));
+    assert!(!passes(2_001, Show(2_000)));
 }

@@ -13,7 +13,7 @@ use quorate_service::{Context, QueryContext, Refusal, Service, Table, Tables, Vi
 use quorate_testing::Replicas;
 use serde::{Deserialize, Serialize};
 
-use super::script::open;
+use super::script::{open, open_shared};
 use super::{access, system};
 
 /// Stores texts by number, and publishes each of them twice.
@@ -303,4 +303,28 @@ fn old_secrets_end_or_stay_with_their_tokens_in_a_restore() {
             assert_eq!(machine.reader(&rows).principal(&[secret; 32]).unwrap().is_some(), keep_tokens);
         }
     }
+}
+
+#[test]
+fn a_shared_session_serves_only_tokens_that_have_opened_it_and_still_expires() {
+    let mut replicas = Replicas::new(registry());
+    replicas.apply(0, &secure());
+    let mut send = |name, command| {
+        let command = by(&replicas.reader(), name, command);
+        replicas.apply(0, &[command]).remove(0)
+    };
+    let request = Command { session: 1, sequence: 1, ..put(1, 1) };
+    // The session is from before the upgrade.
+    send("web", open(Some("C1"), None));
+    let first = send("web", request.clone());
+    send("web", open_shared("C1"));
+    send("root", revoke("web"));
+    send("app", open(Some("C1"), None));
+    assert_eq!(send("app", request.clone()).result, DeltaResult::SessionExpired);
+    send("app", open_shared("C1"));
+    assert_eq!(send("app", request), first);
+
+    replicas.apply(3_600_000, &[system(SystemCommand::Tick)]);
+    let rows = replicas.rows().iter().filter(|(key, _)| key.starts_with(b"session\0"));
+    assert_eq!(rows.count(), 1, "only the counts are left");
 }

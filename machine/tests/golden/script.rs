@@ -55,6 +55,10 @@ pub(super) fn open(name: Option<&str>, ttl_ms: Option<Millis>) -> Command {
     session_command(&SessionCommand::Open { name: name.map(str::to_owned), ttl_ms })
 }
 
+pub(super) fn open_shared(name: &str) -> Command {
+    session_command(&SessionCommand::OpenShared { name: name.to_owned() })
+}
+
 fn session_command(command: &SessionCommand) -> Command {
     Command::sessionless(SESSION_SERVICE, codec::encode(command))
 }

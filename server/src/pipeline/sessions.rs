@@ -47,7 +47,9 @@ impl Pipeline {
     ) -> Result<SessionReply, RequestError> {
         let user = self.identify(caller).await?;
         // The number of sessions is limited, and those of a reader would be useless.
-        if matches!(command, SessionCommand::Open { .. }) && !user.may_write(self.node.state().registry()) {
+        if matches!(command, SessionCommand::Open { .. } | SessionCommand::OpenShared { .. })
+            && !user.may_write(self.node.state().registry())
+        {
             let text = "this token lacks the permission to send commands, and nothing else needs a session: \
                         nothing was done. An administrator can create a token with such a permission, for \
                         example counter=write: `quorate token create`";
