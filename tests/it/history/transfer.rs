@@ -99,3 +99,41 @@ async fn an_export_finds_the_primary_through_a_follower_in_passive_mode() {
     let follower = cluster.url(&cluster.backup().await);
     sh(&cluster, &format!("quorate export --servers {follower}")).await.expect(0).says("hits");
 }
+
+#[tokio::test]
+async fn an_import_can_delete_the_counters_that_hide_its_registers() {
+    let cluster = Cluster::start(1).await;
+    let keys = [
+        json!({"counter": "both", "value": 1}),
+        json!({"register": "both", "value": "text"}),
+        json!({"register": "hidden", "value": "text"}),
+    ];
+    write_lines(&cluster, "keys", keys);
+    sh(&cluster, "quorate client set both 7; quorate client set hidden 7").await.expect(0);
+    let import = "quorate import keys --overwrite --unhide";
+    sh(&cluster, &format!("{import} --dry-run")).await.expect(0).complains(&["counter hidden"]);
+    assert_eq!(sh(&cluster, "quorate client get hidden").await.stdout, "7\n");
+    sh(&cluster, &format!("{import}; quorate export | sed '1d;$d' | diff - keys")).await.expect(0);
+}
+
+#[tokio::test]
+async fn a_mistyped_line_is_not_skipped_as_an_invalid_key() {
+    let cluster = Cluster::start(1).await;
+    let sheet = |row| format!("name,value,type,ttl\n{row}");
+    for (input, code) in [
+        (json!({"counter": "a", "value": 1, "ttl": 5}).to_string(), 1),
+        (json!({"counter": "a"}).to_string(), 1),
+        (json!({"register": "a", "value": 8080}).to_string(), 1),
+        (json!({"counter": "a", "register": "a", "value": 1}).to_string(), 1),
+        (json!({"counter": "a", "value": 1.5}).to_string(), 0),
+        (json!({"redis": "a", "database": 300, "value": ""}).to_string(), 0),
+        (sheet("a,1,countr"), 1),
+        (sheet("a,1,,soon"), 1),
+        (sheet("a,1O,counter"), 1),
+        (sheet("a,1.5,counter"), 0),
+        (sheet("a,1,,0"), 0),
+        (sheet("a,1,,4000d"), 0),
+    ] {
+        sh(&cluster, &format!("echo '{input}' | quorate import - --skip-invalid")).await.expect(code);
+    }
+}

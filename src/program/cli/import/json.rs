@@ -60,10 +60,19 @@ pub(super) fn lines(input: impl BufRead, spool: &mut Spool) -> Result<(), String
     in_export.map_or(Ok(()), |keys| Err(format!("the export was cut off after {keys} keys")))
 }
 
-/// The type and the name of the key in a line that is complete JSON.
+/// The type and the name of the key in a line that has the right fields, each of the right JSON type.
 fn key_in(line: &str) -> Option<(&'static str, Value)> {
     let line: Value = serde_json::from_str(line).ok()?;
-    ["counter", "register", "redis"].into_iter().find_map(|kind| Some((kind, line.get(kind)?.clone())))
+    let kind = ["counter", "register", "redis"].into_iter().find(|kind| line.get(kind).is_some())?;
+    let is_bytes = |value: &Value| {
+        value.is_string() || value["base64"].as_str().is_some_and(|text| BASE64_STANDARD.decode(text).is_ok())
+    };
+    let fits = line.as_object()?.iter().all(|(field, value)| match (field.as_str(), kind) {
+        ("value", "counter") => value.is_number(),
+        ("ttl_ms", _) | ("database", "redis") => value.is_number() || value.is_null(),
+        (field, _) => ["value", kind].contains(&field) && is_bytes(value),
+    });
+    (fits && line.get("value").is_some()).then(|| (kind, line[kind].clone()))
 }
 
 /// Whether the first line of an export has the known format; `None` for any other line.

@@ -13,16 +13,17 @@ mod spool;
 mod tests;
 mod text;
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader};
 
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use quorate_client::Client;
-use quorate_services::records::{Action, Import};
+use quorate_services::records::{Action, Import, Name};
 use serde::Serialize;
 
-use self::spool::Spool;
+use self::spool::{Batches, Spool};
 use self::text::Text;
 use super::admin::AdminFlags;
 use super::connect::runtime;
@@ -55,6 +56,9 @@ pub(crate) struct ImportArgs {
     /// Overwrite existing keys [default: skip and count them]
     #[arg(long)]
     overwrite: bool,
+    /// Delete counters that hide an imported register from Redis clients, unless SRC has them too
+    #[arg(long, requires = "overwrite")]
+    unhide: bool,
     /// Change nothing, and print each key that would be created or replaced
     #[arg(long)]
     dry_run: bool,
@@ -73,7 +77,7 @@ struct Counts {
 }
 
 pub(crate) fn run(arguments: ImportArgs, config: &Config) -> Result<Exit, CliError> {
-    let ImportArgs { connect, source, prefix, overwrite, dry_run, skip_invalid } = arguments;
+    let ImportArgs { connect, source, prefix, overwrite, unhide, dry_run, skip_invalid } = arguments;
     let connection = connect.resolve(config)?;
     let client = connection.builder().build()?;
     super::log_to_stderr("warn")?;
@@ -108,7 +112,8 @@ pub(crate) fn run(arguments: ImportArgs, config: &Config) -> Result<Exit, CliErr
     }
     let (left_out, mut counts) = (spool.left_out.clone(), Counts::default());
     let request = Import { keys: Vec::new(), overwrite, dry_run };
-    let written = runtime()?.block_on(write(&client, spool, request, (&bar, connection.json), &mut counts));
+    let written =
+        runtime()?.block_on(write(&client, spool, request, unhide, (&bar, connection.json), &mut counts));
     bar.finish_and_clear();
     let Counts { created, replaced, kept, same } = counts;
     let [create, replace, keep] =
@@ -158,17 +163,23 @@ async fn write(
     client: &Client,
     spool: Spool,
     mut request: Import,
+    unhide: bool,
     (bar, json): (&ProgressBar, bool),
     counts: &mut Counts,
 ) -> Result<(), CliError> {
     let mut batches = spool.into_batches().map_err(super::source::no_room)?;
+    let mut twins = BTreeSet::new();
     while let Some(keys) = batches.take().map_err(super::source::no_room)? {
         request.keys = keys;
         let imported = client.import(&request).await?.data;
         for name in imported.twins {
+            if unhide {
+                twins.insert(name);
+                continue;
+            }
             let text = format!(
                 "warning: {name} is both a counter and a register, and Redis clients see only the counter. \
-                 If one of them is wrong, delete it"
+                 If one of them is wrong, delete it. --overwrite --unhide deletes the counter if the input lacks it"
             );
             bar.suspend(|| Output::note(&line(&text)));
         }
@@ -190,5 +201,27 @@ async fn write(
         }
         bar.inc(request.keys.len() as u64);
     }
+    for name in without_counters(twins, batches).map_err(super::source::no_room)? {
+        if !request.dry_run {
+            client.counter(name.as_str()).delete().await?;
+        }
+        let verb = if request.dry_run { "would delete" } else { "deleted" };
+        bar.suspend(|| Output::note(&line(&format!("{verb} counter {name}"))));
+    }
     Ok(())
+}
+
+/// Those of the `names` for which the input has no counter.
+fn without_counters(mut names: BTreeSet<String>, mut input: Batches) -> io::Result<BTreeSet<String>> {
+    input.rewind()?;
+    while !names.is_empty()
+        && let Some(keys) = input.take()?
+    {
+        for record in keys {
+            if let Name::Counter(name) = record.name() {
+                names.remove(name);
+            }
+        }
+    }
+    Ok(names)
 }

@@ -1,6 +1,7 @@
 //! Reads keys from CSV, as spreadsheets save it. A row that could be misread is an error.
 
 use std::io::BufRead;
+use std::time::Duration;
 
 use csv::StringRecord;
 use quorate_machine::span;
@@ -110,33 +111,37 @@ impl Columns {
         let value = value.ok_or("the row has no cell for the value")?;
         let value = if self.is_padded { value.trim() } else { value };
         let is_number = value.parse().is_ok_and(|number: i64| number.to_string() == value);
-        let kind = match kind.as_str() {
-            "" if is_number => "counter",
-            "" => "register",
-            given => given,
-        };
-        let counted = if ["counter", "register"].contains(&kind) { kind } else { "unknown" };
-        spool.add(
-            counted,
-            record(kind, name, value, ttl)
-                .map_err(|cause| format!("the key \"{:.80}\": {cause}", name.escape_debug().to_string())),
-        )
+        let named = |cause: String| format!("the key \"{:.80}\": {cause}", name.escape_debug().to_string());
+        // A mistyped cell ends the import, even if that skips invalid keys.
+        let ttl_ms = parse_ttl(ttl).map_err(named)?;
+        match (kind.as_str(), is_number) {
+            ("counter", _) | ("", true) => {
+                let no_number = || format!("{value:.80?} is not a whole number of 64 bits");
+                let record = match trim(value).parse::<i64>() {
+                    Ok(number) => Record::new(Name::Counter(name.to_owned()), number.into(), ttl_ms),
+                    Err(_) if trim(value).parse::<f64>().is_ok() => Err(no_number()),
+                    Err(_) => return Err(named(no_number())),
+                };
+                spool.add("counter", record.map_err(named))
+            }
+            ("register" | "", _) => {
+                let record = Record::new(Name::Register(name.to_owned()), Value::from(value), ttl_ms);
+                spool.add("register", record.map_err(named))
+            }
+            _ => Err(named(format!("the type {kind:.80?} is neither counter nor register"))),
+        }
     }
 }
 
-fn record(kind: &str, name: &str, value: &str, ttl: &str) -> Result<Record, String> {
-    let (name, value) = match kind {
-        "register" => (Name::Register(name.to_owned()), Value::from(value)),
-        "counter" => {
-            let number: i64 =
-                trim(value).parse().map_err(|_| format!("{value:.80?} is not a whole number of 64 bits"))?;
-            (Name::Counter(name.to_owned()), number.into())
-        }
-        _ => return Err(format!("the type {kind:.80?} is neither counter nor register")),
-    };
+fn parse_ttl(ttl: &str) -> Result<Option<u64>, String> {
     // A number alone is in seconds, as in Redis.
     let with_unit =
         if ttl.bytes().all(|byte| byte.is_ascii_digit()) { format!("{ttl}s") } else { ttl.to_owned() };
-    let ttl = (!ttl.is_empty()).then(|| span::parse(&with_unit)).transpose()?;
-    Record::new(name, value, ttl.map(|ttl| ttl.as_millis() as u64))
+    if ttl.is_empty() {
+        return Ok(None);
+    }
+    // `Record::new` checks the range. The second call gives the message with the usual one.
+    let ttl =
+        span::parse_in(&with_unit, &(Duration::ZERO..=Duration::MAX)).or_else(|_| span::parse(&with_unit))?;
+    Ok(Some(ttl.as_millis().try_into().unwrap_or(u64::MAX)))
 }

@@ -106,6 +106,10 @@ impl Spool {
 pub(super) struct Batches(BufReader<File>);
 
 impl Batches {
+    pub(super) fn rewind(&mut self) -> io::Result<()> {
+        self.0.rewind()
+    }
+
     /// The keys for the next request.
     pub(super) fn take(&mut self) -> io::Result<Option<Vec<Record>>> {
         let (mut keys, mut bytes, mut line) = (Vec::new(), 0, String::new());
