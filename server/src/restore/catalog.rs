@@ -46,15 +46,24 @@ impl Catalog {
     /// The lines in which a moment can be, the latest first. There is at least one.
     pub fn lines(&self) -> Result<Vec<&Line>, BackupError> {
         match &self.named {
-            Some(named) => Ok(vec![self.history(&named.manifest().cluster_id)?.line]),
+            Some(named) => Ok(vec![self.line(&named.manifest().cluster_id)?]),
             None => Ok(self.lineage()?.lines().collect()),
         }
     }
 
     /// The history of one cluster.
     pub fn history(&self, cluster_id: &str) -> Result<History<'_>, BackupError> {
+        History::new(&self.location, self.line(cluster_id)?, self.named.as_ref())
+    }
+
+    /// Like [`Self::history`], even if the objects contradict each other. Never restore from it.
+    pub fn history_to_inspect(&self, cluster_id: &str) -> Result<History<'_>, BackupError> {
+        Ok(History::unchecked(&self.location, self.line(cluster_id)?, self.named.as_ref()))
+    }
+
+    fn line(&self, cluster_id: &str) -> Result<&Line, BackupError> {
         let missing = || self.location.explain(LineageError::NoBackup(cluster_id.to_owned()));
-        History::new(&self.location, self.listing.line(cluster_id).ok_or_else(missing)?, self.named.as_ref())
+        self.listing.line(cluster_id).ok_or_else(missing)
     }
 
     /// Finds the cluster that ran at a moment, and its revision then.

@@ -68,7 +68,7 @@ impl<'a> History<'a> {
         }
     }
 
-    /// Like [`Self::new`], only for [`Self::commands_after`].
+    /// Like [`Self::new`], for a line that may have two histories, or no backup.
     pub(super) fn unchecked(location: &Location, line: &'a Line, named: Option<&'a Stored>) -> Self {
         Self { location: location.clone(), line, named, archive: Archive::new(location, line.cluster_id()) }
     }

@@ -3,7 +3,7 @@
 //! The archives show revocations. Those in a gap, in deleted parts, or in a cluster without an archive show
 //! only in a later backup, which lacks the token.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_api::backup::Manifest;
 use quorate_backup::{Line, short_id};
@@ -64,9 +64,16 @@ impl Catalog {
             }
             let commands: Vec<AccessCommand> =
                 history.commands_after(start, ACCESS_SERVICE, usize::MAX).await?;
-            ended.extend(commands.iter().filter_map(AccessCommand::ended_token).map(str::to_owned));
+            let mut named = Vec::from_iter(commands.iter().filter_map(AccessCommand::ended_token));
+            named.retain(|name| tokens.contains_key(*name) && !ended.contains(*name));
+            // The archive also has refused commands. Each one counts, unless a replay proves that its token is valid.
+            if !named.is_empty()
+                && let Some(valid) = last_tokens(&history, registry).await
+            {
+                named.retain(|name| valid.get(*name) != tokens.get(*name));
+            }
+            ended.extend(named.into_iter().map(str::to_owned));
         }
-        ended.retain(|name| tokens.contains_key(name));
         Ok(ended)
     }
 
@@ -79,6 +86,16 @@ impl Catalog {
         let forks = std::iter::successors(parent_of(&line.id), |fork| parent_of(&fork.cluster_id));
         forks.take(self.listing.lines().count()).any(|fork| fork.revision < state.revision)
     }
+}
+
+/// The hashes of the tokens at the end of a history; `None` if no replay gets there.
+async fn last_tokens(history: &History<'_>, registry: &Registry) -> Option<BTreeMap<String, [u8; 32]>> {
+    let end = history.line.newest().ok()?.revision;
+    let base = history.base(end).await.ok()?;
+    let mut replay = base.load(registry).ok()?;
+    history.apply(&mut replay, end).await.ok()?;
+    let reader = replay.reader();
+    reader.token_hashes().ok().filter(|_| reader.revision() == end)
 }
 
 fn keeps_tokens(line: &Line) -> bool {

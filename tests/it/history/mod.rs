@@ -3,6 +3,7 @@
 mod archive;
 mod copies;
 mod defects;
+mod replays;
 mod transfer;
 
 use quorate_harness::cli::{self, Run};

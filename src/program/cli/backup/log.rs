@@ -111,7 +111,18 @@ pub(crate) async fn run(flags: &LogFlags, registry: &Registry, json: bool) -> Re
                 line.id
             ));
         } else if !printer.is_done {
-            print_history(&catalog.history(&line.id)?, &mut printer).await?;
+            let history = match line.check_one_history() {
+                Err(cause) if !line.backups.is_empty() => {
+                    let extent = line.end_of_agreement().map_or_else(
+                        || "The log may show commands of either".to_owned(),
+                        |end| format!("The log of that cluster ends with revision {end}"),
+                    );
+                    Output::note(&format!("warning: {}. {extent}", catalog.location.explain(cause)));
+                    catalog.history_to_inspect(&line.id)?
+                }
+                _ => catalog.history(&line.id)?,
+            };
+            print_history(&history, &mut printer).await?;
         }
     }
     let spans = Vec::from_iter(lines.iter().rev().flat_map(|line| line.spans()));
@@ -128,7 +139,8 @@ pub(crate) async fn run(flags: &LogFlags, registry: &Registry, json: bool) -> Re
 async fn print_history(history: &History<'_>, printer: &mut Printer<'_>) -> Result<(), CliError> {
     let Printer { flags, registry, .. } = *printer;
     let spans = history.line.spans();
-    for (n, span) in spans.iter().enumerate() {
+    let agreed = history.line.end_of_agreement().unwrap_or(u64::MAX);
+    for (n, span) in spans.iter().enumerate().filter(|(_, span)| span.from.revision < agreed) {
         let is_wanted = flags.since.is_none_or(|since| since.place_of(span.to).is_ge());
         if is_wanted
             && span.from != span.to
@@ -140,9 +152,9 @@ async fn print_history(history: &History<'_>, printer: &mut Printer<'_>) -> Resu
             // A backup has the time at which it began, and may contain later commands.
             let mut earlier = earlier.rev().skip(usize::from(matches!(flags.since, Some(Moment::Time(_)))));
             let start = earlier.next().unwrap_or(0).max(span.from.revision);
-            let source = history.base(start).await?;
+            let source = history.base(start.min(agreed)).await?;
             history
-                .replay(&mut source.load(registry)?, span.to.revision, |replay, entry| {
+                .replay(&mut source.load(registry)?, span.to.revision.min(agreed), |replay, entry| {
                     printer.print(replay, entry)
                 })
                 .await?;
