@@ -7,5 +7,6 @@ mod disk;
 mod example;
 mod peers;
 mod recover;
+mod restore;
 mod send;
 mod upgrade;

@@ -1,14 +1,15 @@
-//! Creates the data directory of a new cluster's first server, empty or from a snapshot.
+//! Creates the data directory of a new cluster's first server, empty, from a snapshot or from a backup.
 
 use std::path::Path;
 
+use quorate_backup::{Depth, Location};
 use quorate_cluster::founding::{remove_keys_on, secure_on, secure_with};
 use quorate_machine::delta::{Command, SYSTEM_SERVICE};
 use quorate_machine::{FIRST_NODE_ID, Succession, SystemCommand, id_base};
 use quorate_service::codec;
 use quorate_storage::FORMAT_VERSION;
 use quorate_storage::identity::Identity;
-use quorate_storage::node_disk::{self, Founding};
+use quorate_storage::node_disk::{self, DiskError, Founding};
 use quorate_storage::offline::Restored;
 use quorate_storage::raft_types::NodeInfo;
 
@@ -16,6 +17,7 @@ use super::builder::Builder;
 use super::error::ServerError;
 #[cfg(doc)]
 use crate::Bound;
+use crate::restore::{Catalog, Moment, RestoreError, Source};
 
 impl Builder {
     /// Creates a new cluster with this server as its only member, without starting the server. Its
@@ -54,6 +56,40 @@ impl Builder {
         let (identity, founding) = self.found(successor.node_id, info, secured)?;
         successor.complete(&identity, founding).await?;
         Ok(identity.cluster_id)
+    }
+
+    /// Like [`Self::restore_cluster`], from the absolute path or the URL of a backup. For a backup location,
+    /// it restores the newest backup and the archive after it. `keep_tokens` keeps the access tokens, except
+    /// those that the location shows as revoked. The new cluster has no backup schedule.
+    ///
+    /// # Errors
+    /// As [`Self::restore_cluster`], and [`ServerError::Disk`] if the backup cannot be read.
+    pub async fn restore_backup(&self, source: &str, keep_tokens: bool) -> Result<String, ServerError> {
+        node_disk::check_new_on(self.fs(), &self.data)?;
+        let state = self.fetch_backup(source, keep_tokens).await;
+        let state =
+            state.map_err(|error| DiskError::Unusable(format!("cannot restore the backup: {error}")))?;
+        for note in &state.notes {
+            tracing::warn!(%note, "restoring a backup");
+        }
+        let predecessor = Some(state.backup.manifest.cluster_id.clone());
+        self.restore_cluster(&state.snapshot, Succession { predecessor, keep_tokens, keep_schedule: false })
+            .await
+    }
+
+    async fn fetch_backup(&self, source: &str, keep_tokens: bool) -> Result<Source, RestoreError> {
+        let location = Location::open(source, &self.credentials)?;
+        let catalog = || Catalog::open(&location, Depth::All);
+        let state = match location.read().await? {
+            Some(backup) => Source::fetch(&backup).await?,
+            None => catalog().await?.state_at(Moment::End, &self.registry).await?,
+        };
+        state.check_services(&self.registry)?;
+        if keep_tokens {
+            catalog().await?.without_ended_tokens(state, &self.registry).await
+        } else {
+            Ok(state)
+        }
     }
 
     /// The name and the addresses of a server that is not bound yet.
