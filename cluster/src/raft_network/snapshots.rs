@@ -65,7 +65,7 @@ impl Link {
         if !self.offer(&lane, 0).await? {
             return Err(no_room().into());
         }
-        let _keeps_log = self.network.snapshots.subscribe();
+        let keeps_log = self.network.snapshots.subscribe();
         let written = state.snapshot_file().await;
         if let Err(e) = &written {
             if e.kind() == io::ErrorKind::StorageFull {
@@ -84,6 +84,7 @@ impl Link {
         if !self.offer(&lane, size).await? {
             // An open file would keep its space after it is deleted.
             drop(file);
+            drop(keeps_log);
             for _ in 0..REPEATED_OFFERS {
                 if self.offer(&lane, size).await? {
                     break;

@@ -8,7 +8,7 @@ use quorate_storage::raft_types::Vote;
 use quorate_storage::simulated::Part;
 
 use crate::support::client::Client;
-use crate::support::disk::Disk;
+use crate::support::disk::{Disk, Hang};
 use crate::support::{Cluster, Options, eventually, tally, within};
 
 const KEEP: u64 = 20;
@@ -65,6 +65,55 @@ async fn the_primary_keeps_its_log_while_a_server_installs_its_snapshot() {
         first() > sent + KEEP
     })
     .await;
+    cluster.finish().await;
+}
+
+/// Returns a cluster, and a server that builds the tables of a snapshot of 20 MiB until the hang ends.
+async fn start_a_slow_install() -> (Cluster, String, Hang) {
+    let cluster = Cluster::start_with(Options { log_keep: 5, ..Options::default() }).await;
+    let behind = leave_a_backup_behind(&cluster, async || cluster.put_texts(20, 1 << 20).await).await;
+    cluster.net.isolate(&behind);
+    cluster.start(&behind).await;
+    cluster.node(&behind).state().flush().await.unwrap();
+    let hang = cluster.disk(&behind).hang(Part::Tables);
+    cluster.net.heal();
+    let has_arrived = async || incoming(cluster.disk(&behind)).iter().any(|bytes| *bytes > 20 << 20);
+    eventually("the snapshot has arrived", has_arrived).await;
+    (cluster, behind, hang)
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_snapshot_is_enough_although_the_log_outgrows_its_limit_meanwhile() {
+    let (cluster, behind, hang) = start_a_slow_install().await;
+    let primary = cluster.primary_node().await;
+    let files = || cluster.disk(primary.name()).list("snapshots");
+    let sent = files();
+    for _ in 0..260 {
+        primary.propose(tally::put("text", 1 << 20), within(5000)).await.unwrap();
+    }
+    primary.propose(tally::add("hits"), within(5000)).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    cluster.net.limit(primary.name(), &behind, 30_000_000);
+    drop(hang);
+    // A broken stream must not end the protection of its entries.
+    tokio::time::sleep(Duration::from_secs(6)).await;
+    cluster.net.reset(primary.name(), &behind);
+    eventually("it catches up", async || tally::held(&cluster.node(&behind), "hits") == 1).await;
+    assert_eq!(files(), sent);
+    eventually("the log shrinks", async || primary.state().log().disk_bytes() <= 256 << 20).await;
+    cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_install_may_take_five_minutes_and_a_second_for_each_mib() {
+    let (cluster, behind, hang) = start_a_slow_install().await;
+    let files = || cluster.disk(&behind).list("snapshots");
+    let first = files();
+    tokio::time::sleep(Duration::from_secs(315)).await;
+    assert_eq!(files(), first, "the primary has given up");
+    eventually("the primary sends the snapshot again", async || files() != first).await;
+    drop(hang);
+    cluster.await_ready(&behind).await;
     cluster.finish().await;
 }
 

@@ -3,13 +3,19 @@
 //! The log takes at most half of the room above the reserve. So on a small disk it shrinks before it
 //! would stop writes, and below the reserve it gives back nearly all of its space. Within that limit, it
 //! keeps the last entries, and those that the archive lacks: the log is the archive's spool on every server.
+//!
+//! The receiver of a snapshot needs all later entries. Until it has caught up, the primary keeps them, within
+//! a higher limit.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::Fatal;
 use quorate_storage::raft_types::{NodeId, TypeConfig};
 use quorate_storage::state_machine::State;
+use tokio::time::Instant;
 
 use super::flush_turns::FlushTurns;
 use crate::node::requests::admission::Admission;
@@ -24,10 +30,17 @@ const MIN_BYTES: u64 = 4 << 20;
 /// Up to this size, a primary keeps the entries that a live member lacks, whatever the limit. A
 /// snapshot would need more room.
 const LAG_BYTES: u64 = 32 << 20;
+/// For the receiver of a snapshot, [`MAX_BYTES`] grows by this many times the size of the data.
+const SNAPSHOT_FACTOR: u64 = 8;
+/// A receiver that is silent for this long after its transfer no longer keeps entries in the log.
+const RECEIVER_PATIENCE: Duration = Duration::from_secs(5);
 /// The number of files of a log at its limit.
 const FILES: u64 = 8;
 /// A purge by the number of entries takes at least this many, unless fewer are kept.
 const STEP: u64 = 1_024;
+
+/// The members that have lagged since a snapshot was sent, and when each was last seen.
+type Receivers = BTreeMap<NodeId, Instant>;
 
 /// The part that purges the log.
 pub(crate) struct LogLimit {
@@ -43,35 +56,35 @@ pub(crate) struct LogLimit {
 
 impl LogLimit {
     pub(crate) async fn run(self) {
+        let mut receivers = Receivers::new();
         loop {
             self.core.pace(POLL).await;
-            if let Err(e) = self.enforce().await {
+            if let Err(e) = self.enforce(&mut receivers).await {
                 return self.lifecycle.fail(&e);
             }
         }
     }
 
-    async fn enforce(&self) -> Result<(), Fatal<TypeConfig>> {
+    async fn enforce(&self, receivers: &mut Receivers) -> Result<(), Fatal<TypeConfig>> {
         let (log, raft) = (self.state.log(), &self.core.raft);
         let (bytes, limit) = (log.disk_bytes(), self.limit());
         log.limit_files(limit / FILES);
-        if bytes <= limit && self.core.is_sending_snapshot() {
-            // The receiver needs the entries after the snapshot.
+        let purgeable = self.purgeable(receivers);
+        if purgeable == 0 {
             return Ok(());
         }
-        if let Some(upto) = self.surplus() {
+        if let Some(upto) = self.surplus(purgeable) {
             raft.trigger().purge_log(upto).await?;
         }
         // A purge keeps half of the limit, so that it is rare.
         let Some(wanted) = log.purge_point(limit / 2) else { return Ok(()) };
-        let flushed = self.flushed();
-        let applied = self.state.applied().borrow().log_id.map_or(0, |id| id.index);
+        let (flushed, applied) = (self.flushed(), self.applied());
         if flushed < wanted.min(applied) {
             // The flush begins early, to be done when the purge is due.
             self.begin_flush(wanted.min(applied)).await?;
         }
         let spared = self.matched().into_iter().filter(|(id, _)| bytes <= LAG_BYTES && self.core.alive(*id));
-        let upto = spared.map(|(_, index)| index).fold(wanted.min(flushed), u64::min);
+        let upto = spared.map(|(_, index)| index).fold(wanted.min(flushed).min(purgeable), u64::min);
         let is_purged = || log.purged().map_or(0, |id| id.index) >= upto;
         if bytes <= limit || is_purged() {
             return Ok(());
@@ -87,11 +100,44 @@ impl LogLimit {
         Ok(())
     }
 
+    /// Updates the `receivers`, and returns the last entry that none of them needs.
+    fn purgeable(&self, receivers: &mut Receivers) -> u64 {
+        let is_sending = self.core.is_sending_snapshot();
+        let before = std::mem::take(receivers);
+        if !is_sending && before.is_empty() {
+            return u64::MAX;
+        }
+        // If the state cannot be read, the server stops anyway.
+        let data = self.state.read_sized(|_, size| size.snapshot_bytes()).unwrap_or(0);
+        if self.state.log().disk_bytes() > self.limit_upto(MAX_BYTES + SNAPSHOT_FACTOR * data) {
+            return u64::MAX;
+        }
+        let applied = self.applied();
+        let mut purgeable = if is_sending { 0 } else { u64::MAX };
+        for (id, index) in self.matched().into_iter().filter(|(_, index)| *index < applied) {
+            let is_seen = is_sending || before.contains_key(&id) && self.core.alive(id);
+            let seen = is_seen.then(Instant::now).or(before.get(&id).copied());
+            if let Some(seen) = seen.filter(|seen| seen.elapsed() < RECEIVER_PATIENCE) {
+                receivers.insert(id, seen);
+                purgeable = purgeable.min(index);
+            }
+        }
+        purgeable
+    }
+
     /// The limit of the log, in bytes.
     fn limit(&self) -> u64 {
+        self.limit_upto(MAX_BYTES)
+    }
+
+    fn limit_upto(&self, most: u64) -> u64 {
         let disk = &self.admission.disk;
         let room = disk.free().saturating_add(self.state.log().disk_bytes()).saturating_sub(disk.reserve());
-        (room / 2).clamp(MIN_BYTES, MAX_BYTES)
+        (room / 2).clamp(MIN_BYTES, most)
+    }
+
+    fn applied(&self) -> u64 {
+        self.state.applied().borrow().log_id.map_or(0, |id| id.index)
     }
 
     /// The last entry that openraft may purge. To openraft, a flush is a snapshot.
@@ -122,11 +168,11 @@ impl LogLimit {
     }
 
     /// The last entry to purge because of their number, if a purge is worth it.
-    fn surplus(&self) -> Option<u64> {
+    fn surplus(&self, purgeable: u64) -> Option<u64> {
         let first = self.state.log().purged().map_or(0, |id| id.index + 1);
         let is_worth_it = |upto: &u64| upto + 1 >= first + self.keep.clamp(1, STEP);
         let flushed = self.core.metrics.borrow_watched().snapshot?.index;
-        let upto = flushed.checked_sub(self.keep).filter(is_worth_it)?;
+        let upto = flushed.checked_sub(self.keep).map(|upto| upto.min(purgeable)).filter(is_worth_it)?;
         // If the state cannot be read, the server stops anyway.
         let archived = self.state.read(|machine| machine.archive_end()).ok()?.ok()?.map(|end| end.index);
         // If the archive needs an entry that is gone, the later ones are of no use to it.
