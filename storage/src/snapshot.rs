@@ -31,6 +31,8 @@ const MAGIC: &[u8; 8] = b"QRSNAP\x00\x01";
 const FRAME_BYTES: usize = 256 << 10;
 /// Approximate number of bytes between two syncs of a new file.
 const SYNC_BYTES: usize = 4 << 20;
+/// A received file becomes tables in steps of about this many bytes.
+pub(crate) const STEP_BYTES: u64 = 4 << 20;
 /// Maximum size of a frame, in bytes. The largest row fits into it.
 const MAX_FRAME_BYTES: usize = 80 << 20;
 /// The table of the service `system` whose only row has the finalized versions.
@@ -174,7 +176,7 @@ pub fn open_verified(path: &Path) -> io::Result<File> {
 /// # Errors
 /// `InvalidData` if the snapshot is damaged or incomplete. The caller must then discard the store.
 pub fn load(path: &Path, store: &dyn Store) -> io::Result<FlushMeta> {
-    Verified::new(&Os, path)?.load(store)
+    Verified::new(&Os, path)?.load(store, |_| Ok(()))
 }
 
 /// A snapshot file that is intact.
@@ -202,12 +204,45 @@ impl<'a> Verified<'a> {
         Ok(Self { fs, path, meta, size, separates_values })
     }
 
-    /// Fills the empty `store`, as [`load`] does.
-    pub(crate) fn load(&self, store: &dyn Store) -> io::Result<FlushMeta> {
+    /// The free disk space that [`Self::move_to`] needs, in bytes.
+    pub(crate) fn room_to_move(&self) -> io::Result<u64> {
+        let file = self.fs.open(self.path, Open::WRITE)?;
+        let length = file.size()?;
+        // Large values take the space that the file gives back. Pages can take more, because of their slots.
+        let reuses_space = self.separates_values && file.punch_hole(length, 1).is_ok();
+        Ok(if reuses_space { length.min(self.size.paged + STEP_BYTES) } else { length })
+    }
+
+    /// Fills the empty `store`, and destroys the file meanwhile to free its space. The last rows are not synced.
+    pub(crate) fn move_to(&self, store: &dyn Store) -> io::Result<FlushMeta> {
+        let file = self.fs.open(self.path, Open::WRITE)?;
+        let (mut freed, mut step) = (0, 0);
+        self.load(store, |bytes| {
+            step += bytes;
+            if step < STEP_BYTES {
+                return Ok(());
+            }
+            // If this is not supported, `room_to_move` has allowed for it.
+            let _ = file.punch_hole(freed, step);
+            freed += std::mem::take(&mut step);
+            // A sync holds a second copy of all its pages in memory.
+            store.sync()
+        })
+    }
+
+    /// Fills the empty `store`, as [`load`] does. Passes the size of each group of rows to `loaded`.
+    pub(crate) fn load(
+        &self,
+        store: &dyn Store,
+        mut loaded: impl FnMut(u64) -> io::Result<()>,
+    ) -> io::Result<FlushMeta> {
         if self.separates_values {
             store.separate_values()?;
         }
-        read_rows(self.fs.open(self.path, Open::READ)?, |rows| store.fill(&rows))
+        read_rows(self.fs.open(self.path, Open::READ)?, |rows| {
+            store.fill(&rows)?;
+            loaded(rows.iter().map(|(key, value)| DataSize::of(key, Some(value)).snapshot_bytes()).sum())
+        })
     }
 }
 

@@ -116,6 +116,11 @@ pub trait File: Read + Write + Seek + Debug + Send + Sync {
     /// Cuts the file, or extends it with zeros.
     fn set_len(&self, length: u64) -> io::Result<()>;
 
+    /// Frees the disk space of `length` bytes, which then read as zeros. Not all file systems can do that.
+    fn punch_hole(&self, _offset: u64, _length: u64) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     /// Makes the contents of a file, or the names in a directory, durable.
     fn sync_all(&self) -> io::Result<()>;
 

@@ -8,7 +8,7 @@ use std::os::unix::fs::{
 use std::path::{Path, PathBuf};
 
 use futures_util::future::BoxFuture;
-use rustix::fs::{Access, CWD, OFlags, RenameFlags};
+use rustix::fs::{Access, CWD, FallocateFlags, OFlags, RenameFlags};
 
 use super::{File, FileId, FileSystem, Metadata, Names, Open, Part};
 
@@ -153,6 +153,15 @@ impl File for fs::File {
 
     fn set_len(&self, length: u64) -> io::Result<()> {
         fs::File::set_len(self, length)
+    }
+
+    fn punch_hole(&self, offset: u64, length: u64) -> io::Result<()> {
+        Ok(rustix::fs::fallocate(
+            self,
+            FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE,
+            offset,
+            length,
+        )?)
     }
 
     fn sync_all(&self) -> io::Result<()> {

@@ -38,7 +38,7 @@ pub(super) fn fill(store: &dyn Store, snapshot: &Path) -> io::Result<FlushMeta> 
 }
 
 fn fill_from(store: &dyn Store, snapshot: &Verified<'_>) -> io::Result<FlushMeta> {
-    let meta = snapshot.load(store)?;
+    let meta = snapshot.load(store, |_| Ok(()))?;
     store.sync()?;
     check_hash(store, &meta)?;
     Ok(meta)

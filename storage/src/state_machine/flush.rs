@@ -135,18 +135,8 @@ impl State {
         while !self.replica()?.rows_mut().copy_frozen(STEP) {
             tokio::task::yield_now().await;
         }
-        let mut changes = self.replica()?.rows_mut().take_frozen();
-        if self.may_lack_room()? {
-            let store = store.handle();
-            let estimating = move || {
-                // A failed estimate must not prevent the flush.
-                let needed = store.least_room(&mut changes.sorted()).unwrap_or(0);
-                (changes, needed)
-            };
-            let needed;
-            (changes, needed) = self.blocking().run(estimating).await?;
-            self.await_room(needed).await?;
-        }
+        let changes = self.replica()?.rows_mut().take_frozen();
+        let mut changes = self.await_room(changes).await?;
         let (dir, version) = (self.shared.dir.clone(), self.read(|reader| reader.versions().cluster)?);
         let fs = Arc::clone(self.fs());
         let writing = move || {

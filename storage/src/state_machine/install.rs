@@ -4,7 +4,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -49,7 +49,7 @@ impl State {
             if fs.exists(&path)? {
                 return Ok((path, meta));
             }
-            remove_all_but(fs, &dir, &path)?;
+            remove_finished(fs, &dir)?;
             // The exact size takes a pass over all rows, for which the flushes would wait.
             let estimate = state.read_sized(|_, size| size.snapshot_bytes())?;
             if state.check_room(2 * estimate).is_err() {
@@ -129,6 +129,20 @@ impl State {
         Err(io::Error::new(io::ErrorKind::StorageFull, text))
     }
 
+    /// Checks that the disk has room to receive a snapshot of `bytes`, and to build its tables. If necessary,
+    /// deletes this server's own snapshot files, which are out of date.
+    ///
+    /// # Errors
+    /// As [`Self::check_room`].
+    pub fn make_room_to_receive(&self, bytes: u64) -> io::Result<()> {
+        // Only the file shows what its tables need. So one transfer can be in vain, but no second one.
+        let for_tables = self.shared.build_room.load(Ordering::Relaxed).max(snapshot::STEP_BYTES);
+        let check = || self.check_room(bytes.saturating_add(for_tables.min(bytes)));
+        check().or_else(|error| {
+            remove_finished(&**self.fs(), &self.snapshots_dir()).map_or(Err(error), |()| check())
+        })
+    }
+
     /// The path for a snapshot that openraft receives.
     ///
     /// # Errors
@@ -173,30 +187,33 @@ impl State {
 
     fn build_now(&self, file: &Path) -> io::Result<Built> {
         let fs = &**self.fs();
-        // The tables need about as much space as the file: they are compressed, but stored in slots
-        // with unused space.
-        self.check_room(fs.metadata(file)?.len)?;
-        let dir = self.shared.dir.join(format!("state.new-{}", next_number(fs, &self.shared.dir)?));
-        // From here on, dropping `built` removes the tables after an error. The snapshot has been
-        // verified, so only the disk can still fail.
         let verified = Verified::new(fs, file)?;
-        let built = Built {
+        let room = verified.room_to_move()?;
+        self.shared.build_room.store(room, Ordering::Relaxed);
+        self.check_room(room)?;
+        let dir = self.shared.dir.join(format!("state-{}", next_number(fs, &self.shared.dir)?));
+        // The snapshot has been verified, so only the disk can still fail.
+        let store = self.write_tables(&verified, &dir).inspect_err(|error| {
+            self.failed_builds().push(io::Error::new(error.kind(), error.to_string()));
+            // The next start removes any leftovers.
+            let _ = fs.remove_dir_all(&dir);
+        })?;
+        Ok(Built {
             fs: Arc::clone(self.fs()),
-            meta: Box::new(verified.meta.clone()),
+            store: Mutex::new(Some(store)),
+            meta: Box::new(verified.meta),
             size: verified.size,
-            dir,
-            separates_values: verified.separates_values,
-        };
-        let note =
-            |error: &io::Error| self.failed_builds().push(io::Error::new(error.kind(), error.to_string()));
-        self.write_tables(&verified, &built.dir).inspect_err(note)?;
-        Ok(built)
+        })
     }
 
-    fn write_tables(&self, snapshot: &Verified<'_>, dir: &Path) -> io::Result<()> {
+    fn write_tables(&self, snapshot: &Verified<'_>, dir: &Path) -> io::Result<Box<dyn Store>> {
         let store = self.shared.medium.open_store(dir)?;
-        let filled = snapshot.load(&*store).and_then(|meta| store.flush(&mut std::iter::empty(), &meta));
-        filled.and_then(|()| store.settle()).inspect_err(|_| store.abandon())
+        let filled = snapshot.move_to(&*store).and_then(|meta| store.flush(&mut std::iter::empty(), &meta));
+        if let Err(error) = filled.and_then(|()| store.settle()) {
+            store.abandon();
+            return Err(error);
+        }
+        Ok(store)
     }
 
     /// Checks that failed calls of [`Self::build`] have not left too much behind. Call it regularly.
@@ -303,7 +320,7 @@ impl State {
         let state = self.clone();
         let size = built.size;
         self.shared.switches.fetch_add(1, Ordering::SeqCst);
-        let (store, meta) = self.run(move || state.switch(&built, mark)).await?;
+        let (store, meta) = self.run(move || state.switch(built, mark)).await?;
         let mut replica =
             Replica::new(self.shared.registry.clone(), store, meta.clone(), size, self.memory())?.installed();
         replica.rows_mut().report_to(self.shared.slow_reads.clone());
@@ -349,25 +366,14 @@ impl State {
 
     /// Points the link at the built tables. If the server crashes before the link is durable, the
     /// old state stays current.
-    fn switch(&self, built: &Built, mark: LogMark) -> io::Result<(Box<dyn Store>, FlushMeta)> {
+    fn switch(&self, mut built: Built, mark: LogMark) -> io::Result<(Box<dyn Store>, FlushMeta)> {
         let (fs, dir) = (&**self.fs(), &self.shared.dir);
-        let name =
-            built.dir.file_name().unwrap_or_default().to_string_lossy().replace("state.new-", "state-");
-        let new = dir.join(&name);
-        fs.rename(&built.dir, &new)?;
-        let store = loop {
-            match self.shared.medium.open_store(&new) {
-                // This process has locked the server's directory, so no other server has the
-                // tables open. A child that is being started shares the lock of their last use.
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    tracing::warn!(%error, "new tables are still locked, waiting");
-                }
-                opened => break opened?,
-            }
-        };
+        // From here on, an error leaves the tables, because the link may point at them.
+        let store = built.take_store().expect("only a switch or a drop takes the store");
+        let name = store.dir().file_name().unwrap_or_default().to_string_lossy().into_owned();
         let meta = FlushMeta { mark, ..FlushMeta::clone(&built.meta) };
         store.flush(&mut std::iter::empty(), &meta)?;
-        if built.separates_values {
+        if store.separates_values() {
             Identity::raise_format(fs, dir)?;
         }
         files::sync_dir(fs, dir)?;
@@ -407,13 +413,17 @@ pub enum NotReplaced {
 /// The tables of a snapshot, ready to be installed. Dropping them without an install removes them.
 pub struct Built {
     fs: Arc<dyn FileSystem>,
-    dir: PathBuf,
+    /// Stays open. Otherwise the install would read all pages again, before the allocator has released them.
+    store: Mutex<Option<Box<dyn Store>>>,
     meta: Box<FlushMeta>,
     size: DataSize,
-    separates_values: bool,
 }
 
 impl Built {
+    fn take_store(&mut self) -> Option<Box<dyn Store>> {
+        self.store.get_mut().unwrap_or_else(PoisonError::into_inner).take()
+    }
+
     /// The snapshot's position.
     pub fn meta(&self) -> &FlushMeta {
         &self.meta
@@ -422,8 +432,11 @@ impl Built {
 
 impl Drop for Built {
     fn drop(&mut self) {
-        // After an install, the directory has another name. The next start removes any leftovers.
-        let _ = self.fs.remove_dir_all(&self.dir);
+        let Some(store) = self.take_store() else { return };
+        let dir = store.dir().to_owned();
+        drop(store);
+        // The next start removes any leftovers.
+        let _ = self.fs.remove_dir_all(&dir);
     }
 }
 
@@ -432,7 +445,7 @@ fn next_number(fs: &dyn FileSystem, dir: &Path) -> io::Result<u64> {
     for name in fs.names(dir)? {
         let name = name?;
         let name = name.to_string_lossy();
-        let number = name.strip_prefix("state-").or_else(|| name.strip_prefix("state.new-"));
+        let number = name.strip_prefix("state-");
         last = last.max(number.and_then(|n| n.parse().ok()).unwrap_or(0));
     }
     Ok(last + 1)
@@ -444,6 +457,7 @@ pub(super) fn remove_leftovers(fs: &dyn FileSystem, dir: &Path) -> io::Result<()
     for name in fs.names(dir)? {
         let name = name?;
         let text = name.to_string_lossy();
+        // Releases up to 0.4.0 build their tables under the second name.
         let ours = text.starts_with("state-") || text.starts_with("state.new-");
         if ours && name != current.as_os_str() {
             sometimes::INSTALL_INTERRUPTED.reach();
@@ -453,11 +467,10 @@ pub(super) fn remove_leftovers(fs: &dyn FileSystem, dir: &Path) -> io::Result<()
     Ok(())
 }
 
-fn remove_all_but(fs: &dyn FileSystem, dir: &Path, keep: &Path) -> io::Result<()> {
+fn remove_finished(fs: &dyn FileSystem, dir: &Path) -> io::Result<()> {
     for name in fs.names(dir)? {
         let path = dir.join(name?);
-        let finished = path.extension().is_some_and(|extension| extension == "snapshot");
-        if finished && path != keep {
+        if path.extension().is_some_and(|extension| extension == "snapshot") {
             fs.remove_file(&path)?;
         }
     }

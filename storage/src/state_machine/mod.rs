@@ -204,6 +204,8 @@ struct Shared {
     switches: AtomicU64,
     /// The errors of the builds that could not write their tables.
     failed_builds: Mutex<Vec<io::Error>>,
+    /// The free bytes that the last build needed besides its file.
+    build_room: AtomicU64,
     last_flush: Mutex<FlushMeta>,
     /// How long the last flush took, in milliseconds.
     flush_ms: AtomicU64,
@@ -259,6 +261,7 @@ impl State {
                 gate: tokio::sync::Mutex::new(()),
                 switches: AtomicU64::new(0),
                 failed_builds: Mutex::default(),
+                build_room: AtomicU64::new(0),
                 last_flush: Mutex::new(meta),
                 flush_ms: AtomicU64::new(0),
                 writing: Mutex::default(),
@@ -444,6 +447,15 @@ impl State {
     ) -> io::Result<R> {
         *self.writing() = Some(Instant::now());
         self.fs().wait(Part::Tables).await;
+        self.run_now(work).await
+    }
+
+    /// Like [`Self::run`], for an operation without a sync. It can hang too.
+    async fn run_now<R: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> io::Result<R> + Send + 'static,
+    ) -> io::Result<R> {
+        self.writing().get_or_insert_with(Instant::now);
         let result = self.blocking().run(work).await;
         *self.writing() = None;
         result?

@@ -6,9 +6,12 @@ use std::time::Duration;
 
 use super::State;
 use crate::files::tree_size;
+use crate::rows::Changes;
 
 /// How often a waiting flush looks at the disk.
 const POLL: Duration = Duration::from_millis(250);
+/// The log grows during a flush. So a flush leaves it a quarter of its own need, up to this many bytes.
+const MAX_MARGIN: u64 = 32 << 20;
 
 /// What the tables and one snapshot may take on the disk, in bytes.
 #[derive(Debug, Clone, Copy)]
@@ -40,25 +43,41 @@ impl State {
         Ok(Peak { tables, snapshot: size.snapshot_bytes() })
     }
 
-    /// Whether other files have taken the room of the next flush.
-    pub(super) fn may_lack_room(&self) -> io::Result<bool> {
-        let (peak, free) = (self.peak()?, self.free_bytes());
-        Ok(free < peak.total() && self.missing_for(peak).is_ok_and(|missing| free < missing))
+    /// Waits until the disk has room for the `changes`. A flush that fails would stop the server, also at each
+    /// start.
+    pub(super) async fn await_room(&self, mut changes: Changes) -> io::Result<Changes> {
+        let for_pages = self.free_bytes().saturating_sub(2 * self.dirty_bytes()? as u64 + MAX_MARGIN);
+        let store = self.store()?;
+        let checking = move || Ok(store.is_cramped(for_pages).then_some(store));
+        let Some(store) = self.run_now(checking).await? else { return Ok(changes) };
+        let preparing = move || {
+            // If the calculation fails, the flush just tries. It also reports a write that has failed here.
+            let needed = store.prepare_flush(&mut changes.sorted()).unwrap_or(0);
+            Ok((changes, needed))
+        };
+        let (changes, needed) = self.run(preparing).await?;
+        self.await_free(needed).await.map(|()| changes)
     }
 
-    /// Waits until this many bytes are free. A flush that fails would stop the server, also at each start.
-    pub(super) async fn await_room(&self, needed: u64) -> io::Result<()> {
-        if self.free_bytes() < needed {
-            tracing::error!(needed, free = self.free_bytes(), "flush waits for disk space, free some");
-        }
-        while self.free_bytes() < needed {
-            if self.shared.is_closing.load(Ordering::Relaxed) {
+    async fn await_free(&self, needed: u64) -> io::Result<()> {
+        let mut free = self.free_bytes();
+        let mut is_reported = false;
+        while free < needed + MAX_MARGIN.min(needed / 4) {
+            if free < needed && !std::mem::replace(&mut is_reported, true) {
+                tracing::error!(needed, free, "flush waits for disk space, free some");
+            }
+            if free < needed && self.shared.is_closing.load(Ordering::Relaxed) {
                 return Err(io::Error::new(
                     io::ErrorKind::StorageFull,
                     "the disk has no room for the last flush",
                 ));
             }
             tokio::time::sleep(POLL).await;
+            let before = std::mem::replace(&mut free, self.free_bytes());
+            if free >= needed.max(before) {
+                // Nothing takes space now, so the flush needs no margin.
+                break;
+            }
         }
         Ok(())
     }

@@ -5,7 +5,7 @@
 //! record    page id (8), tree id (8), location or 0 if freed (8), key length (8), lowest key
 //! ```
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 /// Takes a frame from the beginning of `bytes`, if it is intact. Returns its compressed records.
@@ -49,6 +49,13 @@ impl Pages {
 
     pub(super) fn locations(self) -> impl Iterator<Item = u64> {
         self.0.into_values().map(|(location, _)| location)
+    }
+
+    /// The lowest key that each page of the rows can hold, in order. The first one is empty.
+    pub(super) fn starts(self) -> Vec<Vec<u8>> {
+        let keys = self.0.into_values().map(|(_, mut record)| record.split_off(size_of::<[u64; 4]>()));
+        // A new store has no record yet. The only page of sled's other tree starts with the empty key too.
+        Vec::from_iter(BTreeSet::from_iter(keys.chain([Vec::new()])))
     }
 
     /// One frame with all records.

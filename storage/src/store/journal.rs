@@ -120,9 +120,11 @@ pub(super) fn sync(dir: &Path) -> io::Result<()> {
     files::sync_tree(&dir.join(DIR))
 }
 
-/// The pages of the store in `dir`. Can fail while sled merges a log.
+/// The pages of the store in `dir`.
 pub(super) fn pages(dir: &Path) -> io::Result<Pages> {
-    intact(dir)?.pages()
+    let read = || intact(dir)?.pages();
+    // After a flush, sled may replace the files in the background.
+    read().or_else(|_| read())
 }
 
 fn intact(dir: &Path) -> io::Result<Journal> {

@@ -5,6 +5,8 @@ mod demand;
 mod flat;
 mod frames;
 mod journal;
+mod packing;
+mod reads;
 mod slabs;
 mod sled_store;
 mod space;
@@ -31,6 +33,9 @@ use crate::raft_types::{LogId, StoredMembership};
 /// Maximum number of rows in a page. sled opens a store only with the number that it was created
 /// with.
 const PAGE_ROWS: usize = 1024;
+
+/// The level of zstd for pages.
+const COMPRESSION_LEVEL: i32 = 1;
 
 type Db = sled::Db<PAGE_ROWS>;
 
@@ -109,11 +114,17 @@ pub trait Store: Send {
     /// batch, or all of it if the error came after its last write.
     fn flush(&self, changes: &mut dyn Iterator<Item = Change<'_>>, meta: &FlushMeta) -> io::Result<()>;
 
-    /// The free disk space, in bytes, without which a flush of `_changes` would fail. It may need more.
+    /// Whether a copy of all pages might not fit into `_free` bytes.
+    fn is_cramped(&self, _free: u64) -> bool {
+        false
+    }
+
+    /// Returns spare space to the disk, and calculates how many free bytes a flush of `_changes` then needs.
+    /// This takes about as long as the flush.
     ///
     /// # Errors
-    /// If the store cannot be read.
-    fn least_room(&self, _changes: &mut dyn Iterator<Item = Change<'_>>) -> io::Result<u64> {
+    /// If the store cannot be read or written.
+    fn prepare_flush(&self, _changes: &mut dyn Iterator<Item = Change<'_>>) -> io::Result<u64> {
         Ok(0)
     }
 
@@ -150,7 +161,7 @@ pub trait Store: Send {
         false
     }
 
-    /// Returns some space of removed rows to the disk, which has `_free` bytes left. No row changes.
+    /// Frees some memory and disk space of removed rows. The disk has `_free` bytes left. No row changes.
     ///
     /// # Errors
     /// As [`Self::flush`].

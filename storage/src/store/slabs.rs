@@ -28,7 +28,7 @@ pub(super) struct Slab {
 /// The slabs of the store in `dir`, if they waste much of a disk with `free` bytes. The journal's
 /// position must be that of sled's last flush.
 pub(super) fn wasteful(dir: &Path, free: u64) -> io::Result<Option<Vec<Slab>>> {
-    Ok(read(dir, MIN_WASTE)?.filter(|slabs| {
+    Ok(read(dir)?.filter(|slabs| {
         let length: u64 = slabs.iter().map(|slab| slab.length).sum();
         let used: u64 = slabs.iter().map(|slab| slab.used).sum();
         // Flushes need free slots for the new versions of pages. A disk with room keeps them.
@@ -36,8 +36,8 @@ pub(super) fn wasteful(dir: &Path, free: u64) -> io::Result<Option<Vec<Slab>>> {
     }))
 }
 
-/// The slabs of the store in `dir`, if they are longer than `least` bytes in all.
-fn read(dir: &Path, least: u64) -> io::Result<Option<Vec<Slab>>> {
+/// The slabs of the store in `dir`, if they are longer than [`MIN_WASTE`] in all.
+fn read(dir: &Path) -> io::Result<Option<Vec<Slab>>> {
     let unknown = || io::Error::new(io::ErrorKind::InvalidData, "slabs/ does not match the journal");
     let mut slabs = Vec::new();
     for entry in std::fs::read_dir(dir.join("slabs"))? {
@@ -46,7 +46,7 @@ fn read(dir: &Path, least: u64) -> io::Result<Option<Vec<Slab>>> {
         slabs.push(Slab { path: entry.path(), slot_bytes, length: entry.metadata()?.len(), used: 0, end: 0 });
     }
     let length: u64 = slabs.iter().map(|slab| slab.length).sum();
-    if length <= least || slabs.len() != SLABS {
+    if length <= MIN_WASTE || slabs.len() != SLABS {
         return Ok(None);
     }
     slabs.sort_unstable_by_key(|slab| slab.slot_bytes);
@@ -59,13 +59,10 @@ fn read(dir: &Path, least: u64) -> io::Result<Option<Vec<Slab>>> {
     Ok(Some(slabs))
 }
 
-/// By how much the slabs grow for new copies of this many average pages, if each free slot fits.
-pub(super) fn growth(dir: &Path, pages: u64) -> io::Result<u64> {
-    let Some(slabs) = read(dir, 0)? else { return Ok(0) };
-    let used: u64 = slabs.iter().map(|slab| slab.used).sum();
-    let count: u64 = slabs.iter().map(|slab| slab.used / slab.slot_bytes).sum();
-    let free = slabs.iter().map(|slab| slab.length).sum::<u64>().saturating_sub(used);
-    Ok((pages * used.checked_div(count).unwrap_or(0)).saturating_sub(free))
+/// The size of the slots of each slab.
+pub(super) fn slot_sizes(dir: &Path) -> io::Result<Vec<u64>> {
+    let entries = std::fs::read_dir(dir.join("slabs"))?.collect::<io::Result<Vec<_>>>()?;
+    Ok(entries.iter().filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect())
 }
 
 /// Frees the space of a flush that has failed or was interrupted. The store in `dir` must be closed.
@@ -77,9 +74,9 @@ pub(super) fn trim_closed(dir: &Path) -> io::Result<()> {
     slabs.iter().try_for_each(Slab::trim)
 }
 
-/// Whether a copy of all slabs might not fit on the disk.
-pub(super) fn are_cramped(dir: &Path) -> io::Result<bool> {
-    Ok(free_bytes(dir)? / 2 < tree_size(&Os, &dir.join("slabs"))?.len)
+/// Whether a copy of all slabs might not fit into `free` bytes.
+pub(super) fn are_cramped(dir: &Path, free: u64) -> io::Result<bool> {
+    Ok(free / 2 <= tree_size(&Os, &dir.join("slabs"))?.len)
 }
 
 impl Slab {

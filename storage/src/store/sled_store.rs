@@ -10,14 +10,15 @@ use std::cell::Cell;
 use std::io;
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use quorate_service::codec;
 use sled::{InlineArray, Tree};
 
+use super::reads::Reads;
 use super::values::{self, Pointer, ValueFile};
 use super::writer::Writer;
-use super::{Change, Db, FlushMeta, LazyRow, META_ROW, Store, journal, slabs};
+use super::{COMPRESSION_LEVEL, Change, Db, FlushMeta, LazyRow, META_ROW, Store, journal, slabs};
 use crate::files;
 use crate::ram::{Ram, WARN_PERCENT};
 use crate::task::panic_text;
@@ -45,14 +46,12 @@ struct Shared {
     values: Arc<OnceLock<ValueFile>>,
     /// The writer, or the error that consumed it. Reads never take this lock.
     writer: Mutex<io::Result<Writer>>,
-    /// Lets the writer wait for the reads that are running.
-    reads: RwLock<()>,
+    reads: Reads,
 }
 
 impl Shared {
     fn read<R>(&self, call: impl FnOnce() -> io::Result<R>) -> io::Result<R> {
-        let _running = self.reads.read();
-        catching(&self.dir, "read", call)
+        self.reads.run(|| catching(&self.dir, "read", call))
     }
 }
 
@@ -87,14 +86,14 @@ impl SledStore {
             // `None`: sled would then flush whenever a handle or an iterator is dropped, so each
             // scan would wait for the disk.
             .flush_every_ms(Some(usize::MAX))
-            .zstd_compression_level(1);
+            .zstd_compression_level(COMPRESSION_LEVEL);
         journal::make_ready(dir, || slabs::trim_closed(dir))?;
         // sled panics on some kinds of damage instead of returning an error.
         let db: Db = catching(dir, "open", || config.open())?;
         let (tree, values) = (Tree::clone(&db), Arc::default());
         let writer = catching(dir, "open", || Writer::open(dir, db, Arc::clone(&values)))?;
         let shared =
-            Shared { dir: dir.to_owned(), values, writer: Mutex::new(Ok(writer)), reads: RwLock::default() };
+            Shared { dir: dir.to_owned(), values, writer: Mutex::new(Ok(writer)), reads: Reads::default() };
         Ok(Self { tree, shared: Arc::new(shared) })
     }
 
@@ -177,11 +176,16 @@ impl Store for SledStore {
     }
 
     fn flush(&self, changes: &mut dyn Iterator<Item = Change<'_>>, meta: &FlushMeta) -> io::Result<()> {
-        self.write("write", |writer| writer.make_room(&self.shared.reads)?.write(changes)?.commit(meta))
+        self.write("write", |writer| writer.write(changes)?.commit(meta))
     }
 
-    fn least_room(&self, changes: &mut dyn Iterator<Item = Change<'_>>) -> io::Result<u64> {
-        self.shared.read(|| super::demand::least_room(&self.tree, &self.shared.dir, changes))
+    fn is_cramped(&self, free: u64) -> bool {
+        slabs::are_cramped(self.dir(), free).unwrap_or(true)
+    }
+
+    fn prepare_flush(&self, changes: &mut dyn Iterator<Item = Change<'_>>) -> io::Result<u64> {
+        self.write("write", |writer| writer.make_room(&self.shared.reads))?;
+        self.shared.read(|| super::demand::of(&self.tree, self.dir(), changes))
     }
 
     fn fill(&self, rows: &[(&[u8], &[u8])]) -> io::Result<()> {

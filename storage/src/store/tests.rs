@@ -226,12 +226,64 @@ fn a_flush_needs_room_for_large_values_and_for_the_pages_that_keep_rows() {
     let store = separated(dir.path());
     put(&store, &rows_of(20_000, 100, 1));
     let need = |numbers: &mut dyn Iterator<Item = u64>, value: Option<&[u8]>| {
-        store.least_room(&mut numbers.map(|number| (key(number), value))).unwrap()
+        store.prepare_flush(&mut numbers.map(|number| (key(number), value))).unwrap()
     };
-    assert_eq!(need(&mut (0..20_000), None), 0);
+    assert!(need(&mut (0..20_000), None) < 100_000);
     assert!(need(&mut (0..200), None) < 200_000);
     assert!(need(&mut (0..20_000).step_by(100), None) > 1_000_000);
     assert!(need(&mut (0..10), Some(&[0; 100_000])) >= 1_000_000);
+}
+
+/// The pages differ in size and in how well they compress, and change their slabs in each round.
+#[test]
+fn the_need_of_a_flush_is_a_close_upper_bound() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = separated(dir.path());
+    let mut rng = StdRng::seed_from_u64(1);
+    // Not the lengths: sled can extend a trimmed slab with a hole.
+    let size = || crate::files::tree_size(&crate::fs::Os, dir.path()).unwrap().allocated;
+    let written = || store.tree.storage_stats().cache.heap.write_batch_sum.heap_bytes_written;
+    for (numbers, step, length) in [
+        (0..20_000, 2, Some(200)),
+        (20_000..50_000, 1, Some(0)),
+        (0..20_000, 6, None),
+        (1..20_000, 2, Some(60)),
+        (0..20_000, 2, None),
+        (20_000..50_000, 3, Some(250)),
+        (0..50_000, 500, None),
+        (5_000..45_000, 1, None),
+    ] {
+        let change = |number| (key(number), length.map(|length| noise(&mut rng, length)));
+        let changes = Vec::from_iter(numbers.step_by(step).map(change));
+        let changes = || changes.iter().map(|(key, value)| (key.clone(), value.as_deref()));
+        let needed = store.prepare_flush(&mut changes()).unwrap();
+        let before = (size(), written());
+        store.flush(&mut changes(), &FlushMeta::default()).unwrap();
+        let (growth, written) = (size().saturating_sub(before.0), written() - before.1);
+        assert!((growth..2 * written + 100_000).contains(&needed), "{needed} for {growth} and {written}");
+    }
+}
+
+#[test]
+fn compaction_merges_sparse_pages_and_no_read_misses_a_row() {
+    const ROWS: u64 = 80_000;
+    let dir = tempfile::tempdir().unwrap();
+    let store = separated(dir.path());
+    let mut rows = rows_of(ROWS, 1, 1);
+    rows.insert(key(ROWS / 2), vec![7; 1_000]);
+    put(&store, &rows);
+    remove(&store, (0..ROWS).filter(|number| number % 100 != 0));
+    let rows = Rows::from_iter(rows.into_iter().step_by(100));
+    let pages = || journal::pages(dir.path()).unwrap().starts().len();
+    assert!(pages() > 70, "{} pages", pages());
+    let writer = store.clone();
+    let compacting = std::thread::spawn(move || writer.compact(u64::MAX).unwrap());
+    while !compacting.is_finished() {
+        assert!(all(&store) == rows);
+    }
+    compacting.join().unwrap();
+    assert!(pages() <= 3 && !store.wants_compaction(), "{} pages", pages());
+    assert!(all(&store) == rows && on_disk(dir.path()) == rows);
 }
 
 #[test]

@@ -18,8 +18,6 @@ use std::ops::Range;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{FallocateFlags, fallocate};
-
 use super::space::Space;
 use crate::files;
 use crate::fs::Os;
@@ -30,7 +28,7 @@ pub(super) const FILE: &str = "values";
 /// Maximum length of a value that stays in its page. A page then has at most 256 KiB of values.
 pub(super) const MAX_SHORT: usize = quorate_machine::bounds::MAX_SHORT_VALUE;
 /// Values take multiples of this many bytes, so that one of a similar length fits into their place.
-const UNIT: u64 = 64;
+pub(super) const UNIT: u64 = 64;
 /// Free ranges of at least this size are returned to the file system.
 const MIN_HOLE: u64 = 1 << 20;
 /// The first bytes of a pointer. The value of a row begins with the version of its record instead.
@@ -246,9 +244,8 @@ impl ValueWriter {
         let free = replaced.iter().filter_map(|pointer| self.space.free_around(pointer.offset));
         let holes: HashSet<Range<u64>> = free.filter(|free| free.end - free.start >= MIN_HOLE).collect();
         for hole in holes {
-            let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
             // Not all file systems have holes. Later values use the space in any case.
-            let _ = fallocate(&self.file, punch, hole.start, hole.end - hole.start);
+            let _ = crate::fs::File::punch_hole(&self.file, hole.start, hole.end - hole.start);
         }
         if self.file.metadata()?.len() > self.space.end() {
             self.file.set_len(self.space.end())?;

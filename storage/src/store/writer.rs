@@ -10,15 +10,18 @@
 use std::io;
 use std::mem::ManuallyDrop;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock, RwLock};
+use std::sync::{Arc, OnceLock};
 
 use quorate_service::codec;
 
 use super::compaction::{Compaction, MIN_WASTE};
+use super::packing::Packing;
+use super::reads::Reads;
 use super::slabs::{self, Slab};
 use super::values::{ValueFile, ValueWriter};
 use super::{Change, Db, FlushMeta, META_ROW, journal, writes};
 use crate::files;
+use crate::fs::free_bytes;
 
 /// sled frees replaced pages only after the handle that flushed is dropped, and this many more
 /// flushes have run.
@@ -35,6 +38,7 @@ pub(super) struct Writer {
     /// Created by the first write, because that takes a scan.
     values: Option<ValueWriter>,
     compaction: Compaction,
+    packing: Packing,
     /// The length of the file of values when the store was opened.
     first_length: u64,
     has_unsynced: bool,
@@ -59,6 +63,7 @@ impl Writer {
             file,
             values: None,
             compaction,
+            packing: Packing::default(),
             first_length,
             has_unsynced: false,
             slabs_checked: false,
@@ -121,36 +126,46 @@ impl Writer {
 
     /// Whether [`Self::compact`] may have work. Does not use the disk.
     pub(super) fn wants_compaction(&self) -> bool {
-        !self.has_unsynced && (!self.slabs_checked || self.values_are_due())
+        !self.has_unsynced && (!self.slabs_checked || self.packing.is_running() || self.values_are_due())
     }
 
     fn values_are_due(&self) -> bool {
         self.values.as_ref().map_or(self.first_length > MIN_WASTE, |values| self.compaction.is_due(values))
     }
 
-    /// Takes one step of a compaction, on a disk with `free` bytes. Each read of a page holds `reads`.
-    pub(super) fn compact(self, free: u64, reads: &RwLock<()>) -> io::Result<Self> {
+    /// Takes one step of a compaction, on a disk with `free` bytes.
+    pub(super) fn compact(self, free: u64, reads: &Reads) -> io::Result<Self> {
         match Compaction::room(free).filter(|_| self.wants_compaction()) {
-            Some(room) => self.move_values(room)?.trim_slabs(free, reads),
+            Some(room) => self.move_values(room)?.pack(room, reads)?.trim_slabs(free, reads),
             None => Ok(self),
         }
     }
 
     /// Returns the spare slots of the last flush to a disk that is short of space. The next flush may need
     /// slots of other sizes, and under load no compaction runs between two flushes.
-    pub(super) fn make_room(self, reads: &RwLock<()>) -> io::Result<Self> {
-        let is_due =
-            !self.has_unsynced && !self.slabs_checked && slabs::are_cramped(&self.dir).unwrap_or(false);
-        if is_due { self.trim_slabs(0, reads) } else { Ok(self) }
+    pub(super) fn make_room(mut self, reads: &Reads) -> io::Result<Self> {
+        // That takes a little space itself.
+        if free_bytes(&self.dir).ok().and_then(Compaction::room).is_none() {
+            return Ok(self);
+        }
+        // The last compaction may have seen more free space, and kept them.
+        self.slabs_checked = false;
+        self.trim_slabs(0, reads)
     }
 
-    fn trim_slabs(mut self, free: u64, reads: &RwLock<()>) -> io::Result<Self> {
+    fn pack(mut self, room: u64, reads: &Reads) -> io::Result<Self> {
+        // An error has changed nothing, and the next flush leads to another attempt.
+        let Ok(pages) = journal::pages(&self.dir) else { return Ok(self) };
+        if self.packing.step(&self.db, &pages.starts(), room, reads)? { self.sync() } else { Ok(self) }
+    }
+
+    fn trim_slabs(mut self, free: u64, reads: &Reads) -> io::Result<Self> {
         // An error has changed nothing, and the next flush leads to another attempt.
         let wasteful = |dir: &Path, free| slabs::wasteful(dir, free).ok().flatten();
         if !self.slabs_checked && wasteful(&self.dir, free).is_some() {
             self = self.settle()?.sync()?;
             // Waits for the reads that have looked up a page before it moved.
-            drop(reads.write());
+            reads.wait();
             wasteful(&self.dir, 0).iter().flatten().try_for_each(Slab::trim)?;
         }
         self.slabs_checked = true;

@@ -1,7 +1,7 @@
-//! The tables on a small disk: a flush that finds it full, and the space of deleted values.
+//! The tables on a small disk: a flush that finds it full, an install, and the space of deleted values.
 
 use quorate_harness::disk::Disk;
-use quorate_harness::{Cluster, ensure};
+use quorate_harness::{Cluster, Signal, ensure};
 use serde_json::json;
 
 use super::disk_full::{move_tables, on};
@@ -26,6 +26,10 @@ async fn flush(cluster: &Cluster) {
     until_applied(cluster, "S1", "cluster/snapshot", json!({})).await;
 }
 
+fn has_failed_flush(cluster: &Cluster) -> bool {
+    cluster.server("S1").log().lines().any(|line| line.contains("/state-1") && line.contains("os error 28"))
+}
+
 /// The first value of the last flush fits into freed space, and so does sled's page. The others do not.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs root, loop devices and mkfs.ext4"]
@@ -48,8 +52,7 @@ async fn a_disk_that_fills_between_writes_and_their_flush_loses_nothing() {
         set(&cluster, texts(length)).await;
         disk.leave(0);
         cluster.terminate("S1").await;
-        let log = cluster.server("S1").log();
-        let has_failed = log.lines().any(|line| line.contains("/state-1") && line.contains("os error 28"));
+        let has_failed = has_failed_flush(&cluster);
         disk.empty();
         cluster.restart("S1").await;
         check(&cluster, texts(length)).await;
@@ -80,4 +83,52 @@ async fn the_space_of_scattered_values_returns_to_a_nearly_full_disk() {
     cluster.kill9("S1");
     cluster.restart("S1").await;
     check(&cluster, (0..400).step_by(20).map(text)).await;
+}
+
+/// The changed pages are far larger than the average one.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root, loop devices and mkfs.ext4"]
+async fn a_flush_of_scattered_deletes_does_not_run_out_of_space() {
+    let disk = Disk::new(128 * MIB);
+    let cluster = Cluster::with(on(&disk, 1, MIB)).await;
+    let server = cluster.server("S1");
+    let noise = || (0..7).map(|_| format!("{:032x}", rand::random::<u128>())).collect();
+    for first in (0..20_000).step_by(2_000) {
+        set(&cluster, (first..first + 2_000).map(|number| (number, noise()))).await;
+        let add = |number| json!({"counter": {"add": {"name": format!("c{number}"), "amount": 1}}});
+        until_applied(&cluster, "S1", "batch", (2 * first..2 * first + 4_000).map(add).collect()).await;
+    }
+    flush(&cluster).await;
+    let delete = |number| json!({"register": {"delete": {"name": format!("r{number:03}")}}});
+    // Spare slots, or a periodic flush, can save a single round.
+    for round in 0..3 {
+        until_applied(&cluster, "S1", "batch", (round..20_000).step_by(5).map(delete).collect()).await;
+        disk.leave(MIB + MIB / 4);
+        server.stop(Signal::TERM).await.expect(0);
+        assert!(!has_failed_flush(&cluster), "{}", server.tail());
+        disk.empty();
+        cluster.restart("S1").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root, loop devices and mkfs.ext4"]
+async fn an_install_needs_room_for_only_one_more_copy_of_the_values() {
+    let disk = Disk::new(128 * MIB);
+    let cluster = Cluster::with(on(&disk, 3, 16 * MIB).flags(&["--log-keep", "10"])).await;
+    cluster.flush_often().await;
+    cluster.kill9("S1");
+    for number in 0..160 {
+        let body = json!({"name": format!("r{number:03}"), "text": "x".repeat(250_000)});
+        until_applied(&cluster, "S2", "register/set", body).await;
+    }
+    for name in ["S2", "S3"] {
+        cluster.until_purged(name, 100).await;
+    }
+    // The values have 38 MiB.
+    disk.fill(66 * MIB);
+    let before = cluster.snapshots("S1");
+    cluster.restart("S1").await;
+    cluster.until_snapshot("S1", before).await;
+    cluster.equal_hashes().await;
 }

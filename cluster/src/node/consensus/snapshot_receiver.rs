@@ -71,7 +71,7 @@ fn failed(error: io::Error) -> NodeError {
 /// Checks that this server has room for a snapshot of `bytes` bytes: for the file, and for the
 /// tables that are built from it.
 pub(crate) fn check_offer(state: &State, bytes: u64) -> Result<()> {
-    state.check_room(bytes.saturating_mul(2)).map_err(|e| refuse(state, INCOMING, e))
+    state.make_room_to_receive(bytes).map_err(|e| refuse(state, INCOMING, e))
 }
 
 /// Stores a piece. After the last one, it builds the tables and returns them.
