@@ -287,10 +287,7 @@ impl Archive {
             if !kept.is_empty() {
                 break;
             }
-            if let Some(dir) = folder.dir() {
-                // This fails if the directory has a new part, or somebody else's file.
-                let _ = tokio::fs::remove_dir(dir).await;
-            }
+            folder.remove_if_empty().await;
         }
         Ok(deleted)
     }

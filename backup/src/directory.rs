@@ -2,8 +2,8 @@
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read as _, Write as _};
-use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
 
 /// Writes a file durably and atomically, unless it exists. Creates missing directories.
 pub(crate) fn create(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
@@ -49,13 +49,25 @@ pub(crate) fn read(path: &Path, limit: u64) -> io::Result<Vec<u8>> {
 }
 
 /// Returns the names and the sizes of the `wanted` entries of `dir`. Follows symbolic links.
+///
+/// An entry that cannot be examined is listed, so that its reader gets the error. Without it, an older state
+/// would pass for the newest one.
 pub(crate) fn entries(dir: &Path, wanted: fn(&fs::Metadata) -> bool) -> io::Result<Vec<(String, u64)>> {
     let mut entries = Vec::new();
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
-        if let Some(found) = fs::metadata(entry.path()).ok().filter(wanted) {
-            entries.extend(entry.file_name().into_string().map(|name| (name, found.len())));
-        }
+        let bytes = match fs::metadata(entry.path()) {
+            Ok(found) if wanted(&found) => found.len(),
+            Err(error) if error.kind() != ErrorKind::NotFound => 0,
+            _ => continue,
+        };
+        entries.extend(entry.file_name().into_string().map(|name| (name, bytes)));
     }
     Ok(entries)
+}
+
+/// Returns the nearest ancestor of `dir` that exists, as a canonical path, and its device.
+pub(crate) fn existing_part(dir: &Path) -> io::Result<(PathBuf, u64)> {
+    let part = dir.ancestors().find(|part| part.exists()).ok_or(ErrorKind::NotFound)?;
+    Ok((part.canonicalize()?, part.metadata()?.dev()))
 }

@@ -40,6 +40,7 @@ mod s3;
 mod settings;
 #[cfg(test)]
 mod tests;
+mod threads;
 mod upload;
 
 #[cfg(any(test, fuzzing))]

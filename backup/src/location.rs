@@ -1,7 +1,7 @@
 //! A directory, or a prefix in a bucket, and the objects in it.
 
 use std::fmt;
-use std::fs::Metadata;
+use std::fs::{self, Metadata};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,6 +15,7 @@ use crate::directory;
 use crate::error::BackupError;
 use crate::s3::Bucket;
 use crate::settings::{Credentials, is_label};
+use crate::threads::Threads;
 
 /// The longest location.
 const MAX_BYTES: usize = 4096;
@@ -26,6 +27,7 @@ const ATTEMPTS: usize = 3;
 pub struct Location {
     store: Store,
     text: String,
+    threads: Threads,
 }
 
 #[derive(Clone)]
@@ -58,7 +60,7 @@ impl Location {
             }
             _ => return Err(BackupError::Invalid),
         };
-        Ok(Self { store, text: text.trim_end_matches('/').to_owned() })
+        Ok(Self { store, text: text.trim_end_matches('/').to_owned(), threads: Threads::of(text) })
     }
 
     /// The directory, if the location is on this machine.
@@ -67,6 +69,11 @@ impl Location {
             Store::Directory(dir) => Some(dir),
             Store::S3(..) => None,
         }
+    }
+
+    /// The longest beginning of the directory that exists, without symbolic links, and its device.
+    pub async fn existing_part(&self) -> Option<(PathBuf, u64)> {
+        self.blocking(self.dir()?, |dir| directory::existing_part(&dir)).await.ok()
     }
 
     /// Checks that this process can write, read and list objects here. `id` must be unique. The test
@@ -105,7 +112,7 @@ impl Location {
             Store::Directory(dir) => Store::Directory(dir.join(name)),
             Store::S3(bucket, prefix) => Store::S3(Arc::clone(bucket), prefix.clone().join(name)),
         };
-        Self { store, text: format!("{self}/{name}") }
+        Self { store, text: format!("{self}/{name}"), threads: self.threads.clone() }
     }
 
     /// The location that contains this one; at the top, this one.
@@ -114,7 +121,11 @@ impl Location {
             Store::Directory(dir) => Store::Directory(dir.parent().unwrap_or(dir).to_owned()),
             Store::S3(bucket, prefix) => Store::S3(Arc::clone(bucket), prefix.parent().unwrap_or_default()),
         };
-        Self { store, text: self.text.rsplit_once('/').map_or(&*self.text, |(parent, _)| parent).to_owned() }
+        Self {
+            store,
+            text: self.text.rsplit_once('/').map_or(&*self.text, |(parent, _)| parent).to_owned(),
+            threads: self.threads.clone(),
+        }
     }
 
     /// Writes an object durably, unless it exists with other bytes.
@@ -124,7 +135,7 @@ impl Location {
             let (own_name, own_bytes) = (name.to_owned(), bytes.clone());
             let created = match &self.store {
                 Store::Directory(dir) => {
-                    blocking(dir.clone(), move |dir| directory::create(&dir, &own_name, &own_bytes)).await
+                    self.blocking(dir, move |dir| directory::create(&dir, &own_name, &own_bytes)).await
                 }
                 Store::S3(bucket, prefix) => bucket.create(&prefix.clone().join(name), own_bytes).await,
             };
@@ -145,7 +156,7 @@ impl Location {
     pub(crate) async fn get(&self, name: &str, limit: u64) -> Result<Option<Bytes>, BackupError> {
         let read = match &self.child(name).store {
             Store::Directory(path) => {
-                blocking(path.clone(), move |path| directory::read(&path, limit)).await.map(Bytes::from)
+                self.blocking(path, move |path| directory::read(&path, limit)).await.map(Bytes::from)
             }
             Store::S3(bucket, key) => bucket.read(key, limit).await,
         };
@@ -167,7 +178,7 @@ impl Location {
         let mut attempt = 1;
         loop {
             let deleted = match &self.child(name).store {
-                Store::Directory(path) => tokio::fs::remove_file(path).await,
+                Store::Directory(path) => self.blocking(path, fs::remove_file).await,
                 Store::S3(bucket, key) => bucket.delete(key).await,
             };
             match deleted {
@@ -181,7 +192,9 @@ impl Location {
     /// Deletes all objects here.
     pub(crate) async fn clear(&self) -> Result<(), BackupError> {
         match &self.store {
-            Store::Directory(dir) => tokio::fs::remove_dir_all(dir).await.map_err(|error| self.failed(error)),
+            Store::Directory(dir) => {
+                self.blocking(dir, fs::remove_dir_all).await.map_err(|error| self.failed(error))
+            }
             Store::S3(bucket, prefix) => {
                 for object in bucket.list(prefix).await.map_err(|error| self.failed(error))?.objects {
                     self.delete(object.location.filename().unwrap_or_default()).await?;
@@ -191,12 +204,19 @@ impl Location {
         }
     }
 
+    /// Removes the directory, unless it has a file or cannot be removed.
+    pub(crate) async fn remove_if_empty(&self) {
+        if let Some(dir) = self.dir() {
+            let _ = self.blocking(dir, fs::remove_dir).await;
+        }
+    }
+
     /// Returns the names of the folders here. In S3, a path exists if an object is below it.
     pub(crate) async fn folders(&self) -> Result<Vec<String>, BackupError> {
         let missing = || BackupError::Missing(self.to_string());
         match &self.store {
             Store::Directory(dir) => {
-                match blocking(dir.clone(), |dir| directory::entries(&dir, Metadata::is_dir)).await {
+                match self.blocking(dir, |dir| directory::entries(&dir, Metadata::is_dir)).await {
                     Err(error) if error.kind() == ErrorKind::NotFound => Err(missing()),
                     Err(error) => Err(self.failed(error)),
                     Ok(folders) => Ok(folders.into_iter().map(|(name, _)| name).collect()),
@@ -216,7 +236,7 @@ impl Location {
     pub(crate) async fn objects(&self) -> Result<Vec<(String, u64)>, BackupError> {
         let listed = match &self.store {
             Store::Directory(dir) => {
-                blocking(dir.clone(), |dir| directory::entries(&dir, Metadata::is_file)).await
+                self.blocking(dir, |dir| directory::entries(&dir, Metadata::is_file)).await
             }
             Store::S3(bucket, prefix) => bucket.list(prefix).await.map(|found| {
                 found
@@ -230,6 +250,15 @@ impl Location {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
             listed => listed.map_err(|error| self.failed(error)),
         }
+    }
+
+    async fn blocking<T: Send + 'static>(
+        &self,
+        path: &Path,
+        work: impl FnOnce(PathBuf) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let path = path.to_owned();
+        self.threads.run(move || work(path)).await
     }
 
     pub(crate) fn damaged(&self, cause: impl ToString) -> BackupError {
@@ -257,11 +286,4 @@ fn parse(text: &str) -> Option<Url> {
             Url::parse(text).ok().filter(|_| text.split_once(':').is_some_and(|it| it.1.starts_with('/')))
         }
     }
-}
-
-async fn blocking<T: Send + 'static>(
-    path: PathBuf,
-    work: impl FnOnce(PathBuf) -> io::Result<T> + Send + 'static,
-) -> io::Result<T> {
-    tokio::task::spawn_blocking(move || work(path)).await.map_err(io::Error::other)?
 }

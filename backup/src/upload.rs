@@ -72,8 +72,8 @@ impl Upload {
         if !self.0.contents.blocks.is_empty() && matches!(self.0.location.read().await, Ok(None)) {
             // The error that ended the backup is more useful than this one.
             let _ = self.0.location.clear().await;
-        } else if let Some(dir) = self.0.location.dir() {
-            let _ = tokio::fs::remove_dir(dir).await;
+        } else {
+            self.0.location.remove_if_empty().await;
         }
     }
 }

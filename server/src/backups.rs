@@ -118,7 +118,7 @@ impl Backups {
             .map_err(failed)?;
         let data =
             fs::canonicalize(self.node.state().dir()).await.map_err(BackupError::Local).map_err(failed)?;
-        let existing = limited(PROBE_LIMIT, &location, existing_part(&location)).await?;
+        let existing = limited(PROBE_LIMIT, &location, location.existing_part()).await?;
         if existing.is_some_and(|(dir, _)| dir.starts_with(data)) {
             return Err(ErrorResponse::bad_request(format!(
                 "{to} is in the server's data directory, and would be lost with it. Choose another destination"
@@ -147,6 +147,7 @@ impl Backups {
     /// Writes a backup now. This also works without a majority, when a backup is needed most.
     pub(crate) async fn create(&self, to: &str) -> Result<Created, ErrorResponse> {
         let destination = self.destination(to).await?;
+        limited(STEP_LIMIT, &destination, self.claim_for_request(&destination)).await.flatten()?;
         tracing::info!(to, "requested backup started");
         let current = self.node.read_point(ReadLevel::Linearizable, deadline()).await.is_ok();
         let backup = self.write(&destination, None).await.inspect_err(|problem| {
@@ -273,16 +274,20 @@ impl Backups {
         tracing::info!(run = number, to = schedule.to, "backup started");
         self.check_holds(Some(number)).await?;
         let destination = self.claim(&schedule.to).await?;
-        // Otherwise, each retry for a broken destination would cost a snapshot.
-        limited(STEP_LIMIT, &destination, destination.probe(rand::random())).await?.map_err(failed)?;
-        let backup = self.write(&destination, Some(number)).await?;
-        self.record(&backup, &schedule.to).await?;
+        let backing_up = async {
+            // Otherwise, each retry for a broken destination would cost a snapshot.
+            limited(STEP_LIMIT, &destination, destination.probe(rand::random())).await?.map_err(failed)?;
+            let backup = self.write(&destination, Some(number)).await?;
+            self.record(&backup, &schedule.to).await
+        };
+        let result = backing_up.await;
+        // Also after a failure: the next run may need the space of the expired backups.
         if let Err(problem) =
             limited(STEP_LIMIT, &destination, self.prune(&destination, number, &schedule)).await.flatten()
         {
             tracing::warn!(error = problem.detail(), "old backups not deleted");
         }
-        Ok(())
+        result
     }
 
     /// Fails if another server has begun a run after this one.
@@ -299,7 +304,7 @@ impl Backups {
         let _alone = self.writing.lock().await;
         let time_ms = self.node.wall();
         let own = fs::metadata(self.node.state().dir()).await.map_err(BackupError::Local).map_err(failed)?;
-        let existing = limited(STEP_LIMIT, destination, existing_part(destination)).await?;
+        let existing = limited(STEP_LIMIT, destination, destination.existing_part()).await?;
         let shares_disk = existing.is_some_and(|(_, device)| device == own.dev());
         let (mut source, meta) = match self.spool().await {
             Ok((file, meta)) => {
@@ -384,16 +389,6 @@ impl Backups {
         let record = Record { run, time, revision, bytes: backup.bytes, to: to.to_owned() };
         Ok(self.node.run_system(&SystemCommand::EndBackup(record), deadline()).await?)
     }
-}
-
-/// The longest beginning of a local destination that exists, without symbolic links, and its device.
-async fn existing_part(location: &Location) -> Option<(PathBuf, u64)> {
-    for part in location.dir()?.ancestors() {
-        if let Ok(found) = fs::metadata(part).await {
-            return Some((fs::canonicalize(part).await.ok()?, found.dev()));
-        }
-    }
-    None
 }
 
 /// Lists a location. One that does not exist yet is empty.

@@ -30,6 +30,9 @@ const BUSY: Duration = Duration::from_secs(5);
 const IDLE: Duration = Duration::from_secs(60);
 /// The pause after a failure.
 const RETRY: Duration = Duration::from_secs(2);
+/// How often the same part is tried before it gets later entries, and so another name. A failed write may have
+/// left its object, and each listing reads the parts that overlap. But that object may also be damaged.
+const ATTEMPTS: u32 = 32;
 /// Interval at which a lasting failure is reported.
 const REPORT: Duration = Duration::from_secs(60);
 
@@ -61,13 +64,26 @@ struct Pending {
     /// Whether there is more than the record of the previous part.
     has_changes: bool,
     begun: Instant,
+    /// How often its write has begun.
+    attempts: u32,
 }
 
 impl Pending {
     fn new(to: String, archive: Archive, after: End) -> Self {
         let part = Part { first: after.revision + 1, last: after.revision, time_ms: 0, bytes: 0 };
         let (entries, begun) = (Entries::default(), Instant::now());
-        Self { to, archive, after, index: after.index, part, entries, bytes: 0, has_changes: false, begun }
+        Self {
+            to,
+            archive,
+            after,
+            index: after.index,
+            part,
+            entries,
+            bytes: 0,
+            has_changes: false,
+            begun,
+            attempts: 0,
+        }
     }
 
     /// Reads applied entries until the part is full. Returns false if the log lacks the next one.
@@ -92,8 +108,9 @@ impl Pending {
         Ok(true)
     }
 
+    /// Whether it takes no more entries.
     fn is_full(&self) -> bool {
-        self.bytes >= PART_BYTES
+        self.bytes >= PART_BYTES || !self.attempts.is_multiple_of(ATTEMPTS)
     }
 
     fn is_due(&self) -> bool {
@@ -141,6 +158,10 @@ impl Backups {
             let is_new_primary = earlier.is_none();
             let pending = match earlier.filter(|earlier| earlier.to == to) {
                 Some(same) if same.after == end => same,
+                // The next entries have waited for the retries.
+                Some(late) if late.attempts > 1 => {
+                    Pending { begun: late.begun, ..Pending::new(to, late.archive, end) }
+                }
                 Some(earlier) => Pending::new(to, earlier.archive, end),
                 None => {
                     let archive = Archive::new(&self.claim(&to).await?, self.node.cluster_id());
@@ -164,9 +185,10 @@ impl Backups {
             if has_all && !pending.is_due() {
                 return Ok(());
             }
-            self.write_part(pending).await?;
             // More entries wait, so the archive is only as new as this part.
             let time = if pending.is_full() || !has_all { pending.part.time_ms } else { time };
+            pending.attempts += 1;
+            self.write_part(pending).await?;
             let to = End { index: pending.index, revision: pending.part.last, time };
             let skips = self.has_lost_backup(&pending.to, last).await;
             self.advance(Advance { from: Some(end.index), to, skips }).await?;

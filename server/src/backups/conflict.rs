@@ -2,13 +2,14 @@
 //!
 //! Invariant: a cluster that has found itself behind its own backups writes nothing beside them. It will soon
 //! be further than those objects, so it remembers them in the setting `backup-conflict`. Before cluster
-//! version 5, the primary uses the file `DIR/node/backup-conflict` instead.
+//! version 5, the primary uses the file `DIR/node/backup-conflict` instead. So does a server that finds them
+//! for a requested backup, because the setting refers to the destination of the schedule.
 
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use quorate_backup::{BackupError, Line, LineageError, Location, Point, short_id};
+use quorate_backup::{BackupError, Line, LineageError, Location, Point, Stored, short_id};
 use quorate_cluster::node::ReadLevel;
 use quorate_machine::versions::VERSION_5;
 use quorate_machine::{BACKUP_CONFLICT, SystemCommand};
@@ -25,11 +26,8 @@ impl Backups {
     pub(super) async fn check_not_behind(&self, location: &Location) -> Result<(), ErrorResponse> {
         let line = location.objects_of(self.node.cluster_id()).await.map_err(failed)?;
         let end = line.end().revision;
-        let (known, version) = self
-            .pipeline
-            .look(|reader| Ok((reader.settings()?.backup_conflict(), reader.versions().cluster)))?;
-        let is_foreign =
-            (1..=end).contains(&known) || self.has_noted_conflict(&line).await || self.is_behind(end).await?;
+        let (known, version) = self.known_conflict()?;
+        let is_foreign = self.is_foreign(&line, known).await?;
         if is_foreign && version < VERSION_5 {
             self.note_conflict(line.end()).await.map_err(BackupError::Local).map_err(failed)?;
         }
@@ -42,12 +40,48 @@ impl Backups {
         if !is_foreign {
             return Ok(());
         }
-        Err(refused(format!(
+        Err(self.conflict(location, end))
+    }
+
+    /// Like [`Self::check_not_behind`], for a requested backup. A restore would replay the original's archive
+    /// on top of it.
+    pub(super) async fn check_request_not_behind(&self, location: &Location) -> Result<(), ErrorResponse> {
+        let (known, version) = self.known_conflict()?;
+        let line = match location.objects_of(self.node.cluster_id()).await {
+            // Unlike a schedule, a requested backup works without the permission to list.
+            Err(_) if known == 0 => return Ok(()),
+            listed => listed.map_err(failed)?,
+        };
+        if !self.is_foreign(&line, known).await? {
+            return Ok(());
+        }
+        // Otherwise the schedule needs the file.
+        if version >= VERSION_5 || self.schedule()?.is_none() {
+            self.note_conflict(line.end()).await.map_err(BackupError::Local).map_err(failed)?;
+        }
+        Err(self.conflict(location, line.end().revision))
+    }
+
+    /// The setting, and the cluster version.
+    fn known_conflict(&self) -> Result<(u64, u32), ErrorResponse> {
+        Ok(self
+            .pipeline
+            .look(|reader| Ok((reader.settings()?.backup_conflict(), reader.versions().cluster)))?)
+    }
+
+    async fn is_foreign(&self, line: &Line, known: u64) -> Result<bool, ErrorResponse> {
+        Ok(known > 0 && has_conflict_at(line, known)
+            || self.has_noted_conflict(line).await
+            || self.is_behind(line.end().revision).await?)
+    }
+
+    fn conflict(&self, location: &Location, end: u64) -> ErrorResponse {
+        refused(format!(
             "{location} has revision {end} of this cluster, which these servers have not written. Either their disks \
              are old copies, or a copy writes there too. To get those writes, restore them. To go on without them, \
              choose another destination, or move the folders with the id {} away",
             short_id(self.node.cluster_id())
-        )))
+        ))
     }
 
     /// Whether the cluster, and not only this server, has not reached the revision.
@@ -84,4 +118,12 @@ impl Backups {
         }
         Ok(line.check_one_history().err())
     }
+}
+
+/// Whether the line has the foreign object with this revision, or a scheduled one that may have replaced it.
+/// A later requested backup can be this cluster's own, in another location.
+fn has_conflict_at(line: &Line, revision: u64) -> bool {
+    let mut backups = line.backups.iter().map(Stored::manifest);
+    backups.any(|backup| backup.revision == revision || backup.revision > revision && backup.run.is_some())
+        || line.parts.iter().any(|part| part.last >= revision)
 }

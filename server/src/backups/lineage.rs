@@ -74,14 +74,32 @@ impl Backups {
         let claiming = async {
             self.check_not_originals(&location).await?;
             self.check_not_behind(&location).await?;
-            if let Some(takeover) = self.due_takeover(&location).await? {
-                location.record(&takeover).await.map_err(failed)?;
-                tracing::info!(to, replaces = takeover.replaces.cluster_id, "lineage recorded");
-            }
-            Ok(())
+            self.take_over(&location).await
         };
         limited(STEP_LIMIT, &location, claiming).await.flatten()?;
         Ok(location)
+    }
+
+    /// Like [`Self::claim`], for a requested backup. That may be a rehearsal's, so it replaces the original
+    /// only after a confirmation.
+    pub(super) async fn claim_for_request(&self, location: &Location) -> Result<(), ErrorResponse> {
+        self.check_request_not_behind(location).await?;
+        if self.provenance()?.is_confirmed() {
+            self.take_over(location).await?;
+        }
+        Ok(())
+    }
+
+    async fn take_over(&self, location: &Location) -> Result<(), ErrorResponse> {
+        if let Some(takeover) = self.due_takeover(location).await? {
+            location.record(&takeover).await.map_err(failed)?;
+            tracing::info!(
+                to = location.to_string(),
+                replaces = takeover.replaces.cluster_id,
+                "lineage recorded"
+            );
+        }
+        Ok(())
     }
 
     /// Returns the record that this cluster has yet to write. Fails if the original may still run.

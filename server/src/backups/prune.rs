@@ -6,9 +6,12 @@ use quorate_ports::ErrorResponse;
 
 use super::{Backups, failed, list};
 
+/// A run gives up after this many backups that it cannot delete. The credentials may allow no deletion at all.
+const MAX_FAILURES: usize = 16;
+
 impl Backups {
-    /// Call this after the run `own` has succeeded. It only deletes earlier runs, so even a server that has
-    /// lost its run without noticing cannot delete the newest verified backup.
+    /// Call this at the end of the run `own`. It only deletes runs before the newest complete one up to `own`,
+    /// so even a server that has lost its run without noticing cannot delete the newest verified backup.
     pub(super) async fn prune(
         &self,
         destination: &Location,
@@ -21,10 +24,16 @@ impl Backups {
         if let Some(cause) = self.contradiction(line).await? {
             return Err(failed(destination.explain(cause)));
         }
+        let has_failed = !self.pipeline.look(|reader| reader.backup_run())?.is_done;
+        if has_failed && line.backups.iter().any(|backup| backup.manifest().run >= Some(own)) {
+            // An exact copy may have written it.
+            return Ok(());
+        }
         let scheduled = Vec::from_iter(line.backups.iter().filter_map(|backup| {
             let entry = backup.entry()?;
             Some((entry.run_of(cluster_id).filter(|run| *run <= own)?, backup.manifest(), entry))
         }));
+        let Some(newest) = scheduled.iter().map(|(run, ..)| *run).max() else { return Ok(()) };
         let times = scheduled.iter().map(|(run, manifest, _)| (*run, manifest.time_ms)).collect();
         let runs = match self.pipeline.look(|reader| reader.archive_destination())? {
             Some(_) => schedule.keep.select_for_archive(times),
@@ -33,16 +42,25 @@ impl Backups {
         let (kept, expired): (Vec<_>, Vec<_>) =
             scheduled.into_iter().partition(|(run, ..)| runs.contains(run));
         // The previous holder may still be writing its manifest.
-        let abandoned =
-            line.incomplete.iter().filter(|entry| entry.run_of(cluster_id).is_some_and(|run| run < own - 1));
+        let abandoned = line
+            .incomplete
+            .iter()
+            .filter(|entry| entry.run_of(cluster_id).is_some_and(|run| run < newest.saturating_sub(1)));
         let deleted = Vec::from_iter(expired.iter().map(|(.., entry)| entry).chain(abandoned));
+        let mut failures = 0;
         for entry in deleted {
             self.check_holds(Some(own)).await?;
             if self.schedule()?.as_ref() != Some(schedule) {
                 return Ok(());
             }
-            entry.delete().await.map_err(failed)?;
-            tracing::info!(location = %entry.location(), "backup deleted");
+            match entry.delete().await {
+                Ok(()) => tracing::info!(location = %entry.location(), "backup deleted"),
+                Err(error) if failures == MAX_FAILURES => return Err(failed(error)),
+                Err(error) => {
+                    failures += 1;
+                    tracing::warn!(%error, "old backups not deleted");
+                }
+            }
         }
         if let Some((_, error)) = line.unreadable.iter().find(|(entry, _)| entry.run_of(cluster_id).is_some())
         {

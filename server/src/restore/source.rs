@@ -102,6 +102,8 @@ impl Source {
 
     /// Continues with the later state in `replay`, which [`Self::load`] has returned.
     pub fn replaced_by(mut self, replay: Replay) -> Result<Self, RestoreError> {
+        // Otherwise the disk would need space for a third copy of the data.
+        std::fs::remove_file(&self.snapshot).map_err(RestoreError::Scratch)?;
         let meta = replay.save(&self.snapshot).map_err(RestoreError::Scratch)?;
         self.remove_tables()?;
         if meta.revision > self.backup.manifest.revision {

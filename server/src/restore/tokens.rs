@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_api::backup::Manifest;
-use quorate_backup::{Line, short_id};
+use quorate_backup::{Line, Position, short_id};
 use quorate_machine::Registry;
 use quorate_machine::access::AccessCommand;
 use quorate_machine::delta::ACCESS_SERVICE;
@@ -50,13 +50,19 @@ impl Catalog {
             let is_own = line.id == short_id(&manifest.cluster_id);
             let mut start = if is_own { manifest.revision } else { 0 };
             let mut has_these_tokens = is_own || keeps_tokens(line);
-            if !self.forks_before(line, manifest)
+            // A line that went back further never had the tokens that were created or rotated in between.
+            let mut shared = tokens.clone();
+            if let Some(fork) = self.fork_before(line, manifest) {
+                let inherited = self.tokens_at(fork, registry).await.unwrap_or_default();
+                shared.retain(|name, hash| inherited.get(name) == Some(&*hash));
+            }
+            if (is_own || !shared.is_empty())
                 && let Some(later) = newest_intact(line, start).await?
             {
                 let valid = later.look(registry, |reader| reader.token_hashes())?;
-                let gone = Vec::from_iter(tokens.keys().filter(|name| valid.get(*name) != tokens.get(*name)));
+                let gone = Vec::from_iter(shared.keys().filter(|name| valid.get(*name) != tokens.get(*name)));
                 // A successor that a person has restored may have begun without any tokens.
-                has_these_tokens |= gone.len() < tokens.len();
+                has_these_tokens |= gone.len() < shared.len();
                 if has_these_tokens {
                     ended.extend(gone.into_iter().cloned());
                     start = later.backup.manifest.revision;
@@ -77,14 +83,23 @@ impl Catalog {
         Ok(ended)
     }
 
-    /// Whether the line went back to before `state`. It may then never have had a token that it lacks.
-    fn forks_before(&self, line: &Line, state: &Manifest) -> bool {
+    /// The hashes of the tokens at a position; `None` if that can no longer be restored.
+    async fn tokens_at(&self, at: &Position, registry: &Registry) -> Option<BTreeMap<String, [u8; 32]>> {
+        let state = self.history(&at.cluster_id).ok()?.state(at.revision, registry).await.ok()?;
+        state.look(registry, |reader| reader.token_hashes()).ok()
+    }
+
+    /// The earliest position to which the line or an ancestor went back, if that is before `state`.
+    fn fork_before(&self, line: &Line, state: &Manifest) -> Option<&Position> {
         let parent_of = |cluster_id: &str| {
             let line = self.listing.line(cluster_id).filter(|line| line.id != short_id(&state.cluster_id))?;
             line.ancestry()?.parent.as_ref()
         };
         let forks = std::iter::successors(parent_of(&line.id), |fork| parent_of(&fork.cluster_id));
-        forks.take(self.listing.lines().count()).any(|fork| fork.revision < state.revision)
+        forks
+            .take(self.listing.lines().count())
+            .min_by_key(|fork| fork.revision)
+            .filter(|fork| fork.revision < state.revision)
     }
 }
 

@@ -3,7 +3,9 @@
 mod archive;
 mod copies;
 mod defects;
+mod mounts;
 mod replays;
+mod requested;
 mod transfer;
 
 use quorate_harness::cli::{self, Run};

@@ -1,0 +1,96 @@
+//! Requested backups of copies, and of clusters that went back in time.
+
+use quorate_harness::cli::Run;
+use quorate_harness::{Cluster, Setup, Signal};
+
+use super::{begin_archive, sh};
+
+/// Runs a script, and then returns the server to a copy of its disk from before.
+async fn roll_back(cluster: &Cluster, script: &str) {
+    let server = cluster.server("S1");
+    let data = server.data.display();
+    server.stop(Signal::TERM).await.expect(0);
+    sh(cluster, &format!("cp -a '{data}' copy")).await.expect(0);
+    cluster.restart("S1").await;
+    sh(cluster, script).await.expect(0);
+    server.stop(Signal::TERM).await.expect(0);
+    sh(cluster, &format!("rm -r '{data}'; mv copy '{data}'")).await.expect(0);
+    cluster.restart("S1").await;
+}
+
+fn adds(count: u32) -> String {
+    format!("for _ in $(seq {count}); do quorate client add 1; done")
+}
+
+#[tokio::test]
+async fn old_disks_write_a_requested_backup_only_to_another_location() {
+    let cluster = Cluster::start(1).await;
+    begin_archive(&cluster).await;
+    roll_back(&cluster, &adds(5)).await;
+    cluster.until_logged("S1", "have not written").await;
+    sh(&cluster, &adds(10)).await.expect(0);
+    sh(&cluster, "quorate backup create other; quorate backup create other").await.expect(0);
+    sh(&cluster, "quorate backup create backups").await.fails(1, "have not written");
+    sh(&cluster, "quorate export --from backups").await.expect(0).says(r#""value":5"#);
+
+    sh(&cluster, "quorate backup schedule --every 1h --to other").await.expect(0);
+    let is_scheduled = async || sh(&cluster, "ls other/*Z-*-*/manifest.json").await.ok();
+    cluster.until("the schedule writes beside the cluster's own backups", is_scheduled).await;
+}
+
+#[tokio::test]
+async fn old_disks_without_a_schedule_remember_that_they_were_behind() {
+    let cluster = Cluster::start(1).await;
+    roll_back(&cluster, &format!("{}; quorate backup create backups", adds(5))).await;
+    sh(&cluster, "quorate backup create backups").await.fails(1, "have not written");
+    sh(&cluster, &adds(10)).await.expect(0);
+    sh(&cluster, "quorate backup create backups").await.fails(1, "have not written");
+    sh(&cluster, "mv backups old; quorate backup create backups").await.expect(0);
+}
+
+/// Restores the first of two backups as the server R. The token `early` is in both, and `late` in the second.
+async fn rewound() -> Cluster {
+    let mut cluster = Cluster::with(Setup { secured: true, ..Setup::bare(1) }).await;
+    let script = "quorate token create early --allow '*=read'; quorate backup create backups >first
+        quorate token create late --allow '*=read'; quorate backup create backups >second";
+    sh(&cluster, script).await.expect(0);
+    cluster.kill9("S1");
+    cluster.add("R");
+    let identity = cluster.server("R").identity().join(" ");
+    sh(&cluster, &format!(r#"quorate cluster restore "$(<first)" --keep-security {identity}"#))
+        .await
+        .expect(0);
+    cluster.server("R").serve("", &[]);
+    cluster.until("R serves", async || on_successor(&cluster, "client get").await.ok()).await;
+    cluster
+}
+
+async fn on_successor(cluster: &Cluster, words: &str) -> Run {
+    let data = cluster.server("R").data.display();
+    let login =
+        format!("--servers {} --ca '{data}/ca.pem' --token-file '{data}/admin.token'", cluster.url("R"));
+    sh(cluster, &format!("quorate {words} {login}")).await
+}
+
+#[tokio::test]
+async fn a_token_that_was_revoked_between_two_restores_stays_revoked() {
+    let cluster = rewound().await;
+    on_successor(&cluster, "token revoke early").await.expect(0);
+    on_successor(&cluster, "backup create backups").await.expect(0);
+    let identity = "--name T --data T --listen 127.0.0.1:1 --peer-listen 127.0.0.1:2";
+    let restore = format!(r#"quorate cluster restore "$(<second)" --keep-security {identity}"#);
+    let notes = sh(&cluster, &restore).await.expect(0).stderr;
+    assert!(notes.contains("token early") && !notes.contains("token late"), "{notes}");
+}
+
+#[tokio::test]
+async fn a_confirmed_successor_needs_no_schedule_to_continue_the_backups() {
+    let cluster = rewound().await;
+    on_successor(&cluster, "backup create backups").await.expect(0);
+    sh(&cluster, "quorate export --from backups").await.fails(1, "several clusters");
+    let manifest = sh(&cluster, r#"cat "$(<first)/manifest.json""#).await.expect(0).json();
+    on_successor(&cluster, &format!("cluster set replaces {}", manifest["cluster_id"])).await.expect(0);
+    let newest = on_successor(&cluster, "backup create backups").await.expect(0).stdout;
+    sh(&cluster, "quorate backup verify backups").await.expect(0).says(newest.trim());
+    sh(&cluster, "quorate export --from backups").await.expect(0);
+}
