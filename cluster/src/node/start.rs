@@ -18,7 +18,7 @@ use super::consensus::hung_disk::HungDisk;
 use super::consensus::leadership::{self, Leadership};
 use super::consensus::low_disk::LowDisk;
 use super::consensus::succession::Succession;
-use super::consensus::{closed_port, slow_reads, watchdog};
+use super::consensus::{closed_port, lag, slow_reads, watchdog};
 use super::directory::copy_mark::CopyMark;
 use super::directory::file_watch::{self, FileWatch};
 use super::directory::join::parse_cluster_id;
@@ -328,6 +328,7 @@ impl Node {
         let slow_reads =
             slow_reads::watch(core.clone(), state.clone(), admission.clone(), leadership.clone());
         lifecycle.cover("watching disk reads", slow_reads);
+        lifecycle.run("watching the lag", lag::watch(core.clone(), lifecycle.clone(), state.clone()));
         lifecycle.run("measuring round trips", round_trips::watch(core.clone(), lanes.clone()));
         lifecycle.run("watching peers", reachability::watch(core.clone(), lanes.clone()));
         lifecycle.run("recording absent servers", parts.membership.absences.clone().watch());

@@ -21,6 +21,7 @@ mod elections;
 mod events;
 mod flushes;
 mod forgeries;
+mod lag;
 mod late_replies;
 mod log;
 mod losses;

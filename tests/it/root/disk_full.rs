@@ -7,6 +7,7 @@ use std::process::Command;
 use quorate_harness::cli::quorate;
 use quorate_harness::disk::Disk;
 use quorate_harness::sink::Sink;
+use quorate_harness::wire::Connection;
 use quorate_harness::{Cluster, Load, Setup, Signal, ensure};
 use serde_json::{Value, json};
 
@@ -448,4 +449,27 @@ async fn a_server_with_its_log_file_on_the_full_disk_stops_and_recovers() {
     cluster.restart("S1").await;
     assert_eq!(accepted(&cluster, "S1").await, value + 1);
     assert_eq!(cluster.terminate("S1").await.code(), Some(0));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root, loop devices and mkfs.ext4"]
+async fn a_follower_that_takes_no_entries_sends_its_clients_elsewhere() {
+    let disk = Disk::new(DISK);
+    let cluster = Cluster::with(Setup { redis: true, ..on(&disk, 3, RESERVE) }).await;
+    let server = cluster.server("S1");
+    let mut redis =
+        Connection::open(&server.redis.as_ref().expect("a port").address()).await.expect("a connection");
+    let is_behind = async || {
+        // The log gives back space.
+        disk.leave(2 * MIB);
+        accepted(&cluster, "S2").await;
+        let status = cluster.status("S1").await?;
+        ensure(status["ready"] == false && status["primary"].is_string(), &status)
+    };
+    cluster.until("S1 hears a primary, but is not ready", is_behind).await;
+    redis.send(b"GET disk\r\n").await.expect("a request");
+    assert!(redis.line().await.expect("a reply").starts_with('-'));
+    assert_eq!(redis.take(1).await.expect("the end of the connection"), 0);
+    disk.empty();
+    cluster.wait_all_ready().await;
 }

@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use super::callers::Callers;
 use super::fencing::Fencing;
 use crate::error::{Code, NodeError};
-use crate::message::{Reply, Request};
+use crate::message::{NodeStatus, Reply, Request};
 use crate::node::requests::admission::Admission;
 use crate::node::shared::core::{CAUGHT_UP, Core, POLL, RETRY_PAUSE, Raft};
 use crate::node::shared::lanes::{ASK, Lanes};
@@ -145,23 +145,32 @@ impl Leadership {
     /// Chooses the server that will lead: the best of `named`, or of all voters if `named` is
     /// empty. Among all voters, one whose disk does not work is the last resort, and only for a primary
     /// that is stuck or whose own disk works. Otherwise two of them could pass leadership to each other
-    /// for ever.
+    /// for ever. A voter that is not ready comes second: it may have the entries, but not have applied them.
     async fn target(&self, name: &str, named: &BTreeSet<NodeId>) -> Result<NodeId> {
         // A new primary has not heard from any member yet.
         let patience = Instant::now() + self.core.timing.election.0;
         let mut unfit = BTreeMap::new();
         let mut last_resort = None;
+        let mut second_choice = None;
         loop {
             if let Some(target) = self.best_target(named, &unfit) {
-                if let Some(why) = self.unfit(target).await {
-                    unfit.insert(target, why);
-                } else if named.is_empty() && self.disk_works(target).await == Some(false) {
-                    last_resort.get_or_insert(target);
-                    unfit.insert(target, "has a disk that hangs or is full".to_owned());
-                } else {
-                    return Ok(target);
-                }
+                let why = match self.examine(target).await {
+                    Err(why) => why,
+                    Ok(_) if named.is_empty() && self.disk_works(target).await == Some(false) => {
+                        last_resort.get_or_insert(target);
+                        "has a disk that hangs or is full".to_owned()
+                    }
+                    Ok(status) if status.ready => return Ok(target),
+                    Ok(_) => {
+                        second_choice.get_or_insert(target);
+                        "is not ready".to_owned()
+                    }
+                };
+                unfit.insert(target, why);
                 continue;
+            }
+            if let Some(target) = second_choice {
+                return Ok(target);
             }
             if Instant::now() >= patience {
                 // Two servers with bad disks must not pass the role back and forth.
@@ -195,27 +204,28 @@ impl Leadership {
         self.lanes.disk_works(id, &self.core.member(id)?).await
     }
 
-    /// Asks a server for its status, and returns the reason if it could not serve as the primary.
-    async fn unfit(&self, id: NodeId) -> Option<String> {
+    /// Asks a server for its status, and fails with the reason if it could not serve as the primary.
+    async fn examine(&self, id: NodeId) -> std::result::Result<NodeStatus, String> {
         // openraft's metrics may lag by some entries, so use what the server has acknowledged.
         let term = self.core.metrics.borrow_watched().current_term;
         let acknowledged = self.core.acknowledged.upto(id, term);
-        let info = self.core.member(id)?;
+        let info = self.core.member(id).ok_or("is no longer a member")?;
         let Ok(status) = self.lanes.status(id, &info).await else {
-            return Some("does not answer".to_owned());
+            return Err("does not answer".to_owned());
         };
         if status.disk_low && self.admission.disk.is_low() && !self.lifecycle.is_stuck() {
-            return Some("is short of disk space, too".to_owned());
+            return Err("is short of disk space, too".to_owned());
         }
         if let Some(checkpoint) = status.differs_at {
-            return Some(format!("has a state that differs from the majority's at checkpoint {checkpoint}"));
+            return Err(format!("has a state that differs from the majority's at checkpoint {checkpoint}"));
         }
-        (status.last_log < acknowledged).then(|| {
-            format!(
+        if status.last_log < acknowledged {
+            return Err(format!(
                 "has a log that ends at entry {}, although it acknowledged entry {acknowledged}",
                 status.last_log
-            )
-        })
+            ));
+        }
+        Ok(status)
     }
 
     /// Returns the last log index that each member is known to have.
@@ -371,8 +381,8 @@ async fn end_transfer(raft: Raft, own: NodeId, target: NodeId, term: u64) {
 }
 
 /// Keeps a witness, and a server whose state differs or is damaged, from leading as long as another server
-/// can lead. A server that is stuck, has stepped down, or whose disk does not work, lets the others stand for
-/// election first.
+/// can lead. A server that is stuck or behind, has stepped down, or whose disk does not work, lets the others
+/// stand for election first.
 pub(crate) async fn avoid_leading(leadership: Arc<Leadership>) {
     let Leadership { core, lifecycle, admission, .. } = &*leadership;
     let mut leaderless: Option<Instant> = None;
@@ -380,7 +390,8 @@ pub(crate) async fn avoid_leading(leadership: Arc<Leadership>) {
     let mut logged = false;
     loop {
         let may_lead = !core.info.witness && lifecycle.differs().is_none() && !admission.is_damaged();
-        if may_lead && admission.disk_works() && !lifecycle.is_stuck() && !leadership.has_stepped_down() {
+        let keeps_up = !lifecycle.is_stuck() && !lifecycle.is_behind();
+        if may_lead && admission.disk_works() && keeps_up && !leadership.has_stepped_down() {
             if std::mem::take(&mut restricted) {
                 core.raft.runtime_config().elect(lifecycle.check_fence().is_ok());
             }

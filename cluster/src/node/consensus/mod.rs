@@ -12,6 +12,7 @@
 //! | `slow_reads` | moves leadership away from a primary whose disk reads slowly | – |
 //! | `closed_port` | moves leadership away from a primary to which the others cannot connect | – |
 //! | `callers` | notes which peers send requests, for `closed_port` | – |
+//! | `lag` | notices that a follower has fallen behind | – |
 //! | `watchdog` | notices a command, query or hook that does not return | – |
 
 pub(super) mod callers;
@@ -19,6 +20,7 @@ pub(super) mod closed_port;
 pub(super) mod fencing;
 pub(super) mod follower;
 pub(super) mod hung_disk;
+pub(super) mod lag;
 pub(super) mod leadership;
 pub(super) mod low_disk;
 pub(super) mod slow_reads;

@@ -73,7 +73,10 @@ impl Succession {
         let Self { core, lifecycle, admission, .. } = self;
         lifecycle.check_fence()?;
         let last_log_id = core.raft.with_raft_state(|state| state.log_ids.last().copied()).await;
-        let is_unfit = lifecycle.differs().is_some() || lifecycle.is_stuck() || lifecycle.draining();
+        let is_unfit = lifecycle.differs().is_some()
+            || lifecycle.is_stuck()
+            || lifecycle.is_behind()
+            || lifecycle.draining();
         Ok(Candidacy {
             last_log_id: last_log_id.map_err(|error| lifecycle.fatal(error))?,
             is_fit: admission.disk_works() && !is_unfit,

@@ -35,6 +35,8 @@ pub(crate) struct Lifecycle {
     fenced: AtomicBool,
     /// Whether a command, a query or a hook does not return.
     stuck: AtomicBool,
+    /// Whether this follower lacks commands that were committed seconds ago.
+    behind: AtomicBool,
     /// The checkpoint at which this server's state hash differed from the majority's; 0 if there is
     /// none.
     differs_at: AtomicU64,
@@ -51,6 +53,7 @@ impl Lifecycle {
             fetches_state: AtomicBool::new(false),
             fenced: AtomicBool::new(false),
             stuck: AtomicBool::new(false),
+            behind: AtomicBool::new(false),
             differs_at: AtomicU64::new(0),
         }
     }
@@ -162,6 +165,15 @@ impl Lifecycle {
     /// Records whether this server is stuck. Returns the previous value.
     pub(crate) fn note_stuck(&self, is_stuck: bool) -> bool {
         self.stuck.swap(is_stuck, Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_behind(&self) -> bool {
+        self.behind.load(Ordering::Relaxed)
+    }
+
+    /// Records whether this server is behind. Returns the previous value.
+    pub(crate) fn note_behind(&self, is_behind: bool) -> bool {
+        self.behind.swap(is_behind, Ordering::Relaxed)
     }
 
     /// Fences this server: from now on it neither votes nor serves.

@@ -166,11 +166,13 @@ impl<'a> Connection<'a> {
                 }
                 _ => stages.begun().elapsed(),
             };
+            let has_errors = self.wire.tally.errors > 0;
             port.stats.add(&mut self.wire.tally, time);
             // A client on a reserved slot must log in with its first requests.
             self.ends |= self.slot.kind == Kind::Reserved && self.caller.token().is_none();
             // Most clients look for another server only when their connection ends.
             self.ends |= self.outage.take().is_some() && self.port.sentinel.is_cut_off();
+            self.ends |= has_errors && port.pipeline.node().is_behind();
         }
         Ok(error)
     }
