@@ -266,7 +266,7 @@ impl Node {
         &self,
         listener: impl Listen,
         handshakes: Handshakes,
-        commands: [proposer::Inbox; 2],
+        commands: Vec<proposer::Inbox>,
         reads: reader::Inbox,
         waits: copies::Inbox,
     ) {

@@ -96,7 +96,8 @@ impl Pipeline {
         passes_low_disk(self.node.state().registry(), &command.service, &command.body)
     }
 
-    /// Proposes the remedies among independent commands that got the error `full` together.
+    /// Proposes the remedies among independent commands that got the error `full` together. If they get it
+    /// again, it leaves out those that a long shortage limits.
     async fn propose_remedies(
         &self,
         caller: &Caller,
@@ -104,17 +105,28 @@ impl Pipeline {
         commands: &[Command],
         full: RequestError,
     ) -> Result<Results, RequestError> {
-        let (places, remedies): (Vec<_>, Vec<_>) =
-            commands.iter().cloned().enumerate().filter(|(_, command)| self.is_remedy(command)).unzip();
-        if remedies.is_empty() || remedies.len() == commands.len() {
-            return Err(full);
+        let mut refused = commands.len();
+        for is_strict in [false, true] {
+            let passes = |command: &Command| {
+                if is_strict { self.node.is_unlimited_remedy(command) } else { self.is_remedy(command) }
+            };
+            let (places, remedies): (Vec<_>, Vec<_>) =
+                commands.iter().cloned().enumerate().filter(|(_, command)| passes(command)).unzip();
+            if remedies.is_empty() || remedies.len() == refused {
+                continue;
+            }
+            match self.propose_to_the_end(caller, user, &Arc::new(remedies), deadline()).await {
+                Err(error) if error.lacks_space() => refused = places.len(),
+                outcomes => {
+                    let mut results = vec![Err(full); commands.len()];
+                    for (place, outcome) in places.into_iter().zip(outcomes?) {
+                        results[place] = Ok(outcome);
+                    }
+                    return Ok(results);
+                }
+            }
         }
-        let outcomes = self.propose_to_the_end(caller, user, &Arc::new(remedies), deadline()).await?;
-        let mut results = vec![Err(full); commands.len()];
-        for (place, outcome) in places.into_iter().zip(outcomes) {
-            results[place] = Ok(outcome);
-        }
-        Ok(results)
+        Err(full)
     }
 
     /// Checks the commands and calls their first hook. Removes those that must not be proposed.

@@ -108,6 +108,11 @@ impl Service for Queues {
         !matches!(command, Command::Submit(_) | Command::Enqueue(_))
     }
 
+    fn frees_space(&self, command: &Command) -> bool {
+        // It sets when a lease expires. Its list of jobs makes it long, but is not stored.
+        matches!(command, Command::Renew(_))
+    }
+
     fn passes_overload(&self, command: &Command) -> bool {
         // A worker needs each of these to keep or return its jobs, and holds a limited number.
         matches!(command, Command::Take(_) | Command::Renew(_) | Command::Fail(_) | Command::Postpone(_))

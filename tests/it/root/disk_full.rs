@@ -4,10 +4,11 @@
 use std::io::Write as _;
 use std::process::Command;
 
+use futures_util::future::join_all;
 use quorate_harness::cli::quorate;
 use quorate_harness::disk::Disk;
 use quorate_harness::sink::Sink;
-use quorate_harness::wire::Connection;
+use quorate_harness::wire::{self, Connection};
 use quorate_harness::{Cluster, Load, Setup, Signal, ensure};
 use serde_json::{Value, json};
 
@@ -472,4 +473,53 @@ async fn a_follower_that_takes_no_entries_sends_its_clients_elsewhere() {
     assert_eq!(redis.take(1).await.expect("the end of the connection"), 0);
     disk.empty();
     cluster.wait_all_ready().await;
+}
+
+/// The shortage lasts until the primary refuses new claims and long results.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root, loop devices and mkfs.ext4"]
+async fn refused_claims_and_results_take_no_renewal_or_delete_with_them() {
+    let disk = Disk::new(DISK);
+    // The quorum needs S1, which then follows.
+    let cluster = Cluster::with(on(&disk, 2, 24 * MIB)).await;
+    let url = |path: &str| format!("{}/v1/{path}", cluster.url("S1"));
+    let post = async |path: &str, body: Value| until_applied(&cluster, "S1", path, body).await;
+    let claim = post("locks/acquire", json!({"name": "x", "ttl_ms": 600_000})).await;
+    post("batch", json!(vec![json!({"jobs": {"submit": {"payload": ""}}}); 100])).await;
+    let worker = post("jobs/join", json!({"worker": "w", "lease_ms": 600_000})).await;
+    let taken = post("queues/take", json!({"member": worker["member"], "count": 100})).await;
+    let jobs = taken["jobs"].as_array().expect("jobs");
+    disk.fill(20 * MIB);
+    cluster.until("S2 leads", async || ensure(cluster.primary().await == "S2", "S1 leads")).await;
+    until_refused(&cluster, "S1").await;
+
+    let claims = json!(vec![json!({"locks": {"acquire": {"name": "x"}}}); 2_500]);
+    until_answers(&cluster, 507, &url("batch"), claims).await;
+    let status =
+        async |path: &str, body: Value| cluster.http.post(&url(path), &body).await.expect("a reply").status;
+    let pair = async |_| {
+        let renewal = status("locks/renew_lease", json!({"lease": claim["lease"]}));
+        tokio::join!(status("locks/acquire", json!({"name": "y"})), renewal)
+    };
+    assert_eq!(join_all((0..30).map(pair)).await, [(507, 200); 30]);
+
+    let result = "x".repeat(60_000);
+    let complete = |job: &Value| json!({"jobs": {"complete": {"id": job["id"], "token": job["token"], "result": result}}});
+    post("batch", jobs[40..].iter().map(complete).collect()).await;
+    let running = Value::from_iter(jobs[..40].iter().map(|job| job["token"].clone()));
+    let renewal = json!({"member": worker["member"], "after": taken["after"], "running": running});
+    assert_eq!(status("queues/renew", renewal).await, 200);
+
+    // Clients combine the commands of independent callers.
+    let session = cluster.http.post(&url("sessions"), &json!({})).await.expect("a session").json();
+    let batch = json!([complete(&jobs[0]), {"counter": {"delete": {}}}]).to_string();
+    let request = format!(
+        "POST /v1/batch HTTP/1.1\r\nhost: localhost\r\nquorate-session: {}\r\nquorate-sequence: 1-2\r\n\
+         content-length: {}\r\n\r\n{batch}",
+        session["session"],
+        batch.len()
+    );
+    let address = cluster.server("S1").listen.address();
+    let items = wire::exchange(&address, request.as_bytes()).await.expect("an answer").json();
+    assert!(items[0]["refused"]["code"] == "disk_full" && items[1]["revision"].is_u64(), "{items}");
 }

@@ -22,6 +22,7 @@ use quorate_machine::{LOCKS_SERVICE, passes_low_disk};
 use quorate_storage::data_size::DataSize;
 use quorate_storage::state_machine::State;
 
+use super::ration::brings_data;
 use crate::error::{Code, NodeError};
 
 /// Even remedies leave this many bytes free, or half of a smaller reserve. A failed write would stop
@@ -32,8 +33,6 @@ pub(crate) const FLOOR: u64 = 8 << 20;
 const ALLOWANCE_FRACTION: u64 = 16;
 /// The new claims and leases that a primary accepts during one shortage.
 const MAX_CLAIMS: u64 = 10_000;
-/// A longer remedy brings data, unless it frees space.
-const SMALL_COMMAND: usize = 256;
 /// During one shortage, the data may grow by this fraction of the reserve.
 const GROWTH_FRACTION: u64 = 8;
 
@@ -187,7 +186,7 @@ impl DiskSpace {
         let takes_data = || !self.state.read_sized(|_, size| self.is_overgrown(size)).unwrap_or(true);
         let is_remedy = |part: Part<'_>| {
             takes_claims && part.service == LOCKS_SERVICE
-                || self.always_passes(part) && (!self.brings_data(part) || takes_data())
+                || self.always_passes(part) && (!brings_data(self.state.registry(), part) || takes_data())
         };
         commands.into_iter().all(|command| envelope::all_parts(&command.service, &command.body, is_remedy))
     }
@@ -210,12 +209,6 @@ impl DiskSpace {
         // Only the first call of a shortage sets it.
         let _ = self.first_data.compare_exchange(u64::MAX, bytes, Ordering::Relaxed, Ordering::Relaxed);
         bytes.saturating_sub(self.first_data.load(Ordering::Relaxed)) > self.reserve / GROWTH_FRACTION
-    }
-
-    fn brings_data(&self, Part { service, body }: Part<'_>) -> bool {
-        body.len() > SMALL_COMMAND
-            && service != LOCKS_SERVICE
-            && self.state.registry().get(service).is_some_and(|service| !service.frees_space(body))
     }
 
     fn always_passes(&self, part: Part<'_>) -> bool {

@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | `mode` | decides which servers serve clients | the mode |
 //! | `admission`, `disk_space` | decide whether a primary accepts writes | free disk space, the gate that a transfer closes |
+//! | `ration` | sorts the commands that pass a low disk | |
 //! | `capacity` | the bounds that a primary logs | the memory of the voters |
 //! | `leader_clock` | the time and the uptime that a primary logs | the clocks |
 //! | `group` | lets requests that arrive together share a timer and an answer | |
@@ -21,5 +22,6 @@ pub(super) mod leader_clock;
 pub(super) mod mode;
 pub(super) mod proposer;
 mod queue;
+mod ration;
 pub(super) mod reader;
 pub(super) mod scripts;

@@ -5,8 +5,8 @@
 //! On a follower, the proposer sends its batches to the primary, which combines them with its own
 //! commands.
 //!
-//! Renewals, releases and administration pass overload. They use a second queue if the first one is long, or if their
-//! batch was rejected. So do deletes and other remedies whose batch was rejected for lack of disk space.
+//! Renewals, releases and administration pass overload. They use an *express* queue if the main one is long, or
+//! if their batch was rejected. So do deletes and other remedies whose batch was rejected for lack of disk space.
 
 pub(crate) mod turn;
 
@@ -37,6 +37,7 @@ use super::capacity::Capacity;
 use super::leader_clock::{LeaderClock, Stamp};
 pub(crate) use super::queue::Inbox;
 use super::queue::{Batch, Queue, Size, Submission};
+use super::ration::Ration;
 use crate::error::{Attempt, Code, NodeError};
 use crate::message::{Reply, Request};
 use crate::node::shared::core::{Core, RETRY_PAUSE};
@@ -80,8 +81,8 @@ pub(crate) struct Proposer {
     admission: Arc<Admission>,
     capacity: Arc<Capacity>,
     queue: Arc<Queue>,
-    /// Takes only commands that pass overload or a low disk.
-    express: Arc<Queue>,
+    /// One for each [`Ration`]. They take only commands that pass overload or a low disk.
+    express: [Arc<Queue>; Ration::COUNT],
     /// The cluster has at least this version. Reading it from the state would take a lock.
     version: AtomicU32,
     turn: Arc<Mutex<()>>,
@@ -96,14 +97,19 @@ impl Proposer {
         clock: Arc<LeaderClock>,
         admission: Arc<Admission>,
         capacity: Arc<Capacity>,
-    ) -> (Arc<Self>, [Inbox; 2]) {
-        let ((queue, first), (express, mut second)) =
-            (Queue::new(state.memory()), Queue::new(state.memory()));
-        second.is_express = true;
+    ) -> (Arc<Self>, Vec<Inbox>) {
+        let (queue, main) = Queue::new(state.memory());
+        let mut inboxes = vec![main];
+        let express = std::array::from_fn(|_| {
+            let (queue, mut inbox) = Queue::new(state.memory());
+            inbox.is_express = true;
+            inboxes.push(inbox);
+            queue
+        });
         let (version, turn) = (AtomicU32::new(1), Arc::default());
         let proposer =
             Self { core, lifecycle, state, lanes, clock, admission, capacity, queue, express, version, turn };
-        (Arc::new(proposer), [first, second])
+        (Arc::new(proposer), inboxes)
     }
 
     /// Applies `commands` (at most [`MAX_DELTAS_PER_ENTRY`]) in order and in one log entry. Returns
@@ -247,7 +253,8 @@ impl Proposer {
                 result => return result,
             }
         }
-        let pending = self.express.submit(&request, || self.check_accepts())?;
+        let express = &self.express[Ration::of(self.state.registry(), commands) as usize];
+        let pending = express.submit(&request, || self.check_accepts())?;
         timed(pending.outcomes().await)
     }
 
