@@ -16,6 +16,9 @@ use crate::message::{Reply, Request};
 
 /// Maximum number of appends in flight.
 pub(super) const IN_FLIGHT: usize = 64;
+/// No further append is sent while this many bytes are in flight. The peer keeps them in memory, twice, until
+/// its disk has them.
+const IN_FLIGHT_BYTES: usize = 8 << 20;
 /// A peer that answers no append for this long is presumed unreachable. The limit is longer than a
 /// slow disk's sync.
 pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -32,8 +35,8 @@ struct Open<T> {
     connection: Connection,
     /// The id of the last request that was answered.
     answered: u64,
-    /// The tags and time limits of the requests after it.
-    in_flight: VecDeque<(T, Duration)>,
+    /// The tags of the requests after it, and their sizes in bytes.
+    in_flight: VecDeque<(T, usize)>,
     /// The time limit for the next reply. Postponing a timer costs less than creating one.
     deadline: Pin<Box<Sleep>>,
 }
@@ -51,7 +54,8 @@ impl<T> Pipeline<T> {
     /// Whether another request may be sent. Otherwise the peer or the network is behind.
     pub(crate) fn has_room(&self) -> bool {
         let Some(open) = &self.open else { return true };
-        open.in_flight.len() < IN_FLIGHT && open.connection.writer.has_room()
+        let bytes: usize = open.in_flight.iter().map(|(_, bytes)| bytes).sum();
+        open.in_flight.len() < IN_FLIGHT && bytes < IN_FLIGHT_BYTES && open.connection.writer.has_room()
     }
 
     /// Gives up the requests in flight, if there are any.
@@ -73,8 +77,7 @@ impl<T> Pipeline<T> {
         let (id, writer) = (open.answered + open.in_flight.len() as u64 + 1, &mut open.connection.writer);
         let before = writer.len();
         writer.push_message(Kind::Ordered, id, self.endpoint.route, &Request::StreamAppend(append));
-        let transfer = Duration::from_secs(((writer.len() - before) / SLOWEST_BYTES_PER_SECOND) as u64);
-        open.in_flight.push_back((tag, REPLY_TIMEOUT + transfer));
+        open.in_flight.push_back((tag, writer.len() - before));
         if open.in_flight.len() == 1 {
             open.await_oldest();
         }
@@ -94,15 +97,21 @@ impl<T> Pipeline<T> {
 }
 
 impl<T> Open<T> {
+    /// The time limit of the oldest request.
+    fn limit(&self) -> Option<Duration> {
+        let (_, bytes) = self.in_flight.front()?;
+        Some(REPLY_TIMEOUT + Duration::from_secs((bytes / SLOWEST_BYTES_PER_SECOND) as u64))
+    }
+
     /// Starts the time limit of the oldest request.
     fn await_oldest(&mut self) {
-        if let Some((_, limit)) = self.in_flight.front() {
-            self.deadline.as_mut().reset(Instant::now() + *limit);
+        if let Some(limit) = self.limit() {
+            self.deadline.as_mut().reset(Instant::now() + limit);
         }
     }
 
     async fn advance(&mut self, endpoint: &Endpoint) -> Result<Option<(T, AppendReply)>, CallError> {
-        let limit = self.in_flight.front().map(|(_, limit)| *limit);
+        let limit = self.limit();
         let frame = tokio::select! {
             biased;
             frame = self.connection.advance() => frame.map_err(|cause| endpoint.lost(cause))?,

@@ -1,5 +1,6 @@
 //! Servers with little memory, on simulated time.
 
+use quorate_storage::fs::Part;
 use quorate_storage::ram::Memory;
 use quorate_storage::task::Blocking;
 
@@ -82,6 +83,12 @@ async fn a_small_server_refuses_a_watch_with_long_topics() {
 #[tokio::test(start_paused = true)]
 async fn old_events_make_room_before_the_memory_is_full() {
     let [primary, ..] = &start([6; 3]).await;
+    let usage = || primary.handle.node().memory_use().unwrap();
+    let mut counters =
+        (0..).map(|n| json!({ "counter": { "add": { "name": format!("{n:0200}"), "amount": 1 } } }));
+    while usage().data * 100 < usage().limit.unwrap() * 94 {
+        primary.post("batch", &counters.by_ref().take(20).collect()).await;
+    }
     let adds = json!(vec![json!({ "counter": { "add": { "name": "x".repeat(30), "amount": 1 } } }); 500]);
     fill_until_the_data_shrinks(primary, async || drop(primary.post("batch", &adds).await)).await;
 }
@@ -151,4 +158,18 @@ async fn clients_keep_most_of_the_time_while_many_keys_expire() {
     }
     let ticks = state.applied().borrow().revision - first - adds;
     assert!(ticks >= 30 && adds >= 2 * ticks, "{adds} adds beside {ticks} ticks");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_primary_refuses_writes_before_its_unsynced_log_fills_the_memory() {
+    let [primary, ..] = &start([128; 3]).await;
+    primary.disk.set_hung(Part::Log, true);
+    let set = json!({ "text": "x".repeat(250_000) });
+    for _ in 0..34 {
+        primary.post("register/set", &set).await;
+    }
+    assert_eq!(post(primary, "register/set", &set).await.0, 429);
+    primary.disk.set_hung(Part::Log, false);
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    primary.post("register/set", &set).await;
 }

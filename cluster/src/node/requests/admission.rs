@@ -90,7 +90,7 @@ impl Admission {
         self.check_hang()
     }
 
-    /// Checks that the flushes keep up with the writes. `is_bulk` says whether the entry has many or long commands.
+    /// Checks that the disk keeps up with the writes. `is_bulk` says whether the entry has many or long commands.
     ///
     /// Flushes wait for a snapshot, so bulk entries leave the last quarter of the room to the others until
     /// the next flush has ended. Otherwise this server would hand over, and its successor would begin the
@@ -100,7 +100,10 @@ impl Admission {
             self.state.dirty_bytes().map_err(|e| NodeError::not_applied(Code::Failed, e.to_string()))?;
         let limit = self.state.dirty_limits().overloaded;
         let awaits_snapshot = || self.state.snapshot_time().is_some_and(|time| time < SNAPSHOT_PRIORITY);
-        let text = if dirty >= limit {
+        // The others can commit without this log, whose entries then wait in memory.
+        let synced = self.state.log().synced().end;
+        let unsynced = self.state.log().mark().end - synced;
+        let text = if dirty >= limit || unsynced >= limit as u64 {
             "the disk is too slow for the current writes; retry later"
         } else if dirty >= limit / 4 * 3 && awaits_snapshot() && is_bulk() {
             "large writes wait until the primary has written a snapshot; retry later"
