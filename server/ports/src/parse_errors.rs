@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
 use crate::close::last_answer;
@@ -16,6 +16,9 @@ use crate::problem::ErrorResponse;
 /// How long to read and discard what the client still sends after such a response. If a socket is
 /// closed while it holds unread bytes, the client may never see the response.
 const DISCARD: Duration = Duration::from_secs(1);
+/// Maximum size of one read, in bytes. Hyper doubles its buffer whenever a read fills it, up to 400 KiB, and
+/// an idle connection keeps that buffer. Hyper's own setting would also limit the head of a request.
+const MAX_READ: u64 = 31 << 10;
 
 /// The beginnings of hyper's own responses, each with the status and the detail of its replacement.
 /// Hyper closes the connection after such a response.
@@ -83,7 +86,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for ErrorExplainer<'_, S> {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_read(context, buffer)
+        Pin::new(&mut (&mut self.stream).take(MAX_READ)).poll_read(context, buffer)
     }
 }
 

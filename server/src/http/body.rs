@@ -28,7 +28,7 @@ const TIMEOUT_STEPS: u32 = 50;
 const MAX_BODIES: usize = 192 << 20;
 /// A body up to this size is not counted: the number of connections limits the memory of small
 /// bodies.
-const SMALL: u64 = 16 << 10;
+const SMALL: usize = 16 << 10;
 /// How much of a refused body is read and discarded, and for how long. If a socket is closed while
 /// it holds unread bytes, the client may never see the response.
 const DISCARD: (usize, Duration) = (64 << 20, Duration::from_secs(3));
@@ -63,43 +63,47 @@ impl Bodies {
 
     /// Returns the bytes of the body as they are.
     pub(super) async fn read_raw(&self, body: Body) -> Result<Bytes, ErrorResponse> {
-        let size = body.size_hint();
+        let announced = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
         let mut stream = body.into_data_stream();
-        if size.lower() > MAX_BODY as u64 {
-            discard(stream);
-            return Err(too_large());
-        }
-        let Ok(room) = self.room_for(size.upper().unwrap_or(MAX_BODY as u64)) else {
-            discard(stream);
-            let text = "this server is already reading too many large bodies; retry later";
-            return Err(ErrorResponse::new(429, code::OVERLOADED, text).retry_after(200));
-        };
         let collected = {
-            let mut collecting = pin!(collect(&mut stream));
+            let mut collecting = pin!(self.collect(&mut stream, announced));
             // Most bodies arrive with their head, and need no timer.
             match poll_immediate(&mut collecting).await {
                 collected @ Some(_) => collected,
                 None => Box::pin(in_time(collecting)).await,
             }
         };
-        match collected {
-            // A body of unknown length has taken room for the longest one.
-            Some(Ok(Some(bytes))) => Ok(match room.and_then(|mut room| room.split(bytes.len())) {
-                Some(_room) => Bytes::from_owner(Counted { bytes, _room }),
-                None => bytes,
-            }),
-            Some(Ok(None)) => {
-                discard(stream);
-                Err(too_large())
-            }
-            Some(Err(e)) => Err(ErrorResponse::bad_request(format!("the body cannot be read: {e}"))),
-            None => {
-                let text = format!(
-                    "the body did not arrive within {BODY_TIMEOUT:?}; send it faster, or send less at once"
-                );
-                Err(ErrorResponse::new(408, code::BAD_REQUEST, text))
-            }
+        let Some(collected) = collected else {
+            let text = format!(
+                "the body did not arrive within {BODY_TIMEOUT:?}; send it faster, or send less at once"
+            );
+            return Err(ErrorResponse::new(408, code::BAD_REQUEST, text));
+        };
+        collected.inspect_err(|_| discard(stream))
+    }
+
+    /// Reads the whole body. One of unknown length takes its room as it arrives.
+    async fn collect(&self, stream: &mut BodyDataStream, announced: usize) -> Result<Bytes, ErrorResponse> {
+        let mut room = self.grow(None, announced)?;
+        let mut bytes = Bytes::new();
+        while let Some(chunk) = stream.next().await {
+            let chunk =
+                chunk.map_err(|e| ErrorResponse::bad_request(format!("the body cannot be read: {e}")))?;
+            room = self.grow(room, bytes.len() + chunk.len())?;
+            // Most bodies are one chunk, which needs no copy. The conversions keep the buffer.
+            bytes = if bytes.is_empty() {
+                chunk
+            } else {
+                let mut whole = BytesMut::from(bytes);
+                whole.reserve(announced.saturating_sub(whole.len()));
+                whole.extend_from_slice(&chunk);
+                whole.freeze()
+            };
         }
+        Ok(match room {
+            Some(_room) => Bytes::from_owner(Counted { bytes, _room }),
+            None => bytes,
+        })
     }
 
     /// Discards the body of a caller without a valid token, so that it takes no memory. Returns the
@@ -109,12 +113,27 @@ impl Bodies {
         problem
     }
 
-    fn room_for(&self, bytes: u64) -> Result<Option<OwnedSemaphorePermit>, tokio::sync::TryAcquireError> {
-        match bytes {
-            0..=SMALL => Ok(None),
-            // A longer body is refused, so this reserves at most `MAX_BODY`.
-            _ => Arc::clone(&self.room).try_acquire_many_owned(bytes.min(MAX_BODY as u64) as u32).map(Some),
+    /// Extends the `room` of a body to this many bytes.
+    fn grow(
+        &self,
+        room: Option<OwnedSemaphorePermit>,
+        bytes: usize,
+    ) -> Result<Option<OwnedSemaphorePermit>, ErrorResponse> {
+        let held = room.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
+        if bytes <= held.max(SMALL) {
+            return Ok(room);
         }
+        if bytes > MAX_BODY {
+            return Err(too_large());
+        }
+        let Ok(mut more) = Arc::clone(&self.room).try_acquire_many_owned((bytes - held) as u32) else {
+            let text = "this server is already reading too many large bodies; retry later";
+            return Err(ErrorResponse::new(429, code::OVERLOADED, text).retry_after(200));
+        };
+        if let Some(room) = room {
+            more.merge(room);
+        }
+        Ok(Some(more))
     }
 }
 
@@ -137,26 +156,6 @@ async fn in_time<T>(work: impl Future<Output = T>) -> Option<T> {
         }
     }
     None
-}
-
-/// Reads the whole body. Returns `None` if it is too large.
-async fn collect(stream: &mut BodyDataStream) -> Result<Option<Bytes>, axum::Error> {
-    let Some(first) = stream.next().await.transpose()? else { return Ok(Some(Bytes::new())) };
-    // Most bodies are one chunk, which needs no copy.
-    let Some(mut next) = stream.next().await.transpose()? else {
-        return Ok((first.len() <= MAX_BODY).then_some(first));
-    };
-    let mut whole = BytesMut::from(first);
-    loop {
-        if whole.len() + next.len() > MAX_BODY {
-            return Ok(None);
-        }
-        whole.extend_from_slice(&next);
-        match stream.next().await.transpose()? {
-            Some(more) => next = more,
-            None => return Ok(Some(whole.freeze())),
-        }
-    }
 }
 
 /// Reads and discards the rest of a body, while the response is already being sent.

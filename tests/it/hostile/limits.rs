@@ -64,6 +64,45 @@ async fn bodies_that_are_too_large_are_refused() {
     cluster.check_serves().await;
 }
 
+#[tokio::test]
+async fn many_small_bodies_of_unknown_length_can_arrive_at_once() {
+    let cluster = Cluster::start(1).await;
+    let head = b"POST /v1/counter/add HTTP/1.1\r\nhost: localhost\r\ntransfer-encoding: chunked\r\n\r\n";
+    let mut open = Vec::new();
+    for _ in 0..50 {
+        let mut connection =
+            Connection::open(&cluster.server("S1").listen.address()).await.expect("a connection");
+        connection.send(head).await.expect("a head");
+        open.push(connection);
+    }
+    cluster.check_serves().await;
+    for connection in &mut open {
+        connection.send(b"a\r\n{\"amount\":\r\n2\r\n1}\r\n0\r\n\r\n").await.expect("a body");
+    }
+    for connection in &mut open {
+        assert_eq!(connection.answer().await.expect("an answer").status, 200);
+    }
+}
+
+#[tokio::test]
+async fn an_idle_connection_keeps_no_buffer_as_large_as_its_last_body() {
+    let cluster = Cluster::start(1).await;
+    cluster.check_serves().await;
+    let server = cluster.server("S1");
+    let head = "POST /v1/counter/add HTTP/1.1\r\nhost: localhost\r\ncontent-length: 1000000\r\n\r\n";
+    let request = head.to_owned() + &"x".repeat(1_000_000);
+    let before = wire::memory(server.pid()).now;
+    let mut open = Vec::new();
+    for _ in 0..300 {
+        let mut connection = Connection::open(&server.listen.address()).await.expect("a connection");
+        connection.send(request.as_bytes()).await.expect("a request");
+        assert_eq!(connection.answer().await.expect("an answer").status, 400);
+        open.push(connection);
+    }
+    let each = wire::memory(server.pid()).now.saturating_sub(before) / open.len() as u64;
+    assert!(each < 150 << 10, "a connection takes {each} bytes");
+}
+
 /// The last byte of many large bodies is missing. The server waits for a limited number of them
 /// only, so its memory does not grow.
 #[tokio::test]

@@ -316,3 +316,20 @@ async fn no_request_takes_a_server_beyond_its_memory() {
     };
     check_peak(&cluster, work).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
+async fn an_idle_redis_connection_stays_within_its_share_of_the_memory() {
+    let cluster = start().await;
+    let memory = || quorate_harness::wire::memory(cluster.server("S1").pid()).now;
+    let echo = format!("*2\r\n$4\r\nECHO\r\n$60003\r\n{}END\r\n", "x".repeat(60_000));
+    let before = memory();
+    let mut pool = Vec::new();
+    for _ in 0..400 {
+        let mut connection = ask_redis(&cluster, &echo).await;
+        connection.read_until("END").await.expect("the reply");
+        pool.push(connection);
+    }
+    let each = memory().saturating_sub(before) / pool.len() as u64;
+    assert!(each < 64 << 10, "a connection takes {each} bytes");
+}

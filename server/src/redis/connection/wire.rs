@@ -41,6 +41,8 @@ pub(super) struct Wire<'a> {
     held: Held<'a>,
     spare: Held<'a>,
     port: &'a Shared,
+    /// The capacity that an empty buffer may keep, in bytes. It is less on a small machine.
+    kept: usize,
     /// The permit for the current request, and until when the request must have arrived.
     large: Option<(SemaphorePermit<'a>, Instant)>,
     /// The further permit that a bulk request needs.
@@ -50,14 +52,16 @@ pub(super) struct Wire<'a> {
 impl<'a> Wire<'a> {
     pub(super) fn new(stream: Pipelined, port: &'a Shared) -> Self {
         let (protocol, tally, out, held, spare) = Default::default();
-        Self { stream, protocol, tally, out, held, spare, port, large: None, bulk: None }
+        let kept = port.pipeline.node().state().memory().scale(2 * SMALL);
+        Self { stream, protocol, tally, out, held, spare, port, kept, large: None, bulk: None }
     }
 
     /// Waits for more input. Returns false at its end. No input is lost if this is cancelled.
     pub(super) async fn read_more(&mut self, requests: &mut RequestReader) -> io::Result<bool> {
         requests.reclaim();
         let (expected, is_bulk, input) = (requests.expected(), requests.is_bulk(), requests.input());
-        if self.large.is_none() && input.capacity() > 2 * SMALL {
+        let kept = if input.is_empty() { self.kept } else { 2 * SMALL };
+        if self.large.is_none() && input.capacity() > kept {
             input.shrink_to_fit();
         }
         if expected <= SMALL {
@@ -142,7 +146,7 @@ impl<'a> Wire<'a> {
         self.stream.send(&self.out).await?;
         self.tally.output_bytes += self.out.len();
         self.out.clear();
-        if self.out.capacity() > 2 * SMALL {
+        if self.out.capacity() > self.kept {
             // A buffer that shrinks in place leaves a hole, which is too small for another connection's reply.
             self.out = Vec::new();
         }
