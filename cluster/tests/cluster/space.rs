@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use quorate_cluster::error::{Attempt, Code};
 use quorate_cluster::node::Node;
-use tokio::time::sleep;
+use quorate_machine::SystemCommand;
+use quorate_storage::simulated::Part;
+use tokio::time::{sleep, timeout};
 
 use crate::support::{Cluster, Options, eventually, sessions, tally, within};
 
@@ -235,5 +237,23 @@ async fn writes_stop_while_a_snapshot_of_the_data_still_fits() {
     node.state().snapshot_file().await.unwrap();
     sleep(SECOND).await;
     node.propose(tally::add("hits"), within(5000)).await.expect("the file has taken its own room");
+    cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_server_with_a_low_disk_starts_although_its_flush_waits() {
+    let (cluster, _) = start(1).await;
+    let hang = cluster.disk("S1").hang(Part::Tables);
+    cluster.node("S1").run_system(&SystemCommand::Checkpoint, within(1000)).await.unwrap();
+    for _ in 0..3 {
+        cluster.node("S1").propose(tally::add("hits"), within(1000)).await.unwrap();
+    }
+    cluster.kill("S1").await;
+    cluster.disk("S1").sim().set_free(Some(MIB));
+    timeout(60 * SECOND, cluster.start_ready("S1")).await.expect("the start waits for the flush");
+    assert_eq!(tally::held(&cluster.node("S1"), "hits"), 3);
+    assert!(cluster.status("S1").dirty_bytes > 0);
+    drop(hang);
+    cluster.disk("S1").sim().set_free(None);
     cluster.finish().await;
 }

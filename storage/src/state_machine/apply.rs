@@ -94,20 +94,33 @@ impl State {
             if progress.is_due() {
                 tracing::info!(at = next, to = end - 1, "still replaying log");
             }
-            if self.replica()?.wants_flush() {
+            // If the free space is unknown, a flush just tries.
+            let free = self.fs().free_bytes(self.dir()).unwrap_or(u64::MAX);
+            let is_short = free.saturating_sub(self.reserve()) < self.peak()?.total();
+            if self.replay_must_flush(is_short)? {
                 self.flush().await?;
             }
             // This thread must answer the detector's heartbeats meanwhile.
             let state = self.clone();
-            next = self.blocking().run(move || state.replay_some(next, end)).await??;
+            next = self.blocking().run(move || state.replay_some(next, end, is_short)).await??;
             // In a simulation, that has not let other tasks run.
             tokio::task::yield_now().await;
         }
         Ok(())
     }
 
+    /// On a disk that `is_short` of space, a replay flushes only when the memory requires it. The flush may have
+    /// to wait, and only a server that has started votes, answers reads, and frees its log and snapshot files.
+    fn replay_must_flush(&self, is_short: bool) -> io::Result<bool> {
+        Ok(if is_short {
+            self.dirty_bytes()? >= self.dirty_limits().full
+        } else {
+            self.replica()?.wants_flush()
+        })
+    }
+
     /// Applies the entries of one read from `next` on, until a flush is due. Returns the next index.
-    fn replay_some(&self, mut next: u64, end: u64) -> io::Result<u64> {
+    fn replay_some(&self, mut next: u64, end: u64, is_short: bool) -> io::Result<u64> {
         let entries = self.log().read(next, end)?;
         if entries.first().is_none_or(|entry| entry.log_id.index != next) {
             return Err(damaged(format!("entry {next} is committed but missing in the log")));
@@ -115,7 +128,7 @@ impl State {
         for Entry { log_id, payload } in entries {
             self.apply_now(log_id, &payload)?;
             next = log_id.index + 1;
-            if self.replica()?.wants_flush() {
+            if self.replay_must_flush(is_short)? {
                 break;
             }
         }
