@@ -21,6 +21,9 @@ const ROW_BYTES: usize = 200;
 const REPLY_COPIES: usize = 4;
 /// The sender of a command that takes this many bytes is *heavy*.
 const HEAVY_BYTES: usize = 16 << 10;
+/// Once the replies of an entry have this many bytes, only the current sender continues. A follower combines
+/// the requests of many clients, and all their replies must fit into one message of 24 MiB.
+const MAX_REPLIES: usize = 12 << 20;
 
 /// A principal and a session.
 pub(super) type Sender = (u64, u64);
@@ -30,6 +33,9 @@ pub(super) struct Meter {
     limit: usize,
     total: usize,
     heavy: BTreeSet<Sender>,
+    replies: usize,
+    /// The sender of the last command.
+    current: Sender,
 }
 
 /// What one command has taken, in bytes.
@@ -41,7 +47,8 @@ pub(super) struct Usage {
 
 impl Meter {
     pub(super) fn new(limit: u64) -> Self {
-        Self { limit: usize::try_from(limit).unwrap_or(usize::MAX), total: 0, heavy: BTreeSet::new() }
+        let limit = usize::try_from(limit).unwrap_or(usize::MAX);
+        Self { limit, total: 0, heavy: BTreeSet::new(), replies: 0, current: Sender::default() }
     }
 
     pub(super) fn limit(&self) -> usize {
@@ -56,6 +63,8 @@ impl Meter {
     pub(super) fn charge(&mut self, sender: Sender, Usage { rows, events, reply }: Usage) {
         let bytes = rows + events + reply * REPLY_COPIES;
         self.total += bytes;
+        self.replies += reply;
+        self.current = sender;
         if bytes >= HEAVY_BYTES {
             self.heavy.insert(sender);
         }
@@ -65,6 +74,10 @@ impl Meter {
     /// of the limit in addition, so that a renewal does not wait behind a large batch.
     #[inline]
     pub(super) fn postpones(&self, sender: Sender) -> bool {
+        // An entry without a limit is from before cluster version 5.
+        if self.replies >= MAX_REPLIES && sender != self.current && self.limit < usize::MAX {
+            return true;
+        }
         let Some(excess) = self.total.checked_sub(self.limit) else { return false };
         excess >= self.limit / 2 || self.heavy.contains(&sender)
     }
@@ -112,5 +125,22 @@ impl Rows for MeteredRows<'_> {
 
     fn hash(&self) -> u128 {
         self.rows.hash()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_replies_postpone_the_other_senders_of_a_bounded_entry() {
+        for (limit, postpones) in [(1 << 30, true), (u64::MAX, false)] {
+            let mut meter = Meter::new(limit);
+            for session in 1..=3 {
+                assert!(!meter.postpones((0, session)));
+                meter.charge((0, session), Usage { rows: 0, events: 0, reply: MAX_REPLIES / 3 });
+            }
+            assert_eq!([2, 3, 4].map(|session| meter.postpones((0, session))), [postpones, false, postpones]);
+        }
     }
 }
