@@ -9,6 +9,9 @@ pub const MAX_SHORT_VALUE: usize = 256;
 pub(crate) const ROW_OVERHEAD: usize = 100;
 /// What a long value leaves in memory, in bytes.
 const POINTER_BYTES: usize = 50;
+/// A longer key counts twice. The allocator rounds it up, and a flush copies it. For shorter keys,
+/// [`ROW_OVERHEAD`] leaves room for that.
+const MAX_SHORT_KEY: usize = 512;
 
 /// What the primary allows an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,5 +54,16 @@ pub fn memory_reserve(limit: u64) -> u64 {
 #[inline]
 pub fn footprint(key: &[u8], value: Option<&[u8]>) -> u64 {
     let kept = |value: &[u8]| if value.len() <= MAX_SHORT_VALUE { value.len() } else { POINTER_BYTES };
-    value.map_or(0, |value| (key.len() + kept(value) + ROW_OVERHEAD) as u64)
+    let key_bytes = if key.len() <= MAX_SHORT_KEY { key.len() } else { 2 * key.len() };
+    value.map_or(0, |value| (key_bytes + kept(value) + ROW_OVERHEAD) as u64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_key_counts_twice() {
+        assert_eq!([500, 1_000].map(|bytes| footprint(&vec![0; bytes], Some(b""))), [600, 2_100]);
+    }
 }
