@@ -111,7 +111,8 @@ pub(crate) struct Pipeline {
 
 impl Pipeline {
     pub(crate) fn new(node: Node, hooked: Hooked) -> Self {
-        let (known, auth_failures, failover) = (Known::default(), Arc::default(), Arc::default());
+        let (known, auth_failures) = (Known::default(), Arc::default());
+        let failover = Arc::new(Failover::new(node.state().memory()));
         let (metrics, refusals) = (Arc::new(Metrics::new(&node)), Arc::default());
         let cursors = Arc::new(Cursors::new());
         Self { node, hooked, activation: None, known, auth_failures, failover, metrics, refusals, cursors }

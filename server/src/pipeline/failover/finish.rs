@@ -1,8 +1,8 @@
 //! Proposes commands again and again until their outcomes are known, in order and each at most once.
 //!
-//! A command keeps its session and sequence as long as any attempt may still apply it. What the
-//! machine defers is always the end of the commands that were proposed together, so proposing that end
-//! again keeps the order.
+//! A command keeps its session and sequence as long as any attempt may still apply it. The machine
+//! applies no later command of a session in the entry in which it defers one, so proposing the rest again
+//! keeps the order.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +13,7 @@ use quorate_cluster::stages::{self, Stage};
 use quorate_machine::delta::{Command, DeltaResult, Outcome, SESSION_SERVICE};
 use quorate_machine::{SessionCommand, SessionReply};
 use quorate_service::codec;
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::pool::{Pool, ROUND, Reservation};
@@ -20,6 +21,13 @@ use crate::pipeline::{ErrorKind, RequestError, deadline};
 
 /// The pause between two attempts.
 pub(super) const PAUSE: Duration = Duration::from_millis(10);
+/// How long commands wait for the end of an overload. Redis clients retry no error, so a flush that lags
+/// would otherwise leave holes in a pipeline.
+const OVERLOAD_PATIENCE: Duration = Duration::from_secs(10);
+/// The pause between two attempts during an overload.
+const OVERLOAD_PAUSE: Duration = Duration::from_millis(100);
+/// Commands that are refused with less time left have waited in a queue already, and are shed.
+const MIN_TIME_LEFT: Duration = Duration::from_secs(3);
 
 pub(super) type Outcomes = Result<Vec<Outcome>, RequestError>;
 
@@ -30,6 +38,9 @@ pub(super) trait Log {
 
     /// Whether this server shuts down, so that further attempts would fail.
     fn is_stopping(&self) -> bool;
+
+    /// Has a permit for each byte of the commands that may wait for the end of an overload.
+    fn backlog(&self) -> &Semaphore;
 }
 
 /// What a session applies at most once: a command, or a script, whose effects become one.
@@ -38,6 +49,9 @@ pub(super) trait Job<L>: Clone {
     fn counts_once(&self) -> bool;
 
     fn set_stamp(&mut self, stamp: Stamp);
+
+    /// Its size in bytes.
+    fn bytes(&self) -> usize;
 
     /// Makes one attempt. `in_doubt` says whether an earlier one may have been applied.
     fn send(log: &L, jobs: Arc<Vec<Self>>, in_doubt: bool, until: Instant) -> impl Future<Output = Outcomes>;
@@ -51,6 +65,10 @@ impl<L: Log> Job<L> for Command {
 
     fn set_stamp(&mut self, stamp: Stamp) {
         (self.session, self.sequence, self.acked) = (stamp.session, stamp.sequence, stamp.acked);
+    }
+
+    fn bytes(&self) -> usize {
+        self.size()
     }
 
     fn send(log: &L, jobs: Arc<Vec<Self>>, _: bool, until: Instant) -> impl Future<Output = Outcomes> {
@@ -123,17 +141,47 @@ impl<L: Log> Run<'_, L> {
         pool: Option<&Pool>,
         commands: Vec<impl Job<L>>,
     ) -> Result<(), RequestError> {
-        let (mut commands, mut reservation, mut next) = (Arc::new(commands), None, Next::Renumber);
+        let mut commands = Arc::new(commands);
+        let mut first_refusal = None;
+        loop {
+            let Err(error) = self.try_part(pool, &mut commands).await else { return Ok(()) };
+            let now = Instant::now();
+            let may_wait = *error.kind() == ErrorKind::Node(Code::Overloaded)
+                && self.doubt.is_none()
+                && now + MIN_TIME_LEFT < self.deadline
+                && now < *first_refusal.get_or_insert(now) + OVERLOAD_PATIENCE;
+            if !may_wait {
+                return Err(error);
+            }
+            let bytes: usize = commands.iter().map(Job::<L>::bytes).sum();
+            let log = self.log;
+            let _room = log
+                .backlog()
+                .try_acquire_many(u32::try_from(bytes).unwrap_or(u32::MAX))
+                .map_err(|_| error)?;
+            stages::during(Stage::Queue, sleep(OVERLOAD_PAUSE)).await;
+            self.deadline = deadline();
+        }
+    }
+
+    /// Like [`Self::finish_part`], but gives up at an overload. After an error, the `commands` without an
+    /// outcome remain.
+    async fn try_part(
+        &mut self,
+        pool: Option<&Pool>,
+        commands: &mut Arc<Vec<impl Job<L>>>,
+    ) -> Result<(), RequestError> {
+        let (mut reservation, mut next) = (None, Next::Renumber);
         loop {
             if next == Next::Renumber {
                 // The old round must be able to end while this waits for room.
                 drop(reservation.take());
                 self.doubt = None;
                 if let Some(pool) = pool {
-                    reservation = self.number(pool, Arc::make_mut(&mut commands).as_mut_slice()).await?;
+                    reservation = self.number(pool, Arc::make_mut(commands).as_mut_slice()).await?;
                 }
             }
-            let mut outcomes = self.propose(&commands).await?;
+            let mut outcomes = self.propose(commands).await?;
             let mut deferred = 0;
             for outcome in &outcomes {
                 let follows = self.judge(outcome, reservation.as_mut());
@@ -144,6 +192,14 @@ impl<L: Log> Run<'_, L> {
                 };
                 next = follows;
             }
+            // A session withholds only long replies, so short ones can follow. It gives those again.
+            if let Some(first) = outcomes.iter().position(|outcome| outcome.result.is_withheld_reply()) {
+                deferred = deferred.max(outcomes.len() - first);
+                next = Next::Repeat;
+                self.doubt = Some(RequestError::internal(
+                    "the command may have been applied, but the log had no room for its reply in time",
+                ));
+            }
             let deferred = outcomes.split_off(outcomes.len() - deferred);
             let done = outcomes.len();
             self.results.extend(outcomes.into_iter().map(Ok));
@@ -151,7 +207,7 @@ impl<L: Log> Run<'_, L> {
             else {
                 return Ok(());
             };
-            Arc::make_mut(&mut commands).drain(..done);
+            Arc::make_mut(commands).drain(..done);
             if done > 0 {
                 self.deadline = deadline();
             } else if !self.pause().await {

@@ -20,6 +20,8 @@ use quorate_cluster::node::{ReadLevel, ReadPoint};
 use quorate_cluster::stages::{self, Stage};
 use quorate_machine::delta::{Command, DeltaResult, Outcome};
 use quorate_ports::Caller;
+use quorate_storage::ram::Memory;
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
 use self::finish::{Job, Log, Outcomes, PAUSE, finish, is_of_failover};
@@ -29,18 +31,27 @@ use crate::access::User;
 
 /// After this time without a primary, an election is not the cause.
 const OUTAGE: Duration = Duration::from_secs(10);
+/// Maximum size of the commands that wait for the end of an overload. It is less on a small machine.
+const BACKLOG_BYTES: usize = 128 << 20;
 
 /// What the requests of all connections share.
-#[derive(Default)]
 pub(super) struct Failover {
     pools: Pools,
     /// Since when this server has known no primary.
     lost_primary: Mutex<Option<Instant>>,
+    backlog: Semaphore,
+}
+
+impl Failover {
+    pub(super) fn new(memory: Memory) -> Self {
+        let backlog = Semaphore::new(memory.scale(BACKLOG_BYTES));
+        Self { pools: Pools::default(), lost_primary: Mutex::default(), backlog }
+    }
 }
 
 impl Pipeline {
     /// Executes commands in order, and returns a result for each. It is like [`Self::run`], but a
-    /// change of the primary causes no error unless it takes longer than the time limit.
+    /// change of the primary or an overload causes no error unless it lasts long.
     pub(crate) async fn run_in_order(
         &self,
         caller: &Caller,
@@ -152,6 +163,10 @@ impl Log for Sender<'_> {
     fn is_stopping(&self) -> bool {
         self.pipeline.node.draining()
     }
+
+    fn backlog(&self) -> &Semaphore {
+        &self.pipeline.failover.backlog
+    }
 }
 
 /// A request of [`Pipeline::run_script`].
@@ -168,6 +183,10 @@ impl<'a, E: Fn(bool) -> Bytes + Clone> Job<Sender<'a>> for Script<E> {
 
     fn set_stamp(&mut self, stamp: Stamp) {
         self.stamp = stamp;
+    }
+
+    fn bytes(&self) -> usize {
+        (self.encode)(false).len()
     }
 
     async fn send(sender: &Sender<'a>, jobs: Arc<Vec<Self>>, in_doubt: bool, until: Instant) -> Outcomes {

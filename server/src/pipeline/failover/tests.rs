@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_cluster::error::{Attempt, Code, NodeError};
+use quorate_machine::bounds::Bounds;
 use quorate_machine::delta::{
-    Command, DeltaResult, Outcome, SESSION_SERVICE, SYSTEM_SERVICE, encode_entry_with_uptime,
+    Command, DeltaResult, Header, Outcome, SESSION_SERVICE, SYSTEM_SERVICE, encode_entry_with,
 };
 use quorate_machine::{DEFAULT_TTL, Machine, Registry, SessionCommand, SystemCommand};
 use quorate_service::tables::{MemRows, Scratch, Tables};
@@ -16,6 +17,7 @@ use quorate_service::{Context, QueryContext, Refusal, Service, View, codec};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde::{Deserialize, Serialize};
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
 use super::finish::{Log, finish};
@@ -70,6 +72,7 @@ fn small(client: usize, numbers: std::ops::Range<usize>) -> Vec<Command> {
 enum Fate {
     Answered,
     NoPrimary,
+    Overloaded,
     ReplyLost,
     /// The sender gives up, and the commands arrive later.
     Delayed,
@@ -87,6 +90,8 @@ struct Cluster {
     delayed: RefCell<Vec<Arc<Vec<Command>>>>,
     random: RefCell<StdRng>,
     refuses_sessions: Cell<bool>,
+    bounds: Option<Bounds>,
+    backlog: Semaphore,
 }
 
 impl Cluster {
@@ -104,6 +109,8 @@ impl Cluster {
             delayed: RefCell::default(),
             random: RefCell::new(StdRng::seed_from_u64(seed)),
             refuses_sessions: Cell::new(false),
+            bounds: None,
+            backlog: Semaphore::new(MIB),
         }
     }
 
@@ -124,7 +131,12 @@ impl Cluster {
 
     fn apply(&self, commands: &[Command]) -> Vec<Outcome> {
         let (now, (machine, rows)) = (self.begun.elapsed().as_millis() as u64, &mut *self.state.borrow_mut());
-        machine.apply(rows, &encode_entry_with_uptime(now, Some(now), commands)).unwrap()
+        machine
+            .apply(
+                rows,
+                &encode_entry_with(Header { time: now, uptime: Some(now), bounds: self.bounds }, commands),
+            )
+            .unwrap()
     }
 
     fn apply_to_session(&self, command: &SessionCommand) {
@@ -173,6 +185,7 @@ impl Log for Cluster {
         match fate.unwrap_or(Fate::Answered) {
             Fate::Answered => return Ok(self.apply(&commands)),
             Fate::NoPrimary => return Err(NodeError::not_applied(Code::NoPrimary, "").into()),
+            Fate::Overloaded => return Err(NodeError::not_applied(Code::Overloaded, "").into()),
             Fate::ReplyLost => drop(self.apply(&commands)),
             Fate::Delayed => self.delayed.borrow_mut().push(commands),
             Fate::SessionClosed => {
@@ -186,13 +199,24 @@ impl Log for Cluster {
     fn is_stopping(&self) -> bool {
         false
     }
+
+    fn backlog(&self) -> &Semaphore {
+        &self.backlog
+    }
 }
 
 #[tokio::test(start_paused = true)]
 async fn each_write_is_applied_once_and_in_order_whatever_is_lost_or_late() {
     for seed in 0..12 {
         let cluster = &Cluster::new(seed);
-        let fates = [Fate::Answered, Fate::Answered, Fate::NoPrimary, Fate::ReplyLost, Fate::Delayed];
+        let fates = [
+            Fate::Answered,
+            Fate::Answered,
+            Fate::NoPrimary,
+            Fate::Overloaded,
+            Fate::ReplyLost,
+            Fate::Delayed,
+        ];
         cluster.plan((0..1_000).map(|_| fates[cluster.below(fates.len())]));
         let clients = (0..4).map(|client| async move {
             let mut sent = 0;
@@ -310,4 +334,41 @@ async fn a_command_in_the_client_s_own_session_does_not_overtake_deferred_ones()
     assert_eq!(cluster.write(commands).await, [Ok(1), Ok(2), Ok(3), Ok(4)]);
     assert_eq!(cluster.write(vec![own]).await, [Ok(3)]);
     assert_eq!(cluster.applied(0), [0, 1, 2, 3, 4]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn writes_wait_through_an_overload_while_they_have_time_and_room() {
+    let cluster = Cluster::new(0);
+    // The first of these writes must also open a session.
+    for number in 0..2 {
+        cluster.plan([Fate::Overloaded; 70]);
+        assert_eq!(cluster.write(small(0, number..number + 1)).await, [Ok(number)]);
+    }
+    cluster.plan([Fate::Overloaded; 1_000]);
+    assert_eq!(cluster.write(small(0, 2..3)).await, [Err(Attempt::NotApplied)]);
+    cluster.backlog.forget_permits(MIB);
+    cluster.plan([Fate::Overloaded]);
+    assert_eq!(cluster.write(small(0, 2..3)).await, [Err(Attempt::NotApplied)]);
+    assert_eq!(cluster.applied(0), [0, 1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_withheld_reply_is_fetched_again_and_never_counts_as_not_applied() {
+    let mut cluster = Cluster::with_session().await;
+    cluster.bounds = Some(Bounds {
+        entry_bytes: MIB as u64,
+        full_at: None,
+        rations_replies: false,
+        is_disk_overgrown: false,
+        is_nearly_full: false,
+    });
+    cluster.apply_to_session(&SessionCommand::Open { name: None, ttl_ms: None });
+    let own = |number, bytes| Command { session: 2, sequence: number as u64, ..record(0, number, bytes, 0) };
+    let commands = vec![own(1, MIB), own(2, MIB), own(3, 0)];
+    for _ in 0..2 {
+        assert_eq!(cluster.write(commands.clone()).await, [Ok(1), Ok(2), Ok(3)]);
+    }
+    cluster.plan([Fate::Answered].into_iter().chain([Fate::NoPrimary; 1_000]));
+    assert_eq!(cluster.write(commands).await, [Ok(1), Err(Attempt::Unknown), Err(Attempt::Unknown)]);
+    assert_eq!(cluster.applied(0), [0, 1, 2, 3]);
 }
