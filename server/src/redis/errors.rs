@@ -42,6 +42,13 @@ pub(super) fn lacks_primary(error: &RequestError) -> bool {
         && error.attempt() == Attempt::NotApplied
 }
 
+/// Whether nothing was done because this server does not serve clients, while another one does.
+pub(super) fn needs_other_server(error: &RequestError) -> bool {
+    matches!(error.kind(), ErrorKind::Node(Code::NotServing | Code::NotReady))
+        && error.primary().is_some()
+        && error.attempt() == Attempt::NotApplied
+}
+
 /// Whether nothing was done because the command itself was refused.
 pub(super) fn is_refusal(error: &RequestError) -> bool {
     matches!(error.kind(), ErrorKind::Forbidden | ErrorKind::Refusal(_) | ErrorKind::Hook(_))

@@ -4,7 +4,7 @@
 use std::cell::Cell;
 
 use futures_util::future::join_all;
-use quorate_harness::{Cluster, Setup};
+use quorate_harness::{Cluster, Setup, ensure};
 
 use super::{Redis, sentinel};
 
@@ -119,4 +119,29 @@ async fn every_server_is_a_sentinel_and_announces_the_new_primary() {
     let mut redis = connect(&cluster, &new).await;
     followers.iter().filter(|name| **name != new).for_each(|name| cluster.kill9(name));
     assert_eq!(redis.say("SENTINEL GET-MASTER-ADDR-BY-NAME x").await, "nil");
+}
+
+/// Clients such as ioredis ask a sentinel again only when their connection ends.
+#[tokio::test]
+async fn a_server_that_no_longer_serves_closes_the_connection_after_its_error() {
+    let cluster = Cluster::with(setup()).await;
+    cluster.soon("cluster transfer S1").await;
+    for (mode, name, change, code) in [
+        ("passive", "S1", "cluster transfer S2", "-READONLY"),
+        ("active", "S2", "cluster remove S2", "-LOADING"),
+    ] {
+        cluster.set("mode", mode).await;
+        let mut redis = connect(&cluster, name).await;
+        assert_eq!(redis.say("SET a 1").await, "+OK");
+        cluster.soon(change).await;
+        let is_refused = async || {
+            let reply = connect(&cluster, name).await.say("GET a").await;
+            ensure(reply.starts_with(code), reply)
+        };
+        cluster.until("the server refuses reads", is_refused).await;
+        assert_eq!(redis.say("PING").await, "+PONG");
+        let reply = redis.say("INCR a").await;
+        assert!(reply.starts_with(code), "{reply}");
+        assert!(redis.reply().await.is_err(), "the connection is open");
+    }
 }

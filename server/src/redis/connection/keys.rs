@@ -11,7 +11,7 @@ use super::Connection;
 use super::batch::{Batch, Job, Jobs, WriteJobs};
 use crate::pipeline::RequestError;
 use crate::redis::command::Command;
-use crate::redis::errors::{NOT_ONCE, lacks_primary};
+use crate::redis::errors::{NOT_ONCE, lacks_primary, needs_other_server};
 use crate::redis::reads::{check_call, memory_of};
 use crate::redis::writes::Write;
 use crate::scripts::Item;
@@ -40,7 +40,8 @@ impl Connection<'_> {
                 self.finish_batch().await?;
                 let flushed =
                     Box::pin(port.writes.flush(&self.caller, stamp, (!all).then_some(database))).await;
-                self.answer(flushed.unwrap_or_else(Reply::from));
+                let reply = self.note_outage(flushed).unwrap_or_else(Reply::from);
+                self.answer(reply);
             }
             Item::Call(call) => {
                 let write = Write { stamp, command: keyspace::Command::Call(call) };
@@ -49,7 +50,8 @@ impl Connection<'_> {
             Item::Eval(eval) if command.stamp.is_some() => {
                 self.finish_batch().await?;
                 let result = Box::pin(port.scripts.eval(&self.caller, stamp, self.database, eval)).await;
-                self.answer(result.unwrap_or_else(Reply::from));
+                let reply = self.note_outage(result).unwrap_or_else(Reply::from);
+                self.answer(reply);
             }
             Item::Eval(eval) => self.add_job(Job::Script(eval), command.size()).await?,
         }
@@ -158,7 +160,7 @@ impl Connection<'_> {
 
     pub(super) fn note_outage<T>(&mut self, result: Result<T, RequestError>) -> Result<T, RequestError> {
         if let Err(error) = &result
-            && lacks_primary(error)
+            && (lacks_primary(error) || needs_other_server(error))
         {
             self.outage = Some(error.clone());
         }

@@ -37,6 +37,7 @@ use self::keys::ordinary;
 use self::wire::{SMALL, Wire};
 use super::clients::Client;
 use super::command::{Command, Meaning};
+use super::errors::needs_other_server;
 use super::listeners::Endpoint;
 use super::request::{ProtocolError, Request, RequestReader};
 use super::sentinel::Subscriptions;
@@ -62,7 +63,7 @@ pub(super) struct Connection<'a> {
     batch: Batch,
     transaction: Transaction,
     subscriptions: Subscriptions,
-    /// Why a request of this round found no primary. The later ones do not wait again.
+    /// Why a request of this round found no primary, or needs another server. The later ones do not try again.
     outage: Option<RequestError>,
     /// Whether the connection ends after the replies so far.
     ends: bool,
@@ -96,8 +97,8 @@ impl<'a> Connection<'a> {
         }
     }
 
-    /// Serves the connection until the client closes it, or sends something that is no request. Then
-    /// this returns the stream, and the last reply.
+    /// Serves the connection until the client closes it. If the client sends something that is no request,
+    /// or should use another server, this returns the stream, and the last reply.
     pub(super) async fn serve(mut self) -> io::Result<Option<(Stream, Vec<u8>)>> {
         let mut requests = RequestReader::new();
         let last_reply = loop {
@@ -118,6 +119,14 @@ impl<'a> Connection<'a> {
             let error = self.round(&mut requests).await?;
             if self.ends {
                 return Ok(None);
+            }
+            // Most clients look for another server only when their connection ends. They must not take the
+            // rest of a transaction there.
+            if let Some(outage) = self.outage.take()
+                && self.transaction.queue.is_none()
+                && (needs_other_server(&outage) || self.port.sentinel.is_cut_off())
+            {
+                return Ok(Some(self.wire.into_parts()));
             }
             if let Some(error) = error {
                 break Reply::error(format!("Protocol error: {error}"));
@@ -170,8 +179,6 @@ impl<'a> Connection<'a> {
             port.stats.add(&mut self.wire.tally, time);
             // A client on a reserved slot must log in with its first requests.
             self.ends |= self.slot.kind == Kind::Reserved && self.caller.token().is_none();
-            // Most clients look for another server only when their connection ends.
-            self.ends |= self.outage.take().is_some() && self.port.sentinel.is_cut_off();
             self.ends |= has_errors && port.pipeline.node().is_behind();
         }
         Ok(error)
