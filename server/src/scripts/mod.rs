@@ -136,7 +136,7 @@ impl Scripts {
                         results.extend(replies.into_iter().map(Ok));
                         continue;
                     }
-                    Err(error) if !matches!(error.kind(), ErrorKind::Refusal(_)) => {
+                    Err(error) if !matches!(error.kind(), ErrorKind::Refusal(_)) && !error.lacks_space() => {
                         results.extend(vec![Err(error); group.len()]);
                         continue;
                     }

@@ -84,6 +84,11 @@ async fn below_the_reserve_redis_clients_delete_and_renew() {
         (r#"EVAL "return redis.call('append',KEYS[1],'x')" 1 lock"#, "-ERR"),
         #[cfg(feature = "scripts")]
         (r#"EVAL "return redis.call('del',KEYS[1])" 1 lock"#, ":1"),
+        #[cfg(feature = "scripts")]
+        (
+            r#"EVAL "return redis.call('incr','e')" 0; EVAL "return redis.call('expire','d',900)" 0"#,
+            "-ERR :1",
+        ),
         ("EXISTS d e; FLUSHALL; DBSIZE", ":1 +OK :0"),
     ] {
         assert_eq!(codes(&address, "", requests).await, replies, "{requests}");
