@@ -127,6 +127,16 @@ async fn a_stopped_or_held_server_stays_down_until_it_is_launched_by_hand() {
 }
 
 #[tokio::test]
+async fn a_request_to_stop_also_ends_a_server_that_hangs() {
+    let watched = Watched::start(1, &["--restart", "always"]).await;
+    watched.until_state(0, "alive").await;
+    watched.signal(0, Signal::STOP);
+    watched.until_state(0, "dead").await;
+    assert_eq!(watched.post_lfd(0, "stop", json!({})).await.status, 200);
+    until("the server has ended", async || ensure(watched.pids(0).is_empty(), "it runs")).await;
+}
+
+#[tokio::test]
 async fn a_held_server_stays_down_when_its_detector_is_restarted() {
     let watched = Watched::start(1, &["--restart", "always"]).await;
     let pids = watched.pids(0);

@@ -93,6 +93,8 @@ struct Lfd<L: Launcher> {
     client: Client,
     supervisor: Supervisor,
     process: Option<L::Process>,
+    /// When to kill the process, after an operator has asked it to stop.
+    kill_at: Option<Instant>,
     /// Keeps an adoption that fails at each heartbeat from filling the log.
     adoption_failure: LastingProblem,
     /// The health of the running process; `None` until it answers a heartbeat.
@@ -227,6 +229,7 @@ pub(crate) async fn serve(
         client,
         supervisor,
         process: None,
+        kill_at: None,
         adoption_failure: LastingProblem::default(),
         accrual: None,
         replica: None,

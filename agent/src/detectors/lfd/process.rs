@@ -1,10 +1,11 @@
 //! The server's process: the detector launches or adopts it, handles its exit, and stops it.
 
+use std::io;
 use std::time::{Duration, Instant};
 
 use quorate_api::paths;
 use quorate_cluster::clock::{Clock as _, SystemClock};
-use quorate_policy::detect::accrual::Accrual;
+use quorate_policy::detect::accrual::{Accrual, Health};
 use quorate_ports::ClusterHeader;
 use quorate_ports::identity::ServerIdentity;
 use quorate_ports::probe::Responder;
@@ -155,6 +156,7 @@ impl<L: Launcher> Lfd<L> {
 
     pub(super) fn ended(&mut self, how: &str) {
         (self.process, self.accrual, self.replica) = (None, None, None);
+        self.kill_at = None;
         self.supervisor.ended(Instant::now());
         self.metrics.exits.inc();
         if self.args.adopt_only {
@@ -201,6 +203,22 @@ impl<L: Launcher> Lfd<L> {
         }
     }
 
+    /// Asks the server to stop, and returns the answer for the operator. A server that hangs gets little time.
+    pub(super) fn begin_stop(&mut self) -> io::Result<&'static str> {
+        let Some(process) = &self.process else { return Ok("held; nothing runs") };
+        process.terminate()?;
+        let hangs = self.accrual.is_some() && self.published.borrow().server.state == Health::Dead;
+        let limit = if hangs { self.args.timeout } else { END_LIMIT };
+        self.kill_at.get_or_insert(Instant::now() + limit);
+        Ok("stopping")
+    }
+
+    /// Kills the server after [`Self::begin_stop`].
+    pub(super) fn kill_overdue(&mut self) {
+        self.kill_at = None;
+        self.process.iter().for_each(kill_after_stop);
+    }
+
     /// Stops the server, and waits until it exits.
     pub(super) async fn take_down(&mut self) {
         let Some(process) = &mut self.process else { return };
@@ -208,9 +226,14 @@ impl<L: Launcher> Lfd<L> {
         let _ = process.terminate();
         tracing::info!(pid = process.pid(), "stopping server");
         if timeout(END_LIMIT, process.ended()).await.is_err() {
-            let _ = process.kill();
-            tracing::warn!(pid = process.pid(), "server did not stop in time, killing it");
+            kill_after_stop(process);
             process.ended().await;
         }
     }
+}
+
+fn kill_after_stop(process: &impl Process) {
+    // The signal fails if the process has just exited.
+    let _ = process.kill();
+    tracing::warn!(pid = process.pid(), "server did not stop in time, killing it");
 }

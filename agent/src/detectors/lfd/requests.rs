@@ -9,7 +9,7 @@ use tokio::time::timeout;
 
 use super::http::Request;
 use super::{Lfd, held};
-use crate::host::{Launcher, Process};
+use crate::host::Launcher;
 
 /// Maximum time to record on disk whether the server is held down. While the detector waits for the
 /// disk, it sends no heartbeats.
@@ -37,10 +37,7 @@ impl<L: Launcher> Lfd<L> {
             }
             Request::Stop => {
                 self.supervisor.hold();
-                match &self.process {
-                    None => Ok("held; nothing runs"),
-                    Some(process) => process.terminate().map(|()| "stopping").map_err(|e| e.to_string()),
-                }
+                self.begin_stop().map_err(|error| error.to_string())
             }
         };
         // Managers neither hold nor release a server.
