@@ -187,6 +187,17 @@ fn a_port_in_use_is_named_and_another_base_port_helps() {
 }
 
 #[test]
+fn the_start_of_a_spare_waits_for_no_vote() {
+    let (user, base) = (User::new(), Port::reserve_base());
+    user.dev(&format!("up 2 --base-port {}", base.number), 0);
+    let mut resize = user.command(&user.program);
+    resize.args(["cluster", "resize", "1", "--drain", "S2", "--servers", &base.plus(HTTP + 1).address()]);
+    text_of(&mut resize, 0);
+    user.dev("kill S2 --stay", 0);
+    user.dev("start S2", 0);
+}
+
+#[test]
 fn a_failed_start_leaves_no_process() {
     let (user, base) = (User::new(), Port::reserve_base());
     let mut up = user.command(&user.program);

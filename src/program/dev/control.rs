@@ -132,8 +132,10 @@ impl Cluster {
                 "Started {server}; it is ready. The cluster is not repaired until {missing} runs again."
             ));
         }
-        let is_back =
-            async || (server == Name::WITNESS || self.all_vote(&[server]).await) && self.is_repaired().await;
+        let is_back = async || {
+            (server == Name::WITNESS || self.all_vote(&[server]).await || self.is_spare(server).await)
+                && self.is_repaired().await
+        };
         self.until("the manager has finished its repairs", is_back).await?;
         Ok(format!("Started {server}; it is ready, and no repair is left to do."))
     }

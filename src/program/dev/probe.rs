@@ -93,6 +93,14 @@ impl Cluster {
         })
     }
 
+    /// Returns whether the server needs no vote, because other data servers fill `target-size`.
+    pub(super) async fn is_spare(&self, server: Name) -> bool {
+        let Some(status) = self.status().await else { return false };
+        let voters = voters_in(&status);
+        let others = voters.iter().filter(|voter| voter.serves_clients() && **voter != server).count();
+        status.settings.get("target-size").is_some_and(|size| size.parse() == Ok(others))
+    }
+
     /// Returns whether the manager has no repair to do. Servers that are kept down may be missing.
     pub(super) async fn is_repaired(&self) -> bool {
         self.get::<ManagerStatus>(Name::Rm, paths::manager::STATUS)
