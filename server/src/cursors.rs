@@ -1,4 +1,5 @@
-//! The cursors of `SCAN`. A cursor is a number, and the server remembers which key it stands for.
+//! The cursors of `SCAN`. A cursor is a number, and the server remembers which key it stands for. Other
+//! servers ask it.
 //!
 //! Clients never close a cursor, so new ones replace old ones. The principal with the most cursors
 //! loses its oldest. So a client that scans all the time does not end the scans of others.
@@ -7,6 +8,7 @@ use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use quorate_cluster::node::CursorTable;
 use quorate_ports::shares::{Claimant, TokenHash, reserve};
 use quorate_redis::Reply;
 
@@ -71,10 +73,6 @@ impl Cursors {
         }
     }
 
-    fn key(&self, cursor: u64) -> Option<Bytes> {
-        self.positions().keys.get(&cursor).cloned()
-    }
-
     /// The tokens that have cursors.
     pub(crate) fn tokens(&self) -> HashSet<TokenHash> {
         self.positions().owners.keys().flatten().copied().collect()
@@ -87,6 +85,12 @@ impl Cursors {
         for cursor in ended.flat_map(|owner| owner.cursors) {
             keys.remove(&cursor);
         }
+    }
+}
+
+impl CursorTable for Cursors {
+    fn key(&self, cursor: u64) -> Option<Bytes> {
+        self.positions().keys.get(&cursor).cloned()
     }
 }
 

@@ -190,6 +190,9 @@ pub enum Request {
     VoterHistory,
     /// Asks whether the receiver flushes its tables, or is about to. An older build rejects this as malformed.
     Flushes,
+    /// Asks for the position of a cursor that the receiver may have given to a client. An older build rejects
+    /// this as malformed.
+    Cursor(u64),
 }
 
 /// The reply to a [`Request`].
@@ -290,6 +293,8 @@ pub enum Reply {
     VoterHistory(Vec<BTreeSet<String>>),
     /// The reply to `Flushes`.
     Flushes(bool),
+    /// The reply to `Cursor`; `None` if the server does not know it.
+    Cursor(Option<Bytes>),
 }
 
 /// What decides which voter succeeds a dead primary.

@@ -143,6 +143,7 @@ fn requests() -> Vec<Request> {
         Request::Alive { cluster: [7; 16], peer: "a:1".to_owned() },
         Request::VoterHistory,
         Request::Flushes,
+        Request::Cursor(9),
     ]
 }
 
@@ -237,6 +238,7 @@ fn replies() -> Vec<Reply> {
         Reply::Alive,
         Reply::VoterHistory(vec![["a:1".to_owned()].into()]),
         Reply::Flushes(true),
+        Reply::Cursor(Some("k".into())),
     ]
 }
 

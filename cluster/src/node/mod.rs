@@ -85,6 +85,7 @@ use self::requests::capacity::Capacity;
 pub use self::requests::capacity::MemoryUse;
 use self::requests::copies::Copies;
 pub use self::requests::copies::{CopyWait, TooFewCopies};
+pub use self::requests::cursors::CursorTable;
 use self::requests::leader_clock::LeaderClock;
 use self::requests::mode::{Mode, settings};
 pub use self::requests::proposer::turn::{Submitted, Turn};
@@ -144,6 +145,7 @@ struct Parts {
     journal: Arc<Journal>,
     event_file: Arc<EventFile>,
     ports: OnceLock<OptionalPorts>,
+    cursors: OnceLock<Arc<dyn CursorTable>>,
     elections: Arc<Elections>,
     log_view: LogView,
     ca_rotation: Arc<CaRotation>,

@@ -188,6 +188,9 @@ impl PeerHandler {
                 Ok(Reply::DataHash(super::maintenance::refusal_texts::own_hash(&parts.state)))
             }
             Request::Events(cursor) => Ok(Reply::Events(parts.journal.page_for_peer(cursor).await)),
+            Request::Cursor(cursor) => {
+                Ok(Reply::Cursor(parts.cursors.get().and_then(|table| table.key(cursor))))
+            }
             Request::Room => Ok(Reply::Room(self.node.room())),
             Request::Memory => Ok(Reply::Memory(parts.state.memory().limit())),
             Request::Build => Ok(Reply::Build(self.node.build())),

@@ -250,6 +250,7 @@ impl Node {
                 journal,
                 event_file,
                 ports: OnceLock::new(),
+                cursors: OnceLock::new(),
                 elections,
                 log_view,
                 ca_rotation,

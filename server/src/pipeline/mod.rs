@@ -115,6 +115,7 @@ impl Pipeline {
         let failover = Arc::new(Failover::new(node.state().memory()));
         let (metrics, refusals) = (Arc::new(Metrics::new(&node)), Arc::default());
         let cursors = Arc::new(Cursors::new());
+        node.share_cursors(Arc::<Cursors>::clone(&cursors));
         Self { node, hooked, activation: None, known, auth_failures, failover, metrics, refusals, cursors }
     }
 

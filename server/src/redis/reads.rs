@@ -170,7 +170,10 @@ impl Linearized<'_> {
         let pipeline = &self.reads.pipeline;
         let after = match pipeline.cursors().position(scan.cursor) {
             Ok(after) => after,
-            Err(error) => return Ok(error),
+            Err(unknown) => match pipeline.node().find_cursor(scan.cursor).await {
+                None => return Ok(unknown),
+                after => after,
+            },
         };
         let Page { keys, next } = self.page(call, scan, after.as_deref()).await?;
         let claimant = pipeline.claimant(self.caller).ok_or_else(RequestError::unauthenticated)?;

@@ -74,6 +74,20 @@ async fn writes_count_once_and_in_order_while_the_primary_is_paused_or_killed() 
     count_through(&cluster, &others(&cluster, &primary), "killed", async { cluster.kill9(&primary) }).await;
 }
 
+/// A client's pool of connections does this behind a load balancer.
+#[tokio::test]
+async fn a_scan_continues_on_any_server() {
+    let cluster = Cluster::with(setup()).await;
+    assert_eq!(connect(&cluster, "S1").await.say("MSET a 1 b 1 c 1 d 1").await, "+OK");
+    let mut cursor = "0".to_owned();
+    for (name, key) in [("S2", "a"), ("S3", "b"), ("S1", "c")] {
+        let page = connect(&cluster, name).await.say(&format!("SCAN {cursor} COUNT 1")).await;
+        assert!(page.ends_with(&format!("[{key:?}]]")), "{page}");
+        cursor = page.chars().filter(char::is_ascii_digit).collect();
+    }
+    assert!(connect(&cluster, "S1").await.say("SCAN 7").await.starts_with("-ERR unknown cursor"));
+}
+
 /// The answer that names a server as the master.
 fn address(cluster: &Cluster, name: &str) -> String {
     format!("[\"127.0.0.1\" \"{}\"]", port(cluster, name))

@@ -11,11 +11,13 @@
 //! | `proposer`, `queue` | combine commands into entries, or forward them to the primary; give scripts their turn | the queues of commands |
 //! | `scripts` | takes requests for scripts to the primary | the runner |
 //! | `copies` | waits until more voters than a majority have a command | the waiting requests |
+//! | `cursors` | finds the cursors that other servers have given to clients | |
 //! | `reader` | decides when the state may be read | the queue of ReadIndex rounds |
 
 pub(super) mod admission;
 pub(super) mod capacity;
 pub(super) mod copies;
+pub(super) mod cursors;
 pub(super) mod disk_space;
 mod group;
 pub(super) mod leader_clock;
