@@ -10,6 +10,8 @@ use quorate_service::Refusal;
 
 use super::service_names;
 
+const UNSENT: &str = "quorate_unsent";
+
 /// Why a request failed, and whether its command may have been applied. The text contains no token.
 /// Boxed to keep every result small: errors are rare.
 #[derive(Debug, Clone)]
@@ -124,6 +126,17 @@ impl RequestError {
     /// Whether nothing was done because disks are short of space. Deletes may succeed on their own.
     pub(crate) fn lacks_space(&self) -> bool {
         matches!(self.kind(), ErrorKind::Node(Code::DiskFull)) && self.attempt() == Attempt::NotApplied
+    }
+
+    /// The error for the last commands of a pipeline, if the earlier replies must go to the client first.
+    pub(super) fn unsent() -> Self {
+        Refusal::new(UNSENT, "the earlier replies are too long: nothing was done. Send the command again")
+            .into()
+    }
+
+    /// Whether neither this command nor a later one was applied, and the port should pass them again.
+    pub(crate) fn is_unsent(&self) -> bool {
+        matches!(self.kind(), ErrorKind::Refusal(refusal) if refusal.code == UNSENT)
     }
 
     /// Whether a service refused the command because of its size.

@@ -32,7 +32,7 @@ impl Refusals {
     /// Counts an error that applies to this many commands or reads.
     #[cold]
     pub(super) fn note(&self, error: &RequestError, count: usize) {
-        if let Some(reason) = reason(error.kind()) {
+        if let Some(reason) = reason(error.kind()).filter(|_| !error.is_unsent()) {
             self.add(reason, count);
         }
     }

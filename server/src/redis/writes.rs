@@ -100,17 +100,26 @@ impl Writes {
         Self { pipeline, has_keyspace: AtomicBool::new(false) }
     }
 
-    /// Carries out `writes` and then `calls`, in order, and returns a result for each.
-    pub(super) async fn run(&self, caller: &Caller, mut writes: Vec<Write>, mut calls: Vec<Call>) -> Replies {
+    /// Carries out `writes` and then `calls`, in order. Returns the results of the first ones, and the rest,
+    /// which must wait until the client has those replies.
+    pub(super) async fn run(
+        &self,
+        caller: &Caller,
+        mut writes: Vec<Write>,
+        mut calls: Vec<Call>,
+    ) -> (Replies, Vec<Write>) {
         let mut results = Vec::new();
         if writes.is_empty() && calls.len() > 1 && self.can_join() {
             (results, calls) = self.run_joined(caller, calls).await;
         }
         writes.extend(calls.into_iter().map(Write::from));
-        if !writes.is_empty() {
-            results.extend(self.propose(caller, &writes).await.into_iter().map(|done| done?.reply()));
+        if results.is_empty() {
+            let outcomes = self.propose(caller, &writes).await.into_iter();
+            let sent = outcomes.take_while(|done| !done.as_ref().is_err_and(RequestError::is_unsent));
+            results.extend(sent.map(|done| done?.reply()));
+            writes.drain(..results.len());
         }
-        results
+        (results, writes)
     }
 
     /// Hooks must see each call by itself.

@@ -42,7 +42,7 @@ impl Scripts {
         absent()
     }
 
-    pub(crate) async fn eval_each(&self, _: &Caller, _: Database, evals: Vec<Eval>) -> Vec<Result> {
+    pub(crate) async fn eval_each(&self, _: &Caller, _: Database, evals: &[Eval]) -> Vec<Result> {
         vec![absent(); evals.len()]
     }
 

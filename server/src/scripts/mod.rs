@@ -40,7 +40,7 @@ use quorate_machine::delta::DeltaResult;
 use quorate_machine::secrets;
 use quorate_machine::versions::VERSION_3;
 use quorate_ports::Caller;
-use quorate_redis::{Database, Reply};
+use quorate_redis::{Database, MAX_REPLY_BYTES, Reply};
 use quorate_service::{Level, Names, Refusal, Service as _, codec};
 use quorate_services::keys::Keys;
 use quorate_services::keyspace::{Applied, Condition, Store};
@@ -120,14 +120,10 @@ impl Scripts {
     }
 
     /// Runs pipelined scripts in order, and returns a result for each. Neighbours share a transaction,
-    /// because a conflict could otherwise let one overtake another.
-    pub(crate) async fn eval_each(
-        &self,
-        caller: &Caller,
-        database: Database,
-        evals: Vec<Eval>,
-    ) -> Vec<Result> {
+    /// because a conflict could otherwise let one overtake another. It ends early after long replies.
+    pub(crate) async fn eval_each(&self, caller: &Caller, database: Database, evals: &[Eval]) -> Vec<Result> {
         let mut results = Vec::with_capacity(evals.len());
+        let mut bytes = 0;
         for group in evals.chunks(MAX_GROUP) {
             if group.len() > 1 {
                 let items = group.iter().map(|eval| (database, Item::Eval(eval.clone()))).collect();
@@ -145,7 +141,12 @@ impl Scripts {
                 }
             }
             for eval in group {
-                results.push(self.eval(caller, Stamp::default(), database, eval.clone()).await);
+                let result = self.eval(caller, Stamp::default(), database, eval.clone()).await;
+                bytes += result.as_ref().map_or(0, |reply| codec::encode(reply).len());
+                results.push(result);
+                if bytes >= MAX_REPLY_BYTES {
+                    return results;
+                }
             }
         }
         results

@@ -363,6 +363,36 @@ async fn a_pipeline_is_carried_out_in_order_and_its_writes_share_an_entry() {
 }
 
 #[tokio::test]
+async fn a_pipeline_of_writes_pauses_until_its_client_takes_the_long_replies() {
+    const ROUNDS: usize = 40;
+    let cluster = cluster(1).await;
+    let mut redis = Redis::to(&cluster, "S1").await;
+    let mut observer = Redis::to(&cluster, "S1").await;
+    redis.send(format!("*3\r\n$3\r\nSET\r\n$1\r\nt\r\n$1000000\r\n{}\r\n", "x".repeat(1_000_000))).await;
+    assert_eq!(redis.reply().await.expect("a reply"), "+OK");
+    for round in [
+        "SET t 1 NX GET\nINCR n\n",
+        "MULTI\nGET t\nINCR n\nEXEC\n",
+        "EVAL \"return {redis.call('GET', 't'), redis.call('INCR', 'n')}\" 0\n",
+    ] {
+        observer.say("SET n 0").await;
+        // The buffer of a used connection may have grown.
+        let mut redis = Redis::to(&cluster, "S1").await;
+        redis.send(round.repeat(ROUNDS)).await;
+        redis.0.fill_buf().await.expect("the first reply");
+        assert_ne!(observer.say("GET n").await, format!("\"{ROUNDS}\""), "{round}");
+        for count in 1..=ROUNDS {
+            let mut replies = String::new();
+            for _ in round.lines() {
+                replies += &redis.reply().await.expect("a reply");
+            }
+            let is_in_order = replies.trim_end_matches(']').ends_with(&format!(":{count}"));
+            assert!(is_in_order && replies.len() > 1_000_000, "{round}{replies:.200}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn scan_returns_every_key_once() {
     let cluster = cluster(1).await;
     let mut redis = Redis::to(&cluster, "S1").await;

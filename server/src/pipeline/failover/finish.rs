@@ -11,13 +11,13 @@ use quorate_cluster::error::{Attempt, Code};
 use quorate_cluster::message::Stamp;
 use quorate_cluster::stages::{self, Stage};
 use quorate_machine::delta::{Command, DeltaResult, Outcome, SESSION_SERVICE};
-use quorate_machine::{SessionCommand, SessionReply};
+use quorate_machine::{MAX_REPLY_BYTES, SessionCommand, SessionReply};
 use quorate_service::codec;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::pool::{Pool, ROUND, Reservation};
-use crate::pipeline::{ErrorKind, RequestError, deadline};
+use crate::pipeline::{ErrorKind, RequestError, deadline, reply_bytes};
 
 /// The pause between two attempts.
 pub(super) const PAUSE: Duration = Duration::from_millis(10);
@@ -86,6 +86,7 @@ pub(super) fn is_of_failover(error: &RequestError) -> bool {
 
 /// Has `commands` applied in order, and returns a result for each. Those without a session get one
 /// from `pool`. Each outcome that arrives extends the time limit `until` for the rest.
+/// After long replies, the rest stays [unsent](RequestError::is_unsent).
 pub(super) async fn finish<L: Log>(
     log: &L,
     pool: Option<&Pool>,
@@ -177,6 +178,9 @@ impl<L: Log> Run<'_, L> {
                 // The old round must be able to end while this waits for room.
                 drop(reservation.take());
                 self.doubt = None;
+                if reply_bytes(self.results.iter().flatten()) as u64 >= MAX_REPLY_BYTES {
+                    return Err(RequestError::unsent());
+                }
                 if let Some(pool) = pool {
                     reservation = self.number(pool, Arc::make_mut(commands).as_mut_slice()).await?;
                 }

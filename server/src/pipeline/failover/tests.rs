@@ -162,7 +162,12 @@ impl Cluster {
 
     /// Returns the number in each reply, or what the client is told about the command.
     async fn write(&self, commands: Vec<Command>) -> Vec<Result<usize, Attempt>> {
-        let results = finish(self, Some(&self.pool), commands, deadline()).await;
+        let mut results = Vec::new();
+        while results.len() < commands.len() {
+            let more = finish(self, Some(&self.pool), commands[results.len()..].to_vec(), deadline()).await;
+            results
+                .extend(more.into_iter().take_while(|it| !it.as_ref().is_err_and(RequestError::is_unsent)));
+        }
         let number = |outcome: Outcome| match &outcome.result {
             DeltaResult::Reply(reply) => Ok(codec::decode::<(usize, String)>(reply).unwrap().0),
             other => Err(RequestError::of_result(other).unwrap()),

@@ -17,7 +17,7 @@ use crate::scripts::Eval;
 const MAX_REQUESTS: usize = 1_024;
 /// A batch ends when its requests have this many bytes.
 const MAX_BYTES: usize = 1 << 20;
-/// Maximum number of writes and scripts that can return values. Their replies arrive all at once.
+/// Maximum number of writes and scripts that can return values. After long replies, the rest is proposed again.
 const MAX_WITH_VALUES: usize = 64;
 
 /// A request that can be part of a batch.

@@ -14,7 +14,7 @@ use crate::redis::command::Command;
 use crate::redis::errors::{NOT_ONCE, lacks_primary, needs_other_server};
 use crate::redis::reads::{check_call, memory_of};
 use crate::redis::writes::Write;
-use crate::scripts::Item;
+use crate::scripts::{Eval, Item};
 
 /// Whether the call is a plain read or write, as most are. Any other needs [`Connection::submit`].
 pub(super) fn ordinary(call: &Call, command: &Command<'_>) -> bool {
@@ -105,29 +105,50 @@ impl Connection<'_> {
     /// Carries out the batch, and collects its replies.
     pub(super) async fn run_batch(&mut self) -> io::Result<()> {
         let Some(jobs) = self.batch.jobs.take() else { return Ok(()) };
-        let (port, mut batch) = (self.port, take(&mut self.batch));
+        let batch = take(&mut self.batch);
         match jobs {
             _ if let Some(error) = self.outage.clone() => self.refuse_all(batch, error),
             Jobs::Reads(calls) => self.finish_reads(batch, calls).await?,
-            Jobs::Writes(WriteJobs { writes, calls, mut outlines }) => {
-                let results = port.writes.run(&self.caller, writes, calls).await;
-                for (place, result) in results.into_iter().enumerate() {
-                    let result = self.note_outage(result);
-                    let reply = match outlines.pop_front_if(|(of, _)| *of == place) {
-                        Some((_, outline)) => outline.fill(result),
-                        None => result.unwrap_or_else(Reply::from),
-                    };
-                    self.answer_job(&mut batch, &reply);
-                }
-            }
-            Jobs::Scripts(scripts) => {
-                for result in Box::pin(port.scripts.eval_each(&self.caller, self.database, scripts)).await {
-                    let reply = self.note_outage(result).unwrap_or_else(Reply::from);
-                    self.answer_job(&mut batch, &reply);
-                }
-            }
+            Jobs::Writes(jobs) => self.finish_writes(batch, jobs).await?,
+            Jobs::Scripts(scripts) => Box::pin(self.finish_scripts(batch, scripts)).await?,
         }
         Ok(())
+    }
+
+    async fn finish_writes(&mut self, mut batch: Batch, jobs: WriteJobs) -> io::Result<()> {
+        let WriteJobs { mut writes, mut calls, mut outlines } = jobs;
+        let mut places = 0_usize..;
+        loop {
+            let (results, rest) = self.port.writes.run(&self.caller, writes, take(&mut calls)).await;
+            for (result, place) in results.into_iter().zip(&mut places) {
+                let result = self.note_outage(result);
+                let reply = match outlines.pop_front_if(|(of, _)| *of == place) {
+                    Some((_, outline)) => outline.fill(result),
+                    None => result.unwrap_or_else(Reply::from),
+                };
+                self.answer_job(&mut batch, &reply);
+            }
+            if rest.is_empty() {
+                return Ok(());
+            }
+            writes = rest;
+            self.wire.send().await?;
+        }
+    }
+
+    async fn finish_scripts(&mut self, mut batch: Batch, mut scripts: Vec<Eval>) -> io::Result<()> {
+        loop {
+            let results = self.port.scripts.eval_each(&self.caller, self.database, &scripts).await;
+            scripts.drain(..results.len());
+            for result in results {
+                let reply = self.note_outage(result).unwrap_or_else(Reply::from);
+                self.answer_job(&mut batch, &reply);
+            }
+            if scripts.is_empty() {
+                return Ok(());
+            }
+            self.wire.send().await?;
+        }
     }
 
     async fn finish_reads(&mut self, mut batch: Batch, calls: Vec<Call>) -> io::Result<()> {

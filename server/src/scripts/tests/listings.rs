@@ -38,7 +38,7 @@ async fn only_a_script_that_just_lists_and_deletes_may_exceed_a_transaction() {
     let clear = script(&format!("{CLEAR} return n"), "k*");
     let stamp = Stamp { session: follower.open_session().await, sequence: 1, acked: 0 };
     assert_error(&follower.scripts.eval(ANYBODY, stamp, 0, clear.clone()).await.unwrap(), "changed nothing");
-    let replies = follower.scripts.eval_each(ANYBODY, 0, vec![clear, script(ADD, "k0")]).await;
+    let replies = follower.scripts.eval_each(ANYBODY, 0, &[clear, script(ADD, "k0")]).await;
     assert_eq!(Vec::from_iter(replies.into_iter().map(|reply| number(reply.unwrap()))), [33, 1]);
     assert_eq!(number(follower.plain("DBSIZE").await), 2);
 }

@@ -273,7 +273,7 @@ async fn a_script_beyond_a_limit_changes_nothing_and_spares_its_pipeline() {
     let large = "redis.call('INCR', KEYS[1]) for i = 1, 9 do redis.call('SETRANGE', i, 1048575, 'x') end";
     let failing = "redis.call('INCR', KEYS[1]) error('by itself')";
     let evals = [ADD, large, failing, ADD].map(|source| script(source, "n"));
-    let replies = follower.scripts.eval_each(ANYBODY, 0, evals.into()).await;
+    let replies = follower.scripts.eval_each(ANYBODY, 0, &evals).await;
     let [first, large, failing, last] = &Vec::from_iter(replies.into_iter().map(Result::unwrap))[..] else {
         panic!()
     };
@@ -365,7 +365,7 @@ async fn only_a_script_that_compiles_enters_the_cache() {
         }
     }
     let again = Eval::parse(words(&["EVALSHA", &sha(ADD), "1", "n"])).unwrap();
-    let mut pipelined = members[1].scripts.eval_each(ANYBODY, 0, vec![script(ADD, "n"), again]).await;
+    let mut pipelined = members[1].scripts.eval_each(ANYBODY, 0, &[script(ADD, "n"), again]).await;
     assert_eq!(pipelined.remove(1).unwrap(), Reply::Integer(2));
 }
 
