@@ -198,6 +198,18 @@ fn the_start_of_a_spare_waits_for_no_vote() {
 }
 
 #[test]
+fn a_wipe_keeps_the_quorum_of_a_stopped_cluster() {
+    let (user, base) = (User::new(), Port::reserve_base());
+    user.dev(&format!("up 3 --bare --base-port {}", base.number), 0);
+    let mut demote = user.command(&user.program);
+    demote.args(["cluster", "demote", "S3", "--servers", &base.plus(HTTP + 1).address()]);
+    text_of(&mut demote, 0);
+    user.dev("down", 0);
+    says(&user.dev("wipe S2", 1), &["nothing was deleted"]);
+    user.dev("wipe S3", 0);
+}
+
+#[test]
 fn a_failed_start_leaves_no_process() {
     let (user, base) = (User::new(), Port::reserve_base());
     let mut up = user.command(&user.program);

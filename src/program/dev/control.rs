@@ -4,8 +4,10 @@ use std::time::Duration;
 
 use quorate_api::paths;
 use rustix::process::Signal;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, output_of};
 use super::invocation::saved_login_for;
 use super::name::{Name, listed};
 use super::probe::voters_in;
@@ -167,6 +169,14 @@ impl Cluster {
             None => self.find_status(|status| !status.membership.voters.is_empty()).await,
             status => status,
         };
+        if status.is_none() && self.needs_recovery_without(server).await == Some(true) {
+            return fail(format!(
+                "nothing was deleted: without {server}, no majority of the voters would have data. Run {} first; \
+                 {} deletes the whole cluster",
+                self.hint("up"),
+                self.hint("down --clean")
+            ));
+        }
         let voters = status.map_or_else(|| self.dir.servers(), |status| voters_in(&status));
         let kept: Vec<Name> =
             voters.iter().copied().filter(|voter| *voter != server && self.dir.has_data(*voter)).collect();
@@ -180,6 +190,24 @@ impl Cluster {
             if kept.is_empty() { "none".to_owned() } else { listed(&kept) },
             self.hint("down --clean")
         ))
+    }
+
+    /// Judges a stopped cluster by the voters on its disks. Returns `None` if they cannot be read.
+    async fn needs_recovery_without(&self, server: Name) -> Option<bool> {
+        #[derive(Deserialize)]
+        struct Plan {
+            survivor: Option<IgnoredAny>,
+        }
+
+        let mut others = self.dir.names();
+        others.retain(|other| other.is_server() && *other != server && self.dir.has_data(*other));
+        if others.is_empty() {
+            return None;
+        }
+        let mut plan = self.invocation.command();
+        plan.args(["recover", "plan", "--json"]).args(others.into_iter().map(|other| self.dir.data(other)));
+        let plan: Plan = serde_json::from_str(&output_of(&mut plan).await.ok()?).ok()?;
+        Some(plan.survivor.is_some())
     }
 
     /// Makes the detector keep its server down once that has exited.
