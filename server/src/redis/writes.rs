@@ -166,7 +166,8 @@ impl Writes {
                 return Err(incomplete("this is a retry. Send the command with a new sequence number"));
             }
             step = Write::unstamped(keyspace::Command::Flush(rest));
-            done = match self.propose_one(caller, &step).await.and_then(|done| done.applied().map(|_| done)) {
+            let next = sweep::through_overload(|| self.propose_one(caller, &step)).await;
+            done = match next.and_then(|done| done.applied().map(|_| done)) {
                 Ok(done) => done,
                 Err(error) => return Err(incomplete(error.detail())),
             };
@@ -314,3 +315,6 @@ impl Writes {
 fn lacks_space(result: &Result<Done, RequestError>) -> bool {
     result.as_ref().is_err_and(RequestError::lacks_space)
 }
+
+#[cfg(test)]
+mod tests;
