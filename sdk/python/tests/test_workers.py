@@ -12,6 +12,8 @@ import pytest
 
 import quorate
 from quorate._engine import hold
+from quorate._runtime.blocking import drive
+from quorate._runtime.threads import ThreadRuntime
 from support import claims, python, until
 
 
@@ -321,3 +323,32 @@ def test_a_statement_that_ends_in_another_context_releases_its_own_permit(client
         :1
     ]
     first.close()
+
+
+def test_the_default_lease_grows_with_the_threads(client, name):
+    def left(job):
+        ring = client.query("jobs", "ring", {"queue": name})
+        return ring["workers"][0]["until_ms"] - ring["now_ms"]
+
+    queue = client.queue(name)
+    number = queue.submit("x")
+    queue.worker(left, concurrency=200, until_empty=True).run()
+    assert queue.wait_json(number) > 5_000
+
+
+def test_a_renewal_does_not_wait_for_the_starts_of_many_handlers(monkeypatch):
+    runtime, order = ThreadRuntime(), []
+
+    def start(task):
+        if not order:
+            for _ in range(20):
+                runtime.spawn(None, is_long=True)
+        elif len(order) == 1:
+            runtime.spawn(None)
+        order.append("handler" if task.is_long else "renewal")
+
+    monkeypatch.setattr(runtime, "_hand_over", start)
+    runtime.spawn(None, is_long=True)
+    until(lambda: len(order) == 22)
+    drive(runtime.close())
+    assert order.index("renewal") == 2

@@ -116,14 +116,23 @@ class ThreadRuntime(Runtime):
         if self._scheduler.setdefault(None, threading.current_thread()) is not threading.current_thread():
             return
         heap: list[_Entry] = []
+        # A new thread waits for the GIL behind all busy ones. So renewals go between the starts of long steps.
+        long: deque[_Task] = deque()
         while True:
             self._changed.clear()
             while self._inbox:
                 heapq.heappush(heap, self._inbox.popleft())
             while heap and heap[0].due <= time.monotonic():
                 entry = heapq.heappop(heap)
-                if entry.runs == entry.task.runs and not entry.task.scope.is_stopped:
+                if entry.runs != entry.task.runs or entry.task.scope.is_stopped:
+                    continue
+                if entry.task.is_long:
+                    long.append(entry.task)
+                else:
                     self._hand_over(entry.task)
+            if long and not self.is_closed:
+                self._hand_over(long.popleft())
+                continue
             self._asleep_until = heap[0].due if heap else math.inf
             if not self._inbox:
                 await self._changed.wait(self._asleep_until - time.monotonic())
