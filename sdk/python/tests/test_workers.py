@@ -352,3 +352,49 @@ def test_a_renewal_does_not_wait_for_the_starts_of_many_handlers(monkeypatch):
     until(lambda: len(order) == 22)
     drive(runtime.close())
     assert order.index("renewal") == 2
+
+
+@pytest.mark.parametrize(("earlier", "printed"), [("signal.SIG_DFL", ""), ("lambda *_: print('own')", "own\n")])
+def test_a_signal_reaches_all_workers_and_the_program(quorate_cluster, name, earlier, printed):
+    code = f"""
+signal.signal(signal.SIGTERM, {earlier})
+queue = client.queue({name!r})
+workers = [queue.worker(print, lease=60, until_empty=True) for _ in range(3)]
+for worker in workers:
+    worker.stop_on(signal.SIGTERM)
+workers.pop(0).run()
+queue.submit("x")
+signal.raise_signal(signal.SIGTERM)
+for worker in workers:
+    worker.run()
+"""
+    with python(code, quorate_cluster) as child:
+        assert (child.communicate(timeout=120)[0], child.returncode) == (printed, 0)
+
+
+@pytest.mark.parametrize("before", ["worker.run()", "signal.raise_signal(signal.SIGTERM)"])
+def test_a_signal_that_stops_no_worker_ends_the_program(quorate_cluster, name, before):
+    code = f"""
+worker = client.queue({name!r}).worker(print, lease=60, until_empty=True)
+worker.stop_on(signal.SIGTERM)
+{before}
+print("alive")
+signal.raise_signal(signal.SIGTERM)
+"""
+    with python(code, quorate_cluster) as child:
+        assert (child.communicate(timeout=120)[0], child.returncode) == ("alive\n", -signal.SIGTERM)
+
+
+def test_ctrl_c_can_stop_a_worker_of_asyncio_after_its_job(quorate_cluster, client, name):
+    number = client.queue(name).submit("x")
+    code = f"""
+import asyncio
+async def main():
+    worker = quorate.AsyncClient().queue({name!r}).worker(lambda job: signal.raise_signal(signal.SIGINT), lease=60)
+    worker.stop_on(signal.SIGINT)
+    await worker.run()
+asyncio.run(main())
+"""
+    with python(code, quorate_cluster) as child:
+        assert child.wait(120) == 0
+    assert client.queue(name).job(number)["state"] == "done"

@@ -5,11 +5,9 @@ import inspect
 import json
 import os
 import secrets
-import signal
 import socket
 import threading
 from contextlib import suppress
-from functools import partial
 from typing import Any
 
 from typing_extensions import Unpack
@@ -25,6 +23,7 @@ from .._core.writes import QUEUES, SCHEDULES
 from .._engine.member import Member, Post
 from .._engine.outcome import wait_job
 from .._runtime.base import log
+from .._runtime.signals import stop_on
 from ..types import JobsResult, SchedulesScheduleRow
 from .caller import AsyncCaller
 
@@ -62,6 +61,7 @@ class AsyncWorker:
         self._post = post
         self._running: tuple[AsyncBridge, Member] | None = None
         self._is_stopped = False
+        self._has_run = False
         # Whether the caller of `run` itself runs the handler.
         self._is_inline = post.concurrency == 1 and post.job_timeout is None
 
@@ -75,6 +75,7 @@ class AsyncWorker:
         bridge = self._caller.bridges.here()
         member = Member(bridge.engine, self._post, self._caller.timeout, self._caller.fences)
         self._running = bridge, member
+        self._has_run = True
         try:
             if self._is_stopped:
                 member.stop()
@@ -101,12 +102,16 @@ class AsyncWorker:
     def stop_on(self, *signals: int) -> None:
         """Calls `stop` on these signals. Call it on the main thread.
 
-        A forked child gets the earlier handlers back, so that a process pool can still end it.
+        A handler that the program has set before still runs. The signal has its earlier effect if it is
+        repeated, if all its workers have ended, and in a forked child.
         """
         for number in signals:
-            earlier = signal.signal(number, lambda *_: self.stop())
-            if hasattr(os, "register_at_fork"):
-                os.register_at_fork(after_in_child=partial(signal.signal, number, earlier or signal.SIG_DFL))
+            stop_on(number, self._stop_by_signal)
+
+    def _stop_by_signal(self) -> bool:
+        has_ended = self._has_run and not self._running
+        self.stop()
+        return not has_ended
 
     async def _work_aside(self, bridge: AsyncBridge, member: Member, job: Job) -> None:
         # The client was closed, which `run` notices too.
