@@ -398,3 +398,22 @@ asyncio.run(main())
     with python(code, quorate_cluster) as child:
         assert child.wait(120) == 0
     assert client.queue(name).job(number)["state"] == "done"
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+def test_closing_the_client_costs_no_attempt(quorate_cluster, client, name, is_cancelled):
+    number = client.queue(name).submit("x", attempts=1)
+
+    async def work():
+        begun = asyncio.Event()
+        async with quorate_cluster.async_client() as own:
+            worker = own.queue(name).worker(lambda job: begun.set() or asyncio.Event().wait(), lease=12, concurrency=2)
+            run = asyncio.create_task(worker.run())
+            await begun.wait()
+            if is_cancelled:
+                run.cancel()
+        await asyncio.wait([run])
+
+    asyncio.run(work())
+    until(lambda: client.queue(name).job(number)["state"] != "running")
+    assert client.queue(name).job(number)["state"] == "ready"

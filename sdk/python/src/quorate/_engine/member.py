@@ -10,7 +10,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 
-from .._core.errors import Error, RefusedError
+from .._core.errors import Error, RefusedError, closed
 from .._core.events import Cursor, Event
 from .._core.job import Failure, Job
 from .._core.request import query
@@ -99,6 +99,7 @@ class Member:
         self._patience = Patience(engine.runtime, "worker", post.name)
         # The error that ends the worker.
         self._error: Error | None = None
+        engine.releases.add(self.leave)
 
     def stop(self) -> None:
         self._is_stopping = True
@@ -245,12 +246,12 @@ class Member:
             self._engine.runtime.spawn(partial(self._settle, held, failure))
         return limit
 
-    async def leave(self) -> None:
-        """Stops the handlers, and returns their jobs to the queue."""
+    async def leave(self, timeout: float = 2 * FAREWELL) -> None:
+        """Stops the handlers, and returns their jobs to the queue. `run` and the client's `close` may both call it."""
         link, jobs = self._link, [held.job for held in self._jobs.copy().values()]
         self._limits.cancel()
-        self._halt(forget=True)
-        deadline = time.monotonic() + FAREWELL
+        self._end_with(closed())
+        deadline = time.monotonic() + timeout / 2
         while not all(job._has_ended for job in jobs) and time.monotonic() < deadline:
             await self._engine.runtime.sleep(0.01)
         # The next job of a key must not start beside a handler that runs on. It waits for the lease instead.
@@ -260,6 +261,7 @@ class Member:
                 await link.renew(keyed, takes_jobs=False, timeout=FAREWELL, last=True)
         elif link:
             await link.leave(jobs)
+        self._engine.releases.discard(self.leave)
 
     async def _join(self) -> Link:
         post, sent = self._post, clock()
