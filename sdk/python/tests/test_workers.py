@@ -417,3 +417,21 @@ def test_closing_the_client_costs_no_attempt(quorate_cluster, client, name, is_c
     asyncio.run(work())
     until(lambda: client.queue(name).job(number)["state"] != "running")
     assert client.queue(name).job(number)["state"] == "ready"
+
+
+def test_a_job_in_a_process_pool_is_not_lost_and_drops_no_writes(quorate_cluster, client, name):
+    number = client.queue(name).submit("x", attempts=1)
+    code = f"""
+import multiprocessing
+
+def compute(job):
+    job._timer.end()
+    print(job.lost)
+    job.completion.counter({name!r}).add(1)
+
+with multiprocessing.get_context("fork").Pool(1) as pool:
+    client.queue({name!r}).worker(lambda job: pool.apply(compute, [job]), lease=60, until_empty=True).run()
+"""
+    with python(code, quorate_cluster) as child:
+        assert child.communicate(timeout=120)[0] == "False\n"
+    assert client.queue(name).job(number)["error"].startswith("RuntimeError")

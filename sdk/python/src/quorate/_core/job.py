@@ -31,6 +31,24 @@ class JobFailedError(Exception):
     """A job has no result, because it is a dead letter or was cancelled."""
 
 
+class _Completion(Writes):
+    """A fork or a process pool can copy it, but the worker sends only the original."""
+
+    def __init__(self, getpid: Callable[[], int]) -> None:
+        super().__init__()
+        self._getpid = getpid
+        self._pid = getpid()
+
+    @property
+    def is_copy(self) -> bool:
+        return self._getpid() != self._pid
+
+    def _check_open(self) -> None:
+        if self.is_copy:
+            raise RuntimeError("this job belongs to another process; return a value, and call this in the handler")
+        super()._check_open()
+
+
 class Job:
     """One attempt at a job. A worker passes it to its handler.
 
@@ -46,7 +64,15 @@ class Job:
             job becomes done. If one is refused, none is applied, and the attempt has failed.
     """
 
-    def __init__(self, claim: JobsClaim, last_progress: str, timer: Timer, *, is_fence: bool = False) -> None:
+    def __init__(
+        self,
+        claim: JobsClaim,
+        last_progress: str,
+        timer: Timer,
+        *,
+        is_fence: bool = False,
+        getpid: Callable[[], int] = int,
+    ) -> None:
         self.id = claim["id"]
         self.payload = claim["payload"]
         self.key = claim["key"]
@@ -54,7 +80,8 @@ class Job:
         self.token = claim["token"]
         self.fence = self.token if is_fence else None
         self.last_progress = last_progress
-        self.completion = Writes()
+        self._completion = _Completion(getpid)
+        self.completion: Writes = self._completion
         # The timer of the worker's lease.
         self._timer = timer
         self._begun = clock()
@@ -77,7 +104,8 @@ class Job:
 
     @property
     def _is_lost(self) -> bool:
-        return self._lost_at is not None or not self._timer.remaining
+        # A copy misses the renewals. If it gave up, the worker would report unfinished work as done.
+        return self._lost_at is not None or not (self._timer.remaining or self._completion.is_copy)
 
     @property
     def _is_void(self) -> bool:

@@ -4,6 +4,7 @@ Handlers end on any thread, so each change of `_jobs` is one atomic step, and re
 """
 
 import math
+import os
 import secrets
 import time
 from contextlib import suppress
@@ -157,7 +158,10 @@ class Member:
             # The next request returns the same jobs, if the worker still has them.
             self._has_more = True
             return []
-        jobs = [Job(each, each["progress"], self._timer, is_fence=each.get("fence", True)) for each in taken["jobs"]]
+        jobs = [
+            Job(each, each["progress"], self._timer, is_fence=each.get("fence", True), getpid=os.getpid)
+            for each in taken["jobs"]
+        ]
         self._jobs.update({job.token: _Held(job, link) for job in jobs})
         link.after = taken["after"]
         if taken["has_more"]:
