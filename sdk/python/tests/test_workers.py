@@ -435,3 +435,29 @@ with multiprocessing.get_context("fork").Pool(1) as pool:
     with python(code, quorate_cluster) as child:
         assert child.communicate(timeout=120)[0] == "False\n"
     assert client.queue(name).job(number)["error"].startswith("RuntimeError")
+
+
+def test_more_waiters_than_open_files_leave_files_for_the_program(quorate_cluster, name):
+    code = f"""
+import asyncio, resource
+resource.setrlimit(resource.RLIMIT_NOFILE, (128, 128))
+
+async def main():
+    own = quorate.AsyncClient(timeout=60)
+
+    async def take():
+        async with own.lock({name!r}, ttl=600):
+            open(os.devnull).close()
+
+    async with own.lock({name!r}, ttl=600):
+        waiters = asyncio.gather(*(take() for _ in range(140)))
+        while (await own.query("locks", "show", {{"name": {name!r}}}))["waiting"] < 140:
+            await asyncio.sleep(0.1)
+        for file in [open(os.devnull) for _ in range(8)]:
+            file.close()
+    await waiters
+
+asyncio.run(main())
+"""
+    with python(code, quorate_cluster) as child:
+        assert child.wait(120) == 0

@@ -6,8 +6,8 @@ from contextlib import suppress
 from functools import partial
 
 from .._runtime import uwsgi
-from .._runtime.base import Runtime, Step, Stopped, Task, log
-from .._runtime.waits import Flag
+from .._runtime.base import Runtime, Step, Stopped, Task, log, open_files_max
+from .._runtime.waits import Flag, Slots
 from .cluster import Cluster
 from .commands import Commands
 from .sessions import Sessions
@@ -31,6 +31,9 @@ class Engine:
         self.command = Commands(runtime, self.transport, self._sessions).run
         # What `close` calls to give back the locks and leases.
         self.releases: set[Release] = set()
+        # The claims of locks, oldest first. Their polls may take half of the open files, and renewals a quarter.
+        self.claims: dict[object, None] = {}
+        self.renewals = Slots(runtime, open_files_max() // 4)
 
     def renew(self, step: Step, after: float) -> Task:
         """Starts the task that keeps a lease."""

@@ -8,7 +8,7 @@ A waiter has to collect its grant, so the lock soon passes over one that is gone
 import math
 import time
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
@@ -17,7 +17,7 @@ from .._core.errors import Error, NotAppliedError, RefusedError, closed
 from .._core.request import query, urgent
 from .._core.session import Command
 from .._core.timer import Timer, clock
-from .._runtime.base import Stopped, Task, log
+from .._runtime.base import Stopped, Task, log, open_files_max
 from .._runtime.waits import Flag
 from ..types import LocksHolder
 from .engine import Engine
@@ -28,6 +28,8 @@ from .renewals import CLOCK_CHECK, LOCKS, Renewals
 _TIMER_CHECK = 0.25
 # How long a lock is held before the client begins to watch for a forced release.
 _WATCH_DELAY = 1
+# How often a waiter without a long poll asks. It has 3 s to collect an offer.
+_SHORT_POLL = 1
 # How long one poll of an observer waits.
 _LEADER_POLL_MS = 10_000
 # How long a caller who has set no wait waits for the client's very first answer.
@@ -86,6 +88,7 @@ class Hold:
 
     async def release(self, timeout: float) -> None:
         """Waits up to `timeout` for the cluster. The client keeps trying after that."""
+        self._engine.claims.pop(self, None)
         if self._renewals:
             await self._renewals.release(timeout)
 
@@ -152,15 +155,25 @@ class Hold:
         self._was_queued = turn["token"] is None
         self._patience.recovered()
         while _is_waiting(turn) and (wait_ms := _left_ms(until, self.ttl)):
+            if not self._may_poll:
+                await self._engine.runtime.sleep(min(_SHORT_POLL, wait_ms / 1000))
+                wait_ms = 0
             # A lease read saves a round. A grant can end right after any answer, so an old one does no harm.
             poll = query(LOCKS, "claim", {**key, "read": "lease", "wait_ms": wait_ms})
-            turn = await self._engine.transport.call(poll, self.timeout)
+            turn = await self._engine.transport.query(poll, self.timeout)
         if turn.get("state") == "offered":
             started = clock()
             turn = await self._engine.transport.call(urgent(LOCKS, "collect", key), self.timeout)
             self.note_renewal(started)
         token: int | None = turn["token"]
         return token
+
+    @property
+    def _may_poll(self) -> bool:
+        """Whether a connection may stay open for this claim. The oldest ones are next in their queues."""
+        claims = self._engine.claims
+        most = open_files_max() // 2
+        return len(claims) <= most or self in list(claims.copy())[:most]
 
     async def _ask(self, fields: dict[str, object]) -> Any:
         if fields["wait_ms"]:
@@ -178,6 +191,7 @@ class Hold:
         )
         self.note_renewal(started)
         self._renewals = Renewals(self._engine, created["lease"], self)
+        self._engine.claims[self] = None
         return self._renewals
 
     def note_renewal(self, started: float) -> None:
@@ -201,8 +215,12 @@ class Hold:
     async def _watch_grant(self, token: int) -> float | None:
         poll = query(LOCKS, "held", {"token": token, "wait_ms": self._claim.ttl_ms})
         try:
-            # In one piece, because nobody waits for this answer.
-            if not (await self._engine.transport.poll(poll, self.timeout, slice=poll.wait))["held"]:
+            if self._may_poll:
+                # In one piece, because nobody waits for this answer.
+                answer = await self._engine.transport.poll(poll, self.timeout, slice=poll.wait)
+            else:
+                answer = await self._engine.transport.query(replace(poll, wait=0), self.timeout)
+            if not answer["held"]:
                 self._lose("its grant has ended")
         except Error as error:
             # The client may be allowed to renew, although this query is forbidden.
@@ -224,6 +242,7 @@ class Hold:
         self._is_ending = True
         self.timer.end()
         self._ended.set()
+        self._engine.claims.pop(self, None)
         for task in self._tasks:
             task.cancel()
 

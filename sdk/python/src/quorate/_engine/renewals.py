@@ -9,6 +9,7 @@ from .._core.errors import Error
 from .._core.request import urgent
 from .._core.timer import clock
 from .._runtime.base import log
+from .._runtime.waits import NoSlotError
 from .engine import Engine
 
 # The full name, because a user's service may be called `locks`.
@@ -94,8 +95,14 @@ class Renewals:
         return True
 
     async def _send(self, command: str, timeout: float) -> Error | None:
+        request = urgent(LOCKS, command, {"lease": self.lease})
+        deadline = time.monotonic() + timeout
         try:
-            await self._engine.transport.call(urgent(LOCKS, command, {"lease": self.lease}), timeout)
+            await self._engine.renewals.run(
+                lambda: self._engine.transport.call(request, deadline - time.monotonic()), timeout=timeout
+            )
+        except NoSlotError:
+            return self._engine.transport.retries().late(maybe_applied=False)
         except Error as error:
             log.debug("%s failed: %d: %s", command, self.lease, error)
             return error

@@ -1,7 +1,9 @@
 """What the engine needs from a runtime."""
 
 import logging
+import os
 import select
+import sys
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine
 from typing import Any, Protocol
@@ -28,6 +30,11 @@ class SilenceError(WireError):
 
 def wire_error(error: OSError) -> WireError:
     return WireError("connection refused" if isinstance(error, ConnectionRefusedError) else str(error))
+
+
+def open_files_max() -> int:
+    limit = os.sysconf("SC_OPEN_MAX") if hasattr(os, "sysconf") else -1
+    return limit if limit > 0 else sys.maxsize
 
 
 def is_readable(descriptor: int) -> bool:
