@@ -118,7 +118,8 @@ export class JobRun {
             progress: (text) => void (this.progress = cut(text, PROGRESS_MAX_BYTES)),
             postpone: (delayMs) => {
                 this.completion.checkOpen();
-                this.#postponedMs = Math.ceil(duration("delayMs", delayMs));
+                // JSON has no infinity. The cluster refuses any delay that is too long.
+                this.#postponedMs = Math.min(Math.ceil(duration("delayMs", delayMs)), Number.MAX_VALUE);
             },
             onComplete: (...commands) => {
                 this.completion.checkOpen();

@@ -30,7 +30,9 @@ export function toJson(value: unknown, indent?: number): string {
     return JSON.stringify(value, mark, indent).replace(MARKED, "$1");
 }
 
-function mark(field: string, value: unknown): unknown {
+function mark(this: Record<string, unknown>, field: string, converted: unknown): unknown {
+    // Many programs define `BigInt.prototype.toJSON`, which runs before this function.
+    const value = "toJSON" in BigInt.prototype && typeof this[field] === "bigint" ? this[field] : converted;
     if (typeof value === "number" && !Number.isFinite(value))
         throw new RangeError(`${field} is ${value}, which JSON cannot express`);
     // The native writer ends a large number with zeros: 2 ** 60 would change by 24.

@@ -20,3 +20,9 @@ test("events are the same wherever a chunk ends", () => {
         expect(events).toEqual([{ id: "1.0", event: " ü", data: "[\n]" }, { id: "2" }]);
     }
 });
+
+test("the program's own JSON for bigints does not change a command", ({ onTestFinished }) => {
+    Object.assign(BigInt.prototype, { toJSON: () => "text" });
+    onTestFinished(() => void Reflect.deleteProperty(BigInt.prototype, "toJSON"));
+    expect(toJson({ amount: 5n })).toBe('{"amount":5}');
+});

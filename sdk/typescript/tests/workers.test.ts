@@ -220,3 +220,10 @@ test("each call of a pipeline has the result of its usual method", async () => {
 test.each(["", "a\r\nb: c", "é", "k".repeat(257)])("the idempotency key %j fails at once", async (key) => {
     await expect(connect().pipeline({ idempotencyKey: key }).execute()).rejects.toThrow("printable ASCII");
 });
+
+test("an endless postponement fails only its attempt", async () => {
+    const queue = connect().queue("endless");
+    const id = await queue.submit("", { attempts: 1 });
+    await queue.work((job) => job.postpone(Infinity), { untilEmpty: true, onFailure: () => {} });
+    expect((await queue.job(id)).state).toBe("dead");
+});
