@@ -59,13 +59,21 @@ export class Link {
         return { ...this.#own, running, takes_jobs: takesJobs };
     }
 
-    /** The member's other jobs return to the queue, those in `dropped` with their last progress. */
-    async renew(jobs: readonly JobRun[], dropped: readonly JobRun[], takesJobs: boolean): Promise<Renewed> {
+    /**
+     * The member's other jobs return to the queue, those in `dropped` with their last progress. After the
+     * `last` renewal, the end of the lease costs no attempts.
+     */
+    async renew(
+        jobs: readonly JobRun[],
+        dropped: readonly JobRun[],
+        takesJobs: boolean,
+        last?: true,
+    ): Promise<Renewed> {
         const heartbeat = this.heartbeat(jobs, takesJobs);
         const progress = [...jobs, ...dropped].flatMap(({ claim, progress: text }) =>
             text ? [{ token: claim.token, text }] : [],
         );
-        const renewed = await this.#send<Renewed>("renew", { ...heartbeat, progress });
+        const renewed = await this.#send<Renewed>("renew", { ...heartbeat, progress, last });
         if (renewed) return renewed;
         const standing = await this.#renewSingle(jobs[0] ?? dropped[0]);
         return {

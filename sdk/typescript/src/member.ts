@@ -79,8 +79,9 @@ export class Member {
             onAbort(signal, () => this.#heartbeatSoon()),
             onAbort(connection.closing, () => this.#loseAll("the client is closed")),
         ];
+        let mayLeave = true;
         try {
-            while (this.#jobs.size > 0 || !(signal.aborted || this.#isDone)) {
+            while (this.#jobs.size > 0 ? !connection.closing.aborted : !(signal.aborted || this.#isDone)) {
                 if (this.#failure) throw this.#failure.error;
                 try {
                     await this.#step();
@@ -91,17 +92,29 @@ export class Member {
                 }
             }
             if (this.#failure) throw this.#failure.error;
-            if (this.#unsaved.size > 0) await this.#heartbeat().catch(ignoreFailure);
-            // The next job of a key must not start beside a handler that runs on. It waits for the lease instead.
-            if ([...this.#overdue].every(({ claim }) => claim.key === null))
-                await this.#link.leave().catch(ignoreFailure);
+        } catch (error) {
+            // A job may have caused any other error, so its attempt must count.
+            mayLeave = isRefusal(error, "fenced");
+            throw error;
         } finally {
             cancels.forEach((cancel) => cancel());
             this.#left.abort();
             this.#standIn.close();
             this.#loseAll("the worker is no longer a member of its queue");
             await within(Promise.all(this.#jobs.values()), { deadline: performance.now() + GRACE_MS });
+            if (mayLeave) await this.#leave().catch(ignoreFailure);
         }
+    }
+
+    /** Returns the jobs to the queue, with their progress. Their attempts do not count. */
+    async #leave(): Promise<void> {
+        const jobs = [...new Set([...this.#jobs.keys(), ...this.#overdue, ...this.#unsaved])];
+        // The next job of a key must not start beside a handler that runs on. It waits for the lease instead.
+        const keyed = jobs.filter(({ claim, hasEnded }) => claim.key !== null && !hasEnded);
+        const others = jobs.filter((job) => !keyed.includes(job));
+        if (keyed.length > 0 || others.some(({ progress }) => progress))
+            await this.#link.renew(keyed, others, false, true).catch(ignoreFailure);
+        if (keyed.length === 0) await this.#link.leave();
     }
 
     get #capacity(): number {

@@ -53,7 +53,8 @@ export async function work(setup: Setup, options: WorkOptions): Promise<void> {
     ];
     const settings = { concurrency, leaseMs, jobTimeoutMs, untilEmpty, onError, onFailure };
     const running = run({ ...setup, ...settings, signal: stop.signal }, options.name);
-    cancels.push(connection.onClose(() => within(running, { deadline: performance.now() + GRACE_MS })));
+    // The handlers get half of this time to end, and the worker the rest to leave its queue.
+    cancels.push(connection.onClose(() => within(running, { deadline: performance.now() + 2 * GRACE_MS })));
     try {
         await running;
     } finally {

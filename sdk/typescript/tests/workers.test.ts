@@ -3,6 +3,7 @@
 import { join } from "node:path";
 import { build } from "esbuild";
 import { expect, test, vi } from "vitest";
+import { Client } from "../src/node/index.js";
 import { run } from "./cluster.mjs";
 import { aborted, connect, shared } from "./support.js";
 
@@ -226,4 +227,20 @@ test("an endless postponement fails only its attempt", async () => {
     const id = await queue.submit("", { attempts: 1 });
     await queue.work((job) => job.postpone(Infinity), { untilEmpty: true, onFailure: () => {} });
     expect((await queue.job(id)).state).toBe("dead");
+});
+
+test.concurrent.for([
+    ["closed", undefined],
+    ["closed", "key"],
+    ["fenced", undefined],
+] as const)("a worker that is %s costs no attempt, with the key %s", async ([how, key], { expect }) => {
+    await using client = new Client(shared.plain, { timeoutMs: 60_000 });
+    await using own = new Client(shared.plain, { timeoutMs: 60_000 });
+    const queue = client.queue(`leaving-${how}-${key}`);
+    const id = await queue.submit("", { attempts: 1, key });
+    const lock = await client.lock(queue.name, { ttlMs: 600_000 });
+    const hang = () => new Promise(() => void (how === "closed" ? own.close() : lock.release()));
+    await Promise.allSettled([own.fenced(lock.token).queue(queue.name).work(hang, { leaseMs: 12_000 })]);
+    await expect.poll(async () => (await queue.job(id)).state).not.toBe("running");
+    expect((await queue.job(id)).state).toBe("ready");
 });
