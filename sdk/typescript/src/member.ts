@@ -73,6 +73,10 @@ export class Member {
         void this.#followLease();
     }
 
+    get nextLeaseMs(): number {
+        return this.#link.isSingle ? this.#worker.leaseMs : this.#standIn.nextLeaseMs;
+    }
+
     async serve(): Promise<void> {
         const { connection, signal, onError } = this.#worker;
         const cancels = [

@@ -83,11 +83,14 @@ async function run(worker: Worker, given: string | undefined): Promise<void> {
         run: number,
     };
     for (let isFirst = true; !signal.aborted; isFirst = false) {
+        let member: Member | undefined;
         try {
             const began = new Stopwatch();
             const joined = await connection.command<Replies["jobs_join"]>("jobs", "join", join, { fences });
-            return await new Member(worker, joined, began).serve();
+            member = new Member({ ...worker, leaseMs: join.lease_ms }, joined, began);
+            return await member.serve();
         } catch (error) {
+            if (member) join.lease_ms = member.nextLeaseMs;
             if (connection.closing.aborted && error instanceof QuorateError) return;
             if (!(error instanceof QuorateError)) throw error;
             if (!JOIN_AGAIN.some((refusal) => isRefusal(error, refusal)) && !connection.isTemporary(error))

@@ -244,3 +244,17 @@ test.concurrent.for([
     await expect.poll(async () => (await queue.job(id)).state).not.toBe("running");
     expect((await queue.job(id)).state).toBe("ready");
 });
+
+test.concurrent(
+    "with its own fetch, a worker that has blocked beyond its lease takes a longer one",
+    async () => {
+        const program = `(async () => {
+        const queue = new (require("quorate").Client)("${shared.plain}", { timeoutMs: 60_000, fetch }).queue("own");
+        const id = await queue.submit("", { attempts: 3 });
+        const block = () => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 6_000);
+        await queue.work(block, { concurrency: 4, leaseMs: 4_000, untilEmpty: true });
+        console.log((await queue.job(id)).state);
+    })()`;
+        expect((await run(process.execPath, ["-e", program], {}, shared.project)).stdout).toBe("done\n");
+    },
+);
