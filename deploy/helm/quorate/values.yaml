@@ -4,6 +4,8 @@
 replicas: 3
 # Only for tools that use `helm template`, such as Argo CD: the old value, while you change `replicas`.
 previousReplicas: 0
+# If true, each sync of Argo CD fits the voters to `replicas`, also after a reverted commit.
+argocd: false
 
 # For the condition of a parent chart. This chart ignores it.
 enabled: true
@@ -55,8 +57,9 @@ priorityClassName: ""
 serviceAccountName: ""
 clusterDomain: cluster.local
 
-# For the pods that scale the cluster and schedule its backups, for example to meet a ResourceQuota.
+# For the pods that scale the cluster and schedule its backups.
 jobs:
+  # The default is 250m of CPU and 256Mi of memory, as both requests and limits.
   resources: {}
   podAnnotations: {}
   podLabels: {}

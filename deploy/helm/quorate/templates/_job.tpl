@@ -10,6 +10,9 @@ metadata:
   annotations:
     helm.sh/hook: {{ .hook }}
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    {{- if .duringSync }}
+    argocd.argoproj.io/hook: Sync
+    {{- end }}
 spec:
   backoffLimit: {{ .retries | default 0 }}
   template:
@@ -36,7 +39,9 @@ spec:
             {{- end }}
             - --secret-file=/etc/quorate/cluster.secret
             - --servers=https://{{ include "quorate.hosts" (list .root .servers) | replace "," ":8001,https://" }}:8001
-          resources: {{ $values.resources | default dict | toJson }}
+          {{- /* A ResourceQuota refuses a pod without them, which would block a rollback. */}}
+          {{- $small := dict "cpu" "250m" "memory" "256Mi" }}
+          resources: {{ $values.resources | default (dict "requests" $small "limits" $small) | toJson }}
           volumeMounts:
             - {name: secret, mountPath: /etc/quorate, readOnly: true}
       volumes: {{- include "quorate.secretVolume" .root | nindent 8 }}

@@ -21,8 +21,9 @@
 
 {{- /* Helm deletes a job that has succeeded, so one that exists must run again. */}}
 {{- $retire := empty $higher | ternary $resize (append $resize (print "--retire=" (join "," $higher))) }}
-{{- if or (gt $previous $replicas) (lookup "batch/v1" "Job" .Release.Namespace (print $name "-retire")) }}
-{{ include "quorate.job" (merge (dict "name" "retire" "hook" "post-upgrade" "args" $retire) $job) }}
+{{- /* For Argo CD, it runs beside the update. Before, there may be no Secret; and the pods wait for it to stop. */}}
+{{- if or (gt $previous $replicas) .Values.argocd (lookup "batch/v1" "Job" .Release.Namespace (print $name "-retire")) }}
+{{ include "quorate.job" (merge (dict "name" "retire" "hook" "post-upgrade" "duringSync" .Values.argocd "args" $retire) $job) }}
 {{- end }}
 
 {{- /* Without an API server, the caller may apply hooks as plain jobs, and cannot roll back. */}}

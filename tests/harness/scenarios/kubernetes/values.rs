@@ -38,6 +38,12 @@ pub(super) async fn check(api: &Api) {
     assert!(hooks.contains("pre-rollback") && hooks.contains("--drain=least-quorate-3,"), "{hooks}");
     ok!("only a change of the number of nodes has jobs, and a failed one is repeated");
 
+    assert!(hooks.contains(r#"resources: {"limits""#), "a ResourceQuota would refuse the jobs: {hooks}");
+    api.run("helm get hooks quorate").await.expect(0).says("post-install,post-upgrade,post-rollback");
+    let synced = api.run("helm template least $CHART --set secret.existing=given,argocd=true").await;
+    synced.expect(0).says("argocd.argoproj.io/hook: Sync").says("--retire=least-quorate-3,");
+    ok!("a rollback and a reverted commit have their jobs");
+
     let render =
         "helm template $CHART --set secret.existing=given,previousReplicas=5,readinessProbe.timeoutSeconds=9";
     for (image, is_new) in [
