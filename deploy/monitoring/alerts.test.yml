@@ -130,6 +130,26 @@ tests:
           - {labels: '{alertname="QuorateUnsettled", job="quorate-two-left", severity="warning"}', value: 1}
           - {labels: '{alertname="QuorateServerAbsent", job="quorate-replaced", severity="warning"}', value: 1}
 
+  - name: releases of the Helm chart
+    interval: 1m
+    input_series:
+      - {series: 'up{job="quorate", quorate="pending"}', values: 1x5 stale}
+      - {series: 'quorate_primary_known{job="quorate", quorate="pending"}', values: 1x5 stale}
+      - {series: 'up{job="locks", quorate="renamed"}', values: 0x20}
+      - {series: 'up{job="quorate", quorate="crashing"}', values: 1x20}
+      - {series: 'quorate_primary_known{job="quorate", quorate="crashing"}', values: 1x20}
+      - {series: 'process_start_time_seconds{job="quorate", quorate="crashing"}', values: 0+60x20}
+      # An upgrade from 0.4.0 has added the label to this target.
+      - {series: 'up{job="quorate"}', values: 1x5 stale}
+    promql_expr_test:
+      - expr: count by (alertname, quorate) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="QuorateNoPrimary", quorate="pending"}', value: 1}
+          - {labels: '{alertname="QuorateNoPrimary", quorate="renamed"}', value: 1}
+          - {labels: '{alertname="QuorateTargetDown", quorate="renamed"}', value: 1}
+          - {labels: '{alertname="QuorateServerRestarts", quorate="crashing"}', value: 1}
+
   - name: each value beyond its threshold
     interval: 1m
     input_series:

@@ -1,21 +1,24 @@
 # Alert rules for Prometheus. The chapter Monitoring of the Quorate book explains the set-up.
 #
 # The rules expect one job for each cluster, with all its servers, detectors and managers as targets.
-# The job's name must begin with `quorate`. Clusters that share a job need the label `quorate`.
+# The job's name must begin with `quorate`. Or else the label `quorate` names each target's cluster,
+# as with the Helm chart.
 #
 # critical: clients are affected, or data is at risk. warning: act before the next failure.
 groups:
   - name: quorate-availability
     rules:
       - alert: QuorateNoPrimary
-        # The second term covers a cluster in which no server answers at all.
+        # The second term covers a cluster in which no server answers at all. The third covers one
+        # whose pods are all gone or pending, so that it has no targets.
         expr: |
           (max by (job, quorate) (quorate_primary_known)
-          or 0 * max by (job, quorate) (up{job=~"quorate.*"})) == 0
+          or 0 * max by (job, quorate) (up{job=~"quorate.*"})
+          or 0 * max by (job, quorate) (max_over_time(up{quorate!=""}[1h]))) == 0
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: The cluster {{ $labels.job }} has no primary, and cannot write.
+          summary: The cluster {{ or $labels.quorate $labels.job }} has no primary, and cannot write.
           description: >-
             Start the servers that are down; no acknowledged write is lost. `quorate cluster status`
             names them. If the disks of a majority are destroyed, use `quorate recover`.
@@ -29,7 +32,7 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: The cluster {{ $labels.job }} stops if one more voter fails.
+          summary: The cluster {{ or $labels.quorate $labels.job }} stops if one more voter fails.
           description: >-
             Start or replace the voters that are down, free the disks that are full, and stop no other
             server. `quorate cluster status` names them.
@@ -39,7 +42,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: The cluster {{ $labels.job }} lacks redundancy, or room for data.
+          summary: The cluster {{ or $labels.quorate $labels.job }} lacks redundancy, or room for data.
           description: >-
             `quorate cluster status` says what is missing, and `quorate rm explain` what the manager
             waits for.
@@ -50,12 +53,12 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: The cluster {{ $labels.job }} has all its voters, but misses a machine.
+          summary: The cluster {{ or $labels.quorate $labels.job }} has all its voters, but misses a machine.
           description: >-
             `quorate cluster status` names it. Start it, or retire it with `quorate cluster remove`.
 
       - alert: QuorateTargetDown
-        expr: up{job=~"quorate.*"} == 0
+        expr: (up{job=~"quorate.*"} or up{quorate!=""}) == 0
         for: 1m
         labels: {severity: warning}
         annotations:
@@ -77,7 +80,7 @@ groups:
         expr: max by (job, quorate) (increase(quorate_elections_total[15m])) > 6
         labels: {severity: warning}
         annotations:
-          summary: The primary of {{ $labels.job }} keeps changing.
+          summary: The primary of {{ or $labels.quorate $labels.job }} keeps changing.
           description: >-
             Each election delays writes. `quorate cluster events` shows the causes, and `quorate
             doctor` whether the disks and links are too slow for the timeouts.
@@ -100,7 +103,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.peer }} of {{ $labels.job }} is {{ $value }} log entries behind."
+          summary: "{{ $labels.peer }} of {{ or $labels.quorate $labels.job }} is {{ $value }} log entries behind."
           description: Check its disk and its link with `quorate doctor`.
 
       - alert: QuorateSlowDisk
@@ -160,7 +163,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The data of {{ $labels.job }} exceeds 80 % of its share of the memory.
+          summary: The data of {{ or $labels.quorate $labels.job }} exceeds 80 % of its share of the memory.
           description: >-
             At the limit, writes that add data fail. Delete data, or restart the servers with more
             memory, one at a time.
@@ -172,7 +175,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The data of {{ $labels.job }} exceeds 80 % of `max-state-size`.
+          summary: The data of {{ or $labels.quorate $labels.job }} exceeds 80 % of `max-state-size`.
           description: >-
             At the limit, writes that add data fail. Delete data, or raise the limit with `quorate
             cluster set max-state-size`.
@@ -215,16 +218,19 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: A job schedule of {{ $labels.job }} does not fire.
+          summary: A job schedule of {{ or $labels.quorate $labels.job }} does not fire.
           description: "`quorate doctor` names it, and the cause."
 
   - name: quorate-repair
     rules:
       - alert: QuorateServerRestarts
-        expr: increase(quorate_lfd_exits_total[15m]) > 3
+        # The chart's PodMonitor scrapes no detectors, and a pod keeps running when its server exits.
+        expr: |
+          increase(quorate_lfd_exits_total[15m]) > 3
+          or changes(process_start_time_seconds{quorate!=""}[15m]) > 3
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.server }} of {{ $labels.job }} keeps exiting."
+          summary: "{{ or $labels.server $labels.instance }} of {{ or $labels.quorate $labels.job }} keeps exiting."
           description: >-
             Search its log for `server exited`. The chapter Troubleshooting explains the exit codes.
 
@@ -243,7 +249,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: No manager repairs the cluster {{ $labels.job }}.
+          summary: No manager repairs the cluster {{ or $labels.quorate $labels.job }}.
           description: >-
             `quorate rm explain` says why: the manager lacks the view of the global fault detector,
             runs with `--dry-run`, or is not in the primary's node.
@@ -252,7 +258,7 @@ groups:
         expr: sum by (job, quorate) (increase(quorate_rm_changes_total{outcome="failed"}[15m])) > 5
         labels: {severity: warning}
         annotations:
-          summary: The manager's changes to {{ $labels.job }} keep failing.
+          summary: The manager's changes to {{ or $labels.quorate $labels.job }} keep failing.
           description: "`quorate rm explain` shows the last change, and why it failed."
 
   - name: quorate-upkeep
@@ -261,7 +267,7 @@ groups:
         expr: sum by (job, quorate) (increase(quorate_backup_failures_total[1h])) > 0
         labels: {severity: warning}
         annotations:
-          summary: A backup of {{ $labels.job }} has failed.
+          summary: A backup of {{ or $labels.quorate $labels.job }} has failed.
           description: >-
             `quorate cluster events` names the cause, and `quorate doctor` tests the destination from
             every server.
@@ -274,7 +280,7 @@ groups:
         for: 15m
         labels: {severity: critical}
         annotations:
-          summary: The newest backup of {{ $labels.job }} is older than two intervals of its schedule.
+          summary: The newest backup of {{ or $labels.quorate $labels.job }} is older than two intervals of its schedule.
           description: >-
             Run `quorate doctor`, which tests the destination, and then `quorate backup create`.
 
@@ -284,7 +290,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The archive of {{ $labels.job }} lacks the changes of the last minutes.
+          summary: The archive of {{ or $labels.quorate $labels.job }} lacks the changes of the last minutes.
           description: >-
             Run `quorate doctor`, which tests the destination. The primary's log has the error.
 
@@ -299,7 +305,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: After a loss, {{ $labels.job }} would return with old data, or not at all.
+          summary: After a loss, {{ or $labels.quorate $labels.job }} would return with old data, or not at all.
           description: >-
             Run `quorate doctor`, which compares --restore-from with what the cluster has backed up.
 
@@ -308,7 +314,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: Another cluster writes to the backups of {{ $labels.job }}.
+          summary: Another cluster writes to the backups of {{ or $labels.quorate $labels.job }}.
           description: >-
             A restore would wait for a person. `quorate doctor` names the other cluster.
 
@@ -317,7 +323,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The restore of {{ $labels.job }} is not confirmed, so its backups are suspended.
+          summary: The restore of {{ or $labels.quorate $labels.job }} is not confirmed, so its backups are suspended.
           description: >-
             It has another CA than its original. `quorate doctor` prints the command that confirms it.
 
@@ -350,7 +356,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: DNS look-ups fail or are slow in the cluster {{ $labels.job }}.
+          summary: DNS look-ups fail or are slow in the cluster {{ or $labels.quorate $labels.job }}.
           description: >-
             The servers use the last good addresses, but new machines and clients need DNS. `quorate
             doctor` names the hosts.

@@ -105,6 +105,7 @@ fn dashboard_queries() -> Vec<String> {
     let targets = panels.flat_map(|panel| panel["targets"].as_array().expect("each panel has queries"));
     targets
         .map(|target| text(&target["expr"]).replace("$job", "quorate").replace("$__rate_interval", "1m"))
+        .map(|query| query.replace("$release", ""))
         .collect()
 }
 
@@ -214,4 +215,11 @@ fn each_alert_fires_in_a_unit_test() {
     let alerts = find_all(r"- alert: (\w+)", &read("alerts.yml"));
     assert!(!alerts.is_empty());
     assert_eq!(find_all(r#"alertname="(\w+)""#, &read("alerts.test.yml")), alerts);
+}
+
+#[test]
+fn no_panel_mixes_the_releases_of_the_chart() {
+    for query in dashboard_queries() {
+        assert_eq!(query.matches("job=").count(), query.matches("quorate=").count(), "{query}");
+    }
 }
