@@ -35,7 +35,7 @@ services:
         umask 077
         cd /var/lib/quorate-join
         for data in /var/lib/quorate /var/lib/node2 /var/lib/node3; do
-          if [ -e $$data/secrets ]; then quorate node secret --data $$data >secret.new; break; fi
+          if [ -e $$data/secrets ] && quorate node secret --data $$data >secret.new; then break; fi
         done
         if [ ! -s secret.new ]; then
           if [ -s secret ]; then exit 0; fi

@@ -3,3 +3,4 @@
 
 mod builds;
 mod crates;
+mod deploy;
