@@ -89,13 +89,27 @@ async fn a_reservation_does_not_wait_where_that_cannot_help() {
     first.admin(&format!("{impossible} --best-effort")).await.expect(0).complains(&["cannot resize"]);
 }
 
+/// Bare servers have no manager that would finish the change.
+#[tokio::test]
+async fn a_voter_waits_while_the_cluster_shrinks() {
+    let cluster = Cluster::start(3).await;
+    cluster.soon("cluster transfer S1").await;
+    cluster.soon("cluster set target-size 1").await;
+    cluster.kill9("S3");
+    until("S2 is needed", async || ensure(cluster.cli("cluster safe-to-stop S2").await.code == 1, "safe"))
+        .await;
+    cluster.cli(&format!("{RESERVE} S2 --wait 3s")).await.expect(1).says("waiting: ");
+}
+
 #[tokio::test]
 async fn a_caller_goes_on_waiting_while_the_cluster_is_only_slow() {
     let cluster = nodes(3).await;
     ALL.iter().for_each(|name| cluster.pause(name));
     let resume = async {
-        // Longer than a caller waits for a cluster that has no primary.
-        tokio::time::sleep(Duration::from_secs(12)).await;
+        // A later caller without --reserve gives up first, after 10 s.
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        let plain = cluster.server("S1").admin("cluster safe-to-stop --wait 1h --timeout 1s").await;
+        assert_ne!(plain.code, 0);
         ALL.iter().for_each(|name| cluster.resume(name));
     };
     let (answer, ()) = tokio::join!(hook(cluster.server("S2"), &["--timeout=1s"]), resume);

@@ -30,7 +30,7 @@ help: with fewer than three servers, and when all running voters have waited to 
 
 /// `--wait` ends after this time without a primary, which is far longer than an election.
 const LEADERLESS: Duration = Duration::from_secs(10);
-/// `--wait` ends after this time without an answer. A slow cluster still has a majority to protect.
+/// With `--reserve`, it ends after this time without an answer: a slow cluster has a majority to protect.
 const SILENT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Args)]
@@ -38,7 +38,7 @@ pub(super) struct Flags {
     /// Name of the server [default: that of the node on this machine]
     name: Option<String>,
     /// Retry for up to this long until the answer is yes. Gives up after 10 s without a primary,
-    /// because there is then no majority to protect, or after 60 s without an answer
+    /// because there is then no majority to protect. With --reserve, a silent cluster gets 60 s
     #[arg(long, value_name = "TIME", value_parser = config::duration)]
     wait: Option<Duration>,
     /// After a yes, wait this long before exiting, so that load balancers can drain the server
@@ -79,7 +79,9 @@ async fn decide(client: &Client, name: &str, flags: &Flags) -> Result<Verdict, E
         let status = client.detailed_cluster().await;
         match status.as_ref().map(|status| &status.primary).map_err(Error::kind) {
             Ok(Some(_)) => (last_led, maybe_led) = (Instant::now(), Instant::now()),
-            Err(ErrorKind::NetworkTimeout | ErrorKind::TimedOut) => maybe_led = Instant::now(),
+            Err(ErrorKind::NetworkTimeout | ErrorKind::TimedOut) if flags.reserve => {
+                maybe_led = Instant::now()
+            }
             Ok(None) | Err(_) => {}
         }
         let may_be_led = maybe_led.elapsed() < LEADERLESS && last_led.elapsed() < SILENT;

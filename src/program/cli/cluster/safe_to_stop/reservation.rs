@@ -39,10 +39,13 @@ impl<'a> Reservation<'a> {
         // The manager may have removed a machine that will return.
         let absent = status.absent.iter().map(|server| server.name.as_str());
         let machines = BTreeSet::from_iter(members.iter().copied().chain(absent));
-        // With a smaller target, the other machines are leaving, or get no vote.
+        // With a smaller target, the other machines are leaving, or get no vote. But a voter must not stop
+        // before the votes have moved.
         let has_witness = status.servers.iter().any(|member| member.role == Some(Role::Witness));
         let target =
             status.settings.get("target-size").and_then(|size| size.parse().ok()).filter(|_| !has_witness);
+        let target =
+            target.filter(|size| !status.membership.joint && status.membership.voters.len() <= *size);
         let usable = machines.len().min(target.unwrap_or(usize::MAX));
         // This first look keeps a long wait from writing to the log twice a second.
         match judge(status, name) {
