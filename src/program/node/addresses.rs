@@ -144,6 +144,23 @@ impl Host {
         }
         Ok(unspecified(own.iter().any(IpAddr::is_ipv4)))
     }
+
+    /// Like [`Self::bind_address`], for one of `peers`. They may know it only by an IPv6 address, even if
+    /// its own `/etc/hosts` gives it one of IPv4.
+    pub(crate) fn bind_address_among(&self, peers: &[String]) -> IpAddr {
+        // The record of a new container comes later than its start.
+        let bind = self.bind_address().unwrap_or(unspecified(true));
+        // Only a socket that serves both families accepts a mapped address.
+        if bind != unspecified(true) || !is_own(Ipv4Addr::LOCALHOST.to_ipv6_mapped().into()) {
+            return bind;
+        }
+        peers.iter().for_each(|peer| Resolver::system().refresh(host_of(peer)));
+        let mut ips = peers.iter().filter_map(|peer| resolve(host_of(peer)).ok()).flatten();
+        let is_routed =
+            |ip: IpAddr| !ip.is_loopback() && source_towards((ip, Ports::USUAL.peers).into()).is_some();
+        let uses_ipv6 = is_own(Ipv6Addr::LOCALHOST.into()) && ips.any(|ip| ip.is_ipv6() && is_routed(ip));
+        unspecified(!uses_ipv6)
+    }
 }
 
 fn unspecified(is_ipv4: bool) -> IpAddr {

@@ -1,17 +1,19 @@
 //! Three secured nodes, while their name server is slow, down or behind, and their addresses change.
 
 use std::fs;
+use std::net::TcpStream;
 use std::time::Duration;
 
 use quorate_api::cluster::DetailedStatus;
 use quorate_api::view::{Health, View};
-use quorate_harness::cli::run;
+use quorate_harness::cli::{self, run};
 use quorate_harness::dns::{Answers, Dns};
 use quorate_harness::{Cluster, Port, Setup, Signal, ensure, net, until};
 use quorate_resolver::hosts;
 use reqwest::Client;
 use serde::de::DeserializeOwned;
 
+use crate::node::peers;
 use crate::node::{ALL, caller};
 
 /// Unless `all_named`, the nodes that join find their own addresses.
@@ -182,5 +184,28 @@ fn a_node_that_found_its_address_follows_dhcp() {
         run(second.node(&["--no-start", "--host", &net.host(2)])).await.expect(0);
         net.readdress(2, 14);
         run(second.node(&[])).await.expect(1);
+    });
+}
+
+#[test]
+#[ignore = "needs root, for namespaces"]
+fn a_node_listens_on_ipv6_if_its_peers_use_that() {
+    net::enter("root::names::a_node_listens_on_ipv6_if_its_peers_use_that", async || {
+        let dir = quorate_harness::temp_dir("hosts-");
+        // Debian gives the machine's own name this address.
+        fs::write(dir.path().join("hosts"), "127.0.1.1 db1\nfd00::2 db2\n").expect("a file");
+        let script =
+            "ip link set lo up; ip address add fd00::1/64 dev lo nodad; mount --bind hosts /etc/hosts";
+        let mut prepare = cli::command("sh");
+        prepare.current_dir(dir.path()).args(["-ec", script]);
+        run(prepare).await.expect(0);
+
+        let cluster = peers::machines().await;
+        peers::start(&cluster, &["S1"], &["--host", "db1", "--peers", "db1,db2"]);
+        let port = cluster.server("S1").peer.number;
+        for ip in ["127.0.1.1", "fd00::1"] {
+            let connect = async || TcpStream::connect((ip, port)).map_err(|error| error.to_string());
+            until(&format!("the node listens on {ip}"), connect).await;
+        }
     });
 }

@@ -1,6 +1,6 @@
 //! The flags of `quorate node`, and how they combine with what the node has stored.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -133,10 +133,9 @@ impl MachineFlags {
         })?;
         let bind = match self.bind.or(stored.filter(|stored| stored.host == host).map(|stored| stored.bind)) {
             Some(bind) => bind,
-            None => match (host.bind_address(), others) {
-                // The record of a new container comes later than its start.
-                (Err(_), Hosts::Peers(_)) => Ipv4Addr::UNSPECIFIED.into(),
-                (bind, _) => bind.map_err(CliError::failed)?,
+            None => match others {
+                Hosts::Peers(peers) => host.bind_address_among(peers),
+                Hosts::Route(_) => host.bind_address().map_err(CliError::failed)?,
             },
         };
         Ok(Addresses { host, bind, ports, found })
