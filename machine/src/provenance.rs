@@ -8,6 +8,7 @@ use quorate_service::{Millis, Readable};
 use serde::{Deserialize, Serialize};
 
 use crate::settings::{self, CLUSTER_NAME, REPLACES};
+use crate::system::{PREDECESSOR, Predecessor};
 
 const FORK: Table<(), Fork> = Table::new("fork");
 const MANUAL_FORK: Table<(), ManualFork> = Table::new("manual_fork");
@@ -79,9 +80,12 @@ pub struct Provenance {
 
 impl Provenance {
     pub(crate) fn read(tables: &impl Readable) -> Self {
+        // A restore by release 0.4.0 replaces the predecessor, but keeps the rows of that cluster's fork.
+        let parent: Option<Predecessor> = tables.get(&PREDECESSOR, &());
+        let (id, revision) = parent.map_or((None, 0), |parent| (parent.cluster_id, parent.revision));
         Self {
-            fork: tables.get(&FORK, &()),
-            manual_fork: tables.get(&MANUAL_FORK, &()),
+            fork: tables.get(&FORK, &()).filter(|fork| fork.first_revision > revision),
+            manual_fork: tables.get(&MANUAL_FORK, &()).filter(|fork| id.as_ref() == Some(&fork.original)),
             original: tables.get(&ORIGINAL, &()),
             replaces: settings::get(tables, REPLACES),
         }
@@ -137,5 +141,35 @@ pub(crate) fn begin(tables: &mut Tables<'_>, fork: Option<&Fork>, manual_fork: O
     }
     if let Some(original) = original {
         tables.put(&ORIGINAL, &(), &original);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_service::tables::{MemRows, Scratch};
+
+    use super::*;
+
+    #[test]
+    fn the_fork_of_a_parent_does_not_count_after_a_restore_by_an_older_release() {
+        let (mut rows, scratch) = (MemRows::default(), Scratch::default());
+        let mut tables = Tables::new(&mut rows, &scratch, "system");
+        let fork = Fork {
+            role: Role::Successor,
+            original: "first".to_owned(),
+            original_end: 5,
+            first_revision: 100,
+            at: None,
+            locations: Vec::new(),
+            ended_tokens: Vec::new(),
+        };
+        let manual_fork = ManualFork { original: "first".to_owned(), time: 0, keeps_schedule: true };
+        begin(&mut tables, Some(&fork), Some(manual_fork));
+        for (id, revision, counts) in [("first", 5, true), ("second", 100, false)] {
+            let parent = Predecessor { cluster_id: Some(id.to_owned()), revision, hash: 0, time: 0 };
+            tables.put(&PREDECESSOR, &(), &parent);
+            let read = Provenance::read(&tables);
+            assert_eq!([read.fork.is_some(), read.manual_fork.is_some()], [counts; 2], "{id}");
+        }
     }
 }

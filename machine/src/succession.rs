@@ -78,8 +78,8 @@ impl Machine {
         self.advance_clocks(rows, now, Some(self.uptime() + age))?;
 
         let node_id = self.change(rows, system::NAMESPACE, |tables| {
-            tables.put(&system::PREDECESSOR, &(), &predecessor);
             provenance::begin(tables, fork, manual_fork);
+            tables.put(&system::PREDECESSOR, &(), &predecessor);
             absences::clear(tables);
             archive::clear(tables);
             backups::clear(tables);
