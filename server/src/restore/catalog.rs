@@ -92,9 +92,21 @@ impl Catalog {
         Ok(state)
     }
 
+    /// The head of the lineage. Among unrelated clusters, the one with the newest backup, and a warning.
+    fn line_to_verify(&self) -> Result<(&Line, Option<String>), BackupError> {
+        let time = |line: &&Line| line.backups.last().map(|backup| backup.manifest().time_ms);
+        match (self.listing.lineage(), self.listing.lines().max_by_key(time)) {
+            (Ok(lineage), _) => Ok((lineage.head, None)),
+            (Err(cause @ LineageError::Rivals(_)), Some(newest)) => {
+                Ok((newest, Some(format!("warning: a restore would fail: {}", self.location.explain(cause)))))
+            }
+            (Err(cause), _) => Err(self.location.explain(cause)),
+        }
+    }
+
     /// Checks the newest backup, and the archive after it. `quick` only checks checksums.
     pub async fn verify(&self, quick: bool, registry: &Registry) -> Result<Source, RestoreError> {
-        let head = self.lineage()?.head;
+        let (head, warning) = self.line_to_verify()?;
         let history = self.history(&head.id)?;
         let newest = head.backups.last().expect("a history has a backup");
         // A restore would get past this damage, but it must not go unnoticed.
@@ -102,6 +114,7 @@ impl Catalog {
             return Err(self.location.explain(LineageError::Unreadable(error.to_string())).into());
         }
         let mut source = Source::fetch(newest).await?;
+        source.notes.extend(warning);
         let skipped = head.unreadable.iter().map(|(_, error)| error);
         source.notes.extend(
             skipped.map(|error| format!("warning: skipped a backup that seems to be older: {error}")),

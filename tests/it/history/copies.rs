@@ -110,3 +110,17 @@ async fn a_recovery_needs_a_confirmation_if_its_original_has_written_since() {
     on_copy(&cluster, &confirmation).await.expect(0);
     cluster.until("the recovered cluster has the location", async || has_takeover(&cluster).await).await;
 }
+
+#[tokio::test]
+async fn verify_takes_the_newest_backup_among_unrelated_clusters() {
+    let (first, second) = tokio::join!(Cluster::start(1), Cluster::start(1));
+    let shared = first.dir().join("backups").display().to_string();
+    first.run(&["backup", "create", &shared]).await.expect(0);
+    let newest = second.run(&["backup", "create", &shared]).await.expect(0).stdout;
+    first
+        .run(&["backup", "verify", &shared])
+        .await
+        .expect(0)
+        .says(newest.trim())
+        .complains(&["several clusters"]);
+}
