@@ -162,6 +162,11 @@ async fn a_survivor_that_is_behind_the_archive_stays_as_it_is_until_that_is_give
     restart(&cluster, "S1", &["--restore-from", "none"]).await;
     until_settled(survivor).await;
     assert!(!is_stored());
+
+    fs::create_dir(cluster.dir().join("none")).expect("a directory");
+    restart(&cluster, "S1", &["--restore-from", "none"]).await;
+    survivor.soon("health").await;
+    assert!(fs::read_to_string(survivor.data.join("node/settings.json")).unwrap().contains("/none"));
 }
 
 #[tokio::test]

@@ -104,8 +104,8 @@ fn location(
     has_peers: bool,
 ) -> Result<Choice, CliError> {
     let Some(text) = config.pick(key, given, config::parsed)? else { return Ok(None) };
-    // Not the empty string, which a script passes by mistake.
-    if text == "none" {
+    // Not the empty string, which a script passes by mistake. A directory of that name stays a location.
+    if text == "none" && !Path::new(&text).is_dir() {
         return Ok(Some(None));
     }
     if !has_peers {
