@@ -6,11 +6,9 @@ import inspect
 import json
 import os
 import secrets
-import signal
 import socket
 import threading
 from contextlib import suppress
-from functools import partial
 from typing import Any
 
 from typing_extensions import Unpack
@@ -26,10 +24,19 @@ from .._core.writes import QUEUES, SCHEDULES
 from .._engine.member import Member, Post
 from .._engine.outcome import wait_job
 from .._runtime.base import log
+from .._runtime.signals import stop_on
 from ..types import JobsResult, SchedulesScheduleRow
 from .caller import Caller
 
 _CONCURRENCY_MAX = 2048
+# The range of the default lease, in seconds.
+_LEASE_MIN = 5
+_LEASE_MAX = 120
+
+
+def _default_lease(concurrency: int) -> float:
+    """After each system call, a heartbeat waits for the GIL behind all handlers that compute."""
+    return _LEASE_MIN if Bridge.AWAITS else min(max(concurrency / 2, _LEASE_MIN), _LEASE_MAX)
 
 
 def _asks_to_stop(error: BaseException) -> bool:
@@ -55,6 +62,7 @@ class Worker:
         self._post = post
         self._running: tuple[Bridge, Member] | None = None
         self._is_stopped = False
+        self._has_run = False
         # Whether the caller of `run` itself runs the handler.
         self._is_inline = post.concurrency == 1 and post.job_timeout is None
 
@@ -68,6 +76,7 @@ class Worker:
         bridge = self._caller.bridges.here()
         member = Member(bridge.engine, self._post, self._caller.timeout, self._caller.fences)
         self._running = bridge, member
+        self._has_run = True
         try:
             if self._is_stopped:
                 member.stop()
@@ -94,12 +103,16 @@ class Worker:
     def stop_on(self, *signals: int) -> None:
         """Calls `stop` on these signals. Call it on the main thread.
 
-        A forked child gets the earlier handlers back, so that a process pool can still end it.
+        A handler that the program has set before still runs. The signal has its earlier effect if it is
+        repeated, if all its workers have ended, and in a forked child.
         """
         for number in signals:
-            earlier = signal.signal(number, lambda *_: self.stop())
-            if hasattr(os, "register_at_fork"):
-                os.register_at_fork(after_in_child=partial(signal.signal, number, earlier or signal.SIG_DFL))
+            stop_on(number, self._stop_by_signal)
+
+    def _stop_by_signal(self) -> bool:
+        has_ended = self._has_run and not self._running
+        self.stop()
+        return not has_ended
 
     def _work_aside(self, bridge: Bridge, member: Member, job: Job) -> None:
         # The client was closed, which `run` notices too.
@@ -268,7 +281,7 @@ class Queue:
         handler: Handler,
         *,
         name: str | None = None,
-        lease: Duration = 5,
+        lease: Duration | None = None,
         until_empty: bool = False,
         concurrency: int = 1,
         job_timeout: Duration | None = None,
@@ -279,7 +292,8 @@ class Queue:
             handler: Returns the job's result: a text, bytes, or a value for JSON, of which the cluster keeps
                 64 KiB. If it raises an exception, the attempt has failed. After `FinalError`, no other follows.
             name: Unique in the queue; by default, the host's name and a random suffix.
-            lease: After this time without a heartbeat, the job passes to another worker.
+            lease: After this time without a heartbeat, the job passes to another worker. By default 5 s.
+                Above 10 threads, it is half a second for each, up to 2 minutes.
             until_empty: Stop when the queue has no job that could run now or later.
             concurrency: How many jobs run at once, up to 2,048. Jobs of one key still run one after the other.
             job_timeout: After this time, the attempt fails, and `job.lost` is true. If the handler runs on, only
@@ -291,5 +305,6 @@ class Queue:
         if name is None:
             name = f"{socket.gethostname()[:48]}-{secrets.token_hex(4)}"
         limit = None if job_timeout is None else positive("job_timeout", job_timeout)
-        post = Post(self.name, name, millis("lease", lease), until_empty, concurrency, limit)
+        lease_ms = millis("lease", _default_lease(concurrency) if lease is None else lease)
+        post = Post(self.name, name, lease_ms, until_empty, concurrency, limit)
         return Worker(self._caller, handler, post)
