@@ -136,7 +136,8 @@ async fn a_gap_is_recorded_and_a_full_backup_follows() {
     cluster.flush_often().await;
     cluster.until_purged("S1", write(&cluster, "add hits 1").await).await;
     begin_archive(&cluster).await;
-    link_destination(&cluster, "file").await;
+    // A listing through a dangling link is empty, and a write fails.
+    link_destination(&cluster, "nowhere").await;
     let lost = write(&cluster, "add hits 1").await;
     let is_flushed = |status: &Value| status["checkpoint"]["revision"].as_u64() > Some(lost);
     cluster.until_own("S1", "a checkpoint follows the add", is_flushed).await;
