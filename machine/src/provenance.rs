@@ -12,6 +12,8 @@ use crate::system::{PREDECESSOR, Predecessor};
 
 const FORK: Table<(), Fork> = Table::new("fork");
 const MANUAL_FORK: Table<(), ManualFork> = Table::new("manual_fork");
+/// Exists if a manual fork has kept the tokens.
+const KEEPS_TOKENS: Table<(), bool> = Table::new("keeps_tokens");
 const ORIGINAL: Table<(), Original> = Table::new("original");
 
 /// What a new cluster is to the one whose backups it restores.
@@ -73,6 +75,8 @@ pub struct Provenance {
     pub fork: Option<Fork>,
     /// `None` unless a person has created this very cluster from another one.
     pub manual_fork: Option<ManualFork>,
+    /// Whether this cluster is known to have begun with its parent's tokens.
+    pub keeps_tokens: bool,
     original: Option<Original>,
     /// The setting `replaces`.
     replaces: Option<String>,
@@ -83,8 +87,11 @@ impl Provenance {
         // A restore by release 0.4.0 replaces the predecessor, but keeps the rows of that cluster's fork.
         let parent: Option<Predecessor> = tables.get(&PREDECESSOR, &());
         let (id, revision) = parent.map_or((None, 0), |parent| (parent.cluster_id, parent.revision));
+        let fork = tables.get(&FORK, &()).filter(|fork| fork.first_revision > revision);
         Self {
-            fork: tables.get(&FORK, &()).filter(|fork| fork.first_revision > revision),
+            keeps_tokens: fork.as_ref().is_some_and(|fork| fork.role != Role::Clone)
+                || tables.get(&KEEPS_TOKENS, &()).is_some(),
+            fork,
             manual_fork: tables.get(&MANUAL_FORK, &()).filter(|fork| id.as_ref() == Some(&fork.original)),
             original: tables.get(&ORIGINAL, &()),
             replaces: settings::get(tables, REPLACES),
@@ -117,12 +124,21 @@ impl Provenance {
 }
 
 /// Replaces the rows of the parent with those of a new cluster.
-pub(crate) fn begin(tables: &mut Tables<'_>, fork: Option<&Fork>, manual_fork: Option<ManualFork>) {
+pub(crate) fn begin(
+    tables: &mut Tables<'_>,
+    fork: Option<&Fork>,
+    manual_fork: Option<ManualFork>,
+    keeps_tokens: bool,
+) {
     let mut original = Provenance::read(tables).copy_of().cloned();
     settings::reset(tables, REPLACES);
     tables.remove(&FORK, &());
     tables.remove(&MANUAL_FORK, &());
+    tables.remove(&KEEPS_TOKENS, &());
     tables.remove(&ORIGINAL, &());
+    if keeps_tokens && fork.is_none() {
+        tables.put(&KEEPS_TOKENS, &(), &true);
+    }
     if let Some(manual_fork) = manual_fork {
         tables.put(&MANUAL_FORK, &(), &manual_fork);
     }
@@ -164,7 +180,7 @@ mod tests {
             ended_tokens: Vec::new(),
         };
         let manual_fork = ManualFork { original: "first".to_owned(), time: 0, keeps_schedule: true };
-        begin(&mut tables, Some(&fork), Some(manual_fork));
+        begin(&mut tables, Some(&fork), Some(manual_fork), true);
         for (id, revision, counts) in [("first", 5, true), ("second", 100, false)] {
             let parent = Predecessor { cluster_id: Some(id.to_owned()), revision, hash: 0, time: 0 };
             tables.put(&PREDECESSOR, &(), &parent);

@@ -78,7 +78,7 @@ impl Machine {
         self.advance_clocks(rows, now, Some(self.uptime() + age))?;
 
         let node_id = self.change(rows, system::NAMESPACE, |tables| {
-            provenance::begin(tables, fork, manual_fork);
+            provenance::begin(tables, fork, manual_fork, keep_tokens);
             tables.put(&system::PREDECESSOR, &(), &predecessor);
             absences::clear(tables);
             archive::clear(tables);

@@ -532,6 +532,22 @@ fn applied_and_forked(commands: Vec<Command>, fork: Option<&Fork>) -> String {
 }
 
 #[test]
+fn the_rows_of_a_second_restore_never_change() {
+    let mut rows = MemRows::default();
+    let mut machine = Machine::new(registry(), &rows, 0, 0).expect("a new machine");
+    for parent in ["first", "second"] {
+        let succession =
+            Succession { predecessor: Some(parent.to_owned()), keep_tokens: true, keep_schedule: true };
+        machine.succeed(&mut rows, succession, 0).expect("an intact state");
+    }
+    let is_new = |row: &String| row.contains("keeps_tokens");
+    check(
+        "second-restore",
+        &String::from_iter(rows.iter().map(|(key, value)| row(key, value)).filter(is_new)),
+    );
+}
+
+#[test]
 fn the_file_of_a_recovery_never_changes() {
     let peers = [(2, "127.0.0.1:9002".to_owned())].into();
     let old = OldCluster { cluster_id: identity().cluster_id, node_id: 1, peers, recovered_ms: 3 };

@@ -151,7 +151,7 @@ impl Backups {
             ancestry,
             replaces,
             at: fork.and_then(|fork| fork.at.clone()),
-            keeps_tokens: fork.is_some(),
+            keeps_tokens: provenance.keeps_tokens,
         }))
     }
 }

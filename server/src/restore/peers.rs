@@ -21,6 +21,7 @@ use super::catalog::Catalog;
 use super::error::RestoreError;
 use super::moment::Moment;
 use super::source::Source;
+use super::tokens::Discarded;
 
 /// The flags of one peer.
 pub struct PeerBackups {
@@ -243,7 +244,7 @@ impl Backups for PeerBackups {
         let origin = target.origin.clone();
         self.replaying(target.is_clone, async move |builder, catalog| {
             let state = builder.state(catalog, &origin).await?;
-            let ended = catalog.ended_tokens(&state, &builder.registry).await?;
+            let ended = catalog.ended_tokens(&state, Discarded::StayRevoked, &builder.registry).await?;
             ended
                 .iter()
                 .for_each(|name| tracing::info!(name, "token left out: it was revoked or rotated later"));

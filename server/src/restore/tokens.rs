@@ -16,6 +16,14 @@ use super::error::RestoreError;
 use super::history::History;
 use super::source::Source;
 
+/// What becomes of the tokens that a successor lacks only because a person has restored it without them.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Discarded {
+    /// A person asks for them, perhaps to correct that restore.
+    Return,
+    StayRevoked,
+}
+
 impl Catalog {
     /// Removes the tokens that its cluster or a successor has ended later from `state`, and notes each.
     pub async fn without_ended_tokens(
@@ -23,7 +31,7 @@ impl Catalog {
         mut state: Source,
         registry: &Registry,
     ) -> Result<Source, RestoreError> {
-        let ended = self.ended_tokens(&state, registry).await?;
+        let ended = self.ended_tokens(&state, Discarded::Return, registry).await?;
         if ended.is_empty() {
             return Ok(state);
         }
@@ -40,6 +48,7 @@ impl Catalog {
     pub(super) async fn ended_tokens(
         &self,
         state: &Source,
+        discarded: Discarded,
         registry: &Registry,
     ) -> Result<BTreeSet<String>, RestoreError> {
         let manifest = &state.backup.manifest;
@@ -49,7 +58,7 @@ impl Catalog {
             let history = History::unchecked(&self.location, line, None);
             let is_own = line.id == short_id(&manifest.cluster_id);
             let mut start = if is_own { manifest.revision } else { 0 };
-            let mut has_these_tokens = is_own || keeps_tokens(line);
+            let mut has_these_tokens = is_own || discarded == Discarded::StayRevoked || keeps_tokens(line);
             // A line that went back further never had the tokens that were created or rotated in between.
             let mut shared = tokens.clone();
             if let Some(fork) = self.fork_before(line, manifest) {
@@ -59,10 +68,11 @@ impl Catalog {
             if (is_own || !shared.is_empty())
                 && let Some(later) = newest_intact(line, start).await?
             {
-                let valid = later.look(registry, |reader| reader.token_hashes())?;
+                let (valid, provenance) =
+                    later.look(registry, |reader| Ok((reader.token_hashes()?, reader.provenance()?)))?;
                 let gone = Vec::from_iter(shared.keys().filter(|name| valid.get(*name) != tokens.get(*name)));
                 // A successor that a person has restored may have begun without any tokens.
-                has_these_tokens |= gone.len() < shared.len();
+                has_these_tokens |= provenance.keeps_tokens || gone.len() < shared.len();
                 if has_these_tokens {
                     ended.extend(gone.into_iter().cloned());
                     start = later.backup.manifest.revision;

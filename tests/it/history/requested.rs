@@ -84,6 +84,18 @@ async fn a_token_that_was_revoked_between_two_restores_stays_revoked() {
 }
 
 #[tokio::test]
+async fn a_successor_that_has_revoked_all_its_inherited_tokens_keeps_them_revoked() {
+    let cluster = rewound().await;
+    let script = "quorate cluster restore \"$(<first)\" --keep-security --name T --data T --listen 127.0.0.1:1 \
+                  --peer-listen 127.0.0.1:2";
+    for name in ["early", "admin"] {
+        on_successor(&cluster, &format!("token revoke {name}")).await.expect(0);
+    }
+    on_successor(&cluster, "backup create backups").await.expect(0);
+    sh(&cluster, script).await.expect(0).says("the token early is left out");
+}
+
+#[tokio::test]
 async fn a_confirmed_successor_needs_no_schedule_to_continue_the_backups() {
     let cluster = rewound().await;
     on_successor(&cluster, "backup create backups").await.expect(0);
