@@ -10,6 +10,11 @@ use serde::{Deserialize, Serialize};
 use crate::settings::{self, CLUSTER_NAME, REPLACES};
 use crate::system::{PREDECESSOR, Predecessor};
 
+/// How many ancestors a cluster remembers.
+const MAX_ANCESTORS: usize = 32;
+
+/// The ancestors of the parent, as in [`Provenance`].
+const ANCESTORS: Table<(), Vec<(String, u64)>> = Table::new("ancestors");
 const FORK: Table<(), Fork> = Table::new("fork");
 const MANUAL_FORK: Table<(), ManualFork> = Table::new("manual_fork");
 /// Exists if a manual fork has kept the tokens.
@@ -77,6 +82,9 @@ pub struct Provenance {
     pub manual_fork: Option<ManualFork>,
     /// Whether this cluster is known to have begun with its parent's tokens.
     pub keeps_tokens: bool,
+    /// The ids of the clusters that this one continues, the latest first. Each has the last revision that its
+    /// successor knew.
+    ancestors: Vec<(String, u64)>,
     original: Option<Original>,
     /// The setting `replaces`.
     replaces: Option<String>,
@@ -88,7 +96,17 @@ impl Provenance {
         let parent: Option<Predecessor> = tables.get(&PREDECESSOR, &());
         let (id, revision) = parent.map_or((None, 0), |parent| (parent.cluster_id, parent.revision));
         let fork = tables.get(&FORK, &()).filter(|fork| fork.first_revision > revision);
+        let earlier = tables.get(&ANCESTORS, &()).unwrap_or_default();
+        let nearest = match &fork {
+            Some(fork) => (fork.role != Role::Clone).then(|| (fork.original.clone(), fork.original_end)),
+            None => id.clone().map(|id| (id, revision)),
+        };
+        let ancestors: Vec<_> = match nearest {
+            Some(nearest) => std::iter::once(nearest).chain(earlier).take(MAX_ANCESTORS).collect(),
+            None => Vec::new(),
+        };
         Self {
+            ancestors,
             keeps_tokens: fork.as_ref().is_some_and(|fork| fork.role != Role::Clone)
                 || tables.get(&KEEPS_TOKENS, &()).is_some(),
             fork,
@@ -96,6 +114,11 @@ impl Provenance {
             original: tables.get(&ORIGINAL, &()),
             replaces: settings::get(tables, REPLACES),
         }
+    }
+
+    /// Whether that cluster is an ancestor, and its successor knew this revision.
+    pub fn continues(&self, cluster_id: &str, revision: u64) -> bool {
+        self.ancestors.iter().any(|(id, known)| id == cluster_id && revision <= *known)
     }
 
     /// The id of the cluster whose loss a person can confirm.
@@ -130,7 +153,12 @@ pub(crate) fn begin(
     manual_fork: Option<ManualFork>,
     keeps_tokens: bool,
 ) {
-    let mut original = Provenance::read(tables).copy_of().cloned();
+    let parent = Provenance::read(tables);
+    let mut original = parent.copy_of().cloned();
+    tables.remove(&ANCESTORS, &());
+    if !parent.ancestors.is_empty() {
+        tables.put(&ANCESTORS, &(), &parent.ancestors);
+    }
     settings::reset(tables, REPLACES);
     tables.remove(&FORK, &());
     tables.remove(&MANUAL_FORK, &());

@@ -540,7 +540,7 @@ fn the_rows_of_a_second_restore_never_change() {
             Succession { predecessor: Some(parent.to_owned()), keep_tokens: true, keep_schedule: true };
         machine.succeed(&mut rows, succession, 0).expect("an intact state");
     }
-    let is_new = |row: &String| row.contains("keeps_tokens");
+    let is_new = |row: &String| row.contains("ancestors") || row.contains("keeps_tokens");
     check(
         "second-restore",
         &String::from_iter(rows.iter().map(|(key, value)| row(key, value)).filter(is_new)),

@@ -80,11 +80,20 @@ impl Backups {
         Ok(location)
     }
 
-    /// Like [`Self::claim`], for a requested backup. That may be a rehearsal's, so it replaces the original
-    /// only after a confirmation.
+    /// Like [`Self::claim`], for a requested backup. That may be a rehearsal's, so it replaces writes
+    /// that the restore did not see only after a confirmation.
     pub(super) async fn claim_for_request(&self, location: &Location) -> Result<(), ErrorResponse> {
         self.check_request_not_behind(location).await?;
-        if self.provenance()?.is_confirmed() {
+        let provenance = self.provenance()?;
+        // The backup itself names only the parent.
+        let is_missing_link = |Takeover { ancestry, replaces, .. }: Takeover| {
+            ancestry.parent.is_some_and(|parent| {
+                parent.cluster_id != replaces.cluster_id || parent.revision < replaces.revision
+            }) && provenance.continues(&replaces.cluster_id, replaces.revision)
+        };
+        if provenance.is_confirmed()
+            || self.due_takeover(location).await.ok().flatten().is_some_and(is_missing_link)
+        {
             self.take_over(location).await?;
         }
         Ok(())
@@ -129,6 +138,10 @@ impl Backups {
         let original = provenance.replaceable().unwrap_or(&known.cluster_id);
         let replaces = match listing.lineage() {
             Ok(lineage) if lineage.includes(&known.cluster_id) || lineage.includes(original) => lineage.end(),
+            // The clusters in between have written nothing here.
+            Ok(lineage) if provenance.continues(lineage.head.cluster_id(), lineage.end().revision) => {
+                lineage.end()
+            }
             _ => Position {
                 revision: listing.line(&known.cluster_id).map_or(known.revision, |line| line.end().revision),
                 ..known.clone()

@@ -3,7 +3,8 @@
 use quorate_harness::cli::Run;
 use quorate_harness::{Cluster, Setup, Signal};
 
-use super::{begin_archive, sh};
+use super::archive::restore;
+use super::{begin_archive, sh, write};
 
 /// Runs a script, and then returns the server to a copy of its disk from before.
 async fn roll_back(cluster: &Cluster, script: &str) {
@@ -105,4 +106,27 @@ async fn a_confirmed_successor_needs_no_schedule_to_continue_the_backups() {
     let newest = on_successor(&cluster, "backup create backups").await.expect(0).stdout;
     sh(&cluster, "quorate backup verify backups").await.expect(0).says(newest.trim());
     sh(&cluster, "quorate export --from backups").await.expect(0);
+}
+
+#[tokio::test]
+async fn a_cluster_continues_the_backups_of_its_grandparent_unless_they_have_grown() {
+    let first = Cluster::start(1).await;
+    let script = "quorate backup create backups; for to in scheduled grown; do cp -r backups $to; done
+        quorate client add 1; quorate backup create grown";
+    sh(&first, script).await.expect(0);
+    let second = restore(&first, &[]).await.0;
+    sh(&second, "quorate backup create backups").await.expect(0);
+    let third = restore(&second, &[]).await.0;
+    write(&third, "set hits 3").await;
+    let script = format!(
+        "cd '{}'; quorate backup create backups; quorate backup create grown
+        quorate backup schedule --every 1h --to scheduled",
+        first.dir().display()
+    );
+    sh(&third, &script).await.expect(0);
+    for from in ["backups", "scheduled"] {
+        let script = format!("quorate export --from {from} | grep hits");
+        first.until(&script, async || sh(&first, &script).await.ok()).await;
+    }
+    sh(&first, "quorate export --from grown").await.fails(1, "several clusters");
 }
