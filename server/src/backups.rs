@@ -58,6 +58,8 @@ pub(crate) struct Backups {
     verdict: watch::Sender<Verdict>,
     /// Held during a backup, because each needs room for its snapshot file.
     writing: Mutex<()>,
+    /// Held while a conflict is noted, because all notes use one temporary file.
+    noting: Mutex<()>,
     backed_up: std::sync::Mutex<BackedUpMembers>,
 }
 
@@ -76,6 +78,7 @@ impl Backups {
             restore_from,
             verdict: watch::Sender::default(),
             writing: Mutex::default(),
+            noting: Mutex::default(),
             backed_up: std::sync::Mutex::default(),
         });
         let guard: Arc<dyn VoterGuard> = backups.clone();

@@ -1,9 +1,9 @@
 //! Finds objects under this cluster's id that it has not written: those of its original, or of a copy.
 //!
 //! Invariant: a cluster that has found itself behind its own backups writes nothing beside them. It will soon
-//! be further than those objects, so it remembers them in the setting `backup-conflict`. Before cluster
-//! version 5, the primary uses the file `DIR/node/backup-conflict` instead. So does a server that finds them
-//! for a requested backup, because the setting refers to the destination of the schedule.
+//! be further than those objects, so it remembers them in the file `DIR/node/backup-conflict`. The setting
+//! `backup-conflict` passes that on to the next primary, but only for the destination of the schedule, and only
+//! until that looks empty. Before cluster version 5, each server must find those objects itself.
 
 use std::io;
 use std::path::PathBuf;
@@ -28,9 +28,6 @@ impl Backups {
         let end = line.end().revision;
         let (known, version) = self.known_conflict()?;
         let is_foreign = self.is_foreign(&line, known).await?;
-        if is_foreign && version < VERSION_5 {
-            self.note_conflict(line.end()).await.map_err(BackupError::Local).map_err(failed)?;
-        }
         if is_foreign == (known == 0) && version >= VERSION_5 {
             let value = if is_foreign { end } else { 0 }.to_string();
             self.node
@@ -40,7 +37,17 @@ impl Backups {
         if !is_foreign {
             return Ok(());
         }
+        self.note_conflict(line.end()).await.map_err(BackupError::Local).map_err(failed)?;
         Err(self.conflict(location, end))
+    }
+
+    /// Notes foreign objects in the schedule's destination, if no setting can pass them on to this server.
+    pub(super) async fn note_for_failover(&self, line: &Line) -> Result<(), ErrorResponse> {
+        let (known, version) = self.known_conflict()?;
+        if version < VERSION_5 && self.is_foreign(line, known).await? {
+            self.note_conflict(line.end()).await.map_err(BackupError::Local).map_err(failed)?;
+        }
+        Ok(())
     }
 
     /// Like [`Self::check_not_behind`], for a requested backup. A restore would replay the original's archive
@@ -95,6 +102,7 @@ impl Backups {
     }
 
     async fn note_conflict(&self, object: Point) -> io::Result<()> {
+        let _alone = self.noting.lock().await;
         let fs = Arc::clone(self.node.state().fs());
         let file = self.conflict_file();
         let write = move || files::write_with_parent(&*fs, &file, &codec::encode(&object));

@@ -116,6 +116,10 @@ impl Backups {
         };
         *cache = ManifestCache::of(&listing);
         let own = listing.line(self.node.cluster_id());
+        let is_destination = scheduled.as_ref().is_some_and(|to| location.is_named_by(to));
+        if let Some(own) = own.filter(|_| is_destination) {
+            self.note_for_failover(own).await?;
+        }
         let contradiction = match own {
             Some(own) => self.contradiction(own).await?,
             None => None,

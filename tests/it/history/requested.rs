@@ -49,6 +49,34 @@ async fn old_disks_without_a_schedule_remember_that_they_were_behind() {
     sh(&cluster, "mv backups old; quorate backup create backups").await.expect(0);
 }
 
+#[tokio::test]
+async fn old_disks_remember_that_they_were_behind_while_the_destination_is_unmounted() {
+    let cluster = Cluster::start(1).await;
+    sh(&cluster, "mkdir store mount; ln -s store backups").await.expect(0);
+    roll_back(&cluster, &format!("{}; quorate backup create backups", adds(15))).await;
+    sh(&cluster, "quorate backup schedule --every 1s --keep 100 --to backups").await.expect(0);
+    cluster.until_logged("S1", "have not written").await;
+    sh(&cluster, &format!("{}; ln -sfn mount backups", adds(20))).await.expect(0);
+    let has_written = async || sh(&cluster, "ls mount/*/manifest.json").await.ok();
+    cluster.until("the mount point has a backup", has_written).await;
+    sh(&cluster, "quorate backup create store").await.fails(1, "have not written");
+}
+
+/// No backup is due, so the server checks only as each follower does.
+#[tokio::test]
+async fn each_server_finds_itself_behind_before_cluster_version_5() {
+    let recorded = Cluster::new(Setup { secured: true, ..Setup::bare(1) }).await;
+    let recording = concat!(env!("CARGO_MANIFEST_DIR"), "/pins/archive.tar.gz");
+    sh(&recorded, &format!("tar -xzf '{recording}'")).await.expect(0);
+    let cluster = restore(&recorded, &[]).await.0;
+    sh(&cluster, "quorate backup schedule --every 1h --to backups").await.expect(0);
+    cluster.until_logged("S1", "backup written").await;
+    roll_back(&cluster, &format!("{}; quorate backup create backups", adds(10))).await;
+    cluster.until_logged("S1", "another cluster writes").await;
+    sh(&cluster, &adds(20)).await.expect(0);
+    sh(&cluster, "quorate backup create backups").await.fails(1, "have not written");
+}
+
 /// Restores the first of two backups as the server R. The token `early` is in both, and `late` in the second.
 async fn rewound() -> Cluster {
     let mut cluster = Cluster::with(Setup { secured: true, ..Setup::bare(1) }).await;
