@@ -56,6 +56,8 @@ pub(crate) struct Backups {
     restore_from: Option<String>,
     /// The result of the last check of the location.
     verdict: watch::Sender<Verdict>,
+    /// The run after which the periodic check has found a gap in the archive. Only a new backup closes it.
+    gap_after: watch::Sender<Option<u64>>,
     /// Held during a backup, because each needs room for its snapshot file.
     writing: Mutex<()>,
     /// Held while a conflict is noted, because all notes use one temporary file.
@@ -77,6 +79,7 @@ impl Backups {
             credentials,
             restore_from,
             verdict: watch::Sender::default(),
+            gap_after: watch::Sender::default(),
             writing: Mutex::default(),
             noting: Mutex::default(),
             backed_up: std::sync::Mutex::default(),
@@ -260,7 +263,9 @@ impl Backups {
             // The guard needs them even if the next run is always due.
             self.read_members(&last).await;
         }
-        let is_due = schedule.is_due(&last, holder, self.node.wall()) || self.is_taken_for_lost(&last);
+        let has_gap = *self.gap_after.borrow() == Some(last.number);
+        let is_due =
+            schedule.is_due(&last, holder, self.node.wall()) || has_gap || self.is_taken_for_lost(&last);
         if !is_due && !self.lacks_a_voter(&last).await? {
             return Ok(());
         }

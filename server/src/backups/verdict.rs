@@ -25,6 +25,8 @@ pub(crate) struct Verdict {
     cleared: Option<String>,
     /// This cluster's last run, if another cluster has succeeded it in the destination of that run.
     succeeded_after: Option<u64>,
+    /// The same, if the archive has a gap after the newest backup there.
+    gap_after: Option<u64>,
 }
 
 impl Verdict {
@@ -71,7 +73,8 @@ impl Backups {
             let inputs =
                 self.pipeline.look(|reader| Ok((reader.settings()?.revision, reader.last_backup()?))).ok();
             if self.node.ready() && (inputs != checked || Instant::now() >= due) {
-                self.check_within(PERIOD, &mut cache).await;
+                let verdict = self.check_within(PERIOD, &mut cache).await;
+                self.gap_after.send_replace(verdict.gap_after);
                 checked = inputs;
                 due = Instant::now() + PERIOD;
             }
@@ -146,7 +149,15 @@ impl Backups {
         let restorable = head.and_then(|head| head.spans().pop()).map(|span| span.to).unwrap_or_default();
         let error = expected.and_then(|expected| shortfall(&location, head, expected, scheduled.as_deref()));
         let cleared = Some(location.to_string());
-        Ok(Verdict { error, restorable_ms: Some(restorable.time_ms), cleared, ..Verdict::default() })
+        let has_gap = own.is_some_and(|own| matches!(own.newest(), Err(LineageError::Gap(_))));
+        let gap_after = (has_gap && is_destination && run.is_done).then_some(run.number);
+        Ok(Verdict {
+            error,
+            restorable_ms: Some(restorable.time_ms),
+            cleared,
+            gap_after,
+            ..Verdict::default()
+        })
     }
 
     /// Whether this cluster was restored from that line.

@@ -70,6 +70,20 @@ async fn a_hole_in_the_archive_is_a_finding_until_the_next_backup() {
     assert!(!finds_no_restore(&cluster).await);
 }
 
+#[tokio::test]
+async fn a_part_that_has_vanished_causes_a_backup() {
+    let cluster = Cluster::start(1).await;
+    begin_archive(&cluster).await;
+    until_archived(&cluster, write(&cluster, "set hits 1").await).await;
+    let parts = sh(&cluster, "echo backups/archive-*/*/*").await.expect(0).stdout;
+    let revision = write(&cluster, "set hits 2").await;
+    until_archived(&cluster, revision).await;
+    sh(&cluster, &format!("rm {parts}")).await.expect(0);
+    // Without a changed setting, the next check comes after a minute.
+    cluster.soon("cluster set cluster-name shop").await;
+    until_archived(&cluster, revision).await;
+}
+
 /// The copy runs on the same machine, after the original.
 #[tokio::test]
 async fn an_exact_copy_deletes_no_backup_and_raises_the_alarm() {
