@@ -17,6 +17,8 @@ pub struct RestoreCheck {
     pub secret_file: Option<PathBuf>,
     /// The node's `--restore-from`.
     pub restore_from: Option<String>,
+    /// Whether the node was started with `--peers`, but has `--restore-from` only from its data directory.
+    pub is_only_stored: bool,
 }
 
 impl RestoreCheck {
@@ -33,6 +35,15 @@ impl RestoreCheck {
             unlisted.extend((!is_listed).then_some(member.name));
         }
         unlisted
+    }
+
+    /// Says why the node would not read its `--restore-from` at all.
+    pub(crate) fn flag_error(&self) -> Option<String> {
+        let from = self.restore_from.as_ref().filter(|_| self.is_only_stored)?;
+        Some(format!(
+            "--restore-from {from} is only stored in the data directory. After the loss of all disks, the peers would \
+             bootstrap an empty cluster. Pass the flag at every start, or remove it with --restore-from none"
+        ))
     }
 
     /// Says what is wrong with the secret. It reads the file again, which may have been replaced.

@@ -64,6 +64,7 @@ pub(super) async fn checkup(State(app): Shared, body: Body) -> Answer {
 pub(super) async fn measure(app: &App) -> Result<Report, ErrorResponse> {
     let mut report = report(&app.pipeline, &app.backups, app.options.certificate.as_ref()).await?;
     report.unlisted_members = app.options.restore_check.unlisted(&app.node).await;
+    report.restore_error = report.restore_error.take().or_else(|| app.options.restore_check.flag_error());
     report.secret_error = app.options.restore_check.secret_error(&app.node).await;
     if let Some(view) = &app.options.view {
         match view.managers().await {

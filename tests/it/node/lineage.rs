@@ -243,6 +243,16 @@ async fn the_commands_follow_the_lineage_through_a_restore() {
 }
 
 #[tokio::test]
+async fn the_doctor_reports_a_location_that_the_node_would_lose_with_its_disk() {
+    let site = Site::new().await;
+    site.boot(&["--restore-from", &site.backups]).await;
+    assert!(!site.finds("no_restore").await);
+    site.node().stop(Signal::TERM).await.expect(0);
+    site.boot(&[]).await;
+    assert!(site.finds("no_restore").await);
+}
+
+#[tokio::test]
 async fn the_doctor_reports_a_witness_that_would_block_a_restore() {
     let site = Site::production().await;
     let peers = addresses(&site.cluster, &["S1", "S2"]);

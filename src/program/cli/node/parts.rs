@@ -33,6 +33,7 @@ impl Parts {
         settings: &Settings,
         data: &Path,
         is_secured: bool,
+        omits_restore: bool,
         log: &LogFlags,
         file: Option<&Path>,
     ) -> Result<Self, CliError> {
@@ -41,6 +42,9 @@ impl Parts {
         let mut command = server_command(settings, data);
         if is_secured {
             command.extend(["--token-file".into(), store.token_file().into()]);
+        }
+        if omits_restore {
+            command.push("--restore-from-stored".into());
         }
         command.extend(log.arguments().map(OsString::from));
         let server = launched(&command, &Config::load(file, "server")?)?;

@@ -81,6 +81,13 @@ impl PeerFlags {
         location(config, "restore-from", self.restore_from.clone(), has_peers)
     }
 
+    /// Whether these flags would bootstrap an empty cluster, although the stored ones would restore.
+    pub(super) fn omits_restore(&self, config: &Config, settings: &Settings) -> Result<bool, CliError> {
+        Ok(settings.restore_from.is_some()
+            && !self.list(config, false)?.is_empty()
+            && self.restore_from(config, true)?.is_none())
+    }
+
     pub(super) fn clone_source(&self, config: &Config, has_peers: bool) -> Result<Choice, CliError> {
         location(config, "clone-from", self.clone_from.clone(), has_peers)
     }
