@@ -37,6 +37,9 @@ pub(in crate::cli) struct Survivor {
     pub(in crate::cli) revision: u64,
     pub(super) state_hash: String,
     pub(super) time_ms: u64,
+    /// The last revision that it knows to be committed.
+    #[serde(skip)]
+    pub(super) committed: u64,
     pub(super) checkpoint: Option<Checkpoint>,
     /// The term and the index of the entry that set `members` and `voters`.
     #[serde(skip)]
@@ -93,6 +96,7 @@ impl Survivor {
             revision: found.last.revision,
             state_hash: format!("{:032x}", found.last.hash),
             time_ms: found.last.time,
+            committed: found.committed.revision,
             checkpoint: found.checkpoints.last().map(|last| Checkpoint {
                 number: last.number,
                 revision: last.revision,
@@ -122,6 +126,7 @@ impl Survivor {
             revision: server.revision.unwrap_or_default(),
             state_hash: server.state_hash.unwrap_or_default(),
             time_ms: own.time_ms,
+            committed: server.revision.unwrap_or_default(),
             checkpoint: server.checkpoint,
             membership: membership_id(cluster),
             members: members
