@@ -212,3 +212,13 @@ async fn a_replay_requests_32_parts_at_once_and_gets_them_in_order() {
     let read = tokio::time::timeout(Duration::from_secs(60), reading).await.unwrap();
     assert_eq!(read, Vec::from_iter(parts.into_iter().map(entries)));
 }
+
+#[tokio::test]
+async fn overlapping_parts_in_cold_storage_do_not_fail_a_listing() {
+    let parts = [2, 3].map(|last| Part { first: 1, last, time_ms: last, bytes: 0 });
+    for (code, is_listed) in [("InvalidObjectState", true), ("AccessDenied", false)] {
+        let mock = Mock::start(None, move |_| Fate::Forbidden(code));
+        let archive = Archive::new(&open(&mock.url, &[]).unwrap(), CLUSTER);
+        assert_eq!(archive.find_conflict(&parts).await.is_ok(), is_listed, "{code}");
+    }
+}
