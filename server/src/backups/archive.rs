@@ -33,6 +33,9 @@ const RETRY: Duration = Duration::from_secs(2);
 /// How often the same part is tried before it gets later entries, and so another name. A failed write may have
 /// left its object, and each listing reads the parts that overlap. But that object may also be damaged.
 const ATTEMPTS: u32 = 32;
+/// The first write of a part of up to this many bytes gets only this long. Its connection may be dead, and the
+/// whole archive waits for it.
+const SMALL_PART: (usize, Duration) = (256 << 10, Duration::from_secs(30));
 /// Interval at which a lasting failure is reported.
 const REPORT: Duration = Duration::from_secs(60);
 
@@ -111,6 +114,11 @@ impl Pending {
     /// Whether it takes no more entries.
     fn is_full(&self) -> bool {
         self.bytes >= PART_BYTES || !self.attempts.is_multiple_of(ATTEMPTS)
+    }
+
+    fn time_limit(&self) -> Duration {
+        let (bytes, limit) = SMALL_PART;
+        if self.attempts <= 1 && self.bytes <= bytes { limit } else { STEP_LIMIT }
     }
 
     fn is_due(&self) -> bool {
@@ -234,7 +242,7 @@ impl Backups {
         pending.entries.hashes =
             hashes.filter(|(at, _)| (pending.part.first..=pending.part.last).contains(at)).collect();
         let writing = pending.archive.write(pending.part, &pending.entries);
-        limited(STEP_LIMIT, pending.archive.location(), writing).await?.map_err(failed)
+        limited(pending.time_limit(), pending.archive.location(), writing).await?.map_err(failed)
     }
 
     /// Whether the newest backup has vanished, for example with a volume. The parts are useless without it.
@@ -283,5 +291,22 @@ impl Backups {
     fn record_archive_failure(&self, cause: &str) {
         self.pipeline.metrics().backup_failures.inc();
         self.node.record_event(EventKind::BackupFailed.as_str(), cause);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_backup::{Credentials, Location};
+
+    use super::*;
+
+    #[test]
+    fn only_the_first_write_of_a_small_part_times_out_early() {
+        let archive = Archive::new(&Location::open("/backups", &Credentials::default()).unwrap(), "c1");
+        let end = End { index: 0, revision: 0, time: 0 };
+        for (attempts, bytes, is_early) in [(1, 100, true), (2, 100, false), (1, PART_BYTES, false)] {
+            let pending = Pending { attempts, bytes, ..Pending::new(String::new(), archive.clone(), end) };
+            assert_eq!(pending.time_limit() < STEP_LIMIT, is_early, "{attempts}, {bytes}");
+        }
     }
 }
