@@ -9,7 +9,7 @@ use quorate_cluster::message::bootstrap::Origin;
 use quorate_cluster::node::{Backups, LastState, Target};
 use quorate_machine::delta::{Command, SYSTEM_SERVICE};
 use quorate_machine::provenance::{Fork, Role};
-use quorate_machine::{GAP, Reader, Registry, SystemCommand};
+use quorate_machine::{BACKUP_CONTINUOUS, BACKUP_SCHEDULE, GAP, Reader, Registry, Settings, SystemCommand};
 use quorate_service::tables::Damage;
 use quorate_service::{Service as _, codec};
 use quorate_services::locks::{Locks, blockers};
@@ -142,6 +142,17 @@ async fn target(catalog: &Catalog, at: Option<Moment>, is_clone: bool) -> Result
     })
 }
 
+fn schedule_commands(settings: &Settings) -> Vec<Command> {
+    if settings.backup_schedule().is_none() {
+        return Vec::new();
+    }
+    let set = |name: &str| {
+        let command = SystemCommand::Set { name: name.to_owned(), value: settings.values.get(name)?.clone() };
+        Some(Command::sessionless(SYSTEM_SERVICE, codec::encode(&command)))
+    };
+    [BACKUP_CONTINUOUS, BACKUP_SCHEDULE].into_iter().filter_map(set).collect()
+}
+
 /// The usual advice is to name another backup, but the flags of a node name a destination.
 fn with_way_out(error: impl Into<RestoreError>) -> String {
     match error.into() {
@@ -186,6 +197,7 @@ impl StateBuilder {
             Ok(LastState {
                 authorities: reader.authority()?.map(|authority| authority.certificates).unwrap_or_default(),
                 scheduled_to: reader.settings()?.backup_schedule().map(|schedule| schedule.to),
+                schedule: schedule_commands(&reader.settings()?),
                 ..LastState::default()
             })
         })?;

@@ -195,12 +195,14 @@ async fn a_restore_goes_back_in_time_only_once_and_revives_no_token() {
     let at = site.set(100).await.to_string();
     site.run("token revoke app").await.expect(0);
     site.run("token create later --allow *=read").await.expect(0);
+    site.run(&format!("backup schedule --every 2h --continuous --to {}", site.backups)).await.expect(0);
     let mistake = site.set(0).await;
     let flags = ["--restore-from", &site.backups, "--at", &at];
     site.lose_disk().await;
     site.boot(&flags).await;
     assert_eq!((site.balance().await, site.has_token().await), (100, false));
     site.until_backed_up(&site.backups).await;
+    site.run("backup schedule").await.expect(0).says("every 2h");
     assert!(site.set(101).await > mistake + 1_000_000_000);
 
     site.lose_disk().await;

@@ -74,4 +74,6 @@ pub struct LastState {
     pub authorities: Vec<Vec<u8>>,
     /// The destination of its schedule.
     pub scheduled_to: Option<String>,
+    /// The commands that set its schedule and its archive; empty without a schedule.
+    pub schedule: Vec<Command>,
 }

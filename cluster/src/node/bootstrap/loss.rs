@@ -29,7 +29,7 @@ pub(super) const IF_IT_LIVES: &str =
 /// What this server has seen of the original.
 pub(super) struct Observation {
     cluster_id: String,
-    state: LastState,
+    pub(super) state: LastState,
     revision: u64,
     silent_since: Instant,
     has_lived: bool,

@@ -244,7 +244,11 @@ impl Bootstrap {
             fork.ended_tokens =
                 backups.ended_tokens(&target).await.inspect_err(|cause| backoff.record(cause))?;
         }
-        let initial = self.initial_cluster(members, Some(&target));
+        let mut initial = self.initial_cluster(members, Some(&target));
+        // An earlier state may name a former destination, which the next restore would not read.
+        if fork.role != Role::Clone && target.origin != target.end {
+            initial.commands.extend(seen.state.schedule.iter().cloned());
+        }
         // Otherwise a second loss before the first backup would undo the way back in time.
         if fork.role == Role::Successor && fork.at.is_some() {
             backups.record(&initial.cluster_id, &target).await.inspect_err(|cause| backoff.record(cause))?;
