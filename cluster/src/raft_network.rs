@@ -28,6 +28,7 @@ use tokio::time::Instant;
 
 use self::addresses::{Addresses, DialMember};
 use self::replication::Replication;
+pub(crate) use self::snapshots::snapshot_limit;
 use crate::acknowledged::Acknowledged;
 use crate::confirmations::{Confirmations, SendStamp};
 use crate::message::raft::HeartbeatReply;

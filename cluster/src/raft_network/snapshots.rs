@@ -31,6 +31,11 @@ const NO_ROOM_PAUSE: Duration = Duration::from_secs(5);
 /// How often a rejected size is offered again before a new file is written. Deletes may have shrunk it.
 const REPEATED_OFFERS: usize = 12;
 
+/// The time limit for writing or installing a snapshot of `bytes` bytes.
+pub(crate) fn snapshot_limit(bytes: u64) -> Duration {
+    INSTALL_TIMEOUT + Duration::from_secs(bytes / INSTALL_BYTES_PER_SECOND)
+}
+
 impl Link {
     /// Asks whether the peer has room for a snapshot of `bytes` bytes, and pauses if it has not.
     async fn offer(&self, lane: &Lane, bytes: u64) -> Result<bool, StreamingError<TypeConfig>> {
@@ -96,7 +101,6 @@ impl Link {
         // The node id keeps transfers from different primaries apart.
         let transfer =
             self.network.node << 32 | TRANSFERS.fetch_add(1, Ordering::Relaxed) & u64::from(u32::MAX);
-        let install_limit = INSTALL_TIMEOUT + Duration::from_secs(size / INSTALL_BYTES_PER_SECOND);
         let mut offset = 0;
         loop {
             let reading = blocking.run(move || {
@@ -109,7 +113,7 @@ impl Link {
             let next = offset + bytes.len() as u64;
             let last = next >= size;
             let chunk = SnapshotChunk { transfer, vote, offset, bytes: Bytes::from(bytes), last };
-            let limit = if last { install_limit } else { CHUNK_TIMEOUT };
+            let limit = if last { snapshot_limit(size) } else { CHUNK_TIMEOUT };
             let reply = lane.call(&piece(chunk), limit).await;
             if let Err(CallError::Peer(e)) = &reply
                 && e.code == Code::Failed

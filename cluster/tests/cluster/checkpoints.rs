@@ -145,3 +145,20 @@ async fn a_primary_with_a_damaged_state_transfers_leadership_and_is_repaired() {
     .await;
     cluster.finish().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_repair_may_take_as_long_as_its_pieces_keep_arriving() {
+    let cluster = three_at_a_checkpoint().await;
+    cluster.put_texts(45, 1 << 20).await;
+    pass_a_checkpoint(&cluster).await;
+    let [primary, damaged, _] = cluster.roles().await;
+    cluster.kill(&damaged).await;
+    cluster.damage(&damaged, "hits", 999);
+    cluster.start_ready(&damaged).await;
+    // The transfer takes 360 s.
+    cluster.net.limit(&primary, &damaged, 128 << 10);
+    pass_a_checkpoint(&cluster).await;
+    tokio::time::sleep(std::time::Duration::from_secs(365)).await;
+    eventually("it is repaired", async || tally::held(&cluster.node(&damaged), "hits") == 1).await;
+    cluster.finish().await;
+}

@@ -28,6 +28,7 @@ use quorate_machine::{Checkpoint, SystemCommand};
 use quorate_service::codec;
 use quorate_storage::raft_types::{NodeId, NodeInfo, Vote};
 use quorate_storage::state_machine::{Built, NotReplaced, State};
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::refusal_texts;
@@ -42,14 +43,13 @@ use crate::node::requests::proposer::Proposer;
 use crate::node::shared::core::Core;
 use crate::node::shared::lanes::Lanes;
 use crate::node::shared::lifecycle::Lifecycle;
+use crate::raft_network::snapshot_limit;
 
 /// Pause before the next comparison while no majority has reached the checkpoint.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause before the state is requested again. It is long because the primary writes a snapshot each
 /// time.
 const REPLACE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// Time limit for the primary to write and send the snapshot, and for building the tables from it.
-const SEND_TIMEOUT: Duration = Duration::from_secs(300);
 
 type Result<T> = std::result::Result<T, NodeError>;
 
@@ -107,6 +107,8 @@ pub(crate) struct Checkpoints {
     sending: tokio::sync::Mutex<()>,
     /// The state that this server has requested, ready to be installed.
     sent: Mutex<Option<Built>>,
+    /// Signals each piece of that state.
+    pieces: Notify,
     /// The checkpoint at which no hash has a majority; 0 if there is none.
     no_majority_at: AtomicU64,
     /// Whether the last difference was only in the texts of refusals ([`refusal_texts`]).
@@ -135,6 +137,7 @@ impl Checkpoints {
             comparing,
             sending,
             sent,
+            pieces: Notify::new(),
             no_majority_at,
             only_in_texts,
         }
@@ -243,9 +246,19 @@ impl Checkpoints {
         result.map_err(failed)
     }
 
-    /// Requests the primary's state at an entry after `above`, and installs it.
+    /// Requests the primary's state at an entry after `above`, and installs it. The transfer may take any
+    /// time, as long as its pieces keep arriving.
     async fn fetch_state(&self, id: NodeId, info: &NodeInfo, above: u64) -> std::result::Result<(), String> {
-        let answer = self.lanes.to(id, info).call(&Request::SendState { above }, SEND_TIMEOUT).await;
+        let bytes = self.state.read_sized(|_, size| size.snapshot_bytes()).map_err(|e| e.to_string())?;
+        let limit = snapshot_limit(bytes);
+        let stalled = async { while tokio::time::timeout(limit, self.pieces.notified()).await.is_ok() {} };
+        let lane = self.lanes.to(id, info);
+        let request = Request::SendState { above };
+        let answer = tokio::select! {
+            biased;
+            answer = lane.call(&request, Duration::MAX) => answer,
+            () = stalled => return Err(format!("the transfer has made no progress for {limit:?}")),
+        };
         match (answer, self.take_sent()) {
             (Ok(Reply::StateSent), Some(built)) => {
                 let replaced = self.state.replace(built).await;
@@ -271,6 +284,7 @@ impl Checkpoints {
             let text = "this server did not request the state, or already has it";
             return Err(NodeError::not_applied(Code::Refused, text));
         }
+        self.pieces.notify_one();
         let vote = chunk.vote;
         let Some(built) = snapshot_receiver::take_piece(&self.state, SENT_STATE, chunk).await? else {
             return Ok(None);
