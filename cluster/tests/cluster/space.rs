@@ -184,6 +184,25 @@ async fn a_small_snapshot_passes_between_low_disks() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_low_disk_keeps_a_received_snapshot_during_a_slow_build() {
+    let (cluster, _) = start(1).await;
+    let state = cluster.node("S1").state().clone();
+    let disk = cluster.disk("S1");
+    let (file, _) = state.snapshot_file().await.unwrap();
+    let received = state.incoming_file(1).unwrap();
+    disk.write(&received, &disk.fs().read(&file).unwrap());
+    disk.sim().set_free(Some(20 * MIB));
+    let hang = disk.hang(Part::Tables);
+    let (built, ()) = tokio::join!(state.build(received), async {
+        sleep(70 * SECOND).await;
+        drop(hang);
+    });
+    drop(built.unwrap());
+    disk.sim().set_free(None);
+    cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn writes_resume_when_the_log_and_snapshot_files_hold_the_space() {
     let (cluster, _) = start(1).await;
     let (node, disk) = (cluster.node("S1"), cluster.disk("S1"));

@@ -43,6 +43,8 @@ fn sweep(state: &State, before: &Seen, now: Instant) -> io::Result<Seen> {
         let path = dir.join(name?);
         let patience = match path.extension().and_then(|extension| extension.to_str()) {
             Some("snapshot") => INTERVAL,
+            // A received file does not grow either while the server checks it, which takes long if it is large.
+            Some("tmp") if state.write_time().is_some() => Duration::MAX,
             Some("tmp") => ABANDONED,
             _ => continue,
         };
