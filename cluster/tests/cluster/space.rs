@@ -142,6 +142,28 @@ async fn the_primary_writes_no_snapshot_for_a_dead_voter_and_one_for_a_voter_wit
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_primary_keeps_no_log_for_a_voter_without_room_for_its_snapshot() {
+    let (cluster, names) = start_with_a_server_behind().await;
+    cluster.disk(&names[2]).sim().set_free(Some(RESERVE + MIB / 2));
+    // The snapshot takes some time, as a large one does.
+    let hang = cluster.disk(&names[0]).hang(Part::Tables);
+    cluster.start(&names[2]).await;
+    sleep(3 * SECOND).await;
+    drop(hang);
+    let primary = cluster.node(&names[0]);
+    let last = cluster.status(&names[0]).last_log;
+    for _ in 0..150 {
+        tally::await_commit(&primary, tally::add("hits")).await;
+    }
+    // The pause after a slow flush is long.
+    sleep(60 * SECOND).await;
+    let is_purged = async || primary.state().log().purged().is_some_and(|id| id.index > last);
+    eventually("the log is purged", is_purged).await;
+    cluster.disk(&names[2]).sim().set_free(None);
+    cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_snapshot_uses_the_receivers_reserve_only_when_the_quorum_needs_it() {
     let (cluster, names) = start_with_a_server_behind().await;
     leave_half_a_snapshot(&cluster, &names[2..]).await;

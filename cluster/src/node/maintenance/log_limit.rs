@@ -113,9 +113,11 @@ impl LogLimit {
             return u64::MAX;
         }
         let applied = self.applied();
+        let purged = self.state.log().purged().map_or(0, |id| id.index);
         let mut purgeable = if is_sending { 0 } else { u64::MAX };
         for (id, index) in self.matched().into_iter().filter(|(_, index)| *index < applied) {
-            let is_seen = is_sending || before.contains_key(&id) && self.core.alive(id);
+            // The log is of no use to a member that has rejected its snapshot.
+            let is_seen = is_sending || before.contains_key(&id) && self.core.alive(id) && index >= purged;
             let seen = is_seen.then(Instant::now).or(before.get(&id).copied());
             if let Some(seen) = seen.filter(|seen| seen.elapsed() < RECEIVER_PATIENCE) {
                 receivers.insert(id, seen);
