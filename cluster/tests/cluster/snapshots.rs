@@ -177,6 +177,27 @@ async fn an_interrupted_snapshot_is_sent_again() {
     cluster.finish().await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_second_snapshot_waits_for_the_install_of_the_first() {
+    let (cluster, [primary, target, _]) = Cluster::three_by_role().await;
+    let node = cluster.node(&primary);
+    let (file, _) = node.state().snapshot_file().await.unwrap();
+    let bytes = Bytes::from(cluster.disk(&primary).fs().read(&file).unwrap());
+    let lane = cluster.lane(&target, node.node_id());
+    let vote = Vote::new_committed(cluster.status(&primary).term, node.node_id());
+    let [first, second] = [1, 2].map(|transfer| {
+        Request::Snapshot(SnapshotChunk { transfer, vote, offset: 0, bytes: bytes.clone(), last: true })
+    });
+    let hang = cluster.disk(&target).hang(Part::Tables);
+    let limit = Duration::from_secs(10);
+    let (first, second, ()) = tokio::join!(lane.call(&first, limit), lane.call(&second, limit), async {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        drop(hang);
+    });
+    assert!(first.is_ok() && second.is_ok(), "{first:?}, {second:?}");
+    cluster.finish().await;
+}
+
 /// A server rejects damaged snapshots and is not affected by them.
 #[tokio::test(start_paused = true)]
 async fn a_damaged_snapshot_is_rejected_and_the_server_keeps_running() {

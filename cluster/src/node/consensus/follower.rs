@@ -15,6 +15,7 @@ use openraft::raft::{
 use openraft::type_config::alias::SnapshotOf;
 use quorate_storage::raft_types::{LogId, Payload, SnapshotMeta, TypeConfig, Vote, term_of};
 use quorate_storage::state_machine::{INCOMING, SnapshotHandle, State};
+use tokio::sync::Mutex;
 
 use super::fencing::Fencing;
 use super::snapshot_receiver;
@@ -37,6 +38,9 @@ pub(crate) struct Follower {
     fencing: Arc<Fencing>,
     /// The number of transfers of leadership that a primary has announced to this server.
     transfers: AtomicU64,
+    /// Held from the last piece of a snapshot until its install has ended. A primary that loses its connection
+    /// meanwhile sends another one, and the memory has no room for a third copy of the tables.
+    installing: Mutex<()>,
 }
 
 impl Follower {
@@ -47,7 +51,15 @@ impl Follower {
         admission: Arc<Admission>,
         fencing: Arc<Fencing>,
     ) -> Self {
-        Self { core, lifecycle, state, admission, fencing, transfers: AtomicU64::new(0) }
+        Self {
+            core,
+            lifecycle,
+            state,
+            admission,
+            fencing,
+            transfers: AtomicU64::new(0),
+            installing: Mutex::default(),
+        }
     }
 
     pub(crate) async fn vote(&self, request: VoteRequest) -> Result<VoteResponse<TypeConfig>> {
@@ -175,6 +187,7 @@ impl Follower {
     pub(crate) async fn take_snapshot(&self, chunk: SnapshotChunk) -> Result<Option<Vote>> {
         let vote = chunk.vote;
         let transfers = self.transfers.load(Ordering::Relaxed);
+        let _alone = if chunk.last { Some(self.installing.lock().await) } else { None };
         let Some(built) = snapshot_receiver::take_piece(&self.state, INCOMING, chunk).await? else {
             return Ok(None);
         };

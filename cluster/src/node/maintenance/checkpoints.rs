@@ -249,6 +249,8 @@ impl Checkpoints {
     /// Requests the primary's state at an entry after `above`, and installs it. The transfer may take any
     /// time, as long as its pieces keep arriving.
     async fn fetch_state(&self, id: NodeId, info: &NodeInfo, above: u64) -> std::result::Result<(), String> {
+        // The tables of an attempt that ended too late would stay in memory beside the new ones.
+        self.take_sent();
         let bytes = self.state.read_sized(|_, size| size.snapshot_bytes()).map_err(|e| e.to_string())?;
         let limit = snapshot_limit(bytes);
         let stalled = async { while tokio::time::timeout(limit, self.pieces.notified()).await.is_ok() {} };
