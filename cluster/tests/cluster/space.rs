@@ -106,12 +106,12 @@ async fn a_nearly_full_follower_takes_large_writes_only_when_the_quorum_needs_it
     cluster.finish().await;
 }
 
-/// Like [`start`]. The last server is down, and needs a snapshot with 1 MiB and 150 hits.
+/// Like [`start`]. The last server is down, and needs a snapshot with 2 MiB and 150 hits.
 async fn start_with_a_server_behind() -> (Cluster, Vec<String>) {
     let (cluster, names) = start(3).await;
     let (primary, last) = (cluster.node(&names[0]), cluster.status(&names[2]).last_log);
     cluster.kill(&names[2]).await;
-    put_mib(&primary).await;
+    cluster.put_texts(2, MIB as usize).await;
     for _ in 0..150 {
         tally::await_commit(&primary, tally::add("hits")).await;
     }
@@ -166,7 +166,7 @@ async fn the_primary_keeps_no_log_for_a_voter_without_room_for_its_snapshot() {
 #[tokio::test(start_paused = true)]
 async fn a_snapshot_uses_the_receivers_reserve_only_when_the_quorum_needs_it() {
     let (cluster, names) = start_with_a_server_behind().await;
-    leave_half_a_snapshot(&cluster, &names[2..]).await;
+    leave_part_of_a_snapshot(&cluster, &names[2..]).await;
     cluster.start(&names[2]).await;
     sleep(20 * SECOND).await;
     assert!(cluster.status(&names[2]).last_log < 150, "it has used its reserve");
@@ -181,14 +181,32 @@ async fn a_snapshot_uses_the_receivers_reserve_only_when_the_quorum_needs_it() {
 #[tokio::test(start_paused = true)]
 async fn a_cluster_that_its_own_data_has_filled_sends_a_snapshot() {
     let (cluster, names) = start_with_a_server_behind().await;
-    leave_half_a_snapshot(&cluster, &names[..2]).await;
+    leave_part_of_a_snapshot(&cluster, &names[..2]).await;
     cluster.start(&names[2]).await;
     eventually("it catches up", async || tally::held(&cluster.node(&names[2]), "hits") == 150).await;
     names.iter().for_each(|name| cluster.disk(name).sim().set_free(None));
     cluster.finish().await;
 }
 
-async fn leave_half_a_snapshot(cluster: &Cluster, names: &[String]) {
+#[tokio::test(start_paused = true)]
+async fn the_room_for_the_file_of_a_snapshot_is_enough_to_build_its_tables() {
+    let (cluster, _) = start(1).await;
+    cluster.put_texts(4, MIB as usize).await;
+    let state = cluster.node("S1").state().clone();
+    let disk = cluster.disk("S1");
+    let (file, _) = state.snapshot_file().await.unwrap();
+    let bytes = disk.fs().read(&file).unwrap();
+    disk.fs().remove_file(&file).unwrap();
+    disk.sim().set_free(Some(RESERVE + 6 * MIB));
+    state.make_room_to_receive(bytes.len() as u64).unwrap();
+    let received = state.incoming_file(1).unwrap();
+    disk.write(&received, &bytes);
+    drop(state.build(received).await.unwrap());
+    disk.sim().set_free(None);
+    cluster.finish().await;
+}
+
+async fn leave_part_of_a_snapshot(cluster: &Cluster, names: &[String]) {
     // The second round makes up for what the log has given back.
     for _ in 0..2 {
         names.iter().for_each(|name| cluster.disk(name).sim().set_free(Some(RESERVE + MIB / 2)));

@@ -137,10 +137,16 @@ impl State {
     pub fn make_room_to_receive(&self, bytes: u64) -> io::Result<()> {
         // Only the file shows what its tables need. So one transfer can be in vain, but no second one.
         let for_tables = self.shared.build_room.load(Ordering::Relaxed).max(snapshot::STEP_BYTES);
-        let check = || self.check_room(bytes.saturating_add(for_tables.min(bytes)));
+        let check = || self.check_room(bytes.saturating_add(self.beyond_reserve(for_tables.min(bytes))));
         check().or_else(|error| {
             remove_finished(&**self.fs(), &self.snapshots_dir()).map_or(Err(error), |()| check())
         })
+    }
+
+    /// What a build of `bytes` needs besides the reserve, of which it may borrow half until its file is gone.
+    /// When the data has filled a disk, only the room for the file is certain to be left.
+    fn beyond_reserve(&self, bytes: u64) -> u64 {
+        bytes.saturating_sub(self.reserve() / 2)
     }
 
     /// The path for a snapshot that openraft receives.
@@ -190,7 +196,7 @@ impl State {
         let verified = Verified::new(fs, file)?;
         let room = verified.room_to_move()?;
         self.shared.build_room.store(room, Ordering::Relaxed);
-        self.check_room(room)?;
+        self.check_room(self.beyond_reserve(room))?;
         let dir = self.shared.dir.join(format!("state-{}", next_number(fs, &self.shared.dir)?));
         // The snapshot has been verified, so only the disk can still fail.
         let store = self.write_tables(&verified, &dir).inspect_err(|error| {
