@@ -177,6 +177,29 @@ async fn a_snapshot_uses_the_receivers_reserve_only_when_the_quorum_needs_it() {
     cluster.finish().await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_stall_gives_snapshots_half_of_a_reserve_that_is_smaller_than_the_data() {
+    let cluster =
+        Cluster::start_with(Options { servers: 3, disk_reserve: 8 * MIB, ..Options::plain() }).await;
+    cluster.finalize().await;
+    cluster.put_texts(20, MIB as usize).await;
+    let [name, followers @ ..] = cluster.roles().await;
+    let primary = cluster.node(&name);
+    primary.state().flush().await.unwrap();
+    // The later rounds make up for what the log has given back.
+    for _ in 0..3 {
+        cluster.disk(&name).sim().set_free(Some(40 * MIB));
+        sleep(10 * SECOND).await;
+    }
+    assert_eq!(primary.state().reserve(), 8 * MIB);
+    let hangs = followers.map(|name| cluster.disk(&name).hang(Part::Log));
+    primary.propose(tally::add("hits"), within(1000)).await.unwrap_err();
+    eventually("snapshots get more room", async || primary.state().reserve() == 4 * MIB).await;
+    drop(hangs);
+    cluster.disk(&name).sim().set_free(None);
+    cluster.finish().await;
+}
+
 /// Writes stop a moment too late, so the room that was kept for a snapshot is not quite there.
 #[tokio::test(start_paused = true)]
 async fn a_cluster_that_its_own_data_has_filled_sends_a_snapshot() {

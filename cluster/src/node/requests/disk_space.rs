@@ -166,7 +166,7 @@ impl DiskSpace {
 
     /// Whether a stall would give snapshots more room.
     pub(crate) fn is_near_reserve(&self) -> bool {
-        !self.is_low() && self.free() / 2 < self.reserve
+        !self.is_low() && self.free() / 2 < self.reserve()
     }
 
     /// Records whether the primary cannot commit. Snapshots may then use a part of the reserve.
