@@ -372,9 +372,10 @@ for worker in workers:
         assert (child.communicate(timeout=120)[0], child.returncode) == (printed, 0)
 
 
-@pytest.mark.parametrize("before", ["worker.run()", "signal.raise_signal(signal.SIGTERM)"])
+@pytest.mark.parametrize("before", ["worker.run()", "signal.raise_signal(signal.SIGTERM); time.sleep(1)"])
 def test_a_signal_that_stops_no_worker_ends_the_program(quorate_cluster, name, before):
     code = f"""
+import time
 worker = client.queue({name!r}).worker(print, lease=60, until_empty=True)
 worker.stop_on(signal.SIGTERM)
 {before}
@@ -383,6 +384,19 @@ signal.raise_signal(signal.SIGTERM)
 """
     with python(code, quorate_cluster) as child:
         assert (child.communicate(timeout=120)[0], child.returncode) == ("alive\n", -signal.SIGTERM)
+
+
+def test_a_signal_that_arrives_twice_lets_the_job_finish(quorate_cluster, client, name):
+    number = client.queue(name).submit("x")
+    code = f"""
+quorate._runtime.signals._ECHO = 600
+worker = client.queue({name!r}).worker(lambda job: [signal.raise_signal(signal.SIGTERM) for _ in "12"], lease=60)
+worker.stop_on(signal.SIGTERM)
+worker.run()
+"""
+    with python(code, quorate_cluster) as child:
+        assert child.wait(120) == 0
+    assert client.queue(name).job(number)["state"] == "done"
 
 
 def test_ctrl_c_can_stop_a_worker_of_asyncio_after_its_job(quorate_cluster, client, name):

@@ -4,11 +4,13 @@ import { isRefusal, QuorateError } from "./errors.js";
 import type { OnFailure } from "./job.js";
 import { GRACE_MS, Member, PAUSE_MS, type Worker } from "./member.js";
 import type { Replies } from "./schema.js";
-import { duration, follow, sleep, Stopwatch, within } from "./time.js";
+import { after, duration, follow, sleep, Stopwatch, within } from "./time.js";
 
 /** A handler that blocks the event loop also blocks the heartbeats. */
 const DEFAULT_LEASE_MS = 30_000;
 const CONCURRENCY_MAX = 2_048;
+/** A signal to a process group arrives twice if a parent such as npm forwards it. */
+const ECHO_MS = 1_000;
 /** The workers of a killed process count until their leases end. */
 const JOIN_AGAIN = ["unknown_member", "worker_exists", "too_many_workers"];
 
@@ -25,7 +27,7 @@ export interface WorkOptions {
     untilEmpty?: boolean | undefined;
     /** Stops the worker after its current jobs. */
     signal?: AbortSignal | undefined;
-    /** On Node: the process signals that act like `signal`, such as `["SIGTERM"]`. A second one ends the process. */
+    /** On Node: the process signals that act like `signal`, such as `["SIGTERM"]`. A repeat after 1 s ends the process. */
     stopOn?: readonly string[] | undefined;
     /** Gets each failure after which the worker tries again. */
     onError?: ((error: QuorateError) => void) | undefined;
@@ -34,7 +36,7 @@ export interface WorkOptions {
 }
 
 type Setup = Pick<Worker, "connection" | "fences" | "queue" | "handler">;
-type Emitter = Record<"once" | "off", (name: string, listener: () => void) => unknown>;
+type Emitter = Record<"on" | "off", (name: string, listener: () => void) => unknown>;
 
 /** Runs a worker until it is stopped, or the cluster refuses it. */
 export async function work(setup: Setup, options: WorkOptions): Promise<void> {
@@ -68,8 +70,18 @@ function onSignals(names: readonly string[], stop: () => void): () => void {
     if (!Array.isArray(names) || names.some((name) => !/^SIG[A-Z0-9]+$/.test(String(name))))
         throw new TypeError('stopOn must be a list such as ["SIGTERM"]');
     if (names.length > 0 && !process) throw new TypeError("stopOn needs Node; use signal");
-    for (const name of names as string[]) process?.once(name, stop);
-    return () => (names as string[]).forEach((name) => process?.off(name, stop));
+    const cancels: (() => void)[] = [];
+    for (const name of names as string[]) {
+        const remove = () => void process?.off(name, listener);
+        const listener = () => {
+            stop();
+            cancels.push(after(ECHO_MS, remove));
+        };
+        // Not `once`: libraries such as execa kill the process if they find no listener beside their own.
+        process?.on(name, listener);
+        cancels.push(remove);
+    }
+    return () => cancels.forEach((cancel) => cancel());
 }
 
 async function run(worker: Worker, given: string | undefined): Promise<void> {

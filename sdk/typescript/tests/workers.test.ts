@@ -174,6 +174,21 @@ test("stopOn lets the running jobs finish, and then removes its listener", async
     expect(process.listenerCount("SIGUSR2")).toBe(listeners);
 });
 
+test("stopOn still listens right after a signal, and leaves a later one to the process", async () => {
+    const queue = connect().queue("echo");
+    const id = await queue.submit("", { attempts: 1 });
+    const others = process.listenerCount("SIGUSR2");
+    const own = () => process.listenerCount("SIGUSR2") - others;
+    const handler = async () => {
+        process.emit("SIGUSR2");
+        const atFirst = own();
+        await expect.poll(own).toBe(0);
+        return atFirst;
+    };
+    await queue.work(handler, { stopOn: ["SIGUSR2"] });
+    expect((await queue.job(id)).result).toBe("1");
+});
+
 test("a dead letter keeps the cause of its error", async () => {
     const queue = connect().queue("causes");
     const id = await queue.submit("", { attempts: 1 });

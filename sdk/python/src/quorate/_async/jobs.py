@@ -103,7 +103,7 @@ class AsyncWorker:
         """Calls `stop` on these signals. Call it on the main thread.
 
         A handler that the program has set before still runs. The signal has its earlier effect if it is
-        repeated, if all its workers have ended, and in a forked child.
+        repeated after a second, if all its workers have ended, and in a forked child.
         """
         for number in signals:
             stop_on(number, self._stop_by_signal)

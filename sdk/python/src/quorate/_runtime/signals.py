@@ -1,14 +1,19 @@
 """Stops workers on a signal, without taking that signal from each other or from the program."""
 
 import asyncio
+import math
 import os
 import signal
+import time
 from collections.abc import Callable
 from types import FrameType
 from weakref import WeakMethod
 
 # A method that stops a worker. It returns False if that worker has already ended.
 Stop = Callable[[], bool]
+# A signal to a process group arrives twice if a parent such as `uv run` forwards it. So a repeat within this
+# many seconds is the same signal.
+_ECHO = 1
 
 
 def stop_on(number: int, stop: Stop) -> None:
@@ -26,15 +31,19 @@ class _Handler:
     def __init__(self, number: int) -> None:
         self.stops: list[WeakMethod[Stop]] = []
         self._number = number
+        self._stopped_at = -math.inf
         self._earlier = signal.getsignal(number) or signal.SIG_DFL
         if hasattr(os, "register_at_fork"):
             os.register_at_fork(after_in_child=self._retire)
 
     def __call__(self, number: int, frame: FrameType | None) -> None:
-        stopping = sum(stop() for each in self.stops if (stop := each()))
-        was_current = self._retire()
-        if stopping and _interrupts(self._earlier):
+        if sum(stop() for each in self.stops if (stop := each())):
+            self._stopped_at = time.monotonic()
+        # Only now, because the repeat can interrupt this call.
+        self.stops = []
+        if time.monotonic() < self._stopped_at + _ECHO and _interrupts(self._earlier):
             return
+        was_current = self._retire()
         if callable(self._earlier):
             self._earlier(number, frame)
         elif was_current:
