@@ -6,6 +6,7 @@
 import { ignoreFailure, type QuorateError, type RefusedError, isRefusal } from "./errors.js";
 import { type Claim, type Handler, JobRun, type OnFailure, type Outcome, TRUNCATED } from "./job.js";
 import { isOfRequest, Link, type Post, type Standing } from "./link.js";
+import { platform } from "./platform.js";
 import type { Replies } from "./schema.js";
 import { StandIn } from "./standin.js";
 import { countDown, msUntil, onAbort, sleep, Stopwatch, within } from "./time.js";
@@ -79,7 +80,10 @@ export class Member {
 
     async serve(): Promise<void> {
         const { connection, signal, onError } = this.#worker;
+        // The jobs that ran at the last uncaught error. Programs often close their client after one.
+        let suspects: JobRun[] = [];
         const cancels = [
+            platform.onCrash(() => (suspects = [...this.#jobs.keys()])),
             onAbort(signal, () => this.#heartbeatSoon()),
             onAbort(connection.closing, () => this.#loseAll("the client is closed")),
         ];
@@ -106,6 +110,8 @@ export class Member {
             this.#standIn.close();
             this.#loseAll("the worker is no longer a member of its queue");
             await within(Promise.all(this.#jobs.values()), { deadline: performance.now() + GRACE_MS });
+            // If such a job returned to the queue, it could end every worker without ever using an attempt.
+            if (connection.closing.aborted && suspects.some(({ loss }) => loss)) mayLeave = false;
             if (mayLeave) await this.#leave().catch(ignoreFailure);
         }
     }

@@ -55,6 +55,8 @@ export interface Platform {
     lookUp?(servers: string[]): Promise<unknown>;
     /** Connects to a thread that can keep a worker's lease, if there is one. */
     openStandIn?(): StandInChannel | undefined;
+    /** Calls `callback` for each uncaught error. Returns a function that cancels this. */
+    onCrash(callback: () => void): () => void;
     /** Reports a mistake that does not stop the program. */
     warn(message: string): void;
     /** Runs `task` after the code that is ready to run, so that its calls can share a request. */
@@ -89,6 +91,7 @@ export const platform: Platform = {
             throw new TypeError("the option tokenFile needs Node; in a browser, use token");
         return { ...settings, fetch: (url, init) => fetch(url, init), close: () => {} };
     },
+    onCrash: () => () => {},
     warn: (message) => console.warn(`Quorate: ${message}`),
     // Not a timer: a hidden tab runs those only once a second.
     defer: (task) => queueMicrotask(task),

@@ -273,3 +273,28 @@ test.concurrent(
         expect((await run(process.execPath, ["-e", program], {}, shared.project)).stdout).toBe("done\n");
     },
 );
+
+test.concurrent.for(["uncaughtException", "unhandledRejection"])(
+    "a job uses its attempt if the program closes its client at an %s",
+    async (event, { expect }) => {
+        await using client = new Client(shared.plain, { timeoutMs: 60_000 });
+        const queue = client.queue(event);
+        const id = await queue.submit("", { attempts: 1 });
+        const program = `const client = new (require("quorate").Client)("${shared.plain}");
+        process.once("${event}", () => client.close());
+        const crash = (job) => new Promise((end) => ((job.signal.onabort = end), Promise.reject(new Error())));
+        client.queue("${event}").work(crash, { leaseMs: 5_000, untilEmpty: true });`;
+        await run(process.execPath, ["-e", program], {}, shared.project);
+        await expect.poll(async () => (await queue.job(id)).state).not.toBe("running");
+        expect((await queue.job(id)).state).toBe("dead");
+    },
+);
+
+test.concurrent("a worker hides no rejection from Node", async ({ expect }) => {
+    const program = `const queue = new (require("quorate").Client)("${shared.plain}", { timeoutMs: 60_000 }).queue("hidden");
+    process.once("unhandledRejection", () => {});
+    process.on("uncaughtException", ({ message }) => console.log(message));
+    const reject = () => ["first", "second"].forEach((text) => Promise.reject(new Error(text)));
+    queue.submit("").then(() => queue.work(reject, { untilEmpty: true }));`;
+    expect((await run(process.execPath, ["-e", program], {}, shared.project)).stdout).toBe("second\n");
+});

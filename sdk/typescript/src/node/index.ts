@@ -2,6 +2,7 @@
 
 import { type Network, type Platform, platform, type Settings } from "../platform.js";
 import { Semaphore } from "../semaphore.js";
+import { onCrash } from "./crashes.js";
 import { Pool } from "./fetch.js";
 import { lookUp } from "./lookup.js";
 import { completeSettings } from "./settings.js";
@@ -18,6 +19,7 @@ Object.assign(platform, {
     },
     lookUp,
     openStandIn,
+    onCrash,
     warn: (message) => process.emitWarning(message, "QuorateWarning"),
     defer: (task) => void realSetImmediate(task),
     maxQueries: 128,
