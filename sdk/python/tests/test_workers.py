@@ -11,7 +11,7 @@ import time
 import pytest
 
 import quorate
-from quorate._engine import hold
+from quorate._engine import hold, member
 from quorate._runtime.blocking import drive
 from quorate._runtime.threads import ThreadRuntime
 from support import claims, python, until
@@ -431,6 +431,36 @@ def test_closing_the_client_costs_no_attempt(quorate_cluster, client, name, is_c
     asyncio.run(work())
     until(lambda: client.queue(name).job(number)["state"] != "running")
     assert client.queue(name).job(number)["state"] == "ready"
+
+
+@pytest.mark.parametrize("concurrency", [1, 2])
+@pytest.mark.parametrize("is_cancelled", [False, True])
+def test_a_finished_job_does_not_return_to_the_queue(quorate_cluster, name, monkeypatch, concurrency, is_cancelled):
+    complete, leave = member.complete, member.Member.leave
+    reporting, leaving = asyncio.Event(), asyncio.Event()
+
+    async def slow_complete(*args):
+        reporting.set()
+        await leaving.wait()
+        await asyncio.sleep(0.1)
+        return await complete(*args)
+
+    async def work():
+        async with quorate_cluster.async_client() as own:
+            run = asyncio.create_task(own.queue(name).worker(repr, lease=60, concurrency=concurrency).run())
+            await reporting.wait()
+            if is_cancelled:
+                run.cancel()
+                await asyncio.wait([run])
+        await asyncio.wait([run])
+
+    monkeypatch.setattr(member, "complete", slow_complete)
+    # A busy machine may need longer for the report than a worker waits.
+    monkeypatch.setattr(member.Member, "leave", lambda self, *_: leaving.set() or leave(self, 120))
+    with quorate_cluster.client() as client:
+        number = client.queue(name).submit("x")
+        asyncio.run(work())
+        assert client.queue(name).job(number)["state"] == "done"
 
 
 def test_a_job_in_a_process_pool_is_not_lost_and_drops_no_writes(quorate_cluster, client, name):

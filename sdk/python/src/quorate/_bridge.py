@@ -136,6 +136,9 @@ class AsyncBridge(_Base):
         result, exit = (None, None) if task.cancelled() else task.result()
         if exit:
             raise exit
+        if not job._has_seen_loss and not task.cancelled():
+            # The handler has returned before a loss could reach it, so the cluster decides.
+            job._lost_at = None
         return result
 
     def start(self, work: Callable[[Unpack[Args]], Coroutine[Any, Any, None]], *args: Unpack[Args]) -> None:

@@ -29,6 +29,9 @@ class Engine:
         self.transport = Transport(runtime, cluster)
         self._sessions = Sessions(runtime, self.transport, cluster.session_ttl_ms)
         self.command = Commands(runtime, self.transport, self._sessions).run
+        self.is_closing = False
+        # What `close` calls first, because a worker needs the session and its fences for its last reports.
+        self.workers: set[Release] = set()
         # What `close` calls to give back the locks and leases.
         self.releases: set[Release] = set()
         # The claims of locks, oldest first. Their polls may take half of the open files, and renewals a quarter.
@@ -42,23 +45,25 @@ class Engine:
             log.warning("lease will not be renewed: Python cannot start a thread; call the client before main returns")
         return task
 
-    @property
-    def is_closing(self) -> bool:
-        return self._sessions.is_closed
-
     async def close(self) -> None:
-        """Ends the leases and the session, and then all calls, tasks and sockets."""
-        was_closing, self._sessions.is_closed = self._sessions.is_closed, True
+        """Ends the workers, the leases and the session, and then all calls, tasks and sockets."""
+        was_closing, self.is_closing = self.is_closing, True
         try:
             with suppress(Stopped):
                 # The end of the first `close` ends this sleep.
                 await (self.runtime.sleep(FAREWELL) if was_closing else self._release_all())
         finally:
+            self._sessions.is_closed = True
             await self.runtime.close()
 
     async def _release_all(self) -> None:
+        await self._release(*self.workers.copy())
+        self._sessions.is_closed = True
+        await self._release(self._sessions.end, *self.releases.copy())
+
+    async def _release(self, *releases: Release) -> None:
         deadline = time.monotonic() + FAREWELL
-        queue = [(release, Flag(self.runtime)) for release in (self._sessions.end, *self.releases.copy())]
+        queue = [(release, Flag(self.runtime)) for release in releases]
         flags = [done for _, done in queue]
         for _ in range(min(len(queue) - 1, _FAREWELL_TASKS)):
             self.runtime.spawn(partial(_release_each, queue, deadline))

@@ -7,6 +7,7 @@ import math
 import os
 import secrets
 import time
+from asyncio import CancelledError
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -58,6 +59,8 @@ class _Held:
         self.link = link
         # The handler's end and the time limit compete for the one report.
         self._reports = [None]
+        # Whether its handler has ended, and the outcome is on its way.
+        self.is_reporting = False
 
     def may_report(self) -> bool:
         """Returns True only once."""
@@ -100,7 +103,7 @@ class Member:
         self._patience = Patience(engine.runtime, "worker", post.name)
         # The error that ends the worker.
         self._error: Error | None = None
-        engine.releases.add(self.leave)
+        engine.workers.add(self.leave)
 
     def stop(self) -> None:
         self._is_stopping = True
@@ -181,7 +184,13 @@ class Member:
         """Reports a handler's result or failure, unless its job is lost. If that ends the worker, `next` raises."""
         held = self._jobs.get(job.token)
         if held and held.may_report():
-            await self._settle(held, outcome)
+            try:
+                held.is_reporting = True
+                await self._settle(held, outcome)
+            except (CancelledError, KeyboardInterrupt, SystemExit):
+                # The work is done, and must not run again because the worker was interrupted.
+                self._engine.runtime.spawn(partial(self._settle, held, outcome))
+                raise
         elif self._overdue.pop(job.token, None):
             self._heartbeat_soon()
 
@@ -191,8 +200,10 @@ class Member:
         try:
             is_reported = (is_overdue or not job._is_void) and await self._insist(held, outcome)
         except Error as error:
+            held.is_reporting = False
             self._end_with(error)
             return
+        held.is_reporting = False
         if not is_reported and not self._error:
             log.warning("job lost: %d: it was cancelled, or the worker's lease has ended", job.id)
         self._jobs.pop(job.token, None)
@@ -252,11 +263,12 @@ class Member:
 
     async def leave(self, timeout: float = 2 * FAREWELL) -> None:
         """Stops the handlers, and returns their jobs to the queue. `run` and the client's `close` may both call it."""
-        link, jobs = self._link, [held.job for held in self._jobs.copy().values()]
+        link, all_held = self._link, self._jobs.copy().values()
+        jobs = [held.job for held in all_held]
         self._limits.cancel()
         self._end_with(closed())
         deadline = time.monotonic() + timeout / 2
-        while not all(job._has_ended for job in jobs) and time.monotonic() < deadline:
+        while any(held.is_reporting or not held.job._has_ended for held in all_held) and time.monotonic() < deadline:
             await self._engine.runtime.sleep(0.01)
         # The next job of a key must not start beside a handler that runs on. It waits for the lease instead.
         keyed = [job for job in (*jobs, *self._overdue.copy().values()) if job.key is not None and not job._has_ended]
@@ -265,7 +277,7 @@ class Member:
                 await link.renew(keyed, takes_jobs=False, timeout=FAREWELL, last=True)
         elif link:
             await link.leave(jobs)
-        self._engine.releases.discard(self.leave)
+        self._engine.workers.discard(self.leave)
 
     async def _join(self) -> Link:
         post, sent = self._post, clock()
@@ -286,7 +298,8 @@ class Member:
     def _halt(self, *, forget: bool) -> None:
         """Ends the jobs and the tasks. With `forget`, `next` joins again, on another thread perhaps at once."""
         for held in self._jobs.copy().values():
-            held.job._lose()
+            if not held.is_reporting:
+                held.job._lose()
         for task in filter(None, (self._heartbeats, self._events)):
             task.cancel()
         if self._stand_in:
