@@ -463,6 +463,18 @@ def test_a_finished_job_does_not_return_to_the_queue(quorate_cluster, name, monk
         assert client.queue(name).job(number)["state"] == "done"
 
 
+def test_a_fenced_worker_returns_its_job_with_its_progress(client, name):
+    def handler(job):
+        lock.release()
+        job.progress("half")
+        until(lambda: job.lost)
+
+    number = client.queue(name).submit("x")
+    with client.lock(name, ttl=600) as lock, pytest.raises(quorate.RefusedError):
+        lock.client.queue(name).worker(handler, lease=9, concurrency=2).run()
+    until(lambda: client.queue(name).job(number)["progress"] == "half")
+
+
 def test_a_job_in_a_process_pool_is_not_lost_and_drops_no_writes(quorate_cluster, client, name):
     number = client.queue(name).submit("x", attempts=1)
     code = f"""

@@ -115,14 +115,16 @@ export class Link {
         await this.#command("quorate-queues", "postpone", { ...this.#attempt(job), delay_ms });
     }
 
-    async leave(): Promise<void> {
-        // Without fences, it also returns the jobs after a lock is lost.
-        await this.#post.connection.command(
-            "jobs",
-            "leave",
-            { member: this.#member },
-            { ...this.#options, fences: [] },
-        );
+    leave(): Promise<void> {
+        return this.#command("jobs", "leave", { member: this.#member });
+    }
+
+    /** Returns a link that can also give the jobs back after a lock is lost. */
+    unfenced(): Link {
+        const link = new Link({ ...this.#post, fences: [] }, this.#member);
+        link.after = this.after;
+        link.#hasTake = this.#hasTake;
+        return link;
     }
 
     get #own() {

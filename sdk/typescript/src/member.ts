@@ -122,9 +122,10 @@ export class Member {
         // The next job of a key must not start beside a handler that runs on. It waits for the lease instead.
         const keyed = jobs.filter(({ claim, hasEnded }) => claim.key !== null && !hasEnded);
         const others = jobs.filter((job) => !keyed.includes(job));
+        const link = this.#link.unfenced();
         if (keyed.length > 0 || others.some(({ progress }) => progress))
-            await this.#link.renew(keyed, others, false, true).catch(ignoreFailure);
-        if (keyed.length === 0) await this.#link.leave();
+            await link.renew(keyed, others, false, true).catch(ignoreFailure);
+        if (keyed.length === 0) await link.leave();
     }
 
     get #capacity(): number {

@@ -248,6 +248,7 @@ test.concurrent.for([
     ["closed", undefined],
     ["closed", "key"],
     ["fenced", undefined],
+    ["fenced", "key"],
 ] as const)("a worker that is %s costs no attempt, with the key %s", async ([how, key], { expect }) => {
     await using client = new Client(shared.plain, { timeoutMs: 60_000 });
     await using own = new Client(shared.plain, { timeoutMs: 60_000 });

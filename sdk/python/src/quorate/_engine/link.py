@@ -26,7 +26,7 @@ class Link:
         self._queue = queue
         self._member = member
         self._timeout = timeout
-        # All commands carry them, except `leave`, which returns the jobs after a fence is lost.
+        # All commands carry them, except those of `leave`, which returns the jobs after a fence is lost.
         self._fences = fences
         # Whether the cluster has `take` and `renew`. Its first answer decides for the whole membership.
         self._has_take: bool | None = None
@@ -132,8 +132,15 @@ class Link:
 
     async def leave(self, jobs: Sequence[Job]) -> None:
         """Returns the jobs to the queue, with their progress. If this fails, the lease expires by itself."""
-        if any(job._progress for job in jobs):
+        unfenced = copy.copy(self)
+        unfenced._fences = ()
+        # The next job of a key must not start beside a handler that runs on. It waits for the lease instead.
+        keyed = [job for job in jobs if job.key is not None and not job._has_ended]
+        if any(job._progress for job in jobs if job not in keyed):
             with suppress(Error):
-                await self.renew(jobs, takes_jobs=True, timeout=FAREWELL)
+                await unfenced.renew(jobs, takes_jobs=True, timeout=FAREWELL, last=True)
         with suppress(Error):
-            await self._engine.transport.call(urgent("jobs", "leave", {"member": self._member}), FAREWELL)
+            if keyed:
+                await unfenced.renew(keyed, takes_jobs=False, timeout=FAREWELL, last=True)
+            else:
+                await self._engine.transport.call(urgent("jobs", "leave", {"member": self._member}), FAREWELL)

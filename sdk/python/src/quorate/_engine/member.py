@@ -8,7 +8,6 @@ import os
 import secrets
 import time
 from asyncio import CancelledError
-from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 
@@ -270,13 +269,8 @@ class Member:
         deadline = time.monotonic() + timeout / 2
         while any(held.is_reporting or not held.job._has_ended for held in all_held) and time.monotonic() < deadline:
             await self._engine.runtime.sleep(0.01)
-        # The next job of a key must not start beside a handler that runs on. It waits for the lease instead.
-        keyed = [job for job in (*jobs, *self._overdue.copy().values()) if job.key is not None and not job._has_ended]
-        if link and keyed:
-            with suppress(Error):
-                await link.renew(keyed, takes_jobs=False, timeout=FAREWELL, last=True)
-        elif link:
-            await link.leave(jobs)
+        if link:
+            await link.leave([job for job in self._overdue.copy().values() if job not in jobs] + jobs)
         self._engine.workers.discard(self.leave)
 
     async def _join(self) -> Link:
