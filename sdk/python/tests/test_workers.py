@@ -336,6 +336,18 @@ def test_the_default_lease_grows_with_the_threads(client, name):
     assert queue.wait_json(number) > 5_000
 
 
+def test_the_default_lease_grows_with_the_threads_of_later_workers(quorate_cluster, name, pool):
+    def leases(queue):
+        ring = client.query("jobs", "ring", {"queue": queue})
+        return [worker["until_ms"] - ring["now_ms"] for worker in ring["workers"]]
+
+    with quorate_cluster.client() as client:
+        for queue, concurrency in [(client.queue(name), 2), (client.queue(f"{name}-later"), 200)]:
+            pool.submit(queue.worker(lambda job: leases(name), concurrency=concurrency).run)
+            queue.wait(queue.submit("x"))
+        assert client.queue(name).wait_json(client.queue(name).submit("x"))[0] > 5_000
+
+
 def test_a_renewal_does_not_wait_for_the_starts_of_many_handlers(monkeypatch):
     runtime, order = ThreadRuntime(), []
 

@@ -8,8 +8,10 @@ import os
 import secrets
 import time
 from asyncio import CancelledError
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
+from typing import Any
 
 from .._core.errors import Error, RefusedError, closed
 from .._core.events import Cursor, Event
@@ -36,6 +38,14 @@ _HANGS_AFTER = 2
 _SPARE_PLACES = 8
 # The workers of a killed process count until their leases end.
 _JOIN_LATER = ("worker_exists", "too_many_workers")
+# The range of the default lease. After each system call, a heartbeat waits for the GIL behind all handlers
+# that compute, so the lease grows with their threads.
+_LEASE_MIN_MS = 5_000
+_LEASE_MAX_MS = 120_000
+_LEASE_PER_THREAD_MS = 500
+
+# The number of threads of each concurrent worker that runs in this process.
+_threads: dict["Member", int] = {}
 
 
 @dataclass(frozen=True)
@@ -44,7 +54,8 @@ class Post:
 
     queue: str
     name: str
-    lease_ms: int
+    # None for the default.
+    lease_ms: int | None
     until_empty: bool
     concurrency: int
     job_timeout: float | None
@@ -75,8 +86,11 @@ class Member:
         self._engine = engine
         self._post = post
         self._fences = fences
+        if engine.runtime.blocks and post.concurrency > 1:
+            _threads[self] = post.concurrency
+        self._lease_ms = self._wanted_lease_ms
         # Half of the lease leaves time for a second attempt.
-        self._timeout = min(timeout, max(post.lease_ms / 2000, _PAUSE))
+        self._timeout = min(timeout, max(self._lease_ms / 2000, _PAUSE))
         # With the same number, a repeated join finds the membership of the first.
         self._run = secrets.randbits(32)
         self._link: Link | None = None
@@ -93,7 +107,7 @@ class Member:
         self._has_more = True
         self._may_be_empty = False
         self._owes_heartbeat = False
-        self._interval = min(post.lease_ms / 3000, _HEARTBEAT_MAX)
+        self._interval = min(self._lease_ms / 3000, _HEARTBEAT_MAX)
         self._heartbeats: Task | None = None
         self._events: Task | None = None
         self._stand_in: StandIn | None = None
@@ -107,6 +121,12 @@ class Member:
     def stop(self) -> None:
         self._is_stopping = True
         self._changed.set()
+
+    @property
+    def _wanted_lease_ms(self) -> int:
+        if self._post.lease_ms is not None:
+            return self._post.lease_ms
+        return min(max(sum(_threads.copy().values()) * _LEASE_PER_THREAD_MS, _LEASE_MIN_MS), _LEASE_MAX_MS)
 
     @property
     def _capacity(self) -> int:
@@ -146,6 +166,10 @@ class Member:
         if self._owes_heartbeat:
             await self._heartbeat(link)
         await self._acknowledge(link)
+        if self._wanted_lease_ms > self._lease_ms:
+            # A repeated join changes the lease. In a new session it is refused, and the old lease stays.
+            with suppress(RefusedError):
+                await self._send_join()
         # An event that arrives meanwhile sets it again.
         self._has_more = False
         sent, was_single = clock(), link.is_single
@@ -175,7 +199,7 @@ class Member:
         post, engine = self._post, self._engine
         if self._stand_in or self._error or engine.runtime.blocks or post.concurrency == 1 or link.is_single:
             return
-        lease = post.lease_ms / 1000
+        lease = self._lease_ms / 1000
         limit = post.concurrency * min(lease, post.job_timeout or math.inf)
         self._stand_in = StandIn(engine, link, self._timer, self._listed, lease=lease, limit=limit)
 
@@ -265,6 +289,7 @@ class Member:
         link, all_held = self._link, self._jobs.copy().values()
         jobs = [held.job for held in all_held]
         self._limits.cancel()
+        _threads.pop(self, None)
         self._end_with(closed())
         deadline = time.monotonic() + timeout / 2
         while any(held.is_reporting or not held.job._has_ended for held in all_held) and time.monotonic() < deadline:
@@ -273,10 +298,14 @@ class Member:
             await link.leave([job for job in self._overdue.copy().values() if job not in jobs] + jobs)
         self._engine.workers.discard(self.leave)
 
+    async def _send_join(self) -> Any:
+        self._lease_ms = self._wanted_lease_ms
+        fields = {"queue": self._post.queue, "worker": self._post.name, "lease_ms": self._lease_ms, "run": self._run}
+        return await self._engine.command(Command("jobs", "join", fields, self._timeout, self._fences))
+
     async def _join(self) -> Link:
         post, sent = self._post, clock()
-        fields = {"queue": post.queue, "worker": post.name, "lease_ms": post.lease_ms, "run": self._run}
-        joined = await self._engine.command(Command("jobs", "join", fields, self._timeout, self._fences))
+        joined = await self._send_join()
         self._link = link = Link(self._engine, post.queue, joined["member"], self._timeout, self._fences)
         self._timer = Timer(-math.inf, 0)
         self._asked = self._acknowledged = (0, 0)

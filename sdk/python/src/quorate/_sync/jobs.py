@@ -29,14 +29,6 @@ from ..types import JobsResult, SchedulesScheduleRow
 from .caller import Caller
 
 _CONCURRENCY_MAX = 2048
-# The range of the default lease, in seconds.
-_LEASE_MIN = 5
-_LEASE_MAX = 120
-
-
-def _default_lease(concurrency: int) -> float:
-    """After each system call, a heartbeat waits for the GIL behind all handlers that compute."""
-    return _LEASE_MIN if Bridge.AWAITS else min(max(concurrency / 2, _LEASE_MIN), _LEASE_MAX)
 
 
 def _asks_to_stop(error: BaseException) -> bool:
@@ -293,7 +285,7 @@ class Queue:
                 64 KiB. If it raises an exception, the attempt has failed. After `FinalError`, no other follows.
             name: Unique in the queue; by default, the host's name and a random suffix.
             lease: After this time without a heartbeat, the job passes to another worker. By default 5 s.
-                Above 10 threads, it is half a second for each, up to 2 minutes.
+                If the process's workers have over 10 threads, it is half a second for each, up to 2 minutes.
             until_empty: Stop when the queue has no job that could run now or later.
             concurrency: How many jobs run at once, up to 2,048. Jobs of one key still run one after the other.
             job_timeout: After this time, the attempt fails, and `job.lost` is true. If the handler runs on, only
@@ -305,6 +297,6 @@ class Queue:
         if name is None:
             name = f"{socket.gethostname()[:48]}-{secrets.token_hex(4)}"
         limit = None if job_timeout is None else positive("job_timeout", job_timeout)
-        lease_ms = millis("lease", _default_lease(concurrency) if lease is None else lease)
+        lease_ms = None if lease is None else millis("lease", lease)
         post = Post(self.name, name, lease_ms, until_empty, concurrency, limit)
         return Worker(self._caller, handler, post)
