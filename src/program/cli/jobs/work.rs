@@ -1,6 +1,7 @@
 //! `quorate jobs work`: runs a command for each job of a queue.
 
 use std::ffi::OsString;
+use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use quorate_ports::outlet;
 use rustix::process::{Resource, getrlimit};
 use serde_json::json;
 use tokio::sync::{Mutex, watch};
+use tokio::time::{Instant, timeout_at};
 
 use super::command::Program;
 use super::scratch::Scratch;
@@ -28,6 +30,9 @@ use quorate_services::queues::MAX_CONCURRENCY;
 /// Open files for the connections, and for each command's pipes, channel and process.
 const OWN_FILES: u64 = 64;
 const FILES_PER_JOB: u64 = 8;
+/// A signal to a process group arrives twice if a parent such as `timeout` forwards it. So a repeat within
+/// this time is the same signal. The time is short, because a script may send two on purpose.
+const ECHO: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Args)]
 #[command(after_help = super::WORK_EXAMPLE)]
@@ -158,31 +163,29 @@ pub(super) async fn run(
     Ok(if arguments.until_empty && tally.dead > 0 { Exit::Failed } else { Exit::Done })
 }
 
-/// Stops the worker after its current job on the first signal, and at once on the second. A second
-/// SIGHUP does not count, because both the kernel and the shell may send one when a terminal
-/// closes.
+/// Registers the signal handlers. `run` drops the future when the worker has stopped.
 fn listen(stop: watch::Sender<Stop>) -> Result<impl Future<Output = ()>, CliError> {
     let failed = |error| CliError::failed(format!("cannot listen for signals: {error}"));
     // Without a handler for SIGHUP, closing the terminal would interrupt the job.
     let mut signals = Signals::listen().map_err(failed)?;
-    Ok(async move {
-        // `run` drops this future when the worker has stopped.
-        loop {
-            let is_hangup = signals.next().await == Received::Hangup;
-            let now = *stop.borrow();
-            let (when, text) = match now {
-                Stop::No => (
-                    Stop::AfterJob,
-                    "stopping after the current job; \
-                     to stop at once and return it to the queue, repeat the signal",
-                ),
-                Stop::AfterJob if !is_hangup => (Stop::Now, "stopping now"),
-                Stop::AfterJob | Stop::Now => continue,
-            };
-            stop.send_replace(when);
-            Output::note(text);
-        }
-    })
+    Ok(stop_on(async move || signals.next().await, stop))
+}
+
+/// Stops the worker after its current job on the first signal, and at once on the second. A second
+/// SIGHUP does not count, because both the kernel and the shell may send one when a terminal
+/// closes. Never returns.
+async fn stop_on(mut signal: impl AsyncFnMut() -> Received, stop: watch::Sender<Stop>) {
+    signal().await;
+    stop.send_replace(Stop::AfterJob);
+    let echo_ends = Instant::now() + ECHO;
+    while timeout_at(echo_ends, signal()).await.is_ok() {}
+    Output::note(
+        "stopping after the current job; to stop at once and return it to the queue, repeat the signal",
+    );
+    while signal().await == Received::Hangup {}
+    stop.send_replace(Stop::Now);
+    Output::note("stopping now");
+    pending::<()>().await;
 }
 
 /// Formats an event as JSON.
@@ -234,4 +237,23 @@ fn describe(event: &WorkerEvent, quiet: bool) -> Option<String> {
         WorkerEvent::Trouble(error) => format!("{error}; retrying"),
         WorkerEvent::Recovered => "connected again".to_owned(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_signal_that_arrives_twice_lets_the_job_finish() {
+        let (stop, stopped) = watch::channel(Stop::No);
+        let mut signals = vec![Received::Stop, Received::Stop];
+        let signal = async move || match signals.pop() {
+            Some(received) => received,
+            None => pending().await,
+        };
+        assert!(stop_on(signal, stop).now_or_never().is_none());
+        assert_eq!(*stopped.borrow(), Stop::AfterJob);
+    }
 }
