@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use quorate_cluster::message::MemberOp;
+use quorate_cluster::error::{Attempt, Code};
+use quorate_cluster::message::{MemberOp, MembersRequest};
 use quorate_storage::simulated::Part;
 use tokio::time::sleep;
 
@@ -56,5 +57,41 @@ async fn few_bytes_wait_for_the_disk_of_a_slow_follower() {
     let unsynced = log.mark().end - log.synced().end;
     assert!(unsynced <= 13 << 20, "{unsynced} bytes wait in memory");
     drop(hang);
+    cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_change_makes_the_quorum_depend_on_a_follower_that_lags() {
+    let (cluster, [primary, slow, other]) = Cluster::three_by_role().await;
+    let node = cluster.node(&primary);
+    let hang = cluster.disk(&slow).hang(Part::Log);
+    node.propose(tally::add("hits"), within(5000)).await.unwrap();
+    eventually("it is not ready", async || !cluster.node(&slow).ready()).await;
+    for op in [MemberOp::Demote, MemberOp::Remove] {
+        let request = MembersRequest::new(op, other.clone());
+        let error = node.change_members(request, within(20_000)).await.unwrap_err();
+        assert_eq!((error.code, error.attempt), (Code::Refused, Attempt::NotApplied), "{error}");
+        node.propose(tally::add("hits"), within(5000)).await.unwrap();
+    }
+    drop((hang, node));
+    assert_eq!(cluster.change(MemberOp::Demote, &other).await.voters.len(), 2);
+    cluster.finish().await;
+}
+
+/// The manager asks for this change if the cluster has a witness.
+#[tokio::test(start_paused = true)]
+async fn a_dead_voter_keeps_its_vote_if_only_its_return_can_end_the_outage() {
+    let (cluster, [primary, slow, dead]) = Cluster::three_by_role().await;
+    let node = cluster.node(&primary);
+    cluster.kill(&dead).await;
+    let hang = cluster.disk(&slow).hang(Part::Log);
+    node.propose(tally::add("hits"), within(1000)).await.unwrap_err();
+    eventually("it is not ready", async || !cluster.node(&slow).ready()).await;
+    let request = MembersRequest::new(MemberOp::Demote, dead.clone());
+    let error = node.change_members(request, within(20_000)).await.unwrap_err();
+    assert_eq!(error.attempt, Attempt::NotApplied, "{error}");
+    cluster.start_ready(&dead).await;
+    tally::await_commit(&node, tally::add("hits")).await;
+    drop((hang, node));
     cluster.finish().await;
 }

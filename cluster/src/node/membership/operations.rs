@@ -30,12 +30,22 @@ use crate::transport::lane::CallError;
 
 /// Time limit for a learner to catch up before it is promoted.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(20);
-/// Time limit for a learner that does not answer at all. It may be starting.
+/// Time limit for a learner that does not answer at all, or a future voter that lags. It may be starting.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time limit for finding a primary that accepts the change. It is longer than an election.
 const PRIMARY_TIMEOUT: Duration = Duration::from_secs(3);
 
 type Result<T> = std::result::Result<T, NodeError>;
+
+/// What a future voter can do for its quorum.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Fitness {
+    Fit,
+    /// It answers, but lacks entries, and its disk or its link may not take them.
+    Lagging,
+    /// It is dead, or has lost entries that it acknowledged.
+    Lost,
+}
 
 /// The part that carries out membership operations.
 pub(crate) struct Membership {
@@ -368,7 +378,7 @@ impl Membership {
         Ok(())
     }
 
-    /// Makes `voters` the voters, if a majority of them answers. With `retain`, the servers that are
+    /// Makes `voters` the voters, if a majority of them is fit. With `retain`, the servers that are
     /// `leaving` stay as learners.
     async fn set_voters(
         &self,
@@ -438,37 +448,50 @@ impl Membership {
         Ok(())
     }
 
-    /// Whether a member answers now, and has the entries that it acknowledged. Otherwise it is dead,
-    /// or about to be fenced.
-    async fn is_sound(&self, id: NodeId, info: &NodeInfo) -> bool {
+    /// Asks a member whether it could help to commit an entry after the index `last`.
+    async fn fitness(&self, id: NodeId, info: &NodeInfo, last: u64) -> Fitness {
         // A snapshot that was under way may have filled the gap, but the member gets no more entries.
         if self.core.acknowledged.is_reverted(id) {
-            return false;
+            return Fitness::Lost;
+        }
+        if id == self.core.id {
+            return Fitness::Fit;
         }
         let term = self.core.metrics.borrow_watched().current_term;
         let acknowledged = self.core.acknowledged.upto(id, term);
-        id == self.core.id
-            || self.lanes.status(id, info).await.is_ok_and(|status| status.last_log >= acknowledged)
+        match self.lanes.status(id, info).await.ok().filter(|status| status.last_log >= acknowledged) {
+            None => Fitness::Lost,
+            Some(status) if acknowledged < last && (!status.ready || status.disk_low) => Fitness::Lagging,
+            Some(_) => Fitness::Fit,
+        }
     }
 
-    /// Checks that a majority of the future voters is sound (invariant 8). It asks each of them,
+    /// Checks that a majority of the future voters is fit (invariant 8). It asks each of them,
     /// because the heartbeats only show the past, and a new primary has not heard from any member
     /// yet.
     async fn check_quorum(&self, voters: &BTreeSet<NodeId>) -> Result<()> {
         let members = self.core.members();
-        let asked = members.iter().filter(|(id, _)| voters.contains(id));
-        let answers = join_all(asked.map(|(id, info)| self.is_sound(*id, info))).await;
-        let live = answers.into_iter().filter(|answers| *answers).count();
+        let last = self.core.metrics.borrow_watched().last_log_index.unwrap_or(0);
         let quorum = voters.len() / 2 + 1;
-        if live >= quorum {
-            return Ok(());
+        let deadline = Instant::now() + ANSWER_TIMEOUT;
+        loop {
+            let asked = members.iter().filter(|(id, _)| voters.contains(id));
+            let answers = join_all(asked.map(|(id, info)| self.fitness(*id, info, last))).await;
+            let fit = answers.iter().filter(|answer| **answer == Fitness::Fit).count();
+            if fit >= quorum {
+                return Ok(());
+            }
+            let live = answers.iter().filter(|answer| **answer != Fitness::Lost).count();
+            if live < quorum || Instant::now() >= deadline {
+                let text = format!(
+                    "the cluster would stop: only {fit} of the {} future voters answer and keep up, and \
+                     {quorum} are needed. Bring servers back first",
+                    voters.len()
+                );
+                return Err(NodeError::not_applied(Code::Refused, text));
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
-        let text = format!(
-            "the cluster would stop: only {live} of the {} future voters answer, and {quorum} are needed. \
-             Bring servers back first",
-            voters.len()
-        );
-        Err(NodeError::not_applied(Code::Refused, text))
     }
 
     /// Waits until a learner has caught up.

@@ -604,13 +604,13 @@ fn fill(turn: &mut Turn<'_>) -> Decision {
 }
 
 /// Demotes a data voter if there are more than the target size: the one that has been away longest, or
-/// else the newest. The primary stays.
+/// else one that lags, or else the newest. The primary stays.
 fn shrink(turn: &mut Turn<'_>) -> Decision {
     let (data, target) = (turn.data_voters(), turn.seen.settings.target_size);
     let spare = || turn.voters().filter(|member| !member.witness && member.id != turn.primary);
-    let old = (data > target)
-        .then(spare)?
-        .max_by_key(|member| (turn.is_lost(member), member.silent, member.view_dead, member.id))?;
+    let old = (data > target).then(spare)?.max_by_key(|member| {
+        (turn.is_lost(member), member.silent, member.view_dead, member.steady.is_none(), member.id)
+    })?;
     turn.allowed(&format!("demote {old}"), Some(old.id), None).then(|| {
         (Change::Demote { old: old.id }, format!("{data} data servers vote, but the target size is {target}"))
     })
