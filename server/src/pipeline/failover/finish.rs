@@ -16,6 +16,7 @@ use quorate_service::codec;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::hang_up::{has_hung_up, watch_for};
 use super::pool::{Pool, ROUND, Reservation};
 use crate::pipeline::{ErrorKind, RequestError, deadline, reply_bytes};
 
@@ -159,8 +160,11 @@ impl<L: Log> Run<'_, L> {
             let _room = log
                 .backlog()
                 .try_acquire_many(u32::try_from(bytes).unwrap_or(u32::MAX))
-                .map_err(|_| error)?;
-            stages::during(Stage::Queue, sleep(OVERLOAD_PAUSE)).await;
+                .map_err(|_| error.clone())?;
+            stages::during(Stage::Queue, watch_for(OVERLOAD_PAUSE)).await;
+            if has_hung_up() {
+                return Err(error);
+            }
             self.deadline = deadline();
         }
     }

@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
+use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -17,10 +18,12 @@ use quorate_service::{Context, QueryContext, Refusal, Service, View, codec};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncWriteExt as _, duplex};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
 use super::finish::{Log, finish};
+use super::hang_up::unless_hung_up;
 use super::pool::{MAX_SESSIONS, Pool, ROUND};
 use crate::pipeline::{REQUEST_TIMEOUT, RequestError, deadline};
 
@@ -355,6 +358,26 @@ async fn writes_wait_through_an_overload_while_they_have_time_and_room() {
     cluster.plan([Fate::Overloaded]);
     assert_eq!(cluster.write(small(0, 2..3)).await, [Err(Attempt::NotApplied)]);
     assert_eq!(cluster.applied(0), [0, 1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_stops_waiting_at_its_client_s_timeout_but_not_at_the_end_of_a_file() {
+    for (silence, is_applied) in [(Duration::from_secs(5), false), (Duration::ZERO, true)] {
+        let cluster = Cluster::with_session().await;
+        cluster.plan([Fate::Overloaded; 70]);
+        let (mut client, mut input) = duplex(64);
+        let sending = async move {
+            client.write_all(b"next").await.unwrap();
+            sleep(silence).await;
+            drop(client);
+        };
+        let mut ahead = Vec::new();
+        let write = pin!(cluster.write(small(1, 0..1)));
+        let (result, ()) = tokio::join!(unless_hung_up(&mut input, &mut ahead, write), sending);
+        assert_eq!(result.is_ok(), is_applied);
+        assert_eq!(cluster.applied(1).len(), usize::from(is_applied));
+        assert_eq!(ahead, b"next");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::mem::take;
+use std::pin::pin;
 
 use quorate_redis::{Action, Call, Read, Reply, Write::Flush};
 use quorate_services::keyspace;
@@ -38,8 +39,11 @@ impl Connection<'_> {
             }
             Item::Call(Call { action: Action::Write(Flush { all }), database }) => {
                 self.finish_batch().await?;
-                let flushed =
-                    Box::pin(port.writes.flush(&self.caller, stamp, (!all).then_some(database))).await;
+                let flushed = {
+                    let mut flush =
+                        Box::pin(port.writes.flush(&self.caller, stamp, (!all).then_some(database)));
+                    self.wire.await_write(flush.as_mut()).await?
+                };
                 let reply = self.note_outage(flushed).unwrap_or_else(Reply::from);
                 self.answer(reply);
             }
@@ -119,7 +123,10 @@ impl Connection<'_> {
         let WriteJobs { mut writes, mut calls, mut outlines } = jobs;
         let mut places = 0_usize..;
         loop {
-            let (results, rest) = self.port.writes.run(&self.caller, writes, take(&mut calls)).await;
+            let (results, rest) = {
+                let run = pin!(self.port.writes.run(&self.caller, writes, take(&mut calls)));
+                self.wire.await_write(run).await?
+            };
             for (result, place) in results.into_iter().zip(&mut places) {
                 let result = self.note_outage(result);
                 let reply = match outlines.pop_front_if(|(of, _)| *of == place) {
@@ -138,7 +145,10 @@ impl Connection<'_> {
 
     async fn finish_scripts(&mut self, mut batch: Batch, mut scripts: Vec<Eval>) -> io::Result<()> {
         loop {
-            let results = self.port.scripts.eval_each(&self.caller, self.database, &scripts).await;
+            let results = {
+                let run = pin!(self.port.scripts.eval_each(&self.caller, self.database, &scripts));
+                self.wire.await_write(run).await?
+            };
             scripts.drain(..results.len());
             for result in results {
                 let reply = self.note_outage(result).unwrap_or_else(Reply::from);

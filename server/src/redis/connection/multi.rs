@@ -6,7 +6,9 @@
 
 use std::io;
 use std::mem::take;
+use std::pin::pin;
 
+use quorate_ports::Caller;
 use quorate_redis::{Call, Database, MAX_KEYS, Reply};
 use quorate_services::keyspace::{self, Condition};
 
@@ -18,6 +20,7 @@ use crate::redis::command::{Command, Meaning};
 use crate::redis::errors::NOT_ONCE;
 use crate::redis::reads::check_call;
 use crate::redis::request::Request;
+use crate::redis::shared::Shared;
 use crate::redis::transaction::{Deferred, Queue, Transaction, aborted};
 use crate::redis::writes::Write;
 use crate::scripts::{Item, Stamp};
@@ -39,6 +42,14 @@ impl Plan {
             Self::Write(Write { stamp, command: keyspace::Command::Multi { conditions, calls } })
         } else {
             Self::Read(conditions, calls)
+        }
+    }
+
+    async fn run(self, port: &Shared, caller: &Caller) -> Result<Reply, RequestError> {
+        match self {
+            Self::Read(watched, calls) => port.reads.begin(caller).await?.answer_all(&watched, &calls).await,
+            Self::Write(write) => port.writes.run_one(caller, &write).await,
+            Self::Script(stamp, watched, items) => port.scripts.exec(caller, stamp, watched, items).await,
         }
     }
 }
@@ -162,7 +173,13 @@ impl Connection<'_> {
             plan => plan,
         };
         self.finish_batch().await?;
-        let result = self.run_plan(plan).await;
+        let result = match self.outage.clone() {
+            Some(error) => Err(error),
+            None => {
+                let run = pin!(plan.run(self.port, &self.caller));
+                self.wire.await_write(run).await?
+            }
+        };
         let mut reply = outline.fill(self.note_outage(result));
         if let Reply::Array(replies) = &mut reply {
             self.select(database);
@@ -199,15 +216,5 @@ impl Connection<'_> {
             return Ok(aborted(Reply::error(NOT_ONCE)));
         }
         Ok(Reply::Array(writes.sweep(caller, calls).await?.into_iter().map(Reply::Integer).collect()))
-    }
-
-    async fn run_plan(&mut self, plan: Plan) -> Result<Reply, RequestError> {
-        self.outage.clone().map_or(Ok(()), Err)?;
-        let (port, caller) = (self.port, &self.caller);
-        match plan {
-            Plan::Read(watched, calls) => port.reads.begin(caller).await?.answer_all(&watched, &calls).await,
-            Plan::Write(write) => port.writes.run_one(caller, &write).await,
-            Plan::Script(stamp, watched, items) => port.scripts.exec(caller, stamp, watched, items).await,
-        }
     }
 }
