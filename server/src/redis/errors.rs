@@ -42,9 +42,9 @@ pub(super) fn lacks_primary(error: &RequestError) -> bool {
         && error.attempt() == Attempt::NotApplied
 }
 
-/// Whether nothing was done because this server does not serve clients, while another one does.
+/// Whether nothing was done because this server does not serve clients or lags, while there is a primary.
 pub(super) fn needs_other_server(error: &RequestError) -> bool {
-    matches!(error.kind(), ErrorKind::Node(Code::NotServing | Code::NotReady))
+    matches!(error.kind(), ErrorKind::Node(Code::NotServing | Code::NotReady | Code::Timeout))
         && error.primary().is_some()
         && error.attempt() == Attempt::NotApplied
 }

@@ -468,6 +468,11 @@ async fn a_follower_that_takes_no_entries_sends_its_clients_elsewhere() {
         ensure(status["ready"] == false && status["primary"].is_string(), &status)
     };
     cluster.until("S1 hears a primary, but is not ready", is_behind).await;
+    // The client's own mistake must not send the rest of its transaction to another connection.
+    for (request, reply) in [("MULTI", "+OK"), ("HSET a b c", "-ERR"), ("EXEC", "-EXECABORT")] {
+        redis.send(format!("{request}\r\n").as_bytes()).await.expect("a request");
+        assert!(redis.line().await.expect("a reply").starts_with(reply), "{request}");
+    }
     redis.send(b"GET disk\r\n").await.expect("a request");
     assert!(redis.line().await.expect("a reply").starts_with('-'));
     assert_eq!(redis.take(1).await.expect("the end of the connection"), 0);

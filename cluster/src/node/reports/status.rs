@@ -126,7 +126,7 @@ impl Node {
         mode.check_data_servers()?;
         match core.working_leader() {
             Some(id) if id == core.id => admission.check_commits(),
-            Some(_) if self.is_behind() => {
+            Some(_) if lifecycle.is_behind() => {
                 let text = "this server is several seconds behind the primary. Use another server, and check \
                             this one's disk and network";
                 Err(NodeError::not_applied(Code::NotReady, text))
@@ -134,11 +134,6 @@ impl Node {
             Some(_) => Ok(()),
             None => Err(core.no_primary()),
         }
-    }
-
-    /// Returns whether this follower is so far behind the primary that its reads time out.
-    pub fn is_behind(&self) -> bool {
-        self.parts.lifecycle.is_behind()
     }
 
     /// Returns whether this server lacks a vote that it is meant to get: its old replica still has it,

@@ -175,11 +175,9 @@ impl<'a> Connection<'a> {
                 }
                 _ => stages.begun().elapsed(),
             };
-            let has_errors = self.wire.tally.errors > 0;
             port.stats.add(&mut self.wire.tally, time);
             // A client on a reserved slot must log in with its first requests.
             self.ends |= self.slot.kind == Kind::Reserved && self.caller.token().is_none();
-            self.ends |= has_errors && port.pipeline.node().is_behind();
         }
         Ok(error)
     }
