@@ -44,8 +44,10 @@ pub(super) fn lacks_primary(error: &RequestError) -> bool {
 
 /// Whether nothing was done because this server does not serve clients or lags, while there is a primary.
 pub(super) fn needs_other_server(error: &RequestError) -> bool {
-    matches!(error.kind(), ErrorKind::Node(Code::NotServing | Code::NotReady | Code::Timeout))
-        && error.primary().is_some()
+    matches!(
+        error.kind(),
+        ErrorKind::Node(Code::NotServing | Code::NotReady | Code::ShuttingDown | Code::Timeout)
+    ) && error.primary().is_some()
         && error.attempt() == Attempt::NotApplied
 }
 

@@ -32,6 +32,17 @@ async fn secured() -> (Secured, String) {
 }
 
 #[tokio::test]
+async fn a_server_that_shuts_down_closes_the_connection_after_its_first_refusal() {
+    let (secured, address) = secured().await;
+    secured.server.node().drain();
+    let mut stream = TcpStream::connect(&address).await.unwrap();
+    stream.write_all(format!("AUTH {}\r\nINCR a\r\n", token("admin")).as_bytes()).await.unwrap();
+    let mut replies = String::new();
+    timeout(PATIENCE, stream.read_to_string(&mut replies)).await.unwrap().unwrap();
+    assert!(replies.starts_with("+OK\r\n-LOADING"), "{replies}");
+}
+
+#[tokio::test]
 async fn redis_clients_send_their_token_as_the_password() {
     let (secured, address) = secured().await;
     secured.create("ada", &["redis:a*=write"], None).await;
