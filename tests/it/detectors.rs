@@ -137,6 +137,18 @@ async fn a_request_to_stop_also_ends_a_server_that_hangs() {
 }
 
 #[tokio::test]
+async fn a_launch_during_a_stop_restarts_the_server() {
+    let watched = Watched::start(1, &[]).await;
+    let before = watched.until_state(0, "alive").await;
+    watched.signal(0, Signal::STOP);
+    watched.until_state(0, "dead").await;
+    for request in ["stop", "launch"] {
+        assert_eq!(watched.post_lfd(0, request, json!({})).await.status, 200);
+    }
+    watched.until_relaunched(0, &before).await;
+}
+
+#[tokio::test]
 async fn a_held_server_stays_down_when_its_detector_is_restarted() {
     let watched = Watched::start(1, &["--restart", "always"]).await;
     let pids = watched.pids(0);

@@ -86,6 +86,13 @@ pub struct LfdArgs {
     pub command: Vec<OsString>,
 }
 
+/// An operator's request to stop the process.
+#[derive(Clone, Copy)]
+struct Stop {
+    /// When to kill the process; `None` once that is done.
+    kill_at: Option<Instant>,
+}
+
 struct Lfd<L: Launcher> {
     args: LfdArgs,
     launcher: L,
@@ -93,8 +100,8 @@ struct Lfd<L: Launcher> {
     client: Client,
     supervisor: Supervisor,
     process: Option<L::Process>,
-    /// When to kill the process, after an operator has asked it to stop.
-    kill_at: Option<Instant>,
+    /// Lasts until the process has exited.
+    stop: Option<Stop>,
     /// Keeps an adoption that fails at each heartbeat from filling the log.
     adoption_failure: LastingProblem,
     /// The health of the running process; `None` until it answers a heartbeat.
@@ -229,7 +236,7 @@ pub(crate) async fn serve(
         client,
         supervisor,
         process: None,
-        kill_at: None,
+        stop: None,
         adoption_failure: LastingProblem::default(),
         accrual: None,
         replica: None,

@@ -46,7 +46,7 @@ impl<L: Launcher> Lfd<L> {
                     self.ended(&how);
                 }
                 () = due(self.supervisor.due()), if !self.args.adopt_only => self.launch().await,
-                () = due(self.kill_at) => self.kill_overdue(),
+                () = due(self.stop.and_then(|stop| stop.kill_at)) => self.kill_overdue(),
                 Some(answered) = answers.recv() => self.answered(answered),
                 Some(Call(request, reply)) = calls.recv() => {
                     let answer = self.execute(request).await;

@@ -13,8 +13,8 @@ use quorate_storage::fence::Fence;
 use quorate_storage::identity::Identity;
 use tokio::time::timeout;
 
-use super::Lfd;
 use super::in_node::InNode;
+use super::{Lfd, Stop};
 use crate::host::{Launcher, Process};
 
 /// After SIGTERM, the server has this much time to hand over leadership and flush. Then the
@@ -156,8 +156,11 @@ impl<L: Launcher> Lfd<L> {
 
     pub(super) fn ended(&mut self, how: &str) {
         (self.process, self.accrual, self.replica) = (None, None, None);
-        self.kill_at = None;
         self.supervisor.ended(Instant::now());
+        if self.stop.take().is_some() && !self.supervisor.held() {
+            // An operator has asked for a launch while the server was stopping. That is never refused.
+            let _ = self.supervisor.launch(None, Instant::now());
+        }
         self.metrics.exits.inc();
         if self.args.adopt_only {
             // The service manager gets the exit code, and decides whether a fenced server rejoins.
@@ -209,13 +212,13 @@ impl<L: Launcher> Lfd<L> {
         process.terminate()?;
         let hangs = self.accrual.is_some() && self.published.borrow().server.state == Health::Dead;
         let limit = if hangs { self.args.timeout } else { END_LIMIT };
-        self.kill_at.get_or_insert(Instant::now() + limit);
+        self.stop.get_or_insert(Stop { kill_at: Some(Instant::now() + limit) });
         Ok("stopping")
     }
 
     /// Kills the server after [`Self::begin_stop`].
     pub(super) fn kill_overdue(&mut self) {
-        self.kill_at = None;
+        self.stop = Some(Stop { kill_at: None });
         self.process.iter().for_each(kill_after_stop);
     }
 

@@ -28,6 +28,7 @@ impl<L: Launcher> Lfd<L> {
         let answer = match request {
             Request::Launch(after) => match self.supervisor.launch(after, Instant::now()) {
                 Ok(Launch::Soon) => Ok("launching"),
+                Ok(Launch::Already) if self.stop.is_some() && !by_manager => Ok("launching"),
                 Ok(Launch::Already) => Ok("nothing to do"),
                 Err(refused) => Err(refused.to_string()),
             },
