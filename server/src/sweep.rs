@@ -67,7 +67,8 @@ pub(crate) async fn run(
 }
 
 /// Repeats a later step of a removal while the cluster is overloaded. The earlier steps can cause that
-/// themselves, because they remove rows faster than a flush writes that.
+/// themselves, because they remove rows faster than a flush writes that. An ordinary write gives up sooner,
+/// which would leave the removal half done.
 pub(crate) async fn through_overload<T, F>(attempt: impl Fn() -> F) -> Result<T, RequestError>
 where
     F: Future<Output = Result<T, RequestError>>,
