@@ -7,7 +7,9 @@ use quorate_harness::cli::{self, Run};
 use quorate_harness::{Cluster, Server, Signal, ensure, until};
 use serde_json::Value;
 
-use super::peers::{addresses, as_user, entries, findings, log_in, machines, new_secret, start, until_waits};
+use super::peers::{
+    addresses, as_user, command, entries, findings, log_in, machines, new_secret, start, until_waits,
+};
 
 /// A cluster of one node, with its own secret and its own backup location.
 struct Site {
@@ -356,6 +358,29 @@ async fn a_cluster_that_was_taken_for_lost_keeps_a_restore_from_choosing_its_suc
     site.lose_disk().await;
     site.start(&flags);
     until_waits(site.node(), "does not continue").await;
+}
+
+#[tokio::test]
+async fn an_old_disk_does_not_start_beside_its_successor() {
+    let site = Site::production().await;
+    let original = site.id().await;
+    let old = site.cluster.server("S2");
+    site.node().stop(Signal::TERM).await.expect(0);
+    fs::rename(&site.node().data, &old.data).unwrap();
+    site.boot(&["--restore-from", &site.backups]).await;
+    site.until_backed_up(&site.backups).await;
+    let successor = site.id().await;
+
+    let peers = addresses(&site.cluster, &["S1", "S2"]);
+    let flags = ["--name", "S1", "--peers", &peers, "--confirm-move", &peers];
+    cli::run(command(&site.cluster, "S2", &flags)).await.fails(1, &successor[..12]);
+    site.lose_disk().await;
+    site.folders(&original[..12]).iter().for_each(|folder| fs::remove_dir_all(folder).unwrap());
+    cli::run(command(&site.cluster, "S2", &flags)).await.fails(1, &successor[..12]);
+
+    site.folders(&successor[..12]).iter().for_each(|folder| fs::remove_dir_all(folder).unwrap());
+    start(&site.cluster, &["S2"], &flags);
+    old.soon("health --ready").await;
 }
 
 #[tokio::test]
