@@ -155,10 +155,15 @@ impl Host {
             return bind;
         }
         peers.iter().for_each(|peer| Resolver::system().refresh(host_of(peer)));
-        let mut ips = peers.iter().filter_map(|peer| resolve(host_of(peer)).ok()).flatten();
         let is_routed =
-            |ip: IpAddr| !ip.is_loopback() && source_towards((ip, Ports::USUAL.peers).into()).is_some();
-        let uses_ipv6 = is_own(Ipv6Addr::LOCALHOST.into()) && ips.any(|ip| ip.is_ipv6() && is_routed(ip));
+            |ip: &IpAddr| !ip.is_loopback() && source_towards((*ip, Ports::USUAL.peers).into()).is_some();
+        // The result is stored, so IPv4 stays where it is enough: an administrator may turn IPv6 off.
+        let needs_ipv6 = |peer: &String| {
+            let mut ips = resolve(host_of(peer)).unwrap_or_default();
+            ips.retain(is_routed);
+            !ips.is_empty() && ips.iter().all(IpAddr::is_ipv6)
+        };
+        let uses_ipv6 = is_own(Ipv6Addr::LOCALHOST.into()) && peers.iter().any(needs_ipv6);
         unspecified(!uses_ipv6)
     }
 }

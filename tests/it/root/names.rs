@@ -193,9 +193,10 @@ fn a_node_listens_on_ipv6_if_its_peers_use_that() {
     net::enter("root::names::a_node_listens_on_ipv6_if_its_peers_use_that", async || {
         let dir = quorate_harness::temp_dir("hosts-");
         // Debian gives the machine's own name this address.
-        fs::write(dir.path().join("hosts"), "127.0.1.1 db1\nfd00::2 db2\n").expect("a file");
-        let script =
-            "ip link set lo up; ip address add fd00::1/64 dev lo nodad; mount --bind hosts /etc/hosts";
+        let hosts = "127.0.1.1 db1\nfd00::2 db2\nfd00::3 db3\n10.9.0.3 db3\n";
+        fs::write(dir.path().join("hosts"), hosts).expect("a file");
+        let script = "ip link set lo up; ip address add fd00::1/64 dev lo nodad
+            ip address add 10.9.0.3/32 dev lo; mount --bind hosts /etc/hosts";
         let mut prepare = cli::command("sh");
         prepare.current_dir(dir.path()).args(["-ec", script]);
         run(prepare).await.expect(0);
@@ -207,5 +208,11 @@ fn a_node_listens_on_ipv6_if_its_peers_use_that() {
             let connect = async || TcpStream::connect((ip, port)).map_err(|error| error.to_string());
             until(&format!("the node listens on {ip}"), connect).await;
         }
+
+        peers::start(&cluster, &["S2"], &["--host", "db1", "--peers", "db1,db3"]);
+        let port = cluster.server("S2").peer.number;
+        let connect = async || TcpStream::connect(("127.0.1.1", port)).map_err(|error| error.to_string());
+        until("the second node listens", connect).await;
+        assert!(TcpStream::connect(("fd00::1", port)).is_err(), "it needs IPv6, although its peer has IPv4");
     });
 }
