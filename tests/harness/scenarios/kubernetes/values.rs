@@ -28,7 +28,11 @@ pub(super) async fn check(api: &Api) {
         [3, 4, 5, 6, 7, 8].map(|n| format!("least-quorate-{n}")).join(",")
     );
     let shrink = format!("pre-upgrade resize 3 --drain=least-quorate-3,least-quorate-4 {retire}");
-    for (replicas, hooks) in [(5, "pre-upgrade resize 5"), (5, ""), (3, &shrink), (0, ""), (3, ""), (0, "")] {
+    let grow = format!(
+        "pre-upgrade resize 5 --best-effort post-upgrade resize 5 --retire={}",
+        [5, 6, 7, 8].map(|n| format!("least-quorate-{n}")).join(",")
+    );
+    for (replicas, hooks) in [(5, grow.as_str()), (5, ""), (3, &shrink), (0, ""), (3, ""), (0, "")] {
         assert_eq!(hooks_at(api, replicas).await, hooks, "replicas={replicas}");
     }
     refused("start it with replicas=3", api.run(&scale(1)).await);
@@ -96,7 +100,7 @@ pub(super) async fn check(api: &Api) {
 async fn hooks_at(api: &Api, replicas: u8) -> String {
     let found = format!(
         "{}; helm get hooks least | sed -E '/(pre|post)-rollback/,/^---/d' |
-            grep -Eo '(pre|post)-upgrade|\"(resize|[0-9]|--drain.*|--retire.*)\"$' | xargs || true",
+            grep -Eo '(pre|post)-upgrade|\"(resize|[0-9]|--best-effort|--drain.*|--retire.*)\"$' | xargs || true",
         scale(replicas)
     );
     api.run(&found).await.expect(0).stdout.trim().to_owned()
