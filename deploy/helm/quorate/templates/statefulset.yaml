@@ -11,8 +11,8 @@
 {{- if and .Values.at (not (or $clone.from $restores)) }}
 {{- fail "`at` needs clone.from, or backups.destination with backups.restore" }}
 {{- end }}
-{{- if and (include "quorate.oldImage" .) (or $clone.from .Values.at .Values.clusterName .Values.confirmMove) }}
-{{- fail "clone.from, at, clusterName and confirmMove need an image of 0.5.0 or later. If its tag does not begin with its version, set image.version" }}
+{{- if and (include "quorate.oldImage" .) (or $clone.from .Values.at .Values.clusterName .Values.confirmMove .Values.argocd .Values.previousReplicas) }}
+{{- fail "clone.from, at, clusterName, confirmMove, argocd and previousReplicas need an image of 0.5.0 or later. If its tag does not begin with its version, set image.version" }}
 {{- end }}
 {{- $nodes := include "quorate.nodes" . }}
 {{- $peers := include "quorate.hosts" (list . (max (int $nodes) 1)) }}

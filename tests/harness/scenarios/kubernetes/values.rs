@@ -48,8 +48,7 @@ pub(super) async fn check(api: &Api) {
     synced.expect(0).says("argocd.argoproj.io/hook: Sync").says("--retire=least-quorate-3,");
     ok!("a rollback and a reverted commit have their jobs");
 
-    let render =
-        "helm template $CHART --set secret.existing=given,previousReplicas=5,readinessProbe.timeoutSeconds=9";
+    let render = "helm template $CHART --set secret.existing=given,readinessProbe.timeoutSeconds=9";
     for (image, is_new) in [
         ("tag=", true),
         ("tag=0.5.0-arm64", true),
@@ -59,11 +58,21 @@ pub(super) async fn check(api: &Api) {
     ] {
         let manifest = api.run(&format!("{render},image.{image}")).await.expect(0).stdout;
         assert!(!manifest.contains("rollback"), "kubectl would run these hooks at once");
-        for words in ["--reserve", r#""resize""#, r#""--ready","--timeout"#] {
+        for words in ["--reserve", r#""--ready","--timeout"#] {
             assert_eq!(manifest.contains(words), is_new, "{image}: {words}");
+        }
+        for value in ["previousReplicas=5", "argocd=true"] {
+            let scaled = api.run(&format!("{render},image.{image},{value}")).await;
+            if is_new {
+                scaled.expect(0).says(r#""resize""#);
+            } else {
+                refused("0.5.0 or later", scaled);
+            }
         }
     }
     refused("0.5.0 or later", api.run(&format!("{render},image.tag=0.4.0,clusterName=a")).await);
+    let old = "helm upgrade least $CHART --dry-run=server --reuse-values --set image.tag=0.4.0,replicas=5";
+    assert!(!api.run(old).await.expect(0).stdout.contains(r#""resize""#));
     ok!("an image that may be that of 0.4.0 gets no command that it lacks");
 
     std::fs::write("many.yaml", MANY).expect("a file");
