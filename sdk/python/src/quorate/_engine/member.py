@@ -7,7 +7,6 @@ import math
 import os
 import secrets
 import time
-from asyncio import CancelledError
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -19,7 +18,7 @@ from .._core.job import Failure, Job
 from .._core.request import query
 from .._core.session import Command, Fences
 from .._core.timer import Timer, clock
-from .._runtime.base import Task, log
+from .._runtime.base import Stopped, Task, log
 from .._runtime.waits import Flag, Slots
 from ..types import JobsStanding
 from .completion import JOB_LOST, complete
@@ -210,9 +209,10 @@ class Member:
             try:
                 held.is_reporting = True
                 await self._settle(held, outcome)
-            except (CancelledError, KeyboardInterrupt, SystemExit):
+            except BaseException as error:
                 # The work is done, and must not run again because the worker was interrupted.
-                self._engine.runtime.spawn(partial(self._settle, held, outcome))
+                if not isinstance(error, Exception | Stopped | GeneratorExit):
+                    self._engine.runtime.spawn(partial(self._settle, held, outcome))
                 raise
         elif self._overdue.pop(job.token, None):
             self._heartbeat_soon()
