@@ -225,8 +225,9 @@ impl<'a> Verified<'a> {
             // If this is not supported, `room_to_move` has allowed for it.
             let _ = file.punch_hole(freed, step);
             freed += std::mem::take(&mut step);
-            // A sync holds a second copy of all its pages in memory.
-            store.sync()
+            // A sync holds a second copy of all its pages in memory. But a page with large values can span many
+            // steps, and each sync would write another copy of it.
+            if self.separates_values { store.sync() } else { Ok(()) }
         })
     }
 
