@@ -5,10 +5,10 @@
 #                                 each feature on a real cluster
 #   scripts/test.sh all           every test that needs only Rust
 #   scripts/test.sh rest          the tests of `all` that the first command leaves out
-#   scripts/test.sh extra         linters, the clients, the promises, a short drill, and the tests that
-#                                 need other programs or root, which `cargo test` ignores
+#   scripts/test.sh extra         linters, the clients, the promises, and the tests that need other
+#                                 programs or root, which `cargo test` ignores
 #   scripts/test.sh release       packages, containers, Kubernetes, upgrades from the releases, the long
-#                                 scenarios and searches, and the short forms of the soak tests
+#                                 scenarios and searches, and the short forms of the drills and soak tests
 #   scripts/test.sh quick         the format, and the unit and simulated tests
 #   scripts/test.sh [extra] NAME  the tests, or the ignored ones, whose names begin with NAME, such as
 #                                 it::kills:: or quorate_client::. It may end in a regular expression.
@@ -75,8 +75,6 @@ case $* in
         queue_clients
         queue_scenarios
         queue_ignored_tests
-        run_checks
-        queue_drill
         ;;
     release)
         prepare_extra
@@ -85,7 +83,7 @@ case $* in
         queue_long_runs
         queue_soaks
         run_checks
-        queue_hard_drill
+        queue_drills
         ;;
     quick)
         queue units "cargo fmt" cargo fmt --all --check

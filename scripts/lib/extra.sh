@@ -56,7 +56,6 @@ queue_builds() {
     [[ -n ${CI:-} ]] || check cargo '' clippy --package quorate-server
     check cargo '' env RUSTDOCFLAGS=-Dwarnings nice -n 19 cargo doc --workspace --no-deps --locked
     LIMIT=900 check cargo python3 scripts/promises.sh api
-    check cargo '' nice -n 19 cargo build --locked --profile drill --bin quorate
 }
 
 # Beside the clusters of other checks, the browser would get too little of the CPU.
@@ -83,15 +82,6 @@ queue_scenarios() {
     for name in doctor backup; do scenario others cc "$name"; done
     scenario others curl compatibility
     scenario others 'cc openssl' certificate
-}
-
-short_drill() { PROGRAM_DIR=drill short_form drill "$@"; }
-
-# The drill judges pauses and elections, so nothing may run beside it. With this seed, its first
-# round rotates a token and restarts the proxy.
-queue_drill() {
-    LIMIT=900 check heavy '' short_drill --minutes 2.5 --seed 341 \
-        --only rotate-ca,mode,rotate-token,restart-proxy,dns-down,partition,full-disk,kill,pause,reboot,power-cut,wipe
 }
 
 queue_ignored_tests() {

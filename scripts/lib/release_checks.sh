@@ -16,9 +16,14 @@ queue_upgrades() {
     for release in "${RELEASES[@]}"; do check cargo git-history short_form scenarios/upgrade "$release"; done
 }
 
-# Like the plain drill, this needs an optimised program, and nothing may run beside it.
-queue_hard_drill() {
+short_drill() { PROGRAM_DIR=drill short_form drill "$@"; }
+
+# A drill judges pauses and elections, so it needs an optimised program, and nothing may run beside it.
+queue_drills() {
     cargo build --locked --profile drill --bin quorate
+    # With this seed, the first round rotates a token and restarts the proxy.
+    LIMIT=900 check heavy '' short_drill --minutes 2.5 --seed 341 \
+        --only rotate-ca,mode,rotate-token,restart-proxy,dns-down,partition,full-disk,kill,pause,reboot,power-cut,wipe
     LIMIT=900 check heavy 'root ip nginx' short_drill --hard --minutes 1.5 --seed 1 --only clock-step,copy,wrong-mtu
 }
 
