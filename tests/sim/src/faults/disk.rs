@@ -14,6 +14,8 @@ use crate::cluster::{DATA, Machine};
 use crate::world::{Process, pick};
 
 const OLDEST_COPY: Duration = Duration::from_millis(500);
+/// The time for a restart, and for the first appends after it.
+const RECOVERY: Duration = Duration::from_millis(1_500);
 
 fn draw_part(strike: &mut Strike) -> (Part, &'static str) {
     pick(&mut strike.rng, &[(Part::Log, "the log"), (Part::Log, "the log"), (Part::Tables, "the tables")])
@@ -93,12 +95,20 @@ fn choose_expendable(strike: &mut Strike) -> Option<&'static Machine> {
     strike.cluster.stays_quorum(&others).then_some(victim)
 }
 
-pub(super) fn damage(mut strike: Strike) {
-    if let Some(victim) = choose_expendable(&mut strike)
+pub(super) fn damage(strike: &mut Strike) {
+    if let Some(victim) = choose_expendable(strike)
         && let Some(damage) = victim.lose_disk().damage(Path::new(DATA))
     {
         strike.tell(format_args!("kill -9, and {damage}"));
     }
+}
+
+/// Only the second start reads what the first one has made of the damaged file.
+pub(super) async fn kill_after_damage(mut strike: Strike) {
+    damage(&mut strike);
+    sleep(RECOVERY).await;
+    strike.tell("kill -9");
+    strike.victims[0].server().into_iter().for_each(Process::kill);
 }
 
 pub(super) async fn wipe(mut strike: Strike) {

@@ -3,7 +3,7 @@
 use rand::RngExt as _;
 
 use super::story::tell;
-use super::strike::Strike;
+use super::strike::{Strike, Victims};
 use super::{disk, network, process, split};
 use crate::agent::{Action, Plan};
 use crate::cluster::Cluster;
@@ -34,6 +34,7 @@ pub(super) enum Kind {
     StaggeredShutdown,
     InterruptedChange,
     Split,
+    KillAfterDamage,
 }
 
 impl Kind {
@@ -59,6 +60,14 @@ impl Kind {
             (4.., false) => &[Self::Split, Self::InterruptedChange, Self::Split],
             _ => pick(rng, &[&[][..], &[Self::Split], &[Self::InterruptedChange, Self::Split]]),
         }
+    }
+
+    /// Draws the fault with which a run ends. At the beginning, a lost disk would rule out other faults.
+    pub(super) fn closing(cluster: &Cluster) -> (Self, Victims) {
+        if cluster.config.witness && Plan::of(cluster).is_managed() {
+            return (Self::Wipe, Victims::Witness);
+        }
+        (Self::KillAfterDamage, Victims::Any)
     }
 
     /// Draws the kinds of a seed. Each is in the list as often as its weight says.
@@ -110,7 +119,8 @@ impl Kind {
             Self::FailingDisk => disk::fail(strike).await,
             Self::FullDisk => disk::fill(strike).await,
             Self::CrashInOperation => disk::crash(strike).await,
-            Self::Damage => disk::damage(strike),
+            Self::Damage => disk::damage(&mut strike),
+            Self::KillAfterDamage => disk::kill_after_damage(strike).await,
             Self::Wipe => disk::wipe(strike).await,
             Self::OlderCopy => disk::revert(strike).await,
             Self::StaggeredShutdown => process::shut_down_staggered(strike).await,

@@ -5,7 +5,7 @@
 //! wait until a server reaches a mark, such as a vote or the install of a snapshot.
 //!
 //! In a burst, one fault often ends the state that another has caused. So some faults strike alone.
-//! And a run opens with faults that lead to the states that chance hardly reaches.
+//! And a run opens and closes with faults that lead to the states that chance hardly reaches.
 
 mod disk;
 mod kind;
@@ -55,6 +55,7 @@ pub(crate) fn draw(cluster: &Cluster, without: &BTreeSet<usize>) -> Vec<Storm> {
         let count = rng.random_range(3..=16);
         storms.push(Storm::draw(rng, numbers.by_ref().take(count), &kinds));
     }
+    storms.extend(numbers.next().map(|number| Storm::closing(cluster, number)));
     for storm in &mut storms {
         storm.faults.retain(|fault| !without.contains(&fault.number));
     }
@@ -70,6 +71,20 @@ impl Storm {
             ..Fault::draw(rng, number, &[*kind], Duration::ZERO)
         });
         Self { length: None, faults: faults.collect() }
+    }
+
+    fn closing(cluster: &Cluster, number: usize) -> Self {
+        let rng = &mut world::rng("closing");
+        let (kind, victims) = Kind::closing(cluster);
+        // The servers that the last storm has stopped need a second to restart.
+        let fault = Fault {
+            victims,
+            mark: None,
+            at: Duration::from_millis(1_500),
+            lasts: Duration::ZERO,
+            ..Fault::draw(rng, number, &[kind], Duration::ZERO)
+        };
+        Self { length: None, faults: vec![fault] }
     }
 
     fn draw(rng: &mut Rng, numbers: impl Iterator<Item = usize>, kinds: &[Kind]) -> Self {

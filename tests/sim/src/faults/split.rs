@@ -61,8 +61,8 @@ pub(super) async fn split(mut strike: Strike) {
     split_once(&mut strike, election, stops_clock).await;
 }
 
-/// The other side still gets an entry, and its replies arrive during the reads. openraft credits such
-/// replies to later requests, so only Quorate's own count protects these reads.
+/// The other side still gets an entry, and its replies arrive during the reads. They must not count
+/// as replies to later requests.
 async fn split_once(strike: &mut Strike, longer: Duration, stops_clock: bool) -> Option<()> {
     sleep(PAUSE).await;
     let (cluster, config) = (strike.cluster, &strike.cluster.config);

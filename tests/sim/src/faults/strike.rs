@@ -15,6 +15,7 @@ pub(super) enum Victims {
     /// The machine that has reached the fault's mark, or else the primary.
     Busy,
     Primary,
+    Witness,
     Any,
     /// The busy one and some others.
     Several,
@@ -39,6 +40,7 @@ impl Victims {
         let (first, count) = match self {
             Self::Busy => (marked.or(cluster.primary()), 1),
             Self::Primary => (cluster.primary(), 1),
+            Self::Witness => (machines.iter().copied().find(|machine| machine.witness), 1),
             Self::Any => (None, 1),
             Self::Several => (marked.or(cluster.primary()), rng.random_range(1..=machines.len())),
             Self::All => (None, machines.len()),

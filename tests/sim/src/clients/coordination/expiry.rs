@@ -21,6 +21,8 @@ use crate::world::{self, trace};
 
 /// The longest time between two requests.
 const PAUSE: Duration = Duration::from_millis(300);
+/// The same around a key's deadline, so that two reads fall between two entries.
+const SHORT_PAUSE: Duration = Duration::from_millis(2);
 /// How often a key must be gone. A failover in between could bring it back.
 const CONFIRMATIONS: usize = 3;
 /// Time limit for a request about a session.
@@ -105,8 +107,10 @@ impl Subject<'_> {
     /// Reads a key until it stays gone. In between, sends the `renewals` of its lease.
     async fn follow(&self, key: &Key, mut renewals: Vec<Command>) {
         let mut gone = 0;
+        let due = world::now() + Duration::from_millis(self.ttl_ms);
         while gone < CONFIRMATIONS {
-            self.shared.pause(PAUSE).await;
+            let is_due = gone == 0 && world::now().abs_diff(due) < PAUSE;
+            self.shared.pause(if is_due { SHORT_PAUSE } else { PAUSE }).await;
             let called = world::now();
             let found = match renewals.pop_if(|_| random_bool(0.2)) {
                 Some(renewal) => self.renew(&renewal).await.map(|finding| (finding, None)),
