@@ -4,26 +4,19 @@
 //! that would stall `apply` on every server. A sweep is not atomic, so it serves only requests that exceed
 //! the limits of an atomic one (design/redis.md).
 
-use std::time::Duration;
-
-use quorate_cluster::error::{Attempt, Code};
 use quorate_machine::delta::{Command, DeltaResult};
 use quorate_ports::Caller;
 use quorate_redis::{Action, Call, Database, KeyName, MAX_KEY_BYTES, Reply, Write};
 use quorate_service::{Service as _, codec};
 use quorate_services::keyspace::{self, Applied, Store};
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep};
 
-use crate::pipeline::{ErrorKind, Pipeline, RequestError, no_outcome, only};
+use crate::pipeline::{Pipeline, RequestError, later_step, no_outcome, only};
 
 /// Maximum number of keys in a request that is carried out in steps.
 pub(crate) const MAX_BULK_KEYS: usize = 250_000;
 /// The number of keys in a step.
 const STEP_KEYS: usize = 2_000;
-/// How long a step waits for an overloaded cluster, and the pause between its attempts.
-const PATIENCE: Duration = Duration::from_secs(60);
-const PAUSE: Duration = Duration::from_millis(100);
 
 /// The keys of one `DEL`. Servers exchange this type, so its fields must not change.
 #[derive(Serialize, Deserialize)]
@@ -50,8 +43,8 @@ pub(crate) async fn run(
     while done < targets.len() {
         let step = &targets[done..targets.len().min(done + size)];
         let (indexes, calls) = calls(deletions, step);
-        let attempt = || apply(pipeline, caller, calls.clone());
-        let result = if done == 0 { attempt().await } else { through_overload(attempt).await };
+        let attempt = apply(pipeline, caller, calls);
+        let result = if done == 0 { attempt.await } else { later_step(attempt).await };
         match result {
             Ok(removed) => {
                 indexes.into_iter().zip(removed).for_each(|(index, count)| counts[index] += count);
@@ -64,25 +57,6 @@ pub(crate) async fn run(
         }
     }
     Ok(counts)
-}
-
-/// Repeats a later step of a removal while the cluster is overloaded. The earlier steps can cause that
-/// themselves, because they remove rows faster than a flush writes that. An ordinary write gives up sooner,
-/// which would leave the removal half done.
-pub(crate) async fn through_overload<T, F>(attempt: impl Fn() -> F) -> Result<T, RequestError>
-where
-    F: Future<Output = Result<T, RequestError>>,
-{
-    let is_overload = |error: &RequestError| {
-        matches!(error.kind(), ErrorKind::Node(Code::Overloaded)) && error.attempt() == Attempt::NotApplied
-    };
-    let end = Instant::now() + PATIENCE;
-    loop {
-        match attempt().await {
-            Err(error) if is_overload(&error) && Instant::now() < end => sleep(PAUSE).await,
-            result => return result,
-        }
-    }
 }
 
 /// The error for a removal that has ended between two steps.

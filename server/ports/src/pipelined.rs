@@ -10,7 +10,7 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -100,6 +100,28 @@ impl Pipelined {
         self.read_buf(buffer).now_or_never().and_then(Result::ok).unwrap_or(0)
     }
 
+    /// Is ready once the client has ended its input, although some of that may be unread.
+    ///
+    /// A close waits in the client's kernel until the input before it is sent, so this reads into the backlog.
+    /// It leaves half of the quota to requests that would fail without it. Beyond that, it wakes no task.
+    pub fn poll_end(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        if self.stream.has_received_close() {
+            return Poll::Ready(());
+        }
+        while self.backlog.claimant.is_some_and(|claimant| self.backlog.quota.is_half_free(claimant)) {
+            let Some(block) = self.backlog.room() else { break };
+            let read = pin!(self.stream.read_buf(block)).poll(context);
+            // Most clients send nothing while they wait, and need no block.
+            self.backlog.blocks.pop_back_if(|(block, _)| block.is_empty());
+            match read {
+                Poll::Ready(Ok(1..)) => {}
+                Poll::Ready(_) => return Poll::Ready(()),
+                Poll::Pending => break,
+            }
+        }
+        Poll::Pending
+    }
+
     /// Returns the connection, and discards the backlog.
     pub fn into_stream(self) -> Stream {
         self.stream
@@ -179,6 +201,8 @@ pub fn is_utf16(line: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::future::poll_fn;
+
     use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
@@ -187,14 +211,18 @@ mod tests {
     /// More than the buffers of two sockets hold.
     const LONG: usize = 48 << 20;
 
+    async fn connect(blocks: usize) -> (TcpStream, Pipelined) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (stall, quota) = (Arc::<Stall>::default(), Quota::new(blocks));
+        let stream = Stream::plain(listener.accept().await.unwrap().0, Arc::clone(&stall));
+        (client, Pipelined::new(stream, stall, quota, Some(Claimant::default())))
+    }
+
     /// Sends `LONG` bytes to a server that returns them, and reads only afterwards. Returns how many
     /// did not come back, and how the server's input ended.
     async fn echo(blocks: usize) -> (usize, io::Result<usize>) {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        let (stall, quota) = (Arc::<Stall>::default(), Quota::new(blocks));
-        let stream = Stream::plain(listener.accept().await.unwrap().0, Arc::clone(&stall));
-        let mut server = Pipelined::new(stream, stall, quota, Some(Claimant::default()));
+        let (mut client, mut server) = connect(blocks).await;
         let serving = async move {
             let mut buffer = vec![0; 50_000];
             loop {
@@ -222,6 +250,29 @@ mod tests {
     #[tokio::test]
     async fn a_client_may_send_everything_before_it_reads() {
         assert!(matches!(echo(BLOCKS_OF_PORT).await, (0, Ok(0))));
+    }
+
+    #[tokio::test]
+    async fn a_close_is_found_behind_full_sockets_or_without_a_backlog_and_no_input_is_lost() {
+        for (blocks, repeats) in [(BLOCKS_OF_PORT, LONG / 251), (0, 1)] {
+            let (mut client, mut server) = connect(blocks).await;
+            assert!(poll_fn(|context| server.poll_end(context)).now_or_never().is_none());
+            assert!(server.backlog.blocks.is_empty());
+            let sent = Vec::from_iter(0..=250_u8).repeat(repeats);
+            let sending = async {
+                client.write_all(&sent).await.unwrap();
+                client.shutdown().await.unwrap();
+            };
+            let watching = poll_fn(|context| {
+                context.waker().wake_by_ref();
+                server.poll_end(context)
+            });
+            let both = async { tokio::join!(sending, watching) };
+            tokio::time::timeout(Duration::from_secs(60), both).await.unwrap();
+            let mut received = Vec::new();
+            server.read_to_end(&mut received).await.unwrap();
+            assert!(received == sent, "the input has changed");
+        }
     }
 
     #[tokio::test]

@@ -95,6 +95,14 @@ impl Quota {
         self.count(held, claimant)
     }
 
+    /// Whether more than half of the limit, and of the claimant's share, is free.
+    pub(crate) fn is_half_free(&self, claimant: Claimant) -> bool {
+        let held = self.held();
+        let own = claimant.token.and_then(|token| held.by_token.get(&token).copied()).unwrap_or(0);
+        2 * (held.by_administrators + held.by_others) < self.limit
+            && claimant.most(self.limit).is_none_or(|most| 2 * own < most)
+    }
+
     /// Like [`Self::take`], but checks only the share. The caller enforces the limit.
     pub fn take_share(self: &Arc<Self>, claimant: Claimant) -> Result<Permit, Exhausted> {
         self.count(self.held(), claimant)

@@ -8,6 +8,7 @@ use std::task::{Context, Poll};
 use futures_util::FutureExt as _;
 use quorate_cluster::transport;
 use quorate_cluster::transport::socket::Socket;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
@@ -40,6 +41,18 @@ impl Stream {
             other => other.read_buf(buffer).now_or_never().and_then(Result::ok),
         };
         read.unwrap_or(0)
+    }
+
+    /// Whether the client's close or reset has reached the kernel, even behind unread input.
+    pub(crate) fn has_received_close(&mut self) -> bool {
+        let socket = match self {
+            Self::Plain(plain) => &mut plain.stream,
+            Self::Secured(secured) => &mut secured.get_mut().0.stream,
+            Self::Simulated(_) => return false,
+        };
+        let Ok(tcp) = socket.tcp() else { return true };
+        let mut sources = [PollFd::new(&*tcp, PollFlags::RDHUP)];
+        poll(&mut sources, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
     }
 }
 

@@ -52,7 +52,7 @@ pub(crate) use self::commands::{Activation, Rejects, Results, no_outcome, only, 
 pub(crate) use self::copies::PendingCopies;
 pub(crate) use self::error::{ErrorKind, RequestError};
 use self::failover::Failover;
-pub(crate) use self::failover::unless_hung_up;
+pub(crate) use self::failover::{later_step, unless_hung_up};
 pub(crate) use self::postponed::reply_bytes;
 use self::refusals::Refusals;
 pub(crate) use self::sessions::{MAX_SEQUENCE, check_session_name};

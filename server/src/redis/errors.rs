@@ -15,6 +15,10 @@ pub(super) const NOT_ONCE: &str =
 /// The error in place of a long reply for which there is no memory.
 pub(super) const NO_ROOM: &str = "UNKNOWN the command has run, but its reply was dropped: this server holds too \
                                   many long replies that its clients have not read";
+/// The last reply for a client that may have closed only its own half of the connection.
+pub(super) const HUNG_UP: &str = "UNKNOWN the client ended its input during an overload, so the commands \
+                                  without a reply may not have run. Keep the connection open until all replies \
+                                  have arrived";
 /// Maximum number of characters of a client's word that an error repeats.
 const MAX_QUOTE: usize = 64;
 

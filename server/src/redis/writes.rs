@@ -20,7 +20,7 @@ use quorate_services::redis::Redis;
 
 use super::errors::is_refusal;
 use crate::hooks::legacy;
-use crate::pipeline::{Pipeline, RequestError};
+use crate::pipeline::{Pipeline, RequestError, later_step};
 use crate::scripts::Stamp;
 use crate::sweep::{self, Deletion, incomplete};
 
@@ -166,7 +166,7 @@ impl Writes {
                 return Err(incomplete("this is a retry. Send the command with a new sequence number"));
             }
             step = Write::unstamped(keyspace::Command::Flush(rest));
-            let next = sweep::through_overload(|| self.propose_one(caller, &step)).await;
+            let next = later_step(self.propose_one(caller, &step)).await;
             done = match next.and_then(|done| done.applied().map(|_| done)) {
                 Ok(done) => done,
                 Err(error) => return Err(incomplete(error.detail())),

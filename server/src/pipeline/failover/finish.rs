@@ -16,7 +16,7 @@ use quorate_service::codec;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::hang_up::{has_hung_up, watch_for};
+use super::hang_up::{is_half_done, note_overload};
 use super::pool::{Pool, ROUND, Reservation};
 use crate::pipeline::{ErrorKind, RequestError, deadline, reply_bytes};
 
@@ -25,6 +25,9 @@ pub(super) const PAUSE: Duration = Duration::from_millis(10);
 /// How long commands wait for the end of an overload. Redis clients retry no error, so a flush that lags
 /// would otherwise leave holes in a pipeline.
 const OVERLOAD_PATIENCE: Duration = Duration::from_secs(10);
+/// The same for a removal that is half done. Its earlier steps can cause the overload, because they remove
+/// rows faster than a flush writes that.
+const REMOVAL_PATIENCE: Duration = Duration::from_secs(60);
 /// The pause between two attempts during an overload.
 const OVERLOAD_PAUSE: Duration = Duration::from_millis(100);
 /// Commands that are refused with less time left have waited in a queue already, and are shed.
@@ -148,23 +151,23 @@ impl<L: Log> Run<'_, L> {
         loop {
             let Err(error) = self.try_part(pool, &mut commands).await else { return Ok(()) };
             let now = Instant::now();
+            let may_shed = !is_half_done();
+            let patience = if may_shed { OVERLOAD_PATIENCE } else { REMOVAL_PATIENCE };
             let may_wait = *error.kind() == ErrorKind::Node(Code::Overloaded)
                 && self.doubt.is_none()
-                && now + MIN_TIME_LEFT < self.deadline
-                && now < *first_refusal.get_or_insert(now) + OVERLOAD_PATIENCE;
+                && now < *first_refusal.get_or_insert(now) + patience;
             if !may_wait {
                 return Err(error);
             }
             let bytes: usize = commands.iter().map(Job::<L>::bytes).sum();
             let log = self.log;
-            let _room = log
-                .backlog()
-                .try_acquire_many(u32::try_from(bytes).unwrap_or(u32::MAX))
-                .map_err(|_| error.clone())?;
-            stages::during(Stage::Queue, watch_for(OVERLOAD_PAUSE)).await;
-            if has_hung_up() {
+            let room = log.backlog().try_acquire_many(u32::try_from(bytes).unwrap_or(u32::MAX));
+            if may_shed && (room.is_err() || now + MIN_TIME_LEFT >= self.deadline) {
                 return Err(error);
             }
+            note_overload();
+            stages::during(Stage::Queue, sleep(OVERLOAD_PAUSE)).await;
+            drop(room);
             self.deadline = deadline();
         }
     }

@@ -1,79 +1,72 @@
-//! Notices that a client gives up while its write waits for the end of an overload.
+//! Cancels a write whose client hangs up while an overload delays it.
 //!
 //! At its timeout, a Redis client closes the connection and sends the write again on a new one. If the first
 //! copy kept waiting, it would count twice, or overwrite a later write of that client.
 //!
-//! The client's state travels with the task, so no function between the port and the wait needs a parameter.
+//! TCP shows the same end of input for a client that still reads, such as `nc -N`. So that end means nothing
+//! for a request without such a delay, however long it takes.
+//!
+//! The request's state travels with the task, so no function between the port and the wait needs a parameter.
 
 use std::cell::Cell;
-use std::future::{pending, poll_fn};
+use std::future::poll_fn;
 use std::io;
-use std::pin::{Pin, pin};
-use std::time::Duration;
+use std::pin::Pin;
+use std::task::Poll;
 
-use tokio::io::{AsyncRead, AsyncReadExt as _};
-use tokio::task::yield_now;
-use tokio::time::{Instant, sleep};
+use quorate_ports::pipelined::Pipelined;
 
-/// Input that ends after a shorter silence is complete. Its client, such as `nc`, still wants it to run.
-const MIN_SILENCE: Duration = Duration::from_millis(50);
-/// The search for the end of the input stops after this many bytes.
-const MAX_READ_AHEAD: usize = 64 << 10;
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Client {
-    /// Its request has met no overload.
-    Unwatched,
-    Watched,
-    Gone,
+#[derive(Default)]
+struct Progress {
+    has_met_overload: Cell<bool>,
+    is_half_done: Cell<bool>,
 }
 
 tokio::task_local! {
-    static CLIENT: Cell<Client>;
+    static PROGRESS: Progress;
 }
 
-/// Runs a request. If it meets an overload, this watches the client's `input`, and reads it into `ahead`.
+/// Runs a request that may write. Once it has met an overload, this looks for the end of the input each time
+/// before the request continues.
 ///
 /// # Errors
-/// If the client has hung up meanwhile.
-pub(crate) async fn unless_hung_up<F: Future, R: AsyncRead + Unpin>(
-    input: &mut R,
-    ahead: &mut Vec<u8>,
+/// `UnexpectedEof` if the client has hung up. The outcome is then unknown, and the caller drops the request.
+pub(crate) async fn unless_hung_up<F: Future>(
+    input: &mut Pipelined,
     mut request: Pin<&mut F>,
 ) -> io::Result<F::Output> {
-    let mut hung_up = pin!(await_hang_up(input, ahead));
+    let mut is_delayed = false;
     let watching = poll_fn(|context| {
-        if CLIENT.with(Cell::get) == Client::Watched && hung_up.as_mut().poll(context).is_ready() {
-            CLIENT.with(|client| client.set(Client::Gone));
+        if is_delayed && !is_half_done() && input.poll_end(context).is_ready() {
+            return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
         }
-        request.as_mut().poll(context).map(|output| (output, has_hung_up()))
+        let polled = request.as_mut().poll(context);
+        if !is_delayed && PROGRESS.with(|progress| progress.has_met_overload.get()) {
+            is_delayed = true;
+            // Reading up to the end takes time, so it begins with the pause.
+            context.waker().wake_by_ref();
+        }
+        polled.map(Ok)
     });
-    let (output, is_gone) = CLIENT.scope(Cell::new(Client::Unwatched), watching).await;
-    if is_gone { Err(io::ErrorKind::ConnectionAborted.into()) } else { Ok(output) }
+    PROGRESS.scope(Progress::default(), watching).await
 }
 
-async fn await_hang_up<R: AsyncRead + Unpin>(input: &mut R, ahead: &mut Vec<u8>) {
-    while ahead.len() < MAX_READ_AHEAD {
-        let begun = Instant::now();
-        match input.read_buf(&mut *ahead).await {
-            Ok(1..) => {}
-            _ if begun.elapsed() < MIN_SILENCE => break,
-            _ => return,
-        }
-    }
-    pending::<()>().await;
+/// Notes that this task's request waits for the end of an overload.
+pub(super) fn note_overload() {
+    // An error means that no connection watches the request.
+    let _ = PROGRESS.try_with(|progress| progress.has_met_overload.set(true));
 }
 
-/// Waits for `time`, and has the client of this task watched from now on.
-pub(super) async fn watch_for(time: Duration) {
-    if CLIENT.try_with(Cell::get).ok() == Some(Client::Unwatched) {
-        CLIENT.with(|client| client.set(Client::Watched));
-        // The watch begins with the next poll.
-        yield_now().await;
-    }
-    sleep(time).await;
+/// Runs a step of a removal that has already removed keys. To give up would leave it half done, so the step
+/// outlasts its client, and waits longer for the end of an overload.
+pub(crate) async fn later_step<F: Future>(step: F) -> F::Output {
+    let _ = PROGRESS.try_with(|progress| progress.is_half_done.set(true));
+    let output = step.await;
+    let _ = PROGRESS.try_with(|progress| progress.is_half_done.set(false));
+    output
 }
 
-pub(super) fn has_hung_up() -> bool {
-    CLIENT.try_with(Cell::get).ok() == Some(Client::Gone)
+/// Whether this task runs a [`later_step`].
+pub(super) fn is_half_done() -> bool {
+    PROGRESS.try_with(|progress| progress.is_half_done.get()).unwrap_or(false)
 }

@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `pool` | the internal sessions of a principal, and their sequences |
 //! | `finish` | proposes commands until their outcomes are known |
-//! | `hang_up` | notices that a client gives up during an overload |
+//! | `hang_up` | cancels a delayed write when its client gives up |
 
 mod finish;
 mod hang_up;
@@ -27,7 +27,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
 use self::finish::{Job, Log, Outcomes, PAUSE, finish, is_of_failover};
-pub(crate) use self::hang_up::unless_hung_up;
+pub(crate) use self::hang_up::{later_step, unless_hung_up};
 use self::pool::{Owner, Pools};
 use super::{NO_PRIMARY_PATIENCE, Pipeline, REQUEST_TIMEOUT, Rejects, RequestError, deadline, only};
 use crate::access::User;

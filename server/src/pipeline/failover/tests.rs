@@ -8,22 +8,27 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_cluster::error::{Attempt, Code, NodeError};
+use quorate_cluster::transport;
 use quorate_machine::bounds::Bounds;
 use quorate_machine::delta::{
     Command, DeltaResult, Header, Outcome, SESSION_SERVICE, SYSTEM_SERVICE, encode_entry_with,
 };
 use quorate_machine::{DEFAULT_TTL, Machine, Registry, SessionCommand, SystemCommand};
+use quorate_ports::pipelined::{BLOCKS_OF_PORT, Pipelined};
+use quorate_ports::shares::{Claimant, Quota};
+use quorate_ports::stalls::StallDetector;
+use quorate_ports::stream::Stream;
 use quorate_service::tables::{MemRows, Scratch, Tables};
 use quorate_service::{Context, QueryContext, Refusal, Service, View, codec};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncWriteExt as _, duplex};
+use tokio::io::{AsyncWriteExt as _, DuplexStream, duplex};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
 use super::finish::{Log, finish};
-use super::hang_up::unless_hung_up;
+use super::hang_up::{later_step, unless_hung_up};
 use super::pool::{MAX_SESSIONS, Pool, ROUND};
 use crate::pipeline::{REQUEST_TIMEOUT, RequestError, deadline};
 
@@ -360,23 +365,52 @@ async fn writes_wait_through_an_overload_while_they_have_time_and_room() {
     assert_eq!(cluster.applied(0), [0, 1]);
 }
 
+/// The client's end of a connection, and the server's.
+fn connect() -> (DuplexStream, Pipelined) {
+    let (client, server) = duplex(4 << 10);
+    let stream: Box<dyn transport::Stream> = Box::new(server);
+    let stream = Stream::Simulated(StallDetector { stream, stall: Arc::default() });
+    (client, Pipelined::new(stream, Arc::default(), Quota::new(BLOCKS_OF_PORT), Some(Claimant::default())))
+}
+
 #[tokio::test(start_paused = true)]
-async fn a_write_stops_waiting_at_its_client_s_timeout_but_not_at_the_end_of_a_file() {
-    for (silence, is_applied) in [(Duration::from_secs(5), false), (Duration::ZERO, true)] {
+async fn a_delayed_write_is_applied_only_if_its_client_still_waits() {
+    for (further_bytes, timeout_ms, is_applied) in
+        [(0, 0, false), (0, 20, false), (MIB, 500, false), (MIB, 20_000, true)]
+    {
         let cluster = Cluster::with_session().await;
         cluster.plan([Fate::Overloaded; 70]);
-        let (mut client, mut input) = duplex(64);
-        let sending = async move {
-            client.write_all(b"next").await.unwrap();
-            sleep(silence).await;
-            drop(client);
-        };
-        let mut ahead = Vec::new();
-        let write = pin!(cluster.write(small(1, 0..1)));
-        let (result, ()) = tokio::join!(unless_hung_up(&mut input, &mut ahead, write), sending);
+        let (mut client, mut input) = connect();
+        tokio::spawn(async move {
+            client.write_all(&vec![0; further_bytes]).await.unwrap();
+            sleep(Duration::from_millis(timeout_ms)).await;
+        });
+        let result = unless_hung_up(&mut input, pin!(cluster.write(small(1, 0..1)))).await;
         assert_eq!(result.is_ok(), is_applied);
         assert_eq!(cluster.applied(1).len(), usize::from(is_applied));
-        assert_eq!(ahead, b"next");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_end_of_the_input_does_not_stop_a_write_during_a_failover() {
+    let cluster = Cluster::with_session().await;
+    cluster.plan([Fate::NoPrimary; 70]);
+    let (client, mut input) = connect();
+    drop(client);
+    unless_hung_up(&mut input, pin!(cluster.write(small(1, 0..1)))).await.unwrap();
+    assert_eq!(cluster.applied(1), [0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_removal_that_is_half_done_outlasts_its_client_and_a_long_overload() {
+    let cluster = Cluster::with_session().await;
+    cluster.backlog.forget_permits(MIB);
+    for (refusals, expected) in [(500, Ok(1)), (700, Err(Attempt::NotApplied))] {
+        cluster.plan(vec![Fate::Overloaded; refusals]);
+        let (client, mut input) = connect();
+        drop(client);
+        let step = pin!(later_step(cluster.write(small(0, 1..2))));
+        assert_eq!(unless_hung_up(&mut input, step).await.unwrap(), [expected]);
     }
 }
 

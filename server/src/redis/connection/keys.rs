@@ -4,6 +4,7 @@ use std::io;
 use std::mem::take;
 use std::pin::pin;
 
+use quorate_ports::Caller;
 use quorate_redis::{Action, Call, Read, Reply, Write::Flush};
 use quorate_services::keyspace;
 use tokio::task::coop::consume_budget;
@@ -14,6 +15,7 @@ use crate::pipeline::RequestError;
 use crate::redis::command::Command;
 use crate::redis::errors::{NOT_ONCE, lacks_primary, needs_other_server};
 use crate::redis::reads::{check_call, memory_of};
+use crate::redis::shared::Shared;
 use crate::redis::writes::Write;
 use crate::scripts::{Eval, Item};
 
@@ -53,7 +55,10 @@ impl Connection<'_> {
             }
             Item::Eval(eval) if command.stamp.is_some() => {
                 self.finish_batch().await?;
-                let result = Box::pin(port.scripts.eval(&self.caller, stamp, self.database, eval)).await;
+                let result = {
+                    let mut run = Box::pin(port.scripts.eval(&self.caller, stamp, self.database, eval));
+                    self.wire.await_write(run.as_mut()).await?
+                };
                 let reply = self.note_outage(result).unwrap_or_else(Reply::from);
                 self.answer(reply);
             }
@@ -67,17 +72,20 @@ impl Connection<'_> {
         self.finish_batch().await?;
         let reply = if call.writes() && command.stamp.is_some() {
             Reply::error(NOT_ONCE)
+        } else if let Some(error) = self.outage.clone() {
+            Reply::from(error)
         } else {
-            let result = self.run_bulk(call).await;
+            let result = {
+                let run = pin!(Self::run_bulk(self.port, &self.caller, call));
+                self.wire.await_write(run).await?
+            };
             self.note_outage(result).unwrap_or_else(Reply::from)
         };
         self.answer(reply);
         Ok(())
     }
 
-    async fn run_bulk(&mut self, call: Call) -> Result<Reply, RequestError> {
-        self.outage.clone().map_or(Ok(()), Err)?;
-        let (port, caller) = (self.port, &self.caller);
+    async fn run_bulk(port: &Shared, caller: &Caller, call: Call) -> Result<Reply, RequestError> {
         check_call(&port.pipeline.identify(caller).await?, &call)?;
         match &call.action {
             Action::Read(Read::GetAll { keys }) => {

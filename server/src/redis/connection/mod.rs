@@ -37,7 +37,7 @@ use self::keys::ordinary;
 use self::wire::{SMALL, Wire};
 use super::clients::Client;
 use super::command::{Command, Meaning};
-use super::errors::needs_other_server;
+use super::errors::{HUNG_UP, needs_other_server};
 use super::listeners::Endpoint;
 use super::request::{ProtocolError, Request, RequestReader};
 use super::sentinel::Subscriptions;
@@ -116,7 +116,12 @@ impl<'a> Connection<'a> {
                 }
                 Err(error) => return Err(error),
             }
-            let error = self.round(&mut requests).await?;
+            let error = match self.round(&mut requests).await {
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                    break Reply::Error(HUNG_UP.to_owned());
+                }
+                round => round?,
+            };
             if self.ends {
                 return Ok(None);
             }

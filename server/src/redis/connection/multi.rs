@@ -22,7 +22,7 @@ use crate::redis::reads::check_call;
 use crate::redis::request::Request;
 use crate::redis::shared::Shared;
 use crate::redis::transaction::{Deferred, Queue, Transaction, aborted};
-use crate::redis::writes::Write;
+use crate::redis::writes::{Write, Writes};
 use crate::scripts::{Item, Stamp};
 
 /// How a transaction is carried out.
@@ -160,7 +160,19 @@ impl Connection<'_> {
         let Queue { deleted_keys, database, items, outline, deferred, .. } = queue;
         if deleted_keys.is_some_and(|keys| keys > MAX_KEYS || !fits) {
             self.finish_batch().await?;
-            let result = self.delete_many(stamp, calls_of(items), fits).await;
+            let result = match self.outage.clone() {
+                Some(error) => Err(error),
+                None => {
+                    let run = pin!(Self::delete_many(
+                        &self.port.writes,
+                        &self.caller,
+                        stamp,
+                        calls_of(items),
+                        fits
+                    ));
+                    self.wire.await_write(run).await?
+                }
+            };
             let reply = outline.fill(self.note_outage(result));
             self.answer(reply);
             return Ok(());
@@ -198,13 +210,12 @@ impl Connection<'_> {
     /// Carries out calls of `DEL` atomically if they fit one step and are not too much work, or else as a
     /// sweep.
     async fn delete_many(
-        &mut self,
+        writes: &Writes,
+        caller: &Caller,
         stamp: Stamp,
         calls: Vec<Call>,
         fits: bool,
     ) -> Result<Reply, RequestError> {
-        self.outage.clone().map_or(Ok(()), Err)?;
-        let (writes, caller) = (&self.port.writes, &self.caller);
         if fits {
             let command = keyspace::Command::Multi { conditions: Vec::new(), calls: calls.clone() };
             let result = writes.run_one(caller, &Write { stamp, command }).await;

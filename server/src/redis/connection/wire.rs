@@ -1,7 +1,6 @@
 //! The bytes of a connection: reads input within the port's limits, and collects and sends replies.
 
 use std::io;
-use std::mem::take;
 use std::pin::Pin;
 use std::time::Duration;
 
@@ -38,8 +37,6 @@ pub(super) struct Wire<'a> {
     /// The protocol of the replies that are written now.
     pub(super) protocol: Protocol,
     pub(super) tally: Tally,
-    /// Input that was read while a write waited.
-    ahead: Vec<u8>,
     /// The encoded replies.
     out: Vec<u8>,
     /// The room for them.
@@ -58,19 +55,7 @@ impl<'a> Wire<'a> {
     pub(super) fn new(stream: Pipelined, port: &'a Shared) -> Self {
         let (protocol, tally, out, held, spare) = Default::default();
         let kept = port.pipeline.node().state().memory().scale(2 * SMALL);
-        Self {
-            stream,
-            protocol,
-            tally,
-            ahead: Vec::new(),
-            out,
-            held,
-            spare,
-            port,
-            kept,
-            large: None,
-            bulk: None,
-        }
+        Self { stream, protocol, tally, out, held, spare, port, kept, large: None, bulk: None }
     }
 
     /// Waits for more input. Returns false at its end. No input is lost if this is cancelled.
@@ -93,11 +78,6 @@ impl<'a> Wire<'a> {
         } else if let (None, Some((_, deadline))) = (&self.bulk, &self.large) {
             let permit = timeout_at(*deadline, self.port.bulk.acquire()).await;
             self.bulk = Some(permit.map_err(|_| io::ErrorKind::TimedOut)?.map_err(io::Error::other)?);
-        }
-        if !self.ahead.is_empty() {
-            self.tally.input_bytes += self.ahead.len();
-            input.extend(take(&mut self.ahead));
-            return Ok(true);
         }
         let (before, lacking) = (input.len(), expected.saturating_sub(input.len()));
         if input.capacity() - before < ROOM {
@@ -126,7 +106,7 @@ impl<'a> Wire<'a> {
 
     /// Waits for a request that writes. Fails if the client gives up on it during an overload.
     pub(super) async fn await_write<F: Future>(&mut self, write: Pin<&mut F>) -> io::Result<F::Output> {
-        unless_hung_up(&mut self.stream, &mut self.ahead, write).await
+        unless_hung_up(&mut self.stream, write).await
     }
 
     /// Notes that a request is answered. A large one that follows waits for its turn, and has a time limit
