@@ -53,6 +53,8 @@ pub(super) enum Verdict<T> {
     TooLarge,
     /// It lists keys. That is possible only during a turn, when nobody else can add or remove any.
     NeedsTurn,
+    /// It continues a scan whose cursor this server does not know.
+    NeedsCursor(u64),
     /// It has written nothing. The reply counts if a linearizable read confirms the conditions. A reader's
     /// turn lasts until then.
     Read { reply: Reply, conditions: Vec<Condition>, turn: Option<Arc<Turn>> },
@@ -68,6 +70,7 @@ impl Attempt<Command> {
         let verdict = match self.verdict {
             Verdict::TooLarge => Verdict::TooLarge,
             Verdict::NeedsTurn => Verdict::NeedsTurn,
+            Verdict::NeedsCursor(cursor) => Verdict::NeedsCursor(cursor),
             Verdict::Read { reply, conditions, turn } => Verdict::Read { reply, conditions, turn },
             Verdict::Sweep(sweep) => Verdict::Sweep(sweep),
             Verdict::Log(command) => Verdict::Log(submit(command)?),
@@ -109,6 +112,9 @@ impl Stage {
                 Attempt { verdict, keys: Keys::default(), claim: None }
             }
             Ok(reply) => self.judge(job, reply, trace),
+            Err(_) if let Some(cursor) = trace.needs_cursor => {
+                Attempt { verdict: Verdict::NeedsCursor(cursor), keys: Keys::default(), claim: None }
+            }
             Err(_) if trace.needs_turn => {
                 Attempt { verdict: Verdict::NeedsTurn, keys: trace.keys(), claim: None }
             }

@@ -1,6 +1,9 @@
 //! `KEYS`, `SCAN` and `DBSIZE` in scripts. They lock the state for one page at a time, so they can list more
 //! keys than the interpreter does in `apply`.
 
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+
 use bytes::Bytes;
 use quorate_lua::Aborted;
 use quorate_ports::Caller;
@@ -12,6 +15,20 @@ use crate::sweep::MAX_BULK_KEYS;
 
 /// Maximum number of pages that one call visits. The time limit cannot interrupt a call.
 const MAX_PAGES: usize = 512;
+
+/// What the other servers have answered about the cursors of one job: a key, or `None` for an unknown cursor.
+#[derive(Default)]
+pub(super) struct ForeignCursors(Mutex<BTreeMap<u64, Option<Bytes>>>);
+
+impl ForeignCursors {
+    pub(super) fn insert(&self, cursor: u64, key: Option<Bytes>) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(cursor, key);
+    }
+
+    fn answer(&self, cursor: u64) -> Option<Option<Bytes>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&cursor).cloned()
+    }
+}
 
 /// How much one call returns at most.
 #[derive(Clone, Copy)]
@@ -42,13 +59,18 @@ pub(super) fn all(
 pub(super) fn scan(
     keys: &mut Overlay<'_>,
     caller: &Caller,
+    foreign: &ForeignCursors,
     database: Database,
     scan: &Scan,
 ) -> Result<Reply, Aborted> {
     let pipeline = &keys.replica.pipeline;
     let after = match pipeline.cursors().position(scan.cursor) {
         Ok(after) => after,
-        Err(error) => return Ok(error),
+        Err(unknown) => match foreign.answer(scan.cursor) {
+            Some(Some(key)) => Some(key),
+            Some(None) => return Ok(unknown),
+            None => return Err(keys.stop_for_cursor(scan.cursor)),
+        },
     };
     let Some(claimant) = pipeline.claimant(caller) else { return Ok(RequestError::unauthenticated().into()) };
     let scan = Scan { count: u32::MAX, ..scan.clone() };

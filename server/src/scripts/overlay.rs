@@ -105,6 +105,8 @@ pub(super) struct Trace {
     pub(super) listed: BTreeSet<Bytes>,
     /// Whether it was stopped at a listing. No condition covers one, so a turn must hold its prefix.
     pub(super) needs_turn: bool,
+    /// The cursor at which it was stopped, because only another server can know it.
+    pub(super) needs_cursor: Option<u64>,
     /// Whether it has read something that is not committed.
     pub(super) saw_pending: bool,
     /// Whether it has deleted too much for a transaction. Then the conditions are incomplete.
@@ -173,6 +175,12 @@ impl<'a> Overlay<'a> {
             estimates,
             trace,
         }
+    }
+
+    /// Returns the error that stops the job until the other servers have been asked for `cursor`.
+    pub(super) fn stop_for_cursor(&mut self, cursor: u64) -> Aborted {
+        self.trace.needs_cursor = Some(cursor);
+        Aborted::Other("ERR the script must wait for its cursor".to_owned())
     }
 
     pub(super) fn into_trace(mut self) -> Trace {

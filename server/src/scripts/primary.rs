@@ -19,6 +19,7 @@ use super::attempt::{Job, QUICK, Verdict};
 use super::cache::Cache;
 use super::keys::Keys;
 use super::lane::Lane;
+use super::listing::ForeignCursors;
 use super::overlay::exceeded;
 use super::request::{Action, Request, Step, Sweep, Work};
 use super::steps::Owner;
@@ -70,7 +71,7 @@ impl Primary {
         };
         let principal = user.author().principal;
         let is_reader = !user.may_write(self.pipeline.node().state().registry());
-        let owner = Owner { caller, user };
+        let owner = Owner { caller, user, cursors: ForeignCursors::default() };
         match action {
             Action::Run(encoded) => {
                 let (work, digest) = (decode(&encoded)?, keyspace::digest(&encoded));
@@ -118,6 +119,11 @@ impl Primary {
                     continue;
                 }
                 Verdict::NeedsTurn => {}
+                Verdict::NeedsCursor(cursor) => {
+                    let key = self.pipeline.node().find_cursor(cursor).await;
+                    job.owner.cursors.insert(cursor, key);
+                    continue;
+                }
                 Verdict::Sweep(sweep) => return Ok(delegated(&sweep)),
                 Verdict::Read { reply, conditions, turn } => {
                     if let Some(outcome) = self.confirm(&job, reply, &conditions, deadline).await? {

@@ -12,7 +12,7 @@ use quorate_service::codec;
 use quorate_services::keyspace::call_needs;
 use tokio::time::Instant;
 
-use super::listing;
+use super::listing::{self, ForeignCursors};
 use super::overlay::{Overlay, exceeded};
 use super::request::{Eval, Step, Work};
 use crate::access::User;
@@ -21,6 +21,7 @@ use crate::access::User;
 pub(super) struct Owner {
     pub(super) caller: Caller,
     pub(super) user: User,
+    pub(super) cursors: ForeignCursors,
 }
 
 /// The scripts that the jobs of a batch have used. Most jobs have the same source, so its SHA-1 is
@@ -139,7 +140,7 @@ fn execute_for(owner: &Owner, keys: &mut Overlay<'_>, call: &Call) -> Result<Rep
         Action::Read(Read::Size) => {
             listing::all(keys, database, b"*", |all| Reply::Integer(all.len() as i64))
         }
-        Action::Read(Read::Scan(scan)) => listing::scan(keys, &owner.caller, database, scan),
+        Action::Read(Read::Scan(scan)) => listing::scan(keys, &owner.caller, &owner.cursors, database, scan),
         _ => execute(keys, call),
     }
 }

@@ -88,6 +88,17 @@ async fn a_scan_continues_on_any_server() {
     assert!(connect(&cluster, "S1").await.say("SCAN 7").await.starts_with("-ERR unknown cursor"));
 }
 
+#[tokio::test]
+async fn a_script_continues_the_scan_of_a_follower() {
+    let cluster = Cluster::with(setup()).await;
+    let primary = cluster.primary().await;
+    let mut redis = connect(&cluster, &others(&cluster, &primary)[0]).await;
+    assert_eq!(redis.say("MSET a 1 b 1 c 1").await, "+OK");
+    let cursor: String = redis.say("SCAN 0 COUNT 1").await.chars().filter(char::is_ascii_digit).collect();
+    let rest = redis.say(&format!(r#"EVAL "return redis.pcall('SCAN', ARGV[1])" 0 {cursor}"#)).await;
+    assert_eq!(rest, r#"["0" ["b" "c"]]"#);
+}
+
 /// The answer that names a server as the master.
 fn address(cluster: &Cluster, name: &str) -> String {
     format!("[\"127.0.0.1\" \"{}\"]", port(cluster, name))
