@@ -23,6 +23,12 @@ impl Hooks for Guard {
         let locked = match call.service.as_str() {
             "counter" => locked(&call.fields["name"]),
             "quorate-keys" => find_locked(&call.fields),
+            "redis" if call.fields["flushes"] == true => {
+                return Err(Refusal::new("locked", "a flush could remove locked counters").with_status(403));
+            }
+            // Any key of a Redis client can be a counter.
+            "redis" => locked(&call.fields["key"])
+                .or_else(|| call.fields["keys"].as_array()?.iter().find_map(locked)),
             _ => None,
         };
         locked

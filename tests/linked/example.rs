@@ -9,6 +9,8 @@ use quorate_server::axum::routing::post;
 use quorate_server::axum::{Extension, Router};
 use quorate_server::{LocalCall, Server};
 use serde_json::json;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
 
 #[tokio::test]
 async fn hooks_can_refuse_commands_and_see_their_results() {
@@ -42,6 +44,21 @@ async fn hooks_can_refuse_commands_and_see_their_results() {
         assert!(log.contains(line), "{line} is not in {log}");
     }
     assert!(!log.contains("locked-"), "a refused command reached the service: {log}");
+}
+
+#[tokio::test]
+async fn the_guard_also_protects_its_counters_from_redis_clients() {
+    let cluster =
+        Cluster::with(Setup { program: Some(example("guard")), redis: true, ..Setup::bare(1) }).await;
+    let port = cluster.server("S1").redis.as_ref().expect("a Redis port").number;
+    let mut stream = TcpStream::connect(("127.0.0.1", port)).await.expect("a connection");
+    let requests =
+        "INCR free\nINCR locked\nDEL free locked\nMSET free 7 locked 7\nFLUSHALL\nINCR free\nQUIT\n";
+    stream.write_all(requests.replace('\n', "\r\n").as_bytes()).await.expect("the server reads");
+    let mut replies = String::new();
+    stream.read_to_string(&mut replies).await.expect("the replies");
+    let codes = Vec::from_iter(replies.lines().filter_map(|line| line.split(' ').next()));
+    assert_eq!(codes, [":1", "-ERR", "-ERR", "-ERR", "-ERR", ":2", "+OK"], "{replies}");
 }
 
 /// The client combines commands that its callers send at the same time. A hook refuses only those
