@@ -62,6 +62,8 @@ pub struct Takeover {
     pub at: Option<String>,
     /// Whether the successor is known to have begun with its parent's tokens.
     pub keeps_tokens: bool,
+    /// The writer's wall clock, in milliseconds since 1970.
+    pub time_ms: Option<u64>,
 }
 
 /// The size and the checksum of a compressed block.

@@ -38,6 +38,7 @@ mod listing;
 mod location;
 mod s3;
 mod settings;
+mod successors;
 #[cfg(test)]
 mod tests;
 mod threads;
@@ -50,8 +51,9 @@ pub use self::catalog::{Entry, Stored};
 pub use self::error::{BackupError, LineageError};
 pub use self::format::{Ancestry, FORMAT, Position, Takeover, short_id};
 pub use self::line::{Line, Point, Span};
-pub use self::lineage::{Lineage, Listing};
+pub use self::lineage::{Lineage, Listing, Successor};
 pub use self::listing::{Depth, ManifestCache};
 pub use self::location::Location;
 pub use self::settings::Credentials;
+pub use self::successors::Folders;
 pub use self::upload::Upload;

@@ -30,6 +30,17 @@ pub struct Lineage<'a> {
     rewind: Option<&'a Takeover>,
 }
 
+/// A cluster that claims the place of another one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Successor {
+    /// The beginning of its id.
+    pub id: String,
+    /// When it made that claim, in milliseconds since 1970.
+    pub begun_ms: u64,
+    /// Whether the other cluster has written more than it took over.
+    pub is_contested: bool,
+}
+
 impl Listing {
     /// Finds the chain of successors.
     ///
@@ -72,6 +83,22 @@ impl Listing {
             .filter(|line| line.id == short_id(cluster_id) || !self.is_beside_original(line))
             .filter(descends)
             .collect()
+    }
+
+    /// The clusters that claim to replace this one directly. Its copies do not.
+    pub(crate) fn successors_of(&self, cluster_id: &str) -> Vec<Successor> {
+        let successor = |line: &Line| {
+            let (replaced, is_contested) = self.claim_of(line)?;
+            let claimed = line.takeover.as_ref().and_then(|takeover| takeover.time_ms);
+            // Its clock may be behind, but it has read what it replaces.
+            let begun_ms = claimed.unwrap_or_else(|| line.start().time_ms).max(replaced.end().time_ms);
+            (replaced.id == short_id(cluster_id)).then(|| Successor {
+                id: line.id.clone(),
+                begun_ms,
+                is_contested,
+            })
+        };
+        self.lines().filter(|line| !self.is_beside_original(line)).filter_map(successor).collect()
     }
 
     /// The highest revision that any cluster here is known to have used.

@@ -14,7 +14,7 @@ use crate::lineage::Listing;
 use crate::location::Location;
 
 /// The beginning of the name of the folder with a successor's record.
-const PREFIX: &str = "lineage-";
+pub(crate) const PREFIX: &str = "lineage-";
 const TAKEOVER: &str = "takeover.json";
 const MAX_TAKEOVER_BYTES: u64 = 64 << 10;
 /// How many manifests are read at once.
@@ -79,7 +79,7 @@ impl Location {
         Ok(listing.remove(cluster_id).unwrap_or_default())
     }
 
-    async fn read_folders(
+    pub(crate) async fn read_folders(
         &self,
         mut folders: Vec<String>,
         depth: Depth,

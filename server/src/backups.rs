@@ -4,10 +4,12 @@
 //! destination does not hold back flushes. Without room for that file, it copies straight from its tables.
 
 mod archive;
+mod attendance;
 mod conflict;
 mod lineage;
 mod prune;
 mod source;
+mod successors;
 mod verdict;
 mod voters;
 
@@ -32,7 +34,9 @@ use tokio::fs::{self, File};
 use tokio::sync::{Mutex, watch};
 
 pub use self::archive::is_record;
+use self::attendance::Attendance;
 use self::source::Source;
+pub(crate) use self::successors::check_not_replaced;
 use self::verdict::Verdict;
 use self::voters::BackedUpMembers;
 use crate::pipeline::{Pipeline, deadline};
@@ -54,6 +58,12 @@ pub(crate) struct Backups {
     credentials: Credentials,
     /// The `--restore-from` of this server's node.
     restore_from: Option<String>,
+    /// The wall-clock time at which this server began to serve.
+    started: u64,
+    attendance: Mutex<Attendance>,
+    /// The run after which a successor, such as a rehearsal with this cluster's secret, has taken it for lost.
+    /// One more backup shows that it lives, and makes the next restore wait for a person.
+    succeeded_after: watch::Sender<Option<u64>>,
     /// The result of the last check of the location.
     verdict: watch::Sender<Verdict>,
     /// The run after which the periodic check has found a gap in the archive. Only a new backup closes it.
@@ -73,8 +83,14 @@ impl Backups {
         restore_from: Option<String>,
         stop: watch::Receiver<bool>,
     ) -> Arc<Self> {
+        let node = pipeline.node().clone();
+        let mut attendance = Attendance::load(&**node.state().fs(), node.state().dir(), node.cluster_id());
+        attendance.watch(restore_from.as_deref());
         let backups = Arc::new(Self {
-            node: pipeline.node().clone(),
+            started: node.wall(),
+            attendance: Mutex::new(attendance),
+            succeeded_after: watch::Sender::default(),
+            node,
             pipeline,
             credentials,
             restore_from,
@@ -95,6 +111,8 @@ impl Backups {
                     () = backups.follow_schedule() => {}
                     () = backups.follow_log() => {}
                     () = backups.follow_location() => {}
+                    () = backups.follow_destination() => {}
+                    () = backups.follow_successors() => {}
                 }
             }
         });
@@ -264,8 +282,8 @@ impl Backups {
             self.read_members(&last).await;
         }
         let has_gap = *self.gap_after.borrow() == Some(last.number);
-        let is_due =
-            schedule.is_due(&last, holder, self.node.wall()) || has_gap || self.is_taken_for_lost(&last);
+        let is_taken_for_lost = *self.succeeded_after.borrow() == Some(last.number);
+        let is_due = schedule.is_due(&last, holder, self.node.wall()) || has_gap || is_taken_for_lost;
         if !is_due && !self.lacks_a_voter(&last).await? {
             return Ok(());
         }

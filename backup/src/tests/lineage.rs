@@ -97,8 +97,14 @@ impl World {
         if let Some(ancestry) = &mut self.ancestry {
             let at = back_to.as_ref().map(|fork| fork.revision.to_string());
             ancestry.parent = back_to.or(Some(replaces.clone()));
-            let takeover =
-                Takeover { successor, ancestry: ancestry.clone(), replaces, at, keeps_tokens: true };
+            let takeover = Takeover {
+                successor,
+                ancestry: ancestry.clone(),
+                replaces,
+                at,
+                keeps_tokens: true,
+                time_ms: Some(self.time_ms),
+            };
             self.listing.line_mut(&self.now.cluster_id).takeover = Some(takeover);
         }
     }
@@ -130,6 +136,20 @@ impl World {
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 128, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+    #[test]
+    fn only_a_lost_cluster_has_a_successor_and_a_later_write_contests_it(steps in steps(), is_released: bool) {
+        let mut world = World::after(&steps, is_released);
+        let contested = |world: &World, of: &Position| {
+            Vec::from_iter(world.listing.successors_of(&of.cluster_id).into_iter().map(|it| it.is_contested))
+        };
+        prop_assert!(contested(&world, &world.now).is_empty());
+        for lost in world.lost.clone() {
+            prop_assert_eq!(contested(&world, &lost), [false]);
+            world.archive(&lost, 1);
+            prop_assert_eq!(contested(&world, &lost), [true]);
+        }
+    }
 
     #[test]
     fn the_last_successor_is_restored_to_its_end(steps in steps(), is_released: bool) {

@@ -72,6 +72,7 @@ impl Backups {
     pub(super) async fn claim(&self, to: &str) -> Result<Location, ErrorResponse> {
         let location = self.open(to).await?;
         let claiming = async {
+            self.check_no_successor(&location).await?;
             self.check_not_originals(&location).await?;
             self.check_not_behind(&location).await?;
             self.take_over(&location).await
@@ -85,6 +86,8 @@ impl Backups {
     pub(super) async fn claim_for_request(&self, location: &Location) -> Result<(), ErrorResponse> {
         self.check_request_not_behind(location).await?;
         let provenance = self.provenance()?;
+        // A requested backup may lack the permission to list.
+        self.judge_successors(location, &self.successors_in(location).await.unwrap_or_default()).await?;
         // The backup itself names only the parent.
         let is_missing_link = |Takeover { ancestry, replaces, .. }: Takeover| {
             ancestry.parent.is_some_and(|parent| {
@@ -165,6 +168,7 @@ impl Backups {
             replaces,
             at: fork.and_then(|fork| fork.at.clone()),
             keeps_tokens: provenance.keeps_tokens,
+            time_ms: Some(self.node.wall()),
         }))
     }
 }

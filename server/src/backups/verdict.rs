@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use quorate_backup::{BackupError, Depth, Line, LineageError, Listing, Location, ManifestCache, short_id};
-use quorate_machine::backups::Run;
 use quorate_ports::ErrorResponse;
 use tokio::time::{Instant, sleep};
 
@@ -23,9 +22,7 @@ pub(crate) struct Verdict {
     restorable_ms: Option<u64>,
     /// The location, if the checks have seen all its objects, and found no rival.
     cleared: Option<String>,
-    /// This cluster's last run, if another cluster has succeeded it in the destination of that run.
-    succeeded_after: Option<u64>,
-    /// The same, if the archive has a gap after the newest backup there.
+    /// This cluster's last run, if the archive has a gap after the newest backup in the destination of that run.
     gap_after: Option<u64>,
 }
 
@@ -38,12 +35,6 @@ impl Verdict {
 impl Backups {
     pub(crate) fn last_verdict(&self) -> Verdict {
         self.verdict.borrow().clone()
-    }
-
-    /// Whether a restore would take the successor of this running cluster, such as a rehearsal with its secret.
-    /// One more backup shows that this cluster lives, and makes that restore wait for a person.
-    pub(super) fn is_taken_for_lost(&self, last: &Run) -> bool {
-        self.verdict.borrow().succeeded_after == Some(last.number)
     }
 
     /// How much of a location a check must list. A restore lists all of it, so an old conflict blocks it too.
@@ -142,9 +133,7 @@ impl Backups {
         {
             let error = format!("{location} would restore cluster {}, not this one", head.title());
             let has_rival = own.is_some_and(Line::has_data);
-            let succeeded_after =
-                (has_rival && run.is_done && location.is_named_by(&run.to)).then_some(run.number);
-            return Ok(Verdict { has_rival, succeeded_after, ..Verdict::failed(error) });
+            return Ok(Verdict { has_rival, ..Verdict::failed(error) });
         }
         let restorable = head.and_then(|head| head.spans().pop()).map(|span| span.to).unwrap_or_default();
         let error = expected.and_then(|expected| shortfall(&location, head, expected, scheduled.as_deref()));

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::UNIX_EPOCH;
 
 use futures_util::future::BoxFuture;
 use quorate_backup::{Ancestry, BackupError, Depth, Location, Position, Takeover};
@@ -278,6 +279,7 @@ impl Backups for PeerBackups {
                 replaces: position(&target.end),
                 at: target.at.clone(),
                 keeps_tokens: true,
+                time_ms: UNIX_EPOCH.elapsed().ok().map(|time| time.as_millis() as u64),
             };
             location.record(&takeover).await.map_err(|error| format!("--at must be recorded: {error}"))
         })

@@ -23,7 +23,7 @@ use super::builder::Builder;
 use super::error::ServerError;
 use super::handle::{Handle, Running};
 use super::hosts_cache::HostsCache;
-use crate::backups::Backups;
+use crate::backups::{Backups, check_not_replaced};
 use crate::hooks::Hooked;
 use crate::http::view::ViewSource;
 use crate::http::{self, Dashboard, HttpOptions};
@@ -77,7 +77,13 @@ impl Bound {
         let handshakes = handshakes.map(Handshakes::on).unwrap_or_default();
         let resolver = options.host.dial.resolver().inspect(|resolver| resolver.load(&options.data));
         let (url, peer, own) = (info.url.clone(), info.peer.clone(), info.clone());
-        let starting = Node::start(options.node_options(info, peer_listener, handshakes));
+        let node_options = options.node_options(info, peer_listener, handshakes);
+        let restore_from = options.restore_check.restore_from.as_deref();
+        let checking = check_not_replaced(options.fs(), &options.data, restore_from, &options.credentials);
+        let starting = async move {
+            checking.await?;
+            Node::start(node_options).await.map_err(ServerError::from)
+        };
         let node = tokio::select! {
             node = starting => node?,
             never = http::starting::answer(&listener, || doing.to_owned(), &options.host.medium, &options.data, None, &http_options) => match never {},

@@ -10,7 +10,6 @@ mod peers;
 mod recovery;
 mod rotation;
 mod secret;
-mod successor;
 mod waiting;
 
 use std::convert::Infallible;
@@ -158,7 +157,6 @@ fn start(flags: RunFlags, file: Option<&Path>, registry: &Registry) -> Result<()
             rotation::catch_up(&secret, &data, &settings.join)?;
             peers::check_secret(Ok(secret), &data);
         }
-        successor::check_absent(&settings, &data)?;
         match store.save(&settings) {
             Err(error) if error.kind() == io::ErrorKind::StorageFull && !flags.no_start => {
                 tracing::warn!(%error, "cannot store the node's flags, repeat them at the next start");

@@ -37,13 +37,7 @@ pub(crate) async fn until_mismatch(token: Option<JoinToken>, peers: &[String]) -
 pub(crate) async fn cluster_of(authority: [u8; 32], peers: &[String]) -> Option<String> {
     // A slow name server must not use up the time limit.
     join_all(peers.iter().map(|peer| Resolver::system().resolve(host_of(peer)))).await;
-    clusters_at(authority, peers).await.into_iter().next()
-}
-
-/// Returns the cluster id of each of `peers` that has this CA and answers. The time limit includes DNS.
-pub(crate) async fn clusters_at(authority: [u8; 32], peers: &[String]) -> Vec<String> {
-    let Some(connector) = connector(authority) else { return Vec::new() };
-    ask_all(&connector, peers).await.into_iter().flatten().collect()
+    ask_all(&connector(authority)?, peers).await.into_iter().find_map(Result::ok)
 }
 
 fn connector(authority: [u8; 32]) -> Option<TlsConnector> {

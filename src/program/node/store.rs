@@ -5,7 +5,6 @@
 //! DIR/node/members.json   the last known addresses of the members and their detectors
 //! DIR/node/join.token     the token of `node init`, or the one with which a fenced server rejoins
 //! DIR/node/restore/       temporary files of `--restore-from`
-//! DIR/node/replaced-ID    a successor of the cluster ID has answered as a peer
 //! DIR/node/lock           locked while a node runs
 //! ```
 
@@ -79,10 +78,6 @@ impl Store {
 
     pub(crate) fn restore_dir(&self) -> PathBuf {
         self.0.join("restore")
-    }
-
-    pub(crate) fn replaced_mark(&self, cluster_id: &str) -> PathBuf {
-        self.0.join(format!("replaced-{cluster_id}"))
     }
 
     pub(crate) fn token_file(&self) -> PathBuf {

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use quorate_harness::cli::{self, Run};
-use quorate_harness::{Cluster, Server, Signal, ensure, until};
+use quorate_harness::{Cluster, Server, Setup, Signal, ensure, until};
 use serde_json::Value;
 
 use super::peers::{
@@ -104,6 +104,17 @@ impl Site {
         let mut all = entries(Path::new(&self.backups));
         all.retain(|path| path.file_name().expect("a name").to_string_lossy().contains(text));
         all
+    }
+
+    /// Unlike peers, `cluster restore` does not check that this site is lost.
+    async fn restore_by_hand(&self) -> Cluster {
+        let mut restored = Cluster::new(Setup { secured: true, ..Setup::bare(1) }).await;
+        let mut restore = restored.server("S1").command(&["cluster", "restore"]);
+        restore.arg(&self.backups).args(restored.server("S1").identity());
+        cli::run(restore).await.expect(0);
+        restored.use_keys_of("S1");
+        restored.restart("S1").await;
+        restored
     }
 
     fn take_secret_of(&self, other: &Self) {
@@ -341,20 +352,18 @@ async fn a_cluster_that_was_taken_for_lost_keeps_a_restore_from_choosing_its_suc
         ensure(report["age_ms"].is_u64(), report)
     })
     .await;
-    site.node().stop(Signal::TERM).await.expect(0);
-    let aside = site.cluster.dir().join("aside");
-    fs::rename(&site.node().data, &aside).unwrap();
-    site.boot(&flags).await;
-    site.until_backed_up(&site.backups).await;
-    site.lose_disk().await;
-
-    fs::rename(&aside, &site.node().data).unwrap();
-    site.boot(&flags).await;
+    // A rehearsal on an isolated network leaves this in the location.
+    let rehearsal = site.restore_by_hand().await;
+    rehearsal.soon(&format!("backup schedule --every 1h --to {}", site.backups)).await;
+    rehearsal.until_logged("S1", "backup written").await;
     until("the original has a second backup", async || {
         let backups: Vec<Value> = site.run("backup list backups --json").await.ok()?.parse();
         ensure(backups.iter().any(|backup| backup["manifest"]["run"] == 2), backups)
     })
     .await;
+    assert!(!site.node().log().contains("server failed"));
+    site.node().stop(Signal::TERM).await.expect(0);
+    site.boot(&flags).await;
     site.lose_disk().await;
     site.start(&flags);
     until_waits(site.node(), "does not continue").await;
@@ -381,6 +390,36 @@ async fn an_old_disk_does_not_start_beside_its_successor() {
     site.folders(&successor[..12]).iter().for_each(|folder| fs::remove_dir_all(folder).unwrap());
     start(&site.cluster, &["S2"], &flags);
     old.soon("health --ready").await;
+}
+
+#[tokio::test]
+async fn an_old_disk_stops_once_it_can_read_of_a_successor_that_is_down_and_elsewhere() {
+    let site = Site::production().await;
+    let original = site.id().await;
+    site.node().stop(Signal::TERM).await.expect(0);
+    let restored = site.restore_by_hand().await;
+    restored.soon(&format!("backup schedule --every 1h --to {}", site.backups)).await;
+    restored.until_logged("S1", "backup written").await;
+    let successor = restored.own_status("S1").await.unwrap().cluster_id;
+    restored.kill9_all();
+    let written = site.folders(&original[..12]);
+
+    let [volume, file, link] = ["volume", "secret", "link"].map(|name| site.cluster.dir().join(name));
+    fs::rename(&site.backups, &volume).unwrap();
+    let mount = |target: &Path| {
+        std::os::unix::fs::symlink(target, &link).and_then(|()| fs::rename(&link, &site.backups)).unwrap();
+    };
+    mount(&file);
+    // The destination of the schedule is enough.
+    site.boot(&["--restore-from", "none"]).await;
+    mount(&volume);
+    site.cluster.until_logged("S1", &format!("restored as cluster {successor:.12}")).await;
+    site.cluster.kill9_all();
+    assert_eq!(site.folders(&original[..12]), written);
+
+    mount(&file);
+    let peers = addresses(&site.cluster, &["S1"]);
+    cli::run(command(&site.cluster, "S1", &["--peers", &peers])).await.fails(1, &successor[..12]);
 }
 
 #[tokio::test]
