@@ -11,6 +11,7 @@ use openraft::storage::RaftLogStorage as _;
 use quorate_machine::{Checkpoint, Registry, Settings};
 use tempfile::TempDir;
 
+use super::tail::Tail;
 use crate::fence::Fence;
 use crate::files;
 use crate::fs::{File, FileSystem as _, Os};
@@ -32,6 +33,8 @@ pub struct Inspection {
     pub term: u64,
     /// The state after the last entry that the server knew to be committed.
     pub committed: Standing,
+    /// The later entries.
+    pub tail: Tail,
     /// The state after the last entry of its log. Clients may have got replies up to here.
     pub last: Standing,
     /// The membership after that entry.
@@ -75,11 +78,12 @@ impl Inspection {
         let replayed = async {
             state.replay().await?;
             let committed = state.standing()?;
+            let tail = read_tail(&state, &committed, mark.last.map_or(0, |id| id.index + 1))?;
             log.save_committed(mark.last).await?;
             state.replay().await?;
-            Ok((committed, state.standing()?, state.applied_state()?.1))
+            Ok((committed, tail, state.standing()?, state.applied_state()?.1))
         };
-        let (committed, last, membership) = replayed.await.map_err(io_at(dir))?;
+        let (committed, tail, last, membership) = replayed.await.map_err(io_at(dir))?;
         let (term, checkpoints) =
             (mark.vote.map_or(0, |vote| vote.leader_id.term), state.checkpoints().borrow().clone());
         Ok(Self {
@@ -88,6 +92,7 @@ impl Inspection {
             needs_new_log: copy.path().join(log::DAMAGED_DIR).exists(),
             term,
             committed,
+            tail,
             last,
             membership,
             checkpoints,
@@ -108,6 +113,20 @@ impl Inspection {
     pub async fn snapshot(&self) -> io::Result<PathBuf> {
         Ok(self.state.snapshot_file().await?.0)
     }
+}
+
+/// Reads the entries after `committed`, and before the index `end`.
+fn read_tail(state: &State, committed: &Standing, end: u64) -> io::Result<Tail> {
+    let mut tail = Tail::after(committed.revision);
+    let mut next = committed.applied.map_or(0, |id| id.index + 1);
+    while next < end {
+        let entries = state.log().read(next, end)?;
+        // The replay reports a missing entry.
+        let Some(last) = entries.last() else { break };
+        next = last.log_id.index + 1;
+        entries.iter().try_for_each(|entry| tail.push(entry))?;
+    }
+    Ok(tail)
 }
 
 /// Copies the parts of a replica that exist.

@@ -7,8 +7,10 @@ mod exchange;
 mod inspection;
 mod replay;
 mod successor;
+mod tail;
 
 pub use self::exchange::{Exchange, OldCluster};
 pub use self::inspection::Inspection;
 pub use self::replay::Replay;
 pub use self::successor::{Restored, Successor, rebuild};
+pub use self::tail::Tail;

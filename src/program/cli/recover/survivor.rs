@@ -6,7 +6,7 @@ use std::path::Path;
 use quorate_api::cluster::DetailedStatus;
 use quorate_api::status::{Checkpoint, OwnStatus, Role, ServerState};
 use quorate_machine::Settings;
-use quorate_storage::offline::Inspection;
+use quorate_storage::offline::{Inspection, Tail};
 use quorate_storage::raft_types::{NodeId, term_of};
 use serde::Serialize;
 
@@ -37,9 +37,9 @@ pub(in crate::cli) struct Survivor {
     pub(in crate::cli) revision: u64,
     pub(super) state_hash: String,
     pub(super) time_ms: u64,
-    /// The last revision that it knows to be committed.
+    /// The entries up to `revision` that it does not know to be committed.
     #[serde(skip)]
-    pub(super) committed: u64,
+    pub(super) tail: Tail,
     pub(super) checkpoint: Option<Checkpoint>,
     /// The term and the index of the entry that set `members` and `voters`.
     #[serde(skip)]
@@ -96,7 +96,7 @@ impl Survivor {
             revision: found.last.revision,
             state_hash: format!("{:032x}", found.last.hash),
             time_ms: found.last.time,
-            committed: found.committed.revision,
+            tail: found.tail.clone(),
             checkpoint: found.checkpoints.last().map(|last| Checkpoint {
                 number: last.number,
                 revision: last.revision,
@@ -126,7 +126,7 @@ impl Survivor {
             revision: server.revision.unwrap_or_default(),
             state_hash: server.state_hash.unwrap_or_default(),
             time_ms: own.time_ms,
-            committed: server.revision.unwrap_or_default(),
+            tail: Tail::after(server.revision.unwrap_or_default()),
             checkpoint: server.checkpoint,
             membership: membership_id(cluster),
             members: members
