@@ -36,6 +36,7 @@ mod line;
 mod lineage;
 mod listing;
 mod location;
+mod misplaced;
 mod s3;
 mod settings;
 mod successors;

@@ -80,7 +80,13 @@ impl PeerBackups {
                 None if self.at.is_some() => {
                     Err(format!("{location} has no backup. For an empty cluster, leave out --at"))
                 }
-                None => Ok(None),
+                None => match location.find_misplaced().await {
+                    Some(found) => Err(format!(
+                        "{location} has no backup under its original name, but there is {found}. Name the folder \
+                         that contains the backups, and undo any renaming. For an empty cluster, name an empty folder"
+                    )),
+                    None => Ok(None),
+                },
             };
         };
         if let Some(own) = self.restore_from.as_ref().filter(|own| !own.is_named_by(&source.to_string()))
@@ -299,5 +305,32 @@ impl Backups for PeerBackups {
     fn carry_over(&self, old: &Reader<'_>) -> Result<Vec<Command>, Damage> {
         let claims = old.view(Locks::NAME, blockers)?;
         Ok(claims.iter().map(|claim| Command::sessionless(Locks::NAME, codec::encode(claim))).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use quorate_api::backup::Manifest;
+    use quorate_backup::{Credentials, Upload};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn nested_or_renamed_backups_give_no_empty_cluster() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = |path: PathBuf| Location::open(path.to_str().unwrap(), &Credentials::default()).unwrap();
+        let peer = PeerBackups::new(Some(open(dir.path().to_owned())), None, None, Registry::default());
+        let nested = dir.path().join("site/production");
+        fs::create_dir_all(&nested).unwrap();
+        fs::write(nested.join("manifest.json"), "of another program").unwrap();
+        assert!(peer.find_target().await.unwrap().is_none());
+
+        let manifest = Manifest { cluster_id: "0f".repeat(16), ..Manifest::default() };
+        let backup = Upload::new(&open(nested), manifest).finish().await.unwrap().location;
+        assert!(peer.find_target().await.unwrap_err().contains(&backup));
+        fs::rename(backup, dir.path().join("latest")).unwrap();
+        assert!(peer.find_target().await.unwrap_err().contains("latest"));
     }
 }
