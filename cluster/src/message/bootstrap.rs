@@ -1,5 +1,8 @@
 //! What the peers of a cluster tell each other before it exists.
 
+use std::collections::BTreeSet;
+use std::ops::Range;
+
 use quorate_machine::delta::Command;
 use quorate_machine::provenance::Fork;
 use quorate_machine::versions::Versions;
@@ -8,7 +11,7 @@ use quorate_storage::raft_types::{NodeId, NodeInfo};
 use serde::{Deserialize, Serialize};
 
 /// A random number that stands for one empty data directory. It ends with that directory, or when a
-/// replica starts there. So no two replicas get the same place in an initial cluster.
+/// replica starts there. Only an old copy of the directory can bring it back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Nonce(pub u128);
 
@@ -25,6 +28,25 @@ pub enum Standing {
     Entering,
     /// It has one. Its initial cluster is present if it has a place for the nonce in the request.
     Member(Option<InitialCluster>),
+}
+
+/// What shows whether a peer is one of the first voters, or may become one.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub enum Stake {
+    /// It has no replica.
+    Empty {
+        /// The nonce of its directory.
+        nonce: Nonce,
+        /// Whether it takes a place for that nonce without further questions.
+        is_cleared: bool,
+    },
+    /// It has a replica.
+    Replica {
+        /// The id of that replica.
+        node_id: NodeId,
+        /// The voters in its log; empty if it has no entries yet.
+        voters: BTreeSet<NodeId>,
+    },
 }
 
 /// An empty peer.
@@ -91,4 +113,21 @@ pub struct InitialCluster {
     /// The node id of the first member, once a member has created its replica. An extension too.
     #[serde(skip)]
     pub first_node_id: Option<NodeId>,
+}
+
+impl InitialCluster {
+    /// The position of `nonce` among the members.
+    pub(crate) fn place_of(&self, nonce: Nonce) -> Option<usize> {
+        self.members.iter().position(|member| member.nonce == nonce)
+    }
+
+    /// The node ids of the members, if they are known.
+    pub(crate) fn node_ids(&self) -> Option<Range<NodeId>> {
+        self.first_node_id.map(|first| first..first.saturating_add(self.members.len() as u64))
+    }
+
+    /// Whether a replica with these `voters` knows of no other voters than the first ones.
+    pub(crate) fn is_current(&self, voters: &BTreeSet<NodeId>) -> bool {
+        voters.is_empty() || self.node_ids().is_some_and(|ids| BTreeSet::from_iter(ids) == *voters)
+    }
 }

@@ -18,7 +18,7 @@ use quorate_storage::raft_types::{LogId, NodeId, NodeInfo, Vote};
 use quorate_tls::{ClusterKeys, Issued, Secret};
 use serde::{Deserialize, Serialize};
 
-use self::bootstrap::{Nonce, Standing};
+use self::bootstrap::{Nonce, Stake, Standing};
 use self::events::{Cursor, EventPage};
 pub(crate) use self::extensions::{decode_answer, decode_request, encode_answer, encode_request};
 use self::raft::{Append, AppendReply, HeartbeatReply, Transfer, TransferReply, VoteReply, VoteRequest};
@@ -193,6 +193,11 @@ pub enum Request {
     /// Asks for the position of a cursor that the receiver may have given to a client. An older build rejects
     /// this as malformed.
     Cursor(u64),
+    /// An empty first voter asks whether the receiver may vote. An older build rejects this as malformed.
+    Stake,
+    /// An empty first voter asks the primary to commit an entry without its place. An older build rejects this
+    /// as malformed.
+    Vacancy(Nonce),
 }
 
 /// The reply to a [`Request`].
@@ -295,6 +300,10 @@ pub enum Reply {
     Flushes(bool),
     /// The reply to `Cursor`; `None` if the server does not know it.
     Cursor(Option<Bytes>),
+    /// The reply to `Stake`.
+    Stake(Stake),
+    /// The reply to `Vacancy`; false if the place is gone, or a replica has taken it.
+    Vacancy(bool),
 }
 
 /// What decides which voter succeeds a dead primary.

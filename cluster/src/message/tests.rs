@@ -144,6 +144,8 @@ fn requests() -> Vec<Request> {
         Request::VoterHistory,
         Request::Flushes,
         Request::Cursor(9),
+        Request::Stake,
+        Request::Vacancy(Nonce(5)),
     ]
 }
 
@@ -239,6 +241,8 @@ fn replies() -> Vec<Reply> {
         Reply::VoterHistory(vec![["a:1".to_owned()].into()]),
         Reply::Flushes(true),
         Reply::Cursor(Some("k".into())),
+        Reply::Stake(Stake::Empty { nonce: Nonce(5), is_cleared: true }),
+        Reply::Vacancy(true),
     ]
 }
 

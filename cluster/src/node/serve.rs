@@ -10,12 +10,12 @@ use quorate_storage::raft_types::NodeId;
 use tokio::time::Instant;
 
 use super::Node;
-use super::directory::bootstrap_files;
 use super::events::primary::Handover;
+use super::membership::first_voters;
 use super::peers::moves;
 use super::peers::voter_history::VoterHistory;
 use crate::error::{Code, NodeError};
-use crate::message::bootstrap::Standing;
+use crate::message::bootstrap::{Stake, Standing};
 use crate::message::raft::{Append, AppendReply};
 use crate::message::{Found, Hello, Reply, Request};
 use crate::transport::lane::CallError;
@@ -119,13 +119,18 @@ impl PeerHandler {
                 false => self.pass_on(Request::JoinWithToken(request)).await,
             },
             Request::Standing(nonce) => {
-                let (state, cluster_id) = (parts.state.clone(), parts.core.identity.cluster_id.clone());
-                let now = parts.clock.wall();
-                let initial = move || bootstrap_files::offer(&state, &cluster_id, nonce, now);
-                Ok(Reply::Standing(Standing::Member(
-                    parts.state.blocking().run(initial).await.ok().flatten(),
-                )))
+                let offered = first_voters::offer(&parts.core, &parts.state, nonce).await;
+                Ok(Reply::Standing(Standing::Member(offered)))
             }
+            Request::Stake => {
+                Ok(Reply::Stake(Stake::Replica { node_id: parts.core.id, voters: parts.core.voters() }))
+            }
+            Request::Vacancy(nonce) => match parts.core.is_leader() {
+                true => first_voters::prove_vacancy(&parts.core, &parts.state, &parts.proposer, nonce)
+                    .await
+                    .map(Reply::Vacancy),
+                false => self.pass_on(Request::Vacancy(nonce)).await,
+            },
             Request::ClusterId => Ok(Reply::ClusterId(parts.lanes.cluster())),
             Request::Alive { .. } => Ok(Reply::Alive),
             Request::VoterHistory => Ok(Reply::VoterHistory(

@@ -319,7 +319,12 @@ fn check(route: Route, local: Local, content: &Bytes) -> Result<Request, NodeErr
     };
     let joins = matches!(
         request,
-        Request::Join(_) | Request::JoinWithToken(_) | Request::Standing(_) | Request::ClusterId
+        Request::Join(_)
+            | Request::JoinWithToken(_)
+            | Request::Standing(_)
+            | Request::ClusterId
+            | Request::Stake
+            | Request::Vacancy(_)
     );
     if route.cluster != local.cluster && local.cluster == NO_CLUSTER {
         let text = "this server has no data yet, and is waiting for its peers";
@@ -333,18 +338,15 @@ fn check(route: Route, local: Local, content: &Bytes) -> Result<Request, NodeErr
             hex(&route.cluster)
         ));
     }
-    let open = matches!(
-        request,
-        Request::Join(_)
-            | Request::JoinWithToken(_)
-            | Request::Announce { .. }
-            | Request::StillMember { .. }
-            | Request::Status
-            | Request::Standing(_)
-            | Request::ClusterId
-            | Request::Meet(_)
-            | Request::Hello(_)
-    );
+    let open = joins
+        || matches!(
+            request,
+            Request::Announce { .. }
+                | Request::StillMember { .. }
+                | Request::Status
+                | Request::Meet(_)
+                | Request::Hello(_)
+        );
     if route.to != local.node && !(open && route.to == 0) {
         return misdirected(format!(
             "the request is for node {}, but this is node {}: another server has that address now",

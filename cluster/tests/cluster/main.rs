@@ -14,6 +14,7 @@ mod succession;
 mod support;
 
 mod absences;
+mod bootstrap;
 mod changes;
 mod checkpoints;
 mod copies;

@@ -2,8 +2,8 @@
 //! (design/membership.md).
 //!
 //! An empty server asks all peers in rounds, and answers them. If one has a replica, the server takes its
-//! place in its initial cluster, or else joins. If all are empty, one of them writes an initial cluster
-//! (`judge.rs`). All peers vote from the start, so nothing commits before a majority has created its replicas.
+//! place in its initial cluster (`clearance.rs`), or else joins. If all are empty, one of them writes an initial
+//! cluster (`judge.rs`). All peers vote from the start, so nothing commits before a majority has its replicas.
 //!
 //! Invariant: a cluster is bootstrapped only if, at one moment, no peer had a replica or was about to get one.
 //! A server therefore ends its wait *before* it sends the request whose reply may give it a replica. The
@@ -12,6 +12,7 @@
 mod backoff;
 mod backups;
 mod calls;
+mod clearance;
 mod holding;
 mod judge;
 mod loss;
@@ -19,6 +20,7 @@ mod replica;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
@@ -44,7 +46,9 @@ use super::directory::open::StartError;
 use super::options::NodeOptions;
 use super::security::keys;
 use crate::error::{Code, NodeError};
-use crate::message::bootstrap::{Candidate, InitialCluster, InitialMember, Nonce, Standing, View, WaitId};
+use crate::message::bootstrap::{
+    Candidate, InitialCluster, InitialMember, Nonce, Stake, Standing, View, WaitId,
+};
 use crate::message::raft::{Append, AppendReply};
 use crate::message::{Hello, Reply, Request};
 use crate::transport::frame::{NO_CLUSTER, Route};
@@ -67,6 +71,8 @@ pub struct Bootstrap {
     standing: watch::Sender<Standing>,
     silent_peers: watch::Sender<Vec<String>>,
     calls: Arc<Calls>,
+    /// Whether this server may take a place for its nonce: see `clearance.rs`.
+    is_cleared: Arc<AtomicBool>,
 }
 
 /// The standing of each peer, or why it has not answered, in the order of their addresses.
@@ -87,7 +93,17 @@ impl Bootstrap {
         let member = InitialMember { nonce, info: options.info.clone() };
         let standing = watch::Sender::new(Standing::Entering);
         let silent_peers = watch::Sender::default();
-        Ok(Self { options, backups, keyring, dial, member, standing, silent_peers, calls: Arc::default() })
+        Ok(Self {
+            options,
+            backups,
+            keyring,
+            dial,
+            member,
+            standing,
+            silent_peers,
+            calls: Arc::default(),
+            is_cleared: Arc::default(),
+        })
     }
 
     /// The keys with which this server answers until it has a replica.
@@ -118,7 +134,12 @@ impl Bootstrap {
             let acceptor =
                 self.keyring.clone().map(|keyring| PeerAcceptor { keyring, handshakes, distrusted });
             let local = Local { cluster: NO_CLUSTER, node: 0 };
-            let handler = Answering { standing: self.standing.subscribe(), calls: Arc::clone(&self.calls) };
+            let handler = Answering {
+                standing: self.standing.subscribe(),
+                calls: Arc::clone(&self.calls),
+                nonce: self.member.nonce,
+                is_cleared: Arc::clone(&self.is_cleared),
+            };
             let (_running, stop) = watch::channel(false);
             tokio::select! {
                 biased;
@@ -207,6 +228,7 @@ impl Bootstrap {
     ) -> Result<InitialCluster, String> {
         own.view = None;
         let candidates = judge::all_empty(own, answers)?;
+        self.is_cleared.store(true, Ordering::Relaxed);
         let target = match &self.backups {
             Some(backups) => backups.find().await,
             None => Ok(None),
@@ -297,9 +319,16 @@ impl Bootstrap {
             if let Err(cause) = backoff.check() {
                 return Ok(Err(cause));
             }
-            match self.become_member(&initial, backoff).await {
-                Ok(()) => return Ok(Ok(())),
-                Err(cause) => causes.push(cause),
+            match self.may_take_place(&initial, &members).await {
+                Ok(true) => match self.become_member(&initial, backoff).await {
+                    Ok(()) => return Ok(Ok(())),
+                    Err(cause) => causes.push(cause),
+                },
+                Ok(false) => {}
+                Err(cause) => {
+                    causes.push(cause);
+                    return Ok(Err(causes.join("; ")));
+                }
             }
             node_disk::check_new_on(&*self.options.medium.fs, &self.options.dir)?;
         }
@@ -334,6 +363,8 @@ type Attempt = Result<(), String>;
 struct Answering {
     standing: watch::Receiver<Standing>,
     calls: Arc<Calls>,
+    nonce: Nonce,
+    is_cleared: Arc<AtomicBool>,
 }
 
 fn no_replica() -> NodeError {
@@ -348,6 +379,10 @@ impl Handler for Answering {
     fn handle(&self, _: NodeId, request: Request) -> BoxFuture<'_, Result<Reply, NodeError>> {
         Box::pin(std::future::ready(match request {
             Request::Standing(_) => Ok(Reply::Standing(self.standing.borrow().clone())),
+            Request::Stake => Ok(Reply::Stake(Stake::Empty {
+                nonce: self.nonce,
+                is_cleared: self.is_cleared.load(Ordering::Relaxed),
+            })),
             Request::Alive { cluster, peer } => {
                 self.calls.note(&cluster, peer);
                 Ok(Reply::Alive)

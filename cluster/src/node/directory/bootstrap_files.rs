@@ -8,11 +8,10 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use quorate_service::{Millis, codec};
+use quorate_service::codec;
 use quorate_storage::fence::NODE;
 use quorate_storage::files;
 use quorate_storage::fs::FileSystem;
-use quorate_storage::state_machine::State;
 
 use crate::message::bootstrap::{InitialCluster, Nonce};
 
@@ -22,11 +21,6 @@ const INITIAL_CLUSTER: &str = "charter";
 const FORK: u32 = 1;
 /// The tag of the extension with [`InitialCluster::first_node_id`].
 const FIRST_NODE_ID: u32 = 2;
-/// This long after the bootstrap, an empty first voter joins as a new replica, if the cluster can admit one. It
-/// may be a copy from before the bootstrap, whose original has voted and acknowledged since.
-const OPEN_MS: Millis = 60_000;
-/// The first voters write the entries up to this index themselves. Later ones come from a primary.
-const LAST_INITIAL_INDEX: u64 = 1;
 
 pub(crate) struct BootstrapFiles<'a> {
     fs: &'a dyn FileSystem,
@@ -75,19 +69,10 @@ impl<'a> BootstrapFiles<'a> {
         files::write_atomically(self.fs, &self.path(INITIAL_CLUSTER), &record)
     }
 
-    fn load(&self) -> Option<InitialCluster> {
+    pub(crate) fn load(&self) -> Option<InitialCluster> {
         let record = self.fs.read(&self.path(INITIAL_CLUSTER)).ok()?;
         let (initial, fork) = codec::decode_extended::<InitialCluster, Option<_>>(&record, FORK).ok()?;
         let (_, first) = codec::decode_extended::<InitialCluster, Option<_>>(&record, FIRST_NODE_ID).ok()?;
         Some(InitialCluster { fork: fork.flatten(), first_node_id: first.flatten(), ..initial })
     }
-}
-
-/// Returns the initial cluster of `cluster_id`, if it still has a place for `nonce`. This reads the disk.
-pub(crate) fn offer(state: &State, cluster_id: &str, nonce: Nonce, now: Millis) -> Option<InitialCluster> {
-    let initial = BootstrapFiles::of(&**state.fs(), state.dir()).load()?;
-    let is_member = initial.members.iter().any(|member| member.nonce == nonce);
-    let has_had_quorum = state.applied().borrow().log_id.is_some_and(|id| id.index > LAST_INITIAL_INDEX);
-    let is_closed = has_had_quorum && now.abs_diff(initial.time) > OPEN_MS;
-    (is_member && !is_closed && initial.cluster_id == cluster_id).then_some(initial)
 }

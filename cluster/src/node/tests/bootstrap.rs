@@ -1,16 +1,14 @@
 //! Tests of the places that a member offers to empty first voters.
 
-use quorate_machine::SystemCommand;
-
-use super::{info, start, within};
+use super::{info, start};
 use crate::message::bootstrap::{InitialCluster, InitialMember, Nonce};
-use crate::node::directory::bootstrap_files::{BootstrapFiles, offer};
+use crate::node::directory::bootstrap_files::BootstrapFiles;
+use crate::node::membership::first_voters::offer;
 
 #[tokio::test]
-async fn an_idle_cluster_closes_the_places_after_a_minute() {
+async fn a_place_is_offered_to_its_nonce_until_the_voters_change() {
     let node = start().await;
-    node.run_system(&SystemCommand::Tick, within(30_000)).await.unwrap();
-    let initial = InitialCluster {
+    let mut initial = InitialCluster {
         cluster_id: node.cluster_id().to_owned(),
         members: vec![InitialMember { nonce: Nonce(2), info: info("S2", "s2:1") }],
         origin: None,
@@ -23,9 +21,10 @@ async fn an_idle_cluster_closes_the_places_after_a_minute() {
     let files = BootstrapFiles::of(&**state.fs(), state.dir());
     let other = files.nonce().unwrap();
     files.store(&initial).unwrap();
-    let is_offered = |nonce, later| offer(state, node.cluster_id(), nonce, initial.time + later).is_some();
-    assert!(is_offered(Nonce(2), 60_000));
-    assert!(!is_offered(Nonce(2), 60_001));
-    assert!(!is_offered(other, 0));
+    assert!(offer(&node.parts.core, state, Nonce(2)).await.is_some());
+    assert!(offer(&node.parts.core, state, other).await.is_none());
+    initial.members.push(InitialMember { nonce: Nonce(3), info: info("S3", "s3:1") });
+    files.store(&initial).unwrap();
+    assert!(offer(&node.parts.core, state, Nonce(2)).await.is_none());
     node.abandon().await;
 }

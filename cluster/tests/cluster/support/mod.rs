@@ -7,6 +7,7 @@ pub(crate) mod clock;
 pub(crate) mod disk;
 pub(crate) mod net;
 mod panics;
+pub(crate) mod peers;
 pub(crate) mod sessions;
 pub(crate) mod tally;
 pub(crate) mod watch;
@@ -138,7 +139,7 @@ impl Cluster {
         Self::alone("W", &net, net.new_address(), options).await
     }
 
-    async fn alone(name: &str, net: &Net, address: String, options: Options) -> Self {
+    fn without_servers(net: &Net, options: Options) -> Self {
         // To see the nodes' logs: RUST_LOG=info cargo test … -- --nocapture
         let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("off"));
         let _ = tracing_subscriber::fmt().with_env_filter(filter).with_test_writer().try_init();
@@ -147,7 +148,11 @@ impl Cluster {
         let nodes = Nodes::default();
         let watch = Watch::start(nodes.clone());
         let (net, true_time) = (net.clone(), ManualClock::new());
-        let mut cluster = Self { net, nodes, watch, servers: BTreeMap::new(), options, true_time };
+        Self { net, nodes, watch, servers: BTreeMap::new(), options, true_time }
+    }
+
+    async fn alone(name: &str, net: &Net, address: String, options: Options) -> Self {
+        let mut cluster = Self::without_servers(net, options);
         cluster.add_server(name, address);
         let identity = Identity {
             cluster_id: format!("{:032x}", rand::random::<u128>()),

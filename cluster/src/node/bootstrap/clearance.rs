@@ -1,0 +1,127 @@
+//! Decides whether an empty server may take the place that the initial cluster has for its nonce.
+//!
+//! A process that has seen all peers empty is *cleared*: it is older than the cluster. Any other may have
+//! crashed during the bootstrap. Or it runs on an old copy of a directory that has since voted and acknowledged
+//! entries. It cannot tell which, so it is cleared only once its empty log can do no harm:
+//!
+//! - The other voters have committed an entry without it. A majority then has all earlier entries.
+//! - Or they are too few for that, even with the silent ones. Every majority then includes all of them.
+
+use std::sync::atomic::Ordering;
+
+use futures_util::future::join_all;
+
+use super::Bootstrap;
+use crate::error::Code;
+use crate::message::bootstrap::{InitialCluster, Nonce, Stake};
+use crate::message::{Reply, Request};
+use crate::transport::lane::CallError;
+
+impl Bootstrap {
+    /// Returns false if this server must join as a new replica. The error says what it waits for.
+    pub(super) async fn may_take_place(
+        &self,
+        initial: &InitialCluster,
+        members: &[&String],
+    ) -> Result<bool, String> {
+        if self.is_cleared.load(Ordering::Relaxed) {
+            return Ok(true);
+        }
+        let stakes = join_all(self.options.join.iter().map(|peer| self.stake_of(peer))).await;
+        if is_needed(initial, self.member.nonce, &stakes) {
+            self.is_cleared.store(true, Ordering::Relaxed);
+            return Ok(true);
+        }
+        if !self.is_vacant(members).await? {
+            return Ok(false);
+        }
+        // Up to here, a peer may have left this server out of its count. So only a later commit is a proof.
+        self.is_cleared.store(true, Ordering::Relaxed);
+        let is_vacant = self.is_vacant(members).await;
+        self.is_cleared.store(is_vacant == Ok(true), Ordering::Relaxed);
+        is_vacant
+    }
+
+    async fn stake_of(&self, peer: &str) -> Option<Stake> {
+        if peer == self.options.info.peer {
+            return Some(Stake::Empty { nonce: self.member.nonce, is_cleared: false });
+        }
+        match self.call(peer, &Request::Stake).await {
+            Ok(Reply::Stake(stake)) => Some(stake),
+            _ => None,
+        }
+    }
+
+    /// Asks the primary, through any of the `members`.
+    async fn is_vacant(&self, members: &[&String]) -> Result<bool, String> {
+        for peer in members {
+            match self.call(peer, &Request::Vacancy(self.member.nonce)).await {
+                Ok(Reply::Vacancy(is_vacant)) => return Ok(is_vacant),
+                // An older build gives no proof.
+                Err(CallError::Peer(error)) if error.code == Code::BadRequest => return Ok(false),
+                _ => {}
+            }
+        }
+        Err("this directory is from before the bootstrap, and may be an old copy. It gets a replica when the \
+             other peers have a primary, or all of them answer. Start those that are down"
+            .to_owned())
+    }
+}
+
+/// Whether the other first voters cannot form a majority without `own`. A silent peer has no stake.
+fn is_needed(initial: &InitialCluster, own: Nonce, stakes: &[Option<Stake>]) -> bool {
+    let ids = initial.node_ids();
+    let mut others = initial.members.len().saturating_sub(stakes.len());
+    for stake in stakes {
+        let may_vote = match stake {
+            None => true,
+            // Of the peers that are not cleared, the lower nonce goes first.
+            Some(Stake::Empty { nonce, is_cleared }) => {
+                initial.place_of(*nonce).is_some() && (*is_cleared || *nonce < own)
+            }
+            Some(Stake::Replica { voters, .. }) if !initial.is_current(voters) => return false,
+            Some(Stake::Replica { node_id, .. }) => ids.as_ref().is_none_or(|ids| ids.contains(node_id)),
+        };
+        others += usize::from(may_vote);
+    }
+    others <= initial.members.len() / 2
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_storage::raft_types::NodeInfo;
+
+    use super::*;
+    use crate::message::bootstrap::InitialMember;
+
+    #[test]
+    fn a_voter_is_needed_only_if_the_others_cannot_be_a_majority() {
+        let initial = InitialCluster {
+            cluster_id: String::new(),
+            members: [1, 2, 3].map(|n| InitialMember { nonce: Nonce(n), info: NodeInfo::default() }).into(),
+            origin: None,
+            time: 0,
+            commands: Vec::new(),
+            fork: None,
+            first_node_id: Some(1),
+        };
+        let empty = |nonce, is_cleared| Some(Stake::Empty { nonce: Nonce(nonce), is_cleared });
+        let replica = |node_id, voters: [u64; 3]| Some(Stake::Replica { node_id, voters: voters.into() });
+        let founder = || replica(1, [1, 2, 3]);
+        for (own, third, expected) in [
+            (2, None, false),
+            (2, replica(3, [1, 2, 3]), false),
+            (2, empty(3, true), false),
+            (2, empty(3, false), true),
+            (3, empty(2, false), false),
+            // The third has lost its disk, has joined again, and has got a vote.
+            (2, empty(0, false), true),
+            (2, replica(4, [1, 2, 3]), true),
+            (2, replica(4, [1, 2, 4]), false),
+        ] {
+            let stakes = [founder(), empty(own, false), third];
+            assert_eq!(is_needed(&initial, Nonce(own), &stakes), expected, "{stakes:?}");
+        }
+        assert!(!is_needed(&initial, Nonce(2), &[founder(), empty(2, false)]), "a peer is not listed");
+    }
+}
