@@ -179,6 +179,12 @@ pub fn load(path: &Path, store: &dyn Store) -> io::Result<FlushMeta> {
     Verified::new(&Os, path)?.load(store, |_| Ok(()))
 }
 
+/// The free disk space for the tables of a file of `length` bytes that is freed as it is read. Large values take
+/// the space that it gives back. The `paged` bytes can take more, because of their slots.
+pub(crate) fn room_with_holes(length: u64, paged: u64) -> u64 {
+    length.min(paged + STEP_BYTES)
+}
+
 /// A snapshot file that is intact.
 pub(crate) struct Verified<'a> {
     fs: &'a dyn FileSystem,
@@ -208,9 +214,8 @@ impl<'a> Verified<'a> {
     pub(crate) fn room_to_move(&self) -> io::Result<u64> {
         let file = self.fs.open(self.path, Open::WRITE)?;
         let length = file.size()?;
-        // Large values take the space that the file gives back. Pages can take more, because of their slots.
         let reuses_space = self.separates_values && file.punch_hole(length, 1).is_ok();
-        Ok(if reuses_space { length.min(self.size.paged + STEP_BYTES) } else { length })
+        Ok(if reuses_space { room_with_holes(length, self.size.paged) } else { length })
     }
 
     /// Fills the empty `store`, and destroys the file meanwhile to free its space. The last rows are not synced.

@@ -188,7 +188,7 @@ async fn a_stall_gives_snapshots_half_of_a_reserve_that_is_smaller_than_the_data
     primary.state().flush().await.unwrap();
     // The later rounds make up for what the log has given back.
     for _ in 0..3 {
-        cluster.disk(&name).sim().set_free(Some(40 * MIB));
+        cluster.disk(&name).sim().set_free(Some(60 * MIB));
         sleep(10 * SECOND).await;
     }
     assert_eq!(primary.state().reserve(), 8 * MIB);
@@ -319,6 +319,24 @@ async fn writes_stop_while_a_snapshot_of_the_data_still_fits() {
     node.state().snapshot_file().await.unwrap();
     sleep(SECOND).await;
     node.propose(tally::add("hits"), within(5000)).await.expect("the file has taken its own room");
+    cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn writes_stop_while_the_install_of_a_snapshot_still_fits() {
+    let cluster = Cluster::single(Options { disk_reserve: 8 * MIB, ..Options::plain() }).await;
+    cluster.finalize().await;
+    cluster.put_texts(12, MIB as usize).await;
+    cluster.node("S1").state().flush().await.unwrap();
+    // A simulated disk has no sparse files, so the file and its tables take 12 MiB each.
+    for (free, is_low) in [(26, true), (34, false)] {
+        // The later rounds make up for what the log has given back.
+        for _ in 0..3 {
+            cluster.disk("S1").sim().set_free(Some(free * MIB));
+            sleep(10 * SECOND).await;
+        }
+        assert_eq!(cluster.status("S1").disk_low, is_low, "{free} MiB are free");
+    }
     cluster.finish().await;
 }
 

@@ -144,7 +144,6 @@ impl State {
     }
 
     /// What a build of `bytes` needs besides the reserve, of which it may borrow half until its file is gone.
-    /// When the data has filled a disk, only the room for the file is certain to be left.
     fn beyond_reserve(&self, bytes: u64) -> u64 {
         bytes.saturating_sub(self.reserve() / 2)
     }

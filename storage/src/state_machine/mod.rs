@@ -206,6 +206,8 @@ struct Shared {
     failed_builds: Mutex<Vec<io::Error>>,
     /// The free bytes that the last build needed besides its file.
     build_room: AtomicU64,
+    /// Whether the file system has no sparse files, once that has mattered.
+    lacks_holes: OnceLock<bool>,
     last_flush: Mutex<FlushMeta>,
     /// How long the last flush took, in milliseconds.
     flush_ms: AtomicU64,
@@ -262,6 +264,7 @@ impl State {
                 switches: AtomicU64::new(0),
                 failed_builds: Mutex::default(),
                 build_room: AtomicU64::new(0),
+                lacks_holes: OnceLock::new(),
                 last_flush: Mutex::new(meta),
                 flush_ms: AtomicU64::new(0),
                 writing: Mutex::default(),

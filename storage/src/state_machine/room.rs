@@ -1,4 +1,4 @@
-//! How much disk space a replica needs to flush its tables and to write a snapshot of them.
+//! How much disk space a replica needs to flush its tables, and to write or install a snapshot of them.
 
 use std::io;
 use std::sync::atomic::Ordering;
@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use super::State;
 use crate::files::tree_size;
+use crate::fs::Open;
 use crate::rows::Changes;
+use crate::{identity, snapshot};
 
 /// How often a waiting flush looks at the disk.
 const POLL: Duration = Duration::from_millis(250);
@@ -18,6 +20,8 @@ const MAX_MARGIN: u64 = 32 << 20;
 pub struct Peak {
     tables: u64,
     snapshot: u64,
+    /// The part of the snapshot that goes into pages.
+    paged: u64,
 }
 
 impl Peak {
@@ -40,7 +44,7 @@ impl State {
         // A page's slot is up to a quarter larger than the page, and a flush may copy every page. A changed
         // value also exists twice until its flush has ended.
         let tables = 2 * (paged + paged / 4) + apart + dirty.min(apart);
-        Ok(Peak { tables, snapshot: size.snapshot_bytes() })
+        Ok(Peak { tables, snapshot: size.snapshot_bytes(), paged })
     }
 
     /// Waits until the disk has room for the `changes`. A flush that fails would stop the server, also at each
@@ -87,15 +91,52 @@ impl State {
         self.fs().free_bytes(self.dir()).unwrap_or(u64::MAX)
     }
 
-    /// The part of the `peak` that the files do not have yet. A flush or a snapshot reuses or frees the
-    /// space of its predecessor, so neither changes the sum of this and the used space.
+    /// The free space that a snapshot and a flush, or a snapshot and the build of its tables, still need. The
+    /// build may take `borrowed` bytes from elsewhere. The result is at most [`Peak::total`].
+    ///
+    /// A flush or a snapshot reuses or frees the space of its predecessor. A build writes new files, so the
+    /// spare slots and the gaps of the current tables are of no use to it. No flush runs during a build.
     ///
     /// # Errors
     /// I/O errors.
-    pub fn missing_for(&self, peak: Peak) -> io::Result<u64> {
+    pub fn missing_for(&self, peak: Peak, borrowed: u64) -> io::Result<u64> {
         let fs = &**self.fs();
         let tables = tree_size(fs, &self.dir().join("state"))?.allocated;
         let snapshots = tree_size(fs, &self.snapshots_dir())?.allocated;
-        Ok(peak.tables.saturating_sub(tables) + peak.snapshot.saturating_sub(snapshots))
+        let least = snapshot::room_with_holes(peak.snapshot, peak.paged);
+        let build = if least < peak.snapshot && self.lacks_holes() { peak.snapshot } else { least };
+        let for_tables = peak.tables.saturating_sub(tables).max(build.saturating_sub(borrowed));
+        Ok(for_tables + peak.snapshot.saturating_sub(snapshots))
+    }
+
+    /// Whether the file system cannot free a part of a file. The probe is beyond the end of one that never grows.
+    fn lacks_holes(&self) -> bool {
+        *self.shared.lacks_holes.get_or_init(|| {
+            let file = self.fs().open(&self.dir().join(identity::FILE), Open::WRITE);
+            let punched = file.and_then(|file| file.punch_hole(file.size()?, 1));
+            punched.is_err_and(|error| error.kind() == io::ErrorKind::Unsupported)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_machine::Registry;
+
+    use super::*;
+    use crate::log::LogOptions;
+    use crate::node_disk;
+    use crate::state_machine::tests::create;
+
+    #[tokio::test]
+    async fn tables_that_have_room_for_a_flush_have_none_for_a_build() {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path().join("data");
+        create(&dir).await;
+        let disk = node_disk::open(&dir, Registry::new(), &LogOptions::default()).unwrap();
+        // Even the files of empty tables are larger than this.
+        let peak = Peak { tables: 250, snapshot: 100, paged: 100 };
+        assert_eq!(disk.state.missing_for(peak, 0).unwrap(), 200);
+        assert_eq!(disk.state.missing_for(peak, 30).unwrap(), 170);
     }
 }

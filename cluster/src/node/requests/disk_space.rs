@@ -5,7 +5,7 @@
 //! can also bring data: the results of jobs, or replies that a session keeps. Those could fill the disk
 //! for good, so a primary limits them once the data has grown by a part of the reserve.
 //!
-//! The free space in this table is without the *headroom*: what the next flush and a snapshot may take.
+//! The free space in this table is without the *headroom*: what a snapshot, and a flush or an install, may take.
 //! Only the floor ignores it, so that a disk that others have filled still takes deletes.
 //!
 //! | free space | a primary accepts | a follower accepts |
@@ -124,8 +124,10 @@ impl DiskSpace {
         if free / 2 >= self.reserve.saturating_add(peak.total()) {
             return peak.total();
         }
+        // Even in a shortage, a build may borrow half of the half that a snapshot leaves free.
+        let borrowed = self.reserve / 4;
         // An install may have just replaced the tables.
-        self.state.missing_for(peak).unwrap_or_else(|_| self.headroom.load(Ordering::Relaxed))
+        self.state.missing_for(peak, borrowed).unwrap_or_else(|_| self.headroom.load(Ordering::Relaxed))
     }
 
     /// Free space at the last check, in bytes.
