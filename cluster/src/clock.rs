@@ -2,7 +2,7 @@
 //! clock.
 
 use std::sync::{Mutex, PoisonError};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quorate_machine::Slew;
 use quorate_service::Millis;
@@ -13,6 +13,8 @@ use crate::sometimes;
 /// A wall clock that is this far ahead of the logged time is not trusted until a majority of the
 /// servers shows the same time.
 const MAX_AHEAD: Millis = 3_600_000;
+/// How long a new primary expects the clocks of a majority.
+const VERDICT_WAIT: Duration = Duration::from_secs(3);
 /// Two wall clocks that differ by at most this much are considered equal.
 pub(crate) const SAME_TIME: Millis = 60_000;
 /// A smaller difference between the logged time and the wall clocks is not corrected.
@@ -53,6 +55,8 @@ struct Anchor {
     at: Instant,
     /// How far the wall clock was ahead of the logged time, if it was too far ahead to be trusted.
     ahead: Option<Millis>,
+    /// Whether a majority has shown its clocks in this term.
+    is_compared: bool,
     slew: Slew,
 }
 
@@ -136,6 +140,20 @@ impl LoggedClock {
         }
     }
 
+    /// Records that a majority has shown its clocks to the primary of `term`.
+    pub(crate) fn note_compared(&self, term: u64) {
+        let mut lock = self.anchor.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(anchor) = lock.as_mut().filter(|anchor| anchor.term == term) {
+            anchor.is_compared = true;
+        }
+    }
+
+    /// Whether the wall clock is ignored, but a majority may confirm it in a moment.
+    pub(crate) fn may_jump_soon(&self) -> bool {
+        let anchor = *self.anchor.lock().unwrap_or_else(PoisonError::into_inner);
+        anchor.is_some_and(|it| it.ahead.is_some() && !it.is_compared && it.at.elapsed() < VERDICT_WAIT)
+    }
+
     /// Returns how far ahead the wall clock was when it was ignored, in milliseconds; `None` if it
     /// is in use.
     pub fn ahead(&self) -> Option<Millis> {
@@ -148,7 +166,7 @@ impl Anchor {
         // Before the first entry there is no logged time to compare with.
         let ahead = wall.checked_sub(last).filter(|ahead| last > 0 && *ahead > MAX_AHEAD);
         let logged = if ahead.is_some() { last } else { wall.max(last) };
-        Self { term, logged, at, ahead, slew: Slew::default() }
+        Self { term, logged, at, ahead, is_compared: false, slew: Slew::default() }
     }
 
     fn time(&self, now: Instant) -> Millis {
@@ -159,7 +177,6 @@ impl Anchor {
 #[cfg(test)]
 mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};
-    use std::time::Duration;
 
     use super::*;
 

@@ -60,13 +60,6 @@ async fn start(data: &Path, shipped: Registry) -> (Handle, Client) {
         bound.start().await.map_err(|error| error.to_string())
     })
     .await;
-    // The recorded time is old. Before cluster version 3, its jump ends all sessions and leases.
-    until("the logged time has jumped to the present", async || {
-        quorate(["client", "add", "1", "--servers", server.url()]).await;
-        let logged = server.node().state().read(|reader| reader.time()).expect("a state");
-        ensure(server.node().wall().abs_diff(logged) < 60_000, logged)
-    })
-    .await;
     let client = Client::builder().servers([server.url()]).timeout(PATIENCE).build().expect("a client");
     (server, client)
 }

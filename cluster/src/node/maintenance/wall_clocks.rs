@@ -75,6 +75,7 @@ impl WallClocks {
             Some(_) => {}
         }
         let Some(&wall) = walls.get(majority - 1) else { return false };
+        self.clock.logged.note_compared(term);
         self.clock.logged.steer(term, logged, wall);
         // A voter that is down may later give a wrong clock its majority.
         let agrees = |wall: &Millis| logged < wall + MIN_LEAD && *wall < now + MIN_LEAD;

@@ -50,6 +50,17 @@ impl LeaderClock {
         Stamp { time, uptime: logged_uptime(machine).map(|logged| self.uptime.now(term, logged)) }
     }
 
+    /// Like [`Self::stamp`], but `None` while an entry must wait. Before cluster version 3, a jump of the logged
+    /// time would end the sessions and leases that the entry begins.
+    pub(crate) fn settled_stamp(&self, term: u64, machine: &Reader<'_>) -> Option<Stamp> {
+        let stamp = self.stamp(term, machine);
+        if stamp.uptime.is_some() {
+            return Some(stamp);
+        }
+        // The time may have jumped since the first reading.
+        (!self.logged.may_jump_soon()).then(|| self.stamp(term, machine))
+    }
+
     /// Keeps the uptime running: see [`UptimeClock::confirm`]. `machine` must have applied an entry of
     /// `term`.
     pub(crate) fn confirm(&self, term: u64, machine: &Reader<'_>, silence: Duration) {

@@ -352,19 +352,33 @@ impl Proposer {
         self.append(commands).await
     }
 
+    /// Returns the header of the next entry, as soon as this primary knows its clocks.
+    async fn header(&self) -> Result<Header> {
+        let term = self.core.term();
+        self.caught_up_with(term).await?;
+        loop {
+            let header = self.state.read_sized(|machine, size| {
+                let Stamp { time, uptime } = self.clock.settled_stamp(term, machine)?;
+                let is_disk_overgrown = self.admission.disk.is_overgrown(size);
+                Some(Header { time, uptime, bounds: self.capacity.bounds(machine, size, is_disk_overgrown) })
+            });
+            if let Some(header) = header.map_err(|e| self.lifecycle.broken(&e))? {
+                return Ok(header);
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+            if self.core.leading_term() != Some(term) {
+                return Err(self.core.no_primary());
+            }
+        }
+    }
+
     /// Like [`Self::write`], without asking whether this server accepts writes.
     async fn append<'a, I>(&self, commands: I) -> Result<Vec<Outcome>>
     where
         I: IntoIterator<Item = &'a Command, IntoIter: Clone>,
     {
-        let term = self.core.term();
-        self.caught_up_with(term).await?;
-        let header = self.state.read_sized(|machine, size| {
-            let Stamp { time, uptime } = self.clock.stamp(term, machine);
-            let is_disk_overgrown = self.admission.disk.is_overgrown(size);
-            Header { time, uptime, bounds: self.capacity.bounds(machine, size, is_disk_overgrown) }
-        });
-        let entry = delta::encode_entry_with(header.map_err(|e| self.lifecycle.broken(&e))?, commands);
+        let header = self.header().await?;
+        let entry = delta::encode_entry_with(header, commands);
         let _in_flight = self.clock.uptime.begin_entry();
         sometimes::ENTRY.reach();
         stages::end(Stage::Queue);
