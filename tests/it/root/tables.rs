@@ -85,7 +85,7 @@ async fn the_space_of_scattered_values_returns_to_a_nearly_full_disk() {
     check(&cluster, (0..400).step_by(20).map(text)).await;
 }
 
-/// The changed pages are far larger than the average one.
+/// The changed pages are far larger than the average one, by which the flush would seem to fit.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs root, loop devices and mkfs.ext4"]
 async fn a_flush_of_scattered_deletes_does_not_run_out_of_space() {
@@ -98,17 +98,25 @@ async fn a_flush_of_scattered_deletes_does_not_run_out_of_space() {
         let add = |number| json!({"counter": {"add": {"name": format!("c{number}"), "amount": 1}}});
         until_applied(&cluster, "S1", "batch", (2 * first..2 * first + 4_000).map(add).collect()).await;
     }
-    flush(&cluster).await;
+    // A snapshot would flush too, but a full server deletes that file, and then has room.
+    server.stop(Signal::TERM).await.expect(0);
     let delete = |number| json!({"register": {"delete": {"name": format!("r{number:03}")}}});
-    // Spare slots, or a periodic flush, can save a single round.
-    for round in 0..3 {
-        until_applied(&cluster, "S1", "batch", (round..20_000).step_by(5).map(delete).collect()).await;
+    // A log that shrinks late, or a periodic flush, can save a single round.
+    for round in 0..5 {
+        // On a tight disk, the server first gives back what its log and its tables can spare.
+        disk.fill(4 * MIB);
+        cluster.restart("S1").await;
+        until_applied(&cluster, "S1", "batch", (round..20_000).step_by(100).map(delete).collect()).await;
         disk.leave(MIB + MIB / 4);
         server.stop(Signal::TERM).await.expect(0);
         assert!(!has_failed_flush(&cluster), "{}", server.tail());
-        disk.empty();
-        cluster.restart("S1").await;
+        if server.log().contains("the disk has no room for the last flush") {
+            disk.empty();
+            cluster.restart("S1").await;
+            return;
+        }
     }
+    panic!("no flush has lacked space");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
