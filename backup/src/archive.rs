@@ -151,6 +151,11 @@ impl Archive {
         &self.location
     }
 
+    /// The destination that the archive is in.
+    pub fn destination(&self) -> Location {
+        self.location.parent()
+    }
+
     /// Writes a part, reads it back and compares it.
     ///
     /// # Errors

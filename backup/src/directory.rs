@@ -71,3 +71,9 @@ pub(crate) fn existing_part(dir: &Path) -> io::Result<(PathBuf, u64)> {
     let part = dir.ancestors().find(|part| part.exists()).ok_or(ErrorKind::NotFound)?;
     Ok((part.canonicalize()?, part.metadata()?.dev()))
 }
+
+/// Returns the device and the inode of the nearest ancestor of `dir` that exists.
+pub(crate) fn identity(dir: &Path) -> io::Result<(u64, u64)> {
+    let found = dir.ancestors().find_map(|part| part.metadata().ok()).ok_or(ErrorKind::NotFound)?;
+    Ok((found.dev(), found.ino()))
+}

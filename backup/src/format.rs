@@ -28,7 +28,19 @@ pub(crate) struct Contents {
     /// Absent up to release 0.4.0, and if the cluster was restored from a snapshot file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) ancestry: Option<Ancestry>,
+    /// The objects under the same id that the writer knew to be another cluster's.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) conflicts: Vec<Point>,
     pub(crate) blocks: Vec<Block>,
+}
+
+/// A revision, and about its time.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Point {
+    /// The revision.
+    pub revision: u64,
+    /// Milliseconds since 1970.
+    pub time_ms: u64,
 }
 
 /// A revision of one cluster.

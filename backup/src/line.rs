@@ -7,7 +7,7 @@ use serde::Serialize;
 use crate::archive::Part;
 use crate::catalog::{Entry, Stored};
 use crate::error::{BackupError, LineageError};
-use crate::format::{Ancestry, Takeover};
+use crate::format::{Ancestry, Point, Takeover};
 
 /// Concurrent entries get their times shortly before their places in the log.
 const TIME_TOLERANCE_MS: u64 = 1_000;
@@ -29,15 +29,6 @@ pub struct Line {
     pub(crate) conflict: Option<[Part; 2]>,
     /// Its record, if it has replaced another cluster.
     pub takeover: Option<Takeover>,
-}
-
-/// A revision, and about its time.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub struct Point {
-    /// The revision.
-    pub revision: u64,
-    /// Milliseconds since 1970.
-    pub time_ms: u64,
 }
 
 /// Revisions that can all be restored: a backup, and the archive that follows it without a gap.
@@ -96,6 +87,18 @@ impl Line {
     /// The points of all its objects.
     pub fn points(&self) -> impl Iterator<Item = Point> {
         self.backups.iter().map(Point::of).chain(self.parts.iter().map(Point::after))
+    }
+
+    /// Whether it has the history of the `foreign` object: that object, or a backup that may have replaced it.
+    /// The backups of the cluster that has found the object name it, so they do not count.
+    pub fn has_history_of(&self, foreign: Point) -> bool {
+        let replaces = |backup: &Stored| {
+            // A requested backup deletes nothing, but a listing may leave out the parts before it.
+            (backup.manifest().run.is_some() || !self.parts.is_empty())
+                && backup.manifest().revision >= foreign.revision
+                && !backup.contents.conflicts.contains(&foreign)
+        };
+        self.points().any(|point| point == foreign) || self.backups.iter().any(replaces)
     }
 
     /// The point of its oldest object.

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 
 use crate::catalog::Stored;
 use crate::error::LineageError;
-use crate::format::{Position, Takeover, short_id};
-use crate::line::{Line, Point};
+use crate::format::{Point, Position, Takeover, short_id};
+use crate::line::Line;
 
 /// Releases up to 0.4.0 name no parent, but their revisions jump by this much at each restore.
 const RELEASED_GAP: u64 = 1_000_000_000;

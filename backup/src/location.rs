@@ -76,6 +76,11 @@ impl Location {
         self.blocking(self.dir()?, |dir| directory::existing_part(&dir)).await.ok()
     }
 
+    /// A value that changes when a mount, a link or a rename puts another directory here; `None` in S3.
+    pub async fn identity(&self) -> Option<(u64, u64)> {
+        self.blocking(self.dir()?, |dir| directory::identity(&dir)).await.ok()
+    }
+
     /// Checks that this process can write, read and list objects here. `id` must be unique. The test
     /// object stays if the process may not delete.
     ///

@@ -45,7 +45,7 @@ const KNOWN: [Known; 20] = [
         name: BACKUP_CONFLICT,
         since: VERSION_5,
         default: "",
-        check: |value| backup_conflict(value).map(drop),
+        check: |value| backup_conflicts(value).map(drop),
     },
     Known {
         name: BACKUP_CONTINUOUS,
@@ -118,7 +118,7 @@ const KNOWN: [Known; 20] = [
     Known { name: TARGET_SIZE, since: 1, default: "3", check: |value| target_size(value).map(drop) },
 ];
 
-/// The name of the setting for [`Settings::backup_conflict`].
+/// The name of the setting for [`Settings::backup_conflicts`].
 pub const BACKUP_CONFLICT: &str = "backup-conflict";
 /// The name of the setting that is `on` if the primary archives the log beside the scheduled backups.
 pub const BACKUP_CONTINUOUS: &str = "backup-continuous";
@@ -159,8 +159,15 @@ fn cluster_name(value: &str) -> Result<(), String> {
     is_valid.then_some(()).ok_or_else(|| "it must be 1 to 64 letters, digits, '-', '_' or '.'".to_owned())
 }
 
-fn backup_conflict(value: &str) -> Result<u64, String> {
-    number::parse(value, &(0..=u64::MAX))
+fn backup_conflicts(value: &str) -> Result<Vec<(u64, u64)>, String> {
+    if value == "none" {
+        return Ok(Vec::new());
+    }
+    let objects = value.split(',').map(|object| {
+        let (revision, time) = object.split_once('@')?;
+        revision.parse::<u64>().ok().zip(time.parse::<u64>().ok())
+    });
+    objects.collect::<Option<_>>().ok_or_else(|| "it must be none, or a list of REVISION@TIME".to_owned())
 }
 
 fn cluster_id(value: &str) -> Result<(), String> {
@@ -276,7 +283,8 @@ impl Settings {
     pub fn check(name: &str, value: &str) -> Result<(), String> {
         secrets::refuse("a setting", &format!("{name} {value}"))?;
         known(name, value)?;
-        if [BACKUP_KEEP, BACKUP_SCHEDULE, CLUSTER_NAME, REDIS_MASTER_NAMES, REPLACES].contains(&name)
+        if [BACKUP_CONFLICT, BACKUP_KEEP, BACKUP_SCHEDULE, CLUSTER_NAME, REDIS_MASTER_NAMES, REPLACES]
+            .contains(&name)
             || is_canonical(value)
         {
             return Ok(());
@@ -342,9 +350,9 @@ impl Settings {
         self.parsed(BACKUP_SCHEDULE, schedule)
     }
 
-    /// The revision that the backups had when this cluster found itself behind them; otherwise 0.
-    pub fn backup_conflict(&self) -> u64 {
-        self.values.get(BACKUP_CONFLICT).and_then(|value| backup_conflict(value).ok()).unwrap_or(0)
+    /// The revisions and times of backups or archive parts that another cluster has written under this one's id.
+    pub fn backup_conflicts(&self) -> Vec<(u64, u64)> {
+        self.parsed(BACKUP_CONFLICT, backup_conflicts)
     }
 
     /// Whether the servers tell the former addresses of the voters that the cluster lives.

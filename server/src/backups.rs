@@ -17,6 +17,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use quorate_api::backup::{Backup, BackupStatus, Created, Manifest};
@@ -35,6 +36,7 @@ use tokio::sync::{Mutex, watch};
 
 pub use self::archive::is_record;
 use self::attendance::Attendance;
+use self::conflict::Occasion;
 use self::source::Source;
 pub(crate) use self::successors::check_not_replaced;
 use self::verdict::Verdict;
@@ -72,6 +74,8 @@ pub(crate) struct Backups {
     writing: Mutex<()>,
     /// Held while a conflict is noted, because all notes use one temporary file.
     noting: Mutex<()>,
+    /// Counts the checks that have found a foreign object.
+    conflicts_found: AtomicU64,
     backed_up: std::sync::Mutex<BackedUpMembers>,
 }
 
@@ -98,6 +102,7 @@ impl Backups {
             gap_after: watch::Sender::default(),
             writing: Mutex::default(),
             noting: Mutex::default(),
+            conflicts_found: AtomicU64::default(),
             backed_up: std::sync::Mutex::default(),
         });
         let guard: Arc<dyn VoterGuard> = backups.clone();
@@ -171,13 +176,17 @@ impl Backups {
     /// Writes a backup now. This also works without a majority, when a backup is needed most.
     pub(crate) async fn create(&self, to: &str) -> Result<Created, ErrorResponse> {
         let destination = self.destination(to).await?;
-        limited(STEP_LIMIT, &destination, self.claim_for_request(&destination)).await.flatten()?;
-        tracing::info!(to, "requested backup started");
-        let current = self.node.read_point(ReadLevel::Linearizable, deadline()).await.is_ok();
-        let backup = self.write(&destination, None).await.inspect_err(|problem| {
+        let report = |problem: &ErrorResponse| {
             tracing::warn!(error = problem.detail(), "backup failed");
             self.record_failure("requested");
-        })?;
+        };
+        limited(STEP_LIMIT, &destination, self.claim_for_request(&destination))
+            .await
+            .flatten()
+            .inspect_err(report)?;
+        tracing::info!(to, "requested backup started");
+        let current = self.node.read_point(ReadLevel::Linearizable, deadline()).await.is_ok();
+        let backup = self.write(&destination, None).await.inspect_err(report)?;
         // Servers of earlier versions would stop at the record.
         let can_record = self.pipeline.look(|reader| Ok(reader.versions().cluster >= FIRST_RELEASE))?;
         if current
@@ -299,7 +308,8 @@ impl Backups {
         self.node.run_system(&SystemCommand::BeginBackup(run), deadline()).await?;
         tracing::info!(run = number, to = schedule.to, "backup started");
         self.check_holds(Some(number)).await?;
-        let destination = self.claim(&schedule.to).await?;
+        let destination = self.open(&schedule.to).await?;
+        self.claim(&destination).await?;
         let backing_up = async {
             // Otherwise, each retry for a broken destination would cost a snapshot.
             limited(STEP_LIMIT, &destination, destination.probe(rand::random())).await?.map_err(failed)?;
@@ -350,13 +360,16 @@ impl Backups {
         };
 
         let name = self.pipeline.look(|reader| reader.settings())?.cluster_name().map(str::to_owned);
-        let mut upload =
-            Upload::new(destination, self.manifest(&meta, time_ms, run)?).of_cluster(name, self.ancestry()?);
+        let mut upload = Upload::new(destination, self.manifest(&meta, time_ms, run)?)
+            .of_cluster(name, self.ancestry()?)
+            .with_conflicts(self.shared_conflicts()?);
         let copying = async {
             while limited(BLOCK_LIMIT, destination, source.copy_block(&mut upload)).await?.map_err(failed)? {
                 self.check_holds(run).await?;
             }
-            Ok(())
+            // Another volume may have been mounted since the claim.
+            let occasion = if run.is_some() { Occasion::Schedule } else { Occasion::Request };
+            limited(STEP_LIMIT, destination, self.check_not_behind(destination, occasion)).await.flatten()
         };
         if let Err(problem) = copying.await {
             drop(source);

@@ -5,6 +5,7 @@
 //! only because it got a snapshot, so it first offers the lead to a server that may still have them.
 
 use std::io;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_api::events::EventKind;
@@ -52,6 +53,14 @@ struct Last {
     /// The index of an end, and how often this server has handed the lead over for the entries after it.
     hand_overs: (u64, u32),
     check: Option<Instant>,
+    claim: Option<Claim>,
+}
+
+/// What was true before the destination was claimed. The claim holds until that changes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Claim {
+    directory: Option<(u64, u64)>,
+    conflicts_found: u64,
 }
 
 /// The entries after the archive's end that were read from the log.
@@ -172,7 +181,9 @@ impl Backups {
                 }
                 Some(earlier) => Pending::new(to, earlier.archive, end),
                 None => {
-                    let archive = Archive::new(&self.claim(&to).await?, self.node.cluster_id());
+                    let archive = Archive::new(&self.open(&to).await?, self.node.cluster_id());
+                    last.claim = None;
+                    self.renew_claim(&archive, &mut last.claim).await?;
                     // The last part may be old, and was not written by this server.
                     Pending { begun: Instant::now() - BUSY, ..Pending::new(to, archive, end) }
                 }
@@ -195,6 +206,7 @@ impl Backups {
             }
             // More entries wait, so the archive is only as new as this part.
             let time = if pending.is_full() || !has_all { pending.part.time_ms } else { time };
+            self.renew_claim(&pending.archive, &mut last.claim).await?;
             pending.attempts += 1;
             self.write_part(pending).await?;
             let to = End { index: pending.index, revision: pending.part.last, time };
@@ -207,18 +219,35 @@ impl Backups {
     /// end, so the next primary writes them again.
     pub(crate) async fn archive_tail(&self) -> Result<(), ErrorResponse> {
         let (Some(to), Some(mut end)) = self.archive_position()? else { return Ok(()) };
-        let archive = Archive::new(&self.claim(&to).await?, self.node.cluster_id());
+        let archive = Archive::new(&self.open(&to).await?, self.node.cluster_id());
+        let mut claim = None;
         loop {
             let (_, mut pending) = self.fill(Pending::new(to.clone(), archive.clone(), end)).await?;
             if !pending.has_changes {
                 return Ok(());
             }
+            self.renew_claim(&archive, &mut claim).await?;
             self.write_part(&mut pending).await?;
             end = End { index: pending.index, revision: pending.part.last, ..end };
             if !pending.is_full() {
                 return Ok(());
             }
         }
+    }
+
+    /// Claims the destination, unless the `held` claim is still valid. A listing for each part would cost too much.
+    async fn renew_claim(&self, archive: &Archive, held: &mut Option<Claim>) -> Result<(), ErrorResponse> {
+        // The second round notices a mount during the first one.
+        for _ in 0..2 {
+            let directory = limited(STEP_LIMIT, archive.location(), archive.location().identity()).await?;
+            let claim = Claim { directory, conflicts_found: self.conflicts_found.load(Ordering::Relaxed) };
+            if *held == Some(claim) {
+                break;
+            }
+            self.claim(&archive.destination()).await?;
+            *held = Some(claim);
+        }
+        Ok(())
     }
 
     /// The destination of the archive, unless it is suspended, and its end.

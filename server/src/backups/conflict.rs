@@ -1,15 +1,16 @@
 //! Finds objects under this cluster's id that it has not written: those of its original, or of a copy.
 //!
 //! Invariant: a cluster that has found itself behind its own backups writes nothing beside them. It will soon
-//! be further than those objects, so it remembers them in the file `DIR/node/backup-conflict`. The setting
-//! `backup-conflict` passes that on to the next primary, but only for the destination of the schedule, and only
-//! until that looks empty. Before cluster version 5, each server must find those objects itself.
+//! be further than those objects, so it remembers the newest one: in the file `DIR/node/backup-conflict`, and
+//! from cluster version 5 on also in the setting `backup-conflict`. Before that, each server must find it itself.
+//!
+//! A location that lacks the object may only be unmounted, so that clears neither the file nor the setting.
 
 use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-use quorate_backup::{BackupError, Line, LineageError, Location, Point, Stored, short_id};
+use quorate_backup::{BackupError, Line, LineageError, Location, Point, short_id};
 use quorate_cluster::node::ReadLevel;
 use quorate_machine::versions::VERSION_5;
 use quorate_machine::{BACKUP_CONFLICT, SystemCommand};
@@ -21,65 +22,116 @@ use quorate_storage::files;
 use super::{Backups, failed, refused};
 use crate::pipeline::deadline;
 
+/// How many conflicts the file and the setting each hold. A further one replaces the oldest.
+const MAX_CONFLICTS: usize = 64;
+
+/// Why the server uses a location.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Occasion {
+    Schedule,
+    Request,
+}
+
 impl Backups {
     /// Fails if another cluster has written there under this id: the original of these disks, or a copy.
-    pub(super) async fn check_not_behind(&self, location: &Location) -> Result<(), ErrorResponse> {
+    pub(super) async fn check_not_behind(
+        &self,
+        location: &Location,
+        occasion: Occasion,
+    ) -> Result<(), ErrorResponse> {
         let line = location.objects_of(self.node.cluster_id()).await.map_err(failed)?;
-        let end = line.end().revision;
-        let (known, version) = self.known_conflict()?;
-        let is_foreign = self.is_foreign(&line, known).await?;
-        if is_foreign == (known == 0) && version >= VERSION_5 {
-            let value = if is_foreign { end } else { 0 }.to_string();
-            self.node
-                .run_system(&SystemCommand::Set { name: BACKUP_CONFLICT.to_owned(), value }, deadline())
-                .await?;
-        }
-        if !is_foreign {
-            return Ok(());
-        }
-        self.note_conflict(line.end()).await.map_err(BackupError::Local).map_err(failed)?;
-        Err(self.conflict(location, end))
+        self.check_line(location, &line, occasion).await
     }
 
-    /// Notes foreign objects in the schedule's destination, if no setting can pass them on to this server.
-    pub(super) async fn note_for_failover(&self, line: &Line) -> Result<(), ErrorResponse> {
-        let (known, version) = self.known_conflict()?;
-        if version < VERSION_5 && self.is_foreign(line, known).await? {
-            self.note_conflict(line.end()).await.map_err(BackupError::Local).map_err(failed)?;
+    /// Like [`Self::check_not_behind`], for objects that are already listed.
+    pub(super) async fn check_line(
+        &self,
+        location: &Location,
+        line: &Line,
+        occasion: Occasion,
+    ) -> Result<(), ErrorResponse> {
+        let end = line.end().revision;
+        if self.find_conflict(line, occasion).await? {
+            return Err(self.conflict(location, end));
+        }
+        // A requested backup must also work on a survivor that lags.
+        if occasion == Occasion::Schedule && self.lags(end)? {
+            return Err(refused(format!(
+                "{location} has revision {end}, which this server lacks, and no majority confirms that the \
+                 cluster has written it"
+            )));
         }
         Ok(())
     }
 
-    /// Like [`Self::check_not_behind`], for a requested backup. A restore would replay the original's archive
-    /// on top of it.
-    pub(super) async fn check_request_not_behind(&self, location: &Location) -> Result<(), ErrorResponse> {
-        let (known, version) = self.known_conflict()?;
-        let line = match location.objects_of(self.node.cluster_id()).await {
-            // Unlike a schedule, a requested backup works without the permission to list.
-            Err(_) if known == 0 => return Ok(()),
-            listed => listed.map_err(failed)?,
-        };
-        if !self.is_foreign(&line, known).await? {
+    /// Notes foreign objects in the schedule's destination. The cluster may overtake them before a write is due.
+    pub(super) async fn note_for_failover(&self, line: &Line) -> Result<(), ErrorResponse> {
+        self.find_conflict(line, Occasion::Schedule).await.map(drop)
+    }
+
+    /// The foreign objects that the setting names.
+    pub(super) fn shared_conflicts(&self) -> Result<Vec<Point>, ErrorResponse> {
+        let objects = self.pipeline.look(|reader| reader.settings())?.backup_conflicts();
+        Ok(objects.into_iter().map(|(revision, time_ms)| Point { revision, time_ms }).collect())
+    }
+
+    /// Returns whether the line has a foreign object, and remembers that.
+    async fn find_conflict(&self, line: &Line, occasion: Occasion) -> Result<bool, ErrorResponse> {
+        let is_behind = self.is_behind(line.end().revision).await?;
+        let noted = self.update_notes(line, is_behind).await;
+        let shared = self.shared_conflicts()?;
+        let is_shared = shared.iter().any(|object| line.has_history_of(*object));
+        let is_foreign = is_behind || is_shared || noted.map_err(BackupError::Local).map_err(failed)?;
+        if !is_foreign {
+            return Ok(false);
+        }
+        self.conflicts_found.fetch_add(1, Ordering::Relaxed);
+        // Otherwise the schedule may have later backups elsewhere, which do not name the object.
+        let may_share = is_behind || occasion == Occasion::Schedule;
+        if may_share
+            && !is_shared
+            && let Err(problem) = self.share(with_newest(shared, line.end())).await
+        {
+            tracing::warn!(error = problem.detail(), "backup conflict not replicated");
+        }
+        Ok(true)
+    }
+
+    async fn share(&self, objects: Vec<Point>) -> Result<(), ErrorResponse> {
+        if self.pipeline.look(|reader| Ok(reader.versions().cluster))? < VERSION_5 {
             return Ok(());
         }
-        // Otherwise the schedule needs the file.
-        if version >= VERSION_5 || self.schedule()?.is_none() {
-            self.note_conflict(line.end()).await.map_err(BackupError::Local).map_err(failed)?;
-        }
-        Err(self.conflict(location, line.end().revision))
+        let texts = Vec::from_iter(objects.iter().map(|it| format!("{}@{}", it.revision, it.time_ms)));
+        let command = SystemCommand::Set { name: BACKUP_CONFLICT.to_owned(), value: texts.join(",") };
+        Ok(self.node.run_system(&command, deadline()).await?)
     }
 
-    /// The setting, and the cluster version.
-    fn known_conflict(&self) -> Result<(u64, u32), ErrorResponse> {
-        Ok(self
-            .pipeline
-            .look(|reader| Ok((reader.settings()?.backup_conflict(), reader.versions().cluster)))?)
-    }
-
-    async fn is_foreign(&self, line: &Line, known: u64) -> Result<bool, ErrorResponse> {
-        Ok(known > 0 && has_conflict_at(line, known)
-            || self.has_noted_conflict(line).await
-            || self.is_behind(line.end().revision).await?)
+    /// Returns whether the file names an object of the line. Notes the end of a foreign line in that object's
+    /// place, because its writer may still run, and prune.
+    async fn update_notes(&self, line: &Line, is_behind: bool) -> io::Result<bool> {
+        let _alone = self.noting.lock().await;
+        let fs = Arc::clone(self.node.state().fs());
+        let file = self.node.state().dir().join(NODE).join(BACKUP_CONFLICT);
+        let points = Vec::from_iter(line.points());
+        let end = line.end();
+        let update = move || -> io::Result<bool> {
+            let noted: Vec<Point> = match fs.read(&file) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+                read => codec::decode(&read?).unwrap_or_default(),
+            };
+            let (here, elsewhere): (Vec<Point>, Vec<Point>) =
+                noted.into_iter().partition(|object| points.contains(object));
+            let is_noted = !here.is_empty();
+            if (is_behind || is_noted)
+                && !here.contains(&end)
+                && let Err(error) =
+                    files::write_with_parent(&*fs, &file, &codec::encode(&with_newest(elsewhere, end)))
+            {
+                tracing::warn!(%error, "backup conflict not stored");
+            }
+            Ok(is_noted)
+        };
+        self.node.state().blocking().run(update).await.flatten()
     }
 
     fn conflict(&self, location: &Location, end: u64) -> ErrorResponse {
@@ -93,28 +145,13 @@ impl Backups {
 
     /// Whether the cluster, and not only this server, has not reached the revision.
     async fn is_behind(&self, revision: u64) -> Result<bool, ErrorResponse> {
-        let lags = || self.pipeline.look(|reader| Ok(revision > reader.revision()));
-        Ok(lags()? && self.node.read_point(ReadLevel::Linearizable, deadline()).await.is_ok() && lags()?)
+        Ok(self.lags(revision)?
+            && self.node.read_point(ReadLevel::Linearizable, deadline()).await.is_ok()
+            && self.lags(revision)?)
     }
 
-    fn conflict_file(&self) -> PathBuf {
-        self.node.state().dir().join(NODE).join(BACKUP_CONFLICT)
-    }
-
-    async fn note_conflict(&self, object: Point) -> io::Result<()> {
-        let _alone = self.noting.lock().await;
-        let fs = Arc::clone(self.node.state().fs());
-        let file = self.conflict_file();
-        let write = move || files::write_with_parent(&*fs, &file, &codec::encode(&object));
-        self.node.state().blocking().run(write).await.flatten()
-    }
-
-    /// Whether the object that the file names is still there.
-    async fn has_noted_conflict(&self, line: &Line) -> bool {
-        let fs = Arc::clone(self.node.state().fs());
-        let file = self.conflict_file();
-        let noted = self.node.state().blocking().run(move || fs.read(&file)).await.flatten();
-        noted.is_ok_and(|noted| line.points().any(|object| codec::encode(&object) == noted))
+    fn lags(&self, revision: u64) -> Result<bool, ErrorResponse> {
+        Ok(self.pipeline.look(|reader| Ok(revision > reader.revision()))?)
     }
 
     /// Says why this cluster cannot have written all objects of its `line`.
@@ -128,10 +165,7 @@ impl Backups {
     }
 }
 
-/// Whether the line has the foreign object with this revision, or a scheduled one that may have replaced it.
-/// A later requested backup can be this cluster's own, in another location.
-fn has_conflict_at(line: &Line, revision: u64) -> bool {
-    let mut backups = line.backups.iter().map(Stored::manifest);
-    backups.any(|backup| backup.revision == revision || backup.revision > revision && backup.run.is_some())
-        || line.parts.iter().any(|part| part.last >= revision)
+fn with_newest(mut objects: Vec<Point>, newest: Point) -> Vec<Point> {
+    objects.push(newest);
+    objects.split_off(objects.len().saturating_sub(MAX_CONFLICTS))
 }

@@ -13,6 +13,7 @@ use quorate_machine::provenance::{Provenance, Role};
 use quorate_ports::ErrorResponse;
 use quorate_service::Millis;
 
+use super::conflict::Occasion;
 use super::{Backups, STEP_LIMIT, failed, limited, list, refused};
 
 impl Backups {
@@ -68,26 +69,23 @@ impl Backups {
         Ok(())
     }
 
-    /// Opens the destination of the schedule for writing.
-    pub(super) async fn claim(&self, to: &str) -> Result<Location, ErrorResponse> {
-        let location = self.open(to).await?;
+    /// Prepares the destination of the schedule for writing.
+    pub(super) async fn claim(&self, location: &Location) -> Result<(), ErrorResponse> {
         let claiming = async {
-            self.check_no_successor(&location).await?;
-            self.check_not_originals(&location).await?;
-            self.check_not_behind(&location).await?;
-            self.take_over(&location).await
+            self.check_no_successor(location).await?;
+            self.check_not_originals(location).await?;
+            self.check_not_behind(location, Occasion::Schedule).await?;
+            self.take_over(location).await
         };
-        limited(STEP_LIMIT, &location, claiming).await.flatten()?;
-        Ok(location)
+        limited(STEP_LIMIT, location, claiming).await.flatten()
     }
 
     /// Like [`Self::claim`], for a requested backup. That may be a rehearsal's, so it replaces writes
     /// that the restore did not see only after a confirmation.
     pub(super) async fn claim_for_request(&self, location: &Location) -> Result<(), ErrorResponse> {
-        self.check_request_not_behind(location).await?;
+        self.check_no_successor(location).await?;
+        self.check_not_behind(location, Occasion::Request).await?;
         let provenance = self.provenance()?;
-        // A requested backup may lack the permission to list.
-        self.judge_successors(location, &self.successors_in(location).await.unwrap_or_default()).await?;
         // The backup itself names only the parent.
         let is_missing_link = |Takeover { ancestry, replaces, .. }: Takeover| {
             ancestry.parent.is_some_and(|parent| {

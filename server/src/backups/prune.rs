@@ -4,6 +4,7 @@ use quorate_backup::{Archive, Location};
 use quorate_machine::backups::Schedule;
 use quorate_ports::ErrorResponse;
 
+use super::conflict::Occasion;
 use super::{Backups, failed, list};
 
 /// A run gives up after this many backups that it cannot delete. The credentials may allow no deletion at all.
@@ -21,6 +22,7 @@ impl Backups {
         let cluster_id = self.node.cluster_id();
         let listing = list(destination, self.depth_for(destination)).await?;
         let Some(line) = listing.line(cluster_id) else { return Ok(()) };
+        self.check_line(destination, line, Occasion::Schedule).await?;
         if let Some(cause) = self.contradiction(line).await? {
             return Err(failed(destination.explain(cause)));
         }

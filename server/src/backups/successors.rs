@@ -157,16 +157,12 @@ impl Backups {
 
     /// Stops this server if it must not write there. An error of the listing also fails the check.
     pub(super) async fn check_no_successor(&self, location: &Location) -> Result<(), ErrorResponse> {
-        self.judge_successors(location, &self.successors_in(location).await?).await
-    }
-
-    pub(super) async fn successors_in(&self, location: &Location) -> Result<Vec<Successor>, ErrorResponse> {
         let folders = location.folders_for(self.node.cluster_id()).await.map_err(failed)?;
-        location.successors(&folders).await.map_err(failed)
+        self.judge_successors(location, &location.successors(&folders).await.map_err(failed)?).await
     }
 
     /// Stops this server, and fails, if one of the successors began in its absence.
-    pub(super) async fn judge_successors(
+    async fn judge_successors(
         &self,
         location: &Location,
         successors: &[Successor],

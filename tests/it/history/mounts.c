@@ -1,4 +1,5 @@
 /* For LD_PRELOAD: a file system with faults. Each lasts while its file is in the directory FAULTS. */
+#include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <stdio.h>
@@ -29,6 +30,11 @@ int statx(int dir, const char *path, int flags, unsigned mask, void *found) {
 int linkat(int from_dir, const char *from, int to_dir, const char *to, int flags) {
     strikes("unreadable", to, ".zst", 1);
     return syscall(SYS_linkat, from_dir, from, to_dir, to, flags);
+}
+
+DIR *opendir(const char *path) {
+    int dir = strikes("unlistable", path, "/backups", 0) ? fail(EIO) : open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    return dir < 0 ? NULL : fdopendir(dir);
 }
 
 int mkdir(const char *path, mode_t mode) {

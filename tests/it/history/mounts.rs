@@ -83,3 +83,10 @@ async fn a_backup_that_cannot_be_deleted_does_not_keep_the_later_ones() {
     cluster.until_logged("S1", "backup deleted").await;
     sh(&cluster, "ls backups/*-1/manifest.json").await.expect(0);
 }
+
+#[tokio::test]
+async fn a_requested_backup_needs_a_listing() {
+    let cluster = start().await;
+    sh(&cluster, "mkdir backups; touch unlistable; quorate backup create backups").await.expect(1);
+    sh(&cluster, "rmdir backups; rm unlistable; quorate backup create backups").await.expect(0);
+}

@@ -52,14 +52,47 @@ async fn old_disks_without_a_schedule_remember_that_they_were_behind() {
 #[tokio::test]
 async fn old_disks_remember_that_they_were_behind_while_the_destination_is_unmounted() {
     let cluster = Cluster::start(1).await;
-    sh(&cluster, "mkdir store mount; ln -s store backups").await.expect(0);
-    roll_back(&cluster, &format!("{}; quorate backup create backups", adds(15))).await;
-    sh(&cluster, "quorate backup schedule --every 1s --keep 100 --to backups").await.expect(0);
-    cluster.until_logged("S1", "have not written").await;
-    sh(&cluster, &format!("{}; ln -sfn mount backups", adds(20))).await.expect(0);
+    begin_behind_and_unmount(&cluster, "--every 1s --keep 100").await;
     let has_written = async || sh(&cluster, "ls mount/*/manifest.json").await.ok();
     cluster.until("the mount point has a backup", has_written).await;
     sh(&cluster, "quorate backup create store").await.fails(1, "have not written");
+}
+
+#[tokio::test]
+async fn a_new_primary_knows_a_conflict_from_before_an_unmount() {
+    let mut cluster = Cluster::start(1).await;
+    begin_behind_and_unmount(&cluster, "--every 1s --keep 100").await;
+    let has_written = async || sh(&cluster, "ls mount/*/manifest.json").await.ok();
+    cluster.until("the mount point has a backup", has_written).await;
+    cluster.add("S2");
+    cluster.restart("S2").await;
+    for line in ["cluster promote S2", "cluster transfer S2"] {
+        cluster.soon(line).await;
+    }
+    cluster.until_logged("S2", "backup written").await;
+    sh(&cluster, "ln -sfn store backups").await.expect(0);
+    cluster.until_logged("S2", "have not written").await;
+}
+
+#[tokio::test]
+async fn a_running_archive_adds_no_part_after_a_remount() {
+    let cluster = Cluster::start(1).await;
+    begin_behind_and_unmount(&cluster, "--every 1h").await;
+    sh(&cluster, "quorate backup schedule --every 1h --to backups --continuous").await.expect(0);
+    let has_written = async || sh(&cluster, "ls mount/*/manifest.json mount/archive-*/*/*.zst").await.ok();
+    cluster.until("the mount point has an archive", has_written).await;
+    sh(&cluster, "ln -sfn store backups; quorate client add 1").await.expect(0);
+    cluster.until_logged("S1", "archive not written").await;
+    sh(&cluster, "! ls -d store/archive-*").await.expect(0);
+}
+
+/// Old disks find a later backup in `store`, and overtake it. Then `backups` leads to the empty `mount`.
+async fn begin_behind_and_unmount(cluster: &Cluster, schedule: &str) {
+    sh(cluster, "mkdir store mount; ln -s store backups").await.expect(0);
+    roll_back(cluster, &format!("{}; quorate backup create backups", adds(15))).await;
+    sh(cluster, &format!("quorate backup schedule {schedule} --to backups")).await.expect(0);
+    cluster.until_logged("S1", "have not written").await;
+    sh(cluster, &format!("{}; ln -sfn mount backups", adds(20))).await.expect(0);
 }
 
 /// No backup is due, so the server checks only as each follower does.
