@@ -31,7 +31,7 @@ pub const PART_BYTES: usize = 8 << 20;
 /// The largest part. Its last entry may be far larger than [`PART_BYTES`].
 const MAX_PART_BYTES: u64 = 128 << 20;
 /// S3's error code for an object that a lifecycle rule has moved to Glacier.
-const IN_COLD_STORAGE: &str = "InvalidObjectState";
+pub(crate) const IN_COLD_STORAGE: &str = "InvalidObjectState";
 /// How many requests run at once.
 const REQUESTS: usize = 32;
 /// How many days are listed at once. The listing of a busy day takes about 4 MiB.

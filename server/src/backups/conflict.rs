@@ -54,6 +54,13 @@ impl Backups {
         if self.find_conflict(line, occasion).await? {
             return Err(self.conflict(location, end));
         }
+        let own = self.pipeline.look(|reader| reader.last_backup())?.map(|last| last.time);
+        if let Some((_, error)) = line.unread_end().filter(|(time, _)| Some(*time) != own) {
+            return Err(refused(format!(
+                "the newest backup may be further than this cluster, and cannot be read: {error}. If it stays \
+                 unreadable, move it away"
+            )));
+        }
         // A requested backup must also work on a survivor that lags.
         if occasion == Occasion::Schedule && self.lags(end)? {
             return Err(refused(format!(

@@ -95,6 +95,17 @@ async fn begin_behind_and_unmount(cluster: &Cluster, schedule: &str) {
     sh(cluster, &format!("{}; ln -sfn mount backups", adds(20))).await.expect(0);
 }
 
+#[tokio::test]
+async fn an_unreadable_manifest_blocks_a_backup_unless_the_cluster_has_recorded_it() {
+    let cluster = Cluster::start(1).await;
+    // A link to itself fails even for root.
+    let hidden =
+        |to: &str| format!(r#"it=$(quorate backup create {to})/manifest.json; rm "$it"; ln -s "$it" "$it""#);
+    roll_back(&cluster, &hidden("backups")).await;
+    sh(&cluster, "quorate backup create backups").await.fails(1, "cannot be read");
+    sh(&cluster, &format!("{}; quorate backup create own", hidden("own"))).await.expect(0);
+}
+
 /// No backup is due, so the server checks only as each follower does.
 #[tokio::test]
 async fn each_server_finds_itself_behind_before_cluster_version_5() {
