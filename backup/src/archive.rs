@@ -285,14 +285,16 @@ impl Archive {
     /// If the destination cannot be listed, or a part cannot be deleted.
     pub async fn prune(&self, revision: u64) -> Result<usize, BackupError> {
         let mut deleted = 0;
-        for day in self.days().await? {
+        let days = self.days().await?;
+        for day in &days {
             let (old, kept): (Vec<_>, Vec<_>) =
-                self.parts_of(&day).await?.into_iter().partition(|part| part.last <= revision);
-            let folder = &self.location.child(&day);
+                self.parts_of(day).await?.into_iter().partition(|part| part.last <= revision);
+            let folder = &self.location.child(day);
             deleted += old.len();
             let deletions = stream::iter(old).map(|part| async move { folder.delete(&part.name()).await });
             deletions.buffered(REQUESTS).try_collect::<()>().await?;
-            if !kept.is_empty() {
+            // A writer may be about to use the last folder.
+            if !kept.is_empty() || days.last() == Some(day) {
                 break;
             }
             folder.remove_if_empty().await;

@@ -71,7 +71,11 @@ impl Backups {
             return Ok(());
         }
         let oldest = kept.iter().map(|(_, manifest, _)| manifest.revision).min();
-        let parts = Archive::new(destination, cluster_id).prune(oldest.unwrap_or(0)).await.map_err(failed)?;
+        // The writer of a part after the archive's end has yet to read it back.
+        let recorded =
+            self.pipeline.look(|reader| reader.archive_end())?.map_or(u64::MAX, |end| end.revision);
+        let through = oldest.unwrap_or(0).min(recorded);
+        let parts = Archive::new(destination, cluster_id).prune(through).await.map_err(failed)?;
         if parts > 0 {
             tracing::info!(parts, "old parts of the archive deleted");
         }

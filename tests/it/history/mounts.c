@@ -29,7 +29,9 @@ int statx(int dir, const char *path, int flags, unsigned mask, void *found) {
 
 int linkat(int from_dir, const char *from, int to_dir, const char *to, int flags) {
     strikes("unreadable", to, ".zst", 1);
-    return syscall(SYS_linkat, from_dir, from, to_dir, to, flags);
+    if (syscall(SYS_linkat, from_dir, from, to_dir, to, flags)) return -1;
+    for (size_t count = 1; strikes("stalls", to, "/archive-", count); count = 0) usleep(200000);
+    return 0;
 }
 
 DIR *opendir(const char *path) {

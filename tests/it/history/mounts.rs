@@ -90,3 +90,16 @@ async fn a_requested_backup_needs_a_listing() {
     sh(&cluster, "mkdir backups; touch unlistable; quorate backup create backups").await.expect(1);
     sh(&cluster, "rmdir backups; rm unlistable; quorate backup create backups").await.expect(0);
 }
+
+#[tokio::test]
+async fn a_part_is_not_pruned_before_it_is_read_back() {
+    let cluster = start().await;
+    sh(&cluster, "touch stalls; quorate backup schedule --every 1s --keep 1 --to backups --continuous")
+        .await
+        .expect(0);
+    until_succeeds(&cluster, "test -s stalls").await;
+    let runs = || cluster.server("S1").log().matches("backup started").count();
+    let before = runs();
+    cluster.until("a later run has pruned", async || ensure(runs() >= before + 2, runs())).await;
+    sh(&cluster, "ls backups/archive-*/*/*.zst; rm stalls").await.expect(0);
+}
