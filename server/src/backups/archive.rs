@@ -125,9 +125,13 @@ impl Pending {
         self.bytes >= PART_BYTES || !self.attempts.is_multiple_of(ATTEMPTS)
     }
 
-    fn time_limit(&self) -> Duration {
-        let (bytes, limit) = SMALL_PART;
-        if self.attempts <= 1 && self.bytes <= bytes { limit } else { STEP_LIMIT }
+    /// Makes one attempt to write the part.
+    async fn write(&mut self) -> Result<(), ErrorResponse> {
+        let (bytes, short) = SMALL_PART;
+        let limit = if self.attempts == 0 && self.bytes <= bytes { short } else { STEP_LIMIT };
+        self.attempts += 1;
+        let writing = self.archive.write(self.part, &self.entries);
+        limited(limit, self.archive.location(), writing).await?.map_err(failed)
     }
 
     fn is_due(&self) -> bool {
@@ -207,7 +211,6 @@ impl Backups {
             // More entries wait, so the archive is only as new as this part.
             let time = if pending.is_full() || !has_all { pending.part.time_ms } else { time };
             self.renew_claim(&pending.archive, &mut last.claim).await?;
-            pending.attempts += 1;
             self.write_part(pending).await?;
             let to = End { index: pending.index, revision: pending.part.last, time };
             let skips = self.has_lost_backup(&pending.to, last).await;
@@ -227,9 +230,10 @@ impl Backups {
                 return Ok(());
             }
             self.renew_claim(&archive, &mut claim).await?;
+            let is_last = !pending.is_full();
             self.write_part(&mut pending).await?;
             end = End { index: pending.index, revision: pending.part.last, ..end };
-            if !pending.is_full() {
+            if is_last {
                 return Ok(());
             }
         }
@@ -270,8 +274,7 @@ impl Backups {
         let hashes = checkpoints.iter().map(|checkpoint| (checkpoint.revision, checkpoint.hash));
         pending.entries.hashes =
             hashes.filter(|(at, _)| (pending.part.first..=pending.part.last).contains(at)).collect();
-        let writing = pending.archive.write(pending.part, &pending.entries);
-        limited(pending.time_limit(), pending.archive.location(), writing).await?.map_err(failed)
+        pending.write().await
     }
 
     /// Whether the newest backup has vanished, for example with a volume. The parts are useless without it.
@@ -329,13 +332,37 @@ mod tests {
 
     use super::*;
 
+    /// Attempts a write whose I/O stalls for a minute, because the runtime's only blocking thread is busy.
+    async fn survives_a_stall(pending: &mut Pending) -> bool {
+        let (release, released) = std::sync::mpsc::channel::<()>();
+        let stall = tokio::task::spawn_blocking(move || released.recv());
+        let minute = sleep(Duration::from_secs(60));
+        let waiting = async {
+            // A blocking task keeps the paused clock from advancing on its own.
+            tokio::time::advance(Duration::from_secs(61)).await;
+            minute.await;
+            release.send(()).unwrap();
+        };
+        let (written, ()) = tokio::join!(biased; pending.write(), waiting);
+        stall.await.unwrap().unwrap();
+        written.is_ok()
+    }
+
     #[test]
     fn only_the_first_write_of_a_small_part_times_out_early() {
-        let archive = Archive::new(&Location::open("/backups", &Credentials::default()).unwrap(), "c1");
-        let end = End { index: 0, revision: 0, time: 0 };
-        for (attempts, bytes, is_early) in [(1, 100, true), (2, 100, false), (1, PART_BYTES, false)] {
-            let pending = Pending { attempts, bytes, ..Pending::new(String::new(), archive.clone(), end) };
-            assert_eq!(pending.time_limit() < STEP_LIMIT, is_early, "{attempts}, {bytes}");
+        let mut builder = tokio::runtime::Builder::new_current_thread();
+        let runtime = builder.enable_time().start_paused(true).max_blocking_threads(1).build().unwrap();
+        for (bytes, outcomes) in [(100, vec![false, true]), (PART_BYTES, vec![true])] {
+            let dir = tempfile::tempdir().unwrap();
+            let location = Location::open(dir.path().to_str().unwrap(), &Credentials::default()).unwrap();
+            let end = End { index: 0, revision: 0, time: 0 };
+            let mut pending =
+                Pending { bytes, ..Pending::new(String::new(), Archive::new(&location, "c1"), end) };
+            pending.part.last = 1;
+            for is_written in outcomes {
+                assert_eq!(runtime.block_on(survives_a_stall(&mut pending)), is_written, "{bytes} bytes");
+                assert_eq!(runtime.block_on(pending.archive.read(pending.part)).is_ok(), is_written);
+            }
         }
     }
 }
