@@ -81,8 +81,11 @@ tolerations: {{ toJson . }}
 
 {{/* Not empty if the image may be that of 0.4.0, whose program lacks the newer flags and `cluster resize`. */}}
 {{- define "quorate.oldImage" -}}
-{{- $version := .Values.image.version | default .Values.image.tag | toString }}
-{{- if and $version (not (regexMatch `^v?0\.([5-9]|\d\d)($|\D)` $version)) }}old{{ end }}
+{{- $image := .Values.image }}
+{{- if $image.version }}
+{{- if regexMatch `^v?0\.[0-4]($|\D)` $image.version }}old{{ end }}
+{{- /* A tag such as 1.2 may be the user's own number for an image of 0.4.0. */}}
+{{- else if and $image.tag (not (regexMatch `^v?0\.([5-9]|\d\d)($|\D)` (toString $image.tag))) }}old{{ end }}
 {{- end }}
 
 {{- define "quorate.container" -}}

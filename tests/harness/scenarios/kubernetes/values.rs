@@ -53,6 +53,9 @@ pub(super) async fn check(api: &Api) {
         ("tag=", true),
         ("tag=0.5.0-arm64", true),
         ("tag=prod,image.version=0.5.0", true),
+        ("tag=prod,image.version=1.0.0", true),
+        ("tag=0.5.0,image.version=0.4.0", false),
+        ("tag=1.0.0", false),
         ("tag=0.4.0", false),
         ("tag=prod", false),
     ] {
