@@ -251,3 +251,27 @@ async fn no_attempt_begins_until_the_progress_can_be_read() {
         seen = stub.wait_for("/v1/jobs/complete", 1) => assert_eq!(seen[0].body["result"], r#"Some("40")"#),
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_worker_that_stops_at_once_reports_a_finished_job_if_the_cluster_answers_soon() {
+    steady_clock();
+    for (failures, done) in [(1, 1), (usize::MAX, 0)] {
+        let calls = AtomicUsize::new(0);
+        let stub = queue(move |path| {
+            let fails = path == "/v1/jobs/complete" && calls.fetch_add(1, Ordering::SeqCst) < failures;
+            fails.then(|| problem(503, "no_primary", "not_applied"))
+        })
+        .await;
+        let (stop, stopped) = watch::channel(Stop::No);
+        let work = move |_: Task| {
+            let stop = stop.clone();
+            async move {
+                stop.send_replace(Stop::Now);
+                Attempt::Ok(String::new())
+            }
+        };
+        let worker = client(&[stub.url()]).build().unwrap().worker("q", "W1");
+        assert_eq!(worker.run(work, stopped, |_| {}).await.unwrap().done, done);
+        assert_eq!(stub.seen("/v1/jobs/leave").len(), 1);
+    }
+}

@@ -13,13 +13,16 @@ use tokio::time::{sleep, timeout};
 
 use super::link::{Link, is_final};
 use super::task::{Loss, prefix};
-use super::{Attempt, Failed, PAUSE, Task, Worker, WorkerEvent};
+use super::{Attempt, Failed, LEAVE, PAUSE, Task, Worker, WorkerEvent};
 use crate::{BatchCommand, Error, Result};
 
 /// The end of a result that was cut.
 const TRUNCATED: &str = "\n[truncated]";
 /// Why a worker has lost its job by its own clock.
 const NOT_RENEWED: &str = "its lease could not be renewed";
+/// How long a report may take after the worker was told to stop at once. It is less than the worker waits
+/// for its attendants.
+const LAST_REPORT: Duration = LEAVE.saturating_sub(PAUSE);
 
 /// What an attendant tells its worker.
 pub(super) enum Note {
@@ -36,12 +39,13 @@ pub(super) enum Note {
     },
 }
 
-/// The task of a handler. Its outcome is `None` if its future was dropped.
+/// The task of a handler. Its outcome is `None` if its future was dropped, or has returned after a loss.
 struct Handler(JoinHandle<Option<Attempt>>);
 
 impl Handler {
     /// Runs `work` until it returns, or until the `grace` after the loss of its job has passed.
     fn spawn(work: impl Future<Output = Attempt> + Send + 'static, task: Task, grace: Duration) -> Self {
+        let shared = Arc::clone(&task.shared);
         let overdue = async move {
             task.until(|shared| shared.loss.is_some()).await;
             // Even an empty sleep would let the handler take another step.
@@ -53,7 +57,7 @@ impl Handler {
             tokio::select! {
                 biased;
                 () = overdue => None,
-                outcome = work => Some(outcome),
+                outcome = work => (!shared.borrow().is_void()).then_some(outcome),
             }
         }))
     }
@@ -126,16 +130,21 @@ impl Attendant {
             biased;
             outcome = handler.outcome() => outcome,
             () = self.task.until(|shared| shared.is_void()) => {
-                self.announce_loss();
-                handler.outcome().await;
-                return false;
+                let is_stopped = self.task.shared.borrow().is_stopped();
+                if !is_stopped {
+                    self.announce_loss();
+                    handler.outcome().await;
+                    return false;
+                }
+                // The handler may have returned just before the stop.
+                handler.outcome().await
             }
             () = time_limit => return self.time_out(handler, limit.unwrap_or_default(), time_to_end).await,
             () = watch_lease => None,
         };
         let (is_void, postponed) = {
             let shared = self.task.shared.borrow();
-            (shared.is_void() || shared.is_abandoned, shared.postponed)
+            (shared.is_void() && !shared.is_stopped() || shared.is_abandoned, shared.postponed)
         };
         let outcome = match (outcome.filter(|_| !is_void), postponed) {
             (None, _) => {
@@ -176,15 +185,19 @@ impl Attendant {
         self.note(Note::Event(WorkerEvent::Lost { id: self.task.claim.id, cause: cause.to_owned() }));
     }
 
-    /// Repeats the report until the cluster has answered, or the worker stops at once. Returns whether the
-    /// cluster has accepted it.
+    /// Repeats the report until the cluster has answered, or the worker can wait no longer. Returns whether
+    /// the cluster has accepted it.
     async fn report(&self, outcome: Outcome) -> bool {
         if let Outcome::Failed { failed, .. } = &outcome {
             tracing::warn!(job = self.task.claim.id, cause = failed.cause, "job handler failed");
         }
+        let give_up = async {
+            self.task.until(|shared| shared.is_stopped()).await;
+            sleep(LAST_REPORT).await;
+        };
         tokio::select! {
             is_accepted = self.insist(outcome) => is_accepted,
-            () = self.task.until(|shared| shared.loss == Some(Loss::Stopped)) => false,
+            () = give_up => false,
         }
     }
 

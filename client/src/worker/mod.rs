@@ -37,7 +37,7 @@ pub enum Stop {
     No,
     /// Stop after the current jobs.
     AfterJob,
-    /// Stop now. The current jobs go back to the queue.
+    /// Stop now. Jobs whose handlers have returned are still reported. The others go back to the queue.
     Now,
 }
 

@@ -65,9 +65,14 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    /// Whether the handler's outcome must not be reported.
+    /// Whether the outcome of a handler that returns now must not be reported.
     pub(super) fn is_void(&self) -> bool {
         self.loss.is_some_and(|loss| loss != Loss::Lapsed || self.has_seen_loss)
+    }
+
+    /// Whether the worker stops at once.
+    pub(super) fn is_stopped(&self) -> bool {
+        self.loss == Some(Loss::Stopped)
     }
 }
 
