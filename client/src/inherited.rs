@@ -86,13 +86,16 @@ impl Client {
 
 /// Whether this only keeps or returns what the process holds. It must work after an outer lock is lost,
 /// or an inner one would pass on while its work still ends, or stay taken for its whole TTL.
+///
+/// A worker's `fail` in the service `queues` is fenced, because the loss may have caused the failure. Its
+/// next heartbeat returns the job, and the attempt does not count.
 fn renews_or_releases(commands: &Commands<'_>) -> bool {
     let Commands::Single { service, command, .. } = commands else { return false };
     matches!(
         (*service, *command),
         ("locks" | "quorate-locks", "renew_lease" | "revoke_lease" | "collect" | "release" | "cancel")
             | ("jobs", "heartbeat" | "acknowledge" | "fail" | "leave")
-            | ("quorate-queues", "renew" | "fail" | "postpone")
+            | ("quorate-queues", "renew" | "postpone")
             | ("chat", "logout")
     )
 }

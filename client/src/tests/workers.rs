@@ -275,3 +275,24 @@ async fn a_worker_that_stops_at_once_reports_a_finished_job_if_the_cluster_answe
         assert_eq!(stub.seen("/v1/jobs/leave").len(), 1);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_stopping_worker_tells_the_cluster_before_its_handlers_have_ended() {
+    steady_clock();
+    let stub = queue(|path| {
+        let job = json!({"id": 7, "token": 2, "key": null, "attempt": 1, "payload": "x", "progress": ""});
+        let reply = json!({
+            "jobs": [job], "after": 2, "lost": [], "has_more": false, "standing": standing(2), "revision": 2,
+        });
+        path.starts_with("/v1/quorate-queues/").then_some(Act::Reply(200, reply))
+    })
+    .await;
+    let (stop, stopped) = watch::channel(Stop::No);
+    let work = move |_: Task| {
+        stop.send_replace(Stop::Now);
+        pending::<Attempt>()
+    };
+    let worker = client(&[stub.url()]).build().unwrap().worker("q", "W1").lease(Duration::from_secs(60));
+    worker.stop_grace(Duration::from_secs(1)).run(work, stopped, |_| {}).await.unwrap();
+    assert_eq!(stub.seen("/v1/quorate-queues/renew")[0].body["last"], true);
+}

@@ -405,12 +405,17 @@ where
         let tasks = Vec::from_iter(member.jobs.values().map(|held| held.task.clone()));
         let link = Arc::clone(&member.link);
         member.lose_all(loss);
-        let (listed, period) = (member.heartbeat(tasks.iter()), self.heartbeats.period());
+        // The process may be killed before its handlers have ended. So the cluster learns early that the
+        // jobs are not to blame.
+        let mut listed = member.heartbeat(tasks.iter());
+        listed.last = true;
+        let period = self.heartbeats.period();
         let keep_lease = async {
+            sleep(HEARTBEAT_MIN).await;
             loop {
-                sleep(period).await;
                 // If the requests fail, the lease expires by itself.
                 let _ = link.renew(listed.clone(), true).await;
+                sleep(period).await;
             }
         };
         let has_ended = tokio::select! {
@@ -419,10 +424,10 @@ where
         };
         if !has_ended || !member.jobs.is_empty() {
             // A handler still runs. So do not leave: until the lease expires, no other worker gets its job
-            // or the next one with its key. After a requested stop, that costs no attempt.
+            // or the next one with its key. That costs no attempt.
             let mut renew = member.heartbeat(member.jobs.values().map(|held| &held.task));
             renew.takes_jobs = false;
-            renew.last = loss == Loss::Stopped;
+            renew.last = true;
             let _ = timeout(LEAVE, link.renew(renew, true)).await;
             return;
         }

@@ -36,7 +36,7 @@ use tokio::time::sleep;
 
 use self::inherited::Inherited;
 pub(super) use self::protocol::Mode;
-use self::protocol::{CHANNEL, CLOCK_CHECK, Order, Outcome, Report, Start, encode, now};
+use self::protocol::{Answer, CHANNEL, CLOCK_CHECK, Order, Outcome, Report, Start, encode, now};
 use self::signals::Signals;
 use self::tree::DYING;
 
@@ -154,6 +154,7 @@ impl<'a> Supervisor<'a> {
 
     /// Runs the command, forwards `signals` to it, and returns when its processes have ended.
     /// `remaining` reads the lease's timer, and `lost` completes if the command must end before that.
+    /// `on_dismissal` is called when an enclosing lock or job begins to end this process and the command.
     /// `note` prints a warning.
     ///
     /// # Errors
@@ -162,11 +163,12 @@ impl<'a> Supervisor<'a> {
         mut self,
         remaining: impl Fn() -> Duration,
         lost: impl Future<Output = ()>,
+        on_dismissal: impl Fn(),
         signals: Option<&mut Signals>,
         note: fn(&str),
     ) -> io::Result<Ended> {
         let subreaper = Subreaper::begin()?;
-        let report = self.follow(remaining, lost, signals).await;
+        let report = self.follow(remaining, lost, on_dismissal, signals).await;
         if report.is_none() {
             let (watchdog, mark) = (self.pid, self.mark.take());
             let is_of_other_attempt = move |process: &tree::Process| {
@@ -195,6 +197,7 @@ impl<'a> Supervisor<'a> {
         &mut self,
         remaining: impl Fn() -> Duration,
         lost: impl Future<Output = ()>,
+        on_dismissal: impl Fn(),
         mut signals: Option<&mut Signals>,
     ) -> Option<Report> {
         let Work { ref words, ttl, linger, timeout } = *self.work;
@@ -222,7 +225,12 @@ impl<'a> Supervisor<'a> {
                 }
             };
             tokio::select! {
-                _ = self.channel.read_until(b'\n', &mut line) => return serde_json::from_slice(&line).ok(),
+                _ = self.channel.read_until(b'\n', &mut line) => {
+                    match serde_json::from_slice::<Answer>(&std::mem::take(&mut line)).ok()? {
+                        Answer::Dismissed => on_dismissal(),
+                        Answer::Report(report) => return Some(report),
+                    }
+                }
                 () = &mut lost => self.send(encode(&Order::End)).await,
                 received = signal => {
                     let order = Order::Signal { number: received.signal as i32, to_group: received.to_group };

@@ -1,7 +1,7 @@
 //! The messages between a holder and its watchdog: lines of JSON on a socket pair.
 //!
-//! The holder sends [`Start`], and then [`Order`]s. The watchdog answers with one [`Report`]. Both
-//! run the same executable, so the format needs no version.
+//! The holder sends [`Start`], and then [`Order`]s. The watchdog's last [`Answer`] is a [`Report`].
+//! Both run the same executable, so the format needs no version.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -65,6 +65,13 @@ pub(super) enum Order {
     Signal { number: i32, to_group: bool },
     /// End all processes, because the lease is lost.
     End,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum Answer {
+    /// The watchdog of an enclosing lock or job is ending the holder and the command.
+    Dismissed,
+    Report(Report),
 }
 
 #[derive(Serialize, Deserialize)]

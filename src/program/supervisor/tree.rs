@@ -68,6 +68,11 @@ fn read(pid: Pid, file: &str) -> Option<String> {
     Some(String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/{file}")).ok()?).into_owned())
 }
 
+/// Whether `line` is the whole command line of a process.
+pub(super) fn has_command_line(pid: Pid, line: &str) -> bool {
+    read(pid, "cmdline").is_some_and(|words| words.trim_end_matches('\0') == line)
+}
+
 /// The pids of a process, from the pid namespace of `/proc` down to its own.
 fn aliases(pid: Pid) -> Vec<Pid> {
     let status = read(pid, "status").unwrap_or_default();

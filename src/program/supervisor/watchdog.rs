@@ -25,7 +25,7 @@ use rustix::process::{
 use tokio::process::Command;
 
 use super::inherited::Inherited;
-use super::protocol::{CHANNEL, CLOCK_CHECK, Mode, Order, Outcome, Report, Start, encode, now};
+use super::protocol::{Answer, CHANNEL, CLOCK_CHECK, Mode, Order, Outcome, Report, Start, encode, now};
 use super::signals::{Action, ENDING, FORWARDED, set_action};
 use super::tree::{self, Process, RESCAN};
 
@@ -65,13 +65,14 @@ fn serve(note: fn(&str)) -> io::Result<()> {
         }
     };
     socket.set_nonblocking(false)?;
-    if (&socket).write_all(&encode(&report)).is_err() {
+    let warnings = report.warnings.clone();
+    if (&socket).write_all(&encode(&Answer::Report(report))).is_err() {
         #[expect(unsafe_code, reason = "std cannot replace stderr, which may be a pipe to the dead holder")]
         // SAFETY: both descriptors are open, and stay open.
         unsafe {
             dup2(stderr.as_raw_fd(), STDERR_FILENO)
         };
-        report.warnings.iter().for_each(|warning| note(warning));
+        warnings.iter().for_each(|warning| note(warning));
     }
     // The holder ends this process when it would no longer inherit the command's daemons.
     io::copy(&mut &socket, &mut io::sink()).map(drop)
@@ -130,6 +131,8 @@ struct Watchdog<'a> {
     reaped_at: Duration,
     /// Whether the lease is lost, or its grace period has begun. A later renewal does not reset this.
     is_lost: bool,
+    /// Whether an outer watchdog has sent SIGTERM to all processes.
+    is_dismissed: bool,
     /// The [`ENDING`] signal that has arrived after the end of the command.
     interrupt: Option<Signal>,
 }
@@ -160,6 +163,7 @@ impl<'a> Watchdog<'a> {
             status: None,
             reaped_at: Duration::ZERO,
             is_lost: false,
+            is_dismissed: false,
             interrupt: None,
         })
     }
@@ -172,6 +176,8 @@ impl<'a> Watchdog<'a> {
         while self.status.is_none() && !self.is_lost && now() < limit {
             self.step(limit);
         }
+        // An outer watchdog signals parents first. So if it has ended the command, its signal is here by now.
+        self.read_signals();
         let Some(status) = self.status else {
             let outcome = if self.is_lost { Outcome::Lost } else { Outcome::TimedOut };
             return Report { outcome, warnings: self.end(Scope::All, "the command's processes") };
@@ -196,9 +202,12 @@ impl<'a> Watchdog<'a> {
         if left.is_empty() {
             return Vec::new();
         }
-        // A process that is stopped must continue in order to end.
-        for signal in [Signal::SIGTERM, Signal::SIGCONT] {
-            left.iter().for_each(|process| process.signal(signal));
+        // A second SIGTERM could cut a clean-up short.
+        if !self.is_dismissed {
+            // A process that is stopped must continue in order to end.
+            for signal in [Signal::SIGTERM, Signal::SIGCONT] {
+                left.iter().for_each(|process| process.signal(signal));
+            }
         }
         let mut warnings = vec![format!("quorate: warning: ended {what}: {}", tree::names(&left))];
         let limit = now().saturating_add(self.terms.grace);
@@ -302,8 +311,19 @@ impl<'a> Watchdog<'a> {
                 Ok(signal) if info.ssi_code == SI_KERNEL => self.forward(signal, false),
                 // `kill $PPID` means the holder.
                 Ok(signal) if is_ours() && getppid() == self.holder => _ = kill(self.holder, signal),
+                // A forwarded signal does not reach this process group, so the sender is ending its command.
+                Ok(Signal::SIGTERM) if tree::has_command_line(sender, NAME) => self.dismiss(),
                 Ok(_) => {}
             }
+        }
+    }
+
+    /// Tells the holder at once, because the outer watchdog may kill it before the command has ended.
+    fn dismiss(&mut self) {
+        self.is_dismissed = true;
+        if let Some(orders) = &mut self.orders {
+            // This only fails if the holder is gone.
+            let _ = orders.get_mut().write_all(&encode(&Answer::Dismissed));
         }
     }
 

@@ -3,10 +3,11 @@
 use std::fs;
 
 use quorate_harness::family::read_proc;
-use quorate_harness::{Cluster, Signal, ensure};
+use quorate_harness::{Cluster, Signal, ensure, program};
+use quorate_services::jobs::State;
 
 use super::commands::{submit, work};
-use super::{LONG_LEASE, jobs, start_worker};
+use super::{LONG_LEASE, client, jobs, start_worker};
 
 #[tokio::test]
 async fn the_result_includes_the_output_of_lingering_processes() {
@@ -59,4 +60,41 @@ async fn attached_writes_count_only_in_the_attempt_that_completes() {
     work(&cluster, &["--lease", LONG_LEASE], &["sh", "-c", script]).await.expect(0);
     assert_eq!(jobs(&cluster, &["result", &id]).await.expect(0).stdout, "5\n");
     assert_eq!(cluster.cli("client get sent").await.expect(0).stdout, "1\n");
+}
+
+/// Waits until a job no longer runs, and checks that it has used no attempt.
+async fn returns_to_its_queue(cluster: &Cluster, id: &str) {
+    let client = client(cluster);
+    let id = id.trim().parse().expect("a job's number");
+    let probe = async || {
+        let job = client.jobs().result(id).await.map_err(|error| error.to_string())?.data.job;
+        ensure(job.state != State::Running, id).map(|()| (job.state, job.attempts))
+    };
+    assert_eq!(cluster.until("the attempt has ended", probe).await, (State::Ready, 0));
+}
+
+#[tokio::test]
+async fn the_end_of_a_lock_around_the_worker_costs_no_attempt() {
+    let cluster = Cluster::start(1).await;
+    let quorate = program().display().to_string();
+    let start = async |name: &str, script: &str| {
+        let id = cluster.cli(&format!("jobs submit x --attempts 1 --queue {name}")).await.expect(0).stdout;
+        let lock = ["lock", "run", name, "--ttl", "1h", "--", &quorate];
+        let work = ["jobs", "work", "--queue", name, "--lease", "1h", "--", "sh", "-c", script, &quorate];
+        let holder = cluster.spawn(name, &[&lock[..], &work[..]].concat());
+        holder.until_says("is working").await;
+        (id, holder)
+    };
+
+    // The watchdog ends the command, while the cluster still has the lock.
+    let (id, holder) = start("killed", "echo is working >&2; exec sleep 600").await;
+    holder.signal(Signal::KILL);
+    returns_to_its_queue(&cluster, &id).await;
+
+    // The command's write is fenced before the holder knows of the loss.
+    let (id, holder) =
+        start("fenced", r#"echo is working >&2; while "$0" client add 1; do :; done; exit 1"#).await;
+    holder.signal(Signal::STOP);
+    cluster.cli("lock release fenced --force").await.expect(0);
+    returns_to_its_queue(&cluster, &id).await;
 }

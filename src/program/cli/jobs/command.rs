@@ -9,12 +9,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::maybe_done;
-use quorate_client::{Attempt, Client, Failed, Task};
+use quorate_client::{Attempt, Client, Failed, Stop, Task};
 use quorate_ports::outlet;
 use quorate_services::jobs::MAX_RESULT_BYTES;
 use quorate_services::queues::MAX_TRACEBACK_BYTES;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, watch};
 use tokio::time::timeout;
 
 use super::completion::CompletionFile;
@@ -44,6 +44,8 @@ pub(super) struct Program {
     pub(super) client: Client,
     /// The fences that the worker has inherited.
     pub(super) fences: Fences,
+    /// Stops the worker.
+    pub(super) stop: watch::Sender<Stop>,
 }
 
 /// How a command has ended, with the beginning of its stdout and the end of its stderr.
@@ -75,7 +77,7 @@ impl Program {
         let cannot_run = |error: io::Error| format!("cannot run the command: {error}");
         let supervisor = Supervisor::new(&self.work, Mode::Piped, variables).map_err(cannot_run)?;
         let Captured { ended, stdout, stderr } = tokio::select! {
-            captured = capture(supervisor, &task) => captured.map_err(cannot_run)?,
+            captured = capture(supervisor, &task, &self.stop) => captured.map_err(cannot_run)?,
             () = progress.follow() => return Err("cannot read the progress file".into()),
         };
         match ended {
@@ -112,7 +114,16 @@ impl Program {
 }
 
 /// Runs the command, feeds it the payload, and reads its output.
-async fn capture(mut supervisor: Supervisor<'_>, task: &Task) -> io::Result<Captured> {
+async fn capture(
+    mut supervisor: Supervisor<'_>,
+    task: &Task,
+    stop: &watch::Sender<Stop>,
+) -> io::Result<Captured> {
+    // However the command now ends, that says nothing about the job.
+    let on_dismissal = || {
+        task.abandon();
+        stop.send_replace(Stop::Now);
+    };
     let (mut input, output, errors) = supervisor.pipes().ok_or(io::ErrorKind::BrokenPipe)?;
     let (mut stdout, mut stderr) = (Vec::new(), Vec::new());
     let ended = {
@@ -122,7 +133,7 @@ async fn capture(mut supervisor: Supervisor<'_>, task: &Task) -> io::Result<Capt
             let _ = tokio::join!(feed, read_result(output, &mut stdout), read_error(errors, &mut stderr));
         }));
         let ended = tokio::select! {
-            ended = supervisor.run(|| task.remaining(), task.lost(), None, Output::note) => ended?,
+            ended = supervisor.run(|| task.remaining(), task.lost(), on_dismissal, None, Output::note) => ended?,
             never = async { (&mut talk).await; pending::<Ended>().await } => never,
         };
         let _ = timeout(PIPES, talk).await;

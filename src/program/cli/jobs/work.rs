@@ -122,6 +122,7 @@ pub(super) async fn run(
     // A terminal or a pipe that blocks must not delay the worker's heartbeats.
     outlet::never_wait();
     let lease = arguments.lease.unwrap_or(DEFAULT_LEASE);
+    let (stop, stopped) = watch::channel(Stop::No);
     let program = Arc::new(Program {
         work: Work {
             words: arguments.command,
@@ -135,6 +136,7 @@ pub(super) async fn run(
         scratch: Mutex::new(scratch),
         client: client.clone(),
         fences: connection.fences.clone(),
+        stop: stop.clone(),
     });
     let worker = client
         .worker(arguments.queue.as_deref().unwrap_or(queue), name)
@@ -142,7 +144,6 @@ pub(super) async fn run(
         .concurrency(arguments.concurrency)
         .stop_grace(supervisor::TIME_TO_END)
         .until_empty(arguments.until_empty);
-    let (stop, stopped) = watch::channel(Stop::No);
     let signals = listen(stop)?;
     let report = |event: WorkerEvent| match connection.json {
         true => outlet::stdout().write(format!("{}\n", as_line(&event)).into_bytes()),
@@ -176,7 +177,7 @@ fn listen(stop: watch::Sender<Stop>) -> Result<impl Future<Output = ()>, CliErro
 /// closes. Never returns.
 async fn stop_on(mut signal: impl AsyncFnMut() -> Received, stop: watch::Sender<Stop>) {
     signal().await;
-    stop.send_replace(Stop::AfterJob);
+    stop.send_modify(|stop| *stop = Stop::AfterJob.max(*stop));
     let echo_ends = Instant::now() + ECHO;
     while timeout_at(echo_ends, signal()).await.is_ok() {}
     Output::note(

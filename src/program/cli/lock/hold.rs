@@ -102,7 +102,7 @@ async fn run_under(
 ) -> Result<Exit, CliError> {
     let ended = match Supervisor::new(&plan.work, Mode::inherited(), variables) {
         Ok(supervisor) => {
-            supervisor.run(|| guard.remaining(), guard.lost(), Some(signals), Output::note).await
+            supervisor.run(|| guard.remaining(), guard.lost(), || {}, Some(signals), Output::note).await
         }
         Err(error) => Err(error),
     };
