@@ -1,6 +1,7 @@
 //! What happens to the processes of a command under `jobs work`, and to the writes that it attaches.
 
-use std::fs;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
 
 use quorate_harness::family::read_proc;
 use quorate_harness::{Cluster, Signal, ensure, program};
@@ -96,5 +97,21 @@ async fn the_end_of_a_lock_around_the_worker_costs_no_attempt() {
         start("fenced", r#"echo is working >&2; while "$0" client add 1; do :; done; exit 1"#).await;
     holder.signal(Signal::STOP);
     cluster.cli("lock release fenced --force").await.expect(0);
+    returns_to_its_queue(&cluster, &id).await;
+}
+
+#[tokio::test]
+async fn a_missing_interpreter_stops_the_worker_and_fails_no_job() {
+    let cluster = Cluster::start(1).await;
+    let script = cluster.dir().join("handler").display().to_string();
+    fs::write(&script, "#!/bin/sh\n").expect("a script");
+    fs::set_permissions(&script, Permissions::from_mode(0o755)).expect("the script");
+    let worker = cluster.spawn("worker", &["jobs", "work", "--queue", "q", "--lease", "1h", "--", &script]);
+    worker.until_says("joined").await;
+
+    fs::write(&script, "#!/no/such/shell\n").expect("the script");
+    let id = submit(&cluster, &["--attempts", "1"], "x").await;
+    work(&cluster, &[], &[&script]).await.fails(2, "/no/such/shell");
+    worker.finish().await.fails(1, "/no/such/shell");
     returns_to_its_queue(&cluster, &id).await;
 }

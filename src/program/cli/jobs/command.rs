@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 use std::pin::pin;
 use std::process::ExitStatus;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::maybe_done;
@@ -15,11 +15,13 @@ use quorate_services::jobs::MAX_RESULT_BYTES;
 use quorate_services::queues::MAX_TRACEBACK_BYTES;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::{Mutex, watch};
-use tokio::time::timeout;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::completion::CompletionFile;
 use super::progress::ProgressFile;
 use super::scratch::Scratch;
+use crate::cli::executable::check_with_interpreter;
 use crate::cli::fences::Fences;
 use crate::cli::output::Output;
 use crate::supervisor::{Ended, MARK, Mode, Supervisor, Work};
@@ -30,6 +32,9 @@ const PIPES: Duration = Duration::from_secs(1);
 /// Number of bytes from the end of the command's stderr that are stored as the error of a failed attempt. If
 /// it has more, the traceback gets them.
 const ERROR_TAIL: usize = 500;
+/// How long the program or its interpreter may be missing, as during a deployment, before the worker stops.
+const REPAIR: Duration = Duration::from_secs(10);
+const REPAIR_CHECK: Duration = Duration::from_millis(250);
 
 /// The command to run for each job.
 pub(super) struct Program {
@@ -46,6 +51,8 @@ pub(super) struct Program {
     pub(super) fences: Fences,
     /// Stops the worker.
     pub(super) stop: watch::Sender<Stop>,
+    /// Why the program cannot run, if that has stopped the worker.
+    pub(super) defect: OnceLock<String>,
 }
 
 /// How a command has ended, with the beginning of its stdout and the end of its stderr.
@@ -56,8 +63,31 @@ struct Captured {
 }
 
 impl Program {
+    /// Waits until the program can run. If that takes too long, stops the worker, which would fail every job.
+    async fn runnable(&self) {
+        let mut deadline = None;
+        loop {
+            let words = self.work.words.clone();
+            let check = move || check_with_interpreter(&words).map_err(|error| error.message);
+            let Ok(Err(defect)) = spawn_blocking(check).await else { return };
+            if deadline.is_none() {
+                Output::note(&format!("{defect}; retrying"));
+            }
+            if *deadline.get_or_insert(Instant::now() + REPAIR) <= Instant::now() {
+                self.defect.get_or_init(|| defect);
+                self.stop.send_replace(Stop::Now);
+                return pending().await;
+            }
+            sleep(REPAIR_CHECK).await;
+        }
+    }
+
     /// Runs the command for a job. Returns its result, or the reason why the attempt failed.
     pub(super) async fn run(self: Arc<Self>, task: Task) -> Attempt {
+        tokio::select! {
+            () = self.runnable() => {}
+            () = task.lost() => return Err("the worker has lost the job".into()),
+        }
         let claim = &task.claim;
         let dir = self.scratch.lock().await.renewed().map(Path::to_path_buf);
         let dir = dir.map_err(|error| format!("cannot replace the worker's directory in TMPDIR: {error}"))?;

@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 use std::future::pending;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use clap::Args;
@@ -108,7 +108,7 @@ pub(super) async fn run(
     arguments: WorkArgs,
     connection: &Connection,
 ) -> Result<Exit, CliError> {
-    crate::cli::executable::check(&arguments.command)?;
+    crate::cli::executable::check_with_interpreter(&arguments.command)?;
     check_open_files(arguments.concurrency)?;
     if arguments.concurrency > 1 {
         // While other commands run, this process inherits the daemons of those that have finished.
@@ -137,6 +137,7 @@ pub(super) async fn run(
         client: client.clone(),
         fences: connection.fences.clone(),
         stop: stop.clone(),
+        defect: OnceLock::new(),
     });
     let worker = client
         .worker(arguments.queue.as_deref().unwrap_or(queue), name)
@@ -160,6 +161,9 @@ pub(super) async fn run(
         dead => format!(", {}; see `quorate jobs dead`", counted(dead, "dead letter")),
     };
     Output::note(&format!("{} done{dead}", counted(tally.done, "job")));
+    if let Some(defect) = program.defect.get() {
+        return Err(CliError::failed(defect));
+    }
     // Only with --until-empty does the exit code show whether all jobs succeeded.
     Ok(if arguments.until_empty && tally.dead > 0 { Exit::Failed } else { Exit::Done })
 }
