@@ -31,6 +31,48 @@ def test_an_exit_ends_the_program_only_after_its_attempt_has_counted(quorate_clu
     assert (job["state"], job["error"]) == ("dead", "SystemExit: 2")
 
 
+@pytest.mark.parametrize("concurrency", [1, 2])
+@pytest.mark.parametrize(
+    ("action", "state"),
+    [
+        ("await asyncio.wait_for(asyncio.create_task(call(sys.exit, 3)), 60)", "dead"),
+        ("asyncio.create_task(call(sys.exit, 3))", "dead"),
+        ("await asyncio.gather(call(signal.raise_signal, signal.SIGTERM))", "ready"),
+        ("shutdown.set()", "ready"),
+    ],
+)
+def test_an_exit_in_a_subtask_costs_only_its_job_an_attempt(quorate_cluster, client, name, concurrency, action, state):
+    queue = client.queue(name)
+    numbers = [queue.submit(payload, attempts=1) for payload in ("bad", "good")]
+    code = f"""
+import asyncio
+signal.signal(signal.SIGTERM, lambda *_: sys.exit(3))
+shutdown = asyncio.Event()
+# A busy machine may need longer for the report than a worker waits.
+quorate._engine.member.Member.leave.__defaults__ = (120,)
+
+async def call(function, argument):
+    function(argument)
+
+async def handle(job):
+    if job.payload == "bad":
+        {action}
+    await asyncio.sleep(600)
+
+async def main():
+    worker = quorate.AsyncClient().queue({name!r}).worker(handle, lease=600, concurrency={concurrency})
+    run = asyncio.create_task(worker.run())
+    await shutdown.wait()
+    sys.exit(3)
+
+asyncio.run(main())
+"""
+    with python(code, quorate_cluster) as child:
+        assert child.wait(120) == 3
+    until(lambda: all(queue.job(number)["state"] != "running" for number in numbers))
+    assert [queue.job(number)["state"] for number in numbers] == [state, "ready"]
+
+
 @pytest.mark.parametrize("handler", ["lambda *_: sys.exit(0)", "signal.default_int_handler"])
 def test_a_signal_that_raises_returns_the_job_without_an_attempt(quorate_cluster, client, name, handler):
     number = client.queue(name).submit("x", attempts=1)

@@ -8,13 +8,13 @@ import os
 import secrets
 import time
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
 from .._core.errors import Error, RefusedError, closed
 from .._core.events import Cursor, Event
-from .._core.job import Failure, Job
+from .._core.job import Failure, Job, failure, is_from_signal
 from .._core.request import query
 from .._core.session import Command, Fences
 from .._core.timer import Timer, clock
@@ -246,9 +246,9 @@ class Member:
         while True:
             try:
                 if delay_ms is not None:
-                    if (failure := await held.link.postpone(job, delay_ms)) is None:
+                    if (refused := await held.link.postpone(job, delay_ms)) is None:
                         return True
-                    outcome, delay_ms = failure, None
+                    outcome, delay_ms = refused, None
                 elif isinstance(outcome, str):
                     if (cause := await complete(self._engine, job, outcome, self._timeout, self._fences)) is None:
                         return True
@@ -280,8 +280,8 @@ class Member:
                 self._overdue.pop(token, None)
             held.job._lose()
             log.warning("job failed: %d: its handler took longer than %g s", held.job.id, limit)
-            failure = Failure(f"the handler took longer than {limit:g} s", still_running=True)
-            self._engine.runtime.spawn(partial(self._settle, held, failure))
+            overdue = Failure(f"the handler took longer than {limit:g} s", still_running=True)
+            self._engine.runtime.spawn(partial(self._settle, held, overdue))
         return limit
 
     async def leave(self, timeout: float = 2 * FAREWELL) -> None:
@@ -290,6 +290,7 @@ class Member:
         jobs = [held.job for held in all_held]
         self._limits.cancel()
         _threads.pop(self, None)
+        self._report_exit()
         self._end_with(closed())
         deadline = time.monotonic() + timeout / 2
         while any(held.is_reporting or not held.job._has_ended for held in all_held) and time.monotonic() < deadline:
@@ -297,6 +298,17 @@ class Member:
         if link:
             await link.leave([job for job in self._overdue.copy().values() if job not in jobs] + jobs)
         self._engine.workers.discard(self.leave)
+
+    def _report_exit(self) -> None:
+        """Fails the attempt whose subtask has ended the event loop. Otherwise its job would end every worker."""
+        if not (exit := self._engine.runtime.exit) or is_from_signal(exit.error):
+            return
+        for held in self._jobs.copy().values():
+            if held.job in exit.attempts and held.may_report():
+                log.warning("job failed: %d", held.job.id, exc_info=exit.error)
+                held.is_reporting = True
+                outcome = replace(failure(exit.error), still_running=not held.job._has_ended)
+                self._engine.runtime.spawn(partial(self._settle, held, outcome))
 
     async def _send_join(self) -> Any:
         self._lease_ms = self._wanted_lease_ms
