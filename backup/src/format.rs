@@ -75,6 +75,7 @@ pub struct Takeover {
     /// Whether the successor is known to have begun with its parent's tokens.
     pub keeps_tokens: bool,
     /// The writer's wall clock, in milliseconds since 1970.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time_ms: Option<u64>,
 }
 
