@@ -24,7 +24,7 @@ const MAX_SPANS: usize = 32;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Attendance {
     cluster_id: String,
-    /// When this server became a member. The cluster was alive then.
+    /// When this server became a member, or last wrote before it had this file. The cluster was alive then.
     joined: Millis,
     /// The destination of the schedule. A start needs it before the tables are open.
     scheduled: Option<String>,
@@ -52,10 +52,10 @@ impl Attendance {
     pub(super) fn load(fs: &dyn FileSystem, data: &Path, cluster_id: &str) -> Self {
         let stored =
             fs.read(&Self::file(data)).ok().and_then(|bytes| serde_json::from_slice::<Self>(&bytes).ok());
-        stored.filter(|stored| stored.cluster_id == cluster_id).unwrap_or_else(|| {
-            let joined = fs.metadata(&data.join(identity::FILE)).map_or(UNIX_EPOCH, |file| file.modified);
-            let joined = joined.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as Millis;
-            Self { cluster_id: cluster_id.to_owned(), joined, ..Self::default() }
+        stored.filter(|stored| stored.cluster_id == cluster_id).unwrap_or_else(|| Self {
+            cluster_id: cluster_id.to_owned(),
+            joined: last_write(fs, data),
+            ..Self::default()
         })
     }
 
@@ -127,8 +127,25 @@ impl Attendance {
     }
 }
 
+/// Releases up to 0.4.0 keep no attendance, so only the log shows until when they have run.
+fn last_write(fs: &dyn FileSystem, data: &Path) -> Millis {
+    let log = data.join("log");
+    let mut paths = vec![data.join(identity::FILE)];
+    if let Ok(names) = fs.file_names(&log) {
+        paths.extend(names.filter_map(|name| Some(log.join(name.ok()?))));
+    }
+    let times =
+        paths.iter().filter_map(|path| fs.metadata(path).ok()?.modified.duration_since(UNIX_EPOCH).ok());
+    times.max().unwrap_or_default().as_millis() as Millis
+}
+
 #[cfg(test)]
 mod tests {
+    use std::fs::{self, File};
+    use std::time::Duration;
+
+    use quorate_storage::fs::Os;
+
     use super::*;
 
     const FROM: &str = "/backups";
@@ -161,6 +178,22 @@ mod tests {
                 attendance.note_successors(FROM, &[successor(begun_ms)], started);
                 assert_eq!(attendance.replacement().is_some(), stops, "{case}");
             }
+        }
+    }
+
+    #[test]
+    fn an_upgraded_server_has_outlived_the_successors_from_before_its_last_write() {
+        let data = tempfile::tempdir().unwrap();
+        fs::create_dir(data.path().join("log")).unwrap();
+        for (name, time_ms) in [(identity::FILE, 10_000), ("log/segment", 30_000)] {
+            let file = File::create(data.path().join(name)).unwrap();
+            file.set_modified(UNIX_EPOCH + Duration::from_millis(time_ms)).unwrap();
+        }
+        for (begun_ms, stops) in [(20_000, false), (40_000, true)] {
+            let mut attendance = Attendance::load(&Os, data.path(), "own");
+            attendance.watch(Some(FROM));
+            attendance.note_successors(FROM, &[successor(begun_ms)], None);
+            assert_eq!(attendance.replacement().is_some(), stops, "{begun_ms}");
         }
     }
 
