@@ -296,3 +296,20 @@ async fn a_stopping_worker_tells_the_cluster_before_its_handlers_have_ended() {
     worker.stop_grace(Duration::from_secs(1)).run(work, stopped, |_| {}).await.unwrap();
     assert_eq!(stub.seen("/v1/quorate-queues/renew")[0].body["last"], true);
 }
+
+#[tokio::test]
+async fn a_panic_after_a_stop_fails_no_attempt() {
+    async fn panic_at_loss(task: Task) -> Attempt {
+        task.lost().await;
+        panic!("interrupted");
+    }
+    let stub = queue(|_| None).await;
+    let (stop, stopped) = watch::channel(Stop::No);
+    let work = move |task: Task| {
+        stop.send_replace(Stop::Now);
+        panic_at_loss(task)
+    };
+    let worker = client(&[stub.url()]).build().unwrap().worker("q", "W1");
+    worker.stop_grace(Duration::from_secs(60)).run(work, stopped, |_| {}).await.unwrap();
+    assert!(stub.seen("/v1/jobs/fail").is_empty());
+}

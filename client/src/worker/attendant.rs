@@ -40,37 +40,45 @@ pub(super) enum Note {
 }
 
 /// The task of a handler. Its outcome is `None` if its future was dropped, or has returned after a loss.
-struct Handler(JoinHandle<Option<Attempt>>);
+struct Handler {
+    running: JoinHandle<Option<Attempt>>,
+    task: Task,
+}
 
 impl Handler {
     /// Runs `work` until it returns, or until the `grace` after the loss of its job has passed.
     fn spawn(work: impl Future<Output = Attempt> + Send + 'static, task: Task, grace: Duration) -> Self {
         let shared = Arc::clone(&task.shared);
+        let watched = task.clone();
         let overdue = async move {
-            task.until(|shared| shared.loss.is_some()).await;
+            watched.until(|shared| shared.loss.is_some()).await;
             // Even an empty sleep would let the handler take another step.
             if !grace.is_zero() {
                 sleep(grace).await;
             }
         };
-        Self(tokio::spawn(async move {
+        let running = tokio::spawn(async move {
             tokio::select! {
                 biased;
                 () = overdue => None,
                 outcome = work => (!shared.borrow().is_void()).then_some(outcome),
             }
-        }))
+        });
+        Self { running, task }
     }
 
     async fn outcome(&mut self) -> Option<Attempt> {
-        let panicked = |error: JoinError| Some(Err(format!("the work has panicked: {error}").into()));
-        (&mut self.0).await.unwrap_or_else(panicked)
+        let panicked = |error: JoinError| {
+            let counts = !self.task.shared.borrow().is_void();
+            counts.then(|| Err(format!("the work has panicked: {error}").into()))
+        };
+        (&mut self.running).await.unwrap_or_else(panicked)
     }
 }
 
 impl Drop for Handler {
     fn drop(&mut self) {
-        self.0.abort();
+        self.running.abort();
     }
 }
 
