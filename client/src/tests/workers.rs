@@ -313,3 +313,38 @@ async fn a_panic_after_a_stop_fails_no_attempt() {
     worker.stop_grace(Duration::from_secs(60)).run(work, stopped, |_| {}).await.unwrap();
     assert!(stub.seen("/v1/jobs/fail").is_empty());
 }
+
+#[tokio::test]
+async fn an_interrupted_attempt_restarts_with_its_token_unless_it_is_lost() {
+    for (lost, token, progress) in [(json!([]), 2, "half"), (json!([2]), 3, "")] {
+        let tokens = AtomicUsize::new(2);
+        let stub = queue(move |path| {
+            let mut reply = json!({"lost": lost, "has_more": true, "standing": standing(2), "revision": 2});
+            reply["standing"]["left_ms"] = json!(3_600_000);
+            if path == "/v1/quorate-queues/take" {
+                let next = tokens.fetch_add(1, Ordering::SeqCst);
+                reply["after"] = json!(next);
+                reply["jobs"] = json!([{"id": 7, "token": next, "key": null, "attempt": 1, "payload": "x", "progress": ""}]);
+            }
+            path.starts_with("/v1/quorate-queues/").then_some(Act::Reply(200, reply))
+        })
+        .await;
+        let (stop, stopped) = watch::channel(Stop::No);
+        let runs = AtomicUsize::new(0);
+        let work = move |task: Task| {
+            if runs.fetch_add(1, Ordering::SeqCst) == 0 {
+                task.progress("half");
+                task.abandon();
+            } else {
+                stop.send_replace(Stop::AfterJob);
+            }
+            ready(Attempt::Ok(task.last_progress().unwrap_or_default().to_owned()))
+        };
+        let worker = client(&[stub.url()]).build().unwrap().worker("q", "W1").lease(Duration::from_secs(60));
+        worker.run(work, stopped, |_| {}).await.unwrap();
+        assert_eq!(stub.seen("/v1/quorate-queues/renew")[0].body["running"], json!([2]));
+        let completed = stub.seen("/v1/jobs/complete");
+        assert_eq!(completed[0].body["token"], token);
+        assert_eq!(completed[0].body["result"], progress);
+    }
+}

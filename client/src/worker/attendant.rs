@@ -185,7 +185,10 @@ impl Attendant {
         match loss {
             Some(Loss::Stopped) => {}
             Some(Loss::Taken(cause)) => self.lost(cause),
-            Some(Loss::Lapsed | Loss::TimedOut) | None => self.lost(NOT_RENEWED),
+            Some(Loss::Lapsed | Loss::TimedOut) | None => {
+                self.task.abandon();
+                self.lost(NOT_RENEWED);
+            }
         }
     }
 

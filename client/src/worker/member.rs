@@ -29,6 +29,8 @@ pub(super) struct Member {
     pub(super) owns: Vec<(u32, u32)>,
     /// The jobs whose handlers run or whose outcomes are being reported, by token.
     pub(super) jobs: BTreeMap<u64, Held>,
+    /// The attempts whose handlers an outage has ended. They restart if a heartbeat confirms them.
+    pub(super) interrupted: Vec<Held>,
     /// The member has received all its jobs up to this token.
     pub(super) after: u64,
     /// Whether there may be a job to take.
@@ -139,6 +141,7 @@ impl Member {
             acknowledged: (0, Phase::Normal),
             owns: Vec::new(),
             jobs: BTreeMap::new(),
+            interrupted: Vec::new(),
             after: 0,
             may_have_jobs: true,
             nothing_at: 0,

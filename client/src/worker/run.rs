@@ -205,8 +205,15 @@ where
                 // A job that may have killed a worker limits the concurrency, and no event announces a free place.
                 member.may_have_jobs =
                     member.may_have_jobs || member.jobs.values().any(|held| held.task.claim.attempt > 1);
-                member.jobs.remove(&token);
-                // The heartbeat returns the job, or frees its key.
+                // Before cluster version 5, the next claim returns the same attempt.
+                if let Some(held) = member.jobs.remove(&token)
+                    && !is_settled
+                    && !member.link.is_single()
+                    && held.task.shared.borrow().is_interrupted()
+                {
+                    member.interrupted.push(held);
+                }
+                // The heartbeat restarts or returns the job, or frees its key.
                 self.owes_heartbeat |= !is_settled;
                 self.may_be_empty = true;
             }
@@ -304,9 +311,7 @@ where
         }
         let Taken { jobs, after, has_more, standing, revision } = taken;
         member.update_standing(&standing, sent);
-        // Work that needs time to stop must not begin near the end of the lease.
-        let needed = if self.worker.stop_grace.is_zero() { Duration::ZERO } else { self.worker.lease / 2 };
-        if !jobs.is_empty() && member.remaining() <= needed {
+        if !jobs.is_empty() && !self.has_time_to_begin(member) {
             // The next request returns the same jobs, if the worker still has them.
             return Ok(());
         }
@@ -316,6 +321,20 @@ where
         member.nothing_at = if has_more { member.nothing_at } else { revision };
         self.may_be_empty = true;
         Ok(())
+    }
+
+    /// Work that needs time to stop must not begin near the end of the lease.
+    fn has_time_to_begin(&self, member: &Member) -> bool {
+        let needed = if self.worker.stop_grace.is_zero() { Duration::ZERO } else { self.worker.lease / 2 };
+        member.remaining() > needed
+    }
+
+    /// Begins an interrupted attempt again, with the same token.
+    fn restart(&mut self, member: &mut Member, held: &Held) {
+        let latest = held.task.shared.borrow().progress.clone();
+        let progress = if latest.is_empty() { held.task.last_progress.clone() } else { latest };
+        let job = TakenJob { claim: held.task.claim.clone(), progress, lacks_fence: false };
+        self.begin(member, job, held.since);
     }
 
     fn begin(&mut self, member: &mut Member, job: TakenJob, since: u64) {
@@ -332,7 +351,11 @@ where
     }
 
     async fn heartbeat(&mut self, member: &mut Member, stop: Stop) -> Result<(), End> {
-        let mut renew = member.heartbeat(member.jobs.values().map(|held| &held.task));
+        if stop != Stop::No {
+            member.interrupted.clear();
+        }
+        let mut renew =
+            member.heartbeat(member.jobs.values().chain(&member.interrupted).map(|held| &held.task));
         let hangs = |held: &&Held| held.lost_at.is_some_and(|at| at.elapsed() > self.worker.time_to_end());
         renew.takes_jobs = stop == Stop::No && member.active().filter(hangs).count() < self.capacity(member);
         let sent = Moment::now();
@@ -341,6 +364,7 @@ where
             self.owes_heartbeat = true;
             return Ok(());
         };
+        member.interrupted.retain(|held| !renewed.lost.contains(&held.task.claim.token));
         for token in renewed.lost {
             if let Some(held) = member.jobs.get_mut(&token) {
                 held.lose(Loss::Taken("it was cancelled, or assigned to another worker"));
@@ -349,6 +373,13 @@ where
         // The event of a new job may have been missed.
         member.may_have_jobs |= renewed.has_more;
         member.update_standing(&renewed.standing, sent);
+        if *self.stop.borrow() == Stop::No && self.has_time_to_begin(member) {
+            for held in std::mem::take(&mut member.interrupted) {
+                self.restart(member, &held);
+            }
+        }
+        // Heartbeats come first, so no new job takes the place of an interrupted one.
+        self.owes_heartbeat |= !member.interrupted.is_empty();
         self.may_be_empty = true;
         Ok(())
     }

@@ -60,7 +60,7 @@ pub(super) struct Shared {
     pub(super) loss: Option<Loss>,
     /// Whether the handler knows of a loss, so that it may have left its work unfinished.
     has_seen_loss: bool,
-    /// Whether the handler has stopped because the lease was about to end.
+    /// Whether the handler has stopped because the lease had ended, or was about to.
     pub(super) is_abandoned: bool,
 }
 
@@ -68,6 +68,11 @@ impl Shared {
     /// Whether the outcome of a handler that returns now must not be reported.
     pub(super) fn is_void(&self) -> bool {
         self.loss.is_some_and(|loss| loss != Loss::Lapsed || self.has_seen_loss)
+    }
+
+    /// Whether only the worker's own clock has ended the attempt, so that the cluster may still have it.
+    pub(super) fn is_interrupted(&self) -> bool {
+        self.is_abandoned && self.loss.is_none_or(|loss| loss == Loss::Lapsed)
     }
 
     /// Whether the worker stops at once.
