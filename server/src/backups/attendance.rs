@@ -24,8 +24,9 @@ const MAX_SPANS: usize = 32;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Attendance {
     cluster_id: String,
-    /// When this server became a member, or last wrote before it had this file. The cluster was alive then.
-    joined: Millis,
+    /// When this server last wrote its log. It bounds the successors in a location that it has not watched yet.
+    #[serde(skip)]
+    last_write: Millis,
     /// The destination of the schedule. A start needs it before the tables are open.
     scheduled: Option<String>,
     /// The successors beside which the cluster has run, such as rehearsals.
@@ -52,11 +53,8 @@ impl Attendance {
     pub(super) fn load(fs: &dyn FileSystem, data: &Path, cluster_id: &str) -> Self {
         let stored =
             fs.read(&Self::file(data)).ok().and_then(|bytes| serde_json::from_slice::<Self>(&bytes).ok());
-        stored.filter(|stored| stored.cluster_id == cluster_id).unwrap_or_else(|| Self {
-            cluster_id: cluster_id.to_owned(),
-            joined: last_write(fs, data),
-            ..Self::default()
-        })
+        let known = stored.filter(|stored| stored.cluster_id == cluster_id).unwrap_or_default();
+        Self { cluster_id: cluster_id.to_owned(), last_write: last_write(fs, data), ..known }
     }
 
     pub(super) fn store(&self, fs: &dyn FileSystem, data: &Path) -> io::Result<()> {
@@ -70,7 +68,7 @@ impl Attendance {
         if let Some(from) = restore_from {
             self.locations
                 .entry(from.to_owned())
-                .or_insert(Watched { since: self.joined, ..Watched::default() });
+                .or_insert(Watched { since: self.last_write, ..Watched::default() });
         }
     }
 
@@ -127,7 +125,6 @@ impl Attendance {
     }
 }
 
-/// Releases up to 0.4.0 keep no attendance, so only the log shows until when they have run.
 fn last_write(fs: &dyn FileSystem, data: &Path) -> Millis {
     let log = data.join("log");
     let mut paths = vec![data.join(identity::FILE)];
@@ -151,7 +148,7 @@ mod tests {
     const FROM: &str = "/backups";
 
     fn member() -> Attendance {
-        let mut attendance = Attendance { joined: 100, ..Attendance::default() };
+        let mut attendance = Attendance { last_write: 100, ..Attendance::default() };
         attendance.watch(Some(FROM));
         attendance
     }
@@ -182,8 +179,9 @@ mod tests {
     }
 
     #[test]
-    fn an_upgraded_server_has_outlived_the_successors_from_before_its_last_write() {
+    fn in_a_new_location_only_successors_after_the_last_write_count() {
         let data = tempfile::tempdir().unwrap();
+        Attendance::load(&Os, data.path(), "own").store(&Os, data.path()).unwrap();
         fs::create_dir(data.path().join("log")).unwrap();
         for (name, time_ms) in [(identity::FILE, 10_000), ("log/segment", 30_000)] {
             let file = File::create(data.path().join(name)).unwrap();
