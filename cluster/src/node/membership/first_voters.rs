@@ -19,7 +19,10 @@ pub(crate) async fn offer(core: &Core, state: &State, nonce: Nonce) -> Option<In
     let mut initial = state.blocking().run(load).await.ok().flatten()?;
     let voters = core.voters();
     // Release 0.4.0 has not stored it.
-    initial.first_node_id = initial.first_node_id.or(voters.first().copied());
+    if initial.first_node_id.is_none() {
+        let own_place = initial.members.iter().position(|member| member.info.name == core.info.name)?;
+        initial.first_node_id = core.id.checked_sub(own_place as u64);
+    }
     let is_open = initial.cluster_id == core.identity.cluster_id && initial.is_current(&voters);
     (is_open && initial.place_of(nonce).is_some()).then_some(initial)
 }

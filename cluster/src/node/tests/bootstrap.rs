@@ -21,6 +21,9 @@ async fn a_place_is_offered_to_its_nonce_until_the_voters_change() {
     let files = BootstrapFiles::of(&**state.fs(), state.dir());
     let other = files.nonce().unwrap();
     files.store(&initial).unwrap();
+    assert!(offer(&node.parts.core, state, Nonce(2)).await.is_none(), "S1 has replaced S2");
+    initial.members[0].info = info("S1", "s1:1");
+    files.store(&initial).unwrap();
     assert!(offer(&node.parts.core, state, Nonce(2)).await.is_some());
     assert!(offer(&node.parts.core, state, other).await.is_none());
     initial.members.push(InitialMember { nonce: Nonce(3), info: info("S3", "s3:1") });
