@@ -16,7 +16,7 @@ use quorate_service::codec;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::hang_up::{is_half_done, note_overload};
+use super::hang_up::{is_cancelled, is_half_done, note_overload};
 use super::pool::{Pool, ROUND, Reservation};
 use crate::pipeline::{ErrorKind, RequestError, deadline, reply_bytes};
 
@@ -155,6 +155,7 @@ impl<L: Log> Run<'_, L> {
             let patience = if may_shed { OVERLOAD_PATIENCE } else { REMOVAL_PATIENCE };
             let may_wait = *error.kind() == ErrorKind::Node(Code::Overloaded)
                 && self.doubt.is_none()
+                && !is_cancelled()
                 && now < *first_refusal.get_or_insert(now) + patience;
             if !may_wait {
                 return Err(error);
@@ -289,6 +290,10 @@ impl<L: Log> Run<'_, L> {
     /// Proposes the commands until an attempt has outcomes.
     async fn propose<J: Job<L>>(&mut self, commands: &Arc<Vec<J>>) -> Outcomes {
         loop {
+            if is_cancelled() {
+                let text = "the client hung up during an overload";
+                return Err(RequestError::new(ErrorKind::Node(Code::Overloaded), text));
+            }
             let in_doubt = self.doubt.is_some();
             let error = match J::send(self.log, Arc::clone(commands), in_doubt, self.deadline).await {
                 Ok(outcomes) => return Ok(outcomes),

@@ -12,7 +12,6 @@ use std::cell::Cell;
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
-use std::task::Poll;
 
 use quorate_ports::pipelined::Pipelined;
 
@@ -20,6 +19,7 @@ use quorate_ports::pipelined::Pipelined;
 struct Progress {
     has_met_overload: Cell<bool>,
     is_half_done: Cell<bool>,
+    has_lost_client: Cell<bool>,
 }
 
 tokio::task_local! {
@@ -27,18 +27,19 @@ tokio::task_local! {
 }
 
 /// Runs a request that may write. Once it has met an overload, this looks for the end of the input each time
-/// before the request continues.
+/// before the request continues. After that end, the request makes no new attempt. It is not dropped, because
+/// hooks and the later steps of a removal need the outcomes of its earlier ones.
 ///
 /// # Errors
-/// `UnexpectedEof` if the client has hung up. The outcome is then unknown, and the caller drops the request.
+/// `UnexpectedEof` if the client has hung up. The outcome is then unknown.
 pub(crate) async fn unless_hung_up<F: Future>(
     input: &mut Pipelined,
     mut request: Pin<&mut F>,
 ) -> io::Result<F::Output> {
     let mut is_delayed = false;
     let watching = poll_fn(|context| {
-        if is_delayed && !is_half_done() && input.poll_end(context).is_ready() {
-            return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
+        if is_delayed && !is_half_done() && !is_cancelled() && input.poll_end(context).is_ready() {
+            PROGRESS.with(|progress| progress.has_lost_client.set(true));
         }
         let polled = request.as_mut().poll(context);
         if !is_delayed && PROGRESS.with(|progress| progress.has_met_overload.get()) {
@@ -46,7 +47,8 @@ pub(crate) async fn unless_hung_up<F: Future>(
             // Reading up to the end takes time, so it begins with the pause.
             context.waker().wake_by_ref();
         }
-        polled.map(Ok)
+        polled
+            .map(|output| if is_cancelled() { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(output) })
     });
     PROGRESS.scope(Progress::default(), watching).await
 }
@@ -64,6 +66,11 @@ pub(crate) async fn later_step<F: Future>(step: F) -> F::Output {
     let output = step.await;
     let _ = PROGRESS.try_with(|progress| progress.is_half_done.set(false));
     output
+}
+
+/// Whether this task's request must make no new attempt.
+pub(super) fn is_cancelled() -> bool {
+    PROGRESS.try_with(|progress| progress.has_lost_client.get()).unwrap_or(false) && !is_half_done()
 }
 
 /// Whether this task runs a [`later_step`].

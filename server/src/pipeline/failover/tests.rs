@@ -28,7 +28,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
 use super::finish::{Log, finish};
-use super::hang_up::{later_step, unless_hung_up};
+use super::hang_up::{later_step, note_overload, unless_hung_up};
 use super::pool::{MAX_SESSIONS, Pool, ROUND};
 use crate::pipeline::{REQUEST_TIMEOUT, RequestError, deadline};
 
@@ -398,6 +398,22 @@ async fn the_end_of_the_input_does_not_stop_a_write_during_a_failover() {
     let (client, mut input) = connect();
     drop(client);
     unless_hung_up(&mut input, pin!(cluster.write(small(1, 0..1)))).await.unwrap();
+    assert_eq!(cluster.applied(1), [0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hang_up_during_the_first_step_of_a_removal_stops_only_the_writes_after_the_removal() {
+    let cluster = Cluster::with_session().await;
+    let (client, mut input) = connect();
+    drop(client);
+    let request = pin!(async {
+        note_overload();
+        // The first step is in flight.
+        sleep(Duration::from_secs(1)).await;
+        later_step(cluster.write(small(1, 0..1))).await;
+        assert_eq!(cluster.write(small(1, 1..2)).await, [Err(Attempt::NotApplied)]);
+    });
+    assert!(unless_hung_up(&mut input, request).await.is_err());
     assert_eq!(cluster.applied(1), [0]);
 }
 
