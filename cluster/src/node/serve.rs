@@ -239,7 +239,15 @@ impl PeerHandler {
         let Some((id, info)) = leader.and_then(|id| Some((id, core.member(id)?))) else {
             return Err(core.no_primary());
         };
-        match self.node.parts.lanes.to(id, &info).call(&request, PASS_ON).await {
+        let lane = self.node.parts.lanes.to(id, &info);
+        // This server may not know of its removal yet. The caller would take the refusal for its own, and stop.
+        if self.node.keyring().is_some()
+            && let Err(error) = lane.call(&Request::Clock, PASS_ON).await
+        {
+            let text = format!("{} cannot pass the request on to the primary: {error}", core.info.name);
+            return Err(NodeError::not_applied(Code::NoPrimary, text));
+        }
+        match lane.call(&request, PASS_ON).await {
             Ok(reply) => Ok(reply),
             // Another server has the primary's address. Do not return its answer, because the
             // caller would think that it concerns this server.

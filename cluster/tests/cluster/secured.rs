@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use quorate_cluster::error::Code;
 use quorate_cluster::message::{JoinRequest, MemberOp, Request};
 use quorate_cluster::node::{JoinError, StartError, parse_cluster_id};
 use quorate_cluster::transport::frame::Route;
-use quorate_cluster::transport::lane::Lane;
+use quorate_cluster::transport::lane::{CallError, Lane};
 use quorate_cluster::transport::tls::{Handshakes, TlsDial};
 use quorate_tls::rustls::time_provider::DefaultTimeProvider;
 use quorate_tls::{ClusterSecret, JoinToken, Role, Secret, Subject};
@@ -242,6 +243,20 @@ async fn a_removed_server_may_only_ask_whether_it_is_a_member_and_needs_a_token_
     cluster.give_token("S2", token);
     cluster.rejoin("S2").await;
     cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_removed_server_does_not_hand_its_own_refusal_to_a_new_one() {
+    let mut cluster = Cluster::single(secured()).await;
+    cluster.join("S2").await;
+    cluster.join("S3").await;
+    until_recorded(&cluster, 2).await;
+    cluster.kill("S2").await;
+    cluster.change(MemberOp::Remove, "S2").await;
+    cluster.start("S2").await;
+    let announce = Request::Announce { node_id: 3, info: cluster.info("S3") };
+    let answer = cluster.lane("S2", 1).call(&announce, PATIENCE).await;
+    assert!(matches!(&answer, Err(CallError::Peer(error)) if error.code == Code::NoPrimary), "{answer:?}");
 }
 
 /// The follower's clock is also an hour behind the one that signed the new certificate.
