@@ -87,3 +87,13 @@ def test_no_tls_call_begins_during_a_fork(secured):
 @pytest.mark.parametrize("code", [SAME_THREAD, STUCK], ids=["signal-handler", "stuck"])
 def test_a_fork_and_a_tls_call_do_not_deadlock(secured, code):
     output(START.format(patch="") + code, secured)
+
+
+def test_a_pause_ends_although_its_time_passes_before_it_begins(secured):
+    code = """
+from quorate._runtime import forks
+forks._POLL = 1e-9
+for _ in range(20_000):
+    forks._pause()
+"""
+    output(code, secured)

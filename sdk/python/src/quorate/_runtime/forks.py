@@ -44,8 +44,11 @@ def between_forks(call: Callable[_P, _T], *args: _P.args, **kwargs: _P.kwargs) -
 
 def _pause() -> None:
     """Under gevent or eventlet, `time.sleep` would run other greenlets in the middle of a fork."""
-    with suppress(Empty):
-        SimpleQueue().get(timeout=_POLL)
+    queue: SimpleQueue[None] = SimpleQueue()
+    # In CPython 3.11, a queue's first wait takes its lock, and never ends if the timeout passes meanwhile.
+    for timeout in (0, _POLL):
+        with suppress(Empty):
+            queue.get(timeout=timeout)
 
 
 def _before_fork() -> None:
