@@ -20,8 +20,7 @@ use crate::{BatchCommand, Error, Result};
 const TRUNCATED: &str = "\n[truncated]";
 /// Why a worker has lost its job by its own clock.
 const NOT_RENEWED: &str = "its lease could not be renewed";
-/// How long a report may take after the worker was told to stop at once. It is less than the worker waits
-/// for its attendants.
+/// Time limit for a report after `Stop::Now`. It must end before [`LEAVE`] does.
 const LAST_REPORT: Duration = LEAVE.saturating_sub(PAUSE);
 
 /// What an attendant tells its worker.
