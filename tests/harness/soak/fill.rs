@@ -39,7 +39,7 @@ impl Data {
 }
 
 /// Keys in no order, so that each flush changes nearly all pages.
-fn scattered(n: u64) -> String {
+pub(crate) fn scattered(n: u64) -> String {
     format!("{:016x}", n.wrapping_mul(0x9e37_79b9_7f4a_7c15))
 }
 

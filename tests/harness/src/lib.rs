@@ -25,6 +25,7 @@ pub mod relay;
 mod server;
 pub mod sink;
 pub mod story;
+pub mod usage;
 mod wait;
 pub mod wire;
 

@@ -1,5 +1,6 @@
-//! The archive on a real S3 server, and the speed of archives, exports and imports.
+//! The archive on a real S3 server, a day of backups, and the speed of archives, exports and imports.
 
+mod day;
 mod moments;
 mod speed;
 
@@ -17,6 +18,8 @@ pub(crate) enum Part {
         #[arg(default_value = "20")]
         count: NonZeroU32,
     },
+    /// Tests that nothing grows in the flushes, backups and pruning of a day; records in target/soak/day.md
+    Day,
     /// Measures what the archive and the retention of events cost adds, and the speed of a replay
     Costs {
         #[arg(default_value = "7")]
@@ -32,6 +35,7 @@ pub(crate) enum Part {
 pub(crate) async fn run(part: Part) {
     match part {
         Part::Moments { count } => moments::run(count.get()).await,
+        Part::Day => day::run().await,
         Part::Costs { rounds } => speed::costs(rounds.get()).await,
         Part::Transfer { keys } => speed::transfer(keys.get()).await,
     }
