@@ -13,8 +13,6 @@ pub struct Folders {
     pub own: Vec<String>,
     /// The backups and the records of other clusters, by name.
     pub foreign: Vec<String>,
-    /// Whether the location is a directory that does not exist. It may not be mounted.
-    pub is_missing: bool,
 }
 
 impl Location {
@@ -23,9 +21,9 @@ impl Location {
     /// # Errors
     /// If the location exists, but cannot be listed.
     pub async fn folders_for(&self, cluster_id: &str) -> Result<Folders, BackupError> {
-        let (names, is_missing) = match self.folders().await {
-            Err(BackupError::Missing(_)) => (Vec::new(), self.dir().is_some()),
-            listed => (listed?, false),
+        let names = match self.folders().await {
+            Err(BackupError::Missing(_)) => Vec::new(),
+            listed => listed?,
         };
         let (mut own, mut foreign): (Vec<String>, Vec<String>) =
             names.into_iter().partition(|name| name.contains(short_id(cluster_id)));
@@ -33,7 +31,7 @@ impl Location {
         foreign
             .retain(|name| parse_name(name).is_some() || name.strip_prefix(PREFIX).is_some_and(is_short_id));
         foreign.sort();
-        Ok(Folders { cluster_id: cluster_id.to_owned(), own, foreign, is_missing })
+        Ok(Folders { cluster_id: cluster_id.to_owned(), own, foreign })
     }
 
     /// Returns the successors of the cluster for which the folders were listed.

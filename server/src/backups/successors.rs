@@ -18,7 +18,7 @@ use quorate_storage::fence::Fence;
 use quorate_storage::fs::FileSystem;
 use quorate_storage::identity::Identity;
 use quorate_storage::node_disk::DiskError;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::attendance::Attendance;
 use super::{Backups, POLL, PROBE_LIMIT, STEP_LIMIT, failed, limited, refused};
@@ -54,9 +54,11 @@ pub(crate) async fn check_not_replaced(
     attendance.watch(restore_from);
     for text in attendance.locations() {
         match read_at_start(&text, credentials, &identity.cluster_id).await {
-            Some(successors) => attendance.note_successors(&text, &successors, None),
-            None => {
-                tracing::warn!(location = text, "cannot check whether a restore has replaced this cluster")
+            Ok(Some(successors)) => attendance.note_successors(&text, &successors, None),
+            Ok(None) => {}
+            Err(problem) => {
+                let error = problem.detail();
+                tracing::warn!(error, "cannot check whether a restore has replaced this cluster");
             }
         }
     }
@@ -66,13 +68,19 @@ pub(crate) async fn check_not_replaced(
     reason_to_stop(&attendance, data).map_or(Ok(()), |cause| Err(DiskError::Unusable(cause)))
 }
 
-async fn read_at_start(text: &str, credentials: &Credentials, cluster_id: &str) -> Option<Vec<Successor>> {
-    let location = Location::open(text, credentials).ok()?;
-    let folders = timeout(ANSWER_LIMIT, location.folders_for(cluster_id)).await.ok()?.ok()?;
-    if folders.is_missing {
-        return None;
+/// Returns `None` for an empty location. That proves nothing, because its volume may not be mounted.
+async fn read_at_start(
+    text: &str,
+    credentials: &Credentials,
+    cluster_id: &str,
+) -> Result<Option<Vec<Successor>>, ErrorResponse> {
+    let location = Location::open(text, credentials).map_err(failed)?;
+    let folders =
+        limited(ANSWER_LIMIT, &location, location.folders_for(cluster_id)).await?.map_err(failed)?;
+    if folders.own.is_empty() && folders.foreign.is_empty() {
+        return Ok(None);
     }
-    timeout(START_LIMIT, location.successors(&folders)).await.ok()?.ok()
+    limited(START_LIMIT, &location, location.successors(&folders)).await?.map(Some).map_err(failed)
 }
 
 fn reason_to_stop(attendance: &Attendance, data: &Path) -> Option<String> {
@@ -81,7 +89,7 @@ fn reason_to_stop(attendance: &Attendance, data: &Path) -> Option<String> {
         "while this server was down, its cluster was restored as cluster {successor}. Both would accept writes, so \
          this server stops. If that was a rehearsal, or to return to these disks, stop that cluster for good, and \
          move the folders with its id out of {location}. If it has taken over, move {} away to join it; that \
-         directory may have writes that the backups lack. If the location is lost too, delete {} instead",
+         directory may have writes that the backups lack. If the location is empty or lost, delete {} to start",
         data.display(),
         Attendance::file(data).display()
     ))

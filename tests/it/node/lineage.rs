@@ -1,5 +1,7 @@
 //! Successors, rehearsals and clones, and the backups that they share with their original.
 
+mod old_disks;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -7,9 +9,7 @@ use quorate_harness::cli::{self, Run};
 use quorate_harness::{Cluster, Server, Setup, Signal, ensure, until};
 use serde_json::Value;
 
-use super::peers::{
-    addresses, as_user, command, entries, findings, log_in, machines, new_secret, start, until_waits,
-};
+use super::peers::{addresses, as_user, entries, findings, log_in, machines, new_secret, start, until_waits};
 
 /// A cluster of one node, with its own secret and its own backup location.
 struct Site {
@@ -367,59 +367,6 @@ async fn a_cluster_that_was_taken_for_lost_keeps_a_restore_from_choosing_its_suc
     site.lose_disk().await;
     site.start(&flags);
     until_waits(site.node(), "does not continue").await;
-}
-
-#[tokio::test]
-async fn an_old_disk_does_not_start_beside_its_successor() {
-    let site = Site::production().await;
-    let original = site.id().await;
-    let old = site.cluster.server("S2");
-    site.node().stop(Signal::TERM).await.expect(0);
-    fs::rename(&site.node().data, &old.data).unwrap();
-    site.boot(&["--restore-from", &site.backups]).await;
-    site.until_backed_up(&site.backups).await;
-    let successor = site.id().await;
-
-    let peers = addresses(&site.cluster, &["S1", "S2"]);
-    let flags = ["--name", "S1", "--peers", &peers, "--confirm-move", &peers];
-    cli::run(command(&site.cluster, "S2", &flags)).await.fails(1, &successor[..12]);
-    site.lose_disk().await;
-    site.folders(&original[..12]).iter().for_each(|folder| fs::remove_dir_all(folder).unwrap());
-    cli::run(command(&site.cluster, "S2", &flags)).await.fails(1, &successor[..12]);
-
-    site.folders(&successor[..12]).iter().for_each(|folder| fs::remove_dir_all(folder).unwrap());
-    start(&site.cluster, &["S2"], &flags);
-    old.soon("health --ready").await;
-}
-
-#[tokio::test]
-async fn an_old_disk_stops_once_it_can_read_of_a_successor_that_is_down_and_elsewhere() {
-    let site = Site::production().await;
-    let original = site.id().await;
-    site.node().stop(Signal::TERM).await.expect(0);
-    let restored = site.restore_by_hand().await;
-    restored.soon(&format!("backup schedule --every 1h --to {}", site.backups)).await;
-    restored.until_logged("S1", "backup written").await;
-    let successor = restored.own_status("S1").await.unwrap().cluster_id;
-    restored.kill9_all();
-    let written = site.folders(&original[..12]);
-
-    let [volume, file, link] = ["volume", "secret", "link"].map(|name| site.cluster.dir().join(name));
-    fs::rename(&site.backups, &volume).unwrap();
-    let mount = |target: &Path| {
-        std::os::unix::fs::symlink(target, &link).and_then(|()| fs::rename(&link, &site.backups)).unwrap();
-    };
-    mount(&file);
-    // The destination of the schedule is enough.
-    site.boot(&["--restore-from", "none"]).await;
-    mount(&volume);
-    site.cluster.until_logged("S1", &format!("restored as cluster {successor:.12}")).await;
-    site.cluster.kill9_all();
-    assert_eq!(site.folders(&original[..12]), written);
-
-    mount(&file);
-    let peers = addresses(&site.cluster, &["S1"]);
-    cli::run(command(&site.cluster, "S1", &["--peers", &peers])).await.fails(1, &successor[..12]);
 }
 
 #[tokio::test]

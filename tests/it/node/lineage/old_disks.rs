@@ -1,0 +1,70 @@
+//! The disks of a cluster return after a restore has replaced it.
+
+use std::fs;
+use std::path::Path;
+
+use quorate_harness::{Signal, cli};
+
+use super::Site;
+use crate::node::peers::{addresses, command, start};
+
+#[tokio::test]
+async fn an_old_disk_does_not_start_beside_its_successor() {
+    let site = Site::production().await;
+    let original = site.id().await;
+    let old = site.cluster.server("S2");
+    site.node().stop(Signal::TERM).await.expect(0);
+    fs::rename(&site.node().data, &old.data).unwrap();
+    site.boot(&["--restore-from", &site.backups]).await;
+    site.until_backed_up(&site.backups).await;
+    let successor = site.id().await;
+
+    let peers = addresses(&site.cluster, &["S1", "S2"]);
+    let flags = ["--name", "S1", "--peers", &peers, "--confirm-move", &peers];
+    cli::run(command(&site.cluster, "S2", &flags)).await.fails(1, &successor[..12]);
+    site.lose_disk().await;
+    // At the end, the location looks like a mount point without its volume.
+    let away = site.cluster.dir().join("away");
+    for id in [&original, &successor] {
+        fs::create_dir_all(away.join(id)).unwrap();
+        for folder in site.folders(&id[..12]) {
+            fs::rename(&folder, away.join(id).join(folder.file_name().unwrap())).unwrap();
+        }
+        cli::run(command(&site.cluster, "S2", &flags)).await.fails(1, &successor[..12]);
+    }
+
+    fs::remove_dir_all(&site.backups).unwrap();
+    fs::rename(away.join(&original), &site.backups).unwrap();
+    start(&site.cluster, &["S2"], &flags);
+    old.soon("health --ready").await;
+}
+
+#[tokio::test]
+async fn an_old_disk_stops_once_it_can_read_of_a_successor_that_is_down_and_elsewhere() {
+    let site = Site::production().await;
+    let original = site.id().await;
+    site.node().stop(Signal::TERM).await.expect(0);
+    let restored = site.restore_by_hand().await;
+    restored.soon(&format!("backup schedule --every 1h --to {}", site.backups)).await;
+    restored.until_logged("S1", "backup written").await;
+    let successor = restored.own_status("S1").await.unwrap().cluster_id;
+    restored.kill9_all();
+    let written = site.folders(&original[..12]);
+
+    let [volume, file, link] = ["volume", "secret", "link"].map(|name| site.cluster.dir().join(name));
+    fs::rename(&site.backups, &volume).unwrap();
+    let mount = |target: &Path| {
+        std::os::unix::fs::symlink(target, &link).and_then(|()| fs::rename(&link, &site.backups)).unwrap();
+    };
+    mount(&file);
+    // The destination of the schedule is enough.
+    site.boot(&["--restore-from", "none"]).await;
+    mount(&volume);
+    site.cluster.until_logged("S1", &format!("restored as cluster {successor:.12}")).await;
+    site.cluster.kill9_all();
+    assert_eq!(site.folders(&original[..12]), written);
+
+    mount(&file);
+    let peers = addresses(&site.cluster, &["S1"]);
+    cli::run(command(&site.cluster, "S1", &["--peers", &peers])).await.fails(1, &successor[..12]);
+}
