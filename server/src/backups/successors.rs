@@ -3,6 +3,7 @@
 //! Invariants:
 //! - A server stops only for a successor that began in its absence. So a rehearsal stops no running majority.
 //! - Such a server writes nothing beside its successor, because that would pass for a sign of life.
+//!   Neither does a server without a majority.
 //! - An unreadable location stops no server that has not seen its successor.
 
 use std::collections::BTreeMap;
@@ -13,6 +14,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_backup::{Credentials, Location, Successor};
+use quorate_cluster::node::ReadLevel;
 use quorate_ports::ErrorResponse;
 use quorate_storage::fence::Fence;
 use quorate_storage::fs::FileSystem;
@@ -22,6 +24,7 @@ use tokio::time::sleep;
 
 use super::attendance::Attendance;
 use super::{Backups, POLL, PROBE_LIMIT, STEP_LIMIT, failed, limited, refused};
+use crate::pipeline::deadline;
 
 /// The time between two looks at a location. Most take one request.
 const PERIOD: Duration = Duration::from_secs(10);
@@ -163,10 +166,20 @@ impl Backups {
         Ok(Look { location, foreign: folders.foreign, count })
     }
 
-    /// Stops this server if it must not write there. An error of the listing also fails the check.
+    /// Fails if this server must not write there because of a successor, or cannot list the location.
     pub(super) async fn check_no_successor(&self, location: &Location) -> Result<(), ErrorResponse> {
         let folders = location.folders_for(self.node.cluster_id()).await.map_err(failed)?;
-        self.judge_successors(location, &location.successors(&folders).await.map_err(failed)?).await
+        let successors = location.successors(&folders).await.map_err(failed)?;
+        self.judge_successors(location, &successors).await?;
+        if let Some(Successor { id, .. }) = successors.iter().find(|it| !it.is_contested)
+            && self.node.read_point(ReadLevel::Linearizable, deadline()).await.is_err()
+        {
+            return Err(refused(format!(
+                "cluster {id} has replaced this one in {location}, and no majority confirms that this one still \
+                 runs. Choose another destination"
+            )));
+        }
+        Ok(())
     }
 
     /// Stops this server, and fails, if one of the successors began in its absence.

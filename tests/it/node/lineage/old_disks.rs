@@ -7,6 +7,7 @@ use quorate_harness::{Signal, cli};
 
 use super::Site;
 use crate::node::peers::{addresses, command, start};
+use crate::node::{ALL, until_settled};
 
 #[tokio::test]
 async fn an_old_disk_does_not_start_beside_its_successor() {
@@ -67,4 +68,22 @@ async fn an_old_disk_stops_once_it_can_read_of_a_successor_that_is_down_and_else
     mount(&file);
     let peers = addresses(&site.cluster, &["S1"]);
     cli::run(command(&site.cluster, "S1", &["--peers", &peers])).await.fails(1, &successor[..12]);
+}
+
+#[tokio::test]
+async fn a_survivor_without_a_majority_writes_no_backup_beside_the_successor() {
+    let site = Site::new().await;
+    start(&site.cluster, &ALL, &["--restore-from", &site.backups]);
+    site.until_ready().await;
+    until_settled(site.node()).await;
+    let create = format!("backup create {}", site.backups);
+    site.node().admin(&create).await.expect(0);
+    site.set(1).await;
+    site.cluster.kill9("S2");
+    site.cluster.kill9("S3");
+    site.restore_by_hand().await.soon(&create).await;
+
+    site.node().admin(&create).await.fails(1, "no majority confirms");
+    cli::run(command(&site.cluster, "S2", &[])).await.fails(1, "restored as cluster");
+    site.node().admin(&format!("{create}-elsewhere")).await.expect(0);
 }
