@@ -118,6 +118,7 @@ impl Backups {
                     () = backups.follow_location() => {}
                     () = backups.follow_destination() => {}
                     () = backups.follow_successors() => {}
+                    () = backups.announce_restore() => {}
                 }
             }
         });

@@ -12,9 +12,13 @@ use quorate_machine::GAP;
 use quorate_machine::provenance::{Provenance, Role};
 use quorate_ports::ErrorResponse;
 use quorate_service::Millis;
+use tokio::time::sleep;
 
 use super::conflict::Occasion;
-use super::{Backups, STEP_LIMIT, failed, limited, list, refused};
+use super::{Backups, POLL, STEP_LIMIT, failed, limited, list, refused};
+
+/// The longest time between two attempts to record a restore.
+const MAX_PAUSE: Duration = Duration::from_hours(1);
 
 impl Backups {
     pub(crate) fn provenance(&self) -> Result<Provenance, ErrorResponse> {
@@ -98,6 +102,35 @@ impl Backups {
             self.take_over(location).await?;
         }
         Ok(())
+    }
+
+    /// Records an automatic restore that has no schedule to do so. Old disks would not see it otherwise.
+    pub(super) async fn announce_restore(&self) {
+        let mut pause = POLL;
+        loop {
+            sleep(pause).await;
+            if self.may_write() {
+                let Err(problem) = self.claim_source().await else { break };
+                tracing::warn!(error = problem.detail(), "restore not recorded in the backup location");
+                // The location may be read-only for good.
+                pause = (pause * 2).min(MAX_PAUSE);
+            }
+        }
+        std::future::pending().await
+    }
+
+    async fn claim_source(&self) -> Result<(), ErrorResponse> {
+        let fork = self.provenance()?.fork.filter(|fork| fork.role == Role::Successor);
+        let (Some(fork), Some(from), None) = (fork, &self.restore_from, self.schedule()?) else {
+            return Ok(());
+        };
+        let location = self.open(from).await?;
+        let folders =
+            limited(STEP_LIMIT, &location, location.folders_for(&fork.original)).await?.map_err(failed)?;
+        if folders.own.is_empty() {
+            return Ok(());
+        }
+        self.claim(&location).await
     }
 
     async fn take_over(&self, location: &Location) -> Result<(), ErrorResponse> {

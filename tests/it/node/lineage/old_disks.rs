@@ -87,3 +87,23 @@ async fn a_survivor_without_a_majority_writes_no_backup_beside_the_successor() {
     cli::run(command(&site.cluster, "S2", &[])).await.fails(1, "restored as cluster");
     site.node().admin(&format!("{create}-elsewhere")).await.expect(0);
 }
+
+#[tokio::test]
+async fn an_old_disk_stops_for_a_successor_without_a_schedule() {
+    let site = Site::new().await;
+    let flags = ["--restore-from", &site.backups];
+    site.boot(&flags).await;
+    site.run("backup create backups").await.expect(0);
+    site.node().stop(Signal::TERM).await.expect(0);
+    let old = site.cluster.dir().join("old");
+    fs::rename(&site.node().data, &old).unwrap();
+    site.boot(&flags).await;
+    site.cluster.until_logged("S1", "lineage recorded").await;
+    let successor = site.id().await;
+    site.lose_disk().await;
+    site.run("backup verify backups").await.expect(0);
+
+    fs::rename(&old, &site.node().data).unwrap();
+    let peers = addresses(&site.cluster, &["S1"]);
+    cli::run(command(&site.cluster, "S1", &["--peers", &peers])).await.fails(1, &successor[..12]);
+}
