@@ -33,6 +33,7 @@ use quorate_storage::store::FlushMeta;
 use quorate_storage::{snapshot, task};
 use tokio::fs::{self, File};
 use tokio::sync::{Mutex, watch};
+use tokio::time::Instant;
 
 pub use self::archive::is_record;
 use self::attendance::Attendance;
@@ -60,8 +61,8 @@ pub(crate) struct Backups {
     credentials: Credentials,
     /// The `--restore-from` of this server's node.
     restore_from: Option<String>,
-    /// The wall-clock time at which this server began to serve.
-    started: u64,
+    /// When this server began to serve.
+    started: Instant,
     attendance: Mutex<Attendance>,
     /// The run after which a successor, such as a rehearsal with this cluster's secret, has taken it for lost.
     /// One more backup shows that it lives, and makes the next restore wait for a person.
@@ -91,7 +92,7 @@ impl Backups {
         let mut attendance = Attendance::load(&**node.state().fs(), node.state().dir(), node.cluster_id());
         attendance.watch(restore_from.as_deref());
         let backups = Arc::new(Self {
-            started: node.wall(),
+            started: Instant::now(),
             attendance: Mutex::new(attendance),
             succeeded_after: watch::Sender::default(),
             node,

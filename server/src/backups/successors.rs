@@ -16,6 +16,7 @@ use futures_util::future::join_all;
 use quorate_backup::{Credentials, Location, Successor};
 use quorate_cluster::node::ReadLevel;
 use quorate_ports::ErrorResponse;
+use quorate_service::Millis;
 use quorate_storage::fence::Fence;
 use quorate_storage::fs::FileSystem;
 use quorate_storage::identity::Identity;
@@ -192,7 +193,7 @@ impl Backups {
             // Only a start lifts a verdict.
             for text in attendance.locations() {
                 if location.is_named_by(&text) && attendance.replacement().is_none() {
-                    attendance.note_successors(&text, successors, Some(self.started));
+                    attendance.note_successors(&text, successors, Some(self.start_time()));
                 }
             }
             reason_to_stop(attendance, self.node.state().dir())
@@ -203,7 +204,12 @@ impl Backups {
     }
 
     async fn note_blind(&self, location: &str) {
-        self.attend(|attendance| attendance.note_blind(location, self.started, self.node.wall())).await;
+        self.attend(|attendance| attendance.note_blind(location, self.start_time(), self.node.wall())).await;
+    }
+
+    /// Counts back from now, because a machine may boot with a wrong clock. Rounding keeps the result steady.
+    fn start_time(&self) -> Millis {
+        self.node.wall().saturating_sub(self.started.elapsed().as_millis() as Millis).next_multiple_of(100)
     }
 
     /// Changes the attendance, and its file.

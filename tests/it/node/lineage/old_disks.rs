@@ -1,13 +1,28 @@
 //! The disks of a cluster return after a restore has replaced it.
 
 use std::fs;
-use std::path::Path;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use quorate_harness::{Signal, cli};
 
 use super::Site;
 use crate::node::peers::{addresses, command, start};
 use crate::node::{ALL, until_settled};
+
+/// Leaves a file in the place of the location, and returns where the backups are now.
+fn unmount(site: &Site) -> PathBuf {
+    let volume = site.cluster.dir().join("volume");
+    fs::rename(&site.backups, &volume).expect("a location");
+    mount(site, &site.cluster.dir().join("secret"));
+    volume
+}
+
+fn mount(site: &Site, target: &Path) {
+    let link = site.cluster.dir().join("link");
+    symlink(target, &link).and_then(|()| fs::rename(&link, &site.backups)).expect("a link");
+}
 
 #[tokio::test]
 async fn an_old_disk_does_not_start_beside_its_successor() {
@@ -52,20 +67,15 @@ async fn an_old_disk_stops_once_it_can_read_of_a_successor_that_is_down_and_else
     restored.kill9_all();
     let written = site.folders(&original[..12]);
 
-    let [volume, file, link] = ["volume", "secret", "link"].map(|name| site.cluster.dir().join(name));
-    fs::rename(&site.backups, &volume).unwrap();
-    let mount = |target: &Path| {
-        std::os::unix::fs::symlink(target, &link).and_then(|()| fs::rename(&link, &site.backups)).unwrap();
-    };
-    mount(&file);
+    let volume = unmount(&site);
     // The destination of the schedule is enough.
     site.boot(&["--restore-from", "none"]).await;
-    mount(&volume);
+    mount(&site, &volume);
     site.cluster.until_logged("S1", &format!("restored as cluster {successor:.12}")).await;
     site.cluster.kill9_all();
     assert_eq!(site.folders(&original[..12]), written);
 
-    mount(&file);
+    mount(&site, &site.cluster.dir().join("secret"));
     let peers = addresses(&site.cluster, &["S1"]);
     cli::run(command(&site.cluster, "S1", &["--peers", &peers])).await.fails(1, &successor[..12]);
 }
@@ -106,4 +116,25 @@ async fn an_old_disk_stops_for_a_successor_without_a_schedule() {
     fs::rename(&old, &site.node().data).unwrap();
     let peers = addresses(&site.cluster, &["S1"]);
     cli::run(command(&site.cluster, "S1", &["--peers", &peers])).await.fails(1, &successor[..12]);
+}
+
+#[tokio::test]
+async fn an_old_disk_that_boots_with_its_clock_behind_stops_for_its_successor() {
+    let mut site = Site::production().await;
+    site.node().stop(Signal::TERM).await.expect(0);
+    let mut restored = site.restore_by_hand().await;
+    restored.kill9_all();
+    restored.use_preloaded_faults();
+    restored.advance_clock("S1", Duration::from_hours(1));
+    restored.restart("S1").await;
+    restored.soon(&format!("backup schedule --every 1h --to {}", site.backups)).await;
+    restored.until_logged("S1", "backup written").await;
+    restored.kill9_all();
+
+    let volume = unmount(&site);
+    site.cluster.use_preloaded_faults();
+    site.boot(&[]).await;
+    site.cluster.advance_clock("S1", Duration::from_hours(2));
+    mount(&site, &volume);
+    site.cluster.until_logged("S1", "restored as cluster").await;
 }
