@@ -105,6 +105,25 @@ work() {
     expect "jobs/queues?prefix=$1" '"paused":true'
 }
 
+# schedule NAME: writes the data that cluster version 5 has added, under names that begin with NAME.
+schedule() {
+    local queue=$1-taken job member token
+    quorate jobs schedule add "$1" --cron '0 3 29 2 *' --tz Europe/Berlin --queue "$queue" leap
+    job=$(post queues/enqueue '{"queue":"'"$queue"'","payload":"sync","attempts":1,"max_backoff_ms":60000}' | jq -e .id)
+    post queues/enqueue '{"queue":"'"$queue"'","payload":"sync","unique":"once","unique_while_pending":true}'
+    member=$(post jobs/join '{"queue":"'"$queue"'","worker":"W2","lease_ms":3600000}' | jq -e .member)
+    token=$(post queues/take '{"queue":"'"$queue"'","member":'"$member"',"count":2}' | jq -e '.jobs[0].token')
+    post queues/fail '{"queue":"'"$queue"'","id":'"$job"',"token":'"$token"',"error":"no disk","traceback":"line 7"}'
+    for _ in 1 2; do
+        post batch '[{"counter":{"add":{"name":"'"$1"'/once","amount":4}}}]' -H 'Quorate-Atomic: true' -H "Quorate-Idempotency-Key: $1"
+    done
+
+    expect "schedules/list?queue=$queue" Europe/Berlin
+    expect "jobs/result?id=$job" 'line 7'
+    expect "queues/find?queue=$queue&unique=once" "\"id\":$((job + 1))"
+    expect "counter/get?name=$1/once" '"value":4,'
+}
+
 mkdir expected
 post counter/add '{"name":"hits","amount":5}'
 refused compare_failed post counter/compare_and_set '{"name":"hits","expect":1,"value":2}'
@@ -115,8 +134,10 @@ post chat/login '{"name":"ada","device":"phone","create":true}'
 quorate cluster set max-state-size 1GiB
 quorate cluster set principal-share 50%
 quorate cluster set remove-after 2h
+quorate cluster set cluster-name recorded
 coordinate stored
 work stored
+schedule stored
 quorate backup create backups --json | state >expected/snapshot
 quorate export --from backups >expected/export
 quorate node secret --data d1 >expected/secret
@@ -126,6 +147,7 @@ quorate token create reader --allow '*=read' >/dev/null
 quorate token create --server >/dev/null
 quorate cluster set target-size 1
 quorate cluster set event-retention 1m
+quorate cluster set idempotency-ttl 30d
 post counter/add '{"name":"hits","amount":6}'
 post register/append '{"text":" world"}'
 post exchange/order '{"stock":"A","side":"buy","quantity":2,"client":"ada"}'
@@ -134,6 +156,7 @@ post jobs/submit '{"queue":"mails","payload":"to bob"}'
 refused logged_in post chat/login '{"name":"bob","device":"phone","create":true}'
 coordinate logged
 work logged
+schedule logged
 request v1/status | state >expected/log
 kill -KILL $!
 wait
