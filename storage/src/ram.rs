@@ -70,15 +70,17 @@ impl Ram {
         let used = kib("proc/self/status", "RssAnon:")?;
         let mut limit = kib("proc/meminfo", "MemTotal:")?;
         for line in text(Path::new("proc/self/cgroup")).lines() {
-            let (mount, file, group) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
-                [_, "", group] => ("sys/fs/cgroup", "memory.max", group),
-                [_, "memory", group] => ("sys/fs/cgroup/memory", "memory.limit_in_bytes", group),
+            let (mount, files, group) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
+                // Above `memory.high`, the kernel throttles the process until it hardly runs.
+                [_, "", group] => ("sys/fs/cgroup", &["memory.max", "memory.high"][..], group),
+                [_, "memory", group] => ("sys/fs/cgroup/memory", &["memory.limit_in_bytes"][..], group),
                 _ => continue,
             };
             // The limits of the parent groups apply, too. A group without a limit has the text `max`.
-            let groups = Path::new(group.trim_start_matches('/')).ancestors();
-            let limits = groups.map(|group| text(&Path::new(mount).join(group).join(file)));
-            limit = limits.filter_map(|text| text.trim().parse().ok()).fold(limit, u64::min);
+            for group in Path::new(group.trim_start_matches('/')).ancestors() {
+                let limits = files.iter().map(|file| text(&Path::new(mount).join(group).join(file)));
+                limit = limits.filter_map(|text| text.trim().parse().ok()).fold(limit, u64::min);
+            }
         }
         Some(Self { used, limit })
     }
@@ -102,6 +104,7 @@ mod tests {
         write("proc/self/cgroup", "4:memory:/old\n0::/slice/unit\n");
         assert_eq!(write("sys/fs/cgroup/slice/unit/memory.max", "max\n"), Some((2048, 65536)));
         assert_eq!(write("sys/fs/cgroup/slice/memory.max", "9000\n"), Some((2048, 9000)));
+        assert_eq!(write("sys/fs/cgroup/slice/unit/memory.high", "8500\n"), Some((2048, 8500)));
         assert_eq!(write("sys/fs/cgroup/memory/memory.limit_in_bytes", "8000\n"), Some((2048, 8000)));
         assert!(Ram::read().is_some_and(|ram| 0 < ram.used && ram.used < ram.limit));
     }
