@@ -197,6 +197,7 @@ impl Node {
             core.clone(),
             lanes.clone(),
             state.clone(),
+            admission.clone(),
             leadership.clone(),
             changes,
             joins.clone(),

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quorate_cluster::error::{Attempt, Code};
+use quorate_cluster::message::{MemberOp, MembersRequest};
 use quorate_cluster::node::Node;
 use quorate_machine::SystemCommand;
 use quorate_storage::simulated::Part;
@@ -103,6 +104,26 @@ async fn a_nearly_full_follower_takes_large_writes_only_when_the_quorum_needs_it
     cluster.kill(&names[2]).await;
     tally::await_commit(&primary, tally::plan(0, 0)).await;
     cluster.start(&names[2]).await;
+    cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_membership_change_may_need_a_low_disk_only_if_writes_are_rejected_already() {
+    let (cluster, names) = start(3).await;
+    let primary = cluster.node(&names[0]);
+    cluster.disk(&names[1]).sim().set_free(Some(48 * MIB));
+    sleep(5 * SECOND).await;
+    for op in [MemberOp::Demote, MemberOp::Remove] {
+        let request = MembersRequest::new(op, names[2].clone());
+        let error = primary.change_members(request, within(20_000)).await.unwrap_err();
+        assert_eq!((error.code, error.attempt), (Code::Refused, Attempt::NotApplied), "{error}");
+        primary.propose(tally::add("hits"), within(5000)).await.unwrap();
+    }
+    cluster.disk(&names[2]).sim().set_free(Some(48 * MIB));
+    sleep(5 * SECOND).await;
+    assert_eq!(cluster.change(MemberOp::Demote, &names[2]).await.voters.len(), 2);
+    names.iter().for_each(|name| cluster.disk(name).sim().set_free(None));
+    tally::await_commit(&primary, tally::add("hits")).await;
     cluster.finish().await;
 }
 

@@ -21,6 +21,7 @@ use super::voter_guard::GuardSlot;
 use crate::error::{Attempt, Code, NodeError};
 use crate::message::{MemberOp, MembersReply, MembersRequest, Reply, Request};
 use crate::node::consensus::leadership::Leadership;
+use crate::node::requests::admission::Admission;
 use crate::node::requests::mode::settings;
 use crate::node::shared::core::{CAUGHT_UP, Core, RETRY_PAUSE};
 use crate::node::shared::lanes::Lanes;
@@ -41,7 +42,7 @@ type Result<T> = std::result::Result<T, NodeError>;
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Fitness {
     Fit,
-    /// It answers, but lacks entries, and its disk or its link may not take them.
+    /// It answers, but its disk or its link may not take the entries that it lacks, or new writes.
     Lagging,
     /// It is dead, or has lost entries that it acknowledged.
     Lost,
@@ -52,6 +53,7 @@ pub(crate) struct Membership {
     core: Arc<Core>,
     lanes: Arc<Lanes>,
     state: State,
+    admission: Arc<Admission>,
     leadership: Arc<Leadership>,
     changes: Arc<Changes>,
     joins: Arc<Joins>,
@@ -62,10 +64,12 @@ pub(crate) struct Membership {
 }
 
 impl Membership {
+    #[expect(clippy::too_many_arguments, reason = "each is a part of the node, with a type of its own")]
     pub(crate) fn new(
         core: Arc<Core>,
         lanes: Arc<Lanes>,
         state: State,
+        admission: Arc<Admission>,
         leadership: Arc<Leadership>,
         changes: Arc<Changes>,
         joins: Arc<Joins>,
@@ -75,6 +79,7 @@ impl Membership {
             core,
             lanes,
             state,
+            admission,
             leadership,
             changes,
             joins,
@@ -462,6 +467,8 @@ impl Membership {
         match self.lanes.status(id, info).await.ok().filter(|status| status.last_log >= acknowledged) {
             None => Fitness::Lost,
             Some(status) if acknowledged < last && (!status.ready || status.disk_low) => Fitness::Lagging,
+            // A quorum that needs a low disk rejects writes. If they are rejected already, a change may help.
+            Some(status) if status.disk_low && !self.admission.disk.is_short() => Fitness::Lagging,
             Some(_) => Fitness::Fit,
         }
     }
@@ -484,8 +491,8 @@ impl Membership {
             let live = answers.iter().filter(|answer| **answer != Fitness::Lost).count();
             if live < quorum || Instant::now() >= deadline {
                 let text = format!(
-                    "the cluster would stop: only {fit} of the {} future voters answer and keep up, and \
-                     {quorum} are needed. Bring servers back first",
+                    "the cluster would stop: only {fit} of the {} future voters answer, keep up and have \
+                     disk space, and {quorum} are needed. Bring servers back first",
                     voters.len()
                 );
                 return Err(NodeError::not_applied(Code::Refused, text));
