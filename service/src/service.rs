@@ -33,6 +33,9 @@ pub trait Service: Send + Sync + 'static {
     /// Whether every command can be decoded after it was encoded. Only debug builds then check that.
     #[doc(hidden)]
     const COMMANDS_ALWAYS_DECODE: bool = false;
+    /// Whether commands have lists, and `apply` refuses long ones. A huge one is then not even decoded.
+    #[doc(hidden)]
+    const LIMITS_LISTS: bool = false;
     /// The commands that `apply` executes.
     type Command: Serialize + DeserializeOwned + Send;
     /// The reply of `apply`. For an enum, the JSON object contains the fields of the variant, so each

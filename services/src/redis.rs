@@ -167,6 +167,7 @@ pub fn whole_number(text: &str) -> Option<i64> {
 impl Service for Redis {
     const NAME: &'static str = strings::SERVICE;
     const HAS_ALL_API_SCHEMAS: bool = cfg!(feature = "schemas");
+    const LIMITS_LISTS: bool = true;
     type Command = Command;
     type Reply = Reply;
     type Query = Query;

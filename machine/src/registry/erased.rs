@@ -11,7 +11,7 @@ use super::batch::{self, EncodedCommands, encode_command};
 use super::describe::{ServiceDescription, describe};
 use super::params::{ParamsDeserializer, is_path_word};
 use super::reply::Fields;
-use super::strict;
+use super::{breadth, strict};
 use crate::delta::{EncodedReply, RESERVED_PREFIX};
 use crate::versions::ServiceVersion;
 
@@ -83,7 +83,8 @@ pub trait ErasedService: Send + Sync {
     fn command_from_tagged_json(&self, tagged: &str, out: &mut Vec<u8>) -> Result<(), BadRequest>;
 
     /// Encodes a batch `[{"<this service>":<tagged command>}, …]` of at most `most` commands.
-    /// `None` if the batch is invalid, or has commands for other services.
+    /// `None` if the batch is invalid, has commands for other services, or is so large that each
+    /// command must be checked by itself.
     fn batch_from_json(&self, batch: &str, most: usize) -> Option<EncodedCommands>;
 
     /// Whether the service has a query with this name.
@@ -232,6 +233,9 @@ impl<S: Service> ErasedService for S {
     }
 
     fn command_from_tagged_json(&self, tagged: &str, out: &mut Vec<u8>) -> Result<(), BadRequest> {
+        if S::LIMITS_LISTS {
+            breadth::check(tagged.as_bytes()).map_err(|error| BadRequest::Fields(error.to_string()))?;
+        }
         let command: S::Command = strict::from_text(tagged)
             .or_else(|error| unit_variant(tagged).ok_or_else(|| bad_request(without_position(&error))))?;
         encode_command::<S>(&command, out).map_err(|e| {
@@ -242,6 +246,9 @@ impl<S: Service> ErasedService for S {
     }
 
     fn batch_from_json(&self, batch: &str, most: usize) -> Option<EncodedCommands> {
+        if S::LIMITS_LISTS {
+            breadth::check(batch.as_bytes()).ok()?;
+        }
         batch::read::<S>(batch, most)
     }
 

@@ -2,6 +2,7 @@
 //! API).
 
 mod batch;
+pub mod breadth;
 mod describe;
 mod erased;
 mod params;

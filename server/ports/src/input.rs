@@ -12,7 +12,7 @@ use axum::http::{HeaderMap, Method, Uri};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use quorate_api::headers;
-use quorate_machine::registry::strict;
+use quorate_machine::registry::{breadth, strict};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -40,6 +40,7 @@ const OURS: &str = "quorate-";
 pub fn json<T: DeserializeOwned>(body: &[u8]) -> Result<T, ErrorResponse> {
     let body = in_utf8(body)?;
     let body = if body.trim_ascii().is_empty() { b"{}" } else { &*body };
+    breadth::check(body).map_err(|error| ErrorResponse::bad_request(format!("invalid body: {error}")))?;
     strict::from_json(body).map_err(|error| ErrorResponse::bad_request(format!("invalid body: {error}")))
 }
 

@@ -173,3 +173,17 @@ async fn a_primary_refuses_writes_before_its_unsynced_log_fills_the_memory() {
     tokio::time::sleep(Duration::from_secs(1)).await;
     primary.post("register/set", &set).await;
 }
+
+fn transaction_of(operations: usize) -> Value {
+    json!({ "then": vec![json!({ "get": { "counter": "a" } }); operations] })
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_command_with_a_huge_list_is_not_logged() {
+    let [primary, ..] = &start([256; 3]).await;
+    let huge = transaction_of(50_000);
+    // The service itself would refuse it with 413.
+    assert_eq!(post(primary, "keys/transaction", &huge).await.0, 400);
+    assert_eq!(post(primary, "batch", &json!([{ "quorate-keys": { "transaction": huge } }])).await.0, 400);
+    assert_eq!(post(primary, "keys/transaction", &transaction_of(129)).await.0, 413);
+}

@@ -40,6 +40,7 @@ pub struct Exchange;
 impl Service for Exchange {
     const NAME: &'static str = "exchange";
     const HAS_ALL_API_SCHEMAS: bool = cfg!(feature = "schemas");
+    const LIMITS_LISTS: bool = true;
     type Command = Command;
     type Reply = Reply;
     type Query = Query;

@@ -121,6 +121,7 @@ pub enum Query {
 impl Service for Keys {
     const NAME: &'static str = expiry::SERVICE;
     const HAS_ALL_API_SCHEMAS: bool = cfg!(feature = "schemas");
+    const LIMITS_LISTS: bool = true;
     type Command = Command;
     type Reply = Reply;
     type Query = Query;

@@ -52,6 +52,7 @@ pub enum Query {}
 impl Service for Store {
     const NAME: &'static str = strings::OWNER;
     const HAS_ALL_API_SCHEMAS: bool = true;
+    const LIMITS_LISTS: bool = true;
     type Command = Command;
     type Reply = Applied;
     type Query = Query;

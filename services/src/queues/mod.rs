@@ -29,6 +29,7 @@ pub struct Queues;
 impl Service for Queues {
     const NAME: &'static str = "quorate-queues";
     const HAS_ALL_API_SCHEMAS: bool = cfg!(feature = "schemas");
+    const LIMITS_LISTS: bool = true;
     type Command = Command;
     type Reply = Reply;
     type Query = Query;
