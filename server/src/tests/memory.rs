@@ -187,3 +187,19 @@ async fn a_command_with_a_huge_list_is_not_logged() {
     assert_eq!(post(primary, "batch", &json!([{ "quorate-keys": { "transaction": huge } }])).await.0, 400);
     assert_eq!(post(primary, "keys/transaction", &transaction_of(129)).await.0, 413);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_page_of_the_log_ends_before_its_json_outgrows_the_memory() {
+    let [primary, ..] = &start([32; 3]).await;
+    for _ in 0..20 {
+        assert_eq!(post(primary, "keys/transaction", &transaction_of(128)).await.0, 200);
+    }
+    let mut from = 1;
+    let mut counts = Vec::new();
+    for _ in 0..20 {
+        let page = primary.handle.node().log_page(from, 1_000, |_| true).await.unwrap();
+        counts.push(page.deltas.iter().filter(|delta| delta.service == "quorate-keys").count());
+        from = page.next;
+    }
+    assert!(counts[0] < 20 && counts.iter().sum::<usize>() == 20, "{counts:?}");
+}

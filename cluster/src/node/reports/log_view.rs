@@ -10,7 +10,7 @@ use quorate_service::Millis;
 use quorate_service::codec;
 use quorate_storage::raft_types::Payload;
 use quorate_storage::state_machine::State;
-use serde_json::json;
+use serde_json::Value;
 use tokio::sync::Mutex;
 
 use crate::error::{Code, NodeError};
@@ -18,6 +18,9 @@ use crate::error::{Code, NodeError};
 /// Approximate maximum size of the commands on a page, in bytes. As JSON they take several times as
 /// much memory.
 const MAX_PAGE_BYTES: usize = 1 << 20;
+/// A page has about one JSON value for this many bytes of the server's memory. A value can take one byte in
+/// the log, and hundreds here.
+const MEMORY_PER_VALUE: u64 = 8 << 10;
 
 /// One delta of the log. Of a hidden one, only the revision and the time are set.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -35,7 +38,7 @@ pub struct LoggedDelta {
     /// The service that the command belongs to.
     pub service: String,
     /// The command as JSON, for example `{"add":{…}}`; null if this build cannot decode it.
-    pub command: serde_json::Value,
+    pub command: Value,
     /// The name of the principal that sent the command, or its id as `#7` if the name is no longer
     /// known.
     pub principal: Option<String>,
@@ -101,6 +104,8 @@ fn page(
         (location.index, location.before, location.end, location.oldest);
     let from = from.max(oldest);
     let (mut deltas, mut bytes) = (Vec::new(), 0);
+    let max_values = state.memory().limit().map_or(u64::MAX, |bytes| bytes / MEMORY_PER_VALUE);
+    let mut values = 0;
     'page: while index < end && deltas.len() < limit {
         let entries = state.log().read(index, end).map_err(text)?;
         if entries.first().is_none_or(|entry| entry.log_id.index != index) {
@@ -119,13 +124,16 @@ fn page(
                     continue;
                 }
                 bytes += delta.body.len();
-                if deltas.len() == limit || (bytes > MAX_PAGE_BYTES && !deltas.is_empty()) {
+                let is_full = bytes > MAX_PAGE_BYTES || values > max_values;
+                if deltas.len() == limit || (is_full && !deltas.is_empty()) {
                     break 'page;
                 }
-                deltas.push(match shows(&delta) {
-                    true => show(state, revision, &delta)?,
+                let shown = match shows(&delta) {
+                    true => show(state, revision, &delta, max_values)?,
                     false => LoggedDelta { revision, hidden: true, ..LoggedDelta::default() },
-                });
+                };
+                values += count_values(&shown.command);
+                deltas.push(shown);
             }
         }
     }
@@ -133,7 +141,7 @@ fn page(
     Ok(LogPage { deltas, oldest, next })
 }
 
-fn show(state: &State, revision: u64, delta: &Delta<'_>) -> Result<LoggedDelta, String> {
+fn show(state: &State, revision: u64, delta: &Delta<'_>, max_values: u64) -> Result<LoggedDelta, String> {
     let name = match delta.author.principal {
         0 => None,
         id => state
@@ -141,16 +149,26 @@ fn show(state: &State, revision: u64, delta: &Delta<'_>) -> Result<LoggedDelta, 
             .map_err(|e| e.to_string())?
             .map_err(|e| e.to_string())?,
     };
-    Ok(LoggedDelta::new(state.registry(), revision, delta, name))
+    Ok(LoggedDelta::within(state.registry(), revision, delta, name, max_values))
 }
 
 impl LoggedDelta {
     /// Describes a delta. `name` is that of its principal, if it is still known.
     pub fn new(registry: &Registry, revision: u64, delta: &Delta<'_>, name: Option<String>) -> Self {
+        Self::within(registry, revision, delta, name, u64::MAX)
+    }
+
+    /// Like [`Self::new`], with the limit of [`decode_batch`].
+    fn within(
+        registry: &Registry,
+        revision: u64,
+        delta: &Delta<'_>,
+        name: Option<String>,
+        max_values: u64,
+    ) -> Self {
         let (service, command, fences) = match Envelope::open(delta.service, delta.body) {
             Some(Envelope::Atomic { parts, fences } | Envelope::Idempotent { parts, fences, .. }) => {
-                let items = parts.into_iter().map(|part| json!({ (part.service): decode(registry, part) }));
-                (delta.service, Some(json!({ "atomic": Vec::from_iter(items) })), fences)
+                (delta.service, Some(decode_batch(registry, &parts, max_values)), fences)
             }
             Some(Envelope::Fenced { part, fences }) => (part.service, decode(registry, part), fences),
             None => {
@@ -166,14 +184,41 @@ impl LoggedDelta {
             sequence: delta.sequence,
             fences,
             service: service.to_owned(),
-            command: command.unwrap_or(serde_json::Value::Null),
+            command: command.unwrap_or(Value::Null),
             principal: (id != 0).then(|| name.unwrap_or_else(|| format!("#{id}"))),
             hidden: false,
         }
     }
 }
 
-fn decode(registry: &Registry, Part { service, body }: Part<'_>) -> Option<serde_json::Value> {
+/// Describes an atomic batch. Once it has more than `max_values` JSON values, its further commands are null.
+fn decode_batch(registry: &Registry, parts: &[Part<'_>], max_values: u64) -> Value {
+    let mut items = Vec::new();
+    let mut values = 0;
+    for &part in parts {
+        let command =
+            if values > max_values { Value::Null } else { decode(registry, part).unwrap_or_default() };
+        values += count_values(&command);
+        items.push(object(part.service, command));
+    }
+    object("atomic", Value::Array(items))
+}
+
+/// Unlike `json!`, this does not copy the value.
+fn object(name: &str, value: Value) -> Value {
+    Value::Object(serde_json::Map::from_iter([(name.to_owned(), value)]))
+}
+
+fn count_values(json: &Value) -> u64 {
+    let nested: u64 = match json {
+        Value::Array(items) => items.iter().map(count_values).sum(),
+        Value::Object(fields) => fields.values().map(count_values).sum(),
+        _ => 0,
+    };
+    1 + nested
+}
+
+fn decode(registry: &Registry, Part { service, body }: Part<'_>) -> Option<Value> {
     match service {
         SESSION_SERVICE => codec::decode::<SessionCommand>(body).ok().and_then(to_json),
         SYSTEM_SERVICE => codec::decode::<SystemCommand>(body).ok().and_then(to_json),
@@ -182,6 +227,23 @@ fn decode(registry: &Registry, Part { service, body }: Part<'_>) -> Option<serde
     }
 }
 
-fn to_json(command: impl serde::Serialize) -> Option<serde_json::Value> {
+fn to_json(command: impl serde::Serialize) -> Option<Value> {
     serde_json::to_value(command).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_large_batch_shows_only_the_services_of_its_last_commands() {
+        let body = codec::encode(&SystemCommand::Tick);
+        let parts = [Part { service: SYSTEM_SERVICE, body: &body }; 3];
+        let tick = json!({ "system": SystemCommand::Tick });
+        let shown = |max_values| decode_batch(&Registry::new(), &parts, max_values);
+        assert_eq!(shown(u64::MAX), json!({ "atomic": [tick, tick, tick] }));
+        assert_eq!(shown(1), json!({ "atomic": [tick, tick, { "system": null }] }));
+    }
 }
