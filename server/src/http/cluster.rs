@@ -80,7 +80,8 @@ pub(super) async fn log(State(app): Shared, Extension(caller): Extension<Caller>
     let page =
         serde_json::to_string(&page).map_err(|e| ErrorResponse::new(500, code::FAILED, e.to_string()))?;
     // The data of a service may contain a token, and so may any delta of release 0.2.0.
-    Ok(super::json(quorate_machine::secrets::redact(&page).into_owned().into_bytes()))
+    let page = quorate_machine::secrets::redact(&page).into_owned();
+    Ok(super::json(app.responses.admit(page.into_bytes())?))
 }
 
 /// `GET /v1/status`

@@ -203,3 +203,16 @@ async fn a_page_of_the_log_ends_before_its_json_outgrows_the_memory() {
     }
     assert!(counts[0] < 20 && counts.iter().sum::<usize>() == 20, "{counts:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_unread_page_of_the_log_counts_as_a_large_response() {
+    let [primary, ..] = &start([32; 3]).await;
+    // In JSON, these texts take more than an eighth of the memory.
+    let set = json!({ "text": "\u{1}".repeat(250_000) });
+    for _ in 0..3 {
+        assert_eq!(post(primary, "register/set", &set).await.0, 200);
+    }
+    let mut unread = primary.send("GET /v1/log", "").await;
+    unread.read_u8().await.unwrap();
+    assert_eq!(primary.ask("GET /v1/log", "").await.0, 429);
+}

@@ -103,12 +103,18 @@ impl Simulated {
         stream
     }
 
-    /// Sends an HTTP request such as `GET /metrics`. Returns the status and the body of the response.
-    pub(crate) async fn ask(&self, request: &str, body: &str) -> (u16, String) {
+    /// Sends an HTTP request such as `GET /metrics`, without reading the response.
+    pub(crate) async fn send(&self, request: &str, body: &str) -> Box<dyn Stream> {
         let address = self.handle.url().trim_start_matches("http://");
         let mut stream = self.network.dial(address).await.unwrap();
         let head = format!("Host: {address}\r\nConnection: close\r\nContent-Length: {}", body.len());
         stream.write_all(format!("{request} HTTP/1.1\r\n{head}\r\n\r\n{body}").as_bytes()).await.unwrap();
+        stream
+    }
+
+    /// Like [`Self::send`], and returns the status and the body of the response.
+    pub(crate) async fn ask(&self, request: &str, body: &str) -> (u16, String) {
+        let mut stream = self.send(request, body).await;
         let mut response = String::new();
         stream.read_to_string(&mut response).await.unwrap();
         (response[9..12].parse().unwrap(), response.split_once("\r\n\r\n").unwrap().1.to_owned())
