@@ -4,6 +4,9 @@ use std::fmt::Display;
 
 use serde::{Deserialize, Serialize};
 
+/// Maximum length of a parameter after [`Refusal::abridge`], in bytes.
+const MAX_PARAMETER: usize = 16 << 10;
+
 /// The answer to a command or query that the service does not allow. It is a normal result, not a
 /// failure of the server.
 ///
@@ -78,6 +81,17 @@ impl Refusal {
     pub fn with_current(mut self, current: impl Serialize) -> Self {
         self.current = serde_json::to_string(&current).ok();
         self
+    }
+
+    /// Cuts very long parameters, such as an invalid name. Every server renders them, and sessions store them.
+    #[doc(hidden)]
+    pub fn abridge(&mut self) {
+        let Some(reason) = &mut self.reason else { return };
+        for (_, value) in &mut reason.parameters {
+            if value.len() > MAX_PARAMETER {
+                *value = value[..value.floor_char_boundary(MAX_PARAMETER)].to_owned();
+            }
+        }
     }
 
     /// Fills in `detail`, if it is empty, with the text for the key. Without a text, it is the code.

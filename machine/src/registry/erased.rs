@@ -13,7 +13,7 @@ use super::params::{ParamsDeserializer, is_path_word};
 use super::reply::Fields;
 use super::{breadth, strict};
 use crate::delta::{EncodedReply, RESERVED_PREFIX};
-use crate::versions::ServiceVersion;
+use crate::versions::{ServiceVersion, VERSION_5};
 
 /// The request is not a valid command or query of the service.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -197,7 +197,12 @@ impl<S: Service> ErasedService for S {
         let command: S::Command = codec::decode(body)?;
         Ok(Service::apply(self, tables, context, command)
             .map(|reply| EncodedReply::from(&tables.encode(&reply)[..]))
-            .map_err(|refusal| refusal.rendered(|key| Service::refusal_text(self, key))))
+            .map_err(|mut refusal| {
+                if context.cluster_version() >= VERSION_5 {
+                    refusal.abridge();
+                }
+                refusal.rendered(|key| Service::refusal_text(self, key))
+            }))
     }
 
     fn next_deadline(&self, tables: &View<'_>) -> Option<Millis> {

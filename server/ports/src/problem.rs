@@ -18,6 +18,9 @@ use crate::caller::{Missing, UNAUTHENTICATED};
 const CONTENT_TYPE: HeaderValue = HeaderValue::from_static(PROBLEM_JSON);
 /// Maximum number of bytes that [`unify`] takes from an error response.
 const MAX_TEXT: usize = 4096;
+/// Maximum length of an error's text, in bytes. It may quote a whole request, and nothing else limits the
+/// memory of unread errors.
+const MAX_DETAIL: usize = 16 << 10;
 
 /// Turns axum's own error responses, which are plain text, into problems. axum sends them for
 /// example for a path that is not UTF-8.
@@ -49,6 +52,16 @@ pub async fn unify(response: Response) -> Response {
     problem.into_response()
 }
 
+/// Leaves out the middle of a text beyond [`MAX_DETAIL`]. The remedy is at its end.
+fn abridged(text: &str) -> String {
+    if text.len() <= MAX_DETAIL {
+        return text.to_owned();
+    }
+    let head = text.floor_char_boundary(MAX_DETAIL / 4);
+    let tail = text.ceil_char_boundary(text.len() - MAX_DETAIL / 4);
+    format!("{}…{}", &text[..head], &text[tail..])
+}
+
 /// An error response: an [`api::Problem`] with its HTTP status.
 #[derive(Debug, Clone)]
 pub struct ErrorResponse {
@@ -73,7 +86,7 @@ impl ErrorResponse {
     pub fn new(status: u16, code: &'static str, detail: impl Into<String>) -> Self {
         let body = api::Problem {
             code: code.into(),
-            detail: secrets::redact(&detail.into()).into_owned(),
+            detail: abridged(&secrets::redact(&detail.into())),
             outcome: Some(Outcome::NotApplied),
             ..api::Problem::default()
         };
@@ -235,5 +248,16 @@ impl IntoResponse for ErrorResponse {
             headers.insert(header::RETRY_AFTER, value);
         }
         response
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_text_loses_its_middle() {
+        let detail = ErrorResponse::bad_request(format!("the {} is wrong", "€".repeat(MAX_DETAIL))).detail();
+        assert!(detail.len() <= MAX_DETAIL && detail.starts_with("the €") && detail.ends_with("€ is wrong"));
     }
 }

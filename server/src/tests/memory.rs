@@ -216,3 +216,14 @@ async fn an_unread_page_of_the_log_counts_as_a_large_response() {
     unread.read_u8().await.unwrap();
     assert_eq!(primary.ask("GET /v1/log", "").await.0, 429);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_refusal_quotes_only_the_beginning_of_a_huge_name() {
+    let [primary, ..] = &start([256; 3]).await;
+    let node = primary.handle.node();
+    let fields = json!({ "queue": "€".repeat(100_000), "payload": "" }).to_string();
+    let jobs = node.state().registry().get("jobs").unwrap();
+    let command = Command::sessionless("jobs", jobs.command_from_json("submit", fields.as_bytes()).unwrap());
+    let outcome = node.propose(command, crate::pipeline::deadline()).await.unwrap();
+    assert!(matches!(outcome.result, DeltaResult::Refused(refusal) if refusal.detail.len() < 20_000));
+}
