@@ -119,8 +119,8 @@ pub(super) const FULL_DISK: Kind = Kind {
     severity: Severity::Error,
     title: "the disk is full on {names}",
     cause: "The free space is below the server's reserve, so it refuses new data.",
-    fix: "Free some space on {names}, or delete keys or jobs, but delete no file in the data directory. The \
-          server then resumes by itself.",
+    fix: "Free some space on {names}, or delete keys or jobs. The server then resumes by itself. In the data \
+          directory, delete only old replicas (set-aside/node-*), and only while all other servers are ready.",
 };
 
 /// The same, if the other voters that work are no majority.

@@ -367,6 +367,7 @@ fn a_full_disk_is_reported_once() {
             }
         });
         assert!(text.contains("[low_resources]") && text.matches("S1: ").count() == 1, "{text}");
+        assert!(text.contains("set-aside/node-*"), "an old replica may be what fills the disk: {text}");
     }
 }
 
