@@ -268,6 +268,20 @@ async fn a_small_snapshot_passes_between_low_disks() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_room_that_an_earlier_build_took_rejects_no_later_snapshot() {
+    let cluster = Cluster::single(Options::plain()).await;
+    cluster.put_texts(12, MIB as usize).await;
+    let state = cluster.node("S1").state().clone();
+    let (file, _) = state.snapshot_file().await.unwrap();
+    drop(state.build(file).await.unwrap());
+    // The tables of a file with large values can need as little as 4 MiB.
+    cluster.disk("S1").sim().set_free(Some(18 * MIB));
+    state.make_room_to_receive(12 * MIB).unwrap();
+    cluster.disk("S1").sim().set_free(None);
+    cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_low_disk_keeps_a_received_snapshot_during_a_slow_build() {
     let (cluster, _) = start(1).await;
     let state = cluster.node("S1").state().clone();

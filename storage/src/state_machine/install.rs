@@ -196,6 +196,8 @@ impl State {
         let room = verified.room_to_move()?;
         self.shared.build_room.store(room, Ordering::Relaxed);
         self.check_room(self.beyond_reserve(room))?;
+        // The next snapshot may come much later, with other data.
+        self.shared.build_room.store(0, Ordering::Relaxed);
         let dir = self.shared.dir.join(format!("state-{}", next_number(fs, &self.shared.dir)?));
         // The snapshot has been verified, so only the disk can still fail.
         let store = self.write_tables(&verified, &dir).inspect_err(|error| {

@@ -204,7 +204,7 @@ struct Shared {
     switches: AtomicU64,
     /// The errors of the builds that could not write their tables.
     failed_builds: Mutex<Vec<io::Error>>,
-    /// The free bytes that the last build needed besides its file.
+    /// The free bytes that the last build needed besides its file, if it lacked them. Otherwise 0.
     build_room: AtomicU64,
     /// Whether the file system has no sparse files, once that has mattered.
     lacks_holes: OnceLock<bool>,
