@@ -18,6 +18,9 @@ use crate::process::children::{self, Own};
 
 /// The variable with jemalloc's options. It reads them only at the start of a process.
 const ALLOCATOR_OPTIONS: &str = "_RJEM_MALLOC_CONF";
+/// With fewer bytes of memory, a server returns freed memory at once. By default, jemalloc keeps it for 10 s,
+/// and the copies of several flushes then add up.
+const TIGHT_MEMORY: u64 = 1 << 30;
 
 /// A process with its file descriptor (pidfd). Signals go to the descriptor, because the system can
 /// reuse the pid for another process.
@@ -42,7 +45,9 @@ fn current(program: PathBuf) -> PathBuf {
 /// The exit of a process shows only after the kernel has freed its memory, which is several times faster with
 /// huge pages. They take more memory, which a small machine cannot spare.
 fn allocator_options(given: Option<OsString>, memory: Memory) -> Option<OsString> {
-    given.or_else(|| memory.is_ample().then(|| "thp:always".into()))
+    let is_tight = memory.limit().is_some_and(|bytes| bytes < TIGHT_MEMORY);
+    let own = if is_tight { Some("dirty_decay_ms:0") } else { memory.is_ample().then_some("thp:always") };
+    given.or_else(|| own.map(OsString::from))
 }
 
 /// How the detector learns that the process has exited.
@@ -137,6 +142,11 @@ mod tests {
         assert_eq!(allocator_options(None, Memory::of(2 << 30)), Some("thp:always".into()));
         assert_eq!(allocator_options(None, Memory::of(1 << 30)), None);
         assert_eq!(allocator_options(Some("".into()), Memory::of(2 << 30)), Some("".into()));
+    }
+
+    #[test]
+    fn a_server_with_very_little_memory_keeps_none_that_it_has_freed() {
+        assert_eq!(allocator_options(None, Memory::of(256 << 20)), Some("dirty_decay_ms:0".into()));
     }
 
     #[test]
