@@ -2,6 +2,7 @@
 
 import asyncio
 import contextvars
+import pickle
 import signal
 import socket
 import sys
@@ -545,6 +546,20 @@ with multiprocessing.get_context("fork").Pool(1) as pool:
     with python(code, quorate_cluster) as child:
         assert child.communicate(timeout=120)[0] == "False\n"
     assert client.queue(name).job(number)["error"].startswith("RuntimeError")
+
+
+def test_a_job_of_asyncio_can_be_sent_to_another_process(quorate_cluster, client, name):
+    async def handle(job):
+        await asyncio.sleep(0)
+        return pickle.loads(pickle.dumps(job)).payload
+
+    async def work():
+        async with quorate_cluster.async_client() as own:
+            await own.queue(name).worker(handle, lease=60, until_empty=True).run()
+
+    number = client.queue(name).submit("x", attempts=1)
+    asyncio.run(work())
+    assert client.queue(name).job(number)["result"] == "x"
 
 
 def test_more_waiters_than_open_files_leave_files_for_the_program(quorate_cluster, name):

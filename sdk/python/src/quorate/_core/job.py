@@ -95,6 +95,10 @@ class Job:
     def __repr__(self) -> str:
         return f"<Job {self.id}, attempt {self.attempt}>"
 
+    def __getstate__(self) -> dict[str, Any]:
+        """A copy for a process pool cannot take the event loop's callback along."""
+        return {**self.__dict__, "_on_loss": None}
+
     @property
     def lost(self) -> bool:
         """Whether the job was cancelled or has timed out, or the worker's lease may have ended. Stop working then."""
