@@ -65,11 +65,21 @@ fn missing_interpreter(file: &Path) -> Option<String> {
     if !interpreter.is_empty() && !can_run(Path::new(interpreter)) {
         return Some(interpreter.to_owned());
     }
-    let name = argument.trim_matches(BLANKS);
-    let is_name = !(name.is_empty() || name.starts_with('-') || name.contains('='));
+    let name = program_of_env(argument.trim_matches(BLANKS))?;
     // Without `PATH`, `env` has directories of its own.
     let is_searched = matches!(interpreter, "/usr/bin/env" | "/bin/env") && search_path::of_user().is_some();
-    (is_name && is_searched && candidates(Path::new(name)).is_empty()).then(|| name.to_owned())
+    (is_searched && candidates(Path::new(name)).is_empty()).then(|| name.to_owned())
+}
+
+/// The program that `env` runs with this argument. `None` if options, quotes or variables could change that.
+fn program_of_env(argument: &str) -> Option<&str> {
+    let is_plain = |word: &str| !word.starts_with('-') && !word.contains(['\'', '"', '\\', '$', '#']);
+    let is_harmless = |word: &str| is_plain(word) && word.contains('=') && !word.starts_with("PATH=");
+    let name = match argument.strip_prefix("-S").or_else(|| argument.strip_prefix("--split-string=")) {
+        Some(words) => words.split_ascii_whitespace().find(|word| !is_harmless(word))?,
+        None => argument,
+    };
+    (is_plain(name) && !name.is_empty() && !name.contains('=')).then_some(name)
 }
 
 #[cfg(test)]
@@ -83,6 +93,12 @@ mod tests {
             ("#! /bin/sh -e\n", None),
             ("#!/usr/bin/env  sh \n", None),
             ("#!/usr/bin/env -S sh -e\n", None),
+            ("#!/usr/bin/env -S 'sh' -e\n", None),
+            ("#!/usr/bin/env -S A='b no-such' sh\n", None),
+            ("#!/usr/bin/env -S -u no-such sh\n", None),
+            ("#!/usr/bin/env -S PATH=/opt no-such\n", None),
+            ("#!/usr/bin/env -S no-such run\n", Some("no-such")),
+            ("#!/usr/bin/env --split-string=A=b no-such\n", Some("no-such")),
             ("#!\n", None),
             ("echo\n", None),
             ("#!/no/such -e\n", Some("/no/such")),
