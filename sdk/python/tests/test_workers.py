@@ -32,7 +32,7 @@ def test_an_exit_ends_the_program_only_after_its_attempt_has_counted(quorate_clu
     assert (job["state"], job["error"]) == ("dead", "SystemExit: 2")
 
 
-@pytest.mark.parametrize("concurrency", [1, 2])
+@pytest.mark.parametrize(("loop", "concurrency"), [("asyncio", 1), ("asyncio", 2), ("uvloop", 2)])
 @pytest.mark.parametrize(
     ("action", "state"),
     [
@@ -42,11 +42,13 @@ def test_an_exit_ends_the_program_only_after_its_attempt_has_counted(quorate_clu
         ("shutdown.set()", "ready"),
     ],
 )
-def test_an_exit_in_a_subtask_costs_only_its_job_an_attempt(quorate_cluster, client, name, concurrency, action, state):
+def test_an_exit_in_a_subtask_costs_only_its_job_an_attempt(
+    quorate_cluster, client, name, loop, concurrency, action, state
+):
     queue = client.queue(name)
     numbers = [queue.submit(payload, attempts=1) for payload in ("bad", "good")]
     code = f"""
-import asyncio
+import asyncio, {loop}
 signal.signal(signal.SIGTERM, lambda *_: sys.exit(3))
 shutdown = asyncio.Event()
 # A busy machine may need longer for the report than a worker waits.
@@ -66,12 +68,35 @@ async def main():
     await shutdown.wait()
     sys.exit(3)
 
-asyncio.run(main())
+{loop}.run(main())
 """
     with python(code, quorate_cluster) as child:
         assert child.wait(120) == 3
     until(lambda: all(queue.job(number)["state"] != "running" for number in numbers))
     assert [queue.job(number)["state"] for number in numbers] == [state, "ready"]
+
+
+def test_an_exit_in_a_callback_costs_its_job_an_attempt(quorate_cluster, client, name):
+    action = "asyncio.get_running_loop().call_soon(sys.exit, 3)"
+    test_an_exit_in_a_subtask_costs_only_its_job_an_attempt(quorate_cluster, client, name, "asyncio", 2, action, "dead")
+
+
+def test_the_task_factory_of_the_program_stays_in_effect(quorate_cluster, client, name):
+    class OwnTask(asyncio.Task):
+        pass
+
+    async def handle(job):
+        await (task := asyncio.create_task(asyncio.sleep(0)))
+        return type(task).__name__
+
+    async def work():
+        asyncio.get_running_loop().set_task_factory(lambda loop, work, **options: OwnTask(work, loop=loop, **options))
+        async with quorate_cluster.async_client() as own:
+            await own.queue(name).worker(handle, lease=60, until_empty=True).run()
+
+    number = client.queue(name).submit("x", attempts=1)
+    asyncio.run(work())
+    assert client.queue(name).job(number)["result"] == "OwnTask"
 
 
 @pytest.mark.parametrize("handler", ["lambda *_: sys.exit(0)", "signal.default_int_handler"])

@@ -24,7 +24,7 @@ from ._engine.engine import Engine
 from ._engine.renewals import CLOCK_CHECK
 from ._runtime.base import Runtime, Stopped
 from ._runtime.blocking import drive, green_thread
-from ._runtime.exits import attempt
+from ._runtime.exits import watch_exits
 from ._runtime.loop import LoopRuntime
 from ._runtime.threads import ThreadRuntime
 
@@ -113,7 +113,7 @@ class AsyncBridge(_Base):
         """Runs a handler, and cancels it if its job is lost."""
 
         async def handle() -> tuple[object, SystemExit | None]:
-            attempt.set(job)
+            watch_exits(job)
             try:
                 result: Any = handler(job)
                 # A plain function has done its work by now, so failing would only repeat it.

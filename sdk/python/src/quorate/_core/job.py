@@ -91,6 +91,8 @@ class Job:
         self._lost_at: float | None = None
         self._on_loss: Callable[[], object] | None = None
         self._has_seen_loss = False
+        # What a subtask of its handler has ended the event loop with.
+        self._exit: SystemExit | None = None
 
     def __repr__(self) -> str:
         return f"<Job {self.id}, attempt {self.attempt}>"

@@ -19,6 +19,7 @@ from .._core.request import query
 from .._core.session import Command, Fences
 from .._core.timer import Timer, clock
 from .._runtime.base import Stopped, Task, log
+from .._runtime.exits import exit_of
 from .._runtime.waits import Flag, Slots
 from ..types import JobsStanding
 from .completion import JOB_LOST, complete
@@ -301,13 +302,11 @@ class Member:
 
     def _report_exit(self) -> None:
         """Fails the attempt whose subtask has ended the event loop. Otherwise its job would end every worker."""
-        if not (exit := self._engine.runtime.exit) or is_from_signal(exit.error):
-            return
         for held in self._jobs.copy().values():
-            if held.job in exit.attempts and held.may_report():
-                log.warning("job failed: %d", held.job.id, exc_info=exit.error)
+            if (exit := exit_of(held.job)) and not is_from_signal(exit) and held.may_report():
+                log.warning("job failed: %d", held.job.id, exc_info=exit)
                 held.is_reporting = True
-                outcome = replace(failure(exit.error), still_running=not held.job._has_ended)
+                outcome = replace(failure(exit), still_running=not held.job._has_ended)
                 self._engine.runtime.spawn(partial(self._settle, held, outcome))
 
     async def _send_join(self) -> Any:

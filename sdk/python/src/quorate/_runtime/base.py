@@ -6,7 +6,7 @@ import select
 import sys
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine
-from typing import Any, NamedTuple, Protocol
+from typing import Any, Protocol
 
 log = logging.getLogger("quorate")
 
@@ -88,14 +88,6 @@ class Task(ABC):
         """Ends the task. A step in progress ends at its next wait."""
 
 
-class Exit(NamedTuple):
-    """A call of `sys.exit` that has ended an event loop."""
-
-    error: SystemExit
-    # The attempts at jobs whose tasks have raised it.
-    attempts: list[object]
-
-
 class Runtime(ABC):
     # Whether each caller has a thread or greenlet, which its waits block.
     blocks = False
@@ -104,7 +96,6 @@ class Runtime(ABC):
     # False if not even one thread could start.
     runs_tasks = True
     is_closed = False
-    exit: Exit | None = None
 
     @abstractmethod
     def waiter(self) -> Waiter: ...

@@ -1,42 +1,60 @@
-"""Finds the job whose subtask has ended the event loop with `sys.exit`.
+"""Finds the job whose subtask or callback has ended the event loop with `sys.exit`.
 
 asyncio does not raise that exception in the task that waits. It leaves the loop, and `asyncio.run` cancels
 all tasks while it handles the exception. To a worker, that looks like any other request to stop.
 """
 
 import asyncio
-import gc
 import sys
 import traceback
-from contextvars import Context, ContextVar
+from contextvars import ContextVar
+from typing import Any
+from weakref import WeakSet
 
-from .base import Exit, Runtime
+from .._core.job import Job
 
-# Identifies the attempt in the task of its handler, and so in all tasks and callbacks that this starts.
-attempt: ContextVar[object] = ContextVar("quorate.attempt")
-
-
-class WitnessTask(asyncio.Task[None]):
-    """A task that looks for an exit when it is cancelled. Once the loop runs again, the traces are gone."""
-
-    runtime: Runtime
-
-    def cancel(self, msg: object = None) -> bool:
-        error, known = sys.exc_info()[1], self.runtime.exit
-        if isinstance(error, SystemExit) and not self.get_loop().is_running() and not (known and known.error is error):
-            self.runtime.exit = Exit(error, _attempts(error))
-        return super().cancel(msg)
+# Set in the task of a handler, and so in all tasks and callbacks that this starts.
+_job: ContextVar[Job] = ContextVar("quorate.job")
+_watched: WeakSet[asyncio.AbstractEventLoop] = WeakSet()
 
 
-def _attempts(exit: SystemExit) -> list[object]:
-    callers = (frame.f_locals.get("self") for frame, _ in traceback.walk_tb(exit.__traceback__))
-    sources: list[object] = [each for each in callers if isinstance(each, asyncio.Handle)]
-    if not sources:
-        # uvloop's handles leave no frame, but a task keeps its exception. `gc.get_referrers` misses tasks.
-        tasks = (each for each in gc.get_objects() if issubclass(type(each), asyncio.Task))
-        sources = [task for task in tasks if any(part is exit for part in gc.get_referents(task))]
-        # A task group has dropped that task by now.
-        groups = (each for each in gc.get_referrers(exit) if type(each).__name__ == "TaskGroup")
-        sources += [getattr(group, "_parent_task", None) for group in groups]
-    # Handles and tasks have `get_context` only from Python 3.12.
-    return [each.get(attempt) for each in gc.get_referents(*sources) if isinstance(each, Context)]
+def watch_exits(job: Job) -> None:
+    """Attributes to `job` whatever the current task starts from now on."""
+    _job.set(job)
+    if (loop := asyncio.get_running_loop()) not in _watched:
+        _watched.add(loop)
+        loop.set_task_factory(_TaskFactory(loop.get_task_factory()))
+
+
+def exit_of(job: Job) -> SystemExit | None:
+    """Returns the exit that this job has caused, if the loop is shutting down after one."""
+    if isinstance(error := sys.exc_info()[1], SystemExit):
+        # A callback has no task, but the standard loop leaves its handle in the traceback.
+        for frame, _ in traceback.walk_tb(error.__traceback__):
+            handle = frame.f_locals.get("self")
+            if isinstance(handle, asyncio.Handle) and getattr(handle, "_context", {}).get(_job) is job:
+                return error
+    return job._exit
+
+
+class _TaskFactory:
+    """Creates tasks as the loop did before, and watches those of handlers."""
+
+    def __init__(self, earlier: Any) -> None:
+        self._earlier = earlier
+
+    def __call__(self, loop: asyncio.AbstractEventLoop, work: Any, **options: Any) -> Any:
+        task = self._earlier(loop, work, **options) if self._earlier else asyncio.Task(work, loop=loop, **options)
+        if _job.get(None):
+            task.add_done_callback(_note_exit)
+        return task
+
+    def __getattr__(self, name: str) -> Any:
+        """AnyIO recognizes an eager factory by its attributes."""
+        return getattr(self._earlier, name)
+
+
+def _note_exit(task: object) -> None:
+    # After `task.exception()`, asyncio would no longer log an error that nobody retrieves.
+    if isinstance(error := getattr(task, "_exception", None), SystemExit):
+        _job.get()._exit = error

@@ -9,7 +9,6 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine
 from typing import Any, cast
 
 from .base import Endpoint, Runtime, SilenceError, Step, Stopped, Task, WireError, is_readable, wire_error
-from .exits import WitnessTask
 
 # Waits that end in the same tick share a timer, because one for each would cost as much as a command.
 _TICK = 0.01
@@ -39,8 +38,7 @@ class LoopRuntime(Runtime):
 
     def start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         # Not by the loop's factory. An eager one would run the work in the middle of its caller.
-        task = WitnessTask(work, loop=self.loop, name="quorate")
-        task.runtime = self
+        task = asyncio.Task(work, loop=self.loop, name="quorate")
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         return task
