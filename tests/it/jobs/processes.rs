@@ -115,3 +115,24 @@ async fn a_missing_interpreter_stops_the_worker_and_fails_no_job() {
     worker.finish().await.fails(1, "/no/such/shell");
     returns_to_its_queue(&cluster, &id).await;
 }
+
+#[tokio::test]
+async fn a_command_that_cannot_start_for_a_while_costs_no_attempt() {
+    let cluster = Cluster::start(1).await;
+    let write = |name: &str, interpreter: &str| {
+        let script = cluster.dir().join(name).display().to_string();
+        fs::write(&script, format!("#!{interpreter}\n")).expect("a script");
+        fs::set_permissions(&script, Permissions::from_mode(0o755)).expect("the script");
+        script
+    };
+    // Only the kernel finds this defect, as with a program whose loader is missing.
+    let inner = write("inner", "/no/such/shell");
+    let script = write("handler", &inner);
+    submit(&cluster, &["--attempts", "1"], "x").await;
+    let words = ["jobs", "work", "--queue", "q", "--lease", "1h", "--until-empty", "--", &script];
+    let worker = cluster.spawn("worker", &words);
+    worker.until_says("cannot run").await;
+
+    write("handler", "/bin/sh");
+    worker.finish().await.expect(0);
+}

@@ -1,5 +1,6 @@
 //! Runs the command for a job. Its stdin is the payload, and its stdout is the result.
 
+use std::ffi::OsString;
 use std::future::pending;
 use std::io;
 use std::path::Path;
@@ -32,7 +33,7 @@ const PIPES: Duration = Duration::from_secs(1);
 /// Number of bytes from the end of the command's stderr that are stored as the error of a failed attempt. If
 /// it has more, the traceback gets them.
 const ERROR_TAIL: usize = 500;
-/// How long the program or its interpreter may be missing, as during a deployment, before the worker stops.
+/// How long the command may fail to start, as during a deployment, before the worker stops.
 const REPAIR: Duration = Duration::from_secs(10);
 const REPAIR_CHECK: Duration = Duration::from_millis(250);
 
@@ -63,20 +64,33 @@ struct Captured {
 }
 
 impl Program {
-    /// Waits until the program can run. If that takes too long, stops the worker, which would fail every job.
-    async fn runnable(&self) {
+    /// Runs the command as soon as it can start. If that takes too long, stops the worker, which would fail
+    /// every job. Returns `None` then, or if the job is lost first.
+    async fn run_when_able(&self, task: &Task, variables: &[(&'static str, OsString)]) -> Option<Captured> {
         let mut deadline = None;
         loop {
+            // The check finds what `env` would only report as an exit code.
             let words = self.work.words.clone();
             let check = move || check_with_interpreter(&words).map_err(|error| error.message);
-            let Ok(Err(defect)) = spawn_blocking(check).await else { return };
+            let checked = tokio::select! {
+                biased;
+                () = task.lost() => return None,
+                checked = spawn_blocking(check) => checked,
+            };
+            let defect = match checked {
+                Ok(Err(defect)) => defect,
+                _ => match capture(&self.work, variables.to_vec(), task, &self.stop).await {
+                    Ok(captured) => return Some(captured),
+                    Err(error) => format!("cannot run the command: {error}"),
+                },
+            };
             if deadline.is_none() {
                 Output::note(&format!("{defect}; retrying"));
             }
             if *deadline.get_or_insert(Instant::now() + REPAIR) <= Instant::now() {
                 self.defect.get_or_init(|| defect);
-                self.stop.send_replace(Stop::Now);
-                return pending().await;
+                self.stop.send_modify(|stop| *stop = Stop::AfterJob.max(*stop));
+                return None;
             }
             sleep(REPAIR_CHECK).await;
         }
@@ -84,10 +98,6 @@ impl Program {
 
     /// Runs the command for a job. Returns its result, or the reason why the attempt failed.
     pub(super) async fn run(self: Arc<Self>, task: Task) -> Attempt {
-        tokio::select! {
-            () = self.runnable() => {}
-            () = task.lost() => return Err("the worker has lost the job".into()),
-        }
         let claim = &task.claim;
         let dir = self.scratch.lock().await.renewed().map(Path::to_path_buf);
         let dir = dir.map_err(|error| format!("cannot replace the worker's directory in TMPDIR: {error}"))?;
@@ -104,11 +114,13 @@ impl Program {
         let fences = self.fences.under_job(self.client.cluster_id(), task.fence());
         variables.extend(fences.into_iter().map(|(name, value)| (name, value.into())));
 
-        let cannot_run = |error: io::Error| format!("cannot run the command: {error}");
-        let supervisor = Supervisor::new(&self.work, Mode::Piped, variables).map_err(cannot_run)?;
-        let Captured { ended, stdout, stderr } = tokio::select! {
-            captured = capture(supervisor, &task, &self.stop) => captured.map_err(cannot_run)?,
+        let captured = tokio::select! {
+            captured = self.run_when_able(&task, &variables) => captured,
             () = progress.follow() => return Err("cannot read the progress file".into()),
+        };
+        let Some(Captured { ended, stdout, stderr }) = captured else {
+            task.abandon();
+            return Err("the command has not started".into());
         };
         match ended {
             Ended::Exited(status) if status.success() => {
@@ -143,12 +155,14 @@ impl Program {
     }
 }
 
-/// Runs the command, feeds it the payload, and reads its output.
+/// Runs the command, feeds it the payload, and reads its output. Fails if it cannot start.
 async fn capture(
-    mut supervisor: Supervisor<'_>,
+    work: &Work,
+    variables: Vec<(&'static str, OsString)>,
     task: &Task,
     stop: &watch::Sender<Stop>,
 ) -> io::Result<Captured> {
+    let mut supervisor = Supervisor::new(work, Mode::Piped, variables)?;
     // However the command now ends, that says nothing about the job.
     let on_dismissal = || {
         task.abandon();

@@ -147,6 +147,8 @@ pub(super) async fn run(
         .until_empty(arguments.until_empty);
     let signals = listen(stop)?;
     let report = |event: WorkerEvent| match connection.json {
+        // The event for a job that could not start would blame the lease.
+        _ if program.defect.get().is_some() && matches!(event, WorkerEvent::Lost { .. }) => {}
         true => outlet::stdout().write(format!("{}\n", as_line(&event)).into_bytes()),
         false => describe(&event, arguments.quiet).iter().for_each(|text| Output::note(text)),
     };
