@@ -543,6 +543,31 @@ def test_a_finished_job_does_not_return_to_the_queue(quorate_cluster, name, monk
         assert client.queue(name).job(number)["state"] == "done"
 
 
+@pytest.mark.parametrize("concurrency", [1, 2])
+@pytest.mark.parametrize("state", ["done", "cancelled", "ready"])
+def test_an_interrupted_attempt_restarts_with_its_token(client, name, concurrency, state):
+    def handler(job):
+        runs.append((job.token, job.fence, job.last_progress))
+        job.completion.counter(name).add(1)
+        if len(runs) == 1:
+            # As in an outage, only the worker's own timer ends.
+            until(lambda: job._timer.end() or job.lost)
+            job.progress("half")
+            if state == "cancelled":
+                queue.cancel(job.id)
+            if state == "ready":
+                worker.stop()
+
+    queue, runs = client.queue(name), []
+    number = queue.submit("x", attempts=1)
+    worker = queue.worker(handler, lease=600, concurrency=concurrency, until_empty=True)
+    worker.run()
+    until(lambda: queue.job(number)["state"] == state)
+    token = runs[0][0]
+    assert runs[1:] == ([(token, token, "half")] if state == "done" else [])
+    assert client.counter(name).get() == len(runs) - 1
+
+
 def test_a_fenced_worker_returns_its_job_with_its_progress(client, name):
     def handler(job):
         lock.release()

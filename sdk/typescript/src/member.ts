@@ -46,6 +46,8 @@ export class Member {
     #sinceStanding: Stopwatch;
     /** The jobs that count towards the concurrency, each with the end of its report. */
     readonly #jobs = new Map<JobRun, Promise<void>>();
+    /** Those of them whose handlers have ended after a loss. They restart if a heartbeat confirms them. */
+    readonly #interrupted = new Set<JobRun>();
     /** Handlers that have passed their time limit, and still run. They keep their keys. */
     readonly #overdue = new Set<JobRun>();
     /** Lost jobs whose last progress the next heartbeat records, for their next attempt. */
@@ -142,6 +144,8 @@ export class Member {
     async #step(): Promise<void> {
         const { signal, untilEmpty } = this.#worker;
         const free = this.#capacity - this.#jobs.size;
+        if (signal.aborted && this.#interrupted.size > 0)
+            return this.#interrupted.forEach((job) => this.#drop(job, false));
         if (this.#standing.asked) return this.#acknowledge();
         if (msUntil(this.#heartbeatDue) === 0) return this.#heartbeat();
         if (free > 0 && this.#mayHaveJobs && !signal.aborted) return this.#take(free);
@@ -175,7 +179,8 @@ export class Member {
         const began = new Stopwatch();
         const jobs = [...this.#jobs.keys()];
         const hung = jobs.filter(
-            ({ lostAt }) => lostAt !== undefined && lostAt + GRACE_MS < performance.now(),
+            ({ lostAt, hasEnded }) =>
+                !hasEnded && lostAt !== undefined && lostAt + GRACE_MS < performance.now(),
         );
         const takesJobs = hung.length < this.#capacity && !this.#worker.signal.aborted;
         // A worker that stops returns the jobs that it has not begun.
@@ -192,10 +197,31 @@ export class Member {
                 if (lost.has(job.claim.token)) job.lose("it was cancelled, or assigned to another worker");
             this.#note(renewed.standing, began);
             this.#mayHaveJobs ||= renewed.has_more;
+            await this.#restart(lost);
         } catch (error) {
             this.#heartbeatDue = 0;
             throw error;
         }
+    }
+
+    /** Begins the interrupted attempts again, with their tokens, unless a heartbeat has just found them `lost`. */
+    async #restart(lost: Set<number>): Promise<void> {
+        for (const [at, job] of [...this.#interrupted].entries()) {
+            if (lost.has(job.claim.token) || this.#worker.signal.aborted) {
+                this.#drop(job, false);
+                continue;
+            }
+            if (!this.#mayBegin(at)) return this.#heartbeatSoon();
+            this.#drop(job, true);
+            this.#begin({ ...job.claim, progress: job.progress || job.claim.progress });
+            // Lets the handler begin.
+            await Promise.resolve();
+        }
+    }
+
+    /** Whether the job at this index may begin. Handlers that block must not keep the heartbeat waiting for all. */
+    #mayBegin(at: number): boolean {
+        return this.#remainingMs > 0 && (at === 0 || msUntil(this.#heartbeatDue) > 0);
     }
 
     async #acknowledge(): Promise<void> {
@@ -229,8 +255,7 @@ export class Member {
         this.#received = taken.after;
         if (this.#worker.signal.aborted) return this.#heartbeatSoon();
         for (const [at, claim] of taken.jobs.entries()) {
-            // Handlers that block must not keep the heartbeat waiting for all of them.
-            if (this.#remainingMs <= 0 || (at > 0 && msUntil(this.#heartbeatDue) === 0)) {
+            if (!this.#mayBegin(at)) {
                 // The next request returns the other jobs again, if the member still has them.
                 this.#mayHaveJobs = true;
                 return;
@@ -246,32 +271,39 @@ export class Member {
     #begin(claim: Claim): void {
         const { handler, onFailure } = this.#worker;
         const job = new JobRun(claim, () => this.#remainingMs > 0, handler, onFailure);
-        const settle = (isReported: boolean) => {
-            // A job that may have killed a worker limits the concurrency, and no event announces a free place.
-            this.#mayHaveJobs ||= [...this.#jobs.keys()].some((each) => each.claim.attempt > 1);
-            this.#jobs.delete(job);
-            this.#mayBeEmpty = true;
-            if (isReported) this.#wake();
-            else this.#heartbeatSoon();
-        };
         const fail = (error: unknown) => {
             this.#failure ??= { error };
-            settle(true);
+            this.#drop(job, true);
         };
-        this.#jobs.set(job, this.#attend(job).then(settle, fail));
+        this.#jobs.set(job, this.#attend(job).catch(fail));
     }
 
-    /** Waits for a handler, and reports its outcome. Returns whether the cluster has accepted that. */
-    async #attend(job: JobRun): Promise<boolean> {
+    /** Frees a job's place. Unless it is settled, the next heartbeat returns it to the queue. */
+    #drop(job: JobRun, isSettled: boolean): void {
+        // A job that may have killed a worker limits the concurrency, and no event announces a free place.
+        this.#mayHaveJobs ||= [...this.#jobs.keys()].some((each) => each.claim.attempt > 1);
+        this.#jobs.delete(job);
+        this.#interrupted.delete(job);
+        this.#mayBeEmpty = true;
+        if (isSettled) return this.#wake();
+        if (job.progress) this.#unsaved.add(job);
+        this.#heartbeatSoon();
+    }
+
+    /** Waits for a handler, and reports its outcome. */
+    async #attend(job: JobRun): Promise<void> {
         const { jobTimeoutMs, queue } = this.#worker;
         const deadline = performance.now() + jobTimeoutMs;
         const outcome = await (deadline === Infinity ? job.ended : within(job.ended, { deadline }));
+        // Before cluster version 5, the next claim returns the same attempt.
+        const mayRestart = outcome && job.loss && !this.#link.isSingle;
         const isReported = outcome
             ? !job.loss && (await this.#report(job, outcome))
             : await this.#timeOut(job);
         if (!isReported) console.warn("quorate: in the queue %s, %s", queue, job.loss?.message);
-        if (!isReported && job.progress) this.#unsaved.add(job);
-        return isReported;
+        if (!mayRestart) return this.#drop(job, isReported);
+        this.#interrupted.add(job);
+        this.#heartbeatSoon();
     }
 
     #timeOut(job: JobRun): Promise<boolean> {

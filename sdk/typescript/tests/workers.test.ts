@@ -157,6 +157,36 @@ test("a lost job aborts its signal, and is logged", async () => {
     expect(warn.mock.calls.flat().join()).toContain(`job ${id} is lost`);
 });
 
+test.each(["done", "cancelled", "ready"])(
+    "an interrupted attempt keeps its token, and ends up %s",
+    async (state) => {
+        const client = connect();
+        const queue = client.queue(`interrupted-${state}`);
+        const id = await queue.submit("", { attempts: 1 });
+        const stop = new AbortController();
+        const runs: unknown[][] = [];
+        await queue.work(
+            async (job) => {
+                job.completion.counter(queue.name).add(1);
+                if (runs.push([job.token, job.lastProgress]) > 1) return;
+                {
+                    // As in an outage, only the worker's own timer ends.
+                    using clock = vi.spyOn(Date, "now");
+                    clock.mockReturnValue(Date.now() + 3_600_000);
+                    expect(job.signal.aborted).toBe(true);
+                }
+                job.progress("half");
+                if (state === "cancelled") await queue.cancel(id);
+                if (state === "ready") stop.abort();
+            },
+            { leaseMs: 600_000, untilEmpty: true, signal: stop.signal },
+        );
+        expect((await queue.job(id)).state).toBe(state);
+        expect(runs.slice(1)).toEqual(state === "done" ? [[runs[0]?.[0], "half"]] : []);
+        expect(await client.counter(queue.name).get()).toBe(BigInt(runs.length - 1));
+    },
+);
+
 test("stopOn lets the running jobs finish, and then removes its listener", async () => {
     const queue = connect().queue("signals");
     const ids = [await queue.submit(""), await queue.submit(""), await queue.submit("")];

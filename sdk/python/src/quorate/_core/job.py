@@ -122,6 +122,12 @@ class Job:
     def _has_ended(self) -> bool:
         return self.completion._closed is not None
 
+    def _again(self) -> "Job":
+        """Returns the same attempt for a new run of its handler."""
+        claim = JobsClaim(id=self.id, payload=self.payload, key=self.key, attempt=self.attempt, token=self.token)
+        progress = self._progress or self.last_progress
+        return Job(claim, progress, self._timer, is_fence=self.fence is not None, getpid=self._completion._getpid)
+
     def _end(self) -> None:
         self.completion._closed = f"the handler of {self} has ended; attach commands before it returns"
 

@@ -97,6 +97,8 @@ class Member:
         self._timer = Timer(-math.inf, 0)
         # The jobs that count towards the concurrency, by token.
         self._jobs: dict[int, _Held] = {}
+        # Those of them whose handlers an outage has ended. They restart if a heartbeat confirms them.
+        self._interrupted: list[_Held] = []
         # Handlers that have passed their time limit, and still run. They keep their keys.
         self._overdue: dict[int, Job] = {}
         # The epoch and phase of the ring that the cluster has announced, and that this has acknowledged.
@@ -144,7 +146,10 @@ class Member:
             if self._is_stopping and not self._jobs:
                 return []
             try:
-                if self._has_more and len(self._jobs) < self._capacity and not self._is_stopping:
+                if self._interrupted:
+                    if jobs := await self._restart():
+                        return jobs
+                elif self._has_more and len(self._jobs) < self._capacity and not self._is_stopping:
                     if jobs := await self._turn.run(self._take):
                         return jobs
                 elif self._post.until_empty and self._may_be_empty and not self._jobs:
@@ -194,6 +199,24 @@ class Member:
             self._has_more = True
         return jobs
 
+    async def _restart(self) -> list[Job]:
+        """Returns the interrupted attempts that the worker still has, with their tokens, and drops the others."""
+        interrupted = self._interrupted.copy()
+        if (link := self._link) and not self._is_stopping:
+            await self._turn.run(self._heartbeat, link)
+            await self._turn.run(self._acknowledge, link)
+            if not self._timer.remaining:
+                return []
+        del self._interrupted[: len(interrupted)]
+        jobs = []
+        for held in interrupted:
+            if held.link is self._link and held.job._lost_at is None and not self._is_stopping:
+                jobs.append(job := held.job._again())
+                self._jobs[job.token] = _Held(job, held.link)
+            else:
+                self._drop(held.job, is_settled=False)
+        return jobs
+
     def _engage_stand_in(self, link: Link) -> None:
         """Only concurrent handlers on an event loop need one."""
         post, engine = self._post, self._engine
@@ -207,6 +230,12 @@ class Member:
         """Reports a handler's result or failure, unless its job is lost. If that ends the worker, `next` raises."""
         held = self._jobs.get(job.token)
         if held and held.may_report():
+            # Before cluster version 5, the next claim returns the same attempt.
+            if job._has_seen_loss and job._lost_at is None and not held.link.is_single:
+                log.warning("job lost: %d: its lease could not be renewed; it restarts if possible", job.id)
+                self._interrupted.append(held)
+                self._changed.set()
+                return
             try:
                 held.is_reporting = True
                 await self._settle(held, outcome)
@@ -230,12 +259,16 @@ class Member:
         held.is_reporting = False
         if not is_reported and not self._error:
             log.warning("job lost: %d: it was cancelled, or the worker's lease has ended", job.id)
+        self._drop(job, is_settled=is_reported and not is_overdue)
+
+    def _drop(self, job: Job, *, is_settled: bool) -> None:
+        """Frees a job's place. Unless it is settled, the cluster may still count it or its key as this worker's."""
         self._jobs.pop(job.token, None)
         self._may_be_empty = True
         if job.attempt > 1 or (not self._has_more and any(each.job.attempt > 1 for each in self._jobs.copy().values())):
             # A job that may have killed a worker limits the concurrency, and no event announces a free place.
             self._has_more = True
-        if not is_reported or is_overdue:
+        if not is_settled:
             self._heartbeat_soon()
         self._changed.set()
 
@@ -268,10 +301,11 @@ class Member:
 
     async def _enforce_limit(self) -> float:
         """Fails the attempts that have passed their time limit. Returns the time until the next one can."""
-        limit = self._post.job_timeout or math.inf
+        soonest = limit = self._post.job_timeout or math.inf
         for token, held in self._jobs.copy().items():
             if (left := held.job._begun + limit - clock()) > 0:
-                return left
+                soonest = min(soonest, left)
+                continue
             if held.job._has_ended or not held.may_report():
                 continue
             if not held.link.is_single:
@@ -283,7 +317,7 @@ class Member:
             log.warning("job failed: %d: its handler took longer than %g s", held.job.id, limit)
             overdue = Failure(f"the handler took longer than {limit:g} s", still_running=True)
             self._engine.runtime.spawn(partial(self._settle, held, overdue))
-        return limit
+        return soonest
 
     async def leave(self, timeout: float = 2 * FAREWELL) -> None:
         """Stops the handlers, and returns their jobs to the queue. `run` and the client's `close` may both call it."""
