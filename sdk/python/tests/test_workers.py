@@ -99,12 +99,15 @@ def test_the_task_factory_of_the_program_stays_in_effect(quorate_cluster, client
     assert client.queue(name).job(number)["result"] == "OwnTask"
 
 
-@pytest.mark.parametrize("handler", ["lambda *_: sys.exit(0)", "signal.default_int_handler"])
+@pytest.mark.parametrize("handler", ["lambda *_: sys.exit(0)", "signal.default_int_handler", "tidy_exit"])
 def test_a_signal_that_raises_returns_the_job_without_an_attempt(quorate_cluster, client, name, handler):
     number = client.queue(name).submit("x", attempts=1)
     code = f"""
 import time
 sys.stderr = sys.stdout
+def tidy_exit(number, frame):
+    del number, frame
+    sys.exit(0)
 signal.signal(signal.SIGTERM, {handler})
 client.queue({name!r}).worker(lambda job: print("begun") or time.sleep(600), lease=600).run()
 """

@@ -6,6 +6,7 @@ import signal
 import traceback
 from collections.abc import Callable
 from dataclasses import dataclass
+from types import FrameType
 from typing import Any
 
 from ..types import JobsClaim
@@ -192,8 +193,19 @@ def is_from_signal(error: BaseException) -> bool:
         ]
         if outer is not None and any(value is outer for value in values):
             return not any(isinstance(value, int) and value in _TIMERS for value in values)
+        if _is_handler_without_arguments(frame):
+            return True
         outer = frame
     return False
+
+
+def _is_handler_without_arguments(frame: FrameType) -> bool:
+    """Whether this runs a signal's handler that has deleted its unused arguments, as some style guides ask."""
+    code = frame.f_code
+    if all(name in frame.f_locals for name in code.co_varnames[: code.co_argcount]):
+        return False
+    handlers = map(signal.getsignal, signal.valid_signals() - _TIMERS)
+    return any(getattr(handler, "__code__", None) is code for handler in handlers)
 
 
 def fit_result(result: object) -> str:
