@@ -64,7 +64,7 @@ export class Writes {
     /** @internal */
     protected replies: unknown[] | undefined;
     /** @internal */
-    protected readonly pending: Pending<unknown>[] = [];
+    protected readonly results: (() => unknown)[] = [];
 
     counter(name: string): PipelineCounter {
         const write = <T>(
@@ -145,13 +145,12 @@ export class Writes {
                 throw new Error("this call has no result, because its pipeline has not been applied");
             return read(this.replies[index] as R);
         };
-        const pending = {
+        this.results.push(result);
+        return {
             get value() {
                 return result();
             },
         };
-        this.pending.push(pending);
-        return pending;
     }
 }
 
@@ -170,7 +169,7 @@ export class Pipeline extends Writes {
         this.checkOpen();
         this.closed = "this pipeline was already executed; create a new one";
         this.replies = await this.#send(this.items);
-        return this.pending.map(({ value }) => value);
+        return this.results.map((result) => result());
     }
 }
 

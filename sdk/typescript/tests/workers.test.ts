@@ -219,6 +219,15 @@ test("stopOn still listens right after a signal, and leaves a later one to the p
     expect((await queue.job(id)).result).toBe("1");
 });
 
+test("a job with attached writes can be logged as JSON", async () => {
+    const queue = connect().queue("stringified");
+    const id = await queue.submit("", { attempts: 1 });
+    await queue.work((job) => (job.completion.counter(queue.name).add(), JSON.stringify(job)), {
+        untilEmpty: true,
+    });
+    expect((await queue.job(id)).state).toBe("done");
+});
+
 test("a dead letter keeps the cause of its error", async () => {
     const queue = connect().queue("causes");
     const id = await queue.submit("", { attempts: 1 });
