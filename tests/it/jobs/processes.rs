@@ -4,7 +4,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 
 use quorate_harness::family::read_proc;
-use quorate_harness::{Cluster, Signal, ensure, program};
+use quorate_harness::{Cluster, Process, Signal, ensure, program};
 use quorate_services::jobs::State;
 
 use super::commands::{submit, work};
@@ -135,4 +135,25 @@ async fn a_command_that_cannot_start_for_a_while_costs_no_attempt() {
 
     write("handler", "/bin/sh");
     worker.finish().await.expect(0);
+}
+
+#[tokio::test]
+async fn an_unusable_temporary_directory_costs_no_attempt() {
+    let cluster = Cluster::start(1).await;
+    let dir = cluster.dir().join("worker-tmp");
+    fs::create_dir(&dir).expect("a directory");
+    let mut command = cluster.command(&["jobs", "work", "--queue", "q", "--lease", "1h", "--", "true"]);
+    command.env("TMPDIR", &dir);
+    let worker = Process::spawn("worker", command);
+    worker.until_says("joined").await;
+
+    fs::remove_dir_all(&dir).expect("the directory");
+    fs::write(&dir, "").expect("a file in its place");
+    let id = submit(&cluster, &["--attempts", "1"], "x").await.trim().parse().expect("a job's number");
+    let client = client(&cluster);
+    let is_postponed = async || {
+        let job = client.jobs().result(id).await.map_err(|error| error.to_string())?.data.job;
+        ensure(job.state == State::Delayed && job.attempts == 0, id)
+    };
+    cluster.until("the job is postponed", is_postponed).await;
 }

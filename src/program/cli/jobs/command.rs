@@ -99,9 +99,16 @@ impl Program {
     /// Runs the command for a job. Returns its result, or the reason why the attempt failed.
     pub(super) async fn run(self: Arc<Self>, task: Task) -> Attempt {
         let claim = &task.claim;
+        // The job is not to blame. The worker stays, because other jobs may need no space in TMPDIR.
+        let postpone = |cause: String| {
+            Output::note(&format!("postponing job {}: {cause}", claim.id));
+            task.postpone(REPAIR);
+            cause
+        };
         let dir = self.scratch.lock().await.renewed().map(Path::to_path_buf);
-        let dir = dir.map_err(|error| format!("cannot replace the worker's directory in TMPDIR: {error}"))?;
-        let progress = ProgressFile::new(&dir, &task)?;
+        let dir = dir
+            .map_err(|error| postpone(format!("cannot replace the worker's directory in TMPDIR: {error}")))?;
+        let progress = ProgressFile::new(&dir, &task).map_err(postpone)?;
         let completion = CompletionFile::new(&dir, claim.token);
         let mut variables = vec![
             ("QUORATE_PROGRESS", progress.path().as_os_str().to_owned()),
