@@ -61,6 +61,20 @@ async fn the_guard_also_protects_its_counters_from_redis_clients() {
     assert_eq!(codes, [":1", "-ERR", "-ERR", "-ERR", "-ERR", ":2", "+OK"], "{replies}");
 }
 
+#[tokio::test]
+async fn a_hook_refuses_only_one_script_of_a_pipeline() {
+    let cluster =
+        Cluster::with(Setup { program: Some(example("guard")), redis: true, ..Setup::bare(1) }).await;
+    let port = cluster.server("S1").redis.as_ref().expect("a Redis port").number;
+    let mut stream = TcpStream::connect(("127.0.0.1", port)).await.expect("a connection");
+    let script = |key: &str| format!("EVAL \"return redis.call('INCR', KEYS[1])\" 1 {key}\r\n");
+    let requests = ["free", "locked", "free"].map(script).concat() + "QUIT\r\n";
+    stream.write_all(requests.as_bytes()).await.expect("the server reads");
+    let mut replies = String::new();
+    stream.read_to_string(&mut replies).await.expect("the replies");
+    assert_eq!(replies, ":1\r\n-ERR locked is locked\r\n:2\r\n+OK\r\n");
+}
+
 /// The client combines commands that its callers send at the same time. A hook refuses only those
 /// that it would also refuse alone.
 #[tokio::test]

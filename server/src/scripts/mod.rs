@@ -33,6 +33,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_cluster::error::{Attempt, Code};
 pub(crate) use quorate_cluster::message::Stamp;
 use quorate_cluster::node::ScriptRunner;
 use quorate_lua::{SYNTAX_ERROR, Script};
@@ -132,11 +133,11 @@ impl Scripts {
                         results.extend(replies.into_iter().map(Ok));
                         continue;
                     }
-                    Err(error) if !matches!(error.kind(), ErrorKind::Refusal(_)) && !error.lacks_space() => {
+                    Err(error) if !may_concern_only_some(&error) => {
                         results.extend(vec![Err(error); group.len()]);
                         continue;
                     }
-                    // Nothing was done because of a limit, which only some of the scripts may exceed.
+                    // Nothing was done because of a limit or a hook, which some of the scripts may pass.
                     _ => {}
                 }
             }
@@ -348,6 +349,16 @@ impl Client<'_> {
         }
         let unreadable = || RequestError::internal("the script has run, but its reply cannot be read");
         Err(RequestError::of_result(&outcome.result).unwrap_or_else(unreadable))
+    }
+}
+
+/// Whether a group of scripts was refused, perhaps because of one of them.
+fn may_concern_only_some(error: &RequestError) -> bool {
+    match error.kind() {
+        ErrorKind::Refusal(_) => true,
+        // The primary reports the refusal of a hook with this code.
+        ErrorKind::Node(Code::Refused) => error.attempt() == Attempt::NotApplied,
+        _ => error.lacks_space(),
     }
 }
 
