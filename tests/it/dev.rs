@@ -198,6 +198,14 @@ fn the_start_of_a_spare_waits_for_no_vote() {
 }
 
 #[test]
+fn a_held_server_of_a_secured_cluster_starts_without_a_quorum() {
+    let (user, base) = (User::new(), Port::reserve_base());
+    user.dev(&format!("up 1 --tls --base-port {}", base.number), 0);
+    user.dev("kill S1 --stay", 0);
+    user.dev("start S1", 0);
+}
+
+#[test]
 fn a_wipe_keeps_the_quorum_of_a_stopped_cluster() {
     let (user, base) = (User::new(), Port::reserve_base());
     user.dev(&format!("up 3 --bare --base-port {}", base.number), 0);

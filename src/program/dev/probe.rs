@@ -7,6 +7,7 @@ use quorate_api::manager::ManagerStatus;
 use quorate_api::paths;
 use quorate_api::status::{OwnStatus, Role};
 use quorate_ports::client::{Client, Keys};
+use quorate_tls::Keyring;
 use serde::de::DeserializeOwned;
 
 use super::cluster::Cluster;
@@ -19,7 +20,9 @@ impl Cluster {
     async fn request(&self, name: Name, path: &str, is_post: bool) -> Option<bytes::Bytes> {
         // If the process is down, another cluster may answer at its port.
         self.process(name).filter(|process| !process.is_paused())?;
-        let (client, token) = if self.dir.is_secured() {
+        let (client, token) = if let Some(keyring) = self.keys_of_lfd(name) {
+            (Client::over_tls(keyring.caller_config()).ok()?, None)
+        } else if self.dir.is_secured() {
             let config = quorate_tls::client_config(&quorate_text::read_tidy(self.dir.ca()).ok()?).ok()?;
             (Client::over_tls(config).ok()?, quorate_text::read_tidy(self.dir.admin_token()).ok())
         } else {
@@ -31,6 +34,13 @@ impl Cluster {
             request = request.bearer_auth(token);
         }
         request.timeout(TIMEOUT).send().await.ok()?.error_for_status().ok()?.bytes().await.ok()
+    }
+
+    /// Returns the keys that a local detector shares with its server. It can check a token only with a quorum,
+    /// which may be waiting for the launch of that server.
+    fn keys_of_lfd(&self, name: Name) -> Option<Keyring> {
+        let Name::Lfd(_) = name else { return None };
+        Keyring::open(&self.dir.data(name.server())).ok().flatten()
     }
 
     async fn get<T: DeserializeOwned>(&self, name: Name, path: &str) -> Option<T> {
