@@ -1,4 +1,4 @@
-//! `quorate call` and `quorate query`, with the stock program against a user's service.
+//! `quorate call`, `quorate query` and other commands of the stock program, against a user's service.
 
 use quorate::{Context, QueryContext, Refusal, Server, Service, Tables, View};
 use quorate_harness::cli::quorate;
@@ -77,4 +77,23 @@ async fn a_service_without_schemas_can_be_listed_and_called() {
     }
     let listed = run("call call --json").await.expect(0).json();
     assert_eq!(listed["commands"][0]["fields"][1]["types"], json!(["integer"]));
+}
+
+#[tokio::test]
+async fn a_cluster_without_locks_lets_a_server_stop_without_a_permit() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let builder = |name: &str| Server::builder(name, dir.path().join(name)).service(Echo);
+    let bound = builder("S1").bind().await.expect("free ports");
+    bound.init_cluster().await.expect("a cluster");
+    let first = bound.start().await.expect("S1 starts");
+    let run = async |line: &str| quorate(format!("{line} --servers {}", first.url()).split(' ')).await.ok();
+    let join = async |name: &str| {
+        let bound = builder(name).join([first.peer()]).bind().await.expect("free ports");
+        let server = bound.start().await.expect("it joins");
+        until("it votes", async || run(&format!("cluster promote {name}")).await).await;
+        server
+    };
+    let _others = [join("S2").await, join("S3").await];
+    let answer = until("S3 may stop", async || run("cluster safe-to-stop S3 --reserve").await).await;
+    assert!(answer.stderr.contains("cannot store the permit"), "{}", answer.text());
 }

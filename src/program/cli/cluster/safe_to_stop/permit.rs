@@ -23,8 +23,9 @@ pub(super) enum Permit {
     Renewed,
     /// Another server has it, or a caller with another token.
     HeldBy(String),
-    /// The cluster stores nothing new. Restarts with more memory or disk must still be possible.
-    NoRoom,
+    /// The cluster cannot store a permit, for this reason. Restarts must still be possible: they bring more
+    /// memory, more disk or a newer program.
+    Unavailable(&'static str),
 }
 
 #[derive(Deserialize)]
@@ -33,6 +34,19 @@ struct Claim {
 }
 
 pub(super) async fn take(client: &Client, name: &str) -> Result<Permit, Error> {
+    try_take(client, name).await.or_else(|error| obstacle(&error).map(Permit::Unavailable).ok_or(error))
+}
+
+/// Returns why no caller can get a permit, if the error says so.
+fn obstacle(error: &Error) -> Option<&'static str> {
+    if error.is_refusal("state_full") || error.code() == Some(code::DISK_FULL) {
+        return Some("the cluster is full");
+    }
+    // A program with services of its own may lack them, and so does a cluster before version 3.
+    (error.code() == Some(code::UNKNOWN_SERVICE)).then_some("the cluster has no locks")
+}
+
+async fn try_take(client: &Client, name: &str) -> Result<Permit, Error> {
     let locks = client.locks();
     if let Some(holder) = locks.show(LOCK).await?.data.holders.pop() {
         // The status is newer than the age, so a slow answer cannot feign a restart.
@@ -56,7 +70,6 @@ pub(super) async fn take(client: &Client, name: &str) -> Result<Permit, Error> {
     match client.service::<Locks>().call::<Claim>(&Command::Acquire(acquire)).await {
         Ok(claim) => Ok(Permit::New { lease: claim.lease }),
         Err(error) if error.is_refusal("locked") => Ok(Permit::HeldBy("another server".to_owned())),
-        Err(error) if matches!(error.code(), Some("state_full" | code::DISK_FULL)) => Ok(Permit::NoRoom),
         Err(error) => Err(error),
     }
 }
@@ -85,8 +98,27 @@ fn has_started_within(status: &ClusterStatus, name: &str, time: Duration) -> boo
 mod tests {
     use quorate_api::cluster::MemberStatus;
     use quorate_api::status::ServerStatus;
+    use quorate_client::Refused;
 
     use super::*;
+
+    #[test]
+    fn a_full_state_is_known_by_the_refusal_of_its_error() {
+        let is_obstacle = |refusal: &str| {
+            let refused = Refused {
+                code: code::REFUSED.to_owned(),
+                refusal: Some(refusal.to_owned()),
+                detail: String::new(),
+                status: 507,
+                server: String::new(),
+                current: None,
+                oldest: None,
+                problem: serde_json::Value::Null,
+            };
+            obstacle(&Error::Refused(Box::new(refused))).is_some()
+        };
+        assert_eq!(["state_full", "locked"].map(is_obstacle), [true, false]);
+    }
 
     #[test]
     fn only_a_server_that_is_surely_younger_than_its_permit_has_restarted() {

@@ -65,7 +65,9 @@ impl<'a> Reservation<'a> {
                     "{other} has the permit to stop, and has not restarted yet"
                 )));
             }
-            Permit::NoRoom => Output::note("warning: the cluster is full, so it cannot store the permit"),
+            Permit::Unavailable(why) => {
+                Output::note(&format!("warning: {why}, so it cannot store the permit"))
+            }
             Permit::New { .. } | Permit::Renewed => {}
         }
         let answer = self.client.cluster().await.map(|status| judge(&status, self.name));
