@@ -164,6 +164,12 @@ async fn a_server_that_no_longer_serves_closes_the_connection_after_its_error() 
             ensure(reply.starts_with(code), reply)
         };
         cluster.until("the server refuses reads", is_refused).await;
+        for first in ["QUORATE OPEN", "SCRIPT LOAD return"] {
+            let mut starting = connect(&cluster, name).await;
+            let reply = starting.say(first).await;
+            assert!(reply.starts_with(code), "{first}: {reply}");
+            assert!(starting.reply().await.is_err(), "{first} leaves the connection open");
+        }
         assert_eq!(redis.say("PING").await, "+PONG");
         let reply = redis.say("INCR a").await;
         assert!(reply.starts_with(code), "{reply}");

@@ -32,11 +32,17 @@ impl Connection<'_> {
             "INFO" => info::info(port, self.endpoint, &user, arguments).await?,
             "QUORATE" => {
                 let open = SessionCommand::Open { name: None, ttl_ms: None };
-                port.pipeline.read_point_in_time(caller).await?;
-                Reply::Integer(port.pipeline.run_session(caller, open).await?.session.cast_signed())
+                let opened = match port.pipeline.read_point_in_time(caller).await {
+                    Ok(_) => port.pipeline.run_session(caller, open).await,
+                    Err(error) => Err(error),
+                };
+                Reply::Integer(self.note_outage(opened)?.session.cast_signed())
             }
             "ROLE" => info::role(port, mode)?,
-            "SCRIPT" => port.scripts.manage(caller, command.owned_words()).await?,
+            "SCRIPT" => {
+                let result = port.scripts.manage(caller, command.owned_words()).await;
+                self.note_outage(result)?
+            }
             "SENTINEL" => port.sentinel.answer(mode, arguments).await,
             "WAIT" | "WAITAOF" => wait::wait(&port.pipeline, caller, arguments).await?,
             name => Reply::error(format!("{name} is not supported")),
