@@ -218,6 +218,16 @@ fn a_wipe_keeps_the_quorum_of_a_stopped_cluster() {
 }
 
 #[test]
+fn a_wipe_does_not_count_a_wiped_server_until_it_votes_again() {
+    let (user, base) = (User::new(), Port::reserve_base());
+    user.dev(&format!("up 3 --base-port {}", base.number), 0);
+    for line in ["kill RM", "wipe S2", "start S2"] {
+        user.dev(line, 0);
+    }
+    says(&user.dev("wipe S3", 1), &["without S3 only S1 would have data"]);
+}
+
+#[test]
 fn a_failed_start_leaves_no_process() {
     let (user, base) = (User::new(), Port::reserve_base());
     let mut up = user.command(&user.program);

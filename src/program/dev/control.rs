@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
+use quorate_api::cluster::ClusterStatus;
 use quorate_api::paths;
+use quorate_storage::identity::Identity;
 use rustix::process::Signal;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -177,19 +179,32 @@ impl Cluster {
                 self.hint("down --clean")
             ));
         }
-        let voters = status.map_or_else(|| self.dir.servers(), |status| voters_in(&status));
+        let voters = status.as_ref().map_or_else(|| self.dir.servers(), voters_in);
+        let has_data = |voter: Name| {
+            self.dir.has_data(voter) && !status.as_ref().is_some_and(|status| self.has_learner(voter, status))
+        };
         let kept: Vec<Name> =
-            voters.iter().copied().filter(|voter| *voter != server && self.dir.has_data(*voter)).collect();
+            voters.iter().copied().filter(|voter| *voter != server && has_data(*voter)).collect();
         if !voters.contains(&server) || kept.len() * 2 > voters.len() {
             return Ok(());
         }
         fail(format!(
             "nothing was deleted: the voters are {}, and without {server} only {} would have data, which is \
-             not a majority. Start the wiped servers first; {} deletes the whole cluster",
+             not a majority. Start the wiped servers, and wait until they vote; {} deletes the whole cluster",
             listed(&voters),
             if kept.is_empty() { "none".to_owned() } else { listed(&kept) },
             self.hint("down --clean")
         ))
+    }
+
+    /// Whether the replica in the server's directory has no vote. After a wipe, the lost one still votes under
+    /// the same name until it is replaced.
+    fn has_learner(&self, server: Name, status: &ClusterStatus) -> bool {
+        let Ok(Some(identity)) = Identity::read(&self.dir.data(server)) else { return false };
+        status
+            .servers
+            .iter()
+            .any(|member| member.node_id == Some(identity.node_id) && member.voter == Some(false))
     }
 
     /// Judges a stopped cluster by the voters on its disks. Returns `None` if they cannot be read.
