@@ -60,9 +60,11 @@ impl Catalog {
             let mut start = if is_own { manifest.revision } else { 0 };
             let mut has_these_tokens = is_own || discarded == Discarded::StayRevoked || keeps_tokens(line);
             // A line that went back further never had the tokens that were created or rotated in between.
+            // Without the state at that fork, it may have had, and revoked, any of them.
             let mut shared = tokens.clone();
-            if let Some(fork) = self.fork_before(line, manifest) {
-                let inherited = self.tokens_at(fork, registry).await.unwrap_or_default();
+            if let Some(fork) = self.fork_before(line, manifest)
+                && let Some(inherited) = self.tokens_at(fork, registry).await
+            {
                 shared.retain(|name, hash| inherited.get(name) == Some(&*hash));
             }
             if (is_own || !shared.is_empty())

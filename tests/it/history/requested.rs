@@ -157,6 +157,17 @@ async fn a_token_that_was_revoked_between_two_restores_stays_revoked() {
 }
 
 #[tokio::test]
+async fn a_token_stays_revoked_after_the_backup_of_the_fork_has_expired() {
+    let cluster = rewound().await;
+    on_successor(&cluster, "token revoke early").await.expect(0);
+    on_successor(&cluster, "backup create backups").await.expect(0);
+    let identity = "--name T --data T --listen 127.0.0.1:1 --peer-listen 127.0.0.1:2";
+    let script =
+        format!(r#"rm -r "$(<first)"; quorate cluster restore "$(<second)" --keep-security {identity}"#);
+    sh(&cluster, &script).await.expect(0).says("the token early is left out");
+}
+
+#[tokio::test]
 async fn a_successor_that_has_revoked_all_its_inherited_tokens_keeps_them_revoked() {
     let cluster = rewound().await;
     let script = "quorate cluster restore \"$(<first)\" --keep-security --name T --data T --listen 127.0.0.1:1 \
