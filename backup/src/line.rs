@@ -120,6 +120,19 @@ impl Line {
         Some((entry.name.time_ms, error))
     }
 
+    /// Checks that [`Self::end`] is not too early because a read has failed.
+    ///
+    /// # Errors
+    /// [`LineageError::Unreadable`].
+    pub fn check_end_known(&self) -> Result<(), LineageError> {
+        match self.unread_end() {
+            Some((time_ms, error)) if self.parts.iter().all(|part| part.time_ms < time_ms) => {
+                Err(LineageError::Unreadable(format!("{error}. If it stays unreadable, move it away")))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// What can be restored, oldest first.
     pub fn spans(&self) -> Vec<Span> {
         let mut spans: Vec<Span> = Vec::new();

@@ -181,7 +181,12 @@ impl Backups {
                 ..known.clone()
             },
         };
-        let last_write = listing.line(&replaces.cluster_id).map_or(0, |line| line.end().time_ms);
+        let replaced = listing.line(&replaces.cluster_id);
+        if let Some(line) = replaced {
+            // With too early an end in the record, that line would pass for a rival for good.
+            line.check_end_known().map_err(|cause| failed(location.explain(cause)))?;
+        }
+        let last_write = replaced.map_or(0, |line| line.end().time_ms);
         if replaces.revision > known.revision
             && let Some(way_out) = doubt(&provenance, last_write, self.node.wall())
         {

@@ -139,6 +139,10 @@ async fn list(location: &Location, depth: Depth) -> Result<Option<Catalog>, Stri
 
 async fn target(catalog: &Catalog, at: Option<Moment>, is_clone: bool) -> Result<Target, RestoreError> {
     let origin = |Position { cluster_id, revision }| Origin { cluster_id, revision };
+    if !is_clone {
+        // A successor records the end for good, and looks for revoked tokens up to there.
+        catalog.lineage()?.head.check_end_known().map_err(|cause| catalog.location.explain(cause))?;
+    }
     Ok(Target {
         location: catalog.location.to_string(),
         is_clone,
@@ -332,5 +336,25 @@ mod tests {
         assert!(peer.find_target().await.unwrap_err().contains(&backup));
         fs::rename(backup, dir.path().join("latest")).unwrap();
         assert!(peer.find_target().await.unwrap_err().contains("latest"));
+    }
+
+    #[tokio::test]
+    async fn peers_do_not_go_back_in_time_while_the_newest_backup_is_unreadable() {
+        let dir = tempfile::tempdir().unwrap();
+        let location = Location::open(dir.path().to_str().unwrap(), &Credentials::default()).unwrap();
+        let upload = |revision| {
+            let manifest =
+                Manifest { cluster_id: "0f".repeat(16), revision, time_ms: revision, ..Manifest::default() };
+            Upload::new(&location, manifest)
+        };
+        upload(1).finish().await.unwrap();
+        let newest = upload(2).finish().await.unwrap().location;
+        let peer = PeerBackups::new(Some(location), None, Some(Moment::Revision(1)), Registry::default());
+        assert_eq!(peer.find_target().await.unwrap().unwrap().end.revision, 2);
+
+        let manifest = format!("{newest}/manifest.json");
+        fs::remove_file(&manifest).unwrap();
+        fs::create_dir(&manifest).unwrap();
+        assert!(peer.find_target().await.unwrap_err().contains(&newest));
     }
 }

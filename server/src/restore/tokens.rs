@@ -55,6 +55,7 @@ impl Catalog {
         let tokens = state.look(registry, |reader| reader.token_hashes())?;
         let mut ended = BTreeSet::new();
         for line in self.listing.descendants(&manifest.cluster_id) {
+            line.check_end_known().map_err(|cause| self.location.explain(cause))?;
             let history = History::unchecked(&self.location, line, None);
             let is_own = line.id == short_id(&manifest.cluster_id);
             let mut start = if is_own { manifest.revision } else { 0 };

@@ -180,6 +180,20 @@ async fn a_successor_that_has_revoked_all_its_inherited_tokens_keeps_them_revoke
 }
 
 #[tokio::test]
+async fn an_unreadable_backup_is_not_taken_for_a_missing_one() {
+    let cluster = rewound().await;
+    sh(&cluster, r#"it=$(<second)/manifest.json; mv "$it" hidden; mkdir "$it""#).await.expect(0);
+    let identity = "--name T --data T --listen 127.0.0.1:1 --peer-listen 127.0.0.1:2";
+    let restore = format!(r#"quorate cluster restore "$(<first)" --keep-security {identity}"#);
+    sh(&cluster, &restore).await.fails(1, "cannot be read");
+    let schedule = "backup schedule --every 1h --to backups";
+    on_successor(&cluster, schedule).await.fails(1, "cannot be read");
+
+    sh(&cluster, r#"it=$(<second)/manifest.json; rmdir "$it"; mv hidden "$it""#).await.expect(0);
+    on_successor(&cluster, schedule).await.expect(0);
+}
+
+#[tokio::test]
 async fn a_confirmed_successor_needs_no_schedule_to_continue_the_backups() {
     let cluster = rewound().await;
     on_successor(&cluster, "backup create backups").await.expect(0);
