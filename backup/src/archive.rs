@@ -30,8 +30,6 @@ const MAGIC: &[u8; 8] = b"QRARCH\x00\x01";
 pub const PART_BYTES: usize = 8 << 20;
 /// The largest part. Its last entry may be far larger than [`PART_BYTES`].
 const MAX_PART_BYTES: u64 = 128 << 20;
-/// S3's error code for an object that a lifecycle rule has moved to Glacier.
-pub(crate) const IN_COLD_STORAGE: &str = "InvalidObjectState";
 /// How many requests run at once.
 const REQUESTS: usize = 32;
 /// How many days are listed at once. The listing of a busy day takes about 4 MiB.
@@ -255,7 +253,7 @@ impl Archive {
                     Ok((before, after)) if !before.agree_with(&after) => return Ok(Some([furthest, part])),
                     // A replay reports damage if it needs that part.
                     Ok(_) | Err(BackupError::Damaged { .. }) => {}
-                    Err(BackupError::Store { cause, .. }) if cause.contains(IN_COLD_STORAGE) => {}
+                    Err(error) if error.is_in_cold_storage() => {}
                     Err(error) => return Err(error),
                 }
             }

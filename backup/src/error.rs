@@ -58,6 +58,13 @@ pub enum BackupError {
     Local(#[from] io::Error),
 }
 
+impl BackupError {
+    /// Whether the object exists, but a lifecycle rule of S3 has moved it to Glacier.
+    pub fn is_in_cold_storage(&self) -> bool {
+        matches!(self, Self::Store { cause, .. } if cause.contains("InvalidObjectState"))
+    }
+}
+
 /// Why a listing has no newest state. Each message continues the name of the location.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LineageError {

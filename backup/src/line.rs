@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use crate::archive::{IN_COLD_STORAGE, Part};
+use crate::archive::Part;
 use crate::catalog::{Entry, Stored};
 use crate::error::{BackupError, LineageError};
 use crate::format::{Ancestry, Point, Takeover};
@@ -114,7 +114,8 @@ impl Line {
     /// The time and the error of a backup that may lie beyond [`Self::end`], if a later read may succeed.
     pub fn unread_end(&self) -> Option<(u64, &BackupError)> {
         let (entry, error) = self.unreadable.iter().rfind(|(entry, error)| {
-            matches!(error, BackupError::Store { cause, .. } if !cause.contains(IN_COLD_STORAGE))
+            matches!(error, BackupError::Store { .. })
+                && !error.is_in_cold_storage()
                 && self.backups.last().is_none_or(|last| entry.may_follow(last))
         })?;
         Some((entry.name.time_ms, error))

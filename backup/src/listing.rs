@@ -101,7 +101,11 @@ impl Location {
         for folder in &folders {
             let cluster_after = |prefix| folder.strip_prefix(prefix).filter(|id| is_short_id(id));
             if let Some(id) = cluster_after(PREFIX) {
-                listing.line_mut(id).takeover = self.takeover(id).await?;
+                listing.line_mut(id).takeover = match self.takeover(id).await {
+                    // The backups still name their parent.
+                    Err(error) if error.is_in_cold_storage() => None,
+                    read => read?,
+                };
             } else if let Some(id) = cluster_after(archive::PREFIX) {
                 let line = listing.line_mut(id);
                 let archive = Archive::new(self, line.cluster_id());

@@ -222,3 +222,17 @@ async fn overlapping_parts_in_cold_storage_do_not_fail_a_listing() {
         assert_eq!(archive.find_conflict(&parts).await.is_ok(), is_listed, "{code}");
     }
 }
+
+#[tokio::test]
+async fn a_record_in_cold_storage_does_not_fail_a_restore() {
+    for (code, is_restored) in [("InvalidObjectState", true), ("AccessDenied", false)] {
+        let mock = Mock::start(None, move |request| {
+            if request.ends_with("takeover.json") { Fate::Forbidden(code) } else { Fate::Answered }
+        });
+        let record = format!("/bucket/x/lineage-{CLUSTER:.12}/takeover.json");
+        mock.objects.lock().unwrap().insert(record, Vec::new());
+        let to = open(&mock.url, &[]).unwrap();
+        write(&to, 1, b"rows").await;
+        assert_eq!(fetch(&to).await.is_ok(), is_restored, "{code}");
+    }
+}

@@ -153,8 +153,10 @@ impl Backups {
         let fork = provenance.fork.as_ref();
         let is_successor = fork.is_none_or(|fork| fork.role == Role::Successor) || provenance.is_confirmed();
         let Some(parent) = ancestry.parent.clone().filter(|_| is_successor) else { return Ok(None) };
-        if location.takeover(cluster_id).await.map_err(failed)?.is_some() {
-            return Ok(None);
+        match location.takeover(cluster_id).await {
+            Ok(None) => {}
+            Err(error) if !error.is_in_cold_storage() => return Err(failed(error)),
+            _ => return Ok(None),
         }
         let known = fork.map_or(parent.clone(), |fork| Position {
             cluster_id: fork.original.clone(),
