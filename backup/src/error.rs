@@ -63,6 +63,12 @@ impl BackupError {
     pub fn is_in_cold_storage(&self) -> bool {
         matches!(self, Self::Store { cause, .. } if cause.contains("InvalidObjectState"))
     }
+
+    /// Whether a request has failed for another reason than a refusal, so that a retry may succeed.
+    pub(crate) fn is_transient(&self) -> bool {
+        let refusals = ["Permission denied", "403 Forbidden"];
+        matches!(self, Self::Store { cause, .. } if !refusals.iter().any(|text| cause.contains(*text)))
+    }
 }
 
 /// Why a listing has no newest state. Each message continues the name of the location.

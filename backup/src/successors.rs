@@ -1,6 +1,6 @@
 //! Finds the clusters that have taken the place of a given one, with few requests.
 
-use crate::error::BackupError;
+use crate::error::{BackupError, LineageError};
 use crate::format::{is_short_id, parse_name, short_id};
 use crate::lineage::Successor;
 use crate::listing::{Depth, ManifestCache, PREFIX};
@@ -37,7 +37,8 @@ impl Location {
     /// Returns the successors of the cluster for which the folders were listed.
     ///
     /// # Errors
-    /// If that cluster's archive cannot be listed. No object of another cluster makes this fail.
+    /// If that cluster's archive cannot be listed, or a transient error may hide a successor. No damaged or
+    /// forbidden object of another cluster makes this fail.
     pub async fn successors(&self, folders: &Folders) -> Result<Vec<Successor>, BackupError> {
         if folders.foreign.is_empty() {
             return Ok(Vec::new());
@@ -46,13 +47,31 @@ impl Location {
             folders.foreign.iter().cloned().partition(|name| name.starts_with(PREFIX));
         others.extend_from_slice(&folders.own);
         let mut listing = self.read_folders(others, Depth::Recent, &ManifestCache::default()).await?;
-        for record in records {
+        let mut unread = Vec::new();
+        for record in &records {
             let id = record.trim_start_matches(PREFIX);
-            // Without the record, the backups still name their parent.
-            listing.line_mut(id).takeover = self.takeover(id).await.unwrap_or_default();
+            match self.takeover(id).await {
+                Ok(takeover) => listing.line_mut(id).takeover = takeover,
+                Err(error) if error.is_transient() => return Err(error),
+                // The backups still name their parent.
+                Err(_) => unread.push(id),
+            }
+        }
+        for line in listing.lines().filter(|line| line.id != short_id(&folders.cluster_id)) {
+            if line.takeover.is_none()
+                && line.backups.is_empty()
+                && let Some((_, error)) = line.unreadable.iter().find(|(_, error)| error.is_transient())
+            {
+                return Err(self.explain(LineageError::Unreadable(error.to_string())));
+            }
         }
         // A successor still names a cluster whose objects were deleted.
-        listing.line_mut(&folders.cluster_id);
-        Ok(listing.successors_of(&folders.cluster_id))
+        let last_write = listing.line_mut(&folders.cluster_id).end().time_ms;
+        let mut successors = listing.successors_of(&folders.cluster_id);
+        for successor in successors.iter_mut().filter(|it| unread.contains(&it.id.as_str())) {
+            // It may have gone back in time, so revisions beyond its fork are no sign of life.
+            successor.is_contested &= successor.begun_ms <= last_write;
+        }
+        Ok(successors)
     }
 }

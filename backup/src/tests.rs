@@ -10,8 +10,8 @@ use quorate_api::backup::Manifest;
 
 use crate::format::{self, BLOCK_BYTES, Block, Contents};
 use crate::{
-    Archive, BackupError, Credentials, Depth, Entries, FORMAT, LineageError, Location, ManifestCache, Part,
-    Point, Upload,
+    Ancestry, Archive, BackupError, Credentials, Depth, Entries, FORMAT, LineageError, Location,
+    ManifestCache, Part, Point, Position, Upload,
 };
 
 const CLUSTER: &str = "0123456789abcdef0123456789abcdef";
@@ -235,4 +235,36 @@ async fn a_pruned_foreign_object_is_recognised_by_a_later_backup_that_does_not_n
         Upload::new(&to, manifest).with_conflicts(conflicts).finish().await.unwrap();
         assert_eq!(to.objects_of(CLUSTER).await.unwrap().has_history_of(foreign), is_foreign, "{revision}");
     }
+}
+
+#[tokio::test]
+async fn a_failed_read_neither_hides_nor_contests_a_successor() {
+    let (_dir, to) = destination();
+    let upload = |id: &str, revision, time_ms| {
+        Upload::new(&to, Manifest { cluster_id: id.to_owned(), revision, time_ms, ..Manifest::default() })
+    };
+    let contested = async || {
+        let found = to.successors(&to.folders_for(CLUSTER).await.unwrap()).await;
+        found.ok().map(|all| Vec::from_iter(all.iter().map(|it| it.is_contested)))
+    };
+    upload(CLUSTER, 9, 1_000).finish().await.unwrap();
+    let next = "f".repeat(32);
+    let fork = Position { cluster_id: CLUSTER.to_owned(), revision: 5 };
+    let ancestry = Ancestry { parent: Some(fork), copy_of: None };
+    let backup = upload(&next, 100, 2_000).of_cluster(None, Some(ancestry)).finish().await.unwrap();
+
+    // A directory in a file's place fails even for root.
+    let record = format!("{to}/lineage-{next:.12}/takeover.json");
+    fs::create_dir_all(&record).unwrap();
+    assert_eq!(contested().await, None);
+    fs::remove_dir(&record).unwrap();
+    fs::write(&record, "damaged").unwrap();
+    assert_eq!(contested().await, Some(vec![false]));
+    upload(CLUSTER, 10, 3_000).finish().await.unwrap();
+    assert_eq!(contested().await, Some(vec![true]));
+
+    let manifest = format!("{}/manifest.json", backup.location);
+    fs::remove_file(&manifest).unwrap();
+    fs::create_dir(&manifest).unwrap();
+    assert_eq!(contested().await, None);
 }

@@ -236,3 +236,16 @@ async fn a_record_in_cold_storage_does_not_fail_a_restore() {
         assert_eq!(fetch(&to).await.is_ok(), is_restored, "{code}");
     }
 }
+
+#[tokio::test]
+async fn a_forbidden_record_does_not_fail_the_search_for_successors() {
+    let mock = Mock::start(None, |request| {
+        if request.ends_with("takeover.json") { Fate::Forbidden("AccessDenied") } else { Fate::Answered }
+    });
+    mock.objects
+        .lock()
+        .unwrap()
+        .insert("/bucket/x/lineage-ffffffffffff/takeover.json".to_owned(), Vec::new());
+    let to = open(&mock.url, &[]).unwrap();
+    assert!(to.successors(&to.folders_for(CLUSTER).await.unwrap()).await.unwrap().is_empty());
+}
