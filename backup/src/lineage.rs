@@ -37,7 +37,7 @@ pub struct Successor {
     pub id: String,
     /// When it made that claim, in milliseconds since 1970.
     pub begun_ms: u64,
-    /// Whether the other cluster has written more than it took over.
+    /// Whether the other cluster has written since.
     pub is_contested: bool,
 }
 
@@ -88,10 +88,12 @@ impl Listing {
     /// The clusters that claim to replace this one directly. Its copies do not.
     pub(crate) fn successors_of(&self, cluster_id: &str) -> Vec<Successor> {
         let successor = |line: &Line| {
-            let (replaced, is_contested) = self.claim_of(line)?;
+            let (replaced, has_grown) = self.claim_of(line)?;
             let claimed = line.takeover.as_ref().and_then(|takeover| takeover.time_ms);
             // Its clock may be behind, but it has read what it replaces.
             let begun_ms = claimed.unwrap_or_else(|| line.start().time_ms).max(replaced.end().time_ms);
+            // Only a record tells new revisions from those that a successor has discarded.
+            let is_contested = has_grown && (line.takeover.is_some() || begun_ms <= replaced.end().time_ms);
             (replaced.id == short_id(cluster_id)).then(|| Successor {
                 id: line.id.clone(),
                 begun_ms,

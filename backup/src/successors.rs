@@ -47,14 +47,13 @@ impl Location {
             folders.foreign.iter().cloned().partition(|name| name.starts_with(PREFIX));
         others.extend_from_slice(&folders.own);
         let mut listing = self.read_folders(others, Depth::Recent, &ManifestCache::default()).await?;
-        let mut unread = Vec::new();
         for record in &records {
             let id = record.trim_start_matches(PREFIX);
             match self.takeover(id).await {
                 Ok(takeover) => listing.line_mut(id).takeover = takeover,
                 Err(error) if error.is_transient() => return Err(error),
                 // The backups still name their parent.
-                Err(_) => unread.push(id),
+                Err(_) => {}
             }
         }
         for line in listing.lines().filter(|line| line.id != short_id(&folders.cluster_id)) {
@@ -66,12 +65,7 @@ impl Location {
             }
         }
         // A successor still names a cluster whose objects were deleted.
-        let last_write = listing.line_mut(&folders.cluster_id).end().time_ms;
-        let mut successors = listing.successors_of(&folders.cluster_id);
-        for successor in successors.iter_mut().filter(|it| unread.contains(&it.id.as_str())) {
-            // It may have gone back in time, so revisions beyond its fork are no sign of life.
-            successor.is_contested &= successor.begun_ms <= last_write;
-        }
-        Ok(successors)
+        listing.line_mut(&folders.cluster_id);
+        Ok(listing.successors_of(&folders.cluster_id))
     }
 }

@@ -222,3 +222,14 @@ fn the_fields_of_a_takeover_never_change() {
     let takeover: Takeover = format::decode(format::encode(&stored).unwrap().as_bytes()).unwrap();
     assert_eq!(serde_json::json!(takeover), stored);
 }
+
+#[test]
+fn discarded_revisions_do_not_contest_a_successor_without_a_record() {
+    let mut world = World::after(&[Step::Archive(5)], false);
+    let old = world.now.clone();
+    let ancestry = Ancestry { parent: Some(world.backups[0].clone()), copy_of: None };
+    world.back_up(world.new_cluster(), Some(ancestry));
+    assert!(!world.listing.successors_of(&old.cluster_id)[0].is_contested);
+    world.archive(&old, 1);
+    assert!(world.listing.successors_of(&old.cluster_id)[0].is_contested);
+}
