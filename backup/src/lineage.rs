@@ -100,7 +100,19 @@ impl Listing {
                 is_contested,
             })
         };
-        self.lines().filter(|line| !self.is_beside_original(line)).filter_map(successor).collect()
+        // A restore passes over a cluster that has only its record here, and replaces the same line again.
+        let own = self.line(cluster_id).filter(|own| !own.has_data()).and_then(|own| own.takeover.as_ref());
+        let repetition = |line: &Line| {
+            let (own, other) = own.zip(line.takeover.as_ref())?;
+            let begun_ms = other.time_ms?;
+            (other.replaces == own.replaces && begun_ms > own.time_ms?).then(|| Successor {
+                id: line.id.clone(),
+                begun_ms,
+                is_contested: false,
+            })
+        };
+        let lines = self.lines().filter(|line| !self.is_beside_original(line));
+        lines.filter_map(|line| successor(line).or_else(|| repetition(line))).collect()
     }
 
     /// The highest revision that any cluster here is known to have used.

@@ -47,8 +47,10 @@ impl Location {
             folders.foreign.iter().cloned().partition(|name| name.starts_with(PREFIX));
         others.extend_from_slice(&folders.own);
         let mut listing = self.read_folders(others, Depth::Recent, &ManifestCache::default()).await?;
-        for record in &records {
-            let id = record.trim_start_matches(PREFIX);
+        let own = (!records.is_empty()).then(|| short_id(&folders.cluster_id));
+        let mut ids = Vec::from_iter(records.iter().map(|record| record.trim_start_matches(PREFIX)));
+        ids.extend(own);
+        for id in ids {
             match self.takeover(id).await {
                 Ok(takeover) => listing.line_mut(id).takeover = takeover,
                 Err(error) if error.is_transient() => return Err(error),

@@ -11,7 +11,7 @@ use quorate_api::backup::Manifest;
 use crate::format::{self, BLOCK_BYTES, Block, Contents};
 use crate::{
     Ancestry, Archive, BackupError, Credentials, Depth, Entries, FORMAT, LineageError, Location,
-    ManifestCache, Part, Point, Position, Upload,
+    ManifestCache, Part, Point, Position, Takeover, Upload,
 };
 
 const CLUSTER: &str = "0123456789abcdef0123456789abcdef";
@@ -267,4 +267,27 @@ async fn a_failed_read_neither_hides_nor_contests_a_successor() {
     fs::remove_file(&manifest).unwrap();
     fs::create_dir(&manifest).unwrap();
     assert_eq!(contested().await, None);
+}
+
+#[tokio::test]
+async fn a_second_restore_succeeds_a_cluster_that_has_no_backup_yet() {
+    let (_dir, to) = destination();
+    let at = |id: &str| Position { cluster_id: id.to_owned(), revision: 0 };
+    let count = async |id: &str| to.successors(&to.folders_for(id).await.unwrap()).await.unwrap().len();
+    let second = "f".repeat(32);
+    for (id, time_ms) in [(CLUSTER, 1), (second.as_str(), 2)] {
+        let takeover = Takeover {
+            successor: at(id),
+            ancestry: Ancestry::default(),
+            replaces: at(&"a".repeat(32)),
+            at: None,
+            keeps_tokens: true,
+            time_ms: Some(time_ms),
+        };
+        to.record(&takeover).await.unwrap();
+    }
+    assert_eq!(count(CLUSTER).await, 1);
+    assert_eq!(count(second.as_str()).await, 0);
+    write(&to, 1, b"a sign of life").await;
+    assert_eq!(count(CLUSTER).await, 0);
 }
