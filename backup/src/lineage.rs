@@ -86,7 +86,7 @@ impl Listing {
     }
 
     /// The clusters that claim to replace this one directly. Its copies do not.
-    pub(crate) fn successors_of(&self, cluster_id: &str) -> Vec<Successor> {
+    pub fn successors_of(&self, cluster_id: &str) -> Vec<Successor> {
         let successor = |line: &Line| {
             let (replaced, has_grown) = self.claim_of(line)?;
             let claimed = line.takeover.as_ref().and_then(|takeover| takeover.time_ms);

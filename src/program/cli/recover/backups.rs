@@ -42,10 +42,15 @@ impl Comparison {
             let comparing = timeout(READ_LIMIT, has_all_writes(&survivor.tail, &location, lineage.head));
             comparing.await.unwrap_or_else(|_| Err(location.timed_out(READ_LIMIT)))
         };
+        // The lineage leaves out a successor that has no backup yet.
+        let successors = listing.successors_of(&survivor.cluster_id);
+        let recorded = successors.into_iter().find(|it| !it.is_contested && it.begun_ms >= survivor.time_ms);
         Ok(if !lineage.includes(&survivor.cluster_id) {
             Self::NoBackup
         } else if newest.cluster_id != survivor.cluster_id {
             Self::Replaced { by: newest.cluster_id }
+        } else if let Some(successor) = recorded {
+            Self::Replaced { by: successor.id }
         } else if newest.revision > survivor.revision
             || newest.revision > survivor.tail.committed() && !has_writes.await?
         {
@@ -98,7 +103,7 @@ async fn has_all_writes(tail: &Tail, location: &Location, line: &Line) -> Result
 mod tests {
     use bytes::Bytes;
     use quorate_api::backup::Manifest;
-    use quorate_backup::{Entries, Part, Upload};
+    use quorate_backup::{Ancestry, Entries, Part, Position, Takeover, Upload};
     use quorate_machine::delta::{Command, encode_entry};
     use quorate_server::restore::scratch;
     use quorate_storage::raft_types::{Deltas, Entry, Payload, log_id};
@@ -148,6 +153,27 @@ mod tests {
             back_up(to, term, time_ms).await;
             assert_eq!(is_further(to, 21).await, term == 2, "{term}, {time_ms}");
             assert!(!is_further(to, 24).await);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_successor_without_a_backup_counts_unless_the_survivor_has_written_since() {
+        let dir = scratch().unwrap();
+        let to = dir.path().to_str().unwrap();
+        back_up(to, 1, 3_000).await;
+        let takeover = Takeover {
+            successor: Position { cluster_id: "f".repeat(32), revision: 100 },
+            ancestry: Ancestry::default(),
+            replaces: Position { cluster_id: CLUSTER.to_owned(), revision: 24 },
+            at: None,
+            keeps_tokens: true,
+            time_ms: Some(5_000),
+        };
+        source::location(to).unwrap().record(&takeover).await.unwrap();
+        for (time_ms, is_replaced) in [(4_000, true), (6_000, false)] {
+            let survivor = Survivor { cluster_id: CLUSTER.to_owned(), time_ms, ..Survivor::default() };
+            let comparison = Comparison::of(&survivor, to).await.unwrap();
+            assert_eq!(matches!(comparison, Comparison::Replaced { .. }), is_replaced, "{time_ms}");
         }
     }
 
