@@ -89,6 +89,13 @@ async fn a_reservation_does_not_wait_where_that_cannot_help() {
     first.admin(&format!("{impossible} --best-effort")).await.expect(0).complains(&["cannot resize"]);
 }
 
+/// The chart runs this before the rollback that brings its Secret back.
+#[tokio::test]
+async fn a_resize_with_best_effort_passes_without_its_secret() {
+    let resize = "cluster resize 3 --best-effort --secret-file /nonexistent/secret --servers 127.0.0.1:1";
+    cli::quorate(resize.split(' ')).await.expect(0).complains(&["warning", "/nonexistent/secret"]);
+}
+
 /// Bare servers have no manager that would finish the change.
 #[tokio::test]
 async fn a_voter_waits_while_the_cluster_shrinks() {

@@ -45,4 +45,6 @@ spec:
           volumeMounts:
             - {name: secret, mountPath: /etc/quorate, readOnly: true}
       volumes: {{- include "quorate.secretVolume" .root | nindent 8 }}
+            {{- /* It runs before Helm creates the chart's Secret, which a failed upgrade may have deleted. */}}
+            optional: {{ has "--best-effort" .args }}
 {{- end }}

@@ -290,7 +290,7 @@ pub(crate) fn run(
             return safe_to_stop::run(flags, &arguments.connect.resolve(&config()?)?);
         }
         ClusterAction::Resize(flags) => {
-            resize::run(&flags, &arguments.connect.resolve_with(&config()?, CHANGE_TIMEOUT)?)?;
+            resize::run(&flags, arguments.connect.resolve_with(&config()?, CHANGE_TIMEOUT))?;
         }
         ClusterAction::Status { watch: true } => {
             live::run(&arguments.connect.resolve(&config()?)?, watch::run)?

@@ -140,15 +140,20 @@ fn is_known(status: &DetailedStatus, name: &str) -> bool {
         || status.absent.iter().any(|server| server.name == name)
 }
 
-pub(super) fn run(flags: &Flags, connection: &Connection) -> Result<(), CliError> {
-    let client = connection.builder().build()?;
-    let status = match runtime()?.block_on(resize(&client, flags, connection)) {
+/// With `--best-effort`, a secret that cannot be read is only a warning too.
+pub(super) fn run(flags: &Flags, connection: Result<Connection, CliError>) -> Result<(), CliError> {
+    match connection.and_then(|connection| resize_and_print(flags, &connection)) {
         Err(error) if flags.best_effort => {
             Output::note(&format!("warning: {}", error.message));
-            return Ok(());
+            Ok(())
         }
-        resized => resized?,
-    };
+        result => result,
+    }
+}
+
+fn resize_and_print(flags: &Flags, connection: &Connection) -> Result<(), CliError> {
+    let client = connection.builder().build()?;
+    let status = runtime()?.block_on(resize(&client, flags, connection))?;
     for name in flags.drain.iter().filter(|name| !is_known(&status, name)) {
         Output::note(&format!("warning: no member is called {}", whole(redact(name).to_string())));
     }

@@ -43,6 +43,7 @@ pub(super) async fn check(api: &Api) {
     ok!("only a change of the number of nodes has jobs, and a failed one is repeated");
 
     assert!(hooks.contains(r#"resources: {"limits""#), "a ResourceQuota would refuse the jobs: {hooks}");
+    assert!(hooks.contains("optional: true"), "a missing Secret would block the rollback: {hooks}");
     api.run("helm get hooks quorate").await.expect(0).says("post-install,post-upgrade,post-rollback");
     let synced = api.run("helm template least $CHART --set secret.existing=given,argocd=true").await;
     synced.expect(0).says("argocd.argoproj.io/hook: Sync").says("--retire=least-quorate-3,");
