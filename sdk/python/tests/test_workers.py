@@ -571,7 +571,8 @@ def test_an_interrupted_attempt_restarts_with_its_token(client, name, concurrenc
     assert client.counter(name).get() == len(runs) - 1
 
 
-def test_a_fenced_worker_returns_its_job_with_its_progress(client, name):
+@pytest.mark.parametrize("concurrency", [1, 2])
+def test_a_fenced_worker_returns_its_job_with_its_progress(client, name, concurrency):
     def handler(job):
         lock.release()
         job.progress("half")
@@ -579,7 +580,7 @@ def test_a_fenced_worker_returns_its_job_with_its_progress(client, name):
 
     number = client.queue(name).submit("x")
     with client.lock(name, ttl=600) as lock, pytest.raises(quorate.RefusedError):
-        lock.client.queue(name).worker(handler, lease=9, concurrency=2).run()
+        lock.client.queue(name).worker(handler, lease=9, concurrency=concurrency).run()
     until(lambda: client.queue(name).job(number)["progress"] == "half")
 
 

@@ -230,6 +230,8 @@ class Member:
         """Reports a handler's result or failure, unless its job is lost. If that ends the worker, `next` raises."""
         held = self._jobs.get(job.token)
         if held and held.may_report():
+            if self._error and job._is_void:
+                return  # It stays listed, so that `leave` returns it with its progress.
             # Before cluster version 5, the next claim returns the same attempt.
             if job._has_seen_loss and job._lost_at is None and not held.link.is_single:
                 log.warning("job lost: %d: its lease could not be renewed; it restarts if possible", job.id)
