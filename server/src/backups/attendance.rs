@@ -42,6 +42,8 @@ struct Watched {
     blind: BTreeMap<Millis, Millis>,
     /// The successor that has stopped this server. Otherwise a supervisor would retry until a listing fails.
     replaced_by: Option<String>,
+    /// The inode of the directory that had this successor. Another one may be a mount point without its volume.
+    inode: Option<u64>,
 }
 
 impl Attendance {
@@ -99,11 +101,14 @@ impl Attendance {
     pub(super) fn note_successors(
         &mut self,
         location: &str,
+        inode: Option<u64>,
         successors: &[Successor],
         started: Option<Millis>,
     ) {
         let Some(watched) = self.locations.get_mut(location) else { return };
-        watched.replaced_by = None;
+        if watched.inode == inode {
+            watched.replaced_by = None;
+        }
         for Successor { id, begun_ms, is_contested } in successors {
             let has_run = *begun_ms < watched.since
                 || started.is_some_and(|started| started <= *begun_ms)
@@ -112,6 +117,7 @@ impl Attendance {
                 self.outlived.insert(id.clone());
             } else if !self.outlived.contains(id) {
                 watched.replaced_by = Some(id.clone());
+                watched.inode = inode;
             }
         }
     }
@@ -172,7 +178,7 @@ mod tests {
             attendance.note_blind(FROM, 200, 300);
             // The next start agrees.
             for started in [started, None] {
-                attendance.note_successors(FROM, &[successor(begun_ms)], started);
+                attendance.note_successors(FROM, None, &[successor(begun_ms)], started);
                 assert_eq!(attendance.replacement().is_some(), stops, "{case}");
             }
         }
@@ -190,7 +196,7 @@ mod tests {
         for (begun_ms, stops) in [(20_000, false), (40_000, true)] {
             let mut attendance = Attendance::load(&Os, data.path(), "own");
             attendance.watch(Some(FROM));
-            attendance.note_successors(FROM, &[successor(begun_ms)], None);
+            attendance.note_successors(FROM, None, &[successor(begun_ms)], None);
             assert_eq!(attendance.replacement().is_some(), stops, "{begun_ms}");
         }
     }
@@ -198,9 +204,9 @@ mod tests {
     #[test]
     fn a_member_that_was_down_returns_when_its_cluster_has_written_again() {
         let mut attendance = member();
-        attendance.note_successors(FROM, &[successor(200)], None);
+        attendance.note_successors(FROM, None, &[successor(200)], None);
         assert_eq!(attendance.replacement(), Some((FROM, "next")));
-        attendance.note_successors(FROM, &[Successor { is_contested: true, ..successor(200) }], None);
+        attendance.note_successors(FROM, None, &[Successor { is_contested: true, ..successor(200) }], None);
         assert_eq!(attendance.replacement(), None);
     }
 
@@ -210,7 +216,7 @@ mod tests {
             let mut attendance = member();
             attendance.note_schedule(Some("/other".to_owned()), 300);
             attendance.watch(None);
-            attendance.note_successors("/other", &[successor(begun_ms)], None);
+            attendance.note_successors("/other", None, &[successor(begun_ms)], None);
             assert_eq!(attendance.replacement().is_some(), stops);
             attendance.note_schedule(None, 500);
             attendance.watch(None);

@@ -58,8 +58,7 @@ pub(crate) async fn check_not_replaced(
     attendance.watch(restore_from);
     for text in attendance.locations() {
         match read_at_start(&text, credentials, &identity.cluster_id).await {
-            Ok(Some(successors)) => attendance.note_successors(&text, &successors, None),
-            Ok(None) => {}
+            Ok((inode, successors)) => attendance.note_successors(&text, inode, &successors, None),
             Err(problem) => {
                 let error = problem.detail();
                 tracing::warn!(error, "cannot check whether a restore has replaced this cluster");
@@ -72,19 +71,22 @@ pub(crate) async fn check_not_replaced(
     reason_to_stop(&attendance, data).map_or(Ok(()), |cause| Err(DiskError::Unusable(cause)))
 }
 
-/// Returns `None` for an empty location. That proves nothing, because its volume may not be mounted.
+/// Returns the inode of the location, and the successors there.
 async fn read_at_start(
     text: &str,
     credentials: &Credentials,
     cluster_id: &str,
-) -> Result<Option<Vec<Successor>>, ErrorResponse> {
+) -> Result<(Option<u64>, Vec<Successor>), ErrorResponse> {
     let location = Location::open(text, credentials).map_err(failed)?;
-    let folders =
-        limited(ANSWER_LIMIT, &location, location.folders_for(cluster_id)).await?.map_err(failed)?;
-    if folders.own.is_empty() && folders.foreign.is_empty() {
-        return Ok(None);
-    }
-    limited(START_LIMIT, &location, location.successors(&folders)).await?.map(Some).map_err(failed)
+    let answering = async { (inode(&location).await, location.folders_for(cluster_id).await) };
+    let (inode, folders) = limited(ANSWER_LIMIT, &location, answering).await?;
+    let folders = folders.map_err(failed)?;
+    Ok((inode, limited(START_LIMIT, &location, location.successors(&folders)).await?.map_err(failed)?))
+}
+
+/// Unlike the number of its device, the inode of a directory outlasts a reboot.
+async fn inode(location: &Location) -> Option<u64> {
+    location.identity().await.map(|(_, inode)| inode)
 }
 
 fn reason_to_stop(attendance: &Attendance, data: &Path) -> Option<String> {
@@ -93,7 +95,7 @@ fn reason_to_stop(attendance: &Attendance, data: &Path) -> Option<String> {
         "while this server was down, its cluster was restored as cluster {successor}. Both would accept writes, so \
          this server stops. If that was a rehearsal, or to return to these disks, stop that cluster for good, and \
          move the folders with its id out of {location}. If it has taken over, move {} away to join it; that \
-         directory may have writes that the backups lack. If the location is empty or lost, delete {} to start",
+         directory may have writes that the backups lack. If the location is lost or was replaced, delete {} to start",
         data.display(),
         Attendance::file(data).display()
     ))
@@ -189,11 +191,12 @@ impl Backups {
         location: &Location,
         successors: &[Successor],
     ) -> Result<(), ErrorResponse> {
+        let inode = limited(PROBE_LIMIT, location, inode(location)).await?;
         let judging = self.attend(|attendance| {
             // Only a start lifts a verdict.
             for text in attendance.locations() {
                 if location.is_named_by(&text) && attendance.replacement().is_none() {
-                    attendance.note_successors(&text, successors, Some(self.start_time()));
+                    attendance.note_successors(&text, inode, successors, Some(self.start_time()));
                 }
             }
             reason_to_stop(attendance, self.node.state().dir())

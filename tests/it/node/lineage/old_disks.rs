@@ -39,18 +39,20 @@ async fn an_old_disk_does_not_start_beside_its_successor() {
     let flags = ["--name", "S1", "--peers", &peers, "--confirm-move", &peers];
     cli::run(command(&site.cluster, "S2", &flags)).await.fails(1, &successor[..12]);
     site.lose_disk().await;
-    // At the end, the location looks like a mount point without its volume.
-    let away = site.cluster.dir().join("away");
-    for id in [&original, &successor] {
-        fs::create_dir_all(away.join(id)).unwrap();
-        for folder in site.folders(&id[..12]) {
-            fs::rename(&folder, away.join(id).join(folder.file_name().unwrap())).unwrap();
-        }
-        cli::run(command(&site.cluster, "S2", &flags)).await.fails(1, &successor[..12]);
+    // These disks may have written to the bare mount point.
+    let volume = site.cluster.dir().join("volume");
+    let own = site.folders(&original[..12]);
+    fs::rename(&site.backups, &volume).unwrap();
+    fs::create_dir(&site.backups).unwrap();
+    for folder in own {
+        fs::rename(volume.join(folder.file_name().unwrap()), folder).unwrap();
     }
-
+    cli::run(command(&site.cluster, "S2", &flags)).await.fails(1, &successor[..12]);
     fs::remove_dir_all(&site.backups).unwrap();
-    fs::rename(away.join(&original), &site.backups).unwrap();
+    fs::rename(volume, &site.backups).unwrap();
+    cli::run(command(&site.cluster, "S2", &flags)).await.fails(1, &successor[..12]);
+
+    site.folders(&successor[..12]).iter().for_each(|folder| fs::remove_dir_all(folder).unwrap());
     start(&site.cluster, &["S2"], &flags);
     old.soon("health --ready").await;
 }
