@@ -93,7 +93,8 @@ fn reason_to_stop(attendance: &Attendance, data: &Path) -> Option<String> {
     let (location, successor) = attendance.replacement()?;
     Some(format!(
         "while this server was down, its cluster was restored as cluster {successor}. Both would accept writes, so \
-         this server stops. If that was a rehearsal, or to return to these disks, stop that cluster for good, and \
+         this server stops. If the other members still serve, run `quorate backup create {location}` on one of \
+         them. If that was a rehearsal, or to return to these disks, stop that cluster for good, and \
          move the folders with its id out of {location}. If it has taken over, move {} away to join it; that \
          directory may have writes that the backups lack. If the location is lost or was replaced, delete {} to start",
         data.display(),

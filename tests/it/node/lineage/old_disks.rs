@@ -96,7 +96,7 @@ async fn a_survivor_without_a_majority_writes_no_backup_beside_the_successor() {
     site.restore_by_hand().await.soon(&create).await;
 
     site.node().admin(&create).await.fails(1, "no majority confirms");
-    cli::run(command(&site.cluster, "S2", &[])).await.fails(1, "restored as cluster");
+    cli::run(command(&site.cluster, "S2", &[])).await.fails(1, &create);
     site.node().admin(&format!("{create}-elsewhere")).await.expect(0);
 }
 
