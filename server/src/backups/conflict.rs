@@ -51,7 +51,9 @@ impl Backups {
         occasion: Occasion,
     ) -> Result<(), ErrorResponse> {
         let end = line.end().revision;
-        if self.find_conflict(line, occasion).await? {
+        if self.find_conflict(line, occasion).await?
+            || occasion == Occasion::Request && self.has_foreign_run(line).await?
+        {
             return Err(self.conflict(location, end));
         }
         let own = self.pipeline.look(|reader| reader.last_backup())?.map(|last| last.time);
@@ -155,6 +157,16 @@ impl Backups {
         Ok(self.lags(revision)?
             && self.node.read_point(ReadLevel::Linearizable, deadline()).await.is_ok()
             && self.lags(revision)?)
+    }
+
+    /// Whether the line has a run that the cluster has not begun. Old disks may have overtaken its revision
+    /// unseen. A scheduled backup would show the contradiction, but a requested one has no number.
+    async fn has_foreign_run(&self, line: &Line) -> Result<bool, ErrorResponse> {
+        let newest = line.backups.iter().filter_map(|backup| backup.manifest().run).max();
+        let is_unknown = || self.pipeline.look(|reader| Ok(newest > Some(reader.backup_run()?.number)));
+        Ok(is_unknown()?
+            && self.node.read_point(ReadLevel::Linearizable, deadline()).await.is_ok()
+            && is_unknown()?)
     }
 
     fn lags(&self, revision: u64) -> Result<bool, ErrorResponse> {

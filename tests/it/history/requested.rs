@@ -50,6 +50,15 @@ async fn old_disks_without_a_schedule_remember_that_they_were_behind() {
 }
 
 #[tokio::test]
+async fn old_disks_that_have_overtaken_a_scheduled_backup_unseen_write_none_beside_it() {
+    let cluster = Cluster::start(1).await;
+    let script = "quorate backup schedule --every 1h --to backups; until ls backups/*/manifest.json; do sleep 0.1; done";
+    roll_back(&cluster, script).await;
+    sh(&cluster, &adds(10)).await.expect(0);
+    sh(&cluster, "quorate backup create backups").await.fails(1, "have not written");
+}
+
+#[tokio::test]
 async fn old_disks_remember_that_they_were_behind_while_the_destination_is_unmounted() {
     let cluster = Cluster::start(1).await;
     begin_behind_and_unmount(&cluster, "--every 1s --keep 100").await;
