@@ -2,6 +2,7 @@
 
 use crate::error::{BackupError, LineageError};
 use crate::format::{is_short_id, parse_name, short_id};
+use crate::line::Line;
 use crate::lineage::Successor;
 use crate::listing::{Depth, ManifestCache, PREFIX};
 use crate::location::Location;
@@ -37,8 +38,8 @@ impl Location {
     /// Returns the successors of the cluster for which the folders were listed.
     ///
     /// # Errors
-    /// If that cluster's archive cannot be listed, or a transient error may hide a successor. No damaged or
-    /// forbidden object of another cluster makes this fail.
+    /// If that cluster's archive cannot be listed, or a transient error may hide the only successor. No
+    /// damaged or forbidden object of another cluster makes this fail.
     pub async fn successors(&self, folders: &Folders) -> Result<Vec<Successor>, BackupError> {
         if folders.foreign.is_empty() {
             return Ok(Vec::new());
@@ -50,24 +51,39 @@ impl Location {
         let own = (!records.is_empty()).then(|| short_id(&folders.cluster_id));
         let mut ids = Vec::from_iter(records.iter().map(|record| record.trim_start_matches(PREFIX)));
         ids.extend(own);
+        let mut unread = None;
         for id in ids {
             match self.takeover(id).await {
                 Ok(takeover) => listing.line_mut(id).takeover = takeover,
-                Err(error) if error.is_transient() => return Err(error),
+                Err(error) if error.is_transient() => unread = Some(error.to_string()),
                 // The backups still name their parent.
                 Err(_) => {}
             }
         }
-        for line in listing.lines().filter(|line| line.id != short_id(&folders.cluster_id)) {
-            if line.takeover.is_none()
-                && line.backups.is_empty()
-                && let Some((_, error)) = line.unreadable.iter().find(|(_, error)| error.is_transient())
-            {
-                return Err(self.explain(LineageError::Unreadable(error.to_string())));
+        // A successor still names a cluster whose objects were deleted.
+        let begun_ms = listing.line_mut(&folders.cluster_id).start().time_ms;
+        let mut successors = listing.successors_of(&folders.cluster_id);
+        let mut others = listing.lines().filter(|line| line.id != short_id(&folders.cluster_id));
+        if let Some(error) = unread.or_else(|| others.find_map(|line| unread_claim(line, begun_ms))) {
+            // Only a complete reading can clear this cluster.
+            successors.retain(|successor| !successor.is_contested);
+            if successors.is_empty() {
+                let cause = format!("{error}. If it stays unreadable, move it away");
+                return Err(self.explain(LineageError::Unreadable(cause)));
             }
         }
-        // A successor still names a cluster whose objects were deleted.
-        listing.line_mut(&folders.cluster_id);
-        Ok(listing.successors_of(&folders.cluster_id))
+        Ok(successors)
     }
+}
+
+/// The error that hides which cluster this line replaces. Backups from before `since_ms` are no successor's.
+fn unread_claim(line: &Line, since_ms: u64) -> Option<String> {
+    if line.takeover.is_some() || !line.backups.is_empty() {
+        return None;
+    }
+    let (_, error) = line
+        .unreadable
+        .iter()
+        .find(|(entry, error)| entry.name.time_ms >= since_ms && error.is_transient())?;
+    Some(error.to_string())
 }

@@ -256,11 +256,14 @@ async fn a_failed_read_neither_hides_nor_contests_a_successor() {
     // A directory in a file's place fails even for root.
     let record = format!("{to}/lineage-{next:.12}/takeover.json");
     fs::create_dir_all(&record).unwrap();
+    assert_eq!(contested().await, Some(vec![false]));
+    upload(CLUSTER, 10, 3_000).finish().await.unwrap();
     assert_eq!(contested().await, None);
     fs::remove_dir(&record).unwrap();
     fs::write(&record, "damaged").unwrap();
-    assert_eq!(contested().await, Some(vec![false]));
-    upload(CLUSTER, 10, 3_000).finish().await.unwrap();
+    let earlier = upload(&"a".repeat(32), 1, 500).finish().await.unwrap().location;
+    fs::remove_file(format!("{earlier}/manifest.json")).unwrap();
+    fs::create_dir(format!("{earlier}/manifest.json")).unwrap();
     assert_eq!(contested().await, Some(vec![true]));
 
     let manifest = format!("{}/manifest.json", backup.location);
