@@ -46,7 +46,7 @@ impl Comparison {
         let successors = listing.successors_of(&survivor.cluster_id);
         let recorded = successors.into_iter().find(|it| !it.is_contested && it.begun_ms >= survivor.time_ms);
         Ok(if !lineage.includes(&survivor.cluster_id) {
-            Self::NoBackup
+            recorded.map_or(Self::NoBackup, |successor| Self::Replaced { by: successor.id })
         } else if newest.cluster_id != survivor.cluster_id {
             Self::Replaced { by: newest.cluster_id }
         } else if let Some(successor) = recorded {
@@ -175,6 +175,13 @@ mod tests {
             let comparison = Comparison::of(&survivor, to).await.unwrap();
             assert_eq!(matches!(comparison, Comparison::Replaced { .. }), is_replaced, "{time_ms}");
         }
+
+        // A second restore passes over that successor.
+        let survivor = Survivor { cluster_id: "f".repeat(32), ..Survivor::default() };
+        let successor = Position { cluster_id: "e".repeat(32), revision: 200 };
+        let second = Takeover { successor, time_ms: Some(7_000), ..takeover };
+        source::location(to).unwrap().record(&second).await.unwrap();
+        assert!(matches!(Comparison::of(&survivor, to).await.unwrap(), Comparison::Replaced { .. }));
     }
 
     #[tokio::test]
