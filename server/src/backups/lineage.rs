@@ -125,9 +125,9 @@ impl Backups {
             return Ok(());
         };
         let location = self.open(from).await?;
-        let folders =
-            limited(STEP_LIMIT, &location, location.folders_for(&fork.original)).await?.map_err(failed)?;
-        if folders.own.is_empty() {
+        let listing = limited(STEP_LIMIT, &location, list(&location, Depth::Recent)).await??;
+        // A late record would make this cluster look newer than a restore that has followed it.
+        if listing.line(&fork.original).is_none() || listing.highest_revision() >= fork.first_revision {
             return Ok(());
         }
         self.claim(&location).await

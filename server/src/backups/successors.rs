@@ -15,6 +15,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorate_backup::{Credentials, Location, Successor};
 use quorate_cluster::node::ReadLevel;
+use quorate_machine::backups::Run;
 use quorate_ports::ErrorResponse;
 use quorate_service::Millis;
 use quorate_storage::fence::Fence;
@@ -159,8 +160,8 @@ impl Backups {
             let successors =
                 limited(STEP_LIMIT, &location, location.successors(&folders)).await?.map_err(failed)?;
             self.judge_successors(&location, &successors).await?;
-            if run.is_done && location.is_named_by(&run.to) && successors.iter().any(|it| !it.is_contested) {
-                self.succeeded_after.send_replace(Some(run.number));
+            if successors.iter().any(|it| !it.is_contested) {
+                self.show_life(&location, text, &run).await?;
             }
         }
         // This may be a mount point without its volume.
@@ -168,6 +169,19 @@ impl Backups {
             self.note_blind(text).await;
         }
         Ok(Look { location, foreign: folders.foreign, count })
+    }
+
+    /// Answers a successor with a backup. `run` is the last one from before the listing.
+    async fn show_life(&self, location: &Location, text: &str, run: &Run) -> Result<(), ErrorResponse> {
+        if self.schedule()?.is_some() {
+            if run.is_done && location.is_named_by(&run.to) {
+                self.succeeded_after.send_replace(Some(run.number));
+            }
+        } else if self.may_write() {
+            // It reports its own failure, and a later look retries.
+            let _ = self.create(text).await;
+        }
+        Ok(())
     }
 
     /// Fails if this server must not write there because of a successor, or cannot list the location.

@@ -5,10 +5,10 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate_harness::{Signal, cli};
+use quorate_harness::{Signal, cli, ensure};
 
 use super::Site;
-use crate::node::peers::{addresses, command, start};
+use crate::node::peers::{addresses, command, start, until_waits};
 use crate::node::{ALL, until_settled};
 
 /// Leaves a file in the place of the location, and returns where the backups are now.
@@ -118,6 +118,20 @@ async fn an_old_disk_stops_for_a_successor_without_a_schedule() {
     fs::rename(&old, &site.node().data).unwrap();
     let peers = addresses(&site.cluster, &["S1"]);
     cli::run(command(&site.cluster, "S1", &["--peers", &peers])).await.fails(1, &successor[..12]);
+}
+
+#[tokio::test]
+async fn a_cluster_without_a_schedule_answers_a_rehearsal_with_a_backup() {
+    let site = Site::new().await;
+    site.boot(&["--restore-from", &site.backups]).await;
+    let create = format!("backup create {}", site.backups);
+    site.run(&create).await.expect(0);
+    site.restore_by_hand().await.soon(&create).await;
+    let has_answered = async || ensure(site.node().log().matches("backup written").count() > 1, "one backup");
+    site.cluster.until("the original writes again", has_answered).await;
+    site.lose_disk().await;
+    site.start(&["--restore-from", &site.backups]);
+    until_waits(site.node(), "does not continue").await;
 }
 
 #[tokio::test]
