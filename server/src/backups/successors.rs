@@ -97,7 +97,7 @@ fn reason_to_stop(attendance: &Attendance, data: &Path) -> Option<String> {
          this server stops. If the other members still serve, run `quorate backup create {location}` on one of \
          them. If that was a rehearsal, or to return to these disks, stop that cluster for good, and \
          move the folders with its id out of {location}. If it has taken over, move {} away to join it; that \
-         directory may have writes that the backups lack. If the location is lost or was replaced, delete {} to start",
+         directory may have writes that the backups lack. If the folders are gone and it still stops, delete {}",
         data.display(),
         Attendance::file(data).display()
     ))
