@@ -150,10 +150,7 @@ async fn an_unusable_temporary_directory_costs_no_attempt() {
     fs::remove_dir_all(&dir).expect("the directory");
     fs::write(&dir, "").expect("a file in its place");
     let id = submit(&cluster, &["--attempts", "1"], "x").await.trim().parse().expect("a job's number");
-    let client = client(&cluster);
-    let is_postponed = async || {
-        let job = client.jobs().result(id).await.map_err(|error| error.to_string())?.data.job;
-        ensure(job.state == State::Delayed && job.attempts == 0, id)
-    };
-    cluster.until("the job is postponed", is_postponed).await;
+    worker.finish().await.fails(1, "TMPDIR");
+    let job = client(&cluster).jobs().result(id).await.expect("a job").data.job;
+    assert_eq!((job.state, job.attempts), (State::Ready, 0));
 }

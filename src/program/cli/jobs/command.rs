@@ -88,27 +88,34 @@ impl Program {
                 Output::note(&format!("{defect}; retrying"));
             }
             if *deadline.get_or_insert(Instant::now() + REPAIR) <= Instant::now() {
-                self.defect.get_or_init(|| defect);
-                self.stop.send_modify(|stop| *stop = Stop::AfterJob.max(*stop));
+                self.give_up(defect);
                 return None;
             }
             sleep(REPAIR_CHECK).await;
         }
     }
 
+    /// Stops the worker after its running jobs.
+    fn give_up(&self, defect: String) {
+        self.defect.get_or_init(|| defect);
+        self.stop.send_modify(|stop| *stop = Stop::AfterJob.max(*stop));
+    }
+
     /// Runs the command for a job. Returns its result, or the reason why the attempt failed.
     pub(super) async fn run(self: Arc<Self>, task: Task) -> Attempt {
         let claim = &task.claim;
+        let dir = self.scratch.lock().await.renewed().map(Path::to_path_buf);
+        let dir = dir.map_err(|error| {
+            let defect = format!("cannot replace the worker's directory in TMPDIR: {error}");
+            self.give_up(defect.clone());
+            task.abandon();
+            defect
+        })?;
         // The job is not to blame. The worker stays, because other jobs may need no space in TMPDIR.
-        let postpone = |cause: String| {
+        let progress = ProgressFile::new(&dir, &task).inspect_err(|cause| {
             Output::note(&format!("postponing job {}: {cause}", claim.id));
             task.postpone(REPAIR);
-            cause
-        };
-        let dir = self.scratch.lock().await.renewed().map(Path::to_path_buf);
-        let dir = dir
-            .map_err(|error| postpone(format!("cannot replace the worker's directory in TMPDIR: {error}")))?;
-        let progress = ProgressFile::new(&dir, &task).map_err(postpone)?;
+        })?;
         let completion = CompletionFile::new(&dir, claim.token);
         let mut variables = vec![
             ("QUORATE_PROGRESS", progress.path().as_os_str().to_owned()),

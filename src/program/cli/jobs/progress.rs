@@ -27,6 +27,8 @@ impl<'a> ProgressFile<'a> {
         let path = dir.join(format!("progress-{}", task.claim.token));
         if let Some(text) = task.last_progress() {
             fs::write(&path, format!("{text}\n")).map_err(|error| {
+                // On a full disk, an empty file may remain.
+                let _ = fs::remove_file(&path);
                 format!(
                     "cannot write the job's progress to {}: {error}. Restart the worker with a TMPDIR that \
                      it can write to",
