@@ -190,6 +190,7 @@ export class Member {
         if (!this.#link.isSingle) this.#standIn.brief(this.#link.heartbeat(listed, takesJobs));
         try {
             const unsaved = [...this.#unsaved];
+            const interrupted = [...this.#interrupted];
             const renewed = await this.#link.renew(listed, unsaved, takesJobs);
             unsaved.forEach((job) => this.#unsaved.delete(job));
             const lost = new Set(renewed.lost);
@@ -197,7 +198,7 @@ export class Member {
                 if (lost.has(job.claim.token)) job.lose("it was cancelled, or assigned to another worker");
             this.#note(renewed.standing, began);
             this.#mayHaveJobs ||= renewed.has_more;
-            await this.#restart(lost);
+            await this.#restart(interrupted, lost);
         } catch (error) {
             this.#heartbeatDue = 0;
             throw error;
@@ -205,8 +206,8 @@ export class Member {
     }
 
     /** Begins the interrupted attempts again, with their tokens, unless a heartbeat has just found them `lost`. */
-    async #restart(lost: Set<number>): Promise<void> {
-        for (const [at, job] of [...this.#interrupted].entries()) {
+    async #restart(interrupted: JobRun[], lost: Set<number>): Promise<void> {
+        for (const [at, job] of interrupted.entries()) {
             if (lost.has(job.claim.token) || this.#worker.signal.aborted) {
                 this.#drop(job, false);
                 continue;

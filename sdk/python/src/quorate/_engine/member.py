@@ -213,6 +213,9 @@ class Member:
             if held.link is self._link and held.job._lost_at is None and not self._is_stopping:
                 jobs.append(job := held.job._again())
                 self._jobs[job.token] = _Held(job, held.link)
+                # Another thread may have found the loss just now.
+                if held.job._lost_at is not None:
+                    job._lose()
             else:
                 self._drop(held.job, is_settled=False)
         return jobs
