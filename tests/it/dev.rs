@@ -202,6 +202,8 @@ fn a_held_server_of_a_secured_cluster_starts_without_a_quorum() {
     let (user, base) = (User::new(), Port::reserve_base());
     user.dev(&format!("up 1 --tls --base-port {}", base.number), 0);
     user.dev("kill S1 --stay", 0);
+    // The detector accepts a token for 10 s after its last check, and nothing shows when that ends.
+    std::thread::sleep(std::time::Duration::from_secs(11));
     user.dev("start S1", 0);
 }
 
