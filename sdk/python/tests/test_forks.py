@@ -13,6 +13,8 @@ START = """
 import os, signal
 from _queue import SimpleQueue
 from _thread import start_new_thread
+# The waitpid of gevent hangs if the first child ends before gevent watches it.
+from os import waitpid
 from time import sleep
 {patch}
 # These run after the hook of the client, because they are registered before it.
@@ -40,7 +42,7 @@ def call_with(method, action):
 def calls_at_fork():
     if (child := os.fork()) == 0:
         os._exit(len(inside))
-    return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
+    return os.waitstatus_to_exitcode(waitpid(child, 0)[1])
 """
 CALL_FIRST = """
 forking = SimpleQueue()
