@@ -99,3 +99,15 @@ for _ in range(20_000):
     forks._pause()
 """
     output(code, secured)
+
+
+def test_a_pause_ends_although_a_signal_handler_outlasts_it(secured):
+    code = """
+import signal, time
+from quorate._runtime import forks
+forks._POLL = 0.2
+signal.signal(signal.SIGALRM, lambda *_: time.sleep(0.3))
+signal.setitimer(signal.ITIMER_REAL, 0.1)
+forks._pause()
+"""
+    output(code, secured)

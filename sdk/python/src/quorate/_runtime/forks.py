@@ -7,11 +7,11 @@ There is no mutex, because a signal handler may call the client or fork at any p
 itself, and then looks for the other. Neither waits for its own thread, which is running Python code.
 """
 
+import _socket
 import os
 import time
-from _queue import Empty, SimpleQueue
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from threading import get_native_id
 from typing import ParamSpec, TypeVar
 
@@ -44,11 +44,10 @@ def between_forks(call: Callable[_P, _T], *args: _P.args, **kwargs: _P.kwargs) -
 
 def _pause() -> None:
     """Under gevent or eventlet, `time.sleep` would run other greenlets in the middle of a fork."""
-    queue: SimpleQueue[None] = SimpleQueue()
-    # In CPython 3.11, a queue's first wait takes its lock, and never ends if the timeout passes meanwhile.
-    for timeout in (0, _POLL):
-        with suppress(Empty):
-            queue.get(timeout=timeout)
+    # Neither patches `_socket`. In CPython 3.11, a wait on `SimpleQueue` can miss its timeout, and never end.
+    with suppress(OSError), closing(_socket.socket(_socket.AF_UNIX, _socket.SOCK_DGRAM)) as silent:
+        silent.settimeout(_POLL)
+        silent.recv(1)
 
 
 def _before_fork() -> None:
