@@ -154,9 +154,7 @@ impl Backups {
 
     /// Whether the cluster, and not only this server, has not reached the revision.
     async fn is_behind(&self, revision: u64) -> Result<bool, ErrorResponse> {
-        Ok(self.lags(revision)?
-            && self.node.read_point(ReadLevel::Linearizable, deadline()).await.is_ok()
-            && self.lags(revision)?)
+        self.holds_for_cluster(|| self.lags(revision)).await
     }
 
     /// Whether the line has a run that the cluster has not begun. Old disks may have overtaken its revision
@@ -164,9 +162,17 @@ impl Backups {
     async fn has_foreign_run(&self, line: &Line) -> Result<bool, ErrorResponse> {
         let newest = line.backups.iter().filter_map(|backup| backup.manifest().run).max();
         let is_unknown = || self.pipeline.look(|reader| Ok(newest > Some(reader.backup_run()?.number)));
-        Ok(is_unknown()?
+        self.holds_for_cluster(|| Ok(is_unknown()?)).await
+    }
+
+    /// Whether a condition on this server's state still holds when the server has caught up with a majority.
+    async fn holds_for_cluster(
+        &self,
+        condition: impl Fn() -> Result<bool, ErrorResponse>,
+    ) -> Result<bool, ErrorResponse> {
+        Ok(condition()?
             && self.node.read_point(ReadLevel::Linearizable, deadline()).await.is_ok()
-            && is_unknown()?)
+            && condition()?)
     }
 
     fn lags(&self, revision: u64) -> Result<bool, ErrorResponse> {
