@@ -53,8 +53,15 @@ impl Attendance {
 
     /// Begins anew if the file is missing, damaged, or from another cluster.
     pub(super) fn load(fs: &dyn FileSystem, data: &Path, cluster_id: &str) -> Self {
-        let stored =
-            fs.read(&Self::file(data)).ok().and_then(|bytes| serde_json::from_slice::<Self>(&bytes).ok());
+        let file = Self::file(data);
+        let stored = match fs.read(&file).and_then(|bytes| Ok(serde_json::from_slice::<Self>(&bytes)?)) {
+            Ok(stored) => Some(stored),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            Err(error) => {
+                tracing::warn!(%error, ?file, "cannot read what this server has seen in the backup location");
+                None
+            }
+        };
         let known = stored.filter(|stored| stored.cluster_id == cluster_id).unwrap_or_default();
         Self { cluster_id: cluster_id.to_owned(), last_write: last_write(fs, data), ..known }
     }

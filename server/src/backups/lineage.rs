@@ -126,6 +126,9 @@ impl Backups {
         };
         let location = self.open(from).await?;
         let listing = limited(STEP_LIMIT, &location, list(&location, Depth::Recent)).await??;
+        if listing.lines().next().is_none() {
+            return Err(refused(format!("{location} has no backup. Its volume may be unmounted")));
+        }
         // A late record would make this cluster look newer than a restore that has followed it.
         if listing.line(&fork.original).is_none() || listing.highest_revision() >= fork.first_revision {
             return Ok(());

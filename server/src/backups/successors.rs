@@ -82,6 +82,9 @@ async fn read_at_start(
     let answering = async { (inode(&location).await, location.folders_for(cluster_id).await) };
     let (inode, folders) = limited(ANSWER_LIMIT, &location, answering).await?;
     let folders = folders.map_err(failed)?;
+    if location.dir().is_some_and(|dir| !dir.exists()) {
+        return Err(refused(format!("{location} does not exist")));
+    }
     Ok((inode, limited(START_LIMIT, &location, location.successors(&folders)).await?.map_err(failed)?))
 }
 

@@ -121,6 +121,40 @@ async fn an_old_disk_stops_for_a_successor_without_a_schedule() {
 }
 
 #[tokio::test]
+async fn a_successor_without_a_schedule_records_its_restore_once_the_location_is_mounted() {
+    let site = Site::new().await;
+    let flags = ["--restore-from", &site.backups];
+    site.boot(&flags).await;
+    site.run("backup create backups").await.expect(0);
+    site.lose_disk().await;
+    site.boot(&flags).await;
+    site.cluster.until_logged("S1", "lineage recorded").await;
+    let successor = site.id().await;
+    site.node().stop(Signal::TERM).await.expect(0);
+    site.folders(&successor[..12]).iter().for_each(|record| fs::remove_dir_all(record).unwrap());
+
+    let volume = unmount(&site);
+    let mount_point = tempfile::tempdir().unwrap();
+    mount(&site, mount_point.path());
+    site.boot(&flags).await;
+    site.cluster.until_logged("S1", "restore not recorded").await;
+    mount(&site, &volume);
+    let is_recorded = async || ensure(!site.folders(&successor[..12]).is_empty(), "no record");
+    site.cluster.until("the restore is recorded", is_recorded).await;
+}
+
+#[tokio::test]
+async fn a_start_warns_if_it_may_miss_a_successor() {
+    let site = Site::production().await;
+    site.node().stop(Signal::TERM).await.expect(0);
+    fs::remove_dir_all(&site.backups).unwrap();
+    fs::write(site.node().data.join("node/attendance"), "{").unwrap();
+    site.boot(&["--restore-from", &site.backups]).await;
+    site.cluster.until_logged("S1", "cannot check whether a restore has replaced").await;
+    site.cluster.until_logged("S1", "cannot read what this server has seen").await;
+}
+
+#[tokio::test]
 async fn a_cluster_without_a_schedule_answers_a_rehearsal_with_a_backup() {
     let site = Site::new().await;
     site.boot(&["--restore-from", &site.backups]).await;
