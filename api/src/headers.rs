@@ -15,8 +15,8 @@ pub const COPIES: &str = "quorate-copies";
 pub const FENCE: &str = "quorate-fence";
 /// `Quorate-Atomic`: with `true`, a batch applies all its commands or none.
 pub const ATOMIC: &str = "quorate-atomic";
-/// `Quorate-Idempotency-Key`: for 24 hours, a repeat of the atomic batch gets the first replies, and
-/// changes nothing.
+/// `Quorate-Idempotency-Key`: a repeat of the atomic batch gets the first replies, and changes nothing.
+/// The key lasts for `idempotency-ttl`, by default 24 hours.
 pub const IDEMPOTENCY_KEY: &str = "quorate-idempotency-key";
 /// `Quorate-Cluster`: the cluster's id. Every response has it. A request with another id is
 /// refused.

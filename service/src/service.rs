@@ -173,7 +173,7 @@ pub trait Service: Send + Sync + 'static {
         None
     }
 
-    /// Whether a command may take the state beyond the setting `max-state-size`. Commands that do not
+    /// Whether a command may exceed `max-state-size`, or the data's share of memory. Commands that do not
     /// grow the state always run. Return true for those that grow it a little, and that clients need
     /// to delete data. Like `apply`, the answer may only change with the service's version.
     fn runs_when_full(&self, _command: &Self::Command) -> bool {

@@ -195,6 +195,16 @@ fn completions_contain_the_names_of_settings() {
 }
 
 #[test]
+fn the_help_explains_each_setting() {
+    let grammar = grammar();
+    let set = grammar.find_subcommand("cluster").unwrap().find_subcommand("set").unwrap();
+    let help = set.get_after_help().unwrap().to_string();
+    for setting in quorate_machine::Settings::names() {
+        assert!(help.contains(&format!("\n  {setting} ")), "{setting}");
+    }
+}
+
+#[test]
 fn the_version_shows_the_commit_and_the_formats() {
     let version = grammar().render_long_version();
     for part in [env!("CARGO_PKG_VERSION"), "commit ", "disk format ", "peer protocol "] {

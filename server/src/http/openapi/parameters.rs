@@ -54,7 +54,8 @@ pub(super) fn shared() -> Value {
             "With `true`, the batch applies all its commands or none. It may have 1,024. A refusal is 409, and \
              names the command in `index`, `service` and `command`."),
         "IdempotencyKey": parameter("header", "Quorate-Idempotency-Key", text("^[!-~]([ -~]{0,254}[!-~])?$"),
-            "For an atomic batch: for 24 hours, a repeat with this key gets the first replies, and changes nothing."),
+            "For an atomic batch: a repeat with this key gets the first replies, and changes nothing. The key \
+             lasts for `idempotency-ttl`, by default 24 hours."),
         "Cluster": parameter("header", "Quorate-Cluster", text(CLUSTER_ID),
             "The id of the cluster. Every response has it. If a request has the id of another cluster, the server \
              refuses it."),

@@ -29,10 +29,10 @@ const CODES: &[(&str, &[u16], &str)] = &[
     ),
     (
         code::REFUSED,
-        &[409, 507],
-        "The service, or the cluster, refuses the command; see `refusal`. 507 has the refusal \
-         `state_full`: the command would take the data beyond `max-state-size`. Reads and deletes still \
-         work.",
+        &[409, 422, 507],
+        "The service, or the cluster, refuses the command; see `refusal`. 422 has the refusal \
+         `idempotency_key_reused`. 507 has `state_full`: the data would exceed `max-state-size`, or the \
+         servers' memory or disks. Reads and deletes still work.",
     ),
     (code::SEQUENCE_REUSED, &[409], "The session used this number for another command."),
     (

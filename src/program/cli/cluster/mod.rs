@@ -175,12 +175,15 @@ Example:
   quorate cluster set mode active
 
 Settings:
+  backup-conflict      set by a cluster that finds later backups under its own id; none clears it
   backup-continuous    see `quorate backup schedule --continuous` [default: off]
+  backup-keep          the retention with which `quorate backup schedule` resumes [default: none]
   backup-schedule      see `quorate backup schedule` [default: never]
   call-former-peers    whether the servers keep contacting machines that the cluster has moved away
                        from; off: they forget those addresses [default: on]
   checkpoint-interval  how often the servers compare their states: a time from 100ms to 168h, a
                        number of revisions, or never [default: 60s]
+  cluster-name         a name for people: 1 to 64 letters, digits, -, _ or . [default: none]
   event-retention      minimum time to keep events, so that watches can resume, 0s to 24h
                        [default: 20s]
   idempotency-ttl      how long idempotency keys last, 1m to 30d [default: 24h]
@@ -197,6 +200,7 @@ Settings:
                        as cache,locks [default: none]
   remove-after         how long a dead voter keeps its vote if no server can replace it, or never.
                        At least three voters always remain [default: 24h]
+  replaces             id of the lost cluster, to confirm a restore [default: none]
   restart              whether managers restart dead servers: always or never [default: always]
   stabilization        how long a server must be dead or ready before a manager changes its
                        membership, 100ms to 1h [default: 5s]

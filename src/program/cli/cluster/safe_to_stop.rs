@@ -23,7 +23,7 @@ use crate::node::store::Store;
 
 pub(super) const HELP: &str = "\
 Example:
-  quorate cluster safe-to-stop S2 --reserve && systemctl restart quorate
+  quorate cluster safe-to-stop S2 --reserve && systemctl restart quorate-node
 
 Without --reserve, two callers can both get a yes. With it, --wait also gives up where waiting cannot
 help: with fewer than three servers, and when all running voters have waited to stop for 60 s.";
