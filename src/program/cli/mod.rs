@@ -327,14 +327,18 @@ fn dispatch(cli: Cli, services: Services) -> Result<Exit, CliError> {
             let config = flags.log.load(file, "server")?;
             let (redis_scripts, slow_request) = (flags.redis_scripts(&config)?, flags.slow_request(&config)?);
             let (threads, sentinel) = (flags.threads(&config)?, flags.sentinel_listen(&config)?);
-            let restore_check = flags.restore_check();
-            let cluster_name = flags.cluster_name.clone();
+            let mut restore_check = flags.restore_check();
             // The server needs the secret only if it was removed, and must rejoin.
             let secret = restore_check.secret_file.as_deref().and_then(|file| ClusterSecret::read(file).ok());
             let arguments = flags.resolve(&config)?;
             role_log(&arguments.log_level)?;
-            // Not a flag: after a rollback, a running node launches a program that would not know it.
-            let in_node = arguments.incarnation > 0 && Store::of(&arguments.data).exists();
+            // Not flags: after a rollback, a running node launches a program that would not know them.
+            let store = Store::of(&arguments.data);
+            let in_node = arguments.incarnation > 0 && store.exists();
+            // The node reports a damaged file.
+            let settings = store.settings().ok().flatten().filter(|_| in_node);
+            restore_check.is_only_stored = settings.as_ref().is_some_and(|settings| settings.omits_restore);
+            let cluster_name = settings.and_then(|settings| settings.cluster_name);
             crate::server::run_with(arguments, services, |mut builder| {
                 if let Some(address) = sentinel {
                     builder = builder.sentinel_listen(address);

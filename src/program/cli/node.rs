@@ -120,9 +120,7 @@ fn start(flags: RunFlags, file: Option<&Path>, registry: &Registry) -> Result<()
     let secret = secret.or_else(|| settings.secret_file.as_deref().map(read_secret));
     let is_secured = crate::server::args::is_secured(&data).unwrap_or(token.is_some() || secret.is_some());
     parts::check_exposed(&settings, is_secured, has_joined)?;
-    let omits_restore = flags.peers.omits_restore(&config, &settings)?;
-    let parts =
-        |settings: &Settings| Parts::new(settings, &data, is_secured, omits_restore, &flags.log, file);
+    let parts = |settings: &Settings| Parts::new(settings, &data, is_secured, &flags.log, file);
     super::role_log(&parts(&settings)?.server.log_level)?;
 
     let at = flags.peers.at(&config, &settings)?;

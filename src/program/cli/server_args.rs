@@ -127,12 +127,6 @@ pub(crate) struct ServerFlags {
     /// The --restore-from of the node that launches this server
     #[arg(long, hide = true)]
     restore_from: Option<String>,
-    /// The node that launches this server has its --restore-from only from an earlier start
-    #[arg(long, hide = true)]
-    restore_from_stored: bool,
-    /// The --cluster-name of the node that launches this server
-    #[arg(long, hide = true)]
-    pub(crate) cluster_name: Option<String>,
 }
 
 fn role(text: &str) -> Result<args::Role, String> {
@@ -164,7 +158,7 @@ impl ServerFlags {
             peers: self.peers.clone(),
             secret_file: self.secret_file.clone(),
             restore_from: self.restore_from.clone(),
-            is_only_stored: self.restore_from_stored,
+            ..RestoreCheck::default()
         }
     }
 

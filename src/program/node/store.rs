@@ -48,6 +48,9 @@ pub(crate) struct Settings {
     /// The destination from which they then restore it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) restore_from: Option<String>,
+    /// Whether the last start had `--peers`, but took `restore_from` from this file.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) omits_restore: bool,
     /// The destination that they clone, unless they have backups of their own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) clone_from: Option<String>,

@@ -146,6 +146,21 @@ async fn a_restore_under_another_ca_writes_to_the_backups_only_after_a_confirmat
     production.run("export --from backups").await.expect(0).says(r#""value":1}"#);
 }
 
+/// After a rollback, a running node launches the old program.
+#[tokio::test]
+async fn a_node_passes_its_server_only_flags_that_release_0_4_0_knows() {
+    const KNOWN: &str = "advertise data gfd incarnation join listen log-format log-level name peer-advertise \
+                         peer-listen peers rejoin restore-from role secret-file token-file";
+    let site = Site::production().await;
+    site.node().stop(Signal::TERM).await.expect(0);
+    site.boot(&[]).await;
+    let pid = site.node().server_pid().expect("a server");
+    let line = fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap();
+    for flag in line.split(['\0', '=']).filter_map(|word| word.strip_prefix("--")) {
+        assert!(KNOWN.split(' ').any(|known| known == flag), "--{flag}");
+    }
+}
+
 #[tokio::test]
 async fn a_clone_needs_its_own_secret_and_returns_from_its_own_backups() {
     let production = Site::production().await;

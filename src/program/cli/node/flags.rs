@@ -279,6 +279,7 @@ impl RunFlags {
                 .peers
                 .restore_from(config, founds)?
                 .unwrap_or_else(|| stored?.restore_from.clone()),
+            omits_restore: self.peers.omits_restore(config, stored)?,
             clone_from: self
                 .peers
                 .clone_source(config, founds)?

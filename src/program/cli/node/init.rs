@@ -66,6 +66,7 @@ pub(super) fn run(
         secret_file: None,
         founds: false,
         restore_from: None,
+        omits_restore: false,
         clone_from: None,
         cluster_name: machine.cluster_name(config)?,
     };

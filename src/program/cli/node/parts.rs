@@ -33,7 +33,6 @@ impl Parts {
         settings: &Settings,
         data: &Path,
         is_secured: bool,
-        omits_restore: bool,
         log: &LogFlags,
         file: Option<&Path>,
     ) -> Result<Self, CliError> {
@@ -42,9 +41,6 @@ impl Parts {
         let mut command = server_command(settings, data);
         if is_secured {
             command.extend(["--token-file".into(), store.token_file().into()]);
-        }
-        if omits_restore {
-            command.push("--restore-from-stored".into());
         }
         command.extend(log.arguments().map(OsString::from));
         let server = launched(&command, &Config::load(file, "server")?)?;
@@ -98,6 +94,8 @@ impl Parts {
 }
 
 /// Returns the server's command line. Its flags override addresses in the environment and in the file.
+///
+/// Add no flag: after a rollback, a running node launches an older program. The server can read the [`Store`].
 fn server_command(settings: &Settings, data: &Path) -> Vec<OsString> {
     let Settings { name, addresses, join, witness, insecure, secret_file, founds, restore_from, .. } =
         settings;
@@ -118,7 +116,6 @@ fn server_command(settings: &Settings, data: &Path) -> Vec<OsString> {
     flags.extend(insecure.then(|| "--insecure".to_owned()));
     flags.extend(founds.then(|| format!("--peers={}", join.join(","))));
     flags.extend(restore_from.iter().map(|from| format!("--restore-from={from}")));
-    flags.extend(settings.cluster_name.iter().map(|name| format!("--cluster-name={name}")));
     let first = ["server".into(), "--data".into(), data.into()];
     let secret = secret_file.iter().flat_map(|file| ["--secret-file".into(), file.into()]);
     first.into_iter().chain(flags.into_iter().map(OsString::from)).chain(secret).collect()

@@ -82,8 +82,8 @@ impl PeerFlags {
     }
 
     /// Whether these flags would bootstrap an empty cluster, although the stored ones would restore.
-    pub(super) fn omits_restore(&self, config: &Config, settings: &Settings) -> Result<bool, CliError> {
-        Ok(settings.restore_from.is_some()
+    pub(super) fn omits_restore(&self, config: &Config, stored: Option<&Settings>) -> Result<bool, CliError> {
+        Ok(stored.is_some_and(|stored| stored.restore_from.is_some())
             && !self.list(config, false)?.is_empty()
             && self.restore_from(config, true)?.is_none())
     }
