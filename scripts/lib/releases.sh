@@ -12,14 +12,21 @@ readonly RELEASES=(
 # shellcheck disable=SC2034 # for the scripts that source this file
 readonly UPGRADE_FROM=2589312ebd4ef25a426c63d7d79b5153ee4c31bc
 
-# release_program COMMIT: prints the path of its program, which it builds once, without optimisation.
+# release_program COMMIT [debug | release]: prints the path of its program, which it builds once.
 release_program() (
     set -e
     cd "$ROOT"
     commit=$(git rev-parse --quiet --verify "$1^{commit}") ||
         die "$1 is not a commit of this clone; in a shallow clone, run: git fetch --unshallow"
     dir=$(realpath -m "$TARGET/releases/${commit:0:12}")
-    if [[ ! -x $dir/target/debug/quorate ]]; then
+    program=$dir/target/${2:-debug}/quorate
+    level=0
+    flags=(--workspace --example empty)
+    if [[ ${2:-} == release ]]; then
+        level=2
+        flags=(--release)
+    fi
+    if [[ ! -x $program ]]; then
         say "Building the release $1; this takes a few minutes." >&2
         mkdir -p "$dir"
         git archive "$commit" | tar -x -C "$dir"
@@ -29,9 +36,9 @@ release_program() (
         awk '/^\[/ { on = /^\[profile/ } on' Cargo.toml >>"$dir/Cargo.toml"
         say '//! Does nothing.' 'fn main() {}' >"$dir/examples/empty.rs"
         # The wrapper's path is part of the crates' hashes, so cargo does not take them for today's.
-        install <(say '#!/bin/sh' 'exec "$@" -C opt-level=0') "$dir/wrapper"
+        install <(say '#!/bin/sh' 'exec "$@" -C opt-level='$level) "$dir/wrapper"
         RUSTC_WORKSPACE_WRAPPER=$dir/wrapper CARGO_BUILD_BUILD_DIR=$TARGET CARGO_INCREMENTAL=0 nice -n 19 cargo build --locked \
-            --manifest-path "$dir/Cargo.toml" --target-dir "$dir/target" --workspace --bin quorate --example empty
+            --manifest-path "$dir/Cargo.toml" --target-dir "$dir/target" --bin quorate "${flags[@]}"
     fi
-    say "$dir/target/debug/quorate"
+    say "$program"
 )

@@ -9,6 +9,7 @@ use futures_util::future::join_all;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use quorate_harness::http::{self, Keys};
 use quorate_harness::{story, within};
+use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, interval, sleep};
 
@@ -46,6 +47,8 @@ pub(crate) struct Ballast {
     capacity: Cell<f64>,
     /// The keys beyond the first ones that may exist.
     grown: Cell<u64>,
+    /// Keeps the steady load out of a measurement.
+    turn: Mutex<()>,
 }
 
 impl Ballast {
@@ -63,11 +66,12 @@ impl Ballast {
             );
         }
         assert_eq!(insist(site, &client, &cold_texts()).await, Ok(true), "no room for the texts");
-        Self { keys, capacity: Cell::new(0.0), grown: Cell::new(0) }
+        Self { keys, capacity: Cell::new(0.0), grown: Cell::new(0), turn: Mutex::default() }
     }
 
     /// Measures the capacity. The other loads and the backups must run, because they take a part of it.
     pub(crate) async fn measure(&self, site: &Site) {
+        let _turn = self.turn.lock().await;
         let (client, end) = (client(site), Instant::now() + MEASUREMENT);
         let closed_loop = async || {
             let mut done = 0_u32;
@@ -86,6 +90,7 @@ impl Ballast {
     pub(crate) async fn press(&self, site: &Site) {
         let mut answers = JoinSet::new();
         loop {
+            let _turn = self.turn.lock().await;
             // The CA may have changed.
             self.offer(site, STEADY, BURST, &mut answers).await;
             while answers.try_join_next().is_some() {}

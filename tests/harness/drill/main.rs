@@ -72,11 +72,15 @@ async fn drill(site: &mut Site, plan: &Plan) {
                 break;
             }
             sleep_until(due).await;
+            let is_upgrade = site.is_upgrading();
             nemesis.play(&round, checks.during(site)).await;
             if !checks.after(site).await {
                 return;
             }
             loads.after(site).await;
+            if is_upgrade && let Some(ballast) = &site.ballast {
+                ballast.measure(site).await;
+            }
         }
         sleep_until(end).await;
         // With `--only upgrade`, the schedule ends first.

@@ -84,10 +84,9 @@ impl Display for Kind {
 }
 
 impl Kind {
-    /// The kinds of a drill. The hard one has no last release, and its nginx cannot serve passive mode.
+    /// The kinds of a drill. The nginx of the hard one cannot serve passive mode.
     pub(crate) fn all(is_hard: bool) -> Vec<Self> {
-        let is_drawn =
-            |kind: &Self| if is_hard { !matches!(kind, Self::Upgrade | Self::Mode) } else { !kind.is_hard() };
+        let is_drawn = |kind: &Self| if is_hard { *kind != Self::Mode } else { !kind.is_hard() };
         Self::value_variants().iter().copied().filter(is_drawn).collect()
     }
 
