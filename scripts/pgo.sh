@@ -13,6 +13,8 @@
 set -euo pipefail
 
 fail() { echo "pgo.sh: $*" >&2 && exit 1; }
+# llvm_version: prints the major version of LLVM that its input names.
+llvm_version() { sed -n 's/.*LLVM version:\? \([0-9]*\).*/\1/p'; }
 
 (($# == 1)) || { echo "usage: scripts/pgo.sh OUTPUT" >&2 && exit 2; }
 output=$(realpath -m "$1")
@@ -22,6 +24,11 @@ source scripts/lib/glibc.sh
 host=$(rustc --print host-tuple)
 PATH=$(rustc --print sysroot)/lib/rustlib/$host/bin:$PATH
 command -v llvm-profdata >/dev/null || fail "llvm-profdata is missing; run: rustup component add llvm-tools"
+# A distribution's llvm-profdata is often too old to read the profile.
+needed=$(rustc -vV | llvm_version)
+found=$(llvm-profdata merge --version | llvm_version)
+[[ $found == "$needed" ]] ||
+    fail "$(command -v llvm-profdata) is from LLVM $found, but rustc has LLVM $needed; run: rustup component add llvm-tools"
 command -v redis-benchmark >/dev/null || fail "redis-benchmark is missing; Debian has it in redis-tools"
 
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")

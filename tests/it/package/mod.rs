@@ -4,3 +4,4 @@
 mod builds;
 mod crates;
 mod deploy;
+mod pgo;
