@@ -32,7 +32,7 @@ pub const VERSION_3: u32 = 3;
 /// The cluster version of release 0.4.0. Until it is finalized, servers of 0.2.0 and 0.3.0 may be
 /// members, or may return.
 pub const VERSION_4: u32 = 4;
-/// The cluster version after release 0.4.0. Until it is finalized, servers of all releases may be
+/// The cluster version of release 0.5.0. Until it is finalized, servers of 0.2.0 to 0.4.0 may be
 /// members, or may return.
 pub const VERSION_5: u32 = 5;
 

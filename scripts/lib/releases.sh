@@ -3,6 +3,7 @@
 
 # shellcheck disable=SC2034 # for the scripts that source this file
 readonly RELEASES=(
+    1332fbf0d187f524acdb97e2f524c39d4fd0d395 # 0.5.0
     2589312ebd4ef25a426c63d7d79b5153ee4c31bc # 0.4.0 with later fixes
     d064383a15ea343f9a8ee3ba795d90ad6f597637 # 0.4.0
     bee31b4b729c1040cc0c534d611e7a5b724be4a9 # 0.3.0
