@@ -4,7 +4,7 @@
 # Usage: scripts/promises.sh [names | api | clients | upgrade | record]…    by default, the first four
 #
 #   names    the released flags, configuration keys, routes, metrics, Python names and paths still exist
-#   api      the stable crates have their released API, and export each type in it
+#   api      the stable crates have their released API, and export each type in it; rustdoc has no warning
 #   clients  the releases' Python and TypeScript programs compile and run with today's packages
 #   upgrade  a cluster of an older release upgrades under load
 #   record   for a release: adds today's names and API to tests/it/package/released/
@@ -22,14 +22,15 @@ JSON=$(realpath -m "$TARGET/api")
 released() { python3 -B "$ROOT/tests/it/package/released.py" "$@"; }
 
 # Writes rustdoc's JSON for all crates. For documentation tests, cargo gives rustdoc the libraries
-# that are built already, whereas `cargo doc` would check them all again.
+# that are built already, whereas `cargo doc` would check them all again. So this also serves as
+# the check for broken links in doc comments.
 describe() {
     rm -rf "$JSON"
     install -D /dev/stdin "$JSON/rustdoc" <<'END'
 #!/usr/bin/env bash
 for word; do [[ $word == --test ]] || words+=("$word"); done
 RUSTC_BOOTSTRAP=1 exec rustdoc "${words[@]}" -Z unstable-options --output-format json \
-    --document-hidden-items --cap-lints allow -o "${0%/*}"
+    --document-hidden-items -D warnings -o "${0%/*}"
 END
     RUSTDOC=$JSON/rustdoc nice -n 19 env -C "$ROOT" cargo test "${SHARED_BUILD[@]}" --locked --doc --quiet
 }

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs the tests. CONTRIBUTING.md has examples.
 #
-#   scripts/test.sh               the unit tests, the golden scripts, some seeds of the simulator, and
+#   scripts/test.sh               most unit tests, the golden scripts, a seed of the simulator, and
 #                                 each feature on a real cluster
 #   scripts/test.sh all           every test that needs only Rust
 #   scripts/test.sh rest          the tests of `all` that the first command leaves out
@@ -34,7 +34,7 @@ readonly ALL_TESTS=(build --tests --example guard --example next_version)
 queue_rest() {
     tests processes it:: linked::
     repeat_with QUORATE_TEST_TLS=1 processes it::kills:: cluster::{partitions,members,removals,forgeries}::
-    tests processes storage::
+    tests processes storage:: quorate_{server,client}::
     queue units doctests cargo test "${SHARED_BUILD[@]}" --locked --doc
     tests units .
     skip "$(grep -cv '^storage::.*_process$' "$scratch/ignored")" "the tests of \`scripts/test.sh extra\`"
@@ -53,17 +53,17 @@ case $* in
     '')
         build_program
         build_tests test --no-run "${BASIC_TARGETS[@]}"
-        each_basic_test tests
+        each_basic_test tests omit
         left_out=$BASIC_LEAVES_OUT
         ;;
     all)
         build_tests "${ALL_TESTS[@]}"
-        each_basic_test tests
+        each_basic_test tests tests
         queue_rest
         ;;
     rest)
         build_tests "${ALL_TESTS[@]}"
-        each_basic_test omit
+        each_basic_test omit tests
         queue_rest
         ;;
     extra)
@@ -79,6 +79,7 @@ case $* in
     release)
         prepare_extra
         queue_upgrades
+        queue_other_builds
         queue_packages
         queue_long_runs
         queue_soaks

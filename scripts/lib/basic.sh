@@ -2,9 +2,12 @@
 # The tests of plain `scripts/test.sh`. Every new user runs them, so they must be quick, pass on a busy
 # machine, and need no fixed port.
 
+# Unit tests compile their crate again, so those of the largest crates are in `rest`.
 # shellcheck disable=SC2034 # for scripts/test.sh
-readonly BASIC_TARGETS=(--lib --test={golden,it,seeds,tickets}) BASIC_LEAVES_OUT='This command leaves out:
-  the other tests of clusters, disks and docs that need only Rust   scripts/test.sh rest (or: all)
+readonly BASIC_TARGETS=(--lib --test={golden,it,seeds,tickets} --exclude=quorate-{client,cluster,server,program})
+# shellcheck disable=SC2034 # for scripts/test.sh
+readonly BASIC_LEAVES_OUT='This command leaves out:
+  the other tests that need only Rust                               scripts/test.sh rest (or: all)
   linters, clients, the browser, compatibility and the drill        scripts/test.sh extra
   packages, containers, Kubernetes, old releases and soak tests     scripts/test.sh release'
 
@@ -34,8 +37,13 @@ readonly FEATURE_TESTS=(
     tickets::                                           # a service of your own
 )
 
-# each_basic_test FUNCTION: calls FUNCTION LANE PATTERN… for all these tests.
+# These search through many random or all possible histories, which takes long. They are in `rest`.
+readonly MODEL_TESTS=('quorate_services::tests::.*_model::' quorate_policy::policy::model:: golden::the_rows_of_replies)
+
+# each_basic_test FUNCTION OTHER: calls FUNCTION LANE PATTERN… for all these tests, and OTHER for the models.
 each_basic_test() {
-    "$1" processes "${FEATURE_TESTS[@]}" it::pins::golden:: quorate_{server,client,storage}::
-    "$1" units seeds::a_search golden:: quorate_
+    "$2" units "${MODEL_TESTS[@]}"
+    "$1" processes "${FEATURE_TESTS[@]}" it::pins::golden:: quorate_storage::
+    "$1" units seeds::a_second_cluster golden:: \
+        quorate_{agent,api,backup,lua,machine,policy,ports,redis,resolver,service,services,standby,text,tls}::
 }

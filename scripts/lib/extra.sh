@@ -49,12 +49,6 @@ clippy() { nice -n 19 cargo clippy --locked "$@" -- -D warnings; }
 
 queue_builds() {
     check cargo '' clippy --workspace --all-targets
-    # In the workspace, other crates turn the client's feature `tls` on.
-    check cargo '' clippy --package quorate-client --no-default-features
-    # The same holds for the server's feature `scripts`. This checks most libraries again, for which CI
-    # has no time.
-    [[ -n ${CI:-} ]] || check cargo '' clippy --package quorate-server
-    check cargo '' env RUSTDOCFLAGS=-Dwarnings nice -n 19 cargo doc --workspace --no-deps --locked
     LIMIT=900 check cargo python3 scripts/promises.sh api
 }
 

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The checks of `scripts/test.sh release`, each with what it needs. The functions need needs.sh.
+# The checks of `scripts/test.sh release`, each with what it needs. The functions need extra.sh.
 
 source scripts/lib/releases.sh
 
@@ -9,6 +9,14 @@ queue_packages() {
     scenario others 'npm-packages objdump' server-packages
     scenario heavy 'root overlayfs cargo-deb dpkg-shlibdeps' deb "${CARGO_TARGET_DIR:-target}/debug/quorate"
     scenario others 'git python3 npm' packages
+}
+
+# Each of these analyses most libraries again. In the workspace, other crates turn on the client's feature
+# `tls` and the server's feature `scripts`. `extra` runs rustdoc only on the libraries.
+queue_other_builds() {
+    check cargo '' clippy --package quorate-client --no-default-features
+    check cargo '' clippy --package quorate-server
+    check cargo '' env RUSTDOCFLAGS=-Dwarnings nice -n 19 cargo doc --workspace --no-deps --locked
 }
 
 queue_upgrades() {
