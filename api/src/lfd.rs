@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::view::Report;
+use crate::view::{Health, Report};
 
 /// The answer to `GET /v1/lfd`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,6 +25,51 @@ pub struct LfdStatus {
     pub refused: Option<String>,
     /// The latest report on the server.
     pub server: Report,
+}
+
+/// The answer to `GET /v1/lfd`, with the heartbeats on which the detector bases its report.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct DetailedLfdStatus {
+    /// The fields that every detector sends.
+    #[serde(flatten)]
+    pub status: LfdStatus,
+    /// The number of the last heartbeat that the server has answered; absent up to release 0.5.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub answered: Option<u64>,
+    /// The number of the global detector's last heartbeat; absent if none has arrived.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub gfd_heartbeat: Option<u64>,
+    /// The last 16 changes of the server's health, oldest first.
+    #[serde(default)]
+    pub changes: Vec<HealthChange>,
+}
+
+impl From<LfdStatus> for DetailedLfdStatus {
+    fn from(status: LfdStatus) -> Self {
+        Self { status, answered: None, gfd_heartbeat: None, changes: Vec::new() }
+    }
+}
+
+/// A local fault detector has found its server alive, suspect or dead.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct HealthChange {
+    /// The time of the change, by the detector's clock, in milliseconds since 1970.
+    pub time_ms: u64,
+    /// The server's health from then on.
+    pub state: Health,
+    /// The number of the last heartbeat that the server had answered; 0 if it had answered none.
+    pub answered: u64,
+    /// Whether the server's process has exited. The detector then waits for no heartbeat.
+    pub exited: bool,
+}
+
+impl HealthChange {
+    /// Combines all fields.
+    pub fn new(time_ms: u64, state: Health, answered: u64, exited: bool) -> Self {
+        Self { time_ms, state, answered, exited }
+    }
 }
 
 /// When a local fault detector launches its server again after an exit.

@@ -18,7 +18,7 @@ use crate::deaths::{DeathNotice, Succession};
 use crate::dev::DevRequest;
 use crate::events::ClusterEvents;
 use crate::headers::{JSON_LINES, PROBLEM_JSON};
-use crate::lfd::{Done, Launch, LfdStatus};
+use crate::lfd::{DetailedLfdStatus, Done, Launch};
 use crate::log::DetailedPage;
 use crate::manager::{Hello, ManagerStatus};
 use crate::membership::{Members, MembersChange, Transfer};
@@ -139,7 +139,7 @@ fn check_response(exchange: &Exchange<'_>) {
         }
         (JSON, "GFD", ["view"]) => unchanged::<View>(body),
         (JSON, "GFD", ["managers"]) => unchanged::<Managers>(body),
-        (JSON, "LFD1", ["lfd"]) => unchanged::<LfdStatus>(body),
+        (JSON, "LFD1", ["lfd"]) => unchanged::<DetailedLfdStatus>(body),
         (JSON, "LFD1", ["heartbeat"]) => unchanged::<Report>(body),
         (JSON, "LFD1", ["launch" | "stop" | "hold"]) => unchanged::<Done>(body),
         (JSON, "RM", ["rm"]) => unchanged::<ManagerStatus>(body),

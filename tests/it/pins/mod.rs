@@ -271,7 +271,7 @@ fn repeated(body: &str) -> Result<String, Box<dyn Error>> {
 
 /// Replaces everything that differs from run to run: addresses, hashes, times and random numbers.
 fn without_random_parts(text: &str) -> String {
-    static RANDOM_PARTS: LazyLock<[(Regex, &str); 12]> = LazyLock::new(|| {
+    static RANDOM_PARTS: LazyLock<[(Regex, &str); 13]> = LazyLock::new(|| {
         [
             (r"127\.0\.0\.1:\d{4,5}", "ADDRESS"),
             (r"\b[0-9a-f]{32}\b", "HASH"),
@@ -282,7 +282,7 @@ fn without_random_parts(text: &str) -> String {
                     r#"("(?:pid|version|build|location|age_ms|fsync_p99_us|inodes_free|descriptors_free"#,
                     r#"|round_trip_us|clock_offset_ms|file|bytes|time_ms|silent_ms|uptime_secs|flushed|dirty_bytes|log_bytes"#,
                     r#"|disk_free|last_log|committed|applied|heartbeats|gfd_silent_ms|steady_ms|since_ms"#,
-                    r#"|(?:data_)?memory_(?:limit_)?bytes|view_revision|host|boot|dir|left_ms|hits|misses|pushes)":)[^,}]+"#
+                    r#"|(?:data_)?memory_(?:limit_)?bytes|view_revision|host|boot|dir|left_ms|hits|misses|pushes|answered|gfd_heartbeat)":)[^,}]+"#
                 ),
                 "${1}_",
             ),
@@ -290,6 +290,8 @@ fn without_random_parts(text: &str) -> String {
             (r"tried (?:once|\d+ times)", "tried N times"),
             (r"\d+ MiB free", "N MiB free"),
             (r#""order":\[[^\]]*\]"#, r#""order":_"#),
+            // On a busy machine, a detector can suspect its server at any time.
+            (r#""changes":\[(\{"time_ms"[^}]*\})[^\]]*\]"#, r#""changes":[${1}]"#),
             // The number of changes of the view, in its JSON and as the id of its event.
             (r#""revision":\d+,"members""#, r#""revision":_,"members""#),
             (r"(?m)^id: \d+$", "id: _"),

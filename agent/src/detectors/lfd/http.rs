@@ -10,7 +10,7 @@ use axum::middleware::from_fn;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use quorate_api::lfd::{self, Done, Launch, LfdStatus};
+use quorate_api::lfd::{self, DetailedLfdStatus, Done, HealthChange, Launch, LfdStatus};
 use quorate_api::paths;
 use quorate_api::view::Heartbeat;
 use quorate_policy::detect::supervisor::Restart;
@@ -32,11 +32,22 @@ pub(super) struct Published {
     pub(super) restart: Restart,
     pub(super) pid: Option<u32>,
     pub(super) heartbeats: u64,
+    /// The number of the last heartbeat that the server has answered.
+    pub(super) answered: u64,
+    /// The last changes of the server's health, oldest first.
+    pub(super) changes: Vec<HealthChange>,
     /// Why the global detector rejects this one's reports.
     pub(super) refused: Option<String>,
     pub(super) server: Report,
     /// The server's cluster, from its directory or from its answers.
     pub(super) cluster: Option<ClusterHeader>,
+}
+
+/// The last heartbeat of the global detector.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Heard {
+    pub(super) at: Instant,
+    number: u64,
 }
 
 /// A request to the detector's main loop, and the channel for its reply.
@@ -52,7 +63,7 @@ pub(super) enum Request {
 pub(super) struct Shared {
     pub(super) calls: mpsc::Sender<Call>,
     pub(super) published: watch::Receiver<Published>,
-    pub(super) gfd_heard: watch::Sender<Option<Instant>>,
+    pub(super) gfd_heard: watch::Sender<Option<Heard>>,
     pub(super) transcript: Transcript,
 }
 
@@ -69,9 +80,10 @@ pub(super) fn router(shared: Arc<Shared>) -> Router {
 }
 
 /// `GET /v1/lfd`
-async fn show(State(shared): State<Arc<Shared>>) -> Json<LfdStatus> {
+async fn show(State(shared): State<Arc<Shared>>) -> Json<DetailedLfdStatus> {
     let published = shared.published.borrow().clone();
-    Json(LfdStatus {
+    let heard = *shared.gfd_heard.borrow();
+    let mut status = DetailedLfdStatus::from(LfdStatus {
         name: published.name,
         gfd: published.gfd,
         restart: match published.restart {
@@ -81,10 +93,14 @@ async fn show(State(shared): State<Arc<Shared>>) -> Json<LfdStatus> {
         },
         pid: published.pid,
         heartbeats: published.heartbeats,
-        gfd_silent_ms: shared.gfd_heard.borrow().map(|heard| heard.elapsed().as_millis() as u64),
+        gfd_silent_ms: heard.map(|heard| heard.at.elapsed().as_millis() as u64),
         refused: published.refused,
         server: views::report(published.server),
-    })
+    });
+    status.answered = Some(published.answered);
+    status.gfd_heartbeat = heard.map(|heard| heard.number);
+    status.changes = published.changes;
+    Json(status)
 }
 
 /// `GET /v1/heartbeat`, sent by the global fault detector. The answer is a report on the server.
@@ -98,7 +114,7 @@ async fn heartbeat(
     if !valid_name(&from.from) {
         return Err(ErrorResponse::bad_request(format!("{:?} is not a detector's name", from.from)));
     }
-    shared.gfd_heard.send_replace(Some(Instant::now()));
+    shared.gfd_heard.send_replace(Some(Heard { at: Instant::now(), number: from.number }));
     let report = shared.published.borrow().server.clone();
     shared.transcript.heartbeat_received(from.number, &report.lfd, &from.from);
     Ok(Json(views::report(report)))

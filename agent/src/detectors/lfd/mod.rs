@@ -37,7 +37,7 @@ use quorate_storage::medium::Medium;
 use reqwest::Url;
 use tokio::sync::{mpsc, watch};
 
-use self::http::{Published, Shared, router};
+use self::http::{Heard, Published, Shared, router};
 use self::in_node::{InNode, NodeError};
 use self::metrics::Metrics;
 use self::notice::Notice;
@@ -111,6 +111,8 @@ struct Lfd<L: Launcher> {
     /// Set while the running process is the primary.
     notice: Option<Notice>,
     heartbeats: u64,
+    /// The number of the last heartbeat that the server has answered.
+    last_answered: u64,
     answers: mpsc::Sender<Answered>,
     published: watch::Sender<Published>,
     metrics: Metrics,
@@ -119,6 +121,7 @@ struct Lfd<L: Launcher> {
 
 /// A server's answer to a heartbeat.
 struct Answered {
+    number: u64,
     /// The incarnation that ran when the heartbeat was sent.
     incarnation: u64,
     /// What the server reports about itself.
@@ -177,13 +180,15 @@ pub(crate) async fn serve(
         restart: args.restart,
         pid: None,
         heartbeats: 0,
+        answered: 0,
+        changes: Vec::new(),
         refused: None,
         server,
         cluster: None,
     });
     let (calls, inbox) = mpsc::channel(MAX_CALLS);
     let (answers, answered) = mpsc::channel(MAX_CALLS);
-    let gfd_heard = watch::Sender::new(None::<Instant>);
+    let gfd_heard = watch::Sender::new(None::<Heard>);
     // Known from the start, so that a running server can be adopted.
     let keys = keys::known(keys::open(&medium, &args.data)?.as_ref());
     let client = keys::client(host, &keys)?;
@@ -193,7 +198,7 @@ pub(crate) async fn serve(
         let (metrics, published, heard) = (metrics.clone(), published.subscribe(), gfd_heard.subscribe());
         let timeout = args.timeout;
         move || {
-            let is_watched = heard.borrow().is_some_and(|heard| heard.elapsed() <= timeout);
+            let is_watched = heard.borrow().is_some_and(|heard| heard.at.elapsed() <= timeout);
             metrics.scrape(&published.borrow(), is_watched)
         }
     };
@@ -242,6 +247,7 @@ pub(crate) async fn serve(
         replica: None,
         notice: None,
         heartbeats: 0,
+        last_answered: 0,
         answers,
         published,
         metrics,

@@ -4,11 +4,14 @@ use std::fmt::Arguments;
 use std::future::pending;
 use std::time::Instant;
 
+use quorate_api::lfd::HealthChange;
 use quorate_api::paths;
 use quorate_api::view::Heartbeat;
+use quorate_cluster::clock::{Clock as _, SystemClock};
 use quorate_policy::detect::accrual::{Accrual, Health};
 use quorate_ports::ClusterHeader;
 use quorate_ports::identity::{Kind, ServerIdentity};
+use quorate_ports::views;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, sleep_until};
 
@@ -17,6 +20,9 @@ use super::in_node::NodeError;
 use super::{Answered, Lfd, LfdArgs};
 use crate::detectors::{LOOKS, aligned_interval, beat};
 use crate::host::{Ended, Launcher, Process};
+
+/// Number of changes of the server's health that `GET /v1/lfd` lists.
+const KEPT_CHANGES: usize = 16;
 
 impl<L: Launcher> Lfd<L> {
     pub(super) async fn run(
@@ -97,12 +103,16 @@ impl<L: Launcher> Lfd<L> {
             if let Ok((headers, _)) = beat(&client, Kind::Lfd, &url, paths::HEALTH, &request, limit).await {
                 metrics.answered(sent.elapsed());
                 // If the queue is full, there are enough answers.
-                let _ = answers.try_send(Answered { incarnation, says: ServerIdentity::read(&headers) });
+                let _ = answers.try_send(Answered {
+                    number: request.number,
+                    incarnation,
+                    says: ServerIdentity::read(&headers),
+                });
             }
         });
     }
 
-    fn answered(&mut self, Answered { incarnation, says }: Answered) {
+    fn answered(&mut self, Answered { number, incarnation, says }: Answered) {
         if self.args.adopt_only && self.process.is_none() {
             if let Some(says) = &says {
                 self.adopt(says);
@@ -119,6 +129,7 @@ impl<L: Launcher> Lfd<L> {
         let (heartbeat, timeout) = (self.args.heartbeat, self.args.timeout);
         let now = Instant::now();
         self.accrual.get_or_insert_with(|| Accrual::new(heartbeat, timeout, now)).answered(now);
+        self.last_answered = self.last_answered.max(number);
         says.iter().for_each(|says| self.prepare_notice(says));
         self.replica = says.and_then(|says| says.replica);
         if let Some(node) = &mut self.in_node {
@@ -140,6 +151,19 @@ impl<L: Launcher> Lfd<L> {
         }
         let changed = self.published.send_if_modified(|published| {
             (published.pid, published.heartbeats) = (pid, heartbeats);
+            published.answered = self.last_answered;
+            if state != published.server.state {
+                if published.changes.len() == KEPT_CHANGES {
+                    published.changes.remove(0);
+                }
+                let health = views::health(state);
+                published.changes.push(HealthChange::new(
+                    SystemClock.wall(),
+                    health,
+                    self.last_answered,
+                    pid.is_none(),
+                ));
+            }
             if let Some(replica) = &self.replica {
                 published.cluster = ClusterHeader::new(&replica.cluster_id);
             }

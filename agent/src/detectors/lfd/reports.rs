@@ -13,7 +13,7 @@ use reqwest::StatusCode;
 use tokio::sync::watch;
 
 use super::LfdArgs;
-use super::http::Published;
+use super::http::{Heard, Published};
 use crate::detectors::lasting::LastingProblem;
 use crate::detectors::{aligned_interval, detail};
 
@@ -33,7 +33,7 @@ pub(super) async fn run(
     args: LfdArgs,
     client: Client,
     published: watch::Sender<Published>,
-    gfd_heard: watch::Receiver<Option<Instant>>,
+    gfd_heard: watch::Receiver<Option<Heard>>,
 ) -> Infallible {
     let mut changes = published.subscribe();
     let mut problem = LastingProblem::default();
@@ -78,7 +78,7 @@ pub(super) async fn run(
                     Err(_) => pending().await,
                 },
                 _ = beats.tick() => {
-                    let unheard = gfd_heard.borrow().is_none_or(|heard| heard.elapsed() > args.timeout);
+                    let unheard = gfd_heard.borrow().is_none_or(|heard| heard.at.elapsed() > args.timeout);
                     if unheard || sent.is_err() {
                         break;
                     }
