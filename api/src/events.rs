@@ -96,5 +96,7 @@ words! {
         HashDiffers = "hash_differs",
         /// The server's state hash agrees with the majority's again.
         HashAgrees = "hash_agrees",
+        /// The server has replaced its state with the primary's snapshot.
+        Rebuilt = "rebuilt",
     }
 }

@@ -83,7 +83,7 @@ pub struct ServerStatus {
     /// The server's last checkpoint.
     #[serde(deserialize_with = "or_absent")]
     pub checkpoint: Option<Checkpoint>,
-    /// The revision of the server's last flush.
+    /// The revision of the server's snapshot, which is its last flush.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub flushed: Option<u64>,
     /// Bytes of rows that are not yet flushed.

@@ -165,8 +165,14 @@ impl Node {
             lanes.clone(),
             options.dir,
         ));
-        let follower =
-            Follower::new(core.clone(), lifecycle.clone(), state.clone(), admission.clone(), fencing.clone());
+        let follower = Follower::new(
+            core.clone(),
+            lifecycle.clone(),
+            state.clone(),
+            admission.clone(),
+            fencing.clone(),
+            journal.clone(),
+        );
         let succession = Succession {
             core: core.clone(),
             lifecycle: lifecycle.clone(),

@@ -559,9 +559,10 @@ export interface components {
          *     - `backup_failed`: The server could not write a backup.
          *     - `hash_differs`: The server's state hash differs from that of other servers.
          *     - `hash_agrees`: The server's state hash agrees with the majority's again.
+         *     - `rebuilt`: The server has replaced its state with the primary's snapshot.
          * @enum {string}
          */
-        EventKind: "elected" | "no_primary" | "primary_back" | "suspected" | "dead" | "alive" | "started" | "stopped" | "relaunched" | "joined" | "promoted" | "demoted" | "replaced" | "removed" | "setting_changed" | "backup_done" | "backup_failed" | "hash_differs" | "hash_agrees";
+        EventKind: "elected" | "no_primary" | "primary_back" | "suspected" | "dead" | "alive" | "started" | "stopped" | "relaunched" | "joined" | "promoted" | "demoted" | "replaced" | "removed" | "setting_changed" | "backup_done" | "backup_failed" | "hash_differs" | "hash_agrees" | "rebuilt";
         /** @description Something that is wrong, and what to do about it. The texts put commands between backticks. */
         Finding: {
             /** @description A stable name for scripts, such as `no_primary`. */
@@ -851,7 +852,7 @@ export interface components {
             checkpoint: components["schemas"]["Checkpoint"] | null;
             /**
              * Format: uint64
-             * @description The revision of the server's last flush.
+             * @description The revision of the server's snapshot, which is its last flush.
              */
             flushed?: number | null;
             /**
@@ -1150,7 +1151,7 @@ export interface components {
             checkpoint: components["schemas"]["Checkpoint"] | null;
             /**
              * Format: uint64
-             * @description The revision of the server's last flush.
+             * @description The revision of the server's snapshot, which is its last flush.
              */
             flushed?: number | null;
             /**

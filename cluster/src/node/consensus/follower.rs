@@ -22,6 +22,7 @@ use super::snapshot_receiver;
 use crate::error::{Code, NodeError};
 use crate::message::SnapshotChunk;
 use crate::message::raft::{Append, AppendReply, HeartbeatReply, VoteRequest};
+use crate::node::events::journal::Journal;
 use crate::node::requests::admission::Admission;
 use crate::node::shared::core::Core;
 use crate::node::shared::lifecycle::Lifecycle;
@@ -36,6 +37,7 @@ pub(crate) struct Follower {
     state: State,
     admission: Arc<Admission>,
     fencing: Arc<Fencing>,
+    journal: Arc<Journal>,
     /// The number of transfers of leadership that a primary has announced to this server.
     transfers: AtomicU64,
     /// Held from the last piece of a snapshot until its install has ended. A primary that loses its connection
@@ -50,6 +52,7 @@ impl Follower {
         state: State,
         admission: Arc<Admission>,
         fencing: Arc<Fencing>,
+        journal: Arc<Journal>,
     ) -> Self {
         Self {
             core,
@@ -57,6 +60,7 @@ impl Follower {
             state,
             admission,
             fencing,
+            journal,
             transfers: AtomicU64::new(0),
             installing: Mutex::default(),
         }
@@ -192,15 +196,21 @@ impl Follower {
             return Ok(None);
         };
         let meta = built.meta();
-        tracing::info!(revision = meta.revision, "installing snapshot");
+        let revision = meta.revision;
+        tracing::info!(revision, "installing snapshot");
         self.check_primary(&vote, meta.applied.into_iter())?;
         self.finish_writes(vote).await?;
         let meta = SnapshotMeta { last_log_id: meta.applied, last_membership: meta.membership.clone() };
         let snapshot: SnapshotOf<TypeConfig, SnapshotHandle> =
             openraft::storage::Snapshot { meta, snapshot: SnapshotHandle::Received(built) };
+        let before = self.state.applied().borrow().revision;
         let installed = self.core.raft.install_full_snapshot(vote, snapshot).await;
         let SnapshotResponse { vote } = installed.map_err(|e| self.lifecycle.fatal(e))?;
         sometimes::INSTALL_DURING_TRANSFER.reach_if(self.transfers.load(Ordering::Relaxed) > transfers);
+        // openraft ignores a snapshot that is outdated, or that comes from a former primary.
+        if before < revision && revision <= self.state.last_flush().revision {
+            self.journal.record_install(revision, &self.state.checkpoints().borrow());
+        }
         Ok(Some(vote))
     }
 

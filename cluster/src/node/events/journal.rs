@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_machine::Checkpoint;
 use quorate_machine::backups::Schedule;
 use quorate_machine::{BACKUP_SCHEDULE, secrets, span};
 use quorate_service::Millis;
@@ -115,6 +116,22 @@ impl Journal {
         };
         let id = EventId::new("settings", revision, Phase::Begin);
         self.record_own(id, "setting_changed", &format!("{name} was set to {value}"));
+    }
+
+    /// Records that this server has installed the snapshot of `revision`.
+    pub(crate) fn record_install(&self, revision: u64, checkpoints: &[Checkpoint]) {
+        let last = checkpoints.iter().rfind(|checkpoint| checkpoint.revision <= revision);
+        let parts = last.map_or_else(String::new, |last| match revision - last.revision {
+            0 => format!(": checkpoint {}", last.number),
+            1 => format!(": checkpoint {} and 1 delta", last.number),
+            deltas => format!(": checkpoint {} and {deltas} deltas", last.number),
+        });
+        let id = EventId::new(format!("snapshot{}", self.core.id), revision, Phase::Begin);
+        self.record_own(
+            id,
+            "rebuilt",
+            &format!("it has installed the snapshot of revision {revision}{parts}"),
+        );
     }
 
     /// Returns the first `limit` events after `cursor`. Another process's cursor counts as none.
