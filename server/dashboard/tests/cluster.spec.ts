@@ -39,6 +39,11 @@ test("the page shows a failover and its repair, although its own server is kille
         await expect(region(page, "Activity")).toContainText(/median [\d.]+ m?s/);
     });
 
+    await test.step("a checkpoint shows with its snapshot", async () => {
+        await cluster.run("cluster", "set", "checkpoint-interval", "1s");
+        await expect(server(page, "S2")).toContainText(/Checkpoint\d+Snapshotrev\. \d+/);
+    });
+
     await test.step("Escape cancels, and returns the focus", async () => {
         const kill = page.getByRole("button", { name: `Kill ${primary}` });
         await kill.press("Enter");
@@ -132,7 +137,7 @@ test("one survivor of a secured cluster serves the page and the login", async ({
     await expectAccessible(page);
 
     await open(page, cluster.url("S3"), "", cluster.adminToken);
-    await expect(region(page, "Summary")).toContainText("S1 and S2 are missing");
+    await expect(region(page, "Summary")).toContainText("S1 and S2 are dead");
     await expect(page.getByRole("button", { name: "Start S1" })).toBeVisible();
     await page.reload();
     await expect(region(page, "Summary")).toContainText("The cluster cannot write");

@@ -9,8 +9,9 @@ const path = (name: string) =>
 
 test("a failover under load", async ({ page, ownCluster }) => {
     const cluster = await ownCluster("3");
+    await cluster.run("cluster", "set", "checkpoint-interval", "10s");
     const load = cluster.run("bench", "--clients", "8", "--secs", "66", "--warmup", "0");
-    await page.setViewportSize({ width: 1280, height: 1294 });
+    await page.setViewportSize({ width: 1280, height: 1334 });
     await open(page, cluster.url());
     // These waits fill the plots.
     await page.waitForTimeout(42_000);

@@ -60,7 +60,7 @@ pub(super) const SILENT: Kind = Kind {
 };
 
 pub(super) const DOWN: Kind = Kind {
-    title: "the machine of {names} is up, but its server is down",
+    title: "the machine of {names} is up, but its server is dead",
     cause: "The server has crashed, hangs, or cannot start, for example on a full disk.",
     ..SILENT
 };
@@ -206,8 +206,8 @@ pub(super) const NOT_SETTLED: Kind = Kind {
     code: "not_settled",
     severity: Severity::Warning,
     title: "the cluster is not fully redundant",
-    cause: "A server is missing, or a repair is in progress.",
-    fix: "Start the missing servers; without a manager, run `quorate cluster promote NAME`. \
+    cause: "A server is dead, or a repair is in progress.",
+    fix: "Start the dead servers; without a manager, run `quorate cluster promote NAME`. \
             `quorate rm explain` shows what a manager waits for. If you want fewer servers: `quorate \
             cluster set target-size N`",
 };
@@ -248,7 +248,7 @@ pub const HASHES_DIFFER: Kind = Kind {
     severity: Severity::Error,
     title: "servers have different data at the same revision",
     cause: "A service is not deterministic, or a disk or the memory has damaged data.",
-    fix: "Keep all data directories, and start the voters that are down. At the next checkpoint, a \
+    fix: "Keep all data directories, and start the dead voters. At the next checkpoint, a \
             server that differs from a majority repairs itself. If the finding stays, see \
             \"Different data\" in the book's page on troubleshooting.",
 };

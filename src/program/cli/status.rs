@@ -9,7 +9,7 @@ use quorate_api::cluster::{AbsentServer, DetailedStatus};
 use quorate_api::log::{DetailedDelta, DetailedPage};
 use quorate_api::status::{Checkpoint, Role, ServerState};
 use quorate_api::tokens::Audit;
-use quorate_api::view::{Replica, Standing, View, Viewed};
+use quorate_api::view::{Health, Replica, Standing, View, Viewed};
 use quorate_client::{ClusterStatus, LoggedDelta, MemberStatus};
 use quorate_machine::CLUSTER_NAME;
 use quorate_server::doctor::commands::with_data;
@@ -23,11 +23,19 @@ use super::terminal::{self, cell, line};
 const NONE: &str = "-";
 /// Maximum width of the status on a terminal.
 const MAX_WIDTH: u16 = 100;
-const COLUMNS: [&str; 10] =
-    ["server", "role", "state", "ready", "revision", "lag", "checkpoint", "node", "url", "peer"];
-/// The number of columns that stay in the framed table on a terminal.
-const BEFORE_ADDRESSES: usize = 7;
+/// Scripts may count the columns in a pipe, so a new one goes to the end.
+const COLUMNS: [&str; 11] =
+    ["server", "role", "state", "ready", "revision", "lag", "checkpoint", "node", "url", "peer", "snapshot"];
+/// The columns that move below the framed table on a terminal.
+const ADDRESSES: [&str; 3] = ["node", "url", "peer"];
 pub(super) const LOG_COLUMNS: [&str; 6] = ["revision", "time", "session", "principal", "service", "command"];
+
+/// Who reads the status. A terminal has one word for a dead server; a pipe has the API's words.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Medium {
+    Terminal,
+    Pipe,
+}
 
 /// Formats the output of `quorate cluster status`. `node` is the `--data` that its hints need.
 pub(crate) fn render(status: &DetailedStatus, node: Option<&Path>) -> String {
@@ -36,20 +44,21 @@ pub(crate) fn render(status: &DetailedStatus, node: Option<&Path>) -> String {
 
 /// Formats the status for a terminal of this width, or for a pipe.
 fn layout(status: &DetailedStatus, node: Option<&Path>, width: Option<u16>) -> String {
-    let head = head(status, node);
+    let medium = if width.is_some() { Medium::Terminal } else { Medium::Pipe };
+    let head = head(status, node, medium);
     // The cluster sorts the servers by node id.
     let mut members: Vec<&MemberStatus> = status.servers.iter().collect();
     members.sort_by_key(|member| (&member.server.name, member.server.node_id));
+    let servers = servers(status, &members, medium);
     match width {
-        Some(width) => fitted(head, &members, width),
-        None => format!("{}\n{}{}", trimmed(&head), servers(&members, COLUMNS.len()), reasons(&members)),
+        Some(width) => fitted(head, servers, &members, width),
+        None => format!("{}\n{servers}{}", trimmed(&head), reasons(&members)),
     }
 }
 
 /// Formats the status in at most `width` columns. The addresses move below the table, and long texts
 /// wrap.
-fn fitted(mut head: Table, members: &[&MemberStatus], width: u16) -> String {
-    let mut servers = servers(members, BEFORE_ADDRESSES);
+fn fitted(mut head: Table, mut servers: Table, members: &[&MemberStatus], width: u16) -> String {
     for table in [&mut head, &mut servers] {
         table.set_content_arrangement(ContentArrangement::Dynamic).set_width(width);
     }
@@ -61,10 +70,10 @@ fn fitted(mut head: Table, members: &[&MemberStatus], width: u16) -> String {
 /// Formats the servers' node ids and addresses: as a table if that fits, and otherwise one address in
 /// each line, so that it can still be copied.
 fn addresses(members: &[&MemberStatus], width: u16) -> String {
-    let mut table = table(&[&COLUMNS[..1], &COLUMNS[BEFORE_ADDRESSES..]].concat());
+    let mut table = table(&[&COLUMNS[..1], &ADDRESSES].concat());
     let mut list = Vec::new();
     for member in members {
-        let [name, .., node, url, peer] = row(member);
+        let [name, .., node, url, peer, _] = row(member, None);
         list.push(format!("{name} (node {node})\n  url   {url}\n  peer  {peer}"));
         table.add_row([name, node, url, peer]);
     }
@@ -81,7 +90,7 @@ pub(super) fn wrapped(text: &str, width: u16) -> String {
 }
 
 /// Returns the facts about the whole cluster.
-fn head(status: &DetailedStatus, node: Option<&Path>) -> Table {
+fn head(status: &DetailedStatus, node: Option<&Path>, medium: Medium) -> Table {
     let hint = |text: &str| node.map_or_else(|| text.to_owned(), |dir| with_data(text, dir));
     let mut head = plain_table();
     head.add_row(["cluster", &text(status.cluster_id.as_deref())]);
@@ -94,7 +103,8 @@ fn head(status: &DetailedStatus, node: Option<&Path>) -> Table {
     head.add_row(["learners", &names(&status.membership.learners)]);
     head.add_row(["state", &state(status)]);
     for server in &status.absent {
-        head.add_row(["absent", &hint(&absent(server, status))]);
+        let word = if medium == Medium::Terminal { silence(status, &server.name) } else { "absent" };
+        head.add_row([word, &hint(&absent(server, status))]);
     }
     if !status.unresolved.is_empty() {
         head.add_row(["dns", &format!("look-ups fail or are slow for {}", names(&status.unresolved))]);
@@ -132,16 +142,25 @@ fn absent(server: &AbsentServer, status: &ClusterStatus) -> String {
     }
 }
 
-/// Returns the framed table of the servers, with the first `columns` of [`COLUMNS`].
-fn servers(members: &[&MemberStatus], columns: usize) -> Table {
+/// Returns the word for a server that does not answer. It is dead, unless its detector knows better.
+fn silence(status: &ClusterStatus, name: &str) -> &'static str {
+    let mut viewed = status.view.iter().flat_map(|view| &view.members);
+    if viewed.any(|seen| seen.name == name && seen.state != Health::Dead) { "no answer" } else { "dead" }
+}
+
+/// Returns the framed table of the servers.
+fn servers(status: &ClusterStatus, members: &[&MemberStatus], medium: Medium) -> Table {
+    let shown =
+        || (0..COLUMNS.len()).filter(|at| medium == Medium::Pipe || !ADDRESSES.contains(&COLUMNS[*at]));
     let mut servers = Table::new();
     servers.load_style(UTF8_FULL_CONDENSED.with_rounded_corners());
-    servers.set_header(&COLUMNS[..columns]);
+    servers.set_header(shown().map(|at| COLUMNS[at]));
     for member in members {
-        servers.add_row(&row(member)[..columns]);
+        let row = row(member, (medium == Medium::Terminal).then(|| silence(status, &member.name)));
+        servers.add_row(shown().map(|at| &row[at]));
     }
-    for (name, column) in COLUMNS.iter().zip(servers.column_iter_mut()) {
-        if ["revision", "lag", "node"].contains(name) {
+    for (at, column) in shown().zip(servers.column_iter_mut()) {
+        if ["revision", "lag", "node", "snapshot"].contains(&COLUMNS[at]) {
             column.set_cell_alignment(CellAlignment::Right);
         }
     }
@@ -170,8 +189,10 @@ fn reasons(members: &[&MemberStatus]) -> String {
     shared.iter().map(|(reason, names)| format!("\n{}: {}", names.join(", "), line(reason))).collect()
 }
 
-fn row(MemberStatus { server, lag, .. }: &MemberStatus) -> [String; 10] {
-    let state = text(server.state.as_ref().map(ServerState::as_str));
+/// Returns the cells for [`COLUMNS`]. `away` replaces the state of that name.
+fn row(MemberStatus { server, lag, .. }: &MemberStatus, away: Option<&str>) -> [String; 11] {
+    let away = away.filter(|_| server.state == Some(ServerState::Away));
+    let state = text(away.or(server.state.as_ref().map(ServerState::as_str)));
     [
         cell(&server.name),
         text(server.role.as_ref().map(Role::as_str)),
@@ -183,6 +204,7 @@ fn row(MemberStatus { server, lag, .. }: &MemberStatus) -> [String; 10] {
         number(server.node_id),
         text(server.url.as_deref()),
         text(server.peer.as_deref()),
+        number(server.flushed),
     ]
 }
 
@@ -448,6 +470,20 @@ mod tests {
         let members = render_members(&status);
         assert!(members.starts_with("S1  voter  a:9001"), "{members}");
         assert!(members.lines().nth(1).unwrap().ends_with("primary"), "{members}");
+    }
+
+    #[test]
+    fn a_terminal_calls_a_server_dead_and_a_pipe_keeps_its_words_and_columns() {
+        let status = serde_json::from_value(json!({
+            "servers": [{"name": "S1", "state": "away"}, {"name": "S2", "peer": "b:9001", "flushed": 4711}],
+            "absent": [{"name": "S1", "member": true}],
+        }))
+        .unwrap();
+        let [terminal, pipe] = [Some(80), None].map(|width| layout(&status, None, width));
+        let words = |text: &str| ["dead", "away", "absent", "4711"].map(|word| text.matches(word).count());
+        assert_eq!(words(&terminal), [2, 0, 0, 1], "{terminal}");
+        assert_eq!(words(&pipe), [0, 1, 1, 1], "{pipe}");
+        assert!(pipe.find("b:9001") < pipe.find("4711"), "{pipe}");
     }
 
     #[test]

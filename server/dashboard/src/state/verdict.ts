@@ -31,7 +31,7 @@ export function verdict({ data, error }: Loaded<Overview>): Verdict | undefined 
     const silent = voters.filter(
         (voter) => !servers.some((s) => s.name === voter && s.voter && s.state === "alive"),
     );
-    const absence = missing(silent);
+    const absence = absences(silent, data);
     if (!data.writable) {
         const [present, majority] = [voters.length - silent.length, Math.floor(voters.length / 2) + 1];
         const full = servers.filter(({ disk_low }) => disk_low).map(({ name }) => name);
@@ -57,7 +57,7 @@ export function verdict({ data, error }: Loaded<Overview>): Verdict | undefined 
         ...(data.absent ?? []),
     ].map(({ name }) => name);
     const standIn = witness ? `The witness ${witness.name} has been given a vote.` : "";
-    const detail = `${leads} ${missing([...dead, ...silent])} ${standIn}`;
+    const detail = `${leads} ${absences([...dead, ...silent], data)} ${standIn}`;
     if (repaired === false && view) {
         const headline = "The cluster can write, and is being repaired";
         return { tone: "warn", word: "Repairing", headline, detail };
@@ -66,7 +66,16 @@ export function verdict({ data, error }: Loaded<Overview>): Verdict | undefined 
     return { tone: "warn", word: "Needs attention", headline, detail };
 }
 
-function missing(servers: string[]): string {
+/** A server that does not answer is dead, unless its detector knows better. */
+function absences(servers: string[], { cluster }: Overview): string {
+    const runs = (name: string) =>
+        cluster.view?.members.some((it) => it.name === name && it.state !== "dead");
+    const say = (names: string[], one: string, many: string) =>
+        names.length > 0 ? [`${list(names)} ${names.length === 1 ? one : many}.`] : [];
     const names = [...new Set(servers)].sort();
-    return names.length > 0 ? `${list(names)} ${names.length === 1 ? "is" : "are"} missing.` : "";
+    const dead = names.filter((name) => !runs(name));
+    return [
+        ...say(dead, "is dead", "are dead"),
+        ...say(names.filter(runs), "does not answer", "do not answer"),
+    ].join(" ");
 }

@@ -179,7 +179,7 @@ impl Plan<'_> {
         let Some(best) = self.survivor else {
             lines.push("No recovery is needed, because a majority of the voters remains.".to_owned());
             lines.push(
-                "Start the servers that are down. One that has lost its data joins with an empty directory."
+                "Start the dead servers. One that has lost its data joins with an empty directory."
                     .to_owned(),
             );
             return lines;

@@ -24,6 +24,7 @@ const KINDS: Record<string, [Tone, string]> = {
     demoted: ["neutral", "was demoted"],
     replaced: ["warn", "was replaced"],
     removed: ["warn", "was removed"],
+    rebuilt: ["neutral", "was rebuilt"],
     setting_changed: ["neutral", "changed a setting"],
     backup_done: ["ok", "wrote a backup"],
     backup_failed: ["bad", "failed to write a backup"],

@@ -27,7 +27,7 @@ function label(name: string, names: string[]): string {
     return differsAt < LABEL_LENGTH - 2 ? name : `…${name.slice(differsAt - 1)}`;
 }
 
-/** A lane for each server: its events, and when it led or was down. The list of events has the text. */
+/** A lane for each server: its events, and when it led or was dead. The list of events has the text. */
 export function Timeline({ names, events, span: [start, end] }: Props) {
     const percent = (time: number) => Math.min(100, Math.max(0, (100 * (time - start)) / (end - start)));
     const bars = (kind: string, begins: (e: ClusterEvent) => boolean, ends: (e: ClusterEvent) => boolean) =>
@@ -46,7 +46,7 @@ export function Timeline({ names, events, span: [start, end] }: Props) {
             <figcaption>
                 <b>Timeline</b>
                 <span class="key led">primary</span>
-                <span class="key down">down</span>
+                <span class="key down">dead</span>
             </figcaption>
             {names.map((name) => {
                 const own = (kinds: string[]) => (e: ClusterEvent) =>

@@ -51,7 +51,7 @@ export function servers({ cluster, dev, absent = [], processes: programs }: Over
             isUp,
             canLead: member?.role === "backup" && !!member.ready,
             link: isLed && member && !isPrimary ? (member.heard === false ? "broken" : "live") : undefined,
-            state: state(member, process, !!missing),
+            state: state({ member, process, detector }, !!missing),
             detail: detail(member, isPrimary),
             reason: member?.reason ?? undefined,
             member,
@@ -70,14 +70,14 @@ function role(member?: MemberStatus): string {
 }
 
 function state(
-    member: MemberStatus | undefined,
-    process: DevProcess | undefined,
+    { member, process, detector }: Pick<Server, "member" | "process" | "detector">,
     isMissing: boolean,
 ): Server["state"] {
     if (process?.state === "paused") return { tone: "bad", word: "Paused" };
-    if (process?.state === "down") return { tone: "bad", word: "Down" };
-    if (!member) return { tone: "warn", word: isMissing ? "Missing" : "Removed" };
-    if (member.state === "away") return { tone: "bad", word: "No answer" };
+    if (process?.state === "down") return { tone: "bad", word: "Dead" };
+    const silence = detector && detector.state !== "dead" ? "No answer" : "Dead";
+    if (!member) return { tone: "warn", word: isMissing ? silence : "Removed" };
+    if (member.state === "away") return { tone: "bad", word: silence };
     if (member.state === "differs") return { tone: "bad", word: "State differs" };
     if (member.state === "fenced") return { tone: "bad", word: "Fenced" };
     if (member.disk_low) return { tone: "bad", word: "Disk full" };
