@@ -6,14 +6,18 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::ArgMatches;
+use quorate_agent::detectors::over_tls;
 use quorate_server::doctor::Place;
 use quorate_server::doctor::commands::with_data;
+use quorate_storage::fence::ADMIN_TOKEN;
 use quorate_storage::fs::{FileSystem as _, Os};
+use quorate_text::shell;
 
 use super::admin::local_node;
-use super::health;
 use super::output::CliError;
+use super::{founding, health};
 use crate::config::Config;
+use crate::node::addresses::Addresses;
 use crate::node::store::{Settings, Store};
 
 /// With fewer free bytes, the disk is the likely reason why a server does not start.
@@ -40,10 +44,12 @@ pub(super) fn message(error: &CliError, data: Option<&Path>, file: Option<&Path>
     if let Some(reason) = error.unjoined.then(|| health::why_not_ready(&dir)).flatten() {
         return format!("{}. The node at {reason}", error.message);
     }
-    let better = error.unanswered.then(|| why_server_is_down(&dir)).flatten().or_else(|| {
+    let better = error.unanswered.then(|| why_server_is_dead(&dir)).flatten().or_else(|| {
         error.advice?.is_to_start.then(|| {
-            let start = start_command(&dir);
-            format!("start the nodes (on this machine: `{start}`), or set other addresses with --servers")
+            how_to_reach(&dir).unwrap_or_else(|| {
+                let start = start_command(&dir);
+                format!("start the nodes (on this machine: `{start}`), or set other addresses with --servers")
+            })
         })
     });
     match error.advice.zip(better) {
@@ -67,18 +73,40 @@ pub(super) fn start_command(dir: &Path) -> String {
     Place::new(&name, &peer, dir).start()
 }
 
-/// Says what to do if the server in `dir` is down, and starting its node would not help.
-fn why_server_is_down(dir: &Path) -> Option<String> {
+/// Says how to use the server in `dir`, if it runs. The command has then looked at other addresses.
+fn how_to_reach(dir: &Path) -> Option<String> {
+    let Settings { addresses, secret_file, .. } = Store::of(dir).settings().ok()??;
+    if !listens(&addresses, addresses.ports.clients) {
+        return None;
+    }
+    let url = addresses.url(addresses.ports.clients);
+    let secured = shell::quote(over_tls(&url));
+    let step = match (secret_file, founding::login(&url, dir)) {
+        (Some(file), _) => {
+            format!("log in: `quorate login --secret-file {} --servers {secured}`", shell::path(file))
+        }
+        (None, Some(login)) if dir.join(ADMIN_TOKEN).exists() => format!("log in: `{login}`"),
+        (None, Some(_)) => format!("log in with your token: `quorate login {secured}`"),
+        (None, None) => format!("add `--servers {}`", shell::quote(url)),
+    };
+    Some(format!("a node runs on this machine. To use its cluster, {step}"))
+}
+
+fn listens(addresses: &Addresses, port: u16) -> bool {
+    TcpStream::connect_timeout(&addresses.local(port), CONNECT_TIMEOUT).is_ok()
+}
+
+/// Says what to do if the server in `dir` is dead, and starting its node would not help.
+fn why_server_is_dead(dir: &Path) -> Option<String> {
     let Settings { name, addresses, .. } = Store::of(dir).settings().ok()??;
-    let listens = |port| TcpStream::connect_timeout(&addresses.local(port), CONNECT_TIMEOUT).is_ok();
     if Os.free_bytes(dir).is_ok_and(|free| free < FULL_DISK) {
         return Some(format!(
             "the disk is full on {name} (`{}`). Free some space, but delete no file in the data directory",
             Place::new(&name, &addresses.public(addresses.ports.peers), dir).free_space("")
         ));
     }
-    (listens(addresses.ports.lfd) && !listens(addresses.ports.clients))
-        .then(|| format!("the node on {name} runs, but its server is down. The node's log says why"))
+    (listens(&addresses, addresses.ports.lfd) && !listens(&addresses, addresses.ports.clients))
+        .then(|| format!("the node on {name} runs, but its server is dead. The node's log says why"))
 }
 
 #[cfg(test)]

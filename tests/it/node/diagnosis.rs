@@ -2,10 +2,11 @@
 
 use std::fs;
 
-use quorate_harness::cli::quorate;
-use quorate_harness::{Cluster, Server, Setup, Signal, ensure, until};
+use quorate_harness::cli::{self, quorate};
+use quorate_harness::{Cluster, Port, Server, Setup, Signal, ensure, until};
 use serde_json::{Value, json};
 
+use super::peers::as_user;
 use super::{ALL, until_settled};
 
 /// The findings that depend on the machine of the test, or that a new cluster has.
@@ -81,6 +82,21 @@ async fn no_hint_says_to_start_a_node_that_runs() {
         if hint.is_some_and(|hint| !hint.contains("`quorate")) { Ok(()) } else { Err(format!("{run:?}")) }
     })
     .await;
+}
+
+#[tokio::test]
+async fn on_a_running_node_a_client_without_a_login_gets_a_command_that_logs_it_in() {
+    let cluster = Cluster::with(Setup::nodes(1)).await;
+    // The default ports may belong to another test.
+    let nobody = Port::reserve();
+    let mut add = cli::quorate_command();
+    add.args(["client", "add", "5", "--timeout=200ms", "--servers", &nobody.address()]);
+    add.env("QUORATE_DATA", &cluster.server("S1").data);
+    let error = cli::run(add).await.expect(1).stderr;
+    let login = error.split('`').find_map(|part| part.strip_prefix("quorate ")).expect(&error);
+    assert!(login.starts_with("login"), "{error}");
+    as_user(&cluster, login).await.expect(0);
+    assert_eq!(as_user(&cluster, "client add 5").await.expect(0).stdout, "5\n");
 }
 
 #[tokio::test]

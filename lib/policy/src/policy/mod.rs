@@ -179,10 +179,7 @@ pub fn plan(seen: &Seen) -> Plan {
     let down = seen.down.iter().filter(|down| seen.settings.relaunch && !down.held);
     let mut plan = Plan { launch: down.cloned().collect(), ..Plan::default() };
     for down in seen.down.iter().filter(|down| down.held) {
-        plan.notes.push(format!(
-            "{} is held down. To start it, send POST /v1/launch to its local fault detector",
-            down.name
-        ));
+        plan.notes.push(format!("{} is held down. `quorate doctor` says how to start it", down.name));
     }
     let Some(primary) = seen.primary else {
         plan.waits.push("no primary is known, so the membership cannot be changed".to_owned());

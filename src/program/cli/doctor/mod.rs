@@ -70,6 +70,11 @@ async fn collect(client: &Client) -> Result<Facts, Error> {
         Err(error) if error.code() == Some(code::UNKNOWN_SERVICE) => Vec::new(),
         Err(error) => return Err(error),
     };
+    // This only selects the advice, and release 0.2.0 has no overview.
+    let dev = match nodes.iter().any(|node| node.detectors.is_some()) {
+        true => None,
+        false => client.health().await.ok().and_then(|overview| overview.data.dev),
+    };
     let urls: Vec<_> =
         cluster.servers.iter().filter_map(|member| Some((member, member.url.as_ref()?))).collect();
     let checkups = urls
@@ -97,5 +102,5 @@ async fn collect(client: &Client) -> Result<Facts, Error> {
         }
     }
     let (version, backups) = (version.data, backups.data);
-    Ok(Facts { cluster, absent, version, backups, nodes, reports, silent, ..Facts::default() })
+    Ok(Facts { cluster, absent, version, backups, nodes, dev, reports, silent, ..Facts::default() })
 }
