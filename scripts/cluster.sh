@@ -2,7 +2,7 @@
 # Builds Quorate, and runs `quorate dev`: a cluster on this machine, for trials and tests.
 #
 #   up [N] [--bare] [--tls] [--mode active|passive] [--redis] [--text] [--transcript] [--base-port PORT]
-#   down [--clean] | status | logs NAME | demo [--base-port PORT]
+#   down [--clean] | status | watch | logs NAME | demo [passive] [--base-port PORT]
 #   kill NAME [--stay] | pause NAME | resume NAME | start NAME | wipe NAME
 #
 # Example: scripts/cluster.sh up 3 && scripts/cluster.sh kill S1
@@ -22,7 +22,7 @@ help() { sed -n '2,/^set -/{/^set -/d;s/^# \{0,1\}//;p}' "${BASH_SOURCE[0]}"; }
 
 case ${1:-} in
     up | demo) if [[ -n ${QUORATE_BIN:-} ]] || command -v cargo >/dev/null; then build_quorate; fi ;;
-    down | status) [[ $* =~ ^(status|down|down\ --clean|.*\ (-h|--help))$ ]] || usage "wrong arguments for $1" ;;
+    down | status | watch) [[ $* =~ ^(status|watch|down|down\ --clean|.*\ (-h|--help))$ ]] || usage "wrong arguments for $1" ;;
     kill | pause | resume | start | wipe | logs) (($# > 1)) || usage "$1 takes a name, for example '$1 S1'" ;;
     help | --help | -h) help && exit ;;
     '') help >&2 && exit 2 ;;

@@ -21,7 +21,7 @@ impl Script {
     fn output(&self, line: &str) -> Run {
         let mut command = cli::command(root().join("scripts/cluster.sh"));
         self.family.adopt(command.args(line.split_whitespace()).current_dir(root()));
-        if line.starts_with("up") || line == "demo" {
+        if line.starts_with("up") || line.starts_with("demo") {
             command.args(["--base-port", &self.base.number.to_string()]);
         }
         command
@@ -107,6 +107,13 @@ fn the_demo_loses_nothing() {
 }
 
 #[test]
+fn the_passive_demo_rebuilds_a_server_from_a_snapshot() {
+    let script = Script::new();
+    script.prints("demo passive", &["not_primary", "took over", "installed the snapshot of", "exactly once"]);
+    assert_eq!(script.output("demo lazy").code, 2);
+}
+
+#[test]
 fn the_cluster_script_works() {
     let script = Script::new();
     script.prints("up 3 --bare", &["Up: S1 S2 S3 are voters and ready"]);
@@ -174,7 +181,15 @@ fn check_wipes_without_a_primary(script: &Script) {
 #[test]
 fn without_a_cluster_the_script_needs_no_build() {
     let target = tempfile::tempdir().expect("a directory");
-    for (line, code) in [("status", 0), ("down --clean", 0), ("logs S1", 1), ("kill", 2), ("status S1", 2)] {
+    for (line, code) in [
+        ("status", 0),
+        ("down --clean", 0),
+        ("logs S1", 1),
+        ("watch", 1),
+        ("watch S1", 2),
+        ("kill", 2),
+        ("status S1", 2),
+    ] {
         let mut script = cli::command(root().join("scripts/cluster.sh"));
         script.args(line.split(' ')).env("CARGO_TARGET_DIR", target.path());
         let output = cli::blocking(&mut script);

@@ -12,6 +12,7 @@ mod clusters;
 mod command_line;
 mod detectors;
 mod dev;
+mod dev_watch;
 mod directories;
 mod exchange;
 mod harness;

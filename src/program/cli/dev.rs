@@ -7,10 +7,12 @@ use quorate_machine::Registry;
 use quorate_service::Service as _;
 use quorate_services::redis::Redis;
 
+use super::cluster::live;
 use super::connect::runtime;
 use super::output::{CliError, Exit, Output};
+use super::terminal;
 use crate::config;
-use crate::dev::{self, BASE_PORTS, Cluster, Error, Invocation, MAX_SERVERS, Name, Up};
+use crate::dev::{self, BASE_PORTS, Cluster, Error, Invocation, MAX_SERVERS, Mode, Name, Up, Watch};
 
 /// The exit code after Ctrl-C, as in a shell.
 const INTERRUPTED: i32 = 130;
@@ -60,12 +62,21 @@ enum Action {
     /// Show the processes, their addresses, the cluster, and what the manager does next
     #[command(after_help = "Example:\n  quorate dev status")]
     Status,
+    /// Show roles, heartbeats, membership changes, checkpoints and states live, until Ctrl-C
+    #[command(after_help = "Example:\n  quorate dev watch\n\nIn a pipe, it prints a line for each change.")]
+    Watch,
     /// Print a log. On a terminal, follow it
     #[command(after_help = "Example:\n  quorate dev logs S1")]
     Logs(Target),
     /// Kill servers of a temporary cluster under load; check for lost or duplicate writes
-    #[command(after_help = "Example:\n  quorate dev demo")]
-    Demo(Ports),
+    #[command(after_help = "Examples:\n  quorate dev demo\n  quorate dev demo passive")]
+    Demo {
+        /// active: lose all servers but one; passive: checkpoints, a failover and a wiped disk [default: active]
+        #[arg(value_parser = ["active", "passive"])]
+        mode: Option<String>,
+        #[command(flatten)]
+        ports: Ports,
+    },
     /// Kill a process with SIGKILL. The detectors restart a server
     #[command(after_help = "Example:\n  quorate dev kill S1 --stay")]
     Kill {
@@ -152,13 +163,37 @@ fn say(text: &str) -> Result<(), Error> {
     Output::line(text).map_err(|error| Error::Failed(CliError::from(error).message))
 }
 
+/// Redraws a terminal, or appends the news to a pipe.
+async fn watch(mut watch: Watch) -> Result<(), CliError> {
+    loop {
+        let news = watch.poll().await;
+        let text = match terminal::size().filter(|_| !config::is_dumb_terminal()) {
+            Some(size) => {
+                // The cursor needs the last row.
+                let lines = watch.screen(size.columns.into(), usize::from(size.rows) - 1);
+                live::frame(&lines.join("\n"), size)
+            }
+            None => news.iter().map(|line| terminal::line(line) + "\n").collect(),
+        };
+        live::print(text).await?;
+        tokio::time::sleep(live::IDLE_PAUSE).await;
+    }
+}
+
 async fn perform(DevArgs { script, action }: DevArgs, registry: &Registry) -> Result<(), Error> {
     let invocation = Invocation::read(script.as_deref())?;
     let open = async || Cluster::open(invocation.clone()).await;
     let report = match action {
         Action::Status => return Cluster::inspect(invocation.clone())?.print_status(say).await,
         Action::Logs(Target { name }) => return Cluster::inspect(invocation.clone())?.print_log(name).await,
-        Action::Demo(Ports { base_port }) => return dev::demo(&invocation, base_port, &say).await,
+        Action::Watch => {
+            let shown = live::until_stopped(watch(Watch::new(Cluster::inspect(invocation.clone())?)?)).await;
+            return shown.map_err(|error| Error::Failed(error.message));
+        }
+        Action::Demo { mode, ports } => {
+            let mode = if mode.as_deref() == Some("passive") { Mode::Passive } else { Mode::Active };
+            return dev::demo(&invocation, mode, ports.base_port, &say).await;
+        }
         Action::Up(UpFlags { servers, bare, tls, redis, text, transcript, mode, ports }) => {
             if redis && invocation.runs_this_program() && registry.get(Redis::NAME).is_none() {
                 let cause = "this program lacks the service `redis`; add it, or leave out --redis";

@@ -250,6 +250,21 @@ impl Cluster {
         }
     }
 
+    /// Like [`Self::until`], and returns what `probe` has found.
+    pub(super) async fn until_some<T>(
+        &self,
+        what: &str,
+        mut probe: impl AsyncFnMut() -> Option<T>,
+    ) -> Result<T> {
+        let mut found = None;
+        let is_found = async || {
+            found = probe().await;
+            found.is_some()
+        };
+        self.until(what, is_found).await?;
+        Ok(found.expect("`until` succeeds only after its condition has held"))
+    }
+
     /// Stops all processes in order, so that none repairs or relaunches another one.
     pub(super) async fn stop_all(&self) -> Result {
         process::stop(&self.running(|name| name == Name::Rm), STOP_LIMIT).await?;

@@ -12,7 +12,7 @@ use serde::de::IgnoredAny;
 use super::cluster::{Cluster, output_of};
 use super::invocation::saved_login_for;
 use super::name::{Name, listed};
-use super::probe::voters_in;
+use super::probe::{spare_votes, voters_in};
 use super::process::{self, Process};
 use super::{PATIENCE, Result, fail, note, within};
 
@@ -64,8 +64,30 @@ impl Cluster {
                 };
             }
         }
+        let before = if stay && name.is_server() { self.status().await } else { None };
         process::kill(&[process]).await?;
-        Ok(format!("Killed {name} (process {}); {back}.", process.pid))
+        let next = before.map(|status| format!("\n{}", self.next_kill(&status))).unwrap_or_default();
+        Ok(format!("Killed {name} (process {}); {back}.{next}", process.pid))
+    }
+
+    /// Says when the cluster can tolerate the loss of another server.
+    fn next_kill(&self, status: &ClusterStatus) -> String {
+        /// With fewer servers, no choice of voters tolerates a failure.
+        const FEWEST: usize = 3;
+        let mut alive = self.running(Name::is_server);
+        alive.retain(|server| !server.is_paused());
+        let voters = voters_in(status);
+        let votes = alive.iter().filter(|server| voters.contains(&server.name)).count();
+        match spare_votes(votes, voters.len()) {
+            None => "The cluster has lost its quorum, and cannot write until a voter returns.".to_owned(),
+            Some(1..) if !status.membership.joint => "You can kill the next server now.".to_owned(),
+            _ if alive.len() >= FEWEST && self.missing(&[Name::Gfd, Name::Rm]).is_none() => format!(
+                "Kill the next server only after the manager has changed the voters, in about {}.\n{} shows when.",
+                status.settings.get("stabilization").map_or("a moment", String::as_str),
+                self.hint("watch")
+            ),
+            _ => "Start a server before you kill the next one, or the cluster loses its quorum.".to_owned(),
+        }
     }
 
     pub(crate) async fn pause(&self, name: Name) -> Result<String> {
@@ -123,7 +145,7 @@ impl Cluster {
             self.require_alive(server).await?;
             let status = self.hint("status");
             return Ok(format!(
-                "Started {server}. The cluster has no primary; {status} shows which servers are down."
+                "Started {server}. The cluster has no primary; {status} shows which servers are dead."
             ));
         }
         if !self.dir.is_managed() {
@@ -156,7 +178,7 @@ impl Cluster {
         if !self.urls().is_empty() && !within(BRIEF, async || self.primary().await.is_some()).await {
             note(&format!(
                 "Without {server}, the other servers have no primary, and {server} cannot join until they have \
-                 one. {} shows which servers are down.",
+                 one. {} shows which servers are dead.",
                 self.hint("status")
             ));
         }
@@ -185,7 +207,7 @@ impl Cluster {
         };
         let kept: Vec<Name> =
             voters.iter().copied().filter(|voter| *voter != server && has_data(*voter)).collect();
-        if !voters.contains(&server) || kept.len() * 2 > voters.len() {
+        if !voters.contains(&server) || spare_votes(kept.len(), voters.len()).is_some() {
             return Ok(());
         }
         fail(format!(

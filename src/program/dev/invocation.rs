@@ -47,6 +47,9 @@ pub(crate) struct Invocation {
     /// Whether a process of the cluster is the caller, and not the user.
     #[serde(skip)]
     pub(super) is_inherited: bool,
+    /// Whether the servers delete each log entry as soon as a snapshot contains it.
+    #[serde(skip)]
+    pub(super) keeps_no_log: bool,
 }
 
 impl Invocation {
@@ -72,7 +75,7 @@ impl Invocation {
             ));
         };
         let (dir, names_dir) = (resolved(&here.join(dir)), variable(DIR).is_some());
-        Ok(Self { dir, names_dir, program, dev, is_inherited: false })
+        Ok(Self { dir, names_dir, program, dev, is_inherited: false, keeps_no_log: false })
     }
 
     /// Returns the invocation that has started this process or its ancestor, if there is one.
@@ -106,6 +109,7 @@ impl Invocation {
                 command.env_remove(name);
             }
         }
+        command.envs(self.keeps_no_log.then_some(("QUORATE_LOG_KEEP", "0")));
         // This fails for a path that is not UTF-8. Then the dashboard only lacks some actions.
         if let Ok(json) = serde_json::to_string(self) {
             command.env(OF_CLUSTER, json);

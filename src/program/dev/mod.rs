@@ -18,18 +18,20 @@ mod process;
 mod remote;
 mod report;
 mod up;
+mod watch;
 
 use std::io;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 pub(crate) use self::cluster::Cluster;
-pub(crate) use self::demo::demo;
+pub(crate) use self::demo::{Mode, demo};
 pub(crate) use self::invocation::Invocation;
 pub(crate) use self::name::{MAX_SERVERS, Name};
 pub(crate) use self::options::BASE_PORTS;
 pub(crate) use self::remote::Remote;
 pub(crate) use self::up::Up;
+pub(crate) use self::watch::Watch;
 use quorate_agent::process::signals::Signals;
 
 /// How long a command waits for something that must happen. Enough for a busy machine.

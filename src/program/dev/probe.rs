@@ -15,10 +15,37 @@ use super::name::Name;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-impl Cluster {
+/// The HTTP port of one process, with the credentials for it.
+pub(super) struct Endpoint {
+    client: Client,
+    url: String,
+    token: Option<String>,
+    pub(super) timeout: Duration,
+}
+
+impl Endpoint {
+    pub(super) async fn send(&self, path: &str, is_post: bool) -> Option<reqwest::Response> {
+        let url = paths::url(&self.url, path);
+        let mut request = if is_post { self.client.post(url) } else { self.client.get(url) };
+        if let Some(token) = &self.token {
+            request = request.bearer_auth(token);
+        }
+        request.timeout(self.timeout).send().await.ok()
+    }
+
     /// Returns the body of the response, if the request succeeds.
-    async fn request(&self, name: Name, path: &str, is_post: bool) -> Option<bytes::Bytes> {
-        // If the process is down, another cluster may answer at its port.
+    async fn request(&self, path: &str, is_post: bool) -> Option<bytes::Bytes> {
+        self.send(path, is_post).await?.error_for_status().ok()?.bytes().await.ok()
+    }
+
+    pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> Option<T> {
+        serde_json::from_slice(&self.request(path, false).await?).ok()
+    }
+}
+
+impl Cluster {
+    /// Returns `None` unless the process runs, because another cluster may then answer at its port.
+    pub(super) fn endpoint(&self, name: Name) -> Option<Endpoint> {
         self.process(name).filter(|process| !process.is_paused())?;
         let (client, token) = if let Some(keyring) = self.keys_of_lfd(name) {
             (Client::over_tls(keyring.caller_config()).ok()?, None)
@@ -28,12 +55,11 @@ impl Cluster {
         } else {
             (Client::new(Keys::default()).ok()?, None)
         };
-        let url = paths::url(self.url(name), path);
-        let mut request = if is_post { client.post(url) } else { client.get(url) };
-        if let Some(token) = token {
-            request = request.bearer_auth(token);
-        }
-        request.timeout(TIMEOUT).send().await.ok()?.error_for_status().ok()?.bytes().await.ok()
+        Some(Endpoint { client, url: self.url(name), token, timeout: TIMEOUT })
+    }
+
+    async fn request(&self, name: Name, path: &str, is_post: bool) -> Option<bytes::Bytes> {
+        self.endpoint(name)?.request(path, is_post).await
     }
 
     /// Returns the keys that a local detector shares with its server. It can check a token only with a quorum,
@@ -43,8 +69,8 @@ impl Cluster {
         Keyring::open(&self.dir.data(name.server())).ok().flatten()
     }
 
-    async fn get<T: DeserializeOwned>(&self, name: Name, path: &str) -> Option<T> {
-        serde_json::from_slice(&self.request(name, path, false).await?).ok()
+    pub(super) async fn get<T: DeserializeOwned>(&self, name: Name, path: &str) -> Option<T> {
+        self.endpoint(name)?.get(path).await
     }
 
     /// Sends `launch` or `hold` to the detector of a server. Returns whether it has agreed.
@@ -121,6 +147,11 @@ impl Cluster {
 
 fn primary_in(status: &ClusterStatus) -> Option<Name> {
     status.primary.as_ref()?.parse().ok().filter(|name: &Name| name.serves_clients())
+}
+
+/// Returns how many of `votes` a quorum of the `voters` can do without; `None` if they are no quorum.
+pub(super) fn spare_votes(votes: usize, voters: usize) -> Option<usize> {
+    votes.checked_sub(voters / 2 + 1)
 }
 
 /// Returns the voters in the usual order.

@@ -25,6 +25,11 @@ impl Cluster {
         lines.extend(
             servers.iter().map(|name| format!("  {name}  {}{}", self.url(*name), self.other_ports(*name))),
         );
+        if self.dir.is_managed() {
+            lines.push(
+                "  W   the witness: it serves no clients, and votes in place of a dead server".to_owned(),
+            );
+        }
         lines.push(format!("  Data and logs are in {}", self.dir.path.display()));
         if self.has_dashboard(primary).await {
             lines.push(format!("\nDashboard: {}", paths::url(self.url(primary), paths::UI)));
@@ -40,7 +45,12 @@ impl Cluster {
             if has_counters { &["client add 5", "client get"] } else { &["cluster status"] };
         lines.extend(self.as_user(commands).iter().map(|command| format!("  {command}")));
         let log = self.options.transcript.then(|| format!("logs {primary}"));
-        let own = log.into_iter().chain(["status".to_owned(), format!("kill {primary}"), "down".to_owned()]);
+        let own = log.into_iter().chain([
+            "status".to_owned(),
+            "watch".to_owned(),
+            format!("kill {primary}"),
+            "down".to_owned(),
+        ]);
         lines.extend(own.map(|words| format!("  {} {words}", self.invocation.dev())));
         lines.join("\n")
     }
@@ -78,13 +88,15 @@ impl Cluster {
                 self.hint("up")
             ));
         }
+        // A pipe has the API's word.
+        let gone = if io::stdout().is_terminal() && !running.is_empty() { "dead" } else { "down" };
         for name in Name::all() {
             let state = match running.iter().find(|process| process.name == name) {
                 Some(process) if process.is_paused() => format!("paused, process {}", process.pid),
                 Some(process) => format!("running, process {}", process.pid),
                 None if !names.contains(&name) => continue,
-                None if name.is_server() && !self.dir.has_data(name) => "down, no data".to_owned(),
-                None => "down".to_owned(),
+                None if name.is_server() && !self.dir.has_data(name) => format!("{gone}, no data"),
+                None => gone.to_owned(),
             };
             let (url, home) = (self.url(name), self.dir.home(name));
             say(&format!("{name:<5} {url:<24} {state:<28} {}{}", home.display(), self.other_ports(name)))?;

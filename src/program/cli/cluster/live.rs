@@ -1,5 +1,5 @@
-//! What `cluster status --watch` and the commands with `--follow` share: they poll a cluster through
-//! failovers and outages, until a signal arrives or nobody reads their output.
+//! What `cluster status --watch`, `dev watch` and the commands with `--follow` share: they poll a cluster
+//! through failovers and outages, until a signal arrives or nobody reads their output.
 
 use std::io;
 use std::time::Duration;
@@ -12,15 +12,20 @@ use tokio::time::sleep;
 
 use crate::cli::connect::{Connection, runtime};
 use crate::cli::output::{CliError, Output};
+use crate::cli::terminal::Size;
 
 /// The pause after a request that failed in spite of the client's retries.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// The pause after an answer with nothing new.
-pub(super) const IDLE_PAUSE: Duration = Duration::from_millis(200);
+pub(in crate::cli) const IDLE_PAUSE: Duration = Duration::from_millis(200);
 /// How often to check that the server is not cut off from the others.
 pub(super) const QUIET: Duration = Duration::from_secs(2);
 /// How often to check whether stdout still has a reader.
 const READER_INTERVAL: Duration = Duration::from_millis(200);
+
+const HOME: &str = "\x1b[H";
+const ERASE_LINE: &str = "\x1b[2K";
+const ERASE_BELOW: &str = "\x1b[J";
 
 /// A cluster that a command polls.
 pub(super) struct Live<'a> {
@@ -31,7 +36,7 @@ pub(super) struct Live<'a> {
     is_out: bool,
 }
 
-/// Runs `polling` until it ends, until Ctrl-C, or until the reader of stdout closes the pipe.
+/// Connects, and gives `polling` to [`until_stopped`].
 pub(super) fn run<'a>(
     connection: &'a Connection,
     polling: impl AsyncFnOnce(Live<'a>) -> Result<(), CliError>,
@@ -39,14 +44,19 @@ pub(super) fn run<'a>(
     let builder = connection.builder();
     let client = builder.clone().build()?;
     crate::cli::log_to_stderr("warn")?;
-    runtime()?.block_on(async {
-        tokio::select! {
-            () = signals::ended() => {}
-            () = reader_gone() => {}
-            ended = polling(Live { connection, client, builder, has_answered: false, is_out: false }) => ended?,
-        }
-        Ok(())
-    })
+    let live = Live { connection, client, builder, has_answered: false, is_out: false };
+    runtime()?.block_on(until_stopped(polling(live)))
+}
+
+/// Runs `polling` until it ends, until Ctrl-C, or until the reader of stdout closes the pipe.
+pub(in crate::cli) async fn until_stopped(
+    polling: impl Future<Output = Result<(), CliError>>,
+) -> Result<(), CliError> {
+    tokio::select! {
+        () = signals::ended() => Ok(()),
+        () = reader_gone() => Ok(()),
+        ended = polling => ended,
+    }
 }
 
 /// Waits until stdout has no reader. A write would show that too, but an idle cluster causes none.
@@ -60,7 +70,7 @@ async fn reader_gone() {
 }
 
 /// Writes to stdout on another thread, so that a reader that pauses does not delay Ctrl-C.
-pub(super) async fn print(text: String) -> Result<(), CliError> {
+pub(in crate::cli) async fn print(text: String) -> Result<(), CliError> {
     let written = tokio::task::spawn_blocking(move || Output::raw(text.as_bytes()));
     Ok(written.await.map_err(CliError::failed)??)
 }
@@ -123,5 +133,31 @@ impl Live<'_> {
         if let Ok(client) = builder.build() {
             self.client = client;
         }
+    }
+}
+
+/// Returns what replaces the screen's content by `text`, without scrolling. It changes no mode of the
+/// terminal, so there is nothing to restore at the end.
+pub(in crate::cli) fn frame(text: &str, size: Size) -> String {
+    // The cursor needs the last row.
+    let room = usize::from(size.rows).saturating_sub(1).max(2);
+    let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
+    if lines.len() > room {
+        let hidden = lines.drain(room - 1..).count();
+        lines.push(format!("… {hidden} more lines"));
+    }
+    let lines: String = lines.iter().map(|line| format!("{ERASE_LINE}{line}\n")).collect();
+    format!("{HOME}{lines}{ERASE_BELOW}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_frame_never_scrolls() {
+        let shown = |rows| frame("a\nb\nc\nd", Size { columns: 80, rows }).replace(ERASE_LINE, "");
+        assert_eq!(shown(5), format!("{HOME}a\nb\nc\nd\n{ERASE_BELOW}"));
+        assert_eq!(shown(4), format!("{HOME}a\nb\n… 2 more lines\n{ERASE_BELOW}"));
     }
 }

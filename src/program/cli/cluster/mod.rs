@@ -2,7 +2,7 @@
 
 mod events;
 mod follow;
-mod live;
+pub(super) mod live;
 mod log;
 mod resize;
 mod safe_to_stop;
@@ -56,12 +56,14 @@ Examples:
   quorate cluster status --watch
 
 Columns:
-  state       alive; away: it does not answer; differs: its data differs from that of the majority,
-              and is being replaced; fenced: it lost log entries, and serves no clients
+  state       alive; dead; no answer: only its detector reaches it; differs: its data differs from
+              that of the majority, and is being replaced; fenced: it lost log entries, and serves
+              no clients. In a pipe and in JSON, dead and no answer are both `away`
   ready       whether the server has caught up and knows a primary
   revision    number of the last change that the server has applied
   lag         number of log entries that the server has not applied yet
   checkpoint  number and hash of its last checkpoint, at which the servers compare their data
+  snapshot    revision of its snapshot: the state that it has flushed, as it does at each checkpoint
   node        Raft node id; a server that lost its data gets a new one
   url, peer   addresses for clients and for the other servers
 

@@ -4,17 +4,13 @@ use std::time::{Duration, SystemTime};
 
 use tokio::time::sleep;
 
-use super::live::{self, Live};
+use super::live::{self, Live, frame};
 use crate::cli::output::CliError;
 use crate::cli::status;
-use crate::cli::terminal::{self, Size};
+use crate::cli::terminal;
 use crate::config;
 
 const INTERVAL: Duration = Duration::from_secs(1);
-
-const HOME: &str = "\x1b[H";
-const ERASE_LINE: &str = "\x1b[2K";
-const ERASE_BELOW: &str = "\x1b[J";
 
 /// Redraws a terminal. To a pipe, it appends each status; with `--json`, as one line.
 pub(super) async fn run(mut live: Live<'_>) -> Result<(), CliError> {
@@ -46,30 +42,4 @@ pub(super) async fn run(mut live: Live<'_>) -> Result<(), CliError> {
 fn now() -> String {
     let since = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
     format!("{} UTC", status::utc(since.as_millis() as u64))
-}
-
-/// Returns what replaces the screen's content by `text`, without scrolling. It changes no mode of the
-/// terminal, so there is nothing to restore at the end.
-fn frame(text: &str, size: Size) -> String {
-    // The cursor needs the last row.
-    let room = usize::from(size.rows).saturating_sub(1).max(2);
-    let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
-    if lines.len() > room {
-        let hidden = lines.drain(room - 1..).count();
-        lines.push(format!("… {hidden} more lines"));
-    }
-    let lines: String = lines.iter().map(|line| format!("{ERASE_LINE}{line}\n")).collect();
-    format!("{HOME}{lines}{ERASE_BELOW}")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_frame_never_scrolls() {
-        let shown = |rows| frame("a\nb\nc\nd", Size { columns: 80, rows }).replace(ERASE_LINE, "");
-        assert_eq!(shown(5), format!("{HOME}a\nb\nc\nd\n{ERASE_BELOW}"));
-        assert_eq!(shown(4), format!("{HOME}a\nb\n… 2 more lines\n{ERASE_BELOW}"));
-    }
 }

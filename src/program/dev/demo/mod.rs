@@ -1,5 +1,8 @@
-//! `demo`: starts a temporary cluster, kills servers under load until one is left, and checks that
-//! nothing was lost or done twice.
+//! `demo`: starts a temporary cluster, kills servers under load, and checks that nothing was lost or
+//! done twice. This file has the load and the checks; each mode has its own story.
+
+mod active;
+mod passive;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -21,9 +24,17 @@ const PAUSE: Duration = Duration::from_millis(20);
 const COUNTER: &str = "default";
 const SERVERS: [Name; 3] = [Name::Server(1), Name::Server(2), Name::Server(3)];
 
+/// Which story the demo tells.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Mode {
+    Active,
+    Passive,
+}
+
 /// Runs the demo, and removes its cluster whatever happens. `say` prints a line.
 pub(crate) async fn demo(
     invocation: &Invocation,
+    mode: Mode,
     base_port: Option<u16>,
     say: &dyn Fn(&str) -> Result,
 ) -> Result {
@@ -34,7 +45,10 @@ pub(crate) async fn demo(
     builder.prefix("cluster-show.");
     let dir = std::fs::create_dir_all(parent).and_then(|()| builder.tempdir_in(parent));
     let dir = dir.or_else(|_| builder.tempdir()).map_err(cannot("create a directory in", parent))?;
-    let mut cluster = Cluster::open(invocation.with_dir(dir.path())).await?;
+    let mut invocation = invocation.with_dir(dir.path());
+    // Otherwise a wiped server would get the whole log of this young cluster, and need no snapshot.
+    invocation.keeps_no_log = mode == Mode::Passive;
+    let mut cluster = Cluster::open(invocation).await?;
     let shown = interruptible(async {
         say("\n1. Start three servers and a witness with their detectors, and the manager")?;
         cluster.up(&Up { base_port, ..Up::default() }).await?;
@@ -43,7 +57,7 @@ pub(crate) async fn demo(
         let client = Client::builder().servers(cluster.urls()).timeout(PATIENCE).build();
         let client = client.or_else(|error| fail(error.to_string()))?;
         Demo { cluster: &cluster, client, say, tally: RefCell::default(), longest_write: Cell::default() }
-            .run()
+            .run(mode)
             .await
     })
     .await;
@@ -101,25 +115,37 @@ impl Demo<'_> {
         (self.say)(&format!("  ok  {text}"))
     }
 
-    async fn run(&self) -> Result {
+    async fn run(&self, mode: Mode) -> Result {
         for server in SERVERS {
             self.ok(&format!("{server} on {}", self.cluster.url(server)))?;
         }
         self.ok(&format!("all servers are voters and ready; the primary is {}", self.primary().await?))?;
+        if mode == Mode::Passive {
+            self.become_passive().await?;
+        }
         self.step(&format!("2. Send a few commands, then start {WORKERS} workers that add 1 repeatedly"))?;
         let before = self.first_commands().await?;
         self.tally.replace(before.map(|_| Tally::default()));
-        let is_over = Cell::new(before.is_none());
-        let workers = async {
-            join_all((0..WORKERS).map(|_| self.work(&is_over))).await;
-            Ok(())
-        };
-        tokio::try_join!(workers, async { self.failures().await.map(|()| is_over.set(true)) })?;
+        match mode {
+            Mode::Active => self.under_load(self.lose_servers()).await?,
+            Mode::Passive => self.fail_over_and_rebuild().await?,
+        }
         self.step("6. Check that nothing was lost or done twice")?;
         if let Some((before, tally)) = before.zip(self.tally.take()) {
             self.check_counter(before, &tally).await?;
         }
         self.check_replicas().await
+    }
+
+    /// Runs the workers during `story`, and waits for their last replies.
+    async fn under_load<T>(&self, story: impl Future<Output = Result<T>>) -> Result<T> {
+        let is_over = Cell::new(self.tally.borrow().is_none());
+        let workers = async {
+            join_all((0..WORKERS).map(|_| self.work(&is_over))).await;
+            Ok(())
+        };
+        let ((), outcome) = tokio::try_join!(workers, async { story.await.inspect(|_| is_over.set(true)) })?;
+        Ok(outcome)
     }
 
     /// Returns the value of the counter, or `None` if the program refuses to count.
@@ -164,42 +190,8 @@ impl Demo<'_> {
         }
     }
 
-    async fn failures(&self) -> Result {
-        let [s1, s2, s3] = SERVERS;
-        self.ok(&self.progress().await?)?;
-
-        let victim = self.primary().await?;
-        self.step(&format!("3. Kill the primary, {victim}, under load (kill -9)"))?;
-        self.longest_write.take();
-        self.cluster.kill(victim, false).await?;
-        self.progress().await?;
-        self.cluster
-            .until(&format!("{victim} is back"), async || self.cluster.all_vote(&SERVERS).await)
-            .await?;
-        let longest = self.longest_write.get().as_millis();
-        self.ok(&format!("no write waited longer than {longest} ms"))?;
-        self.ok(&format!("{victim} was restarted: {}", self.repaired(&SERVERS).await?))?;
-
-        self.step("4. Kill two servers, and keep them down; the second one after the repair of the first")?;
-        for (victim, voters) in [(s1, &[s2, s3, Name::WITNESS][..]), (s2, &[s3, Name::WITNESS])] {
-            self.cluster.kill(victim, true).await?;
-            self.ok(&format!("without {victim} {}", self.repaired(voters).await?))?;
-        }
-        self.ok("S3 is the last server; W is a witness, which votes but serves no clients")?;
-
-        self.step("5. Start both again, with their data")?;
-        self.cluster.start_servers(&[s1, s2]).await?;
-        self.ok(&self.repaired(&SERVERS).await?)
-    }
-
     async fn primary(&self) -> Result<Name> {
-        let mut primary = None;
-        let is_elected = async || {
-            primary = self.cluster.primary().await;
-            primary.is_some()
-        };
-        self.cluster.until("there is a primary", is_elected).await?;
-        Ok(primary.unwrap_or(Name::FIRST))
+        self.cluster.until_some("there is a primary", async || self.cluster.primary().await).await
     }
 
     /// Waits until the cluster has acknowledged a write that began after this call.
@@ -239,18 +231,15 @@ impl Demo<'_> {
     }
 
     async fn check_replicas(&self) -> Result {
-        let mut agreed = None;
         let agree = async || {
             let mut states = BTreeSet::new();
             for server in SERVERS {
                 let status = self.cluster.status_of(server).await;
                 states.insert(status.and_then(|own| own.server.revision.zip(own.server.state_hash)));
             }
-            agreed = states.pop_first().flatten().filter(|_| states.is_empty());
-            agreed.is_some()
+            states.pop_first().flatten().filter(|_| states.is_empty())
         };
-        self.cluster.until("all replicas have the same state", agree).await?;
-        let (revision, hash) = agreed.unwrap_or_default();
+        let (revision, hash) = self.cluster.until_some("all replicas have the same state", agree).await?;
         self.ok(&format!("all three replicas are at revision {revision} with state hash {hash}"))
     }
 }
