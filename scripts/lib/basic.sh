@@ -38,7 +38,7 @@ readonly FEATURE_TESTS=(
 )
 
 # These search through many random or all possible histories, which takes long. They are in `rest`.
-readonly MODEL_TESTS=('quorate_services::tests::.*_model::' quorate_policy::policy::model:: golden::the_rows_of_replies)
+readonly MODEL_TESTS=('quorate_services::tests::.*_model::' quorate_policy::{policy,epochs}::model:: golden::the_rows_of_replies)
 
 # each_basic_test FUNCTION OTHER: calls FUNCTION LANE PATTERN… for all these tests, and OTHER for the models.
 each_basic_test() {

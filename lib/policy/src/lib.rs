@@ -4,6 +4,7 @@
 //!
 //! - [`detect`] decides whether a silent peer is suspect or dead, maintains the view of all
 //!   servers, and decides when a server process is launched again.
+//! - [`epochs`] decides which cluster owns a backup location, and which must stop.
 //! - [`policy`] derives the next membership change, and its reason, from the view and the state of
 //!   the cluster.
 //! - [`hashes`] describes how the state hashes of servers differ.
@@ -50,6 +51,7 @@
 //! ```
 
 pub mod detect;
+pub mod epochs;
 pub mod hashes;
 pub mod policy;
 
