@@ -13,7 +13,7 @@ use crate::system::{PREDECESSOR, Predecessor};
 /// How many ancestors a cluster remembers.
 const MAX_ANCESTORS: usize = 32;
 
-/// The ancestors of the parent, as in [`Provenance`].
+/// The ancestors of the parent, as in [`Provenance`]. The last one is the root.
 const ANCESTORS: Table<(), Vec<(String, u64)>> = Table::new("ancestors");
 const FORK: Table<(), Fork> = Table::new("fork");
 const MANUAL_FORK: Table<(), ManualFork> = Table::new("manual_fork");
@@ -85,6 +85,8 @@ pub struct Provenance {
     /// The ids of the clusters that this one continues, the latest first. Each has the last revision that its
     /// successor knew.
     ancestors: Vec<(String, u64)>,
+    /// The id of its first known ancestor.
+    root: Option<String>,
     original: Option<Original>,
     /// The setting `replaces`.
     replaces: Option<String>,
@@ -101,12 +103,14 @@ impl Provenance {
             Some(fork) => (fork.role != Role::Clone).then(|| (fork.original.clone(), fork.original_end)),
             None => id.clone().map(|id| (id, revision)),
         };
+        let root = nearest.as_ref().and(earlier.last().map(|(first, _)| first).or(id.as_ref())).cloned();
         let ancestors: Vec<_> = match nearest {
             Some(nearest) => std::iter::once(nearest).chain(earlier).take(MAX_ANCESTORS).collect(),
             None => Vec::new(),
         };
         Self {
             ancestors,
+            root,
             keeps_tokens: fork.as_ref().is_some_and(|fork| fork.role != Role::Clone)
                 || tables.get(&KEEPS_TOKENS, &()).is_some(),
             fork,
@@ -114,6 +118,11 @@ impl Provenance {
             original: tables.get(&ORIGINAL, &()),
             replaces: settings::get(tables, REPLACES),
         }
+    }
+
+    /// The id that names the epochs of this cluster, of its ancestors and of its successors.
+    pub fn root<'a>(&'a self, own_id: &'a str) -> &'a str {
+        self.root.as_deref().unwrap_or(own_id)
     }
 
     /// Whether that cluster is an ancestor, and its successor knew this revision.
@@ -156,8 +165,12 @@ pub(crate) fn begin(
     let parent = Provenance::read(tables);
     let mut original = parent.copy_of().cloned();
     tables.remove(&ANCESTORS, &());
-    if !parent.ancestors.is_empty() {
-        tables.put(&ANCESTORS, &(), &parent.ancestors);
+    let mut ancestors = parent.ancestors;
+    if let Some(root) = parent.root.filter(|root| ancestors.last().is_none_or(|(last, _)| last != root)) {
+        ancestors.push((root, 0));
+    }
+    if !ancestors.is_empty() {
+        tables.put(&ANCESTORS, &(), &ancestors);
     }
     settings::reset(tables, REPLACES);
     tables.remove(&FORK, &());
@@ -193,6 +206,23 @@ mod tests {
     use quorate_service::tables::{MemRows, Scratch};
 
     use super::*;
+
+    #[test]
+    fn the_root_outlasts_the_list_of_ancestors() {
+        let mut rows = MemRows::default();
+        let scratch = Scratch::default();
+        let mut tables = Tables::new(&mut rows, &scratch, "system");
+        for generation in 0..2 * MAX_ANCESTORS {
+            let id = generation.to_string();
+            assert_eq!(Provenance::read(&tables).root(&id), "0");
+            begin(&mut tables, None, None, false);
+            tables.put(
+                &PREDECESSOR,
+                &(),
+                &Predecessor { cluster_id: Some(id), revision: 1, hash: 0, time: 0 },
+            );
+        }
+    }
 
     #[test]
     fn the_fork_of_a_parent_does_not_count_after_a_restore_by_an_older_release() {

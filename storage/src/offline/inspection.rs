@@ -8,6 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use openraft::storage::RaftLogStorage as _;
+use quorate_machine::provenance::Provenance;
 use quorate_machine::{Checkpoint, Registry, Settings};
 use tempfile::TempDir;
 
@@ -43,6 +44,8 @@ pub struct Inspection {
     pub checkpoints: Vec<Checkpoint>,
     /// The settings of the cluster at the end of the log.
     pub settings: Settings,
+    /// Where its cluster came from.
+    pub provenance: Provenance,
     state: State,
     _copy: TempDir,
     _lock: Box<dyn File>,
@@ -96,6 +99,10 @@ impl Inspection {
             last,
             membership,
             checkpoints,
+            provenance: state
+                .read(|reader| reader.provenance().map_err(io::Error::other))
+                .flatten()
+                .map_err(io_at(dir))?,
             settings: state
                 .read(|reader| reader.settings().map_err(io::Error::other))
                 .flatten()
