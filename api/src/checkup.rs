@@ -50,9 +50,16 @@ pub struct Report {
     /// this cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restore_error: Option<String>,
-    /// The id of the original, if this cluster was restored under another CA, and nobody has confirmed that.
+    /// The id of the original, if this cluster was restored under another CA or without an epoch, and nobody has
+    /// confirmed that.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unconfirmed_restore_of: Option<String>,
+    /// On the primary: the destination of the schedule, if it ignores `If-None-Match` on a write.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unconditional_writes_in: Option<String>,
+    /// Whether its node has `--restore-from` without `--restore-mode ask`; absent if false.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub restores_unattended: bool,
     /// On the primary: how far the logged time is ahead of the wall clocks of a majority.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub logged_time_ahead_ms: Option<u64>,

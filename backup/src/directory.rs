@@ -18,9 +18,13 @@ pub(crate) fn create(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     match fs::hard_link(&written, &path) {
         Ok(()) => written.close()?,
         Err(_) if path.try_exists()? => return Err(ErrorKind::AlreadyExists.into()),
-        // FAT, SMB and many FUSE file systems have no hard links. A rename could replace a file that
-        // appears right now, but each writer has a directory of its own.
-        Err(_) => written.persist(&path)?,
+        // FAT, SMB and many FUSE file systems have no hard links.
+        Err(_) => match written.persist_noclobber(&path) {
+            Ok(()) => {}
+            Err(_) if path.try_exists()? => return Err(ErrorKind::AlreadyExists.into()),
+            // This could replace a file that appears right now. Only epochs have several writers.
+            Err(unsupported) => unsupported.path.persist(&path)?,
+        },
     }
     dir.ancestors().take(missing + 1).try_for_each(sync_dir)
 }

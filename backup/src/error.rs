@@ -16,6 +16,8 @@ pub enum BackupError {
     Store {
         /// The path or URL.
         location: String,
+        /// What can help.
+        kind: StoreErrorKind,
         /// The reported error.
         cause: String,
     },
@@ -42,6 +44,14 @@ pub enum BackupError {
         /// The evidence.
         cause: String,
     },
+    /// The last epoch, at this path or URL, is not as it was written.
+    #[error(
+        "the epoch {0} is damaged. Make sure that only one cluster uses this location, and move the object away"
+    )]
+    Epoch(String),
+    /// This location lacks an epoch that the reader has seen there.
+    #[error("{0} lacks an epoch that it had. Its volume may be unmounted")]
+    Outdated(String),
     /// A later version of Quorate wrote the backup, in this format.
     #[error("the backup has format {0}, which this program cannot read. Use a newer version of Quorate")]
     Format(u32),
@@ -61,13 +71,39 @@ pub enum BackupError {
 impl BackupError {
     /// Whether the object exists, but a lifecycle rule of S3 has moved it to Glacier.
     pub fn is_in_cold_storage(&self) -> bool {
-        matches!(self, Self::Store { cause, .. } if cause.contains("InvalidObjectState"))
+        matches!(self, Self::Store { kind: StoreErrorKind::ColdStorage, .. })
     }
 
     /// Whether a request has failed for another reason than a refusal, so that a retry may succeed.
     pub(crate) fn is_transient(&self) -> bool {
-        let refusals = ["Permission denied", "403 Forbidden"];
-        matches!(self, Self::Store { cause, .. } if !refusals.iter().any(|text| cause.contains(*text)))
+        matches!(self, Self::Store { kind: StoreErrorKind::Transient, .. })
+    }
+}
+
+/// The kinds of errors of a file system or of S3, by what can help.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StoreErrorKind {
+    /// A retry.
+    Transient,
+    /// Other permissions or credentials.
+    Denied,
+    /// The object's return from Glacier.
+    ColdStorage,
+    /// Another name: this one has an object with other bytes.
+    Exists,
+}
+
+impl StoreErrorKind {
+    /// How a bucket reports [`Self::ColdStorage`]. No file system has this error.
+    pub(crate) const COLD: io::ErrorKind = io::ErrorKind::AddrNotAvailable;
+
+    pub(crate) fn of(error: &io::Error) -> Self {
+        match error.kind() {
+            io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => Self::Denied,
+            io::ErrorKind::AlreadyExists => Self::Exists,
+            Self::COLD => Self::ColdStorage,
+            _ => Self::Transient,
+        }
     }
 }
 

@@ -7,6 +7,7 @@
 //! DEST/NAME/manifest.json   what the backup contains, and the checksums of its blocks
 //! DEST/archive-CLUSTER/…    the log entries between the backups
 //! DEST/lineage-CLUSTER/…    which cluster a successor has replaced
+//! DEST/epochs-ROOT/N        which cluster owns the location
 //! ```
 //!
 //! Invariants:
@@ -28,6 +29,7 @@
 mod archive;
 mod catalog;
 mod directory;
+mod epochs;
 mod error;
 mod format;
 #[cfg(any(test, fuzzing))]
@@ -39,7 +41,6 @@ mod location;
 mod misplaced;
 mod s3;
 mod settings;
-mod successors;
 #[cfg(test)]
 mod tests;
 mod threads;
@@ -49,12 +50,12 @@ mod upload;
 pub use self::archive::fuzz as fuzz_archive;
 pub use self::archive::{Archive, Entries, PART_BYTES, Part};
 pub use self::catalog::{Entry, Stored};
-pub use self::error::{BackupError, LineageError};
+pub use self::epochs::Epochs;
+pub use self::error::{BackupError, LineageError, StoreErrorKind};
 pub use self::format::{Ancestry, FORMAT, Point, Position, Takeover, short_id};
 pub use self::line::{Line, Span};
 pub use self::lineage::{Lineage, Listing, Successor};
 pub use self::listing::{Depth, ManifestCache};
 pub use self::location::Location;
 pub use self::settings::Credentials;
-pub use self::successors::Folders;
 pub use self::upload::Upload;

@@ -3,8 +3,12 @@
 //! Each successor names the cluster that it replaces, and the last revision that it found of that one. So
 //! the lines form a chain. It is proof only if it includes all lines but those of copies, and if no line
 //! has grown since it was replaced. Anything else needs a person.
+//!
+//! Among the clusters that the last epoch names, that epoch decides instead.
 
 use std::collections::BTreeMap;
+
+use quorate_policy::epochs::Epoch;
 
 use crate::catalog::Stored;
 use crate::error::LineageError;
@@ -18,6 +22,8 @@ const RELEASED_GAP: u64 = 1_000_000_000;
 #[derive(Default)]
 pub struct Listing {
     lines: BTreeMap<String, Line>,
+    /// The last epoch of each family of clusters.
+    pub(crate) epochs: Vec<Epoch>,
 }
 
 /// The lines of the original and of its successors.
@@ -47,8 +53,13 @@ impl Listing {
     /// # Errors
     /// If there is no line with data, or the lines form no chain.
     pub fn lineage(&self) -> Result<Lineage<'_>, LineageError> {
-        let rivals =
-            Vec::from_iter(self.lines().filter(|line| line.has_data() && !self.is_beside_original(line)));
+        let counts = |line: &&Line| {
+            line.has_data()
+                && !self.is_beside_original(line)
+                && !self.is_superseded(line)
+                && !self.is_rehearsal(line)
+        };
+        let rivals = Vec::from_iter(self.lines().filter(counts));
         if rivals.is_empty() {
             let begun = self.lines().next();
             return Err(begun.map_or(LineageError::Empty, |line| LineageError::NoBackup(line.id.clone())));
@@ -111,7 +122,7 @@ impl Listing {
                 is_contested: false,
             })
         };
-        let lines = self.lines().filter(|line| !self.is_beside_original(line));
+        let lines = self.lines().filter(|line| !self.is_beside_original(line) && !self.is_superseded(line));
         lines.filter_map(|line| successor(line).or_else(|| repetition(line))).collect()
     }
 
@@ -152,15 +163,42 @@ impl Listing {
         line.ancestry().and_then(|ancestry| self.line(ancestry.copy_of.as_ref()?)).is_some()
     }
 
+    /// The clusters that have owned the location after that of `line`, if an epoch has replaced it.
+    fn later_owners(&self, line: &Line) -> impl Iterator<Item = &String> {
+        self.epochs.iter().flat_map(|epoch| {
+            epoch.former.iter().chain([&epoch.owner]).skip_while(|id| short_id(id) != line.id).skip(1)
+        })
+    }
+
+    /// Whether a later owner has written data.
+    fn is_superseded(&self, line: &Line) -> bool {
+        self.later_owners(line).any(|id| self.line(id).is_some_and(Line::has_data))
+    }
+
+    /// Whether a manual restore has only requested backups, and its parent has gone on as an owner since.
+    fn is_rehearsal(&self, line: &Line) -> bool {
+        let has_owned = |line: &Line| {
+            self.epochs
+                .iter()
+                .flat_map(|it| it.former.iter().chain([&it.owner]))
+                .any(|id| short_id(id) == line.id)
+        };
+        let parent = line.ancestry().and_then(|ancestry| self.line(&ancestry.parent.as_ref()?.cluster_id));
+        line.takeover.is_none()
+            && !has_owned(line)
+            && parent.is_some_and(|parent| has_owned(parent) && parent.end().time_ms > line.end().time_ms)
+    }
+
     fn predecessors<'a>(&'a self, head: &'a Line) -> Vec<&'a Line> {
         let chain = std::iter::successors(self.replaced_by(head), |line| self.replaced_by(line));
         // Records that somebody has edited may form a cycle.
         chain.take(self.lines.len()).filter(|line| line.has_data()).collect()
     }
 
-    /// The line that `line` has replaced, unless that has grown since.
+    /// The line that `line` has replaced, unless that has grown since and no epoch confirms the claim.
     fn replaced_by(&self, line: &Line) -> Option<&Line> {
-        self.claim_of(line).filter(|(_, has_grown)| !has_grown).map(|(replaced, _)| replaced)
+        let (replaced, has_grown) = self.claim_of(line)?;
+        (!has_grown || self.later_owners(replaced).any(|id| short_id(id) == line.id)).then_some(replaced)
     }
 
     /// The line that `line` claims to replace, and whether that has grown since.
@@ -183,8 +221,9 @@ impl Listing {
     }
 
     fn rewind_of(&self, head: &Line) -> Option<&Takeover> {
-        let successors =
-            self.lines().filter(|line| self.replaced_by(line).is_some_and(|it| it.id == head.id));
+        let successors = self.lines().filter(|line| {
+            !self.is_superseded(line) && self.replaced_by(line).is_some_and(|it| it.id == head.id)
+        });
         let rewinds =
             successors.filter_map(|line| line.takeover.as_ref()).filter(|takeover| takeover.at.is_some());
         rewinds.max_by_key(|takeover| takeover.successor.revision)

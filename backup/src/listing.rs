@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 use std::io;
 
 use futures_util::{StreamExt as _, stream};
+use quorate_policy::epochs::{Epoch, Kind};
 
 use crate::archive::{self, Archive};
 use crate::catalog::{Entry, Stored};
+use crate::epochs::{self, Epochs};
 use crate::error::{BackupError, LineageError};
 use crate::format::{self, Takeover, is_short_id, short_id};
 use crate::line::Line;
@@ -14,7 +16,7 @@ use crate::lineage::Listing;
 use crate::location::Location;
 
 /// The beginning of the name of the folder with a successor's record.
-pub(crate) const PREFIX: &str = "lineage-";
+const PREFIX: &str = "lineage-";
 const TAKEOVER: &str = "takeover.json";
 const MAX_TAKEOVER_BYTES: u64 = 64 << 10;
 /// How many manifests are read at once.
@@ -70,16 +72,50 @@ impl Location {
     /// # Errors
     /// If the location exists, but cannot be listed.
     pub async fn objects_of(&self, cluster_id: &str) -> Result<Line, BackupError> {
-        let mut folders = match self.folders().await {
-            Err(BackupError::Missing(_)) => Vec::new(),
-            listed => listed?,
-        };
-        folders.retain(|name| name.contains(short_id(cluster_id)) && !name.starts_with(PREFIX));
+        let mut folders = self.folders_of(cluster_id).await?;
+        folders.retain(|name| !name.starts_with(PREFIX));
         let mut listing = self.read_folders(folders, Depth::Recent, &ManifestCache::default()).await?;
         Ok(listing.remove(cluster_id).unwrap_or_default())
     }
 
-    pub(crate) async fn read_folders(
+    /// The names of a cluster's backups, of its archive and of its record.
+    ///
+    /// # Errors
+    /// If the location exists, but cannot be listed.
+    pub async fn folders_of(&self, cluster_id: &str) -> Result<Vec<String>, BackupError> {
+        self.folders_with(|name| name.contains(short_id(cluster_id)) && !name.starts_with(epochs::PREFIX))
+            .await
+    }
+
+    /// Returns the id of a cluster whose record replaces this one, unless this one has written since. That is
+    /// the only trace of a restore if one of the two has created no epoch.
+    ///
+    /// # Errors
+    /// If a transient error may hide such a record. A damaged or forbidden one does not count.
+    pub async fn recorded_successor(&self, cluster_id: &str) -> Result<Option<String>, BackupError> {
+        for folder in self.folders_with(|name| name.strip_prefix(PREFIX).is_some_and(is_short_id)).await? {
+            let record = match self.takeover(folder.trim_start_matches(PREFIX)).await {
+                Err(error) if error.is_transient() => return Err(error),
+                read => read.ok().flatten(),
+            };
+            if let Some(Takeover { successor, replaces, .. }) = record
+                && replaces.cluster_id == cluster_id
+                && self.objects_of(cluster_id).await?.end().revision <= replaces.revision
+            {
+                return Ok(Some(successor.cluster_id));
+            }
+        }
+        Ok(None)
+    }
+
+    async fn folders_with(&self, is_wanted: impl Fn(&str) -> bool) -> Result<Vec<String>, BackupError> {
+        match self.folders().await {
+            Err(BackupError::Missing(_)) => Ok(Vec::new()),
+            listed => Ok(listed?.into_iter().filter(|name| is_wanted(name)).collect()),
+        }
+    }
+
+    async fn read_folders(
         &self,
         mut folders: Vec<String>,
         depth: Depth,
@@ -106,6 +142,9 @@ impl Location {
                     Err(error) if error.is_in_cold_storage() => None,
                     read => read?,
                 };
+            } else if let Some(root) = cluster_after(epochs::PREFIX) {
+                let last = Epochs::new(self, root).last(&Epoch::default()).await?;
+                listing.epochs.extend(Some(last).filter(|last| last.kind != Kind::Assumed));
             } else if let Some(id) = cluster_after(archive::PREFIX) {
                 let line = listing.line_mut(id);
                 let archive = Archive::new(self, line.cluster_id());

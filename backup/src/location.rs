@@ -12,7 +12,7 @@ use object_store::path::Path as Key;
 use reqwest::Url;
 
 use crate::directory;
-use crate::error::BackupError;
+use crate::error::{BackupError, StoreErrorKind};
 use crate::s3::Bucket;
 use crate::settings::{Credentials, is_label};
 use crate::threads::Threads;
@@ -92,13 +92,35 @@ impl Location {
         self.create(&name, CONTENT).await?;
         let read = match self.get(&name, CONTENT.len() as u64).await {
             Ok(found) if found == Some(CONTENT) => self.folders().await.map(drop),
-            Ok(_) => Err(self.failed("it does not return what was written")),
+            Ok(_) => Err(self.failed(io::Error::other("it does not return what was written"))),
             Err(error) => Err(error),
         };
         match self.try_delete(&name).await {
             Err(error) if error.kind() != ErrorKind::PermissionDenied => read.and(Err(self.failed(error))),
             _ => read,
         }
+    }
+
+    /// Whether a second create of one name replaces the first object. `id` is as in [`Self::probe`].
+    ///
+    /// # Errors
+    /// If the first create fails.
+    pub async fn overwrites(&self, id: u64) -> Result<bool, BackupError> {
+        let name = format!("probe-{id}");
+        self.create(&name, Bytes::from_static(b"one")).await?;
+        let overwrites = self.create(&name, Bytes::from_static(b"two")).await.is_ok();
+        // The probe reports a failure to delete.
+        let _ = self.try_delete(&name).await;
+        Ok(overwrites)
+    }
+
+    /// Fails if this is a directory that does not exist. Its volume may be unmounted.
+    ///
+    /// # Errors
+    /// Also if the directory cannot be examined.
+    pub async fn check_exists(&self) -> Result<(), BackupError> {
+        let Some(dir) = self.dir() else { return Ok(()) };
+        self.blocking(dir, fs::metadata).await.map(drop).map_err(|error| self.failed(error))
     }
 
     /// Whether `text` names this location, perhaps in another spelling.
@@ -109,7 +131,7 @@ impl Location {
 
     /// The error for a step that took longer than `limit`.
     pub fn timed_out(&self, limit: Duration) -> BackupError {
-        self.failed(format!("it did not answer within {limit:?}"))
+        self.failed(io::Error::other(format!("it did not answer within {limit:?}")))
     }
 
     pub(crate) fn child(&self, name: &str) -> Self {
@@ -270,14 +292,15 @@ impl Location {
         BackupError::Damaged { location: self.to_string(), cause: cause.to_string() }
     }
 
-    fn failed(&self, cause: impl fmt::Display) -> BackupError {
+    pub(crate) fn failed(&self, cause: io::Error) -> BackupError {
+        let kind = StoreErrorKind::of(&cause);
         let cause = match &self.store {
             Store::S3(bucket, _) if bucket.uses_role => format!(
                 "{cause}. AWS_ACCESS_KEY_ID is not set, so the credentials must come from the machine's IAM role"
             ),
             _ => cause.to_string(),
         };
-        BackupError::Store { location: self.to_string(), cause }
+        BackupError::Store { location: self.to_string(), kind, cause }
     }
 }
 

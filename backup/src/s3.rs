@@ -14,7 +14,7 @@ use object_store::path::Path as Key;
 use object_store::{ClientOptions, ListResult, ObjectStore as _, ObjectStoreExt as _, PutMode, RetryConfig};
 use quorate_resolver::Resolver;
 
-use crate::error::BackupError;
+use crate::error::{BackupError, StoreErrorKind};
 use crate::format::Block;
 use crate::settings::{self, Credentials};
 
@@ -95,7 +95,7 @@ impl Bucket {
             return self.put(fallback, key, bytes).await;
         }
         match self.put(self.store(key), key, bytes.clone()).await {
-            Err(error) if may_reject_checksum(&error) => {
+            Err(error) if error.kind() == ErrorKind::Unsupported => {
                 let Ok(fallback) = self.without_checksum.clone().build() else { return Err(error) };
                 self.put(&fallback, key, bytes).await?;
                 self.fallback.get_or_init(|| fallback);
@@ -135,25 +135,25 @@ impl Bucket {
         let Ok(answer) = AssertUnwindSafe(request).catch_unwind().await else {
             return Err(io::Error::other("the S3 library cannot build a request with these credentials"));
         };
-        answer.map_err(|error| {
-            let network = causes(&error).find_map(|cause| cause.downcast_ref::<HttpError>());
-            let kind = match error {
-                object_store::Error::NotFound { .. } => ErrorKind::NotFound,
-                object_store::Error::AlreadyExists { .. } => ErrorKind::AlreadyExists,
-                object_store::Error::PermissionDenied { .. } => ErrorKind::PermissionDenied,
-                _ if network.is_some_and(|error| error.kind() != HttpErrorKind::Connect) => {
-                    ErrorKind::Interrupted
-                }
-                _ => ErrorKind::Other,
-            };
-            io::Error::new(kind, describe(&error, &self.credentials))
-        })
+        answer.map_err(|error| io::Error::new(kind_of(&error), describe(&error, &self.credentials)))
     }
 }
 
-/// The library has the status of such a reply only in its message.
-fn may_reject_checksum(error: &io::Error) -> bool {
-    ["400 Bad Request", "501 Not Implemented"].iter().any(|status| error.to_string().contains(status))
+/// The library's type for a reply is private. So this function alone reads the status and the code of S3
+/// from the innermost cause, which has no name of a bucket or an object before them.
+fn kind_of(error: &object_store::Error) -> ErrorKind {
+    let network = causes(error).find_map(|cause| cause.downcast_ref::<HttpError>());
+    let innermost = causes(error).last().map(ToString::to_string).unwrap_or_default();
+    let reply = innermost.strip_prefix("Server returned non-2xx status code: ").unwrap_or_default();
+    match (error, reply.get(..3)) {
+        (object_store::Error::NotFound { .. }, _) => ErrorKind::NotFound,
+        (object_store::Error::AlreadyExists { .. }, _) => ErrorKind::AlreadyExists,
+        _ if reply.contains("<Code>InvalidObjectState</Code>") => StoreErrorKind::COLD,
+        (object_store::Error::PermissionDenied { .. }, _) | (_, Some("403")) => ErrorKind::PermissionDenied,
+        (_, Some("400" | "501")) => ErrorKind::Unsupported,
+        _ if network.is_some_and(|error| error.kind() != HttpErrorKind::Connect) => ErrorKind::Interrupted,
+        _ => ErrorKind::Other,
+    }
 }
 
 fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {

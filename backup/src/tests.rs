@@ -1,5 +1,6 @@
 //! Tests of backups in a directory.
 
+mod epochs;
 mod lineage;
 mod mock;
 mod s3;
@@ -238,45 +239,10 @@ async fn a_pruned_foreign_object_is_recognised_by_a_later_backup_that_does_not_n
 }
 
 #[tokio::test]
-async fn a_failed_read_neither_hides_nor_contests_a_successor() {
-    let (_dir, to) = destination();
-    let upload = |id: &str, revision, time_ms| {
-        Upload::new(&to, Manifest { cluster_id: id.to_owned(), revision, time_ms, ..Manifest::default() })
-    };
-    let contested = async || {
-        let found = to.successors(&to.folders_for(CLUSTER).await.unwrap()).await;
-        found.ok().map(|all| Vec::from_iter(all.iter().map(|it| it.is_contested)))
-    };
-    upload(CLUSTER, 9, 1_000).finish().await.unwrap();
-    let next = "f".repeat(32);
-    let fork = Position { cluster_id: CLUSTER.to_owned(), revision: 5 };
-    let ancestry = Ancestry { parent: Some(fork), copy_of: None };
-    let backup = upload(&next, 100, 2_000).of_cluster(None, Some(ancestry)).finish().await.unwrap();
-
-    // A directory in a file's place fails even for root.
-    let record = format!("{to}/lineage-{next:.12}/takeover.json");
-    fs::create_dir_all(&record).unwrap();
-    assert_eq!(contested().await, Some(vec![false]));
-    upload(CLUSTER, 10, 3_000).finish().await.unwrap();
-    assert_eq!(contested().await, None);
-    fs::remove_dir(&record).unwrap();
-    fs::write(&record, "damaged").unwrap();
-    let earlier = upload(&"a".repeat(32), 1, 500).finish().await.unwrap().location;
-    fs::remove_file(format!("{earlier}/manifest.json")).unwrap();
-    fs::create_dir(format!("{earlier}/manifest.json")).unwrap();
-    assert_eq!(contested().await, Some(vec![true]));
-
-    let manifest = format!("{}/manifest.json", backup.location);
-    fs::remove_file(&manifest).unwrap();
-    fs::create_dir(&manifest).unwrap();
-    assert_eq!(contested().await, None);
-}
-
-#[tokio::test]
 async fn a_second_restore_succeeds_a_cluster_that_has_no_backup_yet() {
     let (_dir, to) = destination();
     let at = |id: &str| Position { cluster_id: id.to_owned(), revision: 0 };
-    let count = async |id: &str| to.successors(&to.folders_for(id).await.unwrap()).await.unwrap().len();
+    let count = async |id: &str| to.listing(crate::Depth::All).await.unwrap().successors_of(id).len();
     let second = "f".repeat(32);
     for (id, time_ms) in [(CLUSTER, 1), (second.as_str(), 2)] {
         let takeover = Takeover {

@@ -355,11 +355,6 @@ impl Settings {
         self.parsed(BACKUP_CONFLICT, backup_conflicts)
     }
 
-    /// Whether the servers tell the former addresses of the voters that the cluster lives.
-    pub fn calls_former_peers(&self) -> bool {
-        self.values.get(CALL_FORMER_PEERS).is_none_or(|value| value != OFF)
-    }
-
     /// How long events are kept at least, unless they exceed [`Self::max_events_size`].
     pub(super) fn event_retention(&self) -> Duration {
         self.parsed(EVENT_RETENTION, |value| span::parse_in(value, &EVENT_RETENTIONS))

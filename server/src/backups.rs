@@ -4,14 +4,14 @@
 //! destination does not hold back flushes. Without room for that file, it copies straight from its tables.
 
 mod archive;
-mod attendance;
 mod conflict;
+mod home;
+mod known;
 mod lineage;
 mod prune;
 mod source;
-mod successors;
 mod verdict;
-mod voters;
+mod way_back;
 
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -24,7 +24,7 @@ use quorate_api::backup::{Backup, BackupStatus, Created, Manifest};
 use quorate_api::events::EventKind;
 use quorate_api::problem::code;
 use quorate_backup::{BackupError, Credentials, Depth, FORMAT, Listing, Location, Upload};
-use quorate_cluster::node::{Node, ReadLevel, VoterGuard};
+use quorate_cluster::node::{Consent, Node, ReadLevel};
 use quorate_machine::backups::{Record, Run, Schedule};
 use quorate_machine::versions::FIRST_RELEASE;
 use quorate_machine::{SystemCommand, secrets};
@@ -33,16 +33,16 @@ use quorate_storage::store::FlushMeta;
 use quorate_storage::{snapshot, task};
 use tokio::fs::{self, File};
 use tokio::sync::{Mutex, watch};
-use tokio::time::Instant;
 
 pub use self::archive::is_record;
-use self::attendance::Attendance;
 use self::conflict::Occasion;
+use self::home::Home;
+use self::known::Known;
 use self::source::Source;
-pub(crate) use self::successors::check_not_replaced;
 use self::verdict::Verdict;
-use self::voters::BackedUpMembers;
+pub(crate) use self::way_back::check_not_replaced;
 use crate::pipeline::{Pipeline, deadline};
+use crate::restore_check::RestoreCheck;
 use crate::status::hex;
 
 /// Interval at which the primary checks whether a backup is due.
@@ -61,12 +61,11 @@ pub(crate) struct Backups {
     credentials: Credentials,
     /// The `--restore-from` of this server's node.
     restore_from: Option<String>,
-    /// When this server began to serve.
-    started: Instant,
-    attendance: Mutex<Attendance>,
-    /// The run after which a successor, such as a rehearsal with this cluster's secret, has taken it for lost.
-    /// One more backup shows that it lives, and makes the next restore wait for a person.
-    succeeded_after: watch::Sender<Option<u64>>,
+    consent: Consent,
+    /// Held while this server reads or creates an epoch.
+    home: Mutex<Home>,
+    /// What it has stored of the last one.
+    known: watch::Sender<Option<Known>>,
     /// The result of the last check of the location.
     verdict: watch::Sender<Verdict>,
     /// The run after which the periodic check has found a gap in the archive. Only a new backup closes it.
@@ -77,7 +76,6 @@ pub(crate) struct Backups {
     noting: Mutex<()>,
     /// Counts the checks that have found a foreign object.
     conflicts_found: AtomicU64,
-    backed_up: std::sync::Mutex<BackedUpMembers>,
 }
 
 impl Backups {
@@ -85,16 +83,18 @@ impl Backups {
     pub(crate) fn start(
         pipeline: Pipeline,
         credentials: Credentials,
-        restore_from: Option<String>,
+        RestoreCheck { restore_from, consent, .. }: RestoreCheck,
         stop: watch::Receiver<bool>,
     ) -> Arc<Self> {
         let node = pipeline.node().clone();
-        let mut attendance = Attendance::load(&**node.state().fs(), node.state().dir(), node.cluster_id());
-        attendance.watch(restore_from.as_deref());
         let backups = Arc::new(Self {
-            started: Instant::now(),
-            attendance: Mutex::new(attendance),
-            succeeded_after: watch::Sender::default(),
+            consent,
+            home: Mutex::default(),
+            known: watch::Sender::new(Known::load(
+                &**node.state().fs(),
+                node.state().dir(),
+                node.cluster_id(),
+            )),
             node,
             pipeline,
             credentials,
@@ -104,10 +104,7 @@ impl Backups {
             writing: Mutex::default(),
             noting: Mutex::default(),
             conflicts_found: AtomicU64::default(),
-            backed_up: std::sync::Mutex::default(),
         });
-        let guard: Arc<dyn VoterGuard> = backups.clone();
-        backups.node.set_voter_guard(Arc::downgrade(&guard));
         let follower = Arc::clone(&backups);
         task::spawn_restarting("scheduled backups", move || {
             let (backups, mut stop) = (Arc::clone(&follower), stop.clone());
@@ -117,9 +114,7 @@ impl Backups {
                     () = backups.follow_schedule() => {}
                     () = backups.follow_log() => {}
                     () = backups.follow_location() => {}
-                    () = backups.follow_destination() => {}
-                    () = backups.follow_successors() => {}
-                    () = backups.announce_restore() => {}
+                    () = backups.follow_epochs() => {}
                 }
             }
         });
@@ -220,11 +215,24 @@ impl Backups {
         let destination = self.destination(&to).await?;
         let inspecting = async {
             self.due_takeover(&destination).await?;
+            self.check_owner()?;
             destination.probe(rand::random()).await.map_err(failed)?;
             // The primary may replace a backup between the listing and the reading.
             Ok(self.finds_newest(&destination, &to).await? || self.finds_newest(&destination, &to).await?)
         };
         Ok((!limited(PROBE_LIMIT, &destination, inspecting).await.flatten()?).then_some(to))
+    }
+
+    /// Returns the destination of the schedule if it ignores the condition of a write.
+    pub(crate) async fn unconditional(&self) -> Option<String> {
+        let to = self.schedule().ok()?.filter(|_| self.may_write())?.to;
+        let bucket = self.destination(&to).await.ok().filter(|location| location.dir().is_none())?;
+        limited(PROBE_LIMIT, &bucket, bucket.overwrites(rand::random())).await.ok()?.ok()?.then_some(to)
+    }
+
+    /// Whether empty peers would replace this cluster without a person.
+    pub(crate) fn restores_unattended(&self) -> bool {
+        self.restore_from.is_some() && !self.consent.asks
     }
 
     /// Returns false if the cluster has recorded a backup to `to`, but neither that one nor a later
@@ -288,14 +296,8 @@ impl Backups {
         let Some(schedule) = self.schedule()? else { return Ok(()) };
         let last = self.pipeline.look(|reader| reader.backup_run())?;
         let holder = self.node.node_id();
-        if self.restore_from.is_some() {
-            // The guard needs them even if the next run is always due.
-            self.read_members(&last).await;
-        }
         let has_gap = *self.gap_after.borrow() == Some(last.number);
-        let is_taken_for_lost = *self.succeeded_after.borrow() == Some(last.number);
-        let is_due = schedule.is_due(&last, holder, self.node.wall()) || has_gap || is_taken_for_lost;
-        if !is_due && !self.lacks_a_voter(&last).await? {
+        if !schedule.is_due(&last, holder, self.node.wall()) && !has_gap {
             return Ok(());
         }
         if self

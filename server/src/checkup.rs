@@ -35,8 +35,8 @@ pub(crate) async fn report(
     certificate: Option<&HttpCertificate>,
 ) -> Result<Report, ErrorResponse> {
     let (node, mut report) = (pipeline.node(), Report::default());
-    let (checkup, inspected, verdict) =
-        tokio::join!(measure(node), backups.inspect(), backups.check_restore());
+    let (checkup, inspected, verdict, unconditional) =
+        tokio::join!(measure(node), backups.inspect(), backups.check_restore(), backups.unconditional());
     let dns_error = |to: &Link| Some((to.name.clone(), Resolver::system().failure(host_of(&to.peer))?));
     report.dns_errors = checkup.links.iter().filter_map(dns_error).collect();
     report.checkup = checkup;
@@ -45,7 +45,9 @@ pub(crate) async fn report(
         Err(problem) => report.checkup.backup_error = Some(problem.detail()),
     }
     report.restore_error = verdict.error;
-    report.unconfirmed_restore_of = backups.provenance()?.unconfirmed().map(str::to_owned);
+    report.unconfirmed_restore_of = backups.unconfirmed_restore()?;
+    report.unconditional_writes_in = unconditional;
+    report.restores_unattended = backups.restores_unattended();
     report.archive_age_ms = backups.archive_age_ms()?;
     let now = (node.wall() / 1000).cast_signed();
     report.http_certificate_secs = certificate.map(|it| it.expires().as_secs().cast_signed() - now);

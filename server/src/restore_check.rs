@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use quorate_cluster::node::Node;
+use quorate_cluster::node::{Consent, Node};
 use quorate_resolver::Resolver;
 use quorate_tls::{ClusterSecret, KeyError};
 
@@ -17,6 +17,8 @@ pub struct RestoreCheck {
     pub secret_file: Option<PathBuf>,
     /// The node's `--restore-from`.
     pub restore_from: Option<String>,
+    /// Its `--restore-mode` and `--replaces`.
+    pub consent: Consent,
     /// Whether the node was started with `--peers`, but has `--restore-from` only from its data directory.
     pub is_only_stored: bool,
 }

@@ -40,15 +40,19 @@ const LAYERS: [Layer; 26] = [
     Layer { name: "services", below: &["service", "redis"], without: PURE },
     Layer { name: "storage", below: &["machine", "standby", "text"], without: &[] },
     Layer { name: "tls", below: &["text"], without: &["tokio", "sled", "openraft", "aws-lc-rs"] },
-    Layer { name: "cluster", below: &["storage", "tls", "resolver"], without: &["aws-lc-rs"] },
     Layer { name: "policy", below: &[], without: PURE },
+    Layer { name: "cluster", below: &["storage", "policy", "tls", "resolver"], without: &["aws-lc-rs"] },
     Layer { name: "api", below: &[], without: &["tokio", "sled", "openraft", "rand", "axum", "clap"] },
     Layer {
         name: "client",
         below: &["api", "service", "services", "tls", "resolver"],
         without: &["openraft", "sled", "axum", "clap"],
     },
-    Layer { name: "backup", below: &["api", "tls", "resolver"], without: &["openraft", "sled", "aws-lc-rs"] },
+    Layer {
+        name: "backup",
+        below: &["api", "policy", "tls", "resolver"],
+        without: &["openraft", "sled", "aws-lc-rs"],
+    },
     Layer { name: "ports", below: &["cluster", "policy", "api"], without: &["clap"] },
     Layer { name: "agent", below: &["client", "ports"], without: &["clap"] },
     // Only the feature `scripts` adds Lua.

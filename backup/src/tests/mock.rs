@@ -16,6 +16,8 @@ pub(super) enum Fate {
     ReplyLost,
     /// The request has no effect, and the reply is not HTTP.
     RequestLost,
+    /// A write replaces an object in spite of its condition.
+    Unconditional,
     /// The reply is an error with this body.
     Forbidden(&'static str),
     /// A write is a bad request unless it has a checksum, or with `false` unless it has none.
@@ -70,6 +72,7 @@ impl Mock {
                 (400, Vec::new())
             }
             Fate::Answered | Fate::NeedsChecksum(_) => self.perform(method, &url, is_conditional, body),
+            Fate::Unconditional => self.perform(method, &url, false, body),
             Fate::ReplyLost => {
                 self.perform(method, &url, is_conditional, body);
                 return Ok(());

@@ -21,7 +21,7 @@ const NO_KEYS: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", ""), ("AWS_SECRET_ACCE
 
 /// Opens a destination at `endpoint`, which is also the metadata service. `changes` replace the
 /// usual settings.
-fn open(endpoint: &str, changes: &[(&str, &str)]) -> Result<Location, BackupError> {
+pub(super) fn open(endpoint: &str, changes: &[(&str, &str)]) -> Result<Location, BackupError> {
     let usual = [
         ("AWS_ACCESS_KEY_ID", "dummy"),
         ("AWS_SECRET_ACCESS_KEY", SECRET),
@@ -216,7 +216,7 @@ async fn a_replay_requests_32_parts_at_once_and_gets_them_in_order() {
 #[tokio::test]
 async fn overlapping_parts_in_cold_storage_do_not_fail_a_listing() {
     let parts = [2, 3].map(|last| Part { first: 1, last, time_ms: last, bytes: 0 });
-    for (code, is_listed) in [("InvalidObjectState", true), ("AccessDenied", false)] {
+    for (code, is_listed) in [("<Code>InvalidObjectState</Code>", true), ("<Key>InvalidObjectState</Key>", false)] {
         let mock = Mock::start(None, move |_| Fate::Forbidden(code));
         let archive = Archive::new(&open(&mock.url, &[]).unwrap(), CLUSTER);
         assert_eq!(archive.find_conflict(&parts).await.is_ok(), is_listed, "{code}");
@@ -225,7 +225,7 @@ async fn overlapping_parts_in_cold_storage_do_not_fail_a_listing() {
 
 #[tokio::test]
 async fn a_record_in_cold_storage_does_not_fail_a_restore() {
-    for (code, is_restored) in [("InvalidObjectState", true), ("AccessDenied", false)] {
+    for (code, is_restored) in [("<Code>InvalidObjectState</Code>", true), ("<Key>InvalidObjectState</Key>", false)] {
         let mock = Mock::start(None, move |request| {
             if request.ends_with("takeover.json") { Fate::Forbidden(code) } else { Fate::Answered }
         });
@@ -247,5 +247,5 @@ async fn a_forbidden_record_does_not_fail_the_search_for_successors() {
         .unwrap()
         .insert("/bucket/x/lineage-ffffffffffff/takeover.json".to_owned(), Vec::new());
     let to = open(&mock.url, &[]).unwrap();
-    assert!(to.successors(&to.folders_for(CLUSTER).await.unwrap()).await.unwrap().is_empty());
+    assert!(to.recorded_successor(CLUSTER).await.unwrap().is_none());
 }

@@ -65,6 +65,9 @@ pub struct Candidate {
     /// Whether it has `--clone-from`. An extension.
     #[serde(skip)]
     pub clones: bool,
+    /// What it asks a person to do, if it would bootstrap the cluster. An extension.
+    #[serde(skip)]
+    pub question: Option<String>,
 }
 
 /// What a peer has found when all were empty.

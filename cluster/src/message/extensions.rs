@@ -21,6 +21,8 @@ const FORK: u32 = 4;
 const BOOT_ID: u32 = 5;
 /// The tag of [`super::bootstrap::InitialCluster::first_node_id`].
 const FIRST_NODE_ID: u32 = 6;
+/// The tag of [`super::bootstrap::Candidate::question`].
+const QUESTION: u32 = 7;
 
 pub(crate) fn encode_request(request: &Request) -> Vec<u8> {
     let mut record = codec::encode(request);
@@ -56,7 +58,12 @@ pub(crate) fn encode_answer(answer: &Answer) -> Vec<u8> {
             }
         }
         Ok(Reply::Met { here, .. }) => codec::extend(&mut record, LISTED_IN, &here.listed_in),
-        Ok(Reply::Standing(Standing::Empty(peer))) => codec::extend(&mut record, CLONES, &peer.clones),
+        Ok(Reply::Standing(Standing::Empty(peer))) => {
+            codec::extend(&mut record, CLONES, &peer.clones);
+            if peer.question.is_some() {
+                codec::extend(&mut record, QUESTION, &peer.question);
+            }
+        }
         Ok(Reply::Standing(Standing::Member(Some(initial)))) => {
             codec::extend(&mut record, FORK, &initial.fork);
             codec::extend(&mut record, FIRST_NODE_ID, &initial.first_node_id);
@@ -74,7 +81,10 @@ pub(crate) fn decode_answer(record: &[u8]) -> Result<Answer, CodecError> {
             status.boot_id = extension::<Answer, _>(record, BOOT_ID)?;
         }
         Ok(Reply::Met { here, .. }) => here.listed_in = extension::<Answer, _>(record, LISTED_IN)?,
-        Ok(Reply::Standing(Standing::Empty(peer))) => peer.clones = extension::<Answer, _>(record, CLONES)?,
+        Ok(Reply::Standing(Standing::Empty(peer))) => {
+            peer.clones = extension::<Answer, _>(record, CLONES)?;
+            peer.question = extension::<Answer, _>(record, QUESTION)?;
+        }
         Ok(Reply::Standing(Standing::Member(Some(initial)))) => {
             initial.fork = extension::<Answer, _>(record, FORK)?;
             initial.first_node_id = extension::<Answer, _>(record, FIRST_NODE_ID)?;

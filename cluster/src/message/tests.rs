@@ -260,6 +260,7 @@ fn the_messages_of_a_founding_keep_their_bytes() {
         versions: versions.clone(),
         view,
         clones: true,
+        question: None,
     };
     let initial = InitialCluster {
         cluster_id: "d".to_owned(),

@@ -54,7 +54,7 @@ use quorate_tls::{ClusterSecret, Keyring, Role, Subject};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-pub use self::bootstrap::{Backups, Bootstrap, Holding, LONG_SILENCE, LastState, Target};
+pub use self::bootstrap::{Backups, Bootstrap, Consent, Holding, LastState, Target};
 use self::consensus::fencing::Fencing;
 use self::consensus::follower::Follower;
 use self::consensus::leadership::Leadership;
@@ -70,7 +70,6 @@ use self::maintenance::checkpoints::Checkpoints;
 use self::maintenance::flush_turns::FlushTurns;
 use self::membership::joins::Joins;
 use self::membership::operations::Membership;
-pub use self::membership::voter_guard::VoterGuard;
 pub use self::options::{LOG_KEEP, NodeOptions, Timing};
 use self::peers::member_search::MemberSearch;
 pub use self::peers::moves::Relocation;
@@ -251,11 +250,6 @@ impl Node {
     /// From now on, `runner` runs the scripts while this server leads. Only the first call has an effect.
     pub fn set_script_runner(&self, runner: Weak<dyn ScriptRunner>) {
         self.parts.scripts.runner.get_or_init(|| runner);
-    }
-
-    /// From now on, a change of the voters' addresses waits for `guard`. Only the first call has an effect.
-    pub fn set_voter_guard(&self, guard: Weak<dyn VoterGuard>) {
-        self.parts.membership.guard.set(guard);
     }
 
     /// Queues a command for this server's log, without waiting. It is never forwarded.

@@ -13,7 +13,6 @@ use super::Node;
 use super::events::primary::Handover;
 use super::membership::first_voters;
 use super::peers::moves;
-use super::peers::voter_history::VoterHistory;
 use crate::error::{Code, NodeError};
 use crate::message::bootstrap::{Stake, Standing};
 use crate::message::raft::{Append, AppendReply};
@@ -132,10 +131,9 @@ impl PeerHandler {
                 false => self.pass_on(Request::Vacancy(nonce)).await,
             },
             Request::ClusterId => Ok(Reply::ClusterId(parts.lanes.cluster())),
+            // Only release 0.5.0 sends these two.
             Request::Alive { .. } => Ok(Reply::Alive),
-            Request::VoterHistory => Ok(Reply::VoterHistory(
-                VoterHistory::load(&parts.state, &parts.core.identity.cluster_id).await.sets,
-            )),
+            Request::VoterHistory => Ok(Reply::VoterHistory(Default::default())),
             Request::UseKeys(keys) => parts.ca_rotation.take(from, keys).await.map(|()| Reply::KeysUsed),
             Request::Announce { node_id, info } => match parts.core.is_leader() {
                 true => parts.joins.announced(node_id, info).await.map(|()| Reply::Announced),

@@ -41,7 +41,6 @@ use super::membership::changes::Changes;
 use super::membership::joins::Joins;
 use super::membership::operations::Membership;
 use super::options::NodeOptions;
-use super::peers::former::FormerPeers;
 use super::peers::member_search::{self, MemberSearch};
 use super::peers::senders::{self, Senders};
 use super::peers::{reachability, round_trips};
@@ -351,8 +350,6 @@ impl Node {
         lifecycle.run("comparing states of cluster version 1", reconcile);
         lifecycle.run("asking about unknown senders", senders::run(senders.clone()));
         lifecycle.run("finding members", member_search::run(search.clone()));
-        let former = FormerPeers { core: core.clone(), lanes: lanes.clone(), state: state.clone() };
-        lifecycle.run("calling former addresses", former.run());
         lifecycle.run("watching the directory", file_watch::watch_presence(file_watch.clone()));
         lifecycle.run("following the mode", mode::follow(mode.clone()));
         lifecycle.cover("avoiding leadership", leadership::avoid_leading(leadership.clone()));

@@ -7,18 +7,14 @@
 use std::time::Duration;
 
 use quorate_backup::{Ancestry, Depth, LineageError, Location, Position, Takeover};
-use quorate_cluster::node::LONG_SILENCE;
 use quorate_machine::GAP;
 use quorate_machine::provenance::{Provenance, Role};
+use quorate_policy::epochs::LONG_WAIT;
 use quorate_ports::ErrorResponse;
 use quorate_service::Millis;
-use tokio::time::sleep;
 
 use super::conflict::Occasion;
-use super::{Backups, POLL, STEP_LIMIT, failed, limited, list, refused};
-
-/// The longest time between two attempts to record a restore.
-const MAX_PAUSE: Duration = Duration::from_hours(1);
+use super::{Backups, STEP_LIMIT, failed, limited, list, refused};
 
 impl Backups {
     pub(crate) fn provenance(&self) -> Result<Provenance, ErrorResponse> {
@@ -76,10 +72,10 @@ impl Backups {
     /// Prepares the destination of the schedule for writing.
     pub(super) async fn claim(&self, location: &Location) -> Result<(), ErrorResponse> {
         let claiming = async {
-            self.check_no_successor(location).await?;
             self.check_not_originals(location).await?;
             self.check_not_behind(location, Occasion::Schedule).await?;
-            self.take_over(location).await
+            self.due_takeover(location).await?;
+            self.own(location).await
         };
         limited(STEP_LIMIT, location, claiming).await.flatten()
     }
@@ -87,7 +83,6 @@ impl Backups {
     /// Like [`Self::claim`], for a requested backup. That may be a rehearsal's, so it replaces writes
     /// that the restore did not see only after a confirmation.
     pub(super) async fn claim_for_request(&self, location: &Location) -> Result<(), ErrorResponse> {
-        self.check_no_successor(location).await?;
         self.check_not_behind(location, Occasion::Request).await?;
         let provenance = self.provenance()?;
         // The backup itself names only the parent.
@@ -104,39 +99,7 @@ impl Backups {
         Ok(())
     }
 
-    /// Records an automatic restore that has no schedule to do so. Old disks would not see it otherwise.
-    pub(super) async fn announce_restore(&self) {
-        let mut pause = POLL;
-        loop {
-            sleep(pause).await;
-            if self.may_write() {
-                let Err(problem) = self.claim_source().await else { break };
-                tracing::warn!(error = problem.detail(), "restore not recorded in the backup location");
-                // The location may be read-only for good.
-                pause = (pause * 2).min(MAX_PAUSE);
-            }
-        }
-        std::future::pending().await
-    }
-
-    async fn claim_source(&self) -> Result<(), ErrorResponse> {
-        let fork = self.provenance()?.fork.filter(|fork| fork.role == Role::Successor);
-        let (Some(fork), Some(from), None) = (fork, &self.restore_from, self.schedule()?) else {
-            return Ok(());
-        };
-        let location = self.open(from).await?;
-        let listing = limited(STEP_LIMIT, &location, list(&location, Depth::Recent)).await??;
-        if listing.lines().next().is_none() {
-            return Err(refused(format!("{location} has no backup. Its volume may be unmounted")));
-        }
-        // A late record would make this cluster look newer than a restore that has followed it.
-        if listing.line(&fork.original).is_none() || listing.highest_revision() >= fork.first_revision {
-            return Ok(());
-        }
-        self.claim(&location).await
-    }
-
-    async fn take_over(&self, location: &Location) -> Result<(), ErrorResponse> {
+    pub(super) async fn take_over(&self, location: &Location) -> Result<(), ErrorResponse> {
         if let Some(takeover) = self.due_takeover(location).await? {
             location.record(&takeover).await.map_err(failed)?;
             tracing::info!(
@@ -227,9 +190,9 @@ fn doubt(provenance: &Provenance, last_write: Millis, now: Millis) -> Option<Str
         // A survivor that went down early looks like an old copy of a volume. Without an inherited
         // schedule, a person has chosen the destination.
         Some(fork) => {
-            let is_silent = Duration::from_millis(now.saturating_sub(last_write)) >= LONG_SILENCE;
+            let is_silent = Duration::from_millis(now.saturating_sub(last_write)) >= LONG_WAIT;
             (fork.keeps_schedule && !is_silent)
-                .then(|| format!("Backups resume when it has been silent for {} s", LONG_SILENCE.as_secs()))
+                .then(|| format!("Backups resume when it has been silent for {} s", LONG_WAIT.as_secs()))
         }
     }
 }

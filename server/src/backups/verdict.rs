@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 use super::{Backups, POLL, PROBE_LIMIT, failed, limited};
 
 /// The time between two checks, unless the backups or their schedule change.
-const PERIOD: Duration = Duration::from_secs(60);
+pub(super) const PERIOD: Duration = Duration::from_secs(60);
 
 /// The result of a check.
 #[derive(Debug, Clone, Default)]

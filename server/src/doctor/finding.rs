@@ -413,11 +413,20 @@ pub(super) const STOPPED_SCHEDULE: Kind = Kind {
 };
 
 /// `{names}` stands for the id of the original.
+pub(super) const UNCONDITIONAL_WRITES: Kind = Kind {
+    code: "unconditional_writes",
+    severity: Severity::Warning,
+    title: "the backup location ignores the condition of a write",
+    cause: "It lacks If-None-Match. Two sites that restore at the same instant can both win.",
+    fix: "Choose another store. Until then, give the nodes --restore-mode ask, and restore only one site.",
+};
+
 pub(super) const UNCONFIRMED_RESTORE: Kind = Kind {
     code: "unconfirmed_restore",
     severity: Severity::Warning,
-    title: "this cluster was restored under another CA, and writes nothing to its original's backups",
-    cause: "It may be a rehearsal, and the original may still run.",
+    title: "this cluster was restored, but has not replaced its original",
+    cause: "It has another CA, or has not won a challenge in the original's backup location. So it writes no \
+            backups there, and the original may still run.",
     fix: "If the original is lost for good: `quorate cluster set replaces {names}`. For a copy that stays, start \
             again with --clone-from.",
 };

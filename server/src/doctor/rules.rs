@@ -93,6 +93,7 @@ impl Facts {
             finding::WRONG_SECRET.on(&self.each_report(|report| report.secret_error.clone())),
             finding::NO_RESTORE.on(&self.each_report(no_restore)),
             self.unconfirmed_restore(),
+            self.unconditional_writes(),
             self.clock_offsets(),
             finding::LOGGED_TIME_AHEAD.given(self.reports.iter().find_map(logged_time_ahead)),
             self.either(finding::TIMEOUTS, finding::TIMEOUTS_OF_NODES).given(self.timeouts()),
@@ -379,6 +380,12 @@ impl Facts {
         let no_manager = (managers == Some(0)).then(|| unmanaged.to_owned()).or(self.manager_error.clone());
         let findings = [finding::NO_DETECTOR.on(&unwatched), finding::NO_MANAGER.given(no_manager)];
         findings.into_iter().flatten().map(|finding| self.for_dev(finding)).collect()
+    }
+
+    fn unconditional_writes(&self) -> Option<Finding> {
+        let location = self.reports.iter().find_map(|report| report.unconditional_writes_in.as_deref());
+        finding::UNCONDITIONAL_WRITES
+            .given(location.map(|it| format!("a second create has replaced an object in {it}")))
     }
 
     fn unconfirmed_restore(&self) -> Option<Finding> {

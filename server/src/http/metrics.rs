@@ -224,8 +224,8 @@ fn add_restore(scrape: &mut Scrape, backups: &Backups) -> Result<(), ErrorRespon
     );
     scrape.gauge(
         "restore_unconfirmed",
-        "1 if the cluster was restored under another CA, and nobody has confirmed the loss of the original",
-        backups.provenance()?.unconfirmed().is_some(),
+        "1 if the cluster was restored under another CA or without an epoch, and nobody has confirmed the loss of the original",
+        backups.unconfirmed_restore()?.is_some(),
     );
     Ok(())
 }

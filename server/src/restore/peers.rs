@@ -4,13 +4,15 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
+use futures_util::TryFutureExt as _;
 use futures_util::future::BoxFuture;
-use quorate_backup::{Ancestry, BackupError, Depth, Location, Position, Takeover};
+use quorate_backup::{Ancestry, BackupError, Credentials, Depth, Epochs, Location, Position, Takeover};
 use quorate_cluster::message::bootstrap::Origin;
-use quorate_cluster::node::{Backups, LastState, Target};
+use quorate_cluster::node::{Backups, Consent, LastState, Target};
 use quorate_machine::delta::{Command, SYSTEM_SERVICE};
 use quorate_machine::provenance::{Fork, Role};
 use quorate_machine::{BACKUP_CONTINUOUS, BACKUP_SCHEDULE, GAP, Reader, Registry, Settings, SystemCommand};
+use quorate_policy::epochs::Epoch;
 use quorate_service::tables::Damage;
 use quorate_service::{Service as _, codec};
 use quorate_services::locks::{Locks, blockers};
@@ -30,6 +32,9 @@ pub struct PeerBackups {
     clone_from: Option<Location>,
     /// It refers to `clone_from` if there is one.
     at: Option<Moment>,
+    consent: Consent,
+    /// For the home of the original, if that is another location.
+    credentials: Credentials,
     builder: Arc<Mutex<StateBuilder>>,
 }
 
@@ -51,8 +56,22 @@ impl PeerBackups {
             restore_from,
             clone_from,
             at,
+            consent: Consent::default(),
+            credentials: Credentials::default(),
             builder: Arc::new(Mutex::new(StateBuilder { registry, last: None })),
         }
+    }
+
+    /// Sets what the challenge of the original needs.
+    pub fn challenging(self, consent: Consent, credentials: Credentials) -> Self {
+        Self { consent, credentials, ..self }
+    }
+
+    fn epochs(&self, location: &str, root: &str) -> Result<Epochs, BackupError> {
+        Ok(match self.restore_from.as_ref().filter(|own| own.is_named_by(location)) {
+            Some(own) => Epochs::new(own, root),
+            None => Epochs::new(&Location::open(location, &self.credentials)?, root),
+        })
     }
 
     fn location(&self, is_clone: bool) -> Result<&Location, String> {
@@ -149,6 +168,7 @@ async fn target(catalog: &Catalog, at: Option<Moment>, is_clone: bool) -> Result
         origin: origin(catalog.position(at.unwrap_or(Moment::End)).await?),
         at: at.map(|at| at.to_string()),
         end: origin(catalog.lineage()?.end()),
+        end_time: catalog.lineage()?.head.end().time_ms,
         first_revision: catalog.listing.highest_revision().saturating_add(GAP),
     })
 }
@@ -207,6 +227,7 @@ impl StateBuilder {
         let mut found = state.look(&self.registry, |reader| {
             Ok(LastState {
                 authorities: reader.authority()?.map(|authority| authority.certificates).unwrap_or_default(),
+                root: reader.provenance()?.root(&last.cluster_id).to_owned(),
                 scheduled_to: reader.settings()?.backup_schedule().map(|schedule| schedule.to),
                 schedule: schedule_commands(&reader.settings()?),
                 ..LastState::default()
@@ -231,6 +252,28 @@ impl StateBuilder {
 impl Backups for PeerBackups {
     fn clones(&self) -> bool {
         self.clone_from.is_some()
+    }
+
+    fn consent(&self) -> Consent {
+        self.consent.clone()
+    }
+
+    fn last_epoch<'a>(
+        &'a self,
+        location: &'a str,
+        root: &'a str,
+        assumed: &'a Epoch,
+    ) -> BoxFuture<'a, Result<Epoch, String>> {
+        Box::pin(async move { self.epochs(location, root)?.last(assumed).await }.map_err(with_way_out))
+    }
+
+    fn create_epoch<'a>(
+        &'a self,
+        location: &'a str,
+        root: &'a str,
+        epoch: &'a Epoch,
+    ) -> BoxFuture<'a, Result<Epoch, String>> {
+        Box::pin(async move { self.epochs(location, root)?.create(epoch).await }.map_err(with_way_out))
     }
 
     fn find(&self) -> BoxFuture<'_, Result<Option<Target>, String>> {
@@ -291,7 +334,7 @@ impl Backups for PeerBackups {
                 keeps_tokens: true,
                 time_ms: UNIX_EPOCH.elapsed().ok().map(|time| time.as_millis() as u64),
             };
-            location.record(&takeover).await.map_err(|error| format!("--at must be recorded: {error}"))
+            location.record(&takeover).await.map_err(|error| format!("the restore must be recorded: {error}"))
         })
     }
 
@@ -317,7 +360,7 @@ mod tests {
     use std::fs;
 
     use quorate_api::backup::Manifest;
-    use quorate_backup::{Credentials, Upload};
+    use quorate_backup::Upload;
 
     use super::*;
 

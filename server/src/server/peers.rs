@@ -78,12 +78,10 @@ impl Bound {
         let (keys, idle) = (bootstrap.keyring().cloned(), bootstrap.idle());
         let (is_secured, medium) = (keys.is_some(), &options.host.medium);
         // Anybody can read this, so the other reasons for the wait are only in the log.
-        let silent_peers = bootstrap.silent_peers();
-        let doing = || match &silent_peers.borrow()[..] {
-            [] => "has no data, and is waiting for its peers".to_owned(),
-            peers => {
-                format!("has no data, and is waiting for its peers; no answer from {}", peers.join(", "))
-            }
+        let notice = bootstrap.notice();
+        let doing = || {
+            let notice = notice.borrow().as_ref().map(|notice| format!("; {notice}")).unwrap_or_default();
+            format!("has no data, and is waiting for its peers{notice}")
         };
         tokio::select! {
             biased;

@@ -78,8 +78,8 @@ impl Bound {
         let resolver = options.host.dial.resolver().inspect(|resolver| resolver.load(&options.data));
         let (url, peer, own) = (info.url.clone(), info.peer.clone(), info.clone());
         let node_options = options.node_options(info, peer_listener, handshakes);
-        let restore_from = options.restore_check.restore_from.as_deref();
-        let checking = check_not_replaced(options.fs(), &options.data, restore_from, &options.credentials);
+        let consent = &options.restore_check.consent;
+        let checking = check_not_replaced(options.fs(), &options.data, consent, &options.credentials);
         let starting = async move {
             checking.await?;
             Node::start(node_options).await.map_err(ServerError::from)
@@ -105,6 +105,9 @@ impl Bound {
         let pipeline =
             Pipeline::new(node.clone(), Hooked(options.hooks)).with_activation(redis::activation());
         pipeline.metrics().requests.log_from(options.slow_request);
+        let backups =
+            Backups::start(pipeline.clone(), options.credentials, options.restore_check, stop.subscribe());
+        backups.first_look().await;
         let (followed, transcript) = (node.clone(), options.transcript);
         task::spawn_restarting("transcript", move || transcript.follow(followed.clone()));
         let (confirming, stopped) = (pipeline.clone(), stop.subscribe());
@@ -141,12 +144,6 @@ impl Bound {
             let served = node.clone();
             task::spawn_vital("redis port", serving, move |cause| served.fail(cause))
         });
-        let backups = Backups::start(
-            pipeline.clone(),
-            options.credentials,
-            options.restore_check.restore_from,
-            stop.subscribe(),
-        );
         schedules::start(&pipeline, stop.subscribe());
         if let Some(name) = options.cluster_name {
             tokio::spawn(cluster_name::propose(node.clone(), name, stop.subscribe()));

@@ -56,7 +56,8 @@ impl SmallPort {
             text: None,
             routes: axum::Router::new(),
         };
-        let backups = Backups::start(pipeline.clone(), Credentials::default(), None, stopped.clone());
+        let backups =
+            Backups::start(pipeline.clone(), Credentials::default(), Default::default(), stopped.clone());
         tokio::spawn(http::serve(listener.into(), pipeline, backups, None, options, stopped));
         (secured, Self { address, _stop: stop })
     }

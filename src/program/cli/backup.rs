@@ -13,7 +13,7 @@ use quorate_backup::Depth;
 use quorate_client::{Client, DEFAULT_TIMEOUT};
 use quorate_machine::backups::{NEVER, Retention, Schedule};
 use quorate_machine::{BACKUP_CONTINUOUS, BACKUP_KEEP, BACKUP_SCHEDULE, Registry};
-use quorate_server::restore::{Catalog, moment};
+use quorate_server::restore::{Catalog, Moment, Source, moment};
 
 use super::admin::AdminFlags;
 use super::connect::runtime;
@@ -67,6 +67,9 @@ enum Action {
         /// Check all checksums, but do not rebuild the tables
         #[arg(long)]
         quick: bool,
+        /// Fail unless this program could restore the newest state of SRC
+        #[arg(long, conflicts_with = "quick")]
+        restorable: bool,
     },
     /// List a location's backups, newest last, and the ranges that its archive can restore
     #[command(after_help = "Example:\n  quorate backup list s3://backups/quorate")]
@@ -122,7 +125,8 @@ pub(crate) fn run(arguments: BackupArgs, config: &Config, registry: &Registry) -
     let printed = runtime()?.block_on(async {
         let printed = match arguments.action {
             Action::Create { to } => create(&client, &to, connection.node_name()).await,
-            Action::Verify { source, quick } => verify(&source, quick, registry).await,
+            Action::Verify { source, restorable: true, .. } => verify_restore(&source, registry).await,
+            Action::Verify { source, quick, .. } => verify(&source, quick, registry).await,
             Action::Log(flags) => return log::run(&flags, registry, connection.json).await.map(|()| None),
             Action::List { from } => {
                 let location = list::location(&client, from).await?;
@@ -167,8 +171,24 @@ async fn verify(text: &str, quick: bool, registry: &Registry) -> Result<Printed,
         Some(state) => state.rebuild().map(|()| state)?,
         None => Catalog::open(&location, Depth::Recent).await?.verify(quick, registry).await?,
     };
+    Ok(verified(&state))
+}
+
+/// Builds the state as a restore does, so it fails where a plain check only warns.
+async fn verify_restore(text: &str, registry: &Registry) -> Result<Printed, CliError> {
+    let location = source::location(text)?;
+    let state = match source::single(&location, text).await? {
+        Some(state) => state,
+        None => Catalog::open(&location, Depth::All).await?.state_at(Moment::End, registry).await?,
+    };
+    state.check_services(registry)?;
+    state.rebuild()?;
+    Ok(verified(&state))
+}
+
+fn verified(state: &Source) -> Printed {
     let note = Some(state.notes.join("\n")).filter(|note| !note.is_empty());
-    Ok(Printed { note, ..Printed::local(format!("verified {state}"), &state.backup) })
+    Printed { note, ..Printed::local(format!("verified {state}"), &state.backup) }
 }
 
 async fn schedule(client: &Client, flags: ScheduleFlags) -> Result<Printed, CliError> {

@@ -80,7 +80,7 @@ use server_args::ServerFlags;
 #[cfg(any(test, fuzzing))]
 pub use self::import::fuzz as fuzz_import;
 use crate::config::{self, Config};
-use crate::node::store::Store;
+use crate::node::store::{Settings, Store};
 use crate::server::Services;
 use crate::{logging, supervisor};
 use quorate_agent::process::children;
@@ -338,6 +338,9 @@ fn dispatch(cli: Cli, services: Services) -> Result<Exit, CliError> {
             // The node reports a damaged file.
             let settings = store.settings().ok().flatten().filter(|_| in_node);
             restore_check.is_only_stored = settings.as_ref().is_some_and(|settings| settings.omits_restore);
+            restore_check.consent = settings.as_ref().map(Settings::consent).unwrap_or_default();
+            restore_check.consent.word =
+                config.pick("replaces", restore_check.consent.word.take(), crate::config::parsed)?;
             let cluster_name = settings.and_then(|settings| settings.cluster_name);
             crate::server::run_with(arguments, services, |mut builder| {
                 if let Some(address) = sentinel {

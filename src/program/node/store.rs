@@ -15,6 +15,8 @@ use std::path::{Path, PathBuf};
 
 use quorate_agent::node::members;
 use quorate_api::nodes::Node;
+use quorate_cluster::node::Consent;
+use quorate_policy::epochs::Word;
 use quorate_storage::fence::NODE;
 use quorate_storage::fs::Os;
 use quorate_tls::write_private;
@@ -51,11 +53,23 @@ pub(crate) struct Settings {
     /// Whether the last start had `--peers`, but took `restore_from` from this file.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) omits_restore: bool,
+    /// Whether the node has `--restore-mode ask`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) asks: bool,
+    /// The `--replaces` of the last start, for its server. The next start does not inherit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) replaces: Option<Word>,
     /// The destination that they clone, unless they have backups of their own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) clone_from: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) cluster_name: Option<String>,
+}
+
+impl Settings {
+    pub(crate) fn consent(&self) -> Consent {
+        Consent { asks: self.asks, word: self.replaces.clone() }
+    }
 }
 
 /// The directory `DIR/node`.

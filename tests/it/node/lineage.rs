@@ -1,5 +1,6 @@
 //! Successors, rehearsals and clones, and the backups that they share with their original.
 
+mod epochs;
 mod old_disks;
 
 use std::fs;
@@ -10,6 +11,11 @@ use quorate_harness::{Cluster, Server, Setup, Signal, ensure, until};
 use serde_json::Value;
 
 use super::peers::{addresses, as_user, entries, findings, log_in, machines, new_secret, start, until_waits};
+
+fn word_in(text: &str) -> Option<String> {
+    let (_, rest) = text.rsplit_once("QUORATE_REPLACES=")?;
+    Some(rest.chars().take_while(|it| it.is_ascii_hexdigit() || *it == ':').collect())
+}
 
 /// A cluster of one node, with its own secret and its own backup location.
 struct Site {
@@ -115,6 +121,15 @@ impl Site {
         restored.use_keys_of("S1");
         restored.restart("S1").await;
         restored
+    }
+
+    /// Waits until the empty node asks for a person's word, and returns that.
+    async fn word(&self) -> String {
+        until("the node asks for a word", async || {
+            let answer = self.node().admin("health --ready").await.stderr;
+            word_in(&answer).ok_or(answer)
+        })
+        .await
     }
 
     fn take_secret_of(&self, other: &Self) {
@@ -300,6 +315,14 @@ async fn a_node_with_only_itself_in_its_peers_does_not_restore_beside_a_live_mem
     let rebuilt = Site::new().await;
     rebuilt.take_secret_of(&production);
     rebuilt.start(&["--restore-from", &production.backups]);
+    until_waits(rebuilt.node(), "has answered").await;
+
+    // A person's word does not overrule a member that answers, even if that cannot reach its home.
+    let word = rebuilt.word().await;
+    rebuilt.cluster.kill9_all();
+    let volume = format!("{}-volume", production.backups);
+    fs::rename(&production.backups, &volume).unwrap();
+    rebuilt.start(&["--restore-from", &volume, "--replaces", &word]);
     until_waits(rebuilt.node(), &production.node().peer.address()).await;
     production.cluster.kill9_all();
     until_waits(rebuilt.node(), "150 s").await;
@@ -308,14 +331,11 @@ async fn a_node_with_only_itself_in_its_peers_does_not_restore_beside_a_live_mem
 #[tokio::test]
 async fn the_old_machine_does_not_restore_beside_a_cluster_that_has_moved_away_from_its_backups() {
     let (old, new) = (Site::new().await, Site::new().await);
-    let mounted = old.cluster.dir().join("mounted").display().to_string();
-    std::os::unix::fs::symlink(&old.backups, &mounted).expect("a link");
     old.boot(&[]).await;
-    old.schedule(&mounted).await.expect(0);
+    old.schedule(&old.backups).await.expect(0);
     old.until_backed_up(&old.backups).await;
     old.node().stop(Signal::TERM).await.expect(0);
 
-    fs::remove_file(&mounted).expect("a link");
     assert!(
         cli::command("cp").arg("-aT").args([&old.node().data, &new.node().data]).status().unwrap().success()
     );
@@ -331,99 +351,26 @@ async fn the_old_machine_does_not_restore_beside_a_cluster_that_has_moved_away_f
     new.boot(&[]).await;
 
     old.start(&["--restore-from", &old.backups]);
-    until_waits(old.node(), &address).await;
-
-    old.cluster.kill9_all();
+    until_waits(old.node(), "has answered").await;
+    // The setting has no effect, and stays accepted.
     new.run("cluster set call-former-peers off").await.expect(0);
-    let file = new.node().data.join("node/former-peers");
-    until("the server has forgotten the address", async || {
-        let stored = String::from_utf8_lossy(&fs::read(&file).expect("a file")).into_owned();
-        ensure(!stored.contains(&old.node().peer.address()), stored)
-    })
-    .await;
-    old.boot(&["--restore-from", &old.backups]).await;
 }
 
 #[tokio::test]
-async fn a_server_stores_the_addresses_of_the_voters_before_the_first_backup() {
-    let cluster = Cluster::start(1).await;
-    let server = cluster.server("S1");
-    until("the server has stored its address", async || {
-        let stored = fs::read(server.data.join("node/former-peers")).unwrap_or_default();
-        let stored = String::from_utf8_lossy(&stored).into_owned();
-        ensure(stored.contains(&server.peer.address()), stored)
-    })
-    .await;
-}
-
-#[tokio::test]
-async fn a_cluster_that_was_taken_for_lost_keeps_a_restore_from_choosing_its_successor() {
+async fn the_schedule_of_a_rehearsal_writes_nothing_beside_a_cluster_that_answers() {
     let site = Site::new().await;
-    let flags = ["--restore-from", &site.backups];
-    site.boot(&flags).await;
-    site.run("backup schedule --every 1h --to backups").await.expect(0);
-    until("the run is recorded", async || {
-        let report = site.run("backup schedule --json").await.ok()?.json();
-        ensure(report["age_ms"].is_u64(), report)
-    })
-    .await;
-    // A rehearsal on an isolated network leaves this in the location.
+    site.boot(&["--restore-from", &site.backups]).await;
+    site.run("backup create backups").await.expect(0);
+    site.cluster.until_logged("S1", "epoch created").await;
     let rehearsal = site.restore_by_hand().await;
     rehearsal.soon(&format!("backup schedule --every 1h --to {}", site.backups)).await;
-    rehearsal.until_logged("S1", "backup written").await;
-    until("the original has a second backup", async || {
-        let backups: Vec<Value> = site.run("backup list backups --json").await.ok()?.parse();
-        ensure(backups.iter().any(|backup| backup["manifest"]["run"] == 2), backups)
-    })
-    .await;
-    assert!(!site.node().log().contains("server failed"));
-    site.node().stop(Signal::TERM).await.expect(0);
-    site.boot(&flags).await;
+    rehearsal.until_logged("S1", "may still run").await;
+    assert!(site.folders(&rehearsal.own_status("S1").await.unwrap().cluster_id[..12]).is_empty());
+    site.set(7).await;
+    site.run("backup create backups").await.expect(0);
     site.lose_disk().await;
-    site.start(&flags);
-    until_waits(site.node(), "does not continue").await;
-}
-
-#[tokio::test]
-async fn a_server_calls_the_address_of_a_voter_that_left_before_it_joined() {
-    let cluster = Cluster::start(1).await;
-    let backups = cluster.dir().join("backups").display().to_string();
-    fs::create_dir(&backups).expect("a directory");
-    cluster.soon(&format!("backup schedule --every 1h --to {backups}")).await;
-    cluster.soon(&format!("backup verify {backups}")).await;
-    check_calls_after_replacements(cluster).await;
-}
-
-/// The primary then allows any change of the voters, although the run may have left a backup.
-#[tokio::test]
-async fn a_server_calls_former_addresses_although_no_backup_has_succeeded() {
-    let cluster = Cluster::start(1).await;
-    // Each run fails at this part, which the cluster has not written.
-    let backups = cluster.dir().join("backups");
-    let day =
-        backups.join(format!("archive-{:.12}/19700101", cluster.own_status("S1").await.unwrap().cluster_id));
-    fs::create_dir_all(&day).unwrap();
-    fs::write(day.join(format!("{0:020}-{0:020}-0.zst", 1_000_000)), "").unwrap();
-    cluster.soon(&format!("backup schedule --every 1h --to {}", backups.display())).await;
-    cluster.until_logged("S1", "scheduled backup failed").await;
-    check_calls_after_replacements(cluster).await;
-}
-
-async fn check_calls_after_replacements(mut cluster: Cluster) {
-    let first = cluster.server("S1").peer.address();
-    for (old, new) in [("S1", "S2"), ("S2", "S3")] {
-        cluster.add(new);
-        cluster.restart(new).await;
-        for change in [format!("promote {new}"), format!("transfer {new}"), format!("remove {old}")] {
-            cluster.soon(&format!("cluster {change}")).await;
-        }
-        cluster.kill9(old);
-    }
-    until("S3 calls S1", async || {
-        let log = cluster.server("S3").log();
-        ensure(log.lines().any(|line| line.contains("calling former") && line.contains(&first)), log)
-    })
-    .await;
+    site.boot(&["--restore-from", &site.backups]).await;
+    assert_eq!(site.balance().await, 7);
 }
 
 #[tokio::test]

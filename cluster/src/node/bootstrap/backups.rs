@@ -7,6 +7,8 @@ use futures_util::future::BoxFuture;
 use quorate_machine::Reader;
 use quorate_machine::delta::Command;
 use quorate_machine::provenance::Fork;
+use quorate_policy::epochs::{Epoch, Word};
+use quorate_service::Millis;
 use quorate_service::tables::Damage;
 use quorate_storage::raft_types::NodeInfo;
 
@@ -16,6 +18,25 @@ use crate::message::bootstrap::Origin;
 pub trait Backups: Send + Sync {
     /// Whether this peer has `--clone-from`.
     fn clones(&self) -> bool;
+
+    /// What a person has said about a restore.
+    fn consent(&self) -> Consent;
+
+    /// Reads the last epoch of the family `root` in a location. Without one, it returns `assumed`.
+    fn last_epoch<'a>(
+        &'a self,
+        location: &'a str,
+        root: &'a str,
+        assumed: &'a Epoch,
+    ) -> BoxFuture<'a, Result<Epoch, String>>;
+
+    /// Tries to create an epoch there, and returns the one that has its number afterwards.
+    fn create_epoch<'a>(
+        &'a self,
+        location: &'a str,
+        root: &'a str,
+        epoch: &'a Epoch,
+    ) -> BoxFuture<'a, Result<Epoch, String>>;
 
     /// Finds the state to begin with; `None` for an empty cluster.
     fn find(&self) -> BoxFuture<'_, Result<Option<Target>, String>>;
@@ -43,6 +64,15 @@ pub trait Backups: Send + Sync {
     fn carry_over(&self, old: &Reader<'_>) -> Result<Vec<Command>, Damage>;
 }
 
+/// The flags that say whether a cluster may be replaced.
+#[derive(Debug, Clone, Default)]
+pub struct Consent {
+    /// `--restore-mode ask`.
+    pub asks: bool,
+    /// `--replaces`.
+    pub word: Option<Word>,
+}
+
 /// What a listing of the location says.
 #[derive(Debug, Clone)]
 pub struct Target {
@@ -56,6 +86,8 @@ pub struct Target {
     pub at: Option<String>,
     /// The *original*, which is the last cluster that has written there, and its last revision.
     pub end: Origin,
+    /// The time of the newest object of the original.
+    pub end_time: Millis,
     /// A revision far above those of all clusters there.
     pub first_revision: u64,
 }
@@ -72,6 +104,8 @@ pub struct LastState {
     pub joined: Option<BTreeSet<String>>,
     /// The certificates of its CAs, the current one first; empty if it was not secured.
     pub authorities: Vec<Vec<u8>>,
+    /// The id that names its epochs.
+    pub root: String,
     /// The destination of its schedule.
     pub scheduled_to: Option<String>,
     /// The commands that set its schedule and its archive; empty without a schedule.

@@ -89,9 +89,10 @@ pub(super) fn may_bootstrap(
         return Err(reasons.join("; "));
     }
     match own.peers.iter().zip(all).min_by_key(|(_, other)| other.member.nonce) {
-        Some((peer, founder)) if founder.wait != own.wait => {
-            Err(format!("{peer} founds the cluster; if that lasts, its log says why"))
-        }
+        Some((peer, founder)) if founder.wait != own.wait => Err(founder
+            .question
+            .clone()
+            .unwrap_or_else(|| format!("{peer} founds the cluster; if that lasts, its log says why"))),
         _ => Ok(()),
     }
 }
@@ -119,6 +120,7 @@ mod tests {
             versions: Default::default(),
             view: Some(view.clone()),
             clones: false,
+            question: None,
         })
     }
 

@@ -1,30 +1,25 @@
-//! Decides what a restored cluster is to its original, and whether that original is lost.
+//! Decides what a restored cluster is to its original, and looks for signs of that original outside its epochs.
 //!
-//! Invariant: peers bootstrap a successor only after the original has been silent for long enough. Silence
-//! is weak proof, because an idle archive grows only once a minute.
+//! An answer of an old member, or an archive that grows, only prolongs a challenge. A cluster of release 0.5.0
+//! or earlier gives no other sign.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_machine::provenance::{Fork, Role};
+use quorate_policy::epochs::{LONG_WAIT, SHORT_WAIT};
 use quorate_storage::raft_types::NodeInfo;
 use tokio::time::Instant;
 
 use super::backups::{LastState, Target};
+use super::challenge::{Challenge, IF_IT_LIVES};
 use super::{ASK, Bootstrap};
-use crate::message::bootstrap::{InitialMember, WaitId};
+use crate::message::bootstrap::InitialMember;
 use crate::message::{Reply, Request};
 use crate::node::directory::join::parse_cluster_id;
 use crate::transport::frame::Route;
 use crate::transport::lane::Lane;
-
-/// How long the archive must stand still if all voters of the original are among the empty peers.
-const SHORT_SILENCE: Duration = Duration::from_secs(6);
-/// How long an archive must stand still before its cluster counts as lost, unless more is known.
-pub const LONG_SILENCE: Duration = Duration::from_secs(150);
-pub(super) const IF_IT_LIVES: &str =
-    "To join it, list its members in --peers. For a separate cluster, use --clone-from";
 
 /// What this server has seen of the original.
 pub(super) struct Observation {
@@ -33,8 +28,7 @@ pub(super) struct Observation {
     revision: u64,
     silent_since: Instant,
     has_lived: bool,
-    /// The waits of the peers, and since when they have lasted.
-    waits: (Vec<WaitId>, Instant),
+    pub(super) challenge: Challenge,
 }
 
 impl Observation {
@@ -46,19 +40,12 @@ impl Observation {
             revision: target.end.revision,
             silent_since: listed,
             has_lived: false,
-            waits: (Vec::new(), listed),
+            challenge: Challenge::new(),
         }
     }
 
     pub(super) fn is_of(&self, target: &Target) -> bool {
         self.cluster_id == target.end.cluster_id
-    }
-
-    /// A peer that has restarted has forgotten the calls of the original, and must listen for the next one.
-    pub(super) fn note_waits(&mut self, waits: &[WaitId], listed: Instant) {
-        if self.waits.0 != waits {
-            self.waits = (waits.to_vec(), listed);
-        }
     }
 
     fn note_life(&mut self) {
@@ -68,28 +55,16 @@ impl Observation {
 }
 
 impl Bootstrap {
-    /// Returns the fork, without its ended tokens. The error says what the `members` wait for.
-    pub(super) async fn fork(
-        &self,
-        target: &Target,
-        listed: Instant,
-        members: &[InitialMember],
-        seen: &mut Observation,
-    ) -> Result<Fork, String> {
-        let role = self.role(target, &seen.state)?;
-        if role == Role::Successor {
-            if target.end.revision > std::mem::replace(&mut seen.revision, target.end.revision) {
-                seen.note_life();
-            }
-            self.check_lost(listed, members, seen).await?;
-        }
+    /// Returns the fork, without its ended tokens.
+    pub(super) fn fork(&self, target: &Target, original: &LastState) -> Result<Fork, String> {
+        let role = self.role(target, original)?;
         Ok(Fork {
             role,
             original: target.end.cluster_id.clone(),
             original_end: target.end.revision,
             first_revision: target.first_revision,
             at: target.at.clone(),
-            locations: std::iter::once(&target.location).chain(&seen.state.scheduled_to).cloned().collect(),
+            locations: std::iter::once(&target.location).chain(&original.scheduled_to).cloned().collect(),
             ended_tokens: Vec::new(),
         })
     }
@@ -106,12 +81,17 @@ impl Bootstrap {
         Ok(if own == original.authorities.first() { Role::Successor } else { Role::Unconfirmed })
     }
 
-    async fn check_lost(
+    /// Returns how long the challenge must stay open. The error says why that would not be enough yet.
+    pub(super) async fn other_evidence(
         &self,
+        target: &Target,
         listed: Instant,
         members: &[InitialMember],
         seen: &mut Observation,
-    ) -> Result<(), String> {
+    ) -> Result<Duration, String> {
+        if target.end.revision > std::mem::replace(&mut seen.revision, target.end.revision) {
+            seen.note_life();
+        }
         let id = seen.cluster_id.clone();
         let LastState { voters, learners, joined, .. } = &seen.state;
         let is_empty = |old: &NodeInfo| {
@@ -137,17 +117,17 @@ impl Bootstrap {
             return Err(reason);
         }
         let (needed, cause) = match (seen.has_lived, has_all_voters) {
-            (true, _) => (LONG_SILENCE, "it has answered or written a moment ago"),
-            (false, false) => (LONG_SILENCE, "some of its voters are not in --peers"),
-            (false, true) => (SHORT_SILENCE, "its members may have moved"),
+            (true, _) => (LONG_WAIT, "it has answered or written a moment ago"),
+            (false, false) => (LONG_WAIT, "some of its voters are not in --peers"),
+            (false, true) => (SHORT_WAIT, "its members may have moved"),
         };
-        if listed < seen.silent_since + needed || listed < seen.waits.1 + SHORT_SILENCE {
+        if listed < seen.silent_since + needed {
             return Err(format!(
                 "cluster {id} may still run: {cause}. The restore begins when it has been silent for {} s. {IF_IT_LIVES}",
                 needed.as_secs()
             ));
         }
-        Ok(())
+        Ok(needed)
     }
 
     /// Asks the member of a cluster whether it has a primary. `None` if no member of that cluster answers.

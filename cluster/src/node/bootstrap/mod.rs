@@ -11,7 +11,7 @@
 
 mod backoff;
 mod backups;
-mod calls;
+mod challenge;
 mod clearance;
 mod holding;
 mod judge;
@@ -34,11 +34,10 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use self::backoff::{Backoff, Rounds};
-pub use self::backups::{Backups, LastState, Target};
-use self::calls::Calls;
+pub use self::backups::{Backups, Consent, LastState, Target};
+use self::challenge::Delay;
 pub use self::holding::Holding;
 use self::judge::Agreement;
-pub use self::loss::LONG_SILENCE;
 use self::loss::Observation;
 use super::directory::bootstrap_files::BootstrapFiles;
 use super::directory::join::{self, Proof};
@@ -69,8 +68,7 @@ pub struct Bootstrap {
     dial: Arc<dyn Dial>,
     member: InitialMember,
     standing: watch::Sender<Standing>,
-    silent_peers: watch::Sender<Vec<String>>,
-    calls: Arc<Calls>,
+    notice: watch::Sender<Option<String>>,
     /// Whether this server may take a place for its nonce: see `clearance.rs`.
     is_cleared: Arc<AtomicBool>,
 }
@@ -92,7 +90,6 @@ impl Bootstrap {
         }
         let member = InitialMember { nonce, info: options.info.clone() };
         let standing = watch::Sender::new(Standing::Entering);
-        let silent_peers = watch::Sender::default();
         Ok(Self {
             options,
             backups,
@@ -100,8 +97,7 @@ impl Bootstrap {
             dial,
             member,
             standing,
-            silent_peers,
-            calls: Arc::default(),
+            notice: watch::Sender::default(),
             is_cleared: Arc::default(),
         })
     }
@@ -111,9 +107,9 @@ impl Bootstrap {
         self.keyring.as_ref()
     }
 
-    /// The addresses of the peers that did not answer in the last round.
-    pub fn silent_peers(&self) -> watch::Receiver<Vec<String>> {
-        self.silent_peers.subscribe()
+    /// What anybody may know about the wait: the peers that do not answer, or what a person must decide.
+    pub fn notice(&self) -> watch::Receiver<Option<String>> {
+        self.notice.subscribe()
     }
 
     /// Returns a future that ends while the server only waits. The task that polls both can then drop
@@ -136,7 +132,6 @@ impl Bootstrap {
             let local = Local { cluster: NO_CLUSTER, node: 0 };
             let handler = Answering {
                 standing: self.standing.subscribe(),
-                calls: Arc::clone(&self.calls),
                 nonce: self.member.nonce,
                 is_cleared: Arc::clone(&self.is_cleared),
             };
@@ -160,8 +155,7 @@ impl Bootstrap {
             }
             self.standing.send_replace(Standing::Empty(Box::new(own.clone())));
             let answers = self.ask_all().await;
-            let silent = self.options.join.iter().zip(&answers).filter(|(_, answer)| answer.is_err());
-            self.silent_peers.send_replace(silent.map(|(peer, _)| peer.clone()).collect());
+            self.notice.send_replace(notice_in(&self.options.join, &answers));
             let attempt = if answers.iter().any(|answer| matches!(answer, Ok(Standing::Member(_)))) {
                 self.standing.send_replace(Standing::Entering);
                 self.follow(self.ask_all().await, &mut backoff).await?
@@ -198,6 +192,7 @@ impl Bootstrap {
             versions,
             view: None,
             clones: self.backups.as_ref().is_some_and(|backups| backups.clones()),
+            question: None,
         })
     }
 
@@ -227,6 +222,7 @@ impl Bootstrap {
         backoff: &mut Backoff,
     ) -> Result<InitialCluster, String> {
         own.view = None;
+        own.question = None;
         let candidates = judge::all_empty(own, answers)?;
         self.is_cleared.store(true, Ordering::Relaxed);
         let target = match &self.backups {
@@ -234,12 +230,6 @@ impl Bootstrap {
             None => Ok(None),
         };
         let listed = Instant::now();
-        // Without this server's view, no other peer restores either.
-        if let Ok(Some(target)) = &target
-            && !target.is_clone
-        {
-            self.calls.check_silent(&target.end.cluster_id)?;
-        }
         let origin = target.clone().map(|target| target.map(|target| target.origin));
         let view =
             own.view.insert(View { waits: candidates.iter().map(|it| it.wait).collect(), origin }).clone();
@@ -257,8 +247,20 @@ impl Bootstrap {
                 seen.insert(Observation::new(&target, state, listed))
             }
         };
-        seen.note_waits(&view.waits, listed);
-        let mut fork = self.fork(&target, listed, &members, seen).await?;
+        let mut fork = self.fork(&target, &seen.state)?;
+        let mut victory = None;
+        if fork.role == Role::Successor {
+            // The challenge opens at once, so that both waits run together.
+            let evidence = self.other_evidence(&target, listed, &members, seen).await;
+            match self
+                .challenge(&**backups, &target, &members, &seen.state, evidence, &mut seen.challenge)
+                .await
+            {
+                Ok(won) => victory = Some(won),
+                Err(Delay::Time(reason)) => return Err(reason),
+                Err(Delay::Person(question)) => return Err(own.question.insert(question).clone()),
+            }
+        }
         if fork.role == Role::Successor || fork.at.is_some() {
             judge::may_bootstrap(own, &view, &candidates, Agreement::Revision)?;
         }
@@ -271,9 +273,9 @@ impl Bootstrap {
         if fork.role != Role::Clone && target.origin != target.end {
             initial.commands.extend(seen.state.schedule.iter().cloned());
         }
-        // Otherwise a second loss before the first backup would undo the way back in time.
-        if fork.role == Role::Successor && fork.at.is_some() {
-            backups.record(&initial.cluster_id, &target).await.inspect_err(|cause| backoff.record(cause))?;
+        if let Some(victory) = victory {
+            initial.cluster_id =
+                victory.claim(&**backups, &target).await.inspect_err(|cause| backoff.record(cause))?;
         }
         Ok(InitialCluster { fork: Some(Box::new(fork)), ..initial })
     }
@@ -345,6 +347,18 @@ impl Bootstrap {
     }
 }
 
+fn notice_in(peers: &[String], answers: &Answers) -> Option<String> {
+    let silent = peers.iter().zip(answers).filter(|(_, answer)| answer.is_err());
+    let silent = Vec::from_iter(silent.map(|(peer, _)| peer.as_str()));
+    if !silent.is_empty() {
+        return Some(format!("no answer from {}", silent.join(", ")));
+    }
+    answers.iter().find_map(|answer| match answer {
+        Ok(Standing::Empty(peer)) => peer.question.clone(),
+        _ => None,
+    })
+}
+
 /// Reads the answer of `peer` to [`Request::Standing`].
 fn standing_in(answer: Result<Reply, CallError>, peer: &str) -> Result<Standing, String> {
     match answer {
@@ -362,7 +376,6 @@ type Attempt = Result<(), String>;
 /// Answers the peers of an empty server.
 struct Answering {
     standing: watch::Receiver<Standing>,
-    calls: Arc<Calls>,
     nonce: Nonce,
     is_cleared: Arc<AtomicBool>,
 }
@@ -383,10 +396,6 @@ impl Handler for Answering {
                 nonce: self.nonce,
                 is_cleared: self.is_cleared.load(Ordering::Relaxed),
             })),
-            Request::Alive { cluster, peer } => {
-                self.calls.note(&cluster, peer);
-                Ok(Reply::Alive)
-            }
             Request::Hello(_) => Ok(Reply::Hello(Hello::of(NO_CLUSTER))),
             _ => Err(no_replica()),
         }))

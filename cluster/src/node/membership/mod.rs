@@ -8,7 +8,6 @@
 //! | `announce` | on every server: reports its own addresses to the primary | – |
 //! | `absences` | on the primary: records which servers are absent | since when each is silent |
 //! | `operations` | promote, demote, remove, replace | – |
-//! | `voter_guard` | asks the server before other addresses get the votes | the guard |
 
 pub(super) mod absences;
 pub(super) mod announce;
@@ -16,4 +15,3 @@ pub(super) mod changes;
 pub(super) mod first_voters;
 pub(super) mod joins;
 pub(super) mod operations;
-pub(super) mod voter_guard;

@@ -17,7 +17,6 @@ use tokio::time::Instant;
 use super::absences::Absences;
 use super::changes::{CHANGE_TIMEOUT, Change, Changes, changed};
 use super::joins::Joins;
-use super::voter_guard::GuardSlot;
 use crate::error::{Attempt, Code, NodeError};
 use crate::message::{MemberOp, MembersReply, MembersRequest, Reply, Request};
 use crate::node::consensus::leadership::Leadership;
@@ -58,7 +57,6 @@ pub(crate) struct Membership {
     changes: Arc<Changes>,
     joins: Arc<Joins>,
     pub(crate) absences: Arc<Absences>,
-    pub(crate) guard: GuardSlot,
     /// The future voters of each change, from their check to its end.
     planned: Mutex<Vec<Weak<BTreeSet<NodeId>>>>,
 }
@@ -84,7 +82,6 @@ impl Membership {
             changes,
             joins,
             absences: Arc::new(absences),
-            guard: GuardSlot::default(),
             planned: Mutex::default(),
         }
     }
@@ -392,7 +389,6 @@ impl Membership {
         retain: bool,
         seen: LogId,
     ) -> Result<LogId> {
-        self.guard.consent(&self.core, &voters).await?;
         let planned = Arc::new(voters.clone());
         self.plans().push(Arc::downgrade(&planned));
         self.check_quorum(&voters).await?;

@@ -4,16 +4,12 @@
 //! |---|---|---|
 //! | `member_search` | finds members that have moved, while there is no primary | the addresses of `--join` |
 //! | `moves` | tells a member that has moved from a copy of its directory | – |
-//! | `former` | tells the voters' former addresses that the cluster lives | – |
-//! | `voter_history` | remembers those addresses | the file `node/former-peers` |
 //! | `senders` | decides which Raft requests this server accepts | what peers report about unknown senders |
 //! | `reachability` | logs leader changes and unreachable peers | – |
 //! | `round_trips` | measures the links for votes and heartbeats | – |
 
-pub(super) mod former;
 pub(super) mod member_search;
 pub(super) mod moves;
 pub(super) mod reachability;
 pub(super) mod round_trips;
 pub(super) mod senders;
-pub(super) mod voter_history;

@@ -251,20 +251,6 @@ impl Core {
         self.snapshots.receiver_count() > 0
     }
 
-    /// Returns a future that ends when the membership is no longer that of now.
-    pub(crate) fn membership_change(&self) -> impl Future<Output = ()> + use<> {
-        let mut metrics = self.raft.server_metrics();
-        let before = *metrics.borrow_watched().membership_config.log_id();
-        async move {
-            while *metrics.borrow_watched().membership_config.log_id() == before {
-                if metrics.changed().await.is_err() {
-                    // The Raft core has ended.
-                    return std::future::pending().await;
-                }
-            }
-        }
-    }
-
     /// Waits until the leader changes, for at most `limit`. On a follower, each message of the leader ends the
     /// wait too, and each linearizable read causes one.
     pub(crate) async fn leader_may_change(&self, limit: Duration) {

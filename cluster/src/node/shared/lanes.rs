@@ -9,7 +9,7 @@ use quorate_storage::raft_types::{NodeId, NodeInfo};
 use crate::error::{Code, NodeError};
 use crate::message::{NodeStatus, Reply, Request};
 use crate::raft_network::{Link, PeerNetwork};
-use crate::transport::frame::{ClusterId, NO_CLUSTER, Route};
+use crate::transport::frame::{ClusterId, Route};
 use crate::transport::lane::{CallError, Lane};
 
 /// Time limit for short requests. A peer that does not answer within it counts as unreachable.
@@ -63,11 +63,6 @@ impl Lanes {
     /// Creates a separate lane to an address, for node `id`. With id 0, any node may answer.
     pub(crate) fn dial_anew(&self, id: NodeId, peer: String) -> Lane {
         self.dial(peer, Route { cluster: self.network.cluster, from: self.network.node, to: id })
-    }
-
-    /// Creates a lane to an address, on which only a server without a replica answers.
-    pub(crate) fn dial_empty(&self, peer: String) -> Lane {
-        self.dial(peer, Route { cluster: NO_CLUSTER, from: 0, to: 0 })
     }
 
     fn dial(&self, peer: String, route: Route) -> Lane {

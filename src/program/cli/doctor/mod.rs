@@ -14,7 +14,7 @@ use quorate_server::doctor::{Facts, Silence, checkup_limit};
 
 use super::admin::AdminFlags;
 use super::connect::runtime;
-use super::output::{CliError, Exit, Printed};
+use super::output::{CliError, Exit, Output, Printed};
 use super::terminal::whole;
 use crate::config::Config;
 
@@ -46,6 +46,13 @@ pub(crate) fn run(arguments: DoctorArgs, config: &Config, registry: &Registry) -
     let findings = match arguments.offline.is_empty() {
         true => {
             let facts = runtime.block_on(collect(&connection.builder().build()?))?;
+            // No finding, because this mode is a valid choice.
+            if facts.reports.iter().any(|report| report.restores_unattended) {
+                Output::note(
+                    "advice: give the nodes --restore-mode ask. Otherwise empty peers replace this cluster whenever it \
+                     does not answer in its backup location",
+                );
+            }
             Facts { server: connection.node_name(), data: connection.node.clone(), ..facts }.findings()
         }
         false => runtime.block_on(offline::findings(&arguments.offline, registry))?,

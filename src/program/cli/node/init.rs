@@ -66,6 +66,8 @@ pub(super) fn run(
         secret_file: None,
         founds: false,
         restore_from: None,
+        asks: false,
+        replaces: None,
         omits_restore: false,
         clone_from: None,
         cluster_name: machine.cluster_name(config)?,

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use clap::Args;
 use quorate_cluster::node::Backups;
 use quorate_machine::Registry;
+use quorate_policy::epochs::Word;
 use quorate_server::restore::{Moment, PeerBackups};
 use quorate_tls::{ClusterSecret, Keyring};
 
@@ -35,6 +36,13 @@ pub(super) struct PeerFlags {
     /// The node stores it; `none` removes it
     #[arg(long, value_name = "DEST")]
     restore_from: Option<String>,
+    /// ask: after a total loss, the peers wait for --replaces. auto: they replace a cluster that does
+    /// not answer in its backup location. The node stores it [default: auto]
+    #[arg(long, value_name = "MODE", value_parser = asks)]
+    restore_mode: Option<bool>,
+    /// Declare this cluster lost, as a waiting or replaced node prints it. Each value works only once
+    #[arg(long, value_name = "ID:EPOCH")]
+    replaces: Option<Word>,
     /// If all --peers are empty, create a separate cluster from this backup location, without its
     /// tokens or backup schedule. The clone needs its own secret, and only reads DEST
     #[arg(long, value_name = "DEST")]
@@ -81,6 +89,14 @@ impl PeerFlags {
         location(config, "restore-from", self.restore_from.clone(), has_peers)
     }
 
+    pub(super) fn asks(&self, config: &Config) -> Result<Option<bool>, CliError> {
+        Ok(config.pick("restore-mode", self.restore_mode, asks)?)
+    }
+
+    pub(super) fn replaces(&self, config: &Config) -> Result<Option<Word>, CliError> {
+        Ok(config.pick("replaces", self.replaces.clone(), config::parsed)?)
+    }
+
     /// Whether these flags would bootstrap an empty cluster, although the stored ones would restore.
     pub(super) fn omits_restore(&self, config: &Config, stored: Option<&Settings>) -> Result<bool, CliError> {
         Ok(stored.is_some_and(|stored| stored.restore_from.is_some())
@@ -98,6 +114,14 @@ impl PeerFlags {
             return Err(CliError::usage("--at needs --restore-from or --clone-from"));
         }
         Ok(at)
+    }
+}
+
+fn asks(mode: &str) -> Result<bool, String> {
+    match mode {
+        "ask" => Ok(true),
+        "auto" => Ok(false),
+        _ => Err("expected ask or auto".to_owned()),
     }
 }
 
@@ -173,7 +197,8 @@ pub(super) fn bootstrap(
         (None, None) => None,
         (restore_from, clone_from) => {
             use_for_temporary_files(&store.restore_dir()).map_err(unusable(&data))?;
-            Some(Arc::new(PeerBackups::new(restore_from, clone_from, at, registry.clone())))
+            let backups = PeerBackups::new(restore_from, clone_from, at, registry.clone());
+            Some(Arc::new(backups.challenging(settings.consent(), config::backup_credentials())))
         }
     };
     tracing::info!(

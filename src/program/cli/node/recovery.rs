@@ -10,9 +10,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
+use quorate_backup::Epochs;
 use quorate_client::internals::is_cluster_id;
+use quorate_cluster::clock::{Clock as _, SystemClock};
 use quorate_cluster::node::Holding;
 use quorate_machine::Registry;
+use quorate_policy::epochs::{Epoch, Kind, Mandate, Party, SHORT_WAIT, Step, decide};
 use quorate_storage::identity::{Identity, valid_name};
 use quorate_storage::offline::{Exchange, Inspection};
 use quorate_tls::ClusterSecret;
@@ -24,6 +27,7 @@ use crate::cli::authority::open_keys;
 use crate::cli::connect::runtime;
 use crate::cli::output::CliError;
 use crate::cli::recover::{Comparison, Survivor, replace};
+use crate::cli::source;
 use crate::node::store::{Settings, Store};
 use crate::server::args::ServerArgs;
 
@@ -151,7 +155,15 @@ impl Recovery {
             self.check_backups(&survivor).await?;
         }
 
+        let challenge = self.challenge(&survivor, found.provenance.root(&survivor.cluster_id)).await?;
+
         let replaced = replace(data, found, &survivor, Some(secret), registry).await?;
+        if let Some((epochs, last)) = challenge
+            && let Step::Create(next) = decide(&last, &self.party(&replaced.cluster_id), Some(last.settled))
+            && let Err(error) = epochs.create(&next).await
+        {
+            tracing::warn!(%error, "epoch not created; the recovered cluster repeats its challenge");
+        }
         tracing::warn!(
             cluster = replaced.cluster_id,
             lost_cluster = survivor.cluster_id,
@@ -161,6 +173,55 @@ impl Recovery {
             "cluster recovered, writes after this revision are lost"
         );
         Ok(())
+    }
+
+    fn party(&self, successor: &str) -> Party {
+        let Request { survivor, revision, .. } = &self.request;
+        Party {
+            cluster: successor.to_owned(),
+            names: vec![format!("{survivor}:{revision}")],
+            mandate: Mandate::Person,
+            asks: self.settings.asks,
+            time_ms: SystemClock.wall(),
+            ..Party::default()
+        }
+    }
+
+    /// Returns the challenge that the cluster has not answered; `None` without a home that can be written.
+    async fn challenge(&self, survivor: &Survivor, root: &str) -> Result<Option<(Epochs, Epoch)>, CliError> {
+        let scheduled = survivor.settings.backup_schedule().map(|schedule| schedule.to);
+        let home = scheduled.as_ref().or(self.settings.restore_from.as_ref());
+        let Some(Ok(home)) = home.map(|home| source::location(home)) else { return Ok(None) };
+        let epochs = Epochs::new(&home, root);
+        let mut waited = None;
+        while let Ok(last) = epochs.last(&Epoch::assumed(&survivor.cluster_id)).await {
+            if last.has_replaced(&survivor.cluster_id) {
+                return Err(CliError::failed(format!(
+                    "in {home}, cluster {} has replaced this one",
+                    last.owner
+                )));
+            }
+            // A copy must leave the location of its original alone.
+            if last.owner != survivor.cluster_id || !last.can_answer {
+                break;
+            }
+            // The successor has no id yet.
+            match decide(&last, &self.party(""), waited) {
+                Step::Create(next) if next.kind == Kind::Replaced => return Ok(Some((epochs, last))),
+                Step::Create(next) if epochs.create(&next).await.is_ok() => {}
+                Step::Create(_) => break,
+                Step::Wait => {
+                    tokio::time::sleep(SHORT_WAIT).await;
+                    waited = Some(last.settled);
+                }
+                Step::Own | Step::Ask(_) | Step::Stop => {
+                    return Err(CliError::failed(format!(
+                        "the cluster answers in {home}, so it has a quorum elsewhere"
+                    )));
+                }
+            }
+        }
+        Ok(None)
     }
 
     /// Succeeds when none of the `peers` answers with data, and all `voters` among them answer without.

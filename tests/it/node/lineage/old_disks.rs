@@ -8,7 +8,7 @@ use std::time::Duration;
 use quorate_harness::{Signal, cli, ensure};
 
 use super::Site;
-use crate::node::peers::{addresses, command, start, until_waits};
+use crate::node::peers::{addresses, command, start};
 use crate::node::{ALL, until_settled};
 
 /// Leaves a file in the place of the location, and returns where the backups are now.
@@ -44,8 +44,9 @@ async fn an_old_disk_does_not_start_beside_its_successor() {
     let own = site.folders(&original[..12]);
     fs::rename(&site.backups, &volume).unwrap();
     fs::create_dir(&site.backups).unwrap();
-    for folder in own {
-        fs::rename(volume.join(folder.file_name().unwrap()), folder).unwrap();
+    for folder in own.iter().filter(|folder| !folder.to_string_lossy().contains("/epochs-")) {
+        let mut copy = cli::command("cp");
+        cli::blocking(copy.arg("-a").arg(volume.join(folder.file_name().unwrap())).arg(folder)).expect(0);
     }
     cli::run(command(&site.cluster, "S2", &flags)).await.fails(1, &successor[..12]);
     fs::remove_dir_all(&site.backups).unwrap();
@@ -83,21 +84,19 @@ async fn an_old_disk_stops_once_it_can_read_of_a_successor_that_is_down_and_else
 }
 
 #[tokio::test]
-async fn a_survivor_without_a_majority_writes_no_backup_beside_the_successor() {
+async fn a_survivor_without_a_quorum_does_not_answer_and_stops_for_the_successor() {
     let site = Site::new().await;
     start(&site.cluster, &ALL, &["--restore-from", &site.backups]);
     site.until_ready().await;
     until_settled(site.node()).await;
-    let create = format!("backup create {}", site.backups);
-    site.node().admin(&create).await.expect(0);
-    site.set(1).await;
+    site.node().admin(&format!("backup create {}", site.backups)).await.expect(0);
+    site.cluster.until("it has an epoch", async || ensure(!site.folders("epochs-").is_empty(), "none")).await;
     site.cluster.kill9("S2");
     site.cluster.kill9("S3");
-    site.restore_by_hand().await.soon(&create).await;
-
-    site.node().admin(&create).await.fails(1, "no majority confirms");
-    cli::run(command(&site.cluster, "S2", &[])).await.fails(1, &create);
-    site.node().admin(&format!("{create}-elsewhere")).await.expect(0);
+    let restored = site.restore_by_hand().await;
+    restored.soon(&format!("backup schedule --every 1h --to {}", site.backups)).await;
+    site.cluster.until_logged("S1", "restored as cluster").await;
+    cli::run(command(&site.cluster, "S2", &[])).await.fails(1, "QUORATE_REPLACES=");
 }
 
 #[tokio::test]
@@ -110,7 +109,6 @@ async fn an_old_disk_stops_for_a_successor_without_a_schedule() {
     let old = site.cluster.dir().join("old");
     fs::rename(&site.node().data, &old).unwrap();
     site.boot(&flags).await;
-    site.cluster.until_logged("S1", "lineage recorded").await;
     let successor = site.id().await;
     site.lose_disk().await;
     site.run("backup verify backups").await.expect(0);
@@ -120,27 +118,24 @@ async fn an_old_disk_stops_for_a_successor_without_a_schedule() {
     cli::run(command(&site.cluster, "S1", &["--peers", &peers])).await.fails(1, &successor[..12]);
 }
 
+/// Release 0.5.0 leaves only the record of the successor.
 #[tokio::test]
-async fn a_successor_without_a_schedule_records_its_restore_once_the_location_is_mounted() {
-    let site = Site::new().await;
-    let flags = ["--restore-from", &site.backups];
-    site.boot(&flags).await;
-    site.run("backup create backups").await.expect(0);
-    site.lose_disk().await;
-    site.boot(&flags).await;
-    site.cluster.until_logged("S1", "lineage recorded").await;
-    let successor = site.id().await;
+async fn a_record_without_epochs_stops_old_disks_until_it_is_moved_away() {
+    let site = Site::production().await;
+    let old = site.cluster.dir().join("old");
     site.node().stop(Signal::TERM).await.expect(0);
-    site.folders(&successor[..12]).iter().for_each(|record| fs::remove_dir_all(record).unwrap());
+    fs::rename(&site.node().data, &old).unwrap();
+    site.boot(&["--restore-from", &site.backups]).await;
+    let successor = site.id().await;
+    site.lose_disk().await;
+    fs::remove_dir_all(&site.folders("epochs-")[0]).unwrap();
+    fs::remove_file(old.join("node/epoch")).unwrap();
+    fs::rename(&old, &site.node().data).unwrap();
 
-    let volume = unmount(&site);
-    let mount_point = tempfile::tempdir().unwrap();
-    mount(&site, mount_point.path());
-    site.boot(&flags).await;
-    site.cluster.until_logged("S1", "restore not recorded").await;
-    mount(&site, &volume);
-    let is_recorded = async || ensure(!site.folders(&successor[..12]).is_empty(), "no record");
-    site.cluster.until("the restore is recorded", is_recorded).await;
+    let peers = addresses(&site.cluster, &["S1"]);
+    cli::run(command(&site.cluster, "S1", &["--peers", &peers])).await.fails(1, &successor);
+    site.folders(&successor[..12]).iter().for_each(|folder| fs::remove_dir_all(folder).unwrap());
+    site.boot(&[]).await;
 }
 
 #[tokio::test]
@@ -148,24 +143,10 @@ async fn a_start_warns_if_it_may_miss_a_successor() {
     let site = Site::production().await;
     site.node().stop(Signal::TERM).await.expect(0);
     fs::remove_dir_all(&site.backups).unwrap();
-    fs::write(site.node().data.join("node/attendance"), "{").unwrap();
+    fs::write(site.node().data.join("node/epoch"), "{").unwrap();
     site.boot(&["--restore-from", &site.backups]).await;
     site.cluster.until_logged("S1", "cannot check whether a restore has replaced").await;
     site.cluster.until_logged("S1", "cannot read what this server has seen").await;
-}
-
-#[tokio::test]
-async fn a_cluster_without_a_schedule_answers_a_rehearsal_with_a_backup() {
-    let site = Site::new().await;
-    site.boot(&["--restore-from", &site.backups]).await;
-    let create = format!("backup create {}", site.backups);
-    site.run(&create).await.expect(0);
-    site.restore_by_hand().await.soon(&create).await;
-    let has_answered = async || ensure(site.node().log().matches("backup written").count() > 1, "one backup");
-    site.cluster.until("the original writes again", has_answered).await;
-    site.lose_disk().await;
-    site.start(&["--restore-from", &site.backups]);
-    until_waits(site.node(), "does not continue").await;
 }
 
 #[tokio::test]

@@ -1,18 +1,19 @@
-//! A model of a backup location: one real snapshot, and an idle archive that grows once a minute.
+//! A model of a backup location: one real snapshot, its epochs, and an idle archive that grows once a minute.
 //!
 //! The product's locations do real I/O. The property tests of `quorate-backup` cover their listings.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, ready};
 use quorate_cluster::message::bootstrap::Origin;
-use quorate_cluster::node::{Backups, LastState, Target};
+use quorate_cluster::node::{Backups, Consent, LastState, Target};
 use quorate_machine::delta::Command;
 use quorate_machine::provenance::Fork;
 use quorate_machine::{GAP, Reader};
+use quorate_policy::epochs::Epoch;
 use quorate_service::tables::Damage;
 use quorate_storage::files;
 use quorate_storage::raft_types::NodeInfo;
@@ -29,6 +30,22 @@ pub(super) struct Bucket {
     pub(super) voters: Vec<NodeInfo>,
     /// When the original was lost.
     pub(super) lost: OnceLock<Duration>,
+    pub(super) epochs: Mutex<Vec<Epoch>>,
+}
+
+impl Bucket {
+    pub(super) fn last_epoch(&self) -> Epoch {
+        let last = self.epochs.lock().expect("the epochs").last().cloned();
+        last.unwrap_or_else(|| Epoch::assumed(&self.origin.cluster_id))
+    }
+
+    pub(super) fn create_epoch(&self, epoch: &Epoch) -> Epoch {
+        let mut epochs = self.epochs.lock().expect("the epochs");
+        if epoch.number > epochs.len() as u64 {
+            epochs.push(epoch.clone());
+        }
+        epochs[epoch.number as usize - 1].clone()
+    }
 }
 
 /// The `--restore-from` of one machine.
@@ -43,6 +60,31 @@ impl Backups for RestoreFrom {
         false
     }
 
+    fn consent(&self) -> Consent {
+        Consent::default()
+    }
+
+    fn last_epoch<'a>(
+        &'a self,
+        _: &'a str,
+        _: &'a str,
+        _: &'a Epoch,
+    ) -> BoxFuture<'a, Result<Epoch, String>> {
+        ready(Ok(self.bucket.last_epoch())).boxed()
+    }
+
+    fn create_epoch<'a>(
+        &'a self,
+        _: &'a str,
+        _: &'a str,
+        epoch: &'a Epoch,
+    ) -> BoxFuture<'a, Result<Epoch, String>> {
+        // Another site may come first.
+        tokio::time::sleep(Duration::from_millis(rand::random_range(0..800)))
+            .map(|()| Ok(self.bucket.create_epoch(epoch)))
+            .boxed()
+    }
+
     fn find(&self) -> BoxFuture<'_, Result<Option<Target>, String>> {
         let origin = self.bucket.origin.clone();
         let minutes = self.bucket.lost.get().copied().unwrap_or_else(world::now).as_secs() / 60;
@@ -54,6 +96,7 @@ impl Backups for RestoreFrom {
             origin,
             at: None,
             end,
+            end_time: 0,
             first_revision,
         })))
         .boxed()
@@ -76,7 +119,8 @@ impl Backups for RestoreFrom {
     }
 
     fn record<'a>(&'a self, _: &'a str, _: &'a Target) -> BoxFuture<'a, Result<(), String>> {
-        unreachable!("without --at, a bootstrap only reads its location")
+        // Only other releases read the record.
+        ready(Ok(())).boxed()
     }
 
     fn fetch<'a>(&'a self, _: &'a Origin, _: Option<&'a Fork>) -> BoxFuture<'a, Result<PathBuf, String>> {

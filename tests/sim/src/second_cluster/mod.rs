@@ -7,9 +7,10 @@
 //! - Once it is lost, a restore succeeds it.
 
 mod bucket;
+mod epochs;
 
 use std::path::Path;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use quorate_client::{Client, ReadLevel};
@@ -54,6 +55,7 @@ pub(crate) async fn run() -> Result<(), Broken> {
     }
     let bucket = operator.back_up().await?;
     operator.rehearse(&bucket).await?;
+    operator.challenge(&bucket).await?;
     operator.rebuild_alone(&bucket).await
 }
 
@@ -129,11 +131,16 @@ impl Operator {
             snapshot: source.disk.fs().read(Path::new(&written.file)).expect("a snapshot file"),
             voters: node.members().into_values().collect(),
             lost: OnceLock::new(),
+            epochs: Mutex::default(),
         }))
     }
 
     fn restore(&self, machines: &[&'static Machine], bucket: &Arc<Bucket>, has_other_secret: bool) {
         self.second.iter().for_each(|machine| machine.cut_power());
+        self.start_empty(machines, bucket, has_other_secret);
+    }
+
+    fn start_empty(&self, machines: &[&'static Machine], bucket: &Arc<Bucket>, has_other_secret: bool) {
         for machine in machines {
             machine.cut_power();
             machine.lose_disk().wipe();
@@ -162,6 +169,7 @@ impl Operator {
         add(self.second, self.value + 1).await
     }
 
+    /// The original creates no epochs here, as with release 0.5.0.
     async fn rebuild_alone(&mut self, bucket: &Arc<Bucket>) -> Result<(), Broken> {
         let rebuilt = pick(&mut self.rng, self.original);
         let is_cut_off: bool = self.rng.random();

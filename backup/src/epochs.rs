@@ -1,0 +1,117 @@
+//! Reads and creates the objects `DEST/epochs-ROOT/N`. `quorate_policy::epochs` decides what they say.
+//!
+//! Invariant: an epoch is never changed or deleted, because that would reopen its number.
+
+use std::io;
+use std::time::Duration;
+
+use quorate_policy::epochs::{Epoch, Kind};
+
+use crate::error::{BackupError, StoreErrorKind};
+use crate::format::{self, short_id};
+use crate::location::Location;
+
+pub(crate) const PREFIX: &str = "epochs-";
+/// Enough for 20,000 former owners.
+const MAX_BYTES: u64 = 1 << 20;
+/// Time limit for each method.
+const LIMIT: Duration = Duration::from_secs(20);
+
+/// The epochs of a cluster, its ancestors and its successors in one location.
+#[derive(Clone)]
+pub struct Epochs {
+    location: Location,
+    folder: Location,
+}
+
+impl Epochs {
+    /// `root` is the id of the first cluster of that family.
+    pub fn new(location: &Location, root: &str) -> Self {
+        Self { location: location.clone(), folder: location.child(&format!("{PREFIX}{}", short_id(root))) }
+    }
+
+    /// The location that contains the folder.
+    pub fn location(&self) -> &Location {
+        &self.location
+    }
+
+    /// Lists the folder, and reads its last epoch. If a lifecycle rule has left none, `assumed` stands for it.
+    ///
+    /// # Errors
+    /// If the location does not exist or cannot be read, or that epoch is damaged.
+    pub async fn last(&self, assumed: &Epoch) -> Result<Epoch, BackupError> {
+        self.limited(async {
+            self.location.check_exists().await?;
+            let objects = self.folder.objects().await?;
+            let Some(number) = objects.iter().filter_map(|(name, _)| parse(name)).max() else {
+                return Ok(assumed.assumed_at(0));
+            };
+            match self.get(number).await {
+                Err(error) if error.is_in_cold_storage() => Ok(assumed.assumed_at(number)),
+                read => read?.ok_or_else(|| self.folder.failed(io::ErrorKind::NotFound.into())),
+            }
+        })
+        .await
+    }
+
+    /// Like [`Self::last`], if `known` was the last epoch a moment ago. In S3, this needs no listing.
+    ///
+    /// # Errors
+    /// As [`Self::last`].
+    pub async fn last_since(&self, known: &Epoch) -> Result<Epoch, BackupError> {
+        // A mount can replace a directory, and NFS caches the absence of a file.
+        if self.location.dir().is_some() {
+            return self.last(known).await;
+        }
+        self.limited(async {
+            let mut last = known.clone();
+            while let Some(next) = self.get(last.number + 1).await? {
+                last = next;
+            }
+            Ok(last)
+        })
+        .await
+    }
+
+    /// Tries to create `epoch`, and returns the epoch that has its number afterwards. Some stores ignore the
+    /// condition of a write, so this also reads before and after it.
+    ///
+    /// # Errors
+    /// If the location does not exist or cannot be written. The epoch may then exist all the same.
+    pub async fn create(&self, epoch: &Epoch) -> Result<Epoch, BackupError> {
+        assert!(epoch.kind != Kind::Assumed && !epoch.has_replaced(&epoch.owner), "{epoch:?}");
+        self.limited(async {
+            self.location.check_exists().await?;
+            if let Some(earlier) = self.get(epoch.number).await? {
+                return Ok(earlier);
+            }
+            let bytes = format::encode(epoch).map_err(io::Error::other)?;
+            match self.folder.create(&epoch.number.to_string(), bytes.into()).await {
+                Ok(()) | Err(BackupError::Store { kind: StoreErrorKind::Exists, .. }) => {}
+                Err(error) => return Err(error),
+            }
+            self.get(epoch.number).await?.ok_or_else(|| self.folder.failed(io::ErrorKind::NotFound.into()))
+        })
+        .await
+    }
+
+    async fn get(&self, number: u64) -> Result<Option<Epoch>, BackupError> {
+        let name = number.to_string();
+        let Some(bytes) = self.folder.get(&name, MAX_BYTES).await? else { return Ok(None) };
+        let epoch =
+            format::decode(&bytes).filter(|it: &Epoch| it.number == number && !it.has_replaced(&it.owner));
+        epoch.map(Some).ok_or_else(|| BackupError::Epoch(self.folder.child(&name).to_string()))
+    }
+
+    async fn limited(
+        &self,
+        work: impl Future<Output = Result<Epoch, BackupError>>,
+    ) -> Result<Epoch, BackupError> {
+        tokio::time::timeout(LIMIT, work).await.map_err(|_| self.location.timed_out(LIMIT))?
+    }
+}
+
+/// Returns the number of an epoch. Other names, such as those of temporary files, have none.
+fn parse(name: &str) -> Option<u64> {
+    name.parse::<u32>().ok().filter(|number| number.to_string() == name).map(u64::from)
+}

@@ -1,0 +1,284 @@
+//! Which cluster is the real one, with the bare `--restore-from` and with `--restore-mode ask`.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+
+use quorate_harness::cli::{self, Run};
+use quorate_harness::{Cluster, Signal, ensure};
+
+use super::{Site, word_in};
+use crate::node::ALL;
+use crate::node::peers::{addresses, command, entries, start, until_waits};
+
+/// Runs each story as two tests.
+macro_rules! in_both_modes {
+    ($($story:ident,)*) => {$(
+        mod $story {
+            #[tokio::test]
+            async fn auto() {
+                super::$story("auto").await;
+            }
+
+            #[tokio::test]
+            async fn ask() {
+                super::$story("ask").await;
+            }
+        }
+    )*};
+}
+
+in_both_modes! {
+    a_cut_off_site_stops_when_its_uplink_returns,
+    a_second_site_waits_beside_idle_production_and_while_that_is_off,
+    a_boot_without_the_volumes_leaves_no_stale_successor,
+    a_restore_from_a_mirror_stops_the_old_region_after_a_confirmation,
+    of_two_empty_sites_one_restores,
+    backups_of_other_clusters_do_not_keep_production_from_starting,
+}
+
+impl Site {
+    /// A stopped cluster with the balance 100 in its archive. Its schedule writes through [`Self::uplink`].
+    async fn archived(mode: &str) -> Self {
+        let site = Self::new().await;
+        site.connect();
+        site.boot(&["--restore-from", &site.uplink(), "--restore-mode", mode]).await;
+        site.schedule(&site.uplink()).await.expect(0);
+        site.until_backed_up(&site.backups).await;
+        site.set(100).await;
+        site.stop().await;
+        site
+    }
+
+    /// A link to the backup location.
+    fn uplink(&self) -> String {
+        format!("{}-uplink", self.backups)
+    }
+
+    fn connect(&self) {
+        self.point_uplink_at(&self.backups);
+    }
+
+    fn cut_uplink(&self) {
+        self.point_uplink_at("/dev/null");
+    }
+
+    fn point_uplink_at(&self, target: &str) {
+        let link = self.cluster.dir().join("link");
+        symlink(target, &link).and_then(|()| fs::rename(&link, self.uplink())).expect("a link");
+    }
+
+    async fn stop(&self) {
+        self.node().stop(Signal::TERM).await.expect(0);
+    }
+
+    /// Starts the cluster at another address, which its backups do not know. To this site, which is empty
+    /// afterwards, it is then like a cluster with the same addresses on another network.
+    async fn hide_cluster(&self) -> Self {
+        let hidden = Self::new().await;
+        hidden.take_secret_of(self);
+        fs::rename(&self.node().data, &hidden.node().data).expect("a directory");
+        hidden.boot(&["--confirm-move", &hidden.node().peer.address()]).await;
+        hidden
+    }
+
+    /// Restores with the bare flag, and with a person's word if the original has asked for that.
+    async fn restore(&self, from: &str, mode: &str) {
+        self.start(&["--restore-from", from]);
+        if mode == "ask" {
+            let word = self.word().await;
+            self.stop().await;
+            self.start(&["--restore-from", from, "--replaces", &word]);
+        }
+        self.until_ready().await;
+    }
+
+    async fn refuses_to_start(&self, flags: &[&str]) -> Run {
+        let peers = addresses(&self.cluster, &["S1"]);
+        cli::run(command(&self.cluster, "S1", &[&["--peers", &peers], flags].concat())).await.expect(1)
+    }
+
+    /// Puts the data directory aside as `old`, and the one that was put aside as `new` in its place.
+    fn swap_disk(&self, old: &str, new: &str) {
+        let [old, new] = [old, new].map(|name| self.cluster.dir().join(name));
+        fs::rename(&self.node().data, old).expect("a directory");
+        if new.exists() {
+            fs::rename(new, &self.node().data).expect("a directory");
+        }
+    }
+
+    async fn is_restorable_with(&self, balance: i64) {
+        self.run("backup verify backups --restorable").await.expect(0);
+        self.run("export --from backups").await.expect(0).says(&format!(r#""value":{balance}}}"#));
+    }
+
+    fn epochs(&self) -> usize {
+        entries(&self.folders("epochs-")[0]).len()
+    }
+}
+
+async fn a_cut_off_site_stops_when_its_uplink_returns(mode: &str) {
+    let site = Site::archived(mode).await;
+    site.cut_uplink();
+    let old = site.hide_cluster().await;
+    site.restore(&site.backups, mode).await;
+    old.set(1_000).await;
+    site.connect();
+    old.node().finish().await.expect(1);
+    old.refuses_to_start(&[]).await.complains(&[&site.id().await]);
+    site.until_backed_up(&site.backups).await;
+    site.set(101).await;
+    site.stop().await;
+    site.is_restorable_with(101).await;
+}
+
+async fn a_second_site_waits_beside_idle_production_and_while_that_is_off(mode: &str) {
+    let second = Site::archived(mode).await;
+    let production = second.hide_cluster().await;
+    second.start(&["--restore-from", &second.uplink()]);
+    let first_word = second.word().await;
+    second.stop().await;
+    second.start(&["--replaces", &first_word]);
+    assert_ne!(second.word().await, first_word, "an answer voids a word");
+
+    production.stop().await;
+    let epochs = second.epochs();
+    second.stop().await;
+    second.start(&["--replaces", &first_word]);
+    second.word().await;
+    assert_eq!(second.epochs(), epochs, "it has challenged again");
+    production.boot(&[]).await;
+    assert_eq!(production.balance().await, 100);
+}
+
+async fn a_boot_without_the_volumes_leaves_no_stale_successor(mode: &str) {
+    let site = Site::archived(mode).await;
+    site.swap_disk("volume", "mount point");
+    site.start(&["--restore-from", &site.uplink(), "--restore-mode", mode]);
+    if mode == "ask" {
+        site.word().await;
+        site.stop().await;
+    } else {
+        site.until_ready().await;
+        let successor = site.id().await;
+        site.stop().await;
+        site.folders(&successor[..12])
+            .iter()
+            .for_each(|folder| fs::remove_dir_all(folder).expect("a folder"));
+    }
+    site.swap_disk("mount point", "volume");
+    site.boot(&[]).await;
+    let original = site.id().await;
+    site.set(1_111).await;
+    site.stop().await;
+
+    site.swap_disk("volume", "mount point");
+    if mode == "ask" {
+        site.start(&[]);
+        until_waits(site.node(), &original).await;
+    } else {
+        site.refuses_to_start(&[]).await.complains(&[&original]);
+    }
+    site.is_restorable_with(1_111).await;
+}
+
+async fn a_restore_from_a_mirror_stops_the_old_region_after_a_confirmation(mode: &str) {
+    let site = Site::archived(mode).await;
+    let mirror = format!("{}-mirror", site.backups);
+    cli::blocking(cli::command("cp").args(["-a", &site.backups, &mirror])).expect(0);
+    site.cut_uplink();
+    let old = site.hide_cluster().await;
+    let original = old.id().await;
+    site.restore(&mirror, mode).await;
+    assert!(site.finds("unconfirmed_restore").await);
+    // Under `ask`, the word for the restore is that confirmation.
+    if mode == "auto" {
+        site.run(&format!("cluster set replaces {original}")).await.expect(0);
+    }
+    site.connect();
+    old.node().finish().await.expect(1);
+    let is_confirmed = async || ensure(!site.finds("unconfirmed_restore").await, "it is unconfirmed");
+    site.cluster.until("the successor owns its home", is_confirmed).await;
+}
+
+async fn of_two_empty_sites_one_restores(mode: &str) {
+    let near = Site::archived(mode).await;
+    near.cluster.wipe("S1");
+    let far = Site::new().await;
+    far.take_secret_of(&near);
+    far.start(&["--restore-from", &near.uplink()]);
+    if mode == "ask" {
+        let word = far.word().await;
+        far.stop().await;
+        far.start(&["--replaces", &word]);
+    }
+    far.cluster.until_logged("S1", "cluster challenged").await;
+    near.restore(&near.uplink(), mode).await;
+    assert!(far.word().await.starts_with(&near.id().await));
+}
+
+async fn backups_of_other_clusters_do_not_keep_production_from_starting(mode: &str) {
+    let site = Site::archived(mode).await;
+    site.restore_by_hand().await.soon(&format!("backup create {}", site.backups)).await;
+    site.boot(&[]).await;
+    site.set(200).await;
+    site.stop().await;
+    site.is_restorable_with(200).await;
+
+    let unrelated = Cluster::start(1).await;
+    unrelated.soon(&format!("backup schedule --every 1h --to {}", site.backups)).await;
+    unrelated.until_logged("S1", "backup written").await;
+    site.boot(&[]).await;
+    site.run("backup verify backups").await.expect(0);
+    site.run("backup verify backups --restorable").await.expect(1);
+}
+
+#[tokio::test]
+async fn a_word_returns_to_old_disks_once_the_successor_is_stopped_and_deletes_nothing() {
+    let site = Site::archived("auto").await;
+    site.swap_disk("old", "new");
+    site.restore(&site.uplink(), "auto").await;
+    site.until_backed_up(&site.backups).await;
+    site.set(101).await;
+    site.stop().await;
+    let successor = site.hide_cluster().await;
+    let id = successor.id().await;
+    fs::rename(site.cluster.dir().join("old"), &site.node().data).unwrap();
+    let first = word_in(&site.refuses_to_start(&[]).await.text()).expect("a word");
+    let second = word_in(&site.refuses_to_start(&["--replaces", &first]).await.text()).expect("a word");
+
+    successor.stop().await;
+    let written = site.folders(&id[..12]);
+    site.refuses_to_start(&["--replaces", &first]).await;
+    site.boot(&["--replaces", &second]).await;
+    site.is_restorable_with(100).await;
+    assert_eq!(site.folders(&id[..12]), written);
+    successor.refuses_to_start(&[]).await;
+}
+
+#[tokio::test]
+async fn all_peers_print_the_word_and_it_works_only_once() {
+    let site = Site::new().await;
+    let flags = ["--restore-from", &site.backups, "--restore-mode", "ask"];
+    let start_empty = |more: &[&str]| {
+        site.cluster.kill9_all();
+        ALL.iter().for_each(|name| site.cluster.wipe(name));
+        start(&site.cluster, &ALL, &[&flags, more].concat());
+    };
+    start(&site.cluster, &ALL, &flags);
+    site.until_ready().await;
+    site.run("backup create backups").await.expect(0);
+    start_empty(&[]);
+    let word = site.word().await;
+    for name in ALL {
+        until_waits(site.cluster.server(name), &word).await;
+    }
+    site.node().admin("doctor").await.fails(1, &word);
+    start_empty(&["--replaces", &word]);
+    site.until_ready().await;
+    let successor = site.id().await;
+    start_empty(&["--replaces", &word]);
+    assert!(site.word().await.starts_with(&successor));
+    for wrong in [["--replaces", &successor], ["--restore-mode", "yes"]] {
+        cli::run(command(&site.cluster, "S1", &wrong)).await.expect(2);
+    }
+}
