@@ -5,6 +5,9 @@
 #   docker compose -f deploy/compose.yaml exec node1 quorate cluster status
 #
 # `--profile front` before `up` adds the front end of the exchange.
+#
+# To return from the loss of all volumes, schedule backups, and add `--restore-from DEST --restore-mode ask`
+# to the nodes. See the chapter "Restore".
 
 name: quorate
 

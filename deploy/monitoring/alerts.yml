@@ -325,7 +325,7 @@ groups:
         annotations:
           summary: The restore of {{ or $labels.quorate $labels.job }} is not confirmed, so its backups are suspended.
           description: >-
-            It has another CA than its original. `quorate doctor` prints the command that confirms it.
+            It has not replaced its original. `quorate doctor` prints the command that confirms it.
 
       - alert: QuorateCertificateNotRenewed
         # A server renews its certificate 10 days before the end.

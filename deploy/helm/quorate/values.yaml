@@ -96,7 +96,8 @@ backups:
   destination: ""
   every: 1h
   keep: 24h,7d
-  # If all volumes are lost, the nodes restore the cluster from the destination.
+  # If all volumes are lost, the nodes restore the cluster from the destination. We recommend to let a
+  # person decide that: set env.QUORATE_RESTORE_MODE to ask.
   restore: true
   # A Secret with the AWS_* variables.
   credentials: ""
