@@ -111,6 +111,12 @@ impl Line {
         self.points().max().unwrap_or_default()
     }
 
+    /// The last revision that the schedule has written, in a backup or in the archive.
+    pub fn scheduled_end(&self) -> Option<u64> {
+        let scheduled = self.backups.iter().map(Stored::manifest).filter(|manifest| manifest.run.is_some());
+        scheduled.map(|manifest| manifest.revision).chain(self.parts.iter().map(|part| part.last)).max()
+    }
+
     /// The time and the error of a backup that may lie beyond [`Self::end`], if a later read may succeed.
     pub fn unread_end(&self) -> Option<(u64, &BackupError)> {
         let (entry, error) = self.unreadable.iter().rfind(|(entry, error)| {

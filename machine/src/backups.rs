@@ -17,6 +17,11 @@ use crate::{number, span};
 
 const RUN: Table<(), Run> = Table::new("backup_run");
 const LAST: Table<(), Record> = Table::new("backup_last");
+/// The token and the first revision of the last tenures, oldest first.
+const TENURES: Table<(), Vec<(u64, u64)>> = Table::new("backup_tenures");
+
+/// How many tenures the state remembers.
+pub const MAX_TENURES: usize = 256;
 
 /// The longest pause before a failed run is repeated.
 const RETRY: Duration = Duration::from_secs(60);
@@ -198,6 +203,18 @@ pub(crate) fn make_due(tables: &mut Tables<'_>) {
 pub(crate) fn clear(tables: &mut Tables<'_>) {
     tables.remove(&RUN, &());
     tables.remove(&LAST, &());
+    tables.remove(&TENURES, &());
+}
+
+pub(crate) fn tenures(tables: &impl Readable) -> Vec<(u64, u64)> {
+    tables.get(&TENURES, &()).unwrap_or_default()
+}
+
+pub(crate) fn begin_tenure(tables: &mut Tables<'_>, token: u64, revision: u64) {
+    let mut all = tenures(tables);
+    all.push((token, revision));
+    all.drain(..all.len().saturating_sub(MAX_TENURES));
+    tables.put(&TENURES, &(), &all);
 }
 
 fn taken() -> Refusal {

@@ -164,6 +164,14 @@ impl<'a> Reader<'a> {
         self.view(system::NAMESPACE, |view| backups::run(view))
     }
 
+    /// The token and the first revision of the last primaries that could write backups, oldest first.
+    ///
+    /// # Errors
+    /// If the row cannot be read.
+    pub fn backup_tenures(&self) -> Result<Vec<(u64, u64)>, Damage> {
+        self.view(system::NAMESPACE, |view| backups::tenures(view))
+    }
+
     /// The newest verified backup, if there is one.
     ///
     /// # Errors

@@ -70,6 +70,11 @@ pub enum SystemCommand {
     Archive(archive::Advance),
     /// Records that the logged time is ahead of the wall clocks. Needs cluster version 5.
     Slew(slew::Slew),
+    /// Begins the tenure of a primary that writes backups. Needs cluster version 6.
+    BeginTenure {
+        /// A random number, which no copy of these disks would choose.
+        token: u64,
+    },
 }
 
 /// The reply to a [`SystemCommand`].
@@ -183,6 +188,10 @@ pub(super) fn apply(tables: &mut Tables<'_>, command: SystemCommand, at: At) -> 
         }
         SystemCommand::Slew(span) => {
             tables.put(&slew::LAST, &(), &span);
+            Ok(SystemReply::Done)
+        }
+        SystemCommand::BeginTenure { token } => {
+            backups::begin_tenure(tables, token, at.revision);
             Ok(SystemReply::Done)
         }
         SystemCommand::Checkpoint => {

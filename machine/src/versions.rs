@@ -8,6 +8,7 @@
 //! | 3 | 0.3.0 | Limits on the state and on each principal, the revocation of join tokens and sessions, the addresses of detectors, waits for copies, the progress of jobs across attempts, takeovers in the chat, the uptime, fences, packed events, and the services for locks, keys, limits and the keyspace of Redis. |
 //! | 4 | 0.4.0 | The settings `remove-after`, `event-retention` and `max-events-size`, the archive, atomic batches, lists of fences, one sequence of fencing tokens, unique jobs, pauses of queues, keyed jobs in order, room for locks, sessions and TTLs in a full state, and turns among leases that have ended. |
 //! | 5 | 0.5.0 | The record of a logged time that is ahead, the bounds in log entries, workers with several jobs, schedules, idempotency keys, and the settings `backup-conflict`, `backup-keep`, `call-former-peers`, `cluster-name`, `idempotency-ttl`, `limit-by-memory` and `replaces`. |
+//! | 6 | 0.6.0 | The tenures of the primaries that write backups. |
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -22,7 +23,7 @@ use crate::delta::{BATCH_SERVICE, Command, RESERVED_PREFIX};
 use crate::envelope;
 
 /// The highest cluster version that this build supports.
-pub const CLUSTER_VERSION: u32 = VERSION_5;
+pub const CLUSTER_VERSION: u32 = VERSION_6;
 /// The cluster version of the first release. Lower ones keep the texts of refusals in the state, and
 /// their servers stop at commands that they do not know.
 pub const FIRST_RELEASE: u32 = 2;
@@ -35,6 +36,9 @@ pub const VERSION_4: u32 = 4;
 /// The cluster version of release 0.5.0. Until it is finalized, servers of 0.2.0 to 0.4.0 may be
 /// members, or may return.
 pub const VERSION_5: u32 = 5;
+/// The cluster version after release 0.5.0. Until it is finalized, servers of all releases may be
+/// members, or may return.
+pub const VERSION_6: u32 = 6;
 
 const FINALIZED: Table<(), Versions> = Table::new("versions");
 

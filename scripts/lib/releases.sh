@@ -11,7 +11,7 @@ readonly RELEASES=(
 )
 # The newest release with a lower cluster version than this tree, so that an upgrade has one to finalize.
 # shellcheck disable=SC2034 # for the scripts that source this file
-readonly UPGRADE_FROM=2589312ebd4ef25a426c63d7d79b5153ee4c31bc
+readonly UPGRADE_FROM=1332fbf0d187f524acdb97e2f524c39d4fd0d395
 
 # release_program COMMIT [debug | release]: prints the path of its program, which it builds once.
 release_program() (

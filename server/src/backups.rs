@@ -12,6 +12,7 @@ mod prune;
 mod source;
 mod verdict;
 mod way_back;
+mod writer;
 
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -66,6 +67,8 @@ pub(crate) struct Backups {
     home: Mutex<Home>,
     /// What it has stored of the last one.
     known: watch::Sender<Option<Known>>,
+    /// The last term in which this process has begun a tenure.
+    tenure_term: AtomicU64,
     /// The result of the last check of the location.
     verdict: watch::Sender<Verdict>,
     /// The run after which the periodic check has found a gap in the archive. Only a new backup closes it.
@@ -89,6 +92,7 @@ impl Backups {
         let node = pipeline.node().clone();
         let backups = Arc::new(Self {
             consent,
+            tenure_term: AtomicU64::default(),
             home: Mutex::default(),
             known: watch::Sender::new(Known::load(
                 &**node.state().fs(),
@@ -307,6 +311,7 @@ impl Backups {
             // The archive is about to begin, and needs a backup from after that.
             return Ok(());
         }
+        self.begin_tenure().await?;
         let number = last.number + 1;
         let run = Run { number, holder, begun: self.node.wall(), to: schedule.to.clone(), is_done: false };
         self.node.run_system(&SystemCommand::BeginBackup(run), deadline()).await?;
@@ -371,9 +376,14 @@ impl Backups {
             while limited(BLOCK_LIMIT, destination, source.copy_block(&mut upload)).await?.map_err(failed)? {
                 self.check_holds(run).await?;
             }
-            // Another volume may have been mounted since the claim.
-            let occasion = if run.is_some() { Occasion::Schedule } else { Occasion::Request };
-            limited(STEP_LIMIT, destination, self.check_not_behind(destination, occasion)).await.flatten()
+            // Since the claim, another volume may have been mounted, or another tenure may have begun.
+            match run {
+                Some(_) => self.claim(destination).await,
+                None => {
+                    limited(STEP_LIMIT, destination, self.check_not_behind(destination, Occasion::Request))
+                        .await?
+                }
+            }
         };
         if let Err(problem) = copying.await {
             drop(source);

@@ -337,6 +337,12 @@ fn the_bytes_of_the_end_of_an_archive_never_change() {
 }
 
 #[test]
+fn the_bytes_of_a_tenure_never_change() {
+    let tenure = system(SystemCommand::BeginTenure { token: 7 });
+    check("tenure", &applied_and_restored(vec![finalize(6, &[(SYSTEM_SERVICE, 14)]), tenure]));
+}
+
+#[test]
 fn the_bytes_of_a_slew_never_change() {
     let slew = SystemCommand::Slew(quorate_machine::Slew { since: 1, until: 2 });
     check("slew", &applied_and_restored(vec![finalize(5, &[(SYSTEM_SERVICE, 13)]), system(slew)]));

@@ -162,6 +162,6 @@ async fn a_record_counts_until_the_original_writes_and_a_failed_read_does_not_hi
 
 #[test]
 fn the_fields_of_an_epoch_never_change() {
-    let json = r#"{"number":3,"kind":{"moved":"/new"},"owner":"b","can_answer":true,"has_folder":true,"asks":true,"former":["a"],"settled":3,"challengers":[],"refused":["n"],"time_ms":9}"#;
+    let json = r#"{"number":3,"kind":{"moved":"/new"},"owner":"b","can_answer":true,"has_folder":true,"asks":true,"former":["a"],"settled":3,"challengers":[],"refused":["n"],"writer":{"token":7,"begun":8},"time_ms":9}"#;
     assert_eq!(serde_json::to_string(&serde_json::from_str::<Epoch>(json).unwrap()).unwrap(), json);
 }

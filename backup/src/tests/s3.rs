@@ -216,7 +216,9 @@ async fn a_replay_requests_32_parts_at_once_and_gets_them_in_order() {
 #[tokio::test]
 async fn overlapping_parts_in_cold_storage_do_not_fail_a_listing() {
     let parts = [2, 3].map(|last| Part { first: 1, last, time_ms: last, bytes: 0 });
-    for (code, is_listed) in [("<Code>InvalidObjectState</Code>", true), ("<Key>InvalidObjectState</Key>", false)] {
+    for (code, is_listed) in
+        [("<Code>InvalidObjectState</Code>", true), ("<Key>InvalidObjectState</Key>", false)]
+    {
         let mock = Mock::start(None, move |_| Fate::Forbidden(code));
         let archive = Archive::new(&open(&mock.url, &[]).unwrap(), CLUSTER);
         assert_eq!(archive.find_conflict(&parts).await.is_ok(), is_listed, "{code}");
@@ -225,7 +227,9 @@ async fn overlapping_parts_in_cold_storage_do_not_fail_a_listing() {
 
 #[tokio::test]
 async fn a_record_in_cold_storage_does_not_fail_a_restore() {
-    for (code, is_restored) in [("<Code>InvalidObjectState</Code>", true), ("<Key>InvalidObjectState</Key>", false)] {
+    for (code, is_restored) in
+        [("<Code>InvalidObjectState</Code>", true), ("<Key>InvalidObjectState</Key>", false)]
+    {
         let mock = Mock::start(None, move |request| {
             if request.ends_with("takeover.json") { Fate::Forbidden(code) } else { Fate::Answered }
         });

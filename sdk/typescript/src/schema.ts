@@ -288,8 +288,15 @@ export interface components {
              *     this cluster.
              */
             restore_error?: string | null;
-            /** @description The id of the original, if this cluster was restored under another CA, and nobody has confirmed that. */
+            /**
+             * @description The id of the original, if this cluster was restored under another CA or without an epoch, and nobody has
+             *     confirmed that.
+             */
             unconfirmed_restore_of?: string | null;
+            /** @description On the primary: the destination of the schedule, if it ignores `If-None-Match` on a write. */
+            unconditional_writes_in?: string | null;
+            /** @description Whether its node has `--restore-from` without `--restore-mode ask`; absent if false. */
+            restores_unattended?: boolean;
             /**
              * Format: uint64
              * @description On the primary: how far the logged time is ahead of the wall clocks of a majority.

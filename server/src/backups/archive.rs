@@ -15,12 +15,14 @@ use quorate_cluster::repeated::Repeated;
 use quorate_machine::SystemCommand;
 use quorate_machine::archive::{Advance, End};
 use quorate_machine::delta::{Delta, EntryReader, SYSTEM_SERVICE};
+use quorate_policy::epochs::Tenure;
 use quorate_ports::ErrorResponse;
 use quorate_service::codec;
 use quorate_storage::raft_types::Payload;
 use quorate_storage::state_machine::State;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
+use super::conflict::Occasion;
 use super::{Backups, PROBE_LIMIT, STEP_LIMIT, failed, limited};
 use crate::pipeline::deadline;
 
@@ -61,6 +63,8 @@ struct Last {
 struct Claim {
     directory: Option<(u64, u64)>,
     conflicts_found: u64,
+    /// The current one in the state, and that of the last epoch.
+    tenures: [Option<Tenure>; 2],
 }
 
 /// The entries after the archive's end that were read from the log.
@@ -156,7 +160,14 @@ impl Backups {
         let (mut pending, mut last, failures) = (None, Last::default(), Repeated::every(REPORT));
         loop {
             self.node.elected_after(0).await;
-            sleep(POLL).await;
+            if timeout(POLL, self.until_writer()).await.is_ok() {
+                let begun = self.begin_tenure().await;
+                sleep(POLL).await;
+                if begun.is_err() {
+                    // The log takes no entries now, so the archive could not advance either.
+                    continue;
+                }
+            }
             if let Err(problem) = self.archive(&mut pending, &mut last).await {
                 if self.may_write() && failures.note().is_some() {
                     tracing::error!(error = problem.detail(), "archive not written, retrying");
@@ -166,6 +177,14 @@ impl Backups {
             } else if failures.over().is_some() {
                 tracing::info!("archive no longer failing");
             }
+        }
+    }
+
+    /// Returns so soon that a tenure begins before nearly all writes of clients.
+    async fn until_writer(&self) {
+        while !self.may_write() {
+            let is_urgent = self.schedule().is_ok_and(|schedule| schedule.is_some());
+            sleep(if is_urgent { POLL / 100 } else { POLL }).await;
         }
     }
 
@@ -185,9 +204,16 @@ impl Backups {
                 }
                 Some(earlier) => Pending::new(to, earlier.archive, end),
                 None => {
-                    let archive = Archive::new(&self.open(&to).await?, self.node.cluster_id());
+                    let destination = self.open(&to).await?;
+                    // Old disks must notice their backups before they overtake them.
+                    limited(
+                        STEP_LIMIT,
+                        &destination,
+                        self.check_not_behind(&destination, Occasion::Schedule),
+                    )
+                    .await??;
                     last.claim = None;
-                    self.renew_claim(&archive, &mut last.claim).await?;
+                    let archive = Archive::new(&destination, self.node.cluster_id());
                     // The last part may be old, and was not written by this server.
                     Pending { begun: Instant::now() - BUSY, ..Pending::new(to, archive, end) }
                 }
@@ -244,7 +270,10 @@ impl Backups {
         // The second round notices a mount during the first one.
         for _ in 0..2 {
             let directory = limited(STEP_LIMIT, archive.location(), archive.location().identity()).await?;
-            let claim = Claim { directory, conflicts_found: self.conflicts_found.load(Ordering::Relaxed) };
+            let writer = self.known.borrow().as_ref().and_then(|known| known.epoch.writer);
+            let tenures = [self.history()?.current(), writer];
+            let claim =
+                Claim { directory, tenures, conflicts_found: self.conflicts_found.load(Ordering::Relaxed) };
             if *held == Some(claim) {
                 break;
             }

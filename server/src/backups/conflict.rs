@@ -56,6 +56,7 @@ impl Backups {
         {
             return Err(self.conflict(location, end));
         }
+        self.check_history(location, line.scheduled_end()).await?;
         let own = self.pipeline.look(|reader| reader.last_backup())?.map(|last| last.time);
         if let Some((_, error)) = line.unread_end().filter(|(time, _)| Some(*time) != own) {
             return Err(refused(format!(
@@ -143,7 +144,7 @@ impl Backups {
         self.node.state().blocking().run(update).await.flatten()
     }
 
-    fn conflict(&self, location: &Location, end: u64) -> ErrorResponse {
+    pub(super) fn conflict(&self, location: &Location, end: u64) -> ErrorResponse {
         refused(format!(
             "{location} has revision {end} of this cluster, which these servers have not written. Either their disks \
              are old copies, or a copy writes there too. To get those writes, restore them. To go on without them, \

@@ -62,7 +62,7 @@ impl Backups {
         }
     }
 
-    /// Waits until this cluster owns the destination of its schedule, and has its record there.
+    /// Waits until this cluster owns the destination of its schedule, and has its writer and its record there.
     pub(super) async fn own(&self, destination: &Location) -> Result<(), ErrorResponse> {
         // An epoch creates no directory.
         if destination.check_exists().await.is_err() {
@@ -74,7 +74,11 @@ impl Backups {
             let known = self.look(&mut home).await?.filter(|known| destination.is_named_by(&known.home));
             let known = known.ok_or_else(|| refused("the schedule has changed"))?;
             if known.is_owner() && known.epoch.kind != Kind::Assumed {
-                break;
+                drop(home);
+                match self.become_writer(&Epochs::new(destination, &known.root), &known.epoch).await? {
+                    true => break,
+                    false => continue,
+                }
             }
             let step = self.take_step(&mut home).await?;
             drop(home);
@@ -214,7 +218,7 @@ impl Backups {
         Err(refused(cause))
     }
 
-    fn party(&self, has_folder: bool) -> Result<Party, ErrorResponse> {
+    pub(super) fn party(&self, has_folder: bool) -> Result<Party, ErrorResponse> {
         let provenance = self.provenance()?;
         let lost = provenance.replaceable().filter(|_| provenance.is_confirmed()).map(str::to_owned);
         Ok(Party {

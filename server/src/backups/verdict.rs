@@ -113,6 +113,9 @@ impl Backups {
         let is_destination = scheduled.as_ref().is_some_and(|to| location.is_named_by(to));
         if let Some(own) = own.filter(|_| is_destination) {
             self.note_for_failover(own).await?;
+            if let Err(problem) = self.check_history(&location, own.scheduled_end()).await {
+                return Ok(Verdict { has_rival: true, ..Verdict::failed(problem.detail()) });
+            }
         }
         let contradiction = match own {
             Some(own) => self.contradiction(own).await?,

@@ -24,7 +24,10 @@ pub(crate) async fn run(old: PathBuf) {
     rollout.switch("S1", &new).await;
     rollout.crash("S1").await;
     rollout.crash("S2").await;
-    rollout.holds_back_novelty().await;
+    // Cluster version 6 adds no command that a client can send.
+    if to_test_build || cluster_version(&old) < 5 {
+        rollout.holds_back_novelty().await;
+    }
 
     step!("Send snapshots both ways");
     rollout.replace("S3", &old, "S1").await;
@@ -83,6 +86,7 @@ impl Rollout {
         // The operator's commands come from this build.
         cluster.setup.program = None;
         cluster.set("checkpoint-interval", "1s").await;
+        cluster.soon("backup schedule --every 5s --to backups").await;
         Self { cluster, load, old_client: Process::spawn("the old client", adds), to_test_build }
     }
 
@@ -166,6 +170,13 @@ impl Rollout {
         // Tests share the machine, so their times mean nothing.
         assert!(story::quick() || load.longest_pause().as_secs() < 3, "a pause outlasted two elections");
         verify(load, &cluster).await;
+        let revision = cluster.own_status("S1").await.expect("a status").server.revision;
+        let is_backed_up = async || {
+            let backup = cluster.cli("backup verify backups --restorable --json").await.ok()?.json();
+            ensure(backup["manifest"]["revision"].as_u64() >= revision, backup)
+        };
+        cluster.until("the schedule continues in the same location", is_backed_up).await;
+        cluster.set("backup-schedule", "never").await;
         compare_replicas(&cluster).await;
         let logs = String::from_iter(cluster.names().iter().map(|name| cluster.server(name).log()));
         assert_eq!(logs.lines().find(|line| line.contains("state hash") && line.contains(" differ")), None);

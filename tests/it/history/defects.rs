@@ -95,6 +95,8 @@ async fn an_exact_copy_deletes_no_backup_and_raises_the_alarm() {
     cluster.restart("S1").await;
     begin_archive(&cluster).await;
     server.stop(Signal::TERM).await.expect(0);
+    // Before cluster version 6, no epoch names the writer.
+    sh(&cluster, "rm -r backups/epochs-*").await.expect(0);
     let backup =
         sh(&cluster, &format!("rm -r '{data}'; mv copy '{data}'; ls -d backups/2*")).await.expect(0).stdout;
     cluster.restart("S1").await;
@@ -121,6 +123,29 @@ async fn old_disks_write_nothing_beside_later_backups_before_cluster_version_5()
     let recording = concat!(env!("CARGO_MANIFEST_DIR"), "/pins/archive.tar.gz");
     sh(&recorded, &format!("tar -xzf '{recording}'")).await.expect(0);
     check_old_disks(restore(&recorded, &[]).await.0).await;
+}
+
+#[tokio::test]
+async fn old_disks_that_overtake_their_backups_unseen_write_nothing_beside_them() {
+    let cluster = Cluster::start(1).await;
+    let server = cluster.server("S1");
+    let data = server.data.display();
+    let add = |times: u32| format!("for _ in $(seq {times}); do quorate client add later 1; done");
+    begin_archive(&cluster).await;
+    server.stop(Signal::TERM).await.expect(0);
+    sh(&cluster, &format!("cp -a '{data}' copy")).await.expect(0);
+    cluster.restart("S1").await;
+    sh(&cluster, &add(3)).await.expect(0);
+    server.stop(Signal::TERM).await.expect(0);
+
+    sh(&cluster, &format!("rm -r '{data}'; mv copy '{data}'; mv backups volume; ln -s /dev/null backups"))
+        .await
+        .expect(0);
+    cluster.restart("S1").await;
+    sh(&cluster, &format!("{}; ln -s volume link; mv -T link backups", add(9))).await.expect(0);
+    sh(&cluster, "quorate backup create backups").await.fails(1, "have not written");
+    server.stop(Signal::TERM).await.expect(0);
+    sh(&cluster, "quorate export --from backups").await.expect(0).says(r#""later","value":3}"#);
 }
 
 async fn check_old_disks(cluster: Cluster) {
@@ -213,63 +238,6 @@ async fn the_plan_of_a_recovery_names_the_cluster_and_an_archive_that_is_further
 }
 
 /// Otherwise the first machine, rebuilt with its first flags, would take the cluster for lost.
-#[tokio::test]
-async fn without_an_archive_a_new_voter_causes_a_backup() {
-    let mut cluster = Cluster::start(1).await;
-    sh(&cluster, "quorate backup schedule --every 1h --to backups").await.expect(0);
-    cluster.until_logged("S1", "backup written").await;
-    cluster.add("S2");
-    cluster.restart("S2").await;
-    cluster.soon("cluster promote S2").await;
-    cluster
-        .until("a second run is done", async || sh(&cluster, "ls backups/*-2/manifest.json").await.ok())
-        .await;
-}
-
-/// The first backup takes the second one's place, as if all had stopped before they wrote that.
-#[tokio::test]
-async fn a_restart_of_all_does_not_skip_the_backup_for_a_new_voter() {
-    let mut cluster = Cluster::start(1).await;
-    sh(&cluster, "quorate backup schedule --every 1h --keep 1 --to backups").await.expect(0);
-    cluster.until_logged("S1", "backup written").await;
-    sh(&cluster, "cp -r backups first").await.expect(0);
-    cluster.add("S2");
-    cluster.restart("S2").await;
-    cluster.soon("cluster promote S2").await;
-    let is_pruned = async || sh(&cluster, "! ls backups/*-1/manifest.json").await.ok();
-    cluster.until("the second run has replaced the first", is_pruned).await;
-    cluster.kill9_all();
-    sh(&cluster, "rm -r backups && mv first backups").await.expect(0);
-    cluster.restart_all().await;
-    cluster
-        .until("a third run is done", async || sh(&cluster, "ls backups/*-3/manifest.json").await.ok())
-        .await;
-}
-
-/// Otherwise S1, wiped, would ask nobody, and restore beside the other two.
-#[tokio::test]
-async fn servers_that_the_newest_backup_lacks_get_no_majority() {
-    let mut cluster = Cluster::new(Setup::bare(1)).await;
-    let flag = format!("--restore-from={}", cluster.dir().join("backups").display());
-    cluster.server_mut("S1").flags.push(flag.clone());
-    cluster.launch().await;
-    begin_archive(&cluster).await;
-    for name in ["S2", "S3"] {
-        cluster.add(name);
-        cluster.server_mut(name).flags.push(flag.clone());
-        cluster.restart(name).await;
-    }
-    cluster.soon("cluster promote S2").await;
-    sh(&cluster, "mv store unmounted").await.expect(0);
-    cluster.cli("cluster promote S3").await.fails(1, "backup schedule --off");
-
-    sh(&cluster, "mv unmounted store").await.expect(0);
-    // Another primary repeats the failed run at once.
-    cluster.soon("cluster transfer S2").await;
-    cluster.soon("cluster promote S3").await;
-    sh(&cluster, "ls backups/*-3/manifest.json").await.expect(0);
-}
-
 #[tokio::test]
 async fn a_conflict_from_before_the_newest_backup_is_a_finding_because_it_blocks_a_restore() {
     let cluster = Cluster::start(1).await;

@@ -322,6 +322,7 @@ async fn a_node_with_only_itself_in_its_peers_does_not_restore_beside_a_live_mem
     rebuilt.cluster.kill9_all();
     let volume = format!("{}-volume", production.backups);
     fs::rename(&production.backups, &volume).unwrap();
+    fs::write(&production.backups, "no directory").unwrap();
     rebuilt.start(&["--restore-from", &volume, "--replaces", &word]);
     until_waits(rebuilt.node(), &production.node().peer.address()).await;
     production.cluster.kill9_all();

@@ -290,7 +290,10 @@ async fn peers_wait_until_a_person_has_removed_the_damage_from_the_destination()
     lost.run(&["backup", "schedule", "--every", "1h", "--to", &to, "--continuous"]).await.expect(0);
     until_archived(&lost, 0).await;
     let parts = || {
-        let archive = entries(&destination).pop().expect("an archive");
+        let archive = entries(&destination)
+            .into_iter()
+            .rfind(|it| it.to_string_lossy().contains("/archive-"))
+            .expect("an archive");
         let files = entries(&archive).into_iter().flat_map(|day| entries(&day));
         Vec::from_iter(files.filter(|file| file.extension().is_some_and(|it| it == "zst")))
     };

@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use super::Party;
+use super::{Party, Tenure};
 
 /// The most names in a list of challengers. A further one replaces the oldest.
 const MAX_NAMES: usize = 128;
@@ -34,6 +34,8 @@ pub struct Epoch {
     pub challengers: Vec<String>,
     /// The names of those whose challenge has failed.
     pub refused: Vec<String>,
+    /// The owner's last primary that has written here; absent before cluster version 6.
+    pub writer: Option<Tenure>,
     /// Its creator's wall clock, in milliseconds since 1970. It only times the next renewal.
     pub time_ms: u64,
 }
@@ -63,7 +65,14 @@ impl Epoch {
 
     /// What this epoch says, for a folder that has lost it, and whose last object has this `number`.
     pub fn assumed_at(&self, number: u64) -> Self {
-        Self { number, settled: number, kind: Kind::Assumed, challengers: Vec::new(), ..self.clone() }
+        Self {
+            number,
+            settled: number,
+            kind: Kind::Assumed,
+            challengers: Vec::new(),
+            writer: None,
+            ..self.clone()
+        }
     }
 
     /// Whether the cluster must not serve.
@@ -84,6 +93,11 @@ impl Epoch {
     /// The epoch with which the owner leaves for the location `to`.
     pub fn moved(&self, owner: &Party, to: String) -> Self {
         Self { kind: Kind::Moved(to), ..self.alive(owner) }
+    }
+
+    /// The epoch that a primary of the owner takes before its first upload.
+    pub fn written_by(&self, owner: &Party, writer: Tenure) -> Self {
+        Self { writer: Some(writer), ..self.alive(owner) }
     }
 
     pub(super) fn alive(&self, owner: &Party) -> Self {
@@ -113,7 +127,7 @@ impl Epoch {
         next.former.retain(|former| *former != by.cluster);
         next.former.extend(self.can_answer.then(|| self.owner.clone()));
         next.refused.retain(|name| !by.names.contains(name));
-        Self { challengers: by.names.clone(), asks: by.asks, has_folder: by.has_folder, ..next }
+        Self { challengers: by.names.clone(), asks: by.asks, has_folder: by.has_folder, writer: None, ..next }
     }
 
     /// Ends any open challenge, in favour of `winner`.

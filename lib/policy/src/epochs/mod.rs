@@ -11,10 +11,12 @@ mod epoch;
 mod model;
 #[cfg(test)]
 mod tests;
+mod writer;
 
 use std::time::Duration;
 
 pub use self::epoch::{Epoch, Kind, Word};
+pub use self::writer::{History, Tenure};
 
 /// The time between two looks of a server at its home.
 pub const POLL: Duration = Duration::from_secs(2);

@@ -247,7 +247,7 @@ impl Model for Epochs {
 #[test]
 #[expect(clippy::print_stdout, reason = "the number of states is a result")]
 fn all_rules_together_keep_the_invariants() {
-    let checker = Epochs { without: None }.checker().spawn_bfs().join();
+    let checker = Epochs { without: None }.checker().threads(2).spawn_bfs().join();
     println!("{} states", checker.unique_state_count());
     checker.assert_properties();
 }

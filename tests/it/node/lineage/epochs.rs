@@ -137,13 +137,13 @@ async fn a_second_site_waits_beside_idle_production_and_while_that_is_off(mode: 
     second.start(&["--restore-from", &second.uplink()]);
     let first_word = second.word().await;
     second.stop().await;
-    second.start(&["--replaces", &first_word]);
+    second.start(&["--restore-from", &second.uplink(), "--replaces", &first_word]);
     assert_ne!(second.word().await, first_word, "an answer voids a word");
 
     production.stop().await;
     let epochs = second.epochs();
     second.stop().await;
-    second.start(&["--replaces", &first_word]);
+    second.start(&["--restore-from", &second.uplink(), "--replaces", &first_word]);
     second.word().await;
     assert_eq!(second.epochs(), epochs, "it has challenged again");
     production.boot(&[]).await;
@@ -173,7 +173,7 @@ async fn a_boot_without_the_volumes_leaves_no_stale_successor(mode: &str) {
 
     site.swap_disk("volume", "mount point");
     if mode == "ask" {
-        site.start(&[]);
+        site.start(&["--restore-from", &site.uplink()]);
         until_waits(site.node(), &original).await;
     } else {
         site.refuses_to_start(&[]).await.complains(&[&original]);
@@ -209,7 +209,7 @@ async fn of_two_empty_sites_one_restores(mode: &str) {
     if mode == "ask" {
         let word = far.word().await;
         far.stop().await;
-        far.start(&["--replaces", &word]);
+        far.start(&["--restore-from", &near.uplink(), "--replaces", &word]);
     }
     far.cluster.until_logged("S1", "cluster challenged").await;
     near.restore(&near.uplink(), mode).await;
