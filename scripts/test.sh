@@ -32,6 +32,8 @@ WIDTH=([processes]=$((cores * 2)) [units]=$cores [others]=$cores)
 readonly ALL_TESTS=(build --tests --example guard --example next_version)
 
 queue_rest() {
+    # These mostly wait for the end of a challenge.
+    tests others it::node::lineage::
     tests processes it:: linked::
     repeat_with QUORATE_TEST_TLS=1 processes it::kills:: cluster::{partitions,members,removals,forgeries}::
     tests processes storage:: quorate_{server,client}::

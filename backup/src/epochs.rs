@@ -54,7 +54,8 @@ impl Epochs {
         .await
     }
 
-    /// Like [`Self::last`], if `known` was the last epoch a moment ago. In S3, this needs no listing.
+    /// Like [`Self::last`], if `known` was the last epoch a moment ago. In S3, this needs no listing, and
+    /// it may stop early at a new challenge.
     ///
     /// # Errors
     /// As [`Self::last`].
@@ -67,6 +68,10 @@ impl Epochs {
             let mut last = known.clone();
             while let Some(next) = self.get(last.number + 1).await? {
                 last = next;
+                // The answer is urgent, and its create finds a later epoch anyway.
+                if last.kind == Kind::Challenge {
+                    break;
+                }
             }
             Ok(last)
         })

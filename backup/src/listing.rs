@@ -88,11 +88,15 @@ impl Location {
     }
 
     /// Returns the id of a cluster whose record replaces this one, unless this one has written since. That is
-    /// the only trace of a restore if one of the two has created no epoch.
+    /// the only trace of a restore if one of the two has created no epoch. The `former` owners do not count.
     ///
     /// # Errors
     /// If a transient error may hide such a record. A damaged or forbidden one does not count.
-    pub async fn recorded_successor(&self, cluster_id: &str) -> Result<Option<String>, BackupError> {
+    pub async fn recorded_successor(
+        &self,
+        cluster_id: &str,
+        former: &[String],
+    ) -> Result<Option<String>, BackupError> {
         for folder in self.folders_with(|name| name.strip_prefix(PREFIX).is_some_and(is_short_id)).await? {
             let record = match self.takeover(folder.trim_start_matches(PREFIX)).await {
                 Err(error) if error.is_transient() => return Err(error),
@@ -100,6 +104,7 @@ impl Location {
             };
             if let Some(Takeover { successor, replaces, .. }) = record
                 && replaces.cluster_id == cluster_id
+                && !former.contains(&successor.cluster_id)
                 && self.objects_of(cluster_id).await?.end().revision <= replaces.revision
             {
                 return Ok(Some(successor.cluster_id));
@@ -143,8 +148,11 @@ impl Location {
                     read => read?,
                 };
             } else if let Some(root) = cluster_after(epochs::PREFIX) {
-                let last = Epochs::new(self, root).last(&Epoch::default()).await?;
-                listing.epochs.extend(Some(last).filter(|last| last.kind != Kind::Assumed));
+                match Epochs::new(self, root).last(&Epoch::default()).await {
+                    Err(error) if error.is_transient() => return Err(error),
+                    // Without the epoch, the lines must form a chain.
+                    last => listing.epochs.extend(last.ok().filter(|last| last.kind != Kind::Assumed)),
+                }
             } else if let Some(id) = cluster_after(archive::PREFIX) {
                 let line = listing.line_mut(id);
                 let archive = Archive::new(self, line.cluster_id());

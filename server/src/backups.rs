@@ -8,6 +8,7 @@ mod conflict;
 mod home;
 mod known;
 mod lineage;
+mod moves;
 mod prune;
 mod source;
 mod verdict;
@@ -318,8 +319,9 @@ impl Backups {
         tracing::info!(run = number, to = schedule.to, "backup started");
         self.check_holds(Some(number)).await?;
         let destination = self.open(&schedule.to).await?;
-        self.claim(&destination).await?;
+        self.check_claim(&destination).await?;
         let backing_up = async {
+            limited(STEP_LIMIT, &destination, self.own(&destination)).await??;
             // Otherwise, each retry for a broken destination would cost a snapshot.
             limited(STEP_LIMIT, &destination, destination.probe(rand::random())).await?.map_err(failed)?;
             let backup = self.write(&destination, Some(number)).await?;

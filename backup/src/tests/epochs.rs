@@ -114,7 +114,8 @@ async fn an_epoch_creates_no_location_and_damage_is_an_error() {
     }
     assert_eq!(epochs.last(&Epoch::default()).await.unwrap().number, 1);
     fs::copy(file("1"), file("2")).unwrap();
-    assert!(matches!(to.listing(Depth::All).await, Err(BackupError::Epoch(_))));
+    assert!(matches!(epochs.last(&Epoch::default()).await, Err(BackupError::Epoch(_))));
+    assert_eq!(newest(&to).await, Some(5), "the backups stay readable");
 }
 
 #[tokio::test]
@@ -146,7 +147,7 @@ async fn the_backup_of_a_manual_restore_counts_only_until_the_owner_goes_on() {
 #[tokio::test]
 async fn a_record_counts_until_the_original_writes_and_a_failed_read_does_not_hide_it() {
     let (_dir, to) = destination();
-    let successor = async || to.recorded_successor(&id('a')).await.ok();
+    let successor = async || to.recorded_successor(&id('a'), &[]).await.ok();
     back_up(&to, 'a', 5, 1).await;
     // A directory in a file's place fails even for root.
     let other = format!("{to}/lineage-cccccccccccc/takeover.json");
@@ -162,6 +163,6 @@ async fn a_record_counts_until_the_original_writes_and_a_failed_read_does_not_hi
 
 #[test]
 fn the_fields_of_an_epoch_never_change() {
-    let json = r#"{"number":3,"kind":{"moved":"/new"},"owner":"b","can_answer":true,"has_folder":true,"asks":true,"former":["a"],"settled":3,"challengers":[],"refused":["n"],"writer":{"token":7,"begun":8},"time_ms":9}"#;
+    let json = r#"{"number":3,"kind":"left","owner":"b","can_answer":true,"has_folder":true,"asks":true,"former":["a"],"settled":3,"challengers":[],"refused":["n"],"writer":{"token":7,"begun":8},"time_ms":9}"#;
     assert_eq!(serde_json::to_string(&serde_json::from_str::<Epoch>(json).unwrap()).unwrap(), json);
 }

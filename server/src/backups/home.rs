@@ -10,7 +10,6 @@ use std::sync::Arc;
 
 use quorate_backup::{Epochs, Location};
 use quorate_cluster::node::ReadLevel;
-use quorate_machine::provenance::Role;
 use quorate_policy::epochs::{
     Epoch, Kind, LONG_WAIT, Mandate, POLL, Party, SHORT_WAIT, Server, Step, Stopwatch, decide,
 };
@@ -108,24 +107,31 @@ impl Backups {
         )))
     }
 
-    /// The id of the original, if peers have restored this cluster, and neither an epoch nor a person has
+    /// The id of the original, if this cluster was restored, and neither an epoch nor a person has
     /// confirmed the loss.
     pub(crate) fn unconfirmed_restore(&self) -> Result<Option<String>, ErrorResponse> {
         let provenance = self.provenance()?;
-        let lacks_epoch = provenance.fork.as_ref().is_some_and(|fork| fork.role == Role::Successor)
-            && !provenance.is_confirmed()
+        // A manual restore with a destination of its own is no rival.
+        let owns_all = |known: &Known| {
+            known.is_owner()
+                && (provenance.manual_fork.is_some() || known.leaving.iter().all(|home| home.was_owner))
+        };
+        let lacks_epoch = !provenance.is_confirmed()
             && self.may_write()
             && self.home_text()?.is_some()
-            && !self.known.borrow().as_ref().is_some_and(Known::is_owner);
+            && !self.known.borrow().as_ref().is_some_and(owns_all);
         Ok(provenance.unconfirmed().or(provenance.replaceable().filter(|_| lacks_epoch)).map(str::to_owned))
     }
 
     fn home_text(&self) -> Result<Option<String>, ErrorResponse> {
-        // Until then, the schedule may be an old one.
+        // Until then, the schedule may be an old one. A server that joins does not even know its cluster's root.
+        let known = self.known.borrow().as_ref().map(|known| known.home.clone());
         if !self.node.ready()
-            && let Some(known) = &*self.known.borrow()
+            && (known.is_some()
+                || !self.node.is_voter()
+                || self.pipeline.look(|reader| Ok(reader.revision()))? == 0)
         {
-            return Ok(Some(known.home.clone()));
+            return Ok(known);
         }
         let home = self.schedule()?.map(|schedule| schedule.to).or_else(|| self.restore_from.clone());
         // A witness need not have access to the destination.
@@ -154,7 +160,11 @@ impl Backups {
         let reading = async {
             match listed {
                 Some(_) => epochs.last_since(&known.epoch).await,
-                None => with_record(epochs, epochs.last(&known.epoch).await?, &known.cluster_id).await,
+                None => match epochs.last(&known.epoch).await? {
+                    // Peers of release 0.5.0 make no challenge, so their record must not stop a running owner.
+                    last if last.owner == known.cluster_id && last.can_answer => Ok(last),
+                    last => with_record(epochs, last, &known.cluster_id).await,
+                },
             }
         };
         known.epoch = limited(STEP_LIMIT, epochs.location(), reading).await?.map_err(failed)?;
@@ -168,37 +178,8 @@ impl Backups {
         Ok(Some(known))
     }
 
-    /// Tries once to name the new home in the old one, for peers that restore from there.
-    async fn move_home(&self, earlier: Option<Known>, to: String) -> Result<Known, ErrorResponse> {
-        let cluster_id = self.node.cluster_id().to_owned();
-        let mut epoch = Epoch::assumed(&cluster_id);
-        if let Some(old) = earlier.filter(Known::is_owner) {
-            let leaving = async {
-                let epochs = Epochs::new(&self.open(&old.home).await?, &old.root);
-                let last = epochs.last(&old.epoch).await.map_err(failed)?;
-                self.remember(Some(Known { epoch: last.clone(), ..old.clone() })).await?;
-                if last.owner == cluster_id && !matches!(last.kind, Kind::Moved(_) | Kind::Assumed) {
-                    self.node.read_point(ReadLevel::Linearizable, deadline()).await?;
-                    epochs.create(&last.moved(&self.party(false)?, to.clone())).await.map_err(failed)?;
-                }
-                Ok::<_, ErrorResponse>(())
-            };
-            if let Err(problem) = leaving.await {
-                tracing::warn!(
-                    error = problem.detail(),
-                    "cannot name the new backup location in the old one"
-                );
-            }
-            epoch = old.epoch.assumed_at(0);
-        }
-        let known =
-            Known { root: self.provenance()?.root(&cluster_id).to_owned(), cluster_id, home: to, epoch };
-        self.remember(Some(known.clone())).await?;
-        Ok(known)
-    }
-
     /// Stores what this server has read. Stops it, and fails, from the first epoch that has replaced its cluster.
-    async fn remember(&self, new: Option<Known>) -> Result<(), ErrorResponse> {
+    pub(super) async fn remember(&self, new: Option<Known>) -> Result<(), ErrorResponse> {
         let state = self.node.state();
         let old = self.known.borrow().clone();
         if old != new && !old.as_ref().is_some_and(Known::is_replaced) {

@@ -18,6 +18,17 @@ pub(super) struct Known {
     pub(super) root: String,
     pub(super) home: String,
     pub(super) epoch: Epoch,
+    /// The former homes in which the cluster has yet to say that it has left, the oldest first.
+    pub(super) leaving: Vec<FormerHome>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct FormerHome {
+    pub(super) location: String,
+    /// Otherwise the cluster's original may still answer there.
+    pub(super) was_owner: bool,
+    /// The cluster that has taken this one for lost there.
+    pub(super) rival: Option<String>,
 }
 
 impl Known {

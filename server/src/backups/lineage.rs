@@ -71,13 +71,18 @@ impl Backups {
 
     /// Prepares the destination of the schedule for writing.
     pub(super) async fn claim(&self, location: &Location) -> Result<(), ErrorResponse> {
-        let claiming = async {
+        self.check_claim(location).await?;
+        limited(STEP_LIMIT, location, self.own(location)).await?
+    }
+
+    /// The part of [`Self::claim`] that writes nothing, and so also works on a full disk.
+    pub(super) async fn check_claim(&self, location: &Location) -> Result<(), ErrorResponse> {
+        let checking = async {
             self.check_not_originals(location).await?;
             self.check_not_behind(location, Occasion::Schedule).await?;
-            self.due_takeover(location).await?;
-            self.own(location).await
+            self.due_takeover(location).await.map(drop)
         };
-        limited(STEP_LIMIT, location, claiming).await.flatten()
+        limited(STEP_LIMIT, location, checking).await.flatten()
     }
 
     /// Like [`Self::claim`], for a requested backup. That may be a rehearsal's, so it replaces writes

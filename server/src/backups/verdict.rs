@@ -63,8 +63,10 @@ impl Backups {
             sleep(POLL).await;
             let inputs =
                 self.pipeline.look(|reader| Ok((reader.settings()?.revision, reader.last_backup()?))).ok();
+            let inputs = inputs.map(|inputs| (inputs, self.former_homes()));
             if self.node.ready() && (inputs != checked || Instant::now() >= due) {
-                let verdict = self.check_within(PERIOD, &mut cache).await;
+                let (verdict, ()) =
+                    tokio::join!(self.check_within(PERIOD, &mut cache), self.leave_former_homes());
                 self.gap_after.send_replace(verdict.gap_after);
                 checked = inputs;
                 due = Instant::now() + PERIOD;
@@ -93,6 +95,9 @@ impl Backups {
     }
 
     async fn judge(&self, limit: Duration, cache: &mut ManifestCache) -> Result<Verdict, ErrorResponse> {
+        if let Some(error) = self.rival_in_former_home() {
+            return Ok(Verdict { has_rival: true, ..Verdict::failed(error) });
+        }
         let scheduled = self.schedule()?.map(|schedule| schedule.to);
         // A witness writes no backups, but as an empty peer it must read them.
         let from = self.restore_from.as_ref().or(scheduled.as_ref().filter(|_| !self.node.is_witness()));

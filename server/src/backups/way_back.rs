@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - An unreadable home stops no server that has not read of its successor.
-//! - One that has read of it starts only when a later epoch has replaced that successor.
+//! - One that has read of it in an epoch starts only when a later epoch has replaced that successor.
 
 use std::path::Path;
 use std::time::Duration;
@@ -10,7 +10,9 @@ use std::time::Duration;
 use quorate_backup::{BackupError, Credentials, Epochs, Location};
 use quorate_cluster::clock::{Clock as _, SystemClock};
 use quorate_cluster::node::Consent;
-use quorate_policy::epochs::{Epoch, Mandate, POLL, Party, SHORT_WAIT, Step, Stopwatch, decide};
+use quorate_policy::epochs::{
+    Epoch, Kind, Mandate, POLL, Party, SHORT_WAIT, Server, Step, Stopwatch, decide,
+};
 use quorate_storage::fence::Fence;
 use quorate_storage::fs::FileSystem;
 use quorate_storage::identity::Identity;
@@ -57,15 +59,22 @@ pub(crate) async fn check_not_replaced(
 async fn look(known: &mut Known, consent: &Consent, credentials: &Credentials) -> Result<(), BackupError> {
     let epochs = Epochs::new(&Location::open(&known.home, credentials)?, &known.root);
     if !known.is_replaced() {
-        let reading =
-            async { with_record(&epochs, epochs.last(&known.epoch).await?, &known.cluster_id).await };
-        known.epoch =
-            timeout(START_LIMIT, reading).await.map_err(|_| epochs.location().timed_out(START_LIMIT))??;
+        let reading = async {
+            known.epoch = epochs.last(&known.epoch).await?;
+            known.epoch = with_record(&epochs, known.epoch.clone(), &known.cluster_id).await?;
+            Ok::<_, BackupError>(())
+        };
+        timeout(START_LIMIT, reading).await.map_err(|_| epochs.location().timed_out(START_LIMIT))??;
     }
     let mut open = Stopwatch::default();
     while known.is_replaced() {
         let waited = open.waited(SHORT_WAIT, Instant::now());
         let found = epochs.last(&known.epoch).await?;
+        if known.epoch.kind == Kind::Assumed
+            && (found.kind == Kind::Assumed || found.owner == known.cluster_id)
+        {
+            return review_record(&epochs, known, consent).await;
+        }
         // A mount point without its volume, or an old copy of the location, knows nothing of the successor.
         let is_current = found.number >= known.epoch.number
             && (found.owner == known.epoch.owner || found.has_replaced(&known.epoch.owner));
@@ -74,18 +83,10 @@ async fn look(known: &mut Known, consent: &Consent, credentials: &Credentials) -
         }
         known.epoch =
             if found.owner == known.cluster_id { found } else { replacing(found, &known.cluster_id) };
+        let is_moved = are_folders_moved(epochs.location(), known).await?;
         let party = Party {
-            cluster: known.cluster_id.clone(),
-            names: vec![known.cluster_id.clone()],
-            mandate: if are_folders_moved(epochs.location(), known).await? {
-                Mandate::Person
-            } else {
-                Mandate::None
-            },
-            word: consent.word.clone(),
-            asks: consent.asks,
-            time_ms: SystemClock.wall(),
-            ..Party::default()
+            mandate: if is_moved { Mandate::Person } else { Mandate::None },
+            ..party(known, consent)
         };
         match decide(&known.epoch, &party, waited) {
             Step::Create(next) => {
@@ -102,6 +103,34 @@ async fn look(known: &mut Known, consent: &Consent, credentials: &Credentials) -
     Ok(())
 }
 
+fn party(known: &Known, consent: &Consent) -> Party {
+    Party {
+        cluster: known.cluster_id.clone(),
+        names: vec![known.cluster_id.clone()],
+        word: consent.word.clone(),
+        asks: consent.asks,
+        time_ms: SystemClock.wall(),
+        ..Party::default()
+    }
+}
+
+/// Only a record has stopped this server. It starts if that is gone, or if its cluster has written since.
+async fn review_record(epochs: &Epochs, known: &mut Known, consent: &Consent) -> Result<(), BackupError> {
+    let id = &known.cluster_id;
+    if epochs.location().folders_of(id).await?.is_empty() {
+        return Err(BackupError::Outdated(known.home.clone()));
+    }
+    known.epoch = with_record(epochs, epochs.last(&Epoch::assumed(id)).await?, id).await?;
+    // Such a successor cannot answer, so a word needs no challenge.
+    let mut theirs = known.epoch.clone();
+    theirs.former.retain(|former| former != id);
+    let party = Party { server: Some(Server::default()), ..party(known, consent) };
+    if let (true, Step::Create(next)) = (known.is_replaced(), decide(&theirs, &party, None)) {
+        known.epoch = with_record(epochs, epochs.create(&next).await?, id).await?;
+    }
+    Ok(())
+}
+
 /// Whether a person has moved the successor's folders away, and has left those of this cluster.
 async fn are_folders_moved(home: &Location, known: &Known) -> Result<bool, BackupError> {
     Ok(known.epoch.has_folder
@@ -109,21 +138,22 @@ async fn are_folders_moved(home: &Location, known: &Known) -> Result<bool, Backu
         && !home.folders_of(&known.cluster_id).await?.is_empty())
 }
 
-/// Adds what a successor's record says, if the epochs do not name the cluster. Release 0.5.0 creates none.
+/// Adds what a successor's record says. Release 0.5.0 neither creates an epoch nor is named in one.
 pub(super) async fn with_record(
     epochs: &Epochs,
     last: Epoch,
     cluster_id: &str,
 ) -> Result<Epoch, BackupError> {
-    if last.has_replaced(cluster_id) || last.owner == cluster_id && last.can_answer && last.number > 0 {
+    if last.has_replaced(cluster_id) {
         return Ok(last);
     }
-    Ok(match epochs.location().recorded_successor(cluster_id).await? {
+    Ok(match epochs.location().recorded_successor(cluster_id, &last.former).await? {
         Some(_) if last.owner != cluster_id => replacing(last, cluster_id),
-        Some(owner) if last.number == 0 && !last.has_replaced(&owner) => {
-            replacing(Epoch { owner, can_answer: true, has_folder: true, ..last }, cluster_id)
-        }
-        _ => last,
+        Some(owner) => replacing(
+            Epoch { owner, can_answer: true, has_folder: true, ..last.assumed_at(last.number) },
+            cluster_id,
+        ),
+        None => last,
     })
 }
 

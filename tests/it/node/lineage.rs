@@ -142,6 +142,9 @@ async fn a_restore_under_another_ca_writes_to_the_backups_only_after_a_confirmat
     let production = Site::production().await;
     let original = production.id().await;
     let staging = Site::new().await;
+    staging.start(&["--restore-from", &production.backups, "--restore-mode", "ask"]);
+    assert!(staging.word().await.starts_with(&original));
+    staging.cluster.kill9_all();
     staging.boot(&["--restore-from", &production.backups]).await;
     staging.set(1).await;
     assert!(staging.has_token().await && staging.finds("unconfirmed_restore").await);
@@ -341,6 +344,10 @@ async fn the_old_machine_does_not_restore_beside_a_cluster_that_has_moved_away_f
         cli::command("cp").arg("-aT").args([&old.node().data, &new.node().data]).status().unwrap().success()
     );
     old.cluster.wipe("S1");
+    let volume = old.cluster.dir().join("volume");
+    fs::rename(&old.backups, &volume)
+        .and_then(|()| fs::write(&old.backups, "an outage"))
+        .expect("a location");
     new.take_secret_of(&old);
     let address = new.node().peer.address();
     new.boot(&["--confirm-move", &address]).await;
@@ -351,8 +358,11 @@ async fn the_old_machine_does_not_restore_beside_a_cluster_that_has_moved_away_f
     new.node().stop(Signal::TERM).await.expect(0);
     new.boot(&[]).await;
 
+    fs::remove_file(&old.backups).and_then(|()| fs::rename(volume, &old.backups)).expect("a location");
+    // Any change of a setting makes the server try again.
+    new.run("cluster set stabilization 6s").await.expect(0);
     old.start(&["--restore-from", &old.backups]);
-    until_waits(old.node(), "has answered").await;
+    until_waits(old.node(), "has changed its backup destination").await;
     // The setting has no effect, and stays accepted.
     new.run("cluster set call-former-peers off").await.expect(0);
 }

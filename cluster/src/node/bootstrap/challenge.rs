@@ -14,8 +14,6 @@ use crate::message::bootstrap::InitialMember;
 
 pub(super) const IF_IT_LIVES: &str =
     "To join it, list its members in --peers. For a separate cluster, use --clone-from";
-/// How many moves of the original's home the peers follow.
-const MAX_MOVES: usize = 8;
 
 /// What one round leaves for the next.
 pub(super) struct Challenge {
@@ -144,10 +142,22 @@ impl Bootstrap {
         Err(Delay::Time(evidence.err().unwrap_or_else(waiting)))
     }
 
+    /// A restore under another CA challenges nobody. With `--restore-mode ask`, it still waits for a person.
+    pub(super) fn question_for_copy(&self, backups: &dyn Backups, target: &Target) -> Option<String> {
+        let Consent { asks, word } = backups.consent();
+        let last = Epoch::assumed(&target.end.cluster_id);
+        let party = Party { asks, time_ms: self.options.clock.wall(), ..Party::default() };
+        (asks && word != Some(last.word())).then(|| self.question(&last, &party, target))
+    }
+
     /// Anybody who reaches the node can read this, so it names no location.
     fn question(&self, last: &Epoch, party: &Party, target: &Target) -> String {
         let was_answered = party.names.iter().any(|name| last.refused.contains(name));
         let cause = match was_answered || !(party.asks || last.asks) {
+            _ if last.kind == Kind::Left => format!(
+                "cluster {} has changed its backup destination, and may still run. Give --restore-from the new one",
+                last.owner
+            ),
             true => format!("cluster {} has answered in its backup location. {IF_IT_LIVES}", last.owner),
             false => {
                 format!("with --restore-mode ask, only a person can declare cluster {} lost", last.owner)
@@ -188,13 +198,5 @@ async fn find_home(
     {
         (home, last) = (to, there);
     }
-    let mut home = home.clone();
-    for _ in 0..MAX_MOVES {
-        let Kind::Moved(to) = &last.kind else { break };
-        match backups.last_epoch(to, &original.root, &assumed).await {
-            Ok(there) if there.kind != Kind::Assumed => (home, last) = (to.clone(), there),
-            _ => break,
-        }
-    }
-    Ok((home, last))
+    Ok((home.clone(), last))
 }

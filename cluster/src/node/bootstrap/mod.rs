@@ -248,6 +248,11 @@ impl Bootstrap {
             }
         };
         let mut fork = self.fork(&target, &seen.state)?;
+        if let Some(question) =
+            self.question_for_copy(&**backups, &target).filter(|_| fork.role == Role::Unconfirmed)
+        {
+            return Err(own.question.insert(question).clone());
+        }
         let mut victory = None;
         if fork.role == Role::Successor {
             // The challenge opens at once, so that both waits run together.

@@ -24,7 +24,7 @@ pub struct Epoch {
     pub can_answer: bool,
     /// Whether the owner has had a folder here. Only then does the lack of one show a person's act.
     pub has_folder: bool,
-    /// Whether the owner has `--restore-mode ask`.
+    /// Whether the owner has `--restore-mode ask`, or has left.
     pub asks: bool,
     /// The ids of the replaced clusters, the most recent owner last.
     pub former: Vec<String>,
@@ -49,8 +49,8 @@ pub enum Kind {
     Assumed,
     /// The owner has a quorum.
     Alive,
-    /// The owner has a quorum, and answers in this other location from now on.
-    Moved(String),
+    /// The owner has another home from now on, and answers here no more.
+    Left,
     /// Somebody takes the owner for lost.
     Challenge,
     /// The location has a new owner.
@@ -90,9 +90,9 @@ impl Epoch {
         word.cluster == self.owner && (self.settled..=self.number).contains(&word.epoch)
     }
 
-    /// The epoch with which the owner leaves for the location `to`.
-    pub fn moved(&self, owner: &Party, to: String) -> Self {
-        Self { kind: Kind::Moved(to), ..self.alive(owner) }
+    /// The epoch with which the owner leaves. Its silence here then proves nothing, so only a word replaces it.
+    pub fn left(&self, owner: &Party) -> Self {
+        Self { kind: Kind::Left, asks: true, has_folder: false, writer: None, ..self.alive(owner) }
     }
 
     /// The epoch that a primary of the owner takes before its first upload.

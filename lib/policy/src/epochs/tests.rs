@@ -52,6 +52,17 @@ fn peers_that_crash_after_their_victory_challenge_again_with_the_same_word() {
 }
 
 #[test]
+fn a_home_that_the_owner_has_left_needs_a_word_until_it_returns() {
+    let owner = server("x", true);
+    let left = next(&Epoch::assumed("x"), &owner).left(&owner);
+    let challenged = next(&left, &Party { word: Some(left.word()), ..peers("y") });
+    for last in [&left, &challenged] {
+        assert_eq!(decide(last, &peers("z"), None), Step::Ask(left.word()));
+    }
+    assert_eq!(next(&next(&left, &owner), &peers("z")).kind, Kind::Challenge);
+}
+
+#[test]
 fn an_epoch_stays_small_however_many_sites_are_answered() {
     let mut last = next(&Epoch::assumed("x"), &server("x", true));
     for site in 0..300 {

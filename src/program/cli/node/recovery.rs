@@ -160,9 +160,9 @@ impl Recovery {
         let replaced = replace(data, found, &survivor, Some(secret), registry).await?;
         if let Some((epochs, last)) = challenge
             && let Step::Create(next) = decide(&last, &self.party(&replaced.cluster_id), Some(last.settled))
-            && let Err(error) = epochs.create(&next).await
+            && !epochs.create(&next).await.is_ok_and(|created| created == next)
         {
-            tracing::warn!(%error, "epoch not created; the recovered cluster repeats its challenge");
+            tracing::warn!("epoch not created; the recovered cluster repeats its challenge");
         }
         tracing::warn!(
             cluster = replaced.cluster_id,
@@ -199,6 +199,11 @@ impl Recovery {
                 return Err(CliError::failed(format!(
                     "in {home}, cluster {} has replaced this one",
                     last.owner
+                )));
+            }
+            if last.kind == Kind::Left {
+                return Err(CliError::failed(format!(
+                    "the cluster has continued, with another destination than {home}"
                 )));
             }
             // A copy must leave the location of its original alone.

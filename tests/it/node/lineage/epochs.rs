@@ -189,12 +189,13 @@ async fn a_restore_from_a_mirror_stops_the_old_region_after_a_confirmation(mode:
     let old = site.hide_cluster().await;
     let original = old.id().await;
     site.restore(&mirror, mode).await;
+    site.schedule(&mirror).await.expect(0);
+    site.until_backed_up(&mirror).await;
     assert!(site.finds("unconfirmed_restore").await);
-    // Under `ask`, the word for the restore is that confirmation.
-    if mode == "auto" {
-        site.run(&format!("cluster set replaces {original}")).await.expect(0);
-    }
     site.connect();
+    // Under `ask`, the word for the restore is that confirmation. Any setting saves the wait for the next attempt.
+    let setting = if mode == "auto" { format!("replaces {original}") } else { "stabilization 6s".to_owned() };
+    site.run(&format!("cluster set {setting}")).await.expect(0);
     old.node().finish().await.expect(1);
     let is_confirmed = async || ensure(!site.finds("unconfirmed_restore").await, "it is unconfirmed");
     site.cluster.until("the successor owns its home", is_confirmed).await;
@@ -281,4 +282,25 @@ async fn all_peers_print_the_word_and_it_works_only_once() {
     for wrong in [["--replaces", &successor], ["--restore-mode", "yes"]] {
         cli::run(command(&site.cluster, "S1", &wrong)).await.expect(2);
     }
+}
+
+#[tokio::test]
+async fn a_restore_from_a_former_home_is_a_finding_and_stops_neither_production_nor_a_new_server() {
+    let twin = Site::archived("auto").await;
+    twin.cut_uplink();
+    let production = twin.hide_cluster().await;
+    production.schedule(&production.backups).await.expect(0);
+    production.until_backed_up(&production.backups).await;
+    twin.restore(&twin.backups, "auto").await;
+    twin.connect();
+    production.run("cluster set stabilization 1s").await.expect(0);
+    let reports = async || {
+        let report = production.node().admin("doctor").await.stdout;
+        ensure(report.contains("former destination"), report)
+    };
+    production.cluster.until("the doctor names the twin", reports).await;
+
+    let peers = addresses(&production.cluster, &["S1", "S2"]);
+    start(&production.cluster, &["S2"], &["--peers", &peers, "--restore-from", &twin.backups]);
+    production.cluster.server("S2").soon("health --ready").await;
 }

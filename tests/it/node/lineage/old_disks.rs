@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use quorate_harness::{Signal, cli, ensure};
 
-use super::Site;
-use crate::node::peers::{addresses, command, start};
+use super::{Site, word_in};
+use crate::node::peers::{addresses, command, entries, start};
 use crate::node::{ALL, until_settled};
 
 /// Leaves a file in the place of the location, and returns where the backups are now.
@@ -120,22 +120,49 @@ async fn an_old_disk_stops_for_a_successor_without_a_schedule() {
 
 /// Release 0.5.0 leaves only the record of the successor.
 #[tokio::test]
-async fn a_record_without_epochs_stops_old_disks_until_it_is_moved_away() {
+async fn a_record_without_epochs_stops_old_disks_until_a_person_overrules_it() {
+    tokio::join!(check_record_stops(true), check_record_stops(false));
+}
+
+async fn check_record_stops(was_upgraded: bool) {
     let site = Site::production().await;
     let old = site.cluster.dir().join("old");
     site.node().stop(Signal::TERM).await.expect(0);
-    fs::rename(&site.node().data, &old).unwrap();
+    fs::rename(&site.node().data, &old).expect("a directory");
+    let epochs = || entries(&site.folders("epochs-")[0]);
+    let kept = if was_upgraded { epochs() } else { Vec::new() };
     site.boot(&["--restore-from", &site.backups]).await;
     let successor = site.id().await;
     site.lose_disk().await;
-    fs::remove_dir_all(&site.folders("epochs-")[0]).unwrap();
-    fs::remove_file(old.join("node/epoch")).unwrap();
-    fs::rename(&old, &site.node().data).unwrap();
+    let unknown = epochs().into_iter().filter(|epoch| !kept.contains(epoch));
+    unknown
+        .chain((!was_upgraded).then(|| old.join("node/epoch")))
+        .try_for_each(fs::remove_file)
+        .expect("files");
+    fs::rename(&old, &site.node().data).expect("a directory");
 
     let peers = addresses(&site.cluster, &["S1"]);
-    cli::run(command(&site.cluster, "S1", &["--peers", &peers])).await.fails(1, &successor);
-    site.folders(&successor[..12]).iter().for_each(|folder| fs::remove_dir_all(folder).unwrap());
+    let refusal = cli::run(command(&site.cluster, "S1", &["--peers", &peers])).await.expect(1).text();
+    let word = word_in(&refusal).filter(|word| word.starts_with(&successor)).expect(&refusal);
+    if was_upgraded {
+        return site.boot(&["--replaces", &word]).await;
+    }
+    site.folders(&successor[..12]).iter().try_for_each(fs::remove_dir_all).expect("folders");
     site.boot(&[]).await;
+}
+
+#[tokio::test]
+async fn a_manual_restore_that_does_not_own_its_home_is_a_finding_until_it_is_confirmed() {
+    let site = Site::production().await;
+    let original = site.id().await;
+    site.lose_disk().await;
+    let mut restored = site.restore_by_hand().await;
+    restored.terminate("S1").await;
+    restored.server_mut("S1").flags.push(format!("--restore-from={}", site.backups));
+    restored.restart("S1").await;
+    restored.cli("doctor").await.says("unconfirmed_restore");
+    restored.soon(&format!("cluster set replaces {original}")).await;
+    restored.until_logged("S1", "lineage recorded").await;
 }
 
 #[tokio::test]
