@@ -25,9 +25,11 @@ pub struct Epochs {
 }
 
 impl Epochs {
-    /// `root` is the id of the first cluster of that family.
+    /// `root` is the id of the first cluster of that family. The folder has the end of that id, so that it stays
+    /// when a person moves the cluster's other folders away, which have its beginning.
     pub fn new(location: &Location, root: &str) -> Self {
-        Self { location: location.clone(), folder: location.child(&format!("{PREFIX}{}", short_id(root))) }
+        let end = root.get(root.len() - short_id(root).len()..).unwrap_or(root);
+        Self { location: location.clone(), folder: location.child(&format!("{PREFIX}{end}")) }
     }
 
     /// The location that contains the folder.

@@ -74,6 +74,16 @@ impl Listing {
             .ok_or_else(|| LineageError::Rivals(rivals.iter().map(|line| line.title()).collect()))
     }
 
+    /// Says which backups [`Self::lineage`] leaves out, although no epoch has replaced their cluster.
+    pub fn warning(&self) -> Option<String> {
+        let line = self.lines().find(|line| !self.is_beside_original(line) && self.is_rehearsal(line))?;
+        Some(format!(
+            "a restore ignores the backups of cluster {}, because its original has gone on. If that was a rehearsal, \
+             move its folders away. Otherwise stop the original, and name one of those backups",
+            line.title()
+        ))
+    }
+
     /// All lines, in no useful order.
     pub fn lines(&self) -> impl Iterator<Item = &Line> {
         self.lines.values()

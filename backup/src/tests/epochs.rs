@@ -142,6 +142,7 @@ async fn the_backup_of_a_manual_restore_counts_only_until_the_owner_goes_on() {
     assert_eq!(newest(&to).await, Some(101));
     back_up(&to, 'a', 9, 3).await;
     assert_eq!(newest(&to).await, Some(9));
+    assert!(to.listing(Depth::All).await.unwrap().warning().unwrap().contains("bbbb"));
 }
 
 #[tokio::test]

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::known::Known;
 use super::verdict::PERIOD;
-use super::way_back::{START_LIMIT, with_record};
+use super::way_back::{START_LIMIT, are_folders_moved, with_record};
 use super::{Backups, STEP_LIMIT, failed, limited, refused};
 use crate::pipeline::deadline;
 
@@ -33,6 +33,8 @@ pub(super) struct Home {
     challenge: Stopwatch<Instant>,
     /// Whether this server has written the cluster's record, or found that it needs none.
     has_folder: bool,
+    /// Whether a person has moved another owner's folders away. Disks of release 0.5.0 return like that.
+    is_vacated: bool,
 }
 
 impl Backups {
@@ -173,8 +175,12 @@ impl Backups {
             // The other cluster has left no epoch.
             known.epoch = Epoch::assumed(&known.cluster_id).assumed_at(known.epoch.number);
         }
-        home.listed = listed.or_else(|| Some(Instant::now()));
         self.remember(Some(known.clone())).await?;
+        if listed.is_none() || home.is_vacated {
+            let moved = limited(STEP_LIMIT, epochs.location(), are_folders_moved(epochs.location(), &known));
+            home.is_vacated = known.epoch.owner != known.cluster_id && moved.await?.map_err(failed)?;
+        }
+        home.listed = listed.or_else(|| Some(Instant::now()));
         Ok(Some(known))
     }
 
@@ -218,14 +224,18 @@ impl Backups {
     async fn take_step(&self, home: &mut Home) -> Result<Option<Step>, ErrorResponse> {
         let provenance = self.provenance()?;
         // After an outage of the home, the original may need long to reach it again.
-        let wait = if provenance.manual_fork.is_some() || provenance.is_confirmed() {
+        let wait = if provenance.manual_fork.is_some() || provenance.is_confirmed() || home.is_vacated {
             SHORT_WAIT
         } else {
             LONG_WAIT
         };
         let waited = home.challenge.waited(wait, Instant::now());
         let Some((known, epochs)) = self.look(home).await?.zip(home.epochs.clone()) else { return Ok(None) };
-        let step = decide(&known.epoch, &self.party(home.has_folder)?, waited);
+        let mut party = self.party(home.has_folder)?;
+        if home.is_vacated {
+            party.mandate = Mandate::Person;
+        }
+        let step = decide(&known.epoch, &party, waited);
         let Step::Create(next) = &step else {
             if step == Step::Wait {
                 home.challenge.note(&known.epoch, Instant::now());

@@ -6,7 +6,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use quorate_policy::epochs::Epoch;
+use quorate_policy::epochs::{Epoch, Kind};
 use quorate_storage::fence::NODE;
 use quorate_storage::files;
 use quorate_storage::fs::FileSystem;
@@ -27,8 +27,6 @@ pub(super) struct FormerHome {
     pub(super) location: String,
     /// Otherwise the cluster's original may still answer there.
     pub(super) was_owner: bool,
-    /// The cluster that has taken this one for lost there.
-    pub(super) rival: Option<String>,
 }
 
 impl Known {
@@ -69,10 +67,16 @@ impl Known {
 
     /// Says why a replaced server stops, and how to go on.
     pub(super) fn reason_to_stop(&self, data: &Path) -> String {
+        let first = match self.epoch.kind {
+            Kind::Left => {
+                "delete the data of that cluster, which has another backup location and would not stop"
+            }
+            _ => "stop that cluster",
+        };
         format!(
             "this server's cluster was restored as cluster {} in {}. Both would accept writes, so this server stops. \
              To join that cluster, move {} away; it may have writes that the backups lack. To return to these \
-             disks, stop that cluster, and start these servers with QUORATE_REPLACES={}",
+             disks, {first}, and start these servers with QUORATE_REPLACES={}",
             self.epoch.owner,
             self.home,
             data.display(),

@@ -2,6 +2,7 @@
 //!
 //! The cluster answers only in its present home. So it says in the old one that it has left, and peers that
 //! restore from there wait for a person. That can take long: an outage is the usual reason for a move.
+//! If the cluster is replaced there first, it stops.
 
 use quorate_backup::Epochs;
 use quorate_cluster::node::ReadLevel;
@@ -26,7 +27,7 @@ impl Backups {
                 epoch = Epoch { has_folder: false, ..old.epoch.assumed_at(0) };
             }
             leaving = old.leaving;
-            leaving.push(FormerHome { location: old.home, was_owner, rival: None });
+            leaving.push(FormerHome { location: old.home, was_owner });
             leaving.retain(|home| home.location != to);
             leaving.drain(..leaving.len().saturating_sub(MAX_FORMER_HOMES));
         }
@@ -38,17 +39,6 @@ impl Backups {
 
     pub(super) fn former_homes(&self) -> Vec<FormerHome> {
         self.known.borrow().as_ref().map(|known| known.leaving.clone()).unwrap_or_default()
-    }
-
-    /// Reports a cluster that was restored from a former home, before this one could say there that it had left.
-    pub(super) fn rival_in_former_home(&self) -> Option<String> {
-        self.former_homes().into_iter().find_map(|FormerHome { location, rival, .. }| {
-            Some(format!(
-                "cluster {} was restored from the former destination {location}, and may serve beside this one. Stop \
-                 it, and move its folders and the folder epochs-… away",
-                rival?
-            ))
-        })
     }
 
     /// Makes one attempt for each former home. It may be gone for good, so a failure is no warning.
@@ -66,7 +56,7 @@ impl Backups {
         let location = self.open(&former.location).await?;
         let epochs = Epochs::new(&location, provenance.root(&party.cluster));
         let mut last = epochs.last(&Epoch::assumed(&party.cluster)).await.map_err(failed)?;
-        if last.kind == Kind::Assumed && former.rival.is_none() {
+        if last.kind == Kind::Assumed {
             // This may be a mount point without its volume.
             return Ok(());
         }
@@ -90,9 +80,8 @@ impl Backups {
         let Some(mut known) = self.known.borrow().clone() else { return Ok(()) };
         if last.owner == party.cluster && (last.kind == Kind::Left || is_unused) {
             known.leaving.retain(|home| home != former);
-        } else if let Some(home) = known.leaving.iter_mut().find(|home| *home == former) {
-            // This cluster answers in its present home, so it does not stop.
-            home.rival = last.has_replaced(&party.cluster).then_some(last.owner);
+        } else if last.has_replaced(&party.cluster) {
+            known = Known { home: former.location.clone(), epoch: last, ..known };
         }
         self.remember(Some(known)).await
     }

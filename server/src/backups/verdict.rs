@@ -95,9 +95,6 @@ impl Backups {
     }
 
     async fn judge(&self, limit: Duration, cache: &mut ManifestCache) -> Result<Verdict, ErrorResponse> {
-        if let Some(error) = self.rival_in_former_home() {
-            return Ok(Verdict { has_rival: true, ..Verdict::failed(error) });
-        }
         let scheduled = self.schedule()?.map(|schedule| schedule.to);
         // A witness writes no backups, but as an empty peer it must read them.
         let from = self.restore_from.as_ref().or(scheduled.as_ref().filter(|_| !self.node.is_witness()));
@@ -148,12 +145,13 @@ impl Backups {
         let cleared = Some(location.to_string());
         let has_gap = own.is_some_and(|own| matches!(own.newest(), Err(LineageError::Gap(_))));
         let gap_after = (has_gap && is_destination && run.is_done).then_some(run.number);
+        let ignored = listing.warning();
         Ok(Verdict {
-            error,
+            has_rival: ignored.is_some(),
+            error: error.or(ignored),
             restorable_ms: Some(restorable.time_ms),
             cleared,
             gap_after,
-            ..Verdict::default()
         })
     }
 

@@ -132,7 +132,7 @@ async fn review_record(epochs: &Epochs, known: &mut Known, consent: &Consent) ->
 }
 
 /// Whether a person has moved the successor's folders away, and has left those of this cluster.
-async fn are_folders_moved(home: &Location, known: &Known) -> Result<bool, BackupError> {
+pub(super) async fn are_folders_moved(home: &Location, known: &Known) -> Result<bool, BackupError> {
     Ok(known.epoch.has_folder
         && home.folders_of(&known.epoch.owner).await?.is_empty()
         && !home.folders_of(&known.cluster_id).await?.is_empty())

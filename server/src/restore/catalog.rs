@@ -86,17 +86,22 @@ impl Catalog {
         let position = self.position(moment).await?;
         let history = self.history(&position.cluster_id)?;
         let mut state = history.state(position.revision, registry).await?;
+        state.notes.extend(self.warning());
         if let Moment::Time(time_ms) = moment {
             state.notes.extend(history.check_time(&state, time_ms, registry).await?);
         }
         Ok(state)
     }
 
+    fn warning(&self) -> Option<String> {
+        self.listing.warning().filter(|_| self.named.is_none()).map(|text| format!("warning: {text}"))
+    }
+
     /// The head of the lineage. Among unrelated clusters, the one with the newest backup, and a warning.
     fn line_to_verify(&self) -> Result<(&Line, Option<String>), BackupError> {
         let time = |line: &&Line| line.backups.last().map(|backup| backup.manifest().time_ms);
         match (self.listing.lineage(), self.listing.lines().max_by_key(time)) {
-            (Ok(lineage), _) => Ok((lineage.head, None)),
+            (Ok(lineage), _) => Ok((lineage.head, self.warning())),
             (Err(cause @ LineageError::Rivals(_)), Some(newest)) => {
                 Ok((newest, Some(format!("warning: a restore would fail: {}", self.location.explain(cause)))))
             }

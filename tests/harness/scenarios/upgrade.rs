@@ -172,7 +172,7 @@ impl Rollout {
         verify(load, &cluster).await;
         let revision = cluster.own_status("S1").await.expect("a status").server.revision;
         let is_backed_up = async || {
-            let backup = cluster.cli("backup verify backups --restorable --json").await.ok()?.json();
+            let backup = cluster.cli("backup verify backups --json").await.ok()?.json();
             ensure(backup["manifest"]["revision"].as_u64() >= revision, backup)
         };
         cluster.until("the schedule continues in the same location", is_backed_up).await;

@@ -224,6 +224,7 @@ async fn backups_of_other_clusters_do_not_keep_production_from_starting(mode: &s
     site.set(200).await;
     site.stop().await;
     site.is_restorable_with(200).await;
+    site.run("backup verify backups").await.expect(0).complains(&["ignores the backups"]);
 
     let unrelated = Cluster::start(1).await;
     unrelated.soon(&format!("backup schedule --every 1h --to {}", site.backups)).await;
@@ -285,22 +286,39 @@ async fn all_peers_print_the_word_and_it_works_only_once() {
 }
 
 #[tokio::test]
-async fn a_restore_from_a_former_home_is_a_finding_and_stops_neither_production_nor_a_new_server() {
+async fn a_cut_off_site_that_has_changed_its_destination_stops_when_it_reaches_the_old_one() {
     let twin = Site::archived("auto").await;
     twin.cut_uplink();
     let production = twin.hide_cluster().await;
     production.schedule(&production.backups).await.expect(0);
     production.until_backed_up(&production.backups).await;
     twin.restore(&twin.backups, "auto").await;
-    twin.connect();
-    production.run("cluster set stabilization 1s").await.expect(0);
-    let reports = async || {
-        let report = production.node().admin("doctor").await.stdout;
-        ensure(report.contains("former destination"), report)
-    };
-    production.cluster.until("the doctor names the twin", reports).await;
 
+    // A server that joins does not take its --restore-from for the home.
     let peers = addresses(&production.cluster, &["S1", "S2"]);
     start(&production.cluster, &["S2"], &["--peers", &peers, "--restore-from", &twin.backups]);
     production.cluster.server("S2").soon("health --ready").await;
+
+    twin.connect();
+    // Any setting saves the wait for the next attempt. The server may stop before it replies.
+    production.run("cluster set stabilization 6s --timeout 5s").await;
+    production.cluster.until_logged("S1", "restored as cluster").await;
+}
+
+#[tokio::test]
+async fn disks_that_never_created_an_epoch_also_return_when_the_folders_are_moved() {
+    let site = Site::archived("auto").await;
+    fs::remove_dir_all(&site.folders("epochs-")[0]).unwrap();
+    fs::remove_file(site.node().data.join("node/epoch")).unwrap();
+    site.swap_disk("volume", "mount point");
+    site.restore(&site.uplink(), "auto").await;
+    let successor = site.id().await;
+    site.stop().await;
+    site.folders(&successor[..12]).iter().try_for_each(fs::remove_dir_all).unwrap();
+    site.swap_disk("mount point", "volume");
+    site.boot(&[]).await;
+    site.cluster.until_logged("S1", "kind=Replaced").await;
+    site.stop().await;
+    site.swap_disk("volume", "mount point");
+    site.refuses_to_start(&[]).await;
 }

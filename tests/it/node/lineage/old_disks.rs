@@ -44,7 +44,7 @@ async fn an_old_disk_does_not_start_beside_its_successor() {
     let own = site.folders(&original[..12]);
     fs::rename(&site.backups, &volume).unwrap();
     fs::create_dir(&site.backups).unwrap();
-    for folder in own.iter().filter(|folder| !folder.to_string_lossy().contains("/epochs-")) {
+    for folder in &own {
         let mut copy = cli::command("cp");
         cli::blocking(copy.arg("-a").arg(volume.join(folder.file_name().unwrap())).arg(folder)).expect(0);
     }
