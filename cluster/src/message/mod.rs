@@ -178,7 +178,7 @@ pub enum Request {
     ClusterId,
     /// Asks how much memory the receiver may use. An older build rejects this as malformed.
     Memory,
-    /// A member tells an empty server at a former address of a voter that their cluster lives. An older build
+    /// A member of release 0.5.0 says at a voter's former address that its cluster lives. An older build
     /// rejects this as malformed.
     Alive {
         /// The id of the cluster.
