@@ -358,6 +358,8 @@ impl Transport {
 
     /// Makes one attempt of a long poll. If one poll finds that the server hangs, all leave it.
     async fn poll(&self, request: &Request<'_>, server: &Url, until: Instant) -> Attempt {
+        // A new client must learn of other servers before its first answer, which may never come.
+        self.follow_members();
         let mut hung = self.hung.subscribe();
         let hangs = async { while hung.changed().await.is_ok() && hung.borrow().as_ref() != Some(server) {} };
         let attempt = tokio::select! {

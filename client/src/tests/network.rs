@@ -199,6 +199,14 @@ async fn watches_and_polls_leave_a_hung_server_within_three_seconds() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_new_client_leaves_a_server_that_hangs_during_its_first_poll() {
+    let network = Network::new(first_hangs);
+    sleep(network.until_fault() - 100 * MS).await;
+    await_news(&network.client("s1", true)).await;
+    assert!(network.since_fault() <= 3000 * MS, "{:?}", network.since_fault());
+}
+
+#[tokio::test(start_paused = true)]
 async fn many_polls_send_few_requests_and_leave_a_hung_server_together() {
     let network = Network::new(first_hangs);
     let client = network.client("s1", true);
