@@ -3,6 +3,8 @@
 //! Invariant: the setting changes only the replica that it names, and only while all other voters answer that
 //! they are empty. It cannot match once that replica has continued, under a new id or beyond the revision.
 
+mod challenge;
+
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
@@ -10,17 +12,18 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use quorate_backup::Epochs;
+use quorate_backup::{Epochs, Location};
 use quorate_client::internals::is_cluster_id;
 use quorate_cluster::clock::{Clock as _, SystemClock};
 use quorate_cluster::node::Holding;
 use quorate_machine::Registry;
-use quorate_policy::epochs::{Epoch, Kind, Mandate, Party, SHORT_WAIT, Step, decide};
+use quorate_policy::epochs::{Mandate, Party};
 use quorate_storage::identity::{Identity, valid_name};
 use quorate_storage::offline::{Exchange, Inspection};
 use quorate_tls::ClusterSecret;
 use tokio::sync::oneshot;
 
+use self::challenge::Challenge;
 use super::unusable;
 use super::waiting::{PULSE, until_stopped, use_for_temporary_files};
 use crate::cli::authority::open_keys;
@@ -155,15 +158,18 @@ impl Recovery {
             self.check_backups(&survivor).await?;
         }
 
-        let challenge = self.challenge(&survivor, found.provenance.root(&survivor.cluster_id)).await?;
-
-        let replaced = replace(data, found, &survivor, Some(secret), registry).await?;
-        if let Some((epochs, last)) = challenge
-            && let Step::Create(next) = decide(&last, &self.party(&replaced.cluster_id), Some(last.settled))
-            && !epochs.create(&next).await.is_ok_and(|created| created == next)
-        {
-            tracing::warn!("epoch not created; the recovered cluster repeats its challenge");
-        }
+        let challenge = match self.home(&survivor) {
+            Some(home) => {
+                let epochs = Epochs::new(&home, found.provenance.root(&survivor.cluster_id));
+                Challenge::hold(epochs, &survivor.cluster_id, self.party()).await?
+            }
+            None => None,
+        };
+        let claim = async |successor: &str| match challenge {
+            Some(challenge) => challenge.claim(successor).await,
+            None => Ok(()),
+        };
+        let replaced = replace(data, found, &survivor, Some(secret), registry, claim).await?;
         tracing::warn!(
             cluster = replaced.cluster_id,
             lost_cluster = survivor.cluster_id,
@@ -175,58 +181,21 @@ impl Recovery {
         Ok(())
     }
 
-    fn party(&self, successor: &str) -> Party {
+    fn home(&self, survivor: &Survivor) -> Option<Location> {
+        let scheduled = survivor.settings.backup_schedule().map(|schedule| schedule.to);
+        source::location(scheduled.as_ref().or(self.settings.restore_from.as_ref())?).ok()
+    }
+
+    /// The successor has no id yet.
+    fn party(&self) -> Party {
         let Request { survivor, revision, .. } = &self.request;
         Party {
-            cluster: successor.to_owned(),
             names: vec![format!("{survivor}:{revision}")],
             mandate: Mandate::Person,
             asks: self.settings.asks,
             time_ms: SystemClock.wall(),
             ..Party::default()
         }
-    }
-
-    /// Returns the challenge that the cluster has not answered; `None` without a home that can be written.
-    async fn challenge(&self, survivor: &Survivor, root: &str) -> Result<Option<(Epochs, Epoch)>, CliError> {
-        let scheduled = survivor.settings.backup_schedule().map(|schedule| schedule.to);
-        let home = scheduled.as_ref().or(self.settings.restore_from.as_ref());
-        let Some(Ok(home)) = home.map(|home| source::location(home)) else { return Ok(None) };
-        let epochs = Epochs::new(&home, root);
-        let mut waited = None;
-        while let Ok(last) = epochs.last(&Epoch::assumed(&survivor.cluster_id)).await {
-            if last.has_replaced(&survivor.cluster_id) {
-                return Err(CliError::failed(format!(
-                    "in {home}, cluster {} has replaced this one",
-                    last.owner
-                )));
-            }
-            if last.kind == Kind::Left {
-                return Err(CliError::failed(format!(
-                    "the cluster has continued, with another destination than {home}"
-                )));
-            }
-            // A copy must leave the location of its original alone.
-            if last.owner != survivor.cluster_id || !last.can_answer {
-                break;
-            }
-            // The successor has no id yet.
-            match decide(&last, &self.party(""), waited) {
-                Step::Create(next) if next.kind == Kind::Replaced => return Ok(Some((epochs, last))),
-                Step::Create(next) if epochs.create(&next).await.is_ok() => {}
-                Step::Create(_) => break,
-                Step::Wait => {
-                    tokio::time::sleep(SHORT_WAIT).await;
-                    waited = Some(last.settled);
-                }
-                Step::Own | Step::Ask(_) | Step::Stop => {
-                    return Err(CliError::failed(format!(
-                        "the cluster answers in {home}, so it has a quorum elsewhere"
-                    )));
-                }
-            }
-        }
-        Ok(None)
     }
 
     /// Succeeds when none of the `peers` answers with data, and all `voters` among them answer without.

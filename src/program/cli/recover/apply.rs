@@ -97,7 +97,8 @@ async fn recover(dir: &Path, destroyed: &[String], registry: &Registry) -> Resul
     }
     check_destroyed(&survivor, &others, destroyed).await?;
 
-    let Replaced { cluster_id, kept_in } = replace::replace(dir, found, &survivor, None, registry).await?;
+    let Replaced { cluster_id, kept_in } =
+        replace::replace(dir, found, &survivor, None, registry, async |_| Ok(())).await?;
     let done = format!(
         "{} is now the only member of cluster {cluster_id}.\nIt continues cluster {} after revision {}.\nThe old files are in {}.",
         own.name,

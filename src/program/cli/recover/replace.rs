@@ -36,13 +36,15 @@ pub(super) fn own_info(dir: &Path, found: &Inspection) -> Result<NodeInfo, CliEr
     })
 }
 
-/// Without a `secret`, a secured cluster gets a new CA.
+/// Without a `secret`, a secured cluster gets a new CA. `confirm` gets the id of the new cluster, and is the last
+/// step that can leave the survivor as it is.
 pub(in crate::cli) async fn replace(
     dir: &Path,
     found: Inspection,
     survivor: &Survivor,
     secret: Option<ClusterSecret>,
     registry: &Registry,
+    confirm: impl AsyncFnOnce(&str) -> Result<(), CliError>,
 ) -> Result<Replaced, CliError> {
     let own = own_info(dir, &found)?;
     let exchange = Exchange::new(dir);
@@ -55,6 +57,10 @@ pub(in crate::cli) async fn replace(
         Succession { predecessor: Some(survivor.cluster_id.clone()), keep_tokens: true, keep_schedule: true };
     let snapshot = found.snapshot().await.map_err(failed(dir))?;
     let cluster_id = server.restore_cluster(&snapshot, succession).await.map_err(CliError::failed)?;
+    if let Err(refusal) = confirm(&cluster_id).await {
+        exchange.prepare().map_err(failed(dir))?;
+        return Err(refusal);
+    }
     let others = found.membership.membership().nodes().filter(|(_, info)| info.name != own.name);
     let old = OldCluster {
         cluster_id: survivor.cluster_id.clone(),
