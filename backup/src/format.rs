@@ -28,9 +28,6 @@ pub(crate) struct Contents {
     /// Absent up to release 0.4.0, and if the cluster was restored from a snapshot file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) ancestry: Option<Ancestry>,
-    /// The objects under the same id that the writer knew to be another cluster's.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) conflicts: Vec<Point>,
     pub(crate) blocks: Vec<Block>,
 }
 

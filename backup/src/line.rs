@@ -89,18 +89,6 @@ impl Line {
         self.backups.iter().map(Point::of).chain(self.parts.iter().map(Point::after))
     }
 
-    /// Whether it has the history of the `foreign` object: that object, or a backup that may have replaced it.
-    /// The backups of the cluster that has found the object name it, so they do not count.
-    pub fn has_history_of(&self, foreign: Point) -> bool {
-        let replaces = |backup: &Stored| {
-            // A requested backup deletes nothing, but a listing may leave out the parts before it.
-            (backup.manifest().run.is_some() || !self.parts.is_empty())
-                && backup.manifest().revision >= foreign.revision
-                && !backup.contents.conflicts.contains(&foreign)
-        };
-        self.points().any(|point| point == foreign) || self.backups.iter().any(replaces)
-    }
-
     /// The point of its oldest object.
     pub fn start(&self) -> Point {
         self.points().min().unwrap_or_default()

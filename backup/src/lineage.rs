@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use quorate_policy::epochs::Epoch;
 
 use crate::catalog::Stored;
-use crate::error::LineageError;
+use crate::error::{BackupError, LineageError};
 use crate::format::{Point, Position, Takeover, short_id};
 use crate::line::Line;
 
@@ -24,6 +24,8 @@ pub struct Listing {
     lines: BTreeMap<String, Line>,
     /// The last epoch of each family of clusters.
     pub(crate) epochs: Vec<Epoch>,
+    /// Why one of those cannot be read. Empty peers then restore nothing, but a person can.
+    pub unread_epoch: Option<BackupError>,
 }
 
 /// The lines of the original and of its successors.

@@ -151,7 +151,9 @@ impl Location {
                 match Epochs::new(self, root).last(&Epoch::default()).await {
                     Err(error) if error.is_transient() => return Err(error),
                     // Without the epoch, the lines must form a chain.
-                    last => listing.epochs.extend(last.ok().filter(|last| last.kind != Kind::Assumed)),
+                    Err(error) => listing.unread_epoch = Some(error),
+                    Ok(last) if last.kind == Kind::Assumed => {}
+                    Ok(last) => listing.epochs.push(last),
                 }
             } else if let Some(id) = cluster_after(archive::PREFIX) {
                 let line = listing.line_mut(id);

@@ -12,7 +12,7 @@ use quorate_api::backup::Manifest;
 use crate::format::{self, BLOCK_BYTES, Block, Contents};
 use crate::{
     Ancestry, Archive, BackupError, Credentials, Depth, Entries, FORMAT, LineageError, Location,
-    ManifestCache, Part, Point, Position, Takeover, Upload,
+    ManifestCache, Part, Position, Takeover, Upload,
 };
 
 const CLUSTER: &str = "0123456789abcdef0123456789abcdef";
@@ -158,13 +158,8 @@ fn the_manifest_never_changes() {
         run: Some(5),
     };
     assert_eq!(format::name(&manifest), "19700101T000000.004Z-0123456789ab-5");
-    let contents = Contents {
-        manifest,
-        cluster_name: None,
-        ancestry: None,
-        conflicts: Vec::new(),
-        blocks: vec![Block::of(b"rows")],
-    };
+    let contents =
+        Contents { manifest, cluster_name: None, ancestry: None, blocks: vec![Block::of(b"rows")] };
     assert_eq!(format::encode(&contents).unwrap(), include_str!("testdata/manifest.json"));
 }
 
@@ -217,25 +212,6 @@ async fn a_listing_with_a_cache_rereads_only_the_newest_manifest_and_sees_deleti
     let line = to.listing_with(Depth::Recent, &cache).await.unwrap().remove(CLUSTER).unwrap();
     assert_eq!(Vec::from_iter(line.backups.iter().filter_map(|backup| backup.manifest().run)), [2, 4]);
     assert_eq!(line.unreadable.len(), 1);
-}
-
-#[tokio::test]
-async fn a_pruned_foreign_object_is_recognised_by_a_later_backup_that_does_not_name_it() {
-    let foreign = Point { revision: 5, time_ms: 77 };
-    for (revision, conflicts, is_foreign) in
-        [(4, vec![], false), (5, vec![foreign], false), (9, vec![], true)]
-    {
-        let (_dir, to) = destination();
-        let manifest = Manifest {
-            format: FORMAT,
-            cluster_id: CLUSTER.to_owned(),
-            revision,
-            run: Some(1),
-            ..Manifest::default()
-        };
-        Upload::new(&to, manifest).with_conflicts(conflicts).finish().await.unwrap();
-        assert_eq!(to.objects_of(CLUSTER).await.unwrap().has_history_of(foreign), is_foreign, "{revision}");
-    }
 }
 
 #[tokio::test]

@@ -8,7 +8,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 
 use crate::catalog::Stored;
 use crate::error::BackupError;
-use crate::format::{self, Ancestry, BLOCK_BYTES, Block, Contents, MANIFEST, Point};
+use crate::format::{self, Ancestry, BLOCK_BYTES, Block, Contents, MANIFEST};
 use crate::location::Location;
 
 /// A backup that is being written.
@@ -20,13 +20,7 @@ impl Upload {
         let location = destination.child(&format::name(&manifest));
         Self(Stored {
             location,
-            contents: Contents {
-                manifest,
-                cluster_name: None,
-                ancestry: None,
-                conflicts: Vec::new(),
-                blocks: Vec::new(),
-            },
+            contents: Contents { manifest, cluster_name: None, ancestry: None, blocks: Vec::new() },
         })
     }
 
@@ -35,13 +29,6 @@ impl Upload {
     pub fn of_cluster(mut self, name: Option<String>, ancestry: Option<Ancestry>) -> Self {
         self.0.contents.cluster_name = name;
         self.0.contents.ancestry = ancestry;
-        self
-    }
-
-    /// Adds the objects that the cluster knows to be foreign, for [`crate::Line::has_history_of`].
-    #[must_use]
-    pub fn with_conflicts(mut self, conflicts: Vec<Point>) -> Self {
-        self.0.contents.conflicts = conflicts;
         self
     }
 

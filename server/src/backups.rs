@@ -76,10 +76,6 @@ pub(crate) struct Backups {
     gap_after: watch::Sender<Option<u64>>,
     /// Held during a backup, because each needs room for its snapshot file.
     writing: Mutex<()>,
-    /// Held while a conflict is noted, because all notes use one temporary file.
-    noting: Mutex<()>,
-    /// Counts the checks that have found a foreign object.
-    conflicts_found: AtomicU64,
 }
 
 impl Backups {
@@ -107,8 +103,6 @@ impl Backups {
             verdict: watch::Sender::default(),
             gap_after: watch::Sender::default(),
             writing: Mutex::default(),
-            noting: Mutex::default(),
-            conflicts_found: AtomicU64::default(),
         });
         let follower = Arc::clone(&backups);
         task::spawn_restarting("scheduled backups", move || {
@@ -371,9 +365,8 @@ impl Backups {
         };
 
         let name = self.pipeline.look(|reader| reader.settings())?.cluster_name().map(str::to_owned);
-        let mut upload = Upload::new(destination, self.manifest(&meta, time_ms, run)?)
-            .of_cluster(name, self.ancestry()?)
-            .with_conflicts(self.shared_conflicts()?);
+        let mut upload =
+            Upload::new(destination, self.manifest(&meta, time_ms, run)?).of_cluster(name, self.ancestry()?);
         let copying = async {
             while limited(BLOCK_LIMIT, destination, source.copy_block(&mut upload)).await?.map_err(failed)? {
                 self.check_holds(run).await?;

@@ -112,8 +112,7 @@ impl World {
     fn back_up(&mut self, Position { cluster_id, revision }: Position, ancestry: Option<Ancestry>) {
         self.time_ms += 5_001;
         let manifest = Manifest { cluster_id, revision, time_ms: self.time_ms, ..Manifest::default() };
-        let contents =
-            Contents { manifest, cluster_name: None, ancestry, conflicts: Vec::new(), blocks: Vec::new() };
+        let contents = Contents { manifest, cluster_name: None, ancestry, blocks: Vec::new() };
         self.listing
             .add(Stored { location: Location::open("/backup", &Credentials::default()).unwrap(), contents });
     }

@@ -5,7 +5,6 @@
 //! only because it got a snapshot, so it first offers the lead to a server that may still have them.
 
 use std::io;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_api::events::EventKind;
@@ -62,7 +61,7 @@ struct Last {
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Claim {
     directory: Option<(u64, u64)>,
-    conflicts_found: u64,
+    has_rival: bool,
     /// The current one in the state, and that of the last epoch.
     tenures: [Option<Tenure>; 2],
 }
@@ -272,8 +271,7 @@ impl Backups {
             let directory = limited(STEP_LIMIT, archive.location(), archive.location().identity()).await?;
             let writer = self.known.borrow().as_ref().and_then(|known| known.epoch.writer);
             let tenures = [self.history()?.current(), writer];
-            let claim =
-                Claim { directory, tenures, conflicts_found: self.conflicts_found.load(Ordering::Relaxed) };
+            let claim = Claim { directory, tenures, has_rival: self.verdict.borrow().has_rival };
             if *held == Some(claim) {
                 break;
             }

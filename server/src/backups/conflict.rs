@@ -1,28 +1,19 @@
 //! Finds objects under this cluster's id that it has not written: those of its original, or of a copy.
 //!
-//! Invariant: a cluster that has found itself behind its own backups writes nothing beside them. It will soon
-//! be further than those objects, so it remembers the newest one: in the file `DIR/node/backup-conflict`, and
-//! from cluster version 5 on also in the setting `backup-conflict`. Before that, each server must find it itself.
-//!
-//! A location that lacks the object may only be unmounted, so that clears neither the file nor the setting.
+//! Invariant: a cluster that is behind its own backups writes nothing beside them. Once it has overtaken them,
+//! the rule of one writer continues this (`writer.rs`). Cluster version 5 lacks that rule, so it stores the newest
+//! such object in the setting `backup-conflict`.
 
-use std::io;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
-
-use quorate_backup::{BackupError, Line, LineageError, Location, Point, short_id};
+use quorate_backup::{Line, LineageError, Location, Point, short_id};
 use quorate_cluster::node::ReadLevel;
 use quorate_machine::versions::VERSION_5;
 use quorate_machine::{BACKUP_CONFLICT, SystemCommand};
 use quorate_ports::ErrorResponse;
-use quorate_service::codec;
-use quorate_storage::fence::NODE;
-use quorate_storage::files;
 
 use super::{Backups, failed, refused};
 use crate::pipeline::deadline;
 
-/// How many conflicts the file and the setting each hold. A further one replaces the oldest.
+/// How many objects the setting holds.
 const MAX_CONFLICTS: usize = 64;
 
 /// Why the server uses a location.
@@ -51,7 +42,7 @@ impl Backups {
         occasion: Occasion,
     ) -> Result<(), ErrorResponse> {
         let end = line.end().revision;
-        if self.find_conflict(line, occasion).await?
+        if self.has_foreign_object(line).await?
             || occasion == Occasion::Request && self.has_foreign_run(line).await?
         {
             return Err(self.conflict(location, end));
@@ -74,74 +65,23 @@ impl Backups {
         Ok(())
     }
 
-    /// Notes foreign objects in the schedule's destination. The cluster may overtake them before a write is due.
-    pub(super) async fn note_for_failover(&self, line: &Line) -> Result<(), ErrorResponse> {
-        self.find_conflict(line, Occasion::Schedule).await.map(drop)
-    }
-
-    /// The foreign objects that the setting names.
-    pub(super) fn shared_conflicts(&self) -> Result<Vec<Point>, ErrorResponse> {
-        let objects = self.pipeline.look(|reader| reader.settings())?.backup_conflicts();
-        Ok(objects.into_iter().map(|(revision, time_ms)| Point { revision, time_ms }).collect())
-    }
-
-    /// Returns whether the line has a foreign object, and remembers that.
-    async fn find_conflict(&self, line: &Line, occasion: Occasion) -> Result<bool, ErrorResponse> {
-        let is_behind = self.is_behind(line.end().revision).await?;
-        let noted = self.update_notes(line, is_behind).await;
-        let shared = self.shared_conflicts()?;
-        let is_shared = shared.iter().any(|object| line.has_history_of(*object));
-        let is_foreign = is_behind || is_shared || noted.map_err(BackupError::Local).map_err(failed)?;
-        if !is_foreign {
-            return Ok(false);
-        }
-        self.conflicts_found.fetch_add(1, Ordering::Relaxed);
-        // Otherwise the schedule may have later backups elsewhere, which do not name the object.
-        let may_share = is_behind || occasion == Occasion::Schedule;
-        if may_share
-            && !is_shared
-            && let Err(problem) = self.share(with_newest(shared, line.end())).await
-        {
-            tracing::warn!(error = problem.detail(), "backup conflict not replicated");
-        }
-        Ok(true)
-    }
-
-    async fn share(&self, objects: Vec<Point>) -> Result<(), ErrorResponse> {
-        if self.pipeline.look(|reader| Ok(reader.versions().cluster))? < VERSION_5 {
-            return Ok(());
-        }
-        let texts = Vec::from_iter(objects.iter().map(|it| format!("{}@{}", it.revision, it.time_ms)));
-        let command = SystemCommand::Set { name: BACKUP_CONFLICT.to_owned(), value: texts.join(",") };
-        Ok(self.node.run_system(&command, deadline()).await?)
-    }
-
-    /// Returns whether the file names an object of the line. Notes the end of a foreign line in that object's
-    /// place, because its writer may still run, and prune.
-    async fn update_notes(&self, line: &Line, is_behind: bool) -> io::Result<bool> {
-        let _alone = self.noting.lock().await;
-        let fs = Arc::clone(self.node.state().fs());
-        let file = self.node.state().dir().join(NODE).join(BACKUP_CONFLICT);
-        let points = Vec::from_iter(line.points());
+    /// Whether the line lies beyond this cluster, or has the object that the setting `backup-conflict` names.
+    pub(super) async fn has_foreign_object(&self, line: &Line) -> Result<bool, ErrorResponse> {
+        let (noted, version) = self
+            .pipeline
+            .look(|reader| Ok((reader.settings()?.backup_conflicts(), reader.versions().cluster)))?;
+        let noted = noted.into_iter().map(|(revision, time_ms)| Point { revision, time_ms });
+        let (here, elsewhere): (Vec<_>, Vec<_>) = noted.partition(|it| line.points().any(|own| own == *it));
         let end = line.end();
-        let update = move || -> io::Result<bool> {
-            let noted: Vec<Point> = match fs.read(&file) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-                read => codec::decode(&read?).unwrap_or_default(),
-            };
-            let (here, elsewhere): (Vec<Point>, Vec<Point>) =
-                noted.into_iter().partition(|object| points.contains(object));
-            let is_noted = !here.is_empty();
-            if (is_behind || is_noted)
-                && !here.contains(&end)
-                && let Err(error) =
-                    files::write_with_parent(&*fs, &file, &codec::encode(&with_newest(elsewhere, end)))
-            {
-                tracing::warn!(%error, "backup conflict not stored");
-            }
-            Ok(is_noted)
-        };
-        self.node.state().blocking().run(update).await.flatten()
+        let is_foreign = !here.is_empty() || self.is_behind(end.revision).await?;
+        // The writer of a noted object may still run, and prune it.
+        if is_foreign && version == VERSION_5 && !here.contains(&end) {
+            let objects = [end].into_iter().chain(elsewhere).take(MAX_CONFLICTS);
+            let value = Vec::from_iter(objects.map(|it| format!("{}@{}", it.revision, it.time_ms))).join(",");
+            let command = SystemCommand::Set { name: BACKUP_CONFLICT.to_owned(), value };
+            self.node.run_system(&command, deadline()).await?;
+        }
+        Ok(is_foreign)
     }
 
     pub(super) fn conflict(&self, location: &Location, end: u64) -> ErrorResponse {
@@ -189,9 +129,4 @@ impl Backups {
         }
         Ok(line.check_one_history().err())
     }
-}
-
-fn with_newest(mut objects: Vec<Point>, newest: Point) -> Vec<Point> {
-    objects.push(newest);
-    objects.split_off(objects.len().saturating_sub(MAX_CONFLICTS))
 }

@@ -114,8 +114,11 @@ impl Backups {
         let own = listing.line(self.node.cluster_id());
         let is_destination = scheduled.as_ref().is_some_and(|to| location.is_named_by(to));
         if let Some(own) = own.filter(|_| is_destination) {
-            self.note_for_failover(own).await?;
-            if let Err(problem) = self.check_history(&location, own.scheduled_end()).await {
+            let checked = match self.has_foreign_object(own).await? {
+                true => Err(self.conflict(&location, own.end().revision)),
+                false => self.check_history(&location, own.scheduled_end()).await,
+            };
+            if let Err(problem) = checked {
                 return Ok(Verdict { has_rival: true, ..Verdict::failed(problem.detail()) });
             }
         }
@@ -148,7 +151,7 @@ impl Backups {
         let ignored = listing.warning();
         Ok(Verdict {
             has_rival: ignored.is_some(),
-            error: error.or(ignored),
+            error: error.or(ignored).or(listing.unread_epoch.as_ref().map(ToString::to_string)),
             restorable_ms: Some(restorable.time_ms),
             cleared,
             gap_after,

@@ -179,7 +179,13 @@ async fn verify_restore(text: &str, registry: &Registry) -> Result<Printed, CliE
     let location = source::location(text)?;
     let state = match source::single(&location, text).await? {
         Some(state) => state,
-        None => Catalog::open(&location, Depth::All).await?.state_at(Moment::End, registry).await?,
+        None => {
+            let catalog = Catalog::open(&location, Depth::All).await?;
+            if let Some(error) = catalog.listing.unread_epoch {
+                return Err(error.into());
+            }
+            catalog.state_at(Moment::End, registry).await?
+        }
     };
     state.check_services(registry)?;
     state.rebuild()?;

@@ -6,8 +6,7 @@ use std::os::unix::fs::FileExt as _;
 use quorate_harness::{Cluster, Setup, Signal, ensure};
 use serde_json::json;
 
-use super::archive::restore;
-use super::{begin_archive, sh, until_archived, write};
+use super::{at_version_5, begin_archive, sh, until_archived, write};
 
 async fn gauge(cluster: &Cluster, name: &str) -> u64 {
     let text = cluster.http.ok(&format!("{}/metrics", cluster.url("S1"))).await.expect("metrics");
@@ -118,11 +117,8 @@ async fn old_disks_write_nothing_beside_later_backups_even_when_they_have_overta
 }
 
 #[tokio::test]
-async fn old_disks_write_nothing_beside_later_backups_before_cluster_version_5() {
-    let recorded = Cluster::new(Setup { secured: true, ..Setup::bare(1) }).await;
-    let recording = concat!(env!("CARGO_MANIFEST_DIR"), "/pins/archive.tar.gz");
-    sh(&recorded, &format!("tar -xzf '{recording}'")).await.expect(0);
-    check_old_disks(restore(&recorded, &[]).await.0).await;
+async fn old_disks_write_nothing_beside_later_backups_before_cluster_version_6() {
+    check_old_disks(at_version_5().await).await;
 }
 
 #[tokio::test]

@@ -9,7 +9,7 @@ mod requested;
 mod transfer;
 
 use quorate_harness::cli::{self, Run};
-use quorate_harness::{Cluster, ensure};
+use quorate_harness::{Cluster, Setup, ensure};
 use serde_json::Value;
 
 /// Runs a shell command in the cluster's directory, with `quorate` as its administrator.
@@ -42,4 +42,12 @@ async fn until_archived(cluster: &Cluster, revision: u64) -> Run {
 async fn write(cluster: &Cluster, words: &str) -> u64 {
     let reply = sh(cluster, &format!("quorate client {words} --json --timeout 30s")).await.expect(0).json();
     reply["revision"].as_u64().expect("a revision")
+}
+
+/// Restores a backup of release 0.5.0, which gives a secured cluster that has not been finalized since.
+async fn at_version_5() -> Cluster {
+    let recorded = Cluster::new(Setup { secured: true, ..Setup::bare(1) }).await;
+    let recording = concat!(env!("CARGO_MANIFEST_DIR"), "/pins/releases/v0.5.0.tar.gz");
+    sh(&recorded, &format!("tar -xzf '{recording}' backups")).await.expect(0);
+    archive::restore(&recorded, &[]).await.0
 }

@@ -4,7 +4,7 @@ use quorate_harness::cli::Run;
 use quorate_harness::{Cluster, Setup, Signal};
 
 use super::archive::restore;
-use super::{begin_archive, sh, write};
+use super::{at_version_5, begin_archive, sh, write};
 
 /// Runs a script, and then returns the server to a copy of its disk from before.
 async fn roll_back(cluster: &Cluster, script: &str) {
@@ -40,13 +40,23 @@ async fn old_disks_write_a_requested_backup_only_to_another_location() {
 }
 
 #[tokio::test]
-async fn old_disks_without_a_schedule_remember_that_they_were_behind() {
-    let cluster = Cluster::start(1).await;
+async fn old_disks_without_a_schedule_remember_that_they_were_behind_before_cluster_version_6() {
+    let cluster = at_version_5().await;
     roll_back(&cluster, &format!("{}; quorate backup create backups", adds(5))).await;
     sh(&cluster, "quorate backup create backups").await.fails(1, "have not written");
     sh(&cluster, &adds(10)).await.expect(0);
     sh(&cluster, "quorate backup create backups").await.fails(1, "have not written");
     sh(&cluster, "mv backups old; quorate backup create backups").await.expect(0);
+}
+
+#[tokio::test]
+async fn old_disks_that_have_overtaken_a_requested_backup_write_beside_it_and_leave_it_whole() {
+    let cluster = Cluster::start(1).await;
+    roll_back(&cluster, &format!("{}; quorate backup create backups >later", adds(5))).await;
+    sh(&cluster, "quorate backup create backups").await.fails(1, "have not written");
+    sh(&cluster, &format!("{}; quorate backup create backups", adds(10))).await.expect(0);
+    sh(&cluster, "quorate export --from backups").await.expect(0).says(r#""value":10"#);
+    sh(&cluster, r#"quorate export --from "$(<later)""#).await.expect(0).says(r#""value":5"#);
 }
 
 #[tokio::test]
@@ -98,7 +108,8 @@ async fn a_running_archive_adds_no_part_after_a_remount() {
 /// Old disks find a later backup in `store`, and overtake it. Then `backups` leads to the empty `mount`.
 async fn begin_behind_and_unmount(cluster: &Cluster, schedule: &str) {
     sh(cluster, "mkdir store mount; ln -s store backups").await.expect(0);
-    roll_back(cluster, &format!("{}; quorate backup create backups", adds(15))).await;
+    let back_up = "quorate backup schedule --every 1h --to backups; until ls backups/*/manifest.json; do sleep 0.1; done";
+    roll_back(cluster, &format!("{}; {back_up}", adds(15))).await;
     sh(cluster, &format!("quorate backup schedule {schedule} --to backups")).await.expect(0);
     cluster.until_logged("S1", "have not written").await;
     sh(cluster, &format!("{}; ln -sfn mount backups", adds(20))).await.expect(0);
@@ -117,11 +128,8 @@ async fn an_unreadable_manifest_blocks_a_backup_unless_the_cluster_has_recorded_
 
 /// No backup is due, so the server checks only as each follower does.
 #[tokio::test]
-async fn each_server_finds_itself_behind_before_cluster_version_5() {
-    let recorded = Cluster::new(Setup { secured: true, ..Setup::bare(1) }).await;
-    let recording = concat!(env!("CARGO_MANIFEST_DIR"), "/pins/archive.tar.gz");
-    sh(&recorded, &format!("tar -xzf '{recording}'")).await.expect(0);
-    let cluster = restore(&recorded, &[]).await.0;
+async fn each_server_finds_itself_behind_before_cluster_version_6() {
+    let cluster = at_version_5().await;
     sh(&cluster, "quorate backup schedule --every 1h --to backups").await.expect(0);
     cluster.until_logged("S1", "backup written").await;
     roll_back(&cluster, &format!("{}; quorate backup create backups", adds(10))).await;

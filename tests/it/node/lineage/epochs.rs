@@ -258,6 +258,24 @@ async fn a_word_returns_to_old_disks_once_the_successor_is_stopped_and_deletes_n
 }
 
 #[tokio::test]
+async fn a_damaged_epoch_fails_the_checks_of_a_restore_because_the_peers_would_wait() {
+    let site = Site::new().await;
+    site.boot(&["--restore-from", &site.backups]).await;
+    site.run("backup create backups").await.expect(0);
+    site.cluster.until_logged("S1", "epoch created").await;
+    let epoch = site.folders("epochs-")[0].join("9");
+    fs::write(&epoch, "damaged").unwrap();
+    assert!(site.finds("no_restore").await);
+    site.lose_disk().await;
+    site.run("backup verify backups").await.expect(0);
+    site.run("backup verify backups --restorable").await.fails(1, "is damaged");
+    site.start(&["--restore-from", &site.backups]);
+    until_waits(site.node(), "is damaged").await;
+    fs::remove_file(epoch).unwrap();
+    site.until_ready().await;
+}
+
+#[tokio::test]
 async fn all_peers_print_the_word_and_it_works_only_once() {
     let site = Site::new().await;
     let flags = ["--restore-from", &site.backups, "--restore-mode", "ask"];
