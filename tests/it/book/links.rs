@@ -26,10 +26,10 @@ fn prose(page: &str) -> String {
 }
 
 fn has_anchor(page: &Path, wanted: &str) -> bool {
-    prose(&read(page))
-        .lines()
-        .filter_map(|line| line.strip_prefix('#'))
-        .any(|heading| anchor(heading.trim_start_matches('#')) == wanted)
+    let text = prose(&read(page));
+    let mut headings = text.lines().filter_map(|line| line.strip_prefix('#'));
+    headings.any(|heading| anchor(heading.trim_start_matches('#')) == wanted)
+        || text.contains(&format!("<a id=\"{wanted}\">"))
 }
 
 #[test]
@@ -51,15 +51,37 @@ fn no_link_is_broken() {
     assert!(broken.is_empty(), "{broken:#?}");
 }
 
+/// The redirects of `book.toml`: an old page, its anchor or "", and the link that replaces them.
+fn redirects() -> Vec<[String; 3]> {
+    let line = Regex::new(r#"(?m)^"/(.+?)\.html#?(.*?)" = "(.+)"$"#).expect("a pattern");
+    let config = read(&root().join("docs/book/book.toml"));
+    let found = line.captures_iter(&config);
+    found.map(|it| [format!("{}.md", &it[1]), it[2].to_owned(), it[3].replace(".html", ".md")]).collect()
+}
+
+/// The built book follows the redirect. A reader of the sources finds a stub with the same link.
+#[test]
+fn a_merged_page_leads_to_its_new_place() {
+    let redirects = redirects();
+    assert!(!redirects.is_empty());
+    for [name, anchor, link] in redirects {
+        let stub = root().join(SOURCES).join(&name);
+        assert!(read(&stub).contains(&format!("]({link})")), "{name} has no link to {link}");
+        assert!(anchor.is_empty() || has_anchor(&stub, &anchor), "{name} lacks #{anchor}");
+    }
+}
+
 #[test]
 fn the_summary_lists_every_page() {
     let sources = root().join(SOURCES);
     let summary = read(&sources.join("SUMMARY.md"));
+    let redirects = redirects();
     for page in pages() {
         let Ok(name) = page.strip_prefix(&sources) else { continue };
         let name = name.display().to_string();
+        let is_stub = redirects.iter().any(|[old, anchor, _]| *old == name && anchor.is_empty());
         assert!(
-            name == "SUMMARY.md" || summary.contains(&format!("({name})")),
+            name == "SUMMARY.md" || is_stub || summary.contains(&format!("({name})")),
             "SUMMARY.md does not list {name}"
         );
     }
