@@ -91,14 +91,17 @@ networkPolicy:
 # How long a pod that must stop waits while the cluster needs it for its majority.
 safeToStopSeconds: 3600
 
+# For example: --set backups.destination=s3://BUCKET/PATH,backups.credentials=s3,backups.restoreMode=ask
 backups:
   # s3://BUCKET/PATH, or /var/backups/quorate with `claim`. Empty: no backups.
   destination: ""
   every: 1h
   keep: 24h,7d
-  # If all volumes are lost, the nodes restore the cluster from the destination. We recommend to let a
-  # person decide that: set env.QUORATE_RESTORE_MODE to ask.
+  # If all volumes are lost, the nodes restore the cluster from the destination.
   restore: true
+  # ask, which we recommend: they first wait until a person declares the cluster lost.
+  # auto: they replace a cluster that does not answer in the destination, even a healthy one.
+  restoreMode: auto
   # A Secret with the AWS_* variables.
   credentials: ""
   # A PersistentVolumeClaim with ReadWriteMany, which all pods mount at /var/backups/quorate.

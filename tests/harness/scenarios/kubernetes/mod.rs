@@ -21,7 +21,7 @@ use crate::operator::{patiently, refused, sh};
 
 const VALUES: &str = "--set-file secret.value=cluster.secret --set redis.enabled=true \
     --set monitoring.enabled=true,monitoring.podMonitor=true \
-    --set backups.destination=/var/backups/quorate,backups.claim=backups";
+    --set backups.destination=/var/backups/quorate,backups.claim=backups,backups.restoreMode=ask";
 /// The loss of all volumes may cost the writes of this period.
 const MOST_LOST: Duration = Duration::from_secs(15);
 
@@ -35,14 +35,15 @@ struct Site {
 pub(crate) async fn run() {
     sh("mount -t tmpfs run /run").await.expect(0);
     let net = Net::new(4);
-    let (set, job) = install().await;
+    let api = Api::start().await;
+    let (set, job) = install(&api).await;
     step!("Build the image");
     let (image, dns, mut pods) = (Image::build().await, Dns::start(&net), Vec::new());
     for n in 0..3 {
         let service = set["spec"]["serviceName"].as_str().expect("a name");
         pods.push(Pod::new(&format!("quorate-{n}.{service}.store.svc.cluster.local"), n + 1, &set).await);
     }
-    let site = Site { image, net, dns, pods };
+    let mut site = Site { image, net, dns, pods };
 
     let clients = site.found().await;
     let job = Pod::new("schedule", 4, &job).await;
@@ -53,14 +54,13 @@ pub(crate) async fn run() {
     site.update(&load).await;
     let adds = load.verify_with(&clients.clone().build().expect("a client")).await.values().flatten().count();
     ok!("{adds} adds, each applied once");
-    site.wipe_all(&clients).await;
+    site.wipe_all(&api, &clients).await;
     site.wipe_two().await;
 }
 
 /// Returns the StatefulSet and the Job, as the API server has stored them.
-async fn install() -> (Value, Value) {
+async fn install(api: &Api) -> (Value, Value) {
     step!("Install the chart");
-    let api = Api::start().await;
     refused("set one of secret.existing and secret.value", api.run("helm install quorate $CHART").await);
     // Without controllers, Helm would wait for the job forever.
     let install = format!(
@@ -81,7 +81,7 @@ async fn install() -> (Value, Value) {
         .says("quorate.store.svc,")
         .says(",lb.example");
     let installed = (api.get("statefulset quorate").await, api.get("job quorate-schedule").await);
-    values::check(&api).await;
+    values::check(api).await;
     installed
 }
 
@@ -178,7 +178,7 @@ impl Site {
         self.settled(down).await;
     }
 
-    async fn wipe_all(&self, clients: &ClientBuilder) {
+    async fn wipe_all(&mut self, api: &Api, clients: &ClientBuilder) {
         step!("Wipe all three volumes");
         let (counter, mut acknowledged) =
             (clients.clone().build().expect("a client").counter("last"), Vec::new());
@@ -193,6 +193,7 @@ impl Site {
         let lost_at = Instant::now();
         self.lose(&self.pods).await;
         self.pods.iter().for_each(|pod| self.restart(pod));
+        self.declare_lost(api).await;
         self.settled(&self.pods[0]).await;
 
         let counter = clients.clone().build().expect("a client").counter("last");
@@ -205,6 +206,32 @@ impl Site {
             acknowledged.len(),
             lost.as_millis()
         );
+    }
+
+    /// Runs the command that the waiting pods print, and deletes them.
+    async fn declare_lost(&mut self, api: &Api) {
+        let question = async || self.pods[0].probe("readinessProbe").await.stderr;
+        patiently("the pods ask", async || {
+            let text = question().await;
+            ensure(text.contains("env.QUORATE_REPLACES="), text)
+        })
+        .await;
+        let text = question().await;
+        let (_, printed) = text.split_once("helm -n").expect("a command for Helm");
+        let (flags, rest) = printed.split_once("env.QUORATE_REPLACES=").expect("the value");
+        let word = rest.split([',', '.', ' ', '`', '\n']).next().expect("a word");
+        let flags = flags.replace("RELEASE CHART", "quorate $CHART --no-hooks");
+        let upgrade = format!("helm -n{flags}env.QUORATE_REPLACES={word}");
+        api.run(&upgrade).await.expect(0);
+        let set = api.get("statefulset quorate").await;
+        for pod in &mut self.pods {
+            // The hook fails, because there is no cluster. It must not delay the restore.
+            pod.pre_stop().finish().await;
+            pod.stop("TERM").await.expect(0);
+            pod.update(&set);
+        }
+        self.pods.iter().for_each(|pod| self.restart(pod));
+        ok!("the pods have waited for `{upgrade}`");
     }
 
     async fn wipe_two(&self) {

@@ -64,6 +64,11 @@ impl Pod {
         pod
     }
 
+    /// Takes effect at the next start.
+    pub(super) fn update(&mut self, workload: &Value) {
+        self.spec = workload["spec"]["template"]["spec"].clone();
+    }
+
     fn container(&self) -> &Value {
         &self.spec["containers"][0]
     }

@@ -79,6 +79,8 @@ pub(super) async fn check(api: &Api) {
     assert!(!api.run(old).await.expect(0).stdout.contains(r#""resize""#));
     ok!("an image that may be that of 0.4.0 gets no command that it lacks");
 
+    restore_modes(api).await;
+
     std::fs::write("many.yaml", MANY).expect("a file");
     let install = "helm install many $CHART --values many.yaml";
     refused(
@@ -107,6 +109,23 @@ pub(super) async fn check(api: &Api) {
         kubectl get statefulsets shop-locks shop-quorate"#;
     api.run(parent).await.expect(0);
     ok!("the API server accepts the other values, and a parent that has the chart twice");
+}
+
+async fn restore_modes(api: &Api) {
+    let render = "helm template $CHART --set secret.existing=given,backups.destination=s3://b/p";
+    // `--reuse-values` of an older release has no such value.
+    for (values, mode) in
+        [("replicas=3", "auto"), ("backups.restoreMode=null", "auto"), ("backups.restoreMode=ask", "ask")]
+    {
+        let manifest = api.run(&format!("{render},{values}")).await.expect(0);
+        manifest.says(&format!(r#""QUORATE_RESTORE_MODE", value: "{mode}""#));
+    }
+    for image in ["tag=0.5.0", "tag=prod", "tag=prod,image.version=0.5"] {
+        let render = format!("{render},image.{image}");
+        assert!(!api.run(&render).await.expect(0).stdout.contains("RESTORE_MODE"), "{image}");
+        refused("0.6.0 or later", api.run(&format!("{render},backups.restoreMode=ask")).await);
+    }
+    ok!("old values restore unattended, and `ask` needs an image that obeys it");
 }
 
 /// Upgrades to this number of replicas, and returns the hooks with their arguments.
