@@ -44,17 +44,22 @@ pub(super) struct Engine {
     net: Net,
 }
 
-async fn compose(arguments: &str) -> Run {
+async fn compose(variables: &str, arguments: &str) -> Run {
     let program = "$(command -v docker-compose || echo docker compose)";
-    sh(&format!("{program} -f '{}/deploy/compose.yaml' {arguments}", root().display())).await.expect(0)
+    let file = root().join("deploy/compose.yaml");
+    sh(&format!("{variables} {program} -f '{}' {arguments}", file.display())).await.expect(0)
+}
+
+async fn services(variables: &str) -> BTreeMap<String, Service> {
+    let config = compose(variables, r"--profile front config --format json | sed 's/\$\$/$/g'").await.json();
+    BTreeMap::deserialize(&config["services"]).expect("the services")
 }
 
 impl Engine {
     pub(super) async fn new() -> Self {
-        let by_default = compose("config --services").await.stdout;
+        let by_default = compose("", "config --services").await.stdout;
         assert!(!by_default.contains("front"), "the front end starts without its profile");
-        let config = compose(r"--profile front config --format json | sed 's/\$\$/$/g'").await.json();
-        let services = BTreeMap::<String, Service>::deserialize(&config["services"]).expect("the services");
+        let services = services("").await;
         let prepare = "mount -t tmpfs run /run; install -d -m 777 /run/home
             echo 127.0.0.1 localhost >/run/hosts; mount --bind /run/hosts /etc/hosts";
         sh(prepare).await.expect(0);
@@ -71,6 +76,13 @@ impl Engine {
             engine.new_volume(&volume.source).await;
         }
         engine
+    }
+
+    /// Reads the file again, with these variables in the shell. They take effect at the next start.
+    pub(super) async fn configure(&mut self, variables: &str) {
+        for (name, service) in services(variables).await {
+            self.containers.get_mut(&name).expect("a service").service = service;
+        }
     }
 
     /// Makes `binary` the program of the image.

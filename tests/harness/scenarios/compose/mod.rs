@@ -15,7 +15,7 @@ const NODES: [&str; 3] = ["node1", "node2", "node3"];
 
 pub(crate) async fn run(binary: &Path, release: &Path) {
     step!("Start three nodes");
-    let engine = Engine::new().await;
+    let mut engine = Engine::new().await;
     engine.install(binary).await;
     up(&engine, &NODES).await;
     // As Compose does, this does not wait for the nodes.
@@ -50,6 +50,7 @@ pub(crate) async fn run(binary: &Path, release: &Path) {
     ok!("the counter is still 5");
 
     lose_volumes(&engine).await;
+    lose_all_nodes(&mut engine).await;
 
     step!("Open volumes that the compose.yaml of 0.3.0 has created");
     for node in NODES {
@@ -57,8 +58,11 @@ pub(crate) async fn run(binary: &Path, release: &Path) {
         engine.new_volume(node).await;
     }
     engine.new_volume("join").await;
+    engine.new_volume("backups").await;
     engine.install(release).await;
+    engine.configure("QUORATE_RESTORE_FROM=none").await;
     with_join_token(&engine).await;
+    engine.configure("").await;
     engine.install(binary).await;
     up(&engine, &NODES).await;
     settled(&engine, "node1").await;
@@ -74,6 +78,29 @@ async fn lose_volumes(engine: &Engine) {
     settled(engine, "node1").await;
     assert_eq!(client(engine, "node1", "get").await, 5);
     ok!("node1 has joined the same cluster");
+}
+
+async fn lose_all_nodes(engine: &mut Engine) {
+    step!("Schedule backups, and lose the volumes of all nodes");
+    let schedule = "quorate backup schedule --every 1h --to /var/backups/quorate --continuous";
+    engine.exec("node1", schedule).await.expect(0);
+    engine.soon("node1", "quorate backup verify /var/backups/quorate").await;
+    for node in NODES {
+        engine.stop(node).await;
+        engine.new_volume(node).await;
+    }
+    up(engine, &NODES).await;
+    let find = "quorate health --ready 2>&1 | grep -Eo 'QUORATE_REPLACES=[0-9a-f]+:[0-9]+'";
+    engine.soon("node1", find).await;
+    let found = engine.exec("node1", find).await.expect(0).stdout;
+    engine.configure(found.lines().next().expect("a variable")).await;
+    for node in NODES {
+        engine.stop(node).await;
+    }
+    up(engine, &NODES).await;
+    settled(engine, "node1").await;
+    assert_eq!(client(engine, "node1", "get").await, 5);
+    ok!("the nodes have waited for QUORATE_REPLACES, and restored the counter");
 }
 
 /// Creates a cluster whose counter is 5 with the commands of 0.3.0, and stops it.
