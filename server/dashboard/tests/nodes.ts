@@ -8,7 +8,7 @@ import { join } from "node:path";
 import { BINARY, FIRST_PORT } from "./cluster";
 
 const NAMES = ["db1", "db2", "db3"];
-const PORT_FLAGS = ["--port", "--peer-port", "--lfd-port", "--gfd-port", "--rm-port"];
+export const PORT_FLAGS = ["--port", "--peer-port", "--lfd-port", "--gfd-port", "--rm-port"];
 
 export class Nodes {
     readonly dir = mkdtempSync(join(tmpdir(), "quorate-"));

@@ -1,5 +1,7 @@
 import "./frame.css";
 
+import { useEffect, useRef } from "preact/hooks";
+
 import { client, get, rejection } from "../client";
 import { permissions } from "../state/access";
 import { useLoad, useStore } from "../state/hooks";
@@ -7,6 +9,7 @@ import type { Whoami } from "../types";
 import { ErrorNote } from "../ui/Note";
 import { Frame } from "./Frame";
 import { Login } from "./Login";
+import { questionIn, Waiting } from "./Waiting";
 
 /** Asks who the user is, and then shows the login or the pages. */
 export function App() {
@@ -20,9 +23,17 @@ export function App() {
         },
         [rejected, useStore(client)],
     );
+    const question = questionIn(error);
+    const hasWaited = useRef(false);
+    hasWaited.current ||= question !== undefined;
+    // The policy of a page from a starting server would not let it follow a failover.
+    useEffect(() => {
+        if (hasWaited.current && (user || rejected)) location.reload();
+    }, [user, rejected]);
     if (rejected || (user?.secured && user.allow.length === 0 && !user.diagnosis_only))
         return <Login rejected={rejected} />;
     if (user) return <Frame user={user} />;
+    if (question) return <Waiting question={question} />;
     return (
         <main class="lone stack">
             <h1>Connecting…</h1>
