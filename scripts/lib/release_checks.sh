@@ -54,6 +54,7 @@ queue_soaks() {
     check cargo '' with_server cargo test "${SHARED_BUILD[@]}" --locked --bench commit_latency
     for name in keys counters; do check others 'redis-server redis-benchmark' short_form soak/large-tables "$name" 2000; done
     check others weed short_form soak/history moments 3
+    check heavy weed short_form soak/history epochs
     check others git short_form soak/history day
     check others '' short_form soak/history costs 1
     check others '' short_form soak/history transfer 2000

@@ -54,7 +54,7 @@ enum Soak {
         #[arg(default_values = ["small-keys", "large-values", "jobs"])]
         data: Vec<fill::Data>,
     },
-    /// Tests and measures archives, exports and imports
+    /// Tests and measures archives, epochs, exports and imports
     History {
         #[command(subcommand)]
         part: history::Part,

@@ -1,7 +1,10 @@
-//! The archive on a real S3 server, a day of backups, and the speed of archives, exports and imports.
+//! The archive and the epochs on a real S3 server, a day of backups, and the speed of archives, exports and imports.
 
 mod day;
+mod epochs;
 mod moments;
+mod seaweed;
+mod site;
 mod speed;
 
 use std::num::{NonZeroU32, NonZeroU64};
@@ -17,6 +20,11 @@ pub(crate) enum Part {
     Moments {
         #[arg(default_value = "20")]
         count: NonZeroU32,
+    },
+    /// Tests on SeaweedFS that only a lost cluster is replaced, and that it then stops. Needs `weed`
+    Epochs {
+        #[arg(default_values = ["plain", "object-lock", "unconditional"])]
+        stores: Vec<epochs::Store>,
     },
     /// Tests that nothing grows in the flushes, backups and pruning of a day; records in target/soak/day.md
     Day,
@@ -35,6 +43,7 @@ pub(crate) enum Part {
 pub(crate) async fn run(part: Part) {
     match part {
         Part::Moments { count } => moments::run(count.get()).await,
+        Part::Epochs { stores } => epochs::run(&stores).await,
         Part::Day => day::run().await,
         Part::Costs { rounds } => speed::costs(rounds.get()).await,
         Part::Transfer { keys } => speed::transfer(keys.get()).await,

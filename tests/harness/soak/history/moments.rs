@@ -1,97 +1,24 @@
 //! Three secured nodes write an archive to SeaweedFS, while both fail.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate_harness::http::{Http, Request};
 use quorate_harness::process::kill;
-use quorate_harness::{Cluster, Load, Port, Process, Setup, Signal, cli, ensure, ok, step, story};
-use serde_json::{Value, json};
+use quorate_harness::{Cluster, Load, Setup, Signal, ok, step, story};
+use serde_json::Value;
 use tokio::time::sleep;
 
+use super::seaweed::{Seaweed, put, with_s3};
 use super::{begin_archive, quorate, until_archived};
 
 const DESTINATION: &str = "s3://bucket/quorate";
-/// The dummy for both the access key and its secret.
-const KEY: &str = "test";
-/// The flags for the ports of SeaweedFS. The first is that of S3.
-const PORTS: [&str; 8] = [
-    "s3.port",
-    "s3.port.grpc",
-    "master.port",
-    "master.port.grpc",
-    "volume.port",
-    "volume.port.grpc",
-    "filer.port",
-    "filer.port.grpc",
-];
-
-struct Seaweed {
-    process: Process,
-    ports: [Port; PORTS.len()],
-    dir: PathBuf,
-}
-
-impl Seaweed {
-    fn new(dir: &Path) -> Self {
-        let identity = json!({
-            "name": KEY,
-            "credentials": [{ "accessKey": KEY, "secretKey": KEY }],
-            "actions": ["Admin", "Read", "Write", "List"],
-        });
-        // Without a signature, the bucket can be created with a plain request.
-        let anybody = json!({ "name": "anonymous", "actions": ["Admin"] });
-        let identities = json!({ "identities": [identity, anybody] }).to_string();
-        std::fs::write(dir.join("s3.json"), identities).expect("a file");
-        Self {
-            process: Process::new("seaweedfs", dir),
-            ports: PORTS.map(|_| Port::reserve()),
-            dir: dir.to_owned(),
-        }
-    }
-
-    fn endpoint(&self) -> String {
-        format!("http://{}", self.ports[0].address())
-    }
-
-    fn start(&self) {
-        let (mut command, host) = (cli::command("weed"), &self.ports[0].host);
-        command.current_dir(&self.dir).args(["server", "-dir=.", "-s3", "-s3.config=s3.json"]);
-        command.args([
-            "-s3.port.iceberg=0",
-            "-master.telemetry=false",
-            "-master.volumeSizeLimitMB=64",
-            "-volume.max=100",
-        ]);
-        command.args(["ip", "ip.bind", "s3.ip.bind"].map(|flag| format!("-{flag}={host}")));
-        command.args(PORTS.iter().zip(&self.ports).map(|(flag, port)| format!("-{flag}={}", port.number)));
-        self.process.start(command);
-    }
-}
 
 pub(super) async fn run(moments: u32) {
     let dir = tempfile::tempdir().expect("a directory");
     let s3 = Seaweed::new(dir.path());
     s3.start();
-    let setup = Setup::nodes(3)
-        .production_timing()
-        .env("AWS_ENDPOINT", &s3.endpoint())
-        .env("AWS_ENDPOINT_URL", &s3.endpoint())
-        .env("AWS_ENDPOINT_URL_S3", &s3.endpoint())
-        .env("AWS_ALLOW_HTTP", "true")
-        .env("AWS_ACCESS_KEY_ID", KEY)
-        .env("AWS_SECRET_ACCESS_KEY", KEY)
-        .env("AWS_EC2_METADATA_DISABLED", "true")
-        .env("NO_PROXY", &s3.ports[0].host);
-    let cluster = Cluster::with(setup).await;
-    let (http, bucket) = (Http::default(), format!("{}/bucket", s3.endpoint()));
-    let create = async || {
-        http.ok(&format!("{}/status", s3.endpoint())).await?;
-        let status = http.raw(&Request::new("PUT", &bucket)).await.status;
-        ensure(status == 200, status)
-    };
-    cluster.until("S3 has a bucket", create).await;
+    let cluster = Cluster::with(with_s3(Setup::nodes(3).production_timing(), &s3.endpoint())).await;
+    s3.create(put(&format!("{}/bucket", s3.endpoint()))).await;
     begin_archive(&cluster, DESTINATION).await;
 
     let load = Load::start(8, &["hits"], &cluster.client());
