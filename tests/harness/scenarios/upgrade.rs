@@ -1,5 +1,9 @@
 //! A rolling upgrade under load, with faults while both programs run.
 
+mod locations;
+#[path = "../soak/history/site.rs"]
+mod site;
+
 use std::path::{Path, PathBuf};
 
 use quorate_api::cluster::ClusterStatus;
@@ -15,6 +19,9 @@ const KEEP_ADDING: &str = r#"until [ -e stop ]; do "$0" client add 1; sleep 0.05
 pub(crate) async fn run(old: PathBuf) {
     let to_test_build = cluster_version(&old) >= cluster_version(&program());
     let new = if to_test_build { next_version() } else { program() };
+    if !to_test_build && locations::can_restore(&old).await {
+        locations::run(&old).await;
+    }
 
     step!("Start {}: three servers and the witness S4", old.display());
     let mut rollout = Rollout::start(&old, to_test_build).await;
