@@ -6,10 +6,7 @@
 #
 # `--profile front` before `up` adds the front end of the exchange.
 #
-# To survive the loss of the nodes' volumes, schedule backups to the volume `backups`:
-#
-#   docker compose -f deploy/compose.yaml exec node1 \
-#     quorate backup schedule --every 1h --to /var/backups/quorate --continuous
+# To survive the loss of all the nodes' volumes, add `-f deploy/compose.restore.yaml`. See that file.
 
 name: quorate
 
@@ -18,12 +15,6 @@ x-node: &node
   # The service `init` builds the image. No registry has it.
   pull_policy: never
   command: node --secret-file /var/lib/quorate-join/secret --peers node1,node2,node3
-  # These are variables, because an image that an older release has built would refuse the flags.
-  environment:
-    QUORATE_RESTORE_FROM: ${QUORATE_RESTORE_FROM:-/var/backups/quorate}
-    # Empty nodes that find backups wait, and print a value for QUORATE_REPLACES. Pass it to `up`.
-    QUORATE_RESTORE_MODE: ask
-    QUORATE_REPLACES: ${QUORATE_REPLACES:-}
   restart: unless-stopped
   stop_grace_period: 30s
   depends_on:
@@ -60,19 +51,19 @@ services:
   node1:
     <<: *node
     hostname: node1
-    volumes: [node1:/var/lib/quorate, join:/var/lib/quorate-join, backups:/var/backups/quorate]
+    volumes: [node1:/var/lib/quorate, join:/var/lib/quorate-join]
     ports: ["127.0.0.1:8001:8001"]
 
   node2:
     <<: *node
     hostname: node2
-    volumes: [node2:/var/lib/quorate, join:/var/lib/quorate-join, backups:/var/backups/quorate]
+    volumes: [node2:/var/lib/quorate, join:/var/lib/quorate-join]
     ports: ["127.0.0.1:8002:8001"]
 
   node3:
     <<: *node
     hostname: node3
-    volumes: [node3:/var/lib/quorate, join:/var/lib/quorate-join, backups:/var/backups/quorate]
+    volumes: [node3:/var/lib/quorate, join:/var/lib/quorate-join]
     ports: ["127.0.0.1:8003:8001"]
 
   # Creates the front end's token with the secret, which the front end itself never sees. The name
@@ -119,7 +110,6 @@ services:
     ports: ["127.0.0.1:8300:8300"]
 
 volumes:
-  backups:
   front:
   join:
   node1:

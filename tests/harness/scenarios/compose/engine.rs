@@ -15,6 +15,9 @@ use serde::Deserialize;
 use crate::common::words;
 use crate::operator::sh;
 
+pub(super) const BASE: &[&str] = &["deploy/compose.yaml"];
+pub(super) const WITH_RESTORE: &[&str] = &["deploy/compose.yaml", "deploy/compose.restore.yaml"];
+
 /// A service, as `docker-compose config` prints it.
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -44,22 +47,23 @@ pub(super) struct Engine {
     net: Net,
 }
 
-async fn compose(variables: &str, arguments: &str) -> Run {
+async fn compose(files: &[&str], variables: &str, arguments: &str) -> Run {
     let program = "$(command -v docker-compose || echo docker compose)";
-    let file = root().join("deploy/compose.yaml");
-    sh(&format!("{variables} {program} -f '{}' {arguments}", file.display())).await.expect(0)
+    let files = Vec::from_iter(files.iter().map(|file| format!("-f '{}'", root().join(file).display())));
+    sh(&format!("{variables} {program} {} {arguments}", files.join(" "))).await.expect(0)
 }
 
-async fn services(variables: &str) -> BTreeMap<String, Service> {
-    let config = compose(variables, r"--profile front config --format json | sed 's/\$\$/$/g'").await.json();
+async fn services(files: &[&str], variables: &str) -> BTreeMap<String, Service> {
+    let arguments = r"--profile front config --format json | sed 's/\$\$/$/g'";
+    let config = compose(files, variables, arguments).await.json();
     BTreeMap::deserialize(&config["services"]).expect("the services")
 }
 
 impl Engine {
     pub(super) async fn new() -> Self {
-        let by_default = compose("", "config --services").await.stdout;
+        let by_default = compose(BASE, "", "config --services").await.stdout;
         assert!(!by_default.contains("front"), "the front end starts without its profile");
-        let services = services("").await;
+        let services = services(BASE, "").await;
         let prepare = "mount -t tmpfs run /run; install -d -m 777 /run/home
             echo 127.0.0.1 localhost >/run/hosts; mount --bind /run/hosts /etc/hosts";
         sh(prepare).await.expect(0);
@@ -70,19 +74,26 @@ impl Engine {
         });
         let text = std::fs::read_to_string(root().join("deploy/Containerfile")).expect("the Containerfile");
         let engine = Self { containers: containers.collect(), containerfile: text.replace("\\\n", ""), net };
-        let owned = words(engine.image("install -d -o quorate"));
-        for volume in engine.containers.values().flat_map(|container| &container.service.volumes) {
-            assert!(owned.contains(&volume.target), "the image's user does not own {}", volume.target);
-            engine.new_volume(&volume.source).await;
-        }
+        engine.create_missing_volumes().await;
         engine
     }
 
-    /// Reads the file again, with these variables in the shell. They take effect at the next start.
-    pub(super) async fn configure(&mut self, variables: &str) {
-        for (name, service) in services(variables).await {
+    async fn create_missing_volumes(&self) {
+        let owned = words(self.image("install -d -o quorate"));
+        for volume in self.containers.values().flat_map(|container| &container.service.volumes) {
+            assert!(owned.contains(&volume.target), "the image's user does not own {}", volume.target);
+            if !Path::new("/run/volumes").join(&volume.source).exists() {
+                self.new_volume(&volume.source).await;
+            }
+        }
+    }
+
+    /// Reads these files, with these variables in the shell. They take effect at the next start.
+    pub(super) async fn configure(&mut self, files: &[&str], variables: &str) {
+        for (name, service) in services(files, variables).await {
             self.containers.get_mut(&name).expect("a service").service = service;
         }
+        self.create_missing_volumes().await;
     }
 
     /// Makes `binary` the program of the image.
@@ -104,7 +115,7 @@ impl Engine {
     fn enter(&self, name: &str) -> Command {
         let Container { service, machine, .. } = &self.containers[name];
         let host = service.hostname.as_deref().unwrap_or("container");
-        let mut script = vec![format!("hostname {host}; mount -t tmpfs lib /var/lib; cd /")];
+        let mut script = vec![format!("hostname {host}; mount -t tmpfs var /var; cd /")];
         for Volume { source, target } in &service.volumes {
             script.push(format!("mkdir -p {target}; mount --bind /run/volumes/{source} {target}"));
         }

@@ -1,4 +1,4 @@
-//! Runs the services of `deploy/compose.yaml` through restarts and lost volumes.
+//! Runs the services of `deploy/compose.yaml` and its override through restarts and lost volumes.
 
 mod engine;
 
@@ -7,7 +7,7 @@ use std::path::Path;
 use quorate_api::cluster::ClusterStatus;
 use quorate_harness::{ensure, ok, step, until};
 
-use self::engine::Engine;
+use self::engine::{BASE, Engine, WITH_RESTORE};
 use crate::common::words;
 use crate::operator::patiently;
 
@@ -58,11 +58,9 @@ pub(crate) async fn run(binary: &Path, release: &Path) {
         engine.new_volume(node).await;
     }
     engine.new_volume("join").await;
-    engine.new_volume("backups").await;
     engine.install(release).await;
-    engine.configure("QUORATE_RESTORE_FROM=none").await;
+    engine.configure(BASE, "").await;
     with_join_token(&engine).await;
-    engine.configure("").await;
     engine.install(binary).await;
     up(&engine, &NODES).await;
     settled(&engine, "node1").await;
@@ -81,7 +79,13 @@ async fn lose_volumes(engine: &Engine) {
 }
 
 async fn lose_all_nodes(engine: &mut Engine) {
-    step!("Schedule backups, and lose the volumes of all nodes");
+    step!("Add compose.restore.yaml, schedule backups, and lose the volumes of all nodes");
+    for node in NODES {
+        engine.stop(node).await;
+    }
+    engine.configure(WITH_RESTORE, "").await;
+    up(engine, &NODES).await;
+    settled(engine, "node1").await;
     let schedule = "quorate backup schedule --every 1h --to /var/backups/quorate --continuous";
     engine.exec("node1", schedule).await.expect(0);
     engine.soon("node1", "quorate backup verify /var/backups/quorate").await;
@@ -93,7 +97,7 @@ async fn lose_all_nodes(engine: &mut Engine) {
     let find = "quorate health --ready 2>&1 | grep -Eo 'QUORATE_REPLACES=[0-9a-f]+:[0-9]+'";
     engine.soon("node1", find).await;
     let found = engine.exec("node1", find).await.expect(0).stdout;
-    engine.configure(found.lines().next().expect("a variable")).await;
+    engine.configure(WITH_RESTORE, found.lines().next().expect("a variable")).await;
     for node in NODES {
         engine.stop(node).await;
     }
