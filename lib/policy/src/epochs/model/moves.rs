@@ -1,0 +1,126 @@
+//! Scenarios with a second location: a change of the destination, or a mirror that lags.
+
+use super::search::Action::{Confirm, CutOff, GiveWord, MoveFolders, Replicate, RestoreFrom, Schedule};
+use super::search::{NO_DUEL, NO_OUTAGE, NO_SPLIT, PERMITTED, Scenario, UNANSWERED};
+use super::world::{FIRST, MIRROR, ORIGINAL, Origin, SECOND};
+use super::{Limit, Rule, Without};
+
+const MOVE: Scenario = Scenario {
+    name: "moves, a restore, and the way back",
+    sites: &[(Origin::Original, None), (Origin::Restore, Some(FIRST))],
+    mishaps: &[
+        Schedule(SECOND),
+        Schedule(FIRST),
+        RestoreFrom(SECOND),
+        CutOff(FIRST),
+        CutOff(SECOND),
+        GiveWord,
+        MoveFolders,
+    ],
+    max_mishaps: 3,
+    periods: 0,
+    goal: |world| world.is_in_charge(1, SECOND) && !world.sites[ORIGINAL].serves(),
+};
+
+const TWO_RESTORES: Scenario = Scenario {
+    name: "a move, and a restore from each location",
+    sites: &[(Origin::Original, None), (Origin::Restore, Some(FIRST)), (Origin::Restore, Some(SECOND))],
+    mishaps: &[Schedule(SECOND), CutOff(FIRST), CutOff(SECOND)],
+    max_mishaps: 2,
+    periods: 0,
+    goal: |world| world.is_in_charge(2, SECOND),
+};
+
+const MANUAL: Scenario = Scenario {
+    name: "moves, and a manual restore",
+    sites: &[(Origin::Original, None), (Origin::Manual, None)],
+    mishaps: &[Schedule(SECOND), Schedule(FIRST), CutOff(FIRST), Confirm, GiveWord],
+    max_mishaps: 3,
+    ..MOVE
+};
+
+const RECOVERY: Scenario = Scenario {
+    name: "moves, and a recovery",
+    sites: &[(Origin::Original, None), (Origin::Recovery, None)],
+    mishaps: &[Schedule(SECOND), Schedule(FIRST), CutOff(FIRST)],
+    max_mishaps: 3,
+    ..MOVE
+};
+
+const LAGGING_MIRROR: Scenario = Scenario {
+    name: "a restore from a mirror that lags",
+    sites: &[(Origin::Original, None), (Origin::Restore, Some(MIRROR))],
+    mishaps: &[Replicate, Schedule(SECOND), Schedule(MIRROR), CutOff(FIRST), GiveWord],
+    max_mishaps: 2,
+    periods: 0,
+    goal: |world| world.is_in_charge(1, FIRST) && !world.sites[ORIGINAL].serves(),
+};
+
+// These gaps need longer histories, so their searches have fewer kinds of mishaps.
+const LONG_MOVE: Scenario =
+    Scenario { mishaps: &[Schedule(SECOND), CutOff(SECOND), GiveWord], max_mishaps: 4, ..MOVE };
+const MOVE_BACK: Scenario = Scenario { mishaps: &[Schedule(SECOND), Schedule(FIRST), CutOff(FIRST)], ..MOVE };
+const STALE_WORD: Scenario = Scenario {
+    mishaps: &[Schedule(SECOND), RestoreFrom(SECOND), CutOff(SECOND), GiveWord],
+    max_mishaps: 4,
+    ..MOVE
+};
+const WINNER_MOVES: Scenario = Scenario {
+    mishaps: &[Replicate, Schedule(MIRROR), Schedule(SECOND), CutOff(FIRST)],
+    max_mishaps: 3,
+    ..LAGGING_MIRROR
+};
+
+#[test]
+fn moves_keep_the_invariants() {
+    MOVE.assert_holds();
+}
+
+#[test]
+fn restores_from_both_locations_keep_the_invariants() {
+    TWO_RESTORES.assert_holds();
+}
+
+#[test]
+fn a_manual_restore_keeps_the_invariants() {
+    MANUAL.assert_holds();
+}
+
+#[test]
+fn a_recovery_keeps_the_invariants() {
+    RECOVERY.assert_holds();
+}
+
+#[test]
+fn a_mirror_keeps_the_invariants() {
+    LAGGING_MIRROR.assert_holds();
+}
+
+#[test]
+fn each_rule_is_needed() {
+    for (rule, scenario, invariant) in [
+        (Rule::OwnerNotesMove, MOVE, NO_SPLIT),
+        (Rule::FormerHomeStopsOwner, MOVE, NO_SPLIT),
+        (Rule::PeersFollowSchedule, LAGGING_MIRROR, NO_SPLIT),
+        (Rule::RecoveryHeedsMove, RECOVERY, NO_SPLIT),
+    ] {
+        scenario.assert_breaks(Without::Rule(rule), invariant);
+    }
+}
+
+#[test]
+fn each_limit_is_real() {
+    for (limit, scenario, invariant) in [
+        (Limit::UnnotedMove, MOVE, UNANSWERED),
+        (Limit::WordInFormerHome, MOVE, NO_SPLIT),
+        (Limit::UnwritableHome, LAGGING_MIRROR, NO_SPLIT),
+        (Limit::GapSuccessorInEachHome, TWO_RESTORES, NO_SPLIT),
+        (Limit::GapBothStop, MANUAL, NO_OUTAGE),
+        (Limit::GapVoidWordContinues, LONG_MOVE, PERMITTED),
+        (Limit::GapWinnerChangesHome, WINNER_MOVES, NO_OUTAGE),
+        (Limit::GapLeavesOwnHome, MOVE_BACK, NO_DUEL),
+        (Limit::GapWordFitsOtherHome, STALE_WORD, PERMITTED),
+    ] {
+        scenario.assert_breaks(Without::Limit(limit), invariant);
+    }
+}
