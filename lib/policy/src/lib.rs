@@ -5,8 +5,10 @@
 //! - [`detect`] decides whether a silent peer is suspect or dead, maintains the view of all
 //!   servers, and decides when a server process is launched again.
 //! - [`epochs`] decides which cluster owns a backup location, and which must stop.
+//! - [`health`] decides when a server hands over, is not ready, or refuses growth.
 //! - [`policy`] derives the next membership change, and its reason, from the view and the state of
 //!   the cluster.
+//! - [`quorum`] says which voters can elect and commit.
 //! - [`hashes`] describes how the state hashes of servers differ.
 //!
 //! This crate does no IO and uses no clock, randomness, processes or Raft. The detectors and the
@@ -53,7 +55,9 @@
 pub mod detect;
 pub mod epochs;
 pub mod hashes;
+pub mod health;
 pub mod policy;
+pub mod quorum;
 
 /// A Raft node id. A server that returns with an empty disk gets a new one.
 pub type NodeId = u64;
