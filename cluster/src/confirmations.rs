@@ -6,10 +6,11 @@
 //! A late reply that is credited to a newer request would let a replaced primary answer reads with
 //! old data. The links know which request a reply answers, and record that here.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use quorate_policy::quorum::Quorum;
 use quorate_storage::raft_types::NodeId;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -31,18 +32,17 @@ pub(crate) struct Answered {
 }
 
 impl Answered {
-    /// Returns whether a majority of each set of `voters` has answered a request of `term` that
-    /// `is_recent` accepts. There are two sets during a membership change. `own` is the primary.
+    /// Returns whether a quorum has answered a request of `term` that `is_recent` accepts. `own` is the primary.
     pub(crate) fn has_quorum(
         &self,
         term: u64,
         own: NodeId,
-        voters: &[BTreeSet<NodeId>],
+        quorum: &Quorum,
         is_recent: impl Fn(&SendStamp) -> bool,
     ) -> bool {
         let counts =
-            |id: &&NodeId| **id == own || self.term == term && self.latest.get(id).is_some_and(&is_recent);
-        !voters.is_empty() && voters.iter().all(|set| set.iter().filter(counts).count() * 2 > set.len())
+            |id: &NodeId| *id == own || self.term == term && self.latest.get(id).is_some_and(&is_recent);
+        quorum.is_met(counts)
     }
 }
 
@@ -90,6 +90,8 @@ impl Confirmations {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
 
     #[test]
@@ -100,7 +102,10 @@ mod tests {
         let after = confirmations.stamp();
         let (old, new) = (BTreeSet::from([1, 2, 3]), BTreeSet::from([3, 4, 5]));
         let confirmed = |term, voters: &[BTreeSet<NodeId>]| {
-            confirmations.answered().borrow().has_quorum(term, 1, voters, |sent| sent.round >= round)
+            confirmations
+                .answered()
+                .borrow()
+                .has_quorum(term, 1, &Quorum::joint(voters.to_vec()), |sent| sent.round >= round)
         };
         let joint = [old, new];
         assert!(confirmed(7, &[BTreeSet::from([1])]), "a single voter needs no answer");

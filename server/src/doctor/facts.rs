@@ -11,6 +11,7 @@ use quorate_api::status::ServerStatus;
 use quorate_api::version::ClusterVersion;
 use quorate_api::view::Viewed;
 use quorate_cluster::transport::tls::WITHOUT_DATA;
+use quorate_policy::quorum::Quorum;
 
 use super::commands::SYSTEM_DATA;
 use super::place::Place;
@@ -124,8 +125,7 @@ impl Facts {
 
     /// Whether the voters for which `counts` is true are a majority.
     pub(super) fn is_majority(&self, counts: impl Fn(&str) -> bool) -> bool {
-        let voters = &self.cluster.membership.voters;
-        voters.iter().filter(|name| counts(name)).count() > voters.len() / 2
+        Quorum::of(&self.cluster.membership.voters).is_met(|name| counts(name))
     }
 
     /// Why a member is not ready, if it is not.

@@ -7,6 +7,7 @@ use quorate_api::status::{Role, ServerState};
 use quorate_api::version::ClusterVersion;
 use quorate_machine::versions::FIRST_RELEASE;
 use quorate_policy::hashes::{DIFFER, disagreement, first_difference};
+use quorate_policy::quorum::majority;
 use quorate_storage::ram;
 use quorate_tls::HttpCertificate;
 
@@ -220,7 +221,7 @@ impl Facts {
         let states: Vec<_> = states.filter_map(|it| it.revision.zip(it.state_hash.as_ref())).collect();
         let is_complete = states.len() == voters.len() && states.windows(2).all(|two| two[0].0 == two[1].0);
         let most = states.iter().map(|state| states.iter().filter(|other| *other == state).count()).max();
-        is_complete && most.is_some_and(|most| most <= voters.len() / 2)
+        is_complete && most.is_some_and(|most| most < majority(voters.len()))
             || self.reports.iter().any(|report| report.no_majority_at.is_some())
     }
 

@@ -22,6 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_cluster::node::Node;
+use quorate_policy::quorum::majority;
 use quorate_ports::client::Client;
 use quorate_redis::Reply;
 use quorate_storage::raft_types::NodeId;
@@ -185,7 +186,7 @@ impl Sentinel {
             ("config-epoch", term.to_string()),
             ("num-slaves", replicas.to_string()),
             ("num-other-sentinels", self.members.known(mode).len().saturating_sub(1).to_string()),
-            ("quorum", (voters / 2 + 1).to_string()),
+            ("quorum", majority(voters).to_string()),
             unused("failover-timeout"),
             unused("parallel-syncs"),
         ]);

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use quorate_policy::quorum::majority;
 use quorate_ports::Caller;
 use quorate_redis::{Reply, integer};
 use tokio::time::Instant;
@@ -38,7 +39,7 @@ async fn replicas(
     pipeline.read_point_in_time(caller).await?;
     let (node, revision) = (pipeline.node(), pipeline.look(|reader| Ok(reader.revision()))?);
     let voters = node.voter_sets().into_iter().flatten().collect::<BTreeSet<_>>().len();
-    let copies = usize::try_from(wanted).unwrap_or(0).saturating_add(1).max(voters / 2 + 1);
+    let copies = usize::try_from(wanted).unwrap_or(0).saturating_add(1).max(majority(voters));
     let wait = node.expect_copies((copies < voters).then_some(copies))?;
     let copies = wait.until(revision, deadline).await.unwrap_or_else(|too_few| too_few.count);
     Ok(Reply::Integer(copies as i64 - 1))

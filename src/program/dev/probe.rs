@@ -6,6 +6,7 @@ use quorate_api::cluster::ClusterStatus;
 use quorate_api::manager::ManagerStatus;
 use quorate_api::paths;
 use quorate_api::status::{OwnStatus, Role};
+use quorate_policy::quorum::majority;
 use quorate_ports::client::{Client, Keys};
 use quorate_tls::Keyring;
 use serde::de::DeserializeOwned;
@@ -151,7 +152,7 @@ fn primary_in(status: &ClusterStatus) -> Option<Name> {
 
 /// Returns how many of `votes` a quorum of the `voters` can do without; `None` if they are no quorum.
 pub(super) fn spare_votes(votes: usize, voters: usize) -> Option<usize> {
-    votes.checked_sub(voters / 2 + 1)
+    votes.checked_sub(majority(voters))
 }
 
 /// Returns the voters in the usual order.

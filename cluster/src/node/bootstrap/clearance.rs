@@ -10,6 +10,7 @@
 use std::sync::atomic::Ordering;
 
 use futures_util::future::join_all;
+use quorate_policy::quorum::majority;
 
 use super::Bootstrap;
 use crate::error::Code;
@@ -84,7 +85,7 @@ fn is_needed(initial: &InitialCluster, own: Nonce, stakes: &[Option<Stake>]) -> 
         };
         others += usize::from(may_vote);
     }
-    others <= initial.members.len() / 2
+    others < majority(initial.members.len())
 }
 
 #[cfg(test)]

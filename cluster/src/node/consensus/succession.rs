@@ -8,7 +8,7 @@
 //! A restarted server never leads in its old term, so a late notice cannot lift a valid lease.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
@@ -49,9 +49,8 @@ impl Succession {
         let (best, &Candidacy { last_log_id, .. }) =
             fit.max_by_key(|(id, candidacy)| (candidacy.last_log_id, !is_witness(**id), Reverse(**id)))?;
         // A candidate that cannot win would only delay the election.
-        let would_vote = |id: &&NodeId| candidacies.get(id).is_some_and(|it| it.last_log_id <= last_log_id);
-        let wins = |voters: &BTreeSet<NodeId>| 2 * voters.iter().filter(would_vote).count() > voters.len();
-        let stands = *best == core.id && core.voter_sets().iter().all(wins);
+        let would_vote = |id: &NodeId| candidacies.get(id).is_some_and(|it| it.last_log_id <= last_log_id);
+        let stands = *best == core.id && core.quorum().is_met(would_vote);
         sometimes::SUCCESSION.reach_if(stands);
         stands.then_some(Transfer { from, to: core.id, last_log_id })
     }

@@ -25,6 +25,7 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use quorate_machine::delta::{Command, SYSTEM_SERVICE};
 use quorate_machine::versions::FIRST_RELEASE;
 use quorate_machine::{Checkpoint, SystemCommand};
+use quorate_policy::quorum::majority;
 use quorate_service::codec;
 use quorate_storage::raft_types::{NodeId, NodeInfo, Vote};
 use quorate_storage::state_machine::{Built, NotReplaced, State};
@@ -78,11 +79,11 @@ fn judge(own: &[Checkpoint], voters: &[Vec<Checkpoint>]) -> Verdict {
         theirs.for_each(|other| *hashes.entry(other.hash).or_default() += 1);
         let missing = voters.len() - hashes.values().sum::<usize>();
         let most = hashes.values().copied().max().unwrap_or(0);
-        match hashes.iter().find(|(_, count)| **count > voters.len() / 2) {
+        match hashes.iter().find(|(_, count)| **count >= majority(voters.len())) {
             Some((hash, _)) if *hash != mine.hash => return Verdict::Differs(mine.number),
             Some(_) if Some(mine) == own.last() => return Verdict::Agrees,
             Some(_) => break,
-            None if hashes.len() > 1 && most + missing <= voters.len() / 2 => {
+            None if hashes.len() > 1 && most + missing < majority(voters.len()) => {
                 return Verdict::NoMajority(mine.number);
             }
             None if hashes.len() > 1 => undecided = undecided.or(Some(mine.number)),

@@ -13,6 +13,7 @@ use futures_util::future::join_all;
 use quorate_machine::SystemCommand;
 use quorate_machine::delta::{Command, SYSTEM_SERVICE};
 use quorate_machine::versions::FIRST_RELEASE;
+use quorate_policy::quorum::majority;
 use quorate_service::codec;
 use quorate_storage::state_machine::State;
 
@@ -73,6 +74,7 @@ async fn all_differ(core: &Core, lanes: &Lanes, state: &State) -> bool {
     let Ok(own) = state.standing() else { return false };
     let level = statuses.iter().flatten().filter(|status| status.revision == own.revision);
     let hashes: Vec<u128> = level.map(|status| status.state_hash).chain([own.hash]).collect();
-    let has_majority = |hash: &u128| hashes.iter().filter(|other| *other == hash).count() > voters.len() / 2;
+    let has_majority =
+        |hash: &u128| hashes.iter().filter(|other| *other == hash).count() >= majority(voters.len());
     BTreeSet::from_iter(&hashes).len() > 1 && !hashes.iter().any(has_majority)
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver as _;
+use quorate_policy::quorum::majority;
 use quorate_storage::raft_types::{LogId, NodeId, NodeInfo, term_of};
 use quorate_storage::state_machine::State;
 use tokio::time::Instant;
@@ -475,7 +476,7 @@ impl Membership {
     async fn check_quorum(&self, voters: &BTreeSet<NodeId>) -> Result<()> {
         let members = self.core.members();
         let last = self.core.metrics.borrow_watched().last_log_index.unwrap_or(0);
-        let quorum = voters.len() / 2 + 1;
+        let quorum = majority(voters.len());
         let deadline = Instant::now() + ANSWER_TIMEOUT;
         loop {
             let asked = members.iter().filter(|(id, _)| voters.contains(id));

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver as _;
+use quorate_policy::quorum::majority;
 use quorate_storage::raft_types::{NodeId, Vote};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -198,7 +199,7 @@ impl Knowledge {
         }
         let asked = answers.iter().map(|answer| answer.node_id).chain([self.id]);
         let known_voters: BTreeSet<NodeId> = asked.filter(|id| self.voters.contains(id)).collect();
-        let has_majority = known_voters.len() * 2 > self.voters.len();
+        let has_majority = known_voters.len() >= majority(self.voters.len());
         if answers.iter().any(|answer| answer.members.contains(&from)) || (is_fresh && !has_majority) {
             return Ok(());
         }

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
 use quorate_machine::versions::VERSION_3;
+use quorate_policy::quorum::majority;
 use quorate_storage::raft_types::NodeId;
 use quorate_storage::state_machine::State;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
@@ -87,7 +88,7 @@ impl Copies {
             return Err(NodeError::not_applied(Code::Refused, text));
         }
         let voters = self.core.voters().len();
-        let majority = voters / 2 + 1;
+        let majority = majority(voters);
         if let Some(wanted) = wanted.filter(|wanted| !(majority..=voters).contains(wanted)) {
             let cause = if wanted < majority { "less than a majority" } else { "more than there are voters" };
             let text = format!(
@@ -153,7 +154,7 @@ impl Copies {
         if wanted.is_none() && sets.windows(2).any(|pair| pair[0] != pair[1]) {
             return 1;
         }
-        sets.iter().map(|voters| voters.len() / 2 + 1).min().unwrap_or(1)
+        sets.iter().map(|voters| majority(voters.len())).min().unwrap_or(1)
     }
 }
 

@@ -14,6 +14,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use openraft::ReadPolicy;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{LinearizableReadError, RaftError};
+use quorate_policy::quorum::Quorum;
 use quorate_service::Millis;
 use quorate_storage::raft_types::{LogId, NodeId, term_of};
 use quorate_storage::state_machine::State;
@@ -364,13 +365,9 @@ impl Reader {
         let is_recent =
             |sent: &SendStamp| if lease { sent.at.elapsed() < lease_time } else { sent.round >= round };
         let has_quorum = |answered: &Answered| {
-            let metrics = core.metrics.borrow_watched();
-            answered.has_quorum(
-                term,
-                core.id,
-                metrics.membership_config.membership().get_joint_config(),
-                is_recent,
-            )
+            let sets =
+                core.metrics.borrow_watched().membership_config.membership().get_joint_config().clone();
+            answered.has_quorum(term, core.id, &Quorum::joint(sets), is_recent)
         };
         let mut answered = core.confirmations.answered();
         if has_quorum(&answered.borrow()) {

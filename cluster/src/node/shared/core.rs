@@ -9,6 +9,7 @@ use std::time::Duration;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::type_config::alias::WatchReceiverOf;
 use openraft::{Instant as _, RaftMetrics};
+use quorate_policy::quorum::Quorum;
 use quorate_standby::{self as standby, Standby};
 use quorate_storage::identity::Identity;
 use quorate_storage::raft_types::{NodeId, NodeInfo, TypeConfig};
@@ -220,6 +221,14 @@ impl Core {
         let metrics = self.metrics.borrow_watched();
         let memberships = [&metrics.membership_config, &metrics.committed_membership_config];
         memberships.iter().flat_map(|stored| stored.membership().get_joint_config()).cloned().collect()
+    }
+
+    /// The voters whose majorities a commit may need.
+    pub(crate) fn quorum(&self) -> Quorum {
+        let quorum = Quorum::joint(self.voter_sets());
+        let metrics = self.metrics.borrow_watched();
+        let members = metrics.membership_config.membership().nodes();
+        quorum.with_witnesses(members.filter(|(_, info)| info.witness).map(|(id, _)| *id))
     }
 
     /// Returns the members called `name`. After a wipe there may be two, the old and the new one.

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use quorate_policy::quorum::majority;
 use quorate_storage::raft_types::NodeId;
 use tokio::time::Instant;
 
@@ -64,7 +65,7 @@ impl LastSearch {
         let round = self.round();
         let missing = round.missing.iter().filter(|member| voters.contains(&member.node_id)).count();
         // A server that has just joined knows no voters yet.
-        if missing == 0 || voters.len().saturating_sub(missing) * 2 > voters.len() {
+        if missing == 0 || voters.len().saturating_sub(missing) >= majority(voters.len()) {
             return None;
         }
         let all: Vec<String> = round.missing.iter().map(MissingMember::to_string).collect();

@@ -35,6 +35,7 @@ use std::fmt;
 use std::time::Duration;
 
 use crate::NodeId;
+use crate::quorum::majority;
 
 /// The fewest voters that survive a failure.
 const MIN_TOLERANT_VOTERS: usize = 3;
@@ -388,10 +389,6 @@ impl<'a> Turn<'a> {
         }
         true
     }
-}
-
-fn majority(of: usize) -> usize {
-    of / 2 + 1
 }
 
 /// Why a member is fenced.

@@ -11,6 +11,7 @@ use quorate_api::overview::Overview;
 use quorate_api::paths;
 use quorate_api::status::ServerState;
 use quorate_machine::access::Level;
+use quorate_policy::quorum::majority;
 use quorate_ports::Caller;
 
 use super::processes::processes;
@@ -88,6 +89,6 @@ fn silent(status: &ClusterStatus, own: &str) -> Vec<Silence> {
 fn is_writable(status: &ClusterStatus) -> bool {
     let mut primaries = status.servers.iter().filter(|member| Some(&member.name) == status.primary.as_ref());
     let with_room = status.servers.iter().filter(|it| it.voter == Some(true) && it.disk_low == Some(false));
-    with_room.count() > status.membership.voters.len() / 2
+    with_room.count() >= majority(status.membership.voters.len())
         && primaries.any(|primary| primary.ready == Some(true) && primary.disk_low != Some(true))
 }

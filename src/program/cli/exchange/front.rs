@@ -18,6 +18,7 @@ use quorate_api::status::Role;
 use quorate_client::{CacheStats, Client, ClusterStatus, Error, Exchange, MemberStatus, OrdersQuery};
 use quorate_machine::number::whole;
 use quorate_machine::registry::strict;
+use quorate_policy::quorum::majority;
 use quorate_ports::ClusterHeader;
 use quorate_ports::Port;
 use quorate_ports::bind_hint;
@@ -229,7 +230,7 @@ fn confirmed_leader(status: &ClusterStatus) -> Option<&MemberStatus> {
     let voters = &status.membership.voters;
     status.servers.iter().filter(|member| member.role == Some(Role::Primary)).find(|leader| {
         let follows = |member: &&MemberStatus| member.term == leader.term && voters.contains(&member.name);
-        leader.term.is_some() && status.servers.iter().filter(follows).count() > voters.len() / 2
+        leader.term.is_some() && status.servers.iter().filter(follows).count() >= majority(voters.len())
     })
 }
 

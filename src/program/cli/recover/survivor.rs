@@ -6,6 +6,7 @@ use std::path::Path;
 use quorate_api::cluster::DetailedStatus;
 use quorate_api::status::{Checkpoint, OwnStatus, Role, ServerState};
 use quorate_machine::Settings;
+use quorate_policy::quorum::Quorum;
 use quorate_storage::offline::{Inspection, Tail};
 use quorate_storage::raft_types::{NodeId, term_of};
 use serde::Serialize;
@@ -146,9 +147,7 @@ impl Survivor {
 
     /// Whether the nodes for which `remains` is true can elect a primary.
     pub(in crate::cli) fn has_quorum(&self, remains: impl Fn(NodeId) -> bool) -> bool {
-        let is_majority =
-            |voters: &BTreeSet<NodeId>| voters.iter().filter(|id| remains(**id)).count() * 2 > voters.len();
-        !self.voters.is_empty() && self.voters.iter().all(is_majority)
+        Quorum::joint(self.voters.clone()).is_met(|id| remains(*id))
     }
 
     /// Whether both servers had different data at the same checkpoint.

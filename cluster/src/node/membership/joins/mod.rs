@@ -259,10 +259,7 @@ impl Joins {
     /// entries only afterwards. A replica that was left at the old one can then win no election.
     async fn record_move(&self, id: NodeId, known: &NodeInfo, info: NodeInfo) -> Result<()> {
         self.check_has_left(id, known, &info).await?;
-        let is_needed = self.core.voter_sets().iter().any(|voters| {
-            let others = voters.iter().filter(|voter| **voter != id && self.core.alive(**voter));
-            others.count() <= voters.len() / 2
-        });
+        let is_needed = !self.core.quorum().is_met(|voter| *voter != id && self.core.alive(*voter));
         if !is_needed && id != self.core.id && known.peer != info.peer {
             // Otherwise the member would never learn of its move, and could not return to the old address.
             let answer = self.lanes.dial_anew(id, info.peer.clone()).call(&Request::Clock, REACH).await;

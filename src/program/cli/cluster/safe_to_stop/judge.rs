@@ -3,6 +3,7 @@
 use quorate_api::cluster::{ClusterStatus, MemberStatus};
 use quorate_api::status::Role;
 use quorate_cluster::node::CAUGHT_UP;
+use quorate_policy::quorum::Quorum;
 
 /// Whether a server may stop, and why.
 #[derive(Debug)]
@@ -38,13 +39,15 @@ pub(super) fn judge(status: &ClusterStatus, name: &str) -> Answer {
         return Answer::NotYet("a membership change is in progress; wait until it is finished".to_owned());
     }
     let voters: Vec<_> = status.servers.iter().filter(|member| member.voter == Some(true)).collect();
+    let witnesses = (0..voters.len()).filter(|at| voters[*at].role == Some(Role::Witness));
+    let quorum = Quorum::of(0..voters.len()).with_witnesses(witnesses);
     // If writes have stopped anyway, restarts with larger disks must be possible.
-    let has_stopped = voters.iter().filter(|member| has_room(member)).count() * 2 <= voters.len();
+    let has_stopped = !quorum.is_met(|at| has_room(voters[*at]));
     let counts = if has_stopped { is_current } else { is_fit };
     let (fit, unfit): (Vec<&MemberStatus>, Vec<_>) =
         voters.iter().filter(|member| member.name != name).partition(|member| counts(member));
     let count = format!("{} of {} voters remain without {name}", fit.len(), voters.len());
-    if fit.len() * 2 > voters.len() && fit.iter().any(|member| member.role != Some(Role::Witness)) {
+    if quorum.can_serve(|at| voters[*at].name != name && counts(voters[*at])) {
         return Answer::Yes(count);
     }
     let unfit: Vec<&str> = unfit.iter().map(|member| member.name.as_str()).collect();
