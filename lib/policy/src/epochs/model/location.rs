@@ -1,4 +1,4 @@
-//! A backup location, and its reader. The reader mirrors `backup/src/lineage.rs`, which this crate cannot call.
+//! A backup location. Its reader mirrors `backup/src/lineage.rs`, which this crate cannot call.
 
 use std::sync::Arc;
 
