@@ -134,6 +134,8 @@ async fn upgrade_beside_backups(old: &Path) {
     let sum: i64 = cluster.soon("client get load").await.parse();
     lose_and_restore(&mut cluster, &location, 100, &new).await;
     assert_eq!(cluster.soon("client get load").await.parse::<i64>(), sum);
+    // A location is not restorable while a successor has an archive there, but no backup yet.
+    until_restorable(&cluster, &location, 0).await;
     cluster.run(&["backup", "verify", &location, "--restorable"]).await.expect(0);
     ok!("the peers have restored every add");
 }
