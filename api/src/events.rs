@@ -98,5 +98,7 @@ words! {
         HashAgrees = "hash_agrees",
         /// The server has replaced its state with the primary's snapshot.
         Rebuilt = "rebuilt",
+        /// The server gave up the role of the primary, because another voter is better suited.
+        GaveWay = "gave_way",
     }
 }

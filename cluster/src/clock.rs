@@ -5,6 +5,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quorate_machine::Slew;
+use quorate_policy::health::{MIN_LEAD, SAME_TIME};
 use quorate_service::Millis;
 use tokio::time::Instant;
 
@@ -13,17 +14,18 @@ use crate::sometimes;
 /// A wall clock that is this far ahead of the logged time is not trusted until a majority of the
 /// servers shows the same time.
 const MAX_AHEAD: Millis = 3_600_000;
-/// How long a new primary expects the clocks of a majority.
+/// How long entries wait for the clocks of a majority, after the wall clock has jumped ahead.
 const VERDICT_WAIT: Duration = Duration::from_secs(3);
-/// Two wall clocks that differ by at most this much are considered equal.
-pub(crate) const SAME_TIME: Millis = 60_000;
-/// A smaller difference between the logged time and the wall clocks is not corrected.
-pub(crate) const MIN_LEAD: Millis = 1_000;
 
 /// A wall clock. Tests bring their own. Monotonic time comes from tokio.
 pub trait Clock: Send + Sync + 'static {
     /// Returns milliseconds since the Unix epoch. The value may jump, in both directions.
     fn wall(&self) -> Millis;
+
+    /// How long the machine has been suspended since its boot. The monotonic clock leaves that out.
+    fn suspended(&self) -> Duration {
+        Duration::ZERO
+    }
 }
 
 /// The machine's wall clock.
@@ -34,6 +36,14 @@ impl Clock for SystemClock {
     fn wall(&self) -> Millis {
         SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as Millis)
     }
+
+    #[cfg(target_os = "linux")]
+    fn suspended(&self) -> Duration {
+        // In this order, so that a pause between the readings does not look like a suspend.
+        let [boot, monotonic] = [nix::time::ClockId::CLOCK_BOOTTIME, nix::time::ClockId::CLOCK_MONOTONIC]
+            .map(|clock| clock.now().map(Duration::from).unwrap_or_default());
+        boot.saturating_sub(monotonic)
+    }
 }
 
 /// The time that a primary writes into the log.
@@ -42,7 +52,7 @@ impl Clock for SystemClock {
 /// its monotonic clock. So one wall clock that jumps has no effect until the next election. A wall
 /// clock that is more than an hour ahead is ignored until a majority of the servers shows the same
 /// time. A logged time that is ahead of a majority's clocks slows down: see [`Slew`]. One that stays
-/// behind them jumps forward.
+/// behind them jumps forward, and so does one that a suspend has stopped.
 #[derive(Debug, Default)]
 pub struct LoggedClock {
     anchor: Mutex<Option<Anchor>>,
@@ -55,8 +65,12 @@ struct Anchor {
     at: Instant,
     /// How far the wall clock was ahead of the logged time, if it was too far ahead to be trusted.
     ahead: Option<Millis>,
-    /// Whether a majority has shown its clocks in this term.
-    is_compared: bool,
+    /// How far the wall clock was ahead of the logged time when a majority last showed its clocks.
+    compared_lead: Millis,
+    /// Since when it has been much further ahead than that.
+    doubted: Option<Instant>,
+    /// The [suspends](Clock::suspended) that the logged time includes.
+    suspended: Duration,
     slew: Slew,
 }
 
@@ -69,7 +83,7 @@ impl LoggedClock {
         let anchored = match *anchor {
             Some(anchored) if anchored.term == term => anchored,
             _ => {
-                let new = *anchor.insert(Anchor::new(term, clock.wall(), now, last));
+                let new = *anchor.insert(Anchor::new(term, clock, now, last));
                 doubted = new.ahead;
                 new
             }
@@ -140,18 +154,36 @@ impl LoggedClock {
         }
     }
 
-    /// Records that a majority has shown its clocks to the primary of `term`.
-    pub(crate) fn note_compared(&self, term: u64) {
+    /// Records that a majority has shown its clocks to the primary of `term`, whose own shows `wall`.
+    pub(crate) fn note_compared(&self, term: u64, wall: Millis) {
         let mut lock = self.anchor.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(anchor) = lock.as_mut().filter(|anchor| anchor.term == term) {
-            anchor.is_compared = true;
+            anchor.compared_lead = wall.saturating_sub(anchor.time(Instant::now()));
         }
     }
 
-    /// Whether the wall clock is ignored, but a majority may confirm it in a moment.
-    pub(crate) fn may_jump_soon(&self) -> bool {
-        let anchor = *self.anchor.lock().unwrap_or_else(PoisonError::into_inner);
-        anchor.is_some_and(|it| it.ahead.is_some() && !it.is_compared && it.at.elapsed() < VERDICT_WAIT)
+    /// Whether the wall clock has jumped ahead, and a majority may confirm that in a moment.
+    pub(crate) fn may_jump_soon(&self, wall: Millis) -> bool {
+        let now = Instant::now();
+        let mut lock = self.anchor.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(anchor) = lock.as_mut() else { return false };
+        let has_jumped = wall.saturating_sub(anchor.time(now)) >= anchor.compared_lead + SAME_TIME;
+        anchor.doubted = has_jumped.then(|| anchor.doubted.unwrap_or(now));
+        anchor.doubted.is_some_and(|since| now - since < VERDICT_WAIT)
+    }
+
+    /// Adds the time for which the machine was suspended, as far as its wall clock agrees.
+    pub(crate) fn include_suspends(&self, clock: &dyn Clock, term: u64) {
+        let suspended = clock.suspended();
+        let mut lock = self.anchor.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(anchor) = lock.as_mut().filter(|anchor| anchor.term == term) else { return };
+        let slept = suspended.saturating_sub(anchor.suspended).as_millis() as Millis;
+        if slept >= MIN_LEAD {
+            anchor.suspended = suspended;
+            let woken = clock.wall().min(anchor.time(Instant::now()) + slept);
+            drop(lock);
+            self.catch_up(term, woken);
+        }
     }
 
     /// Returns how far ahead the wall clock was when it was ignored, in milliseconds; `None` if it
@@ -162,11 +194,21 @@ impl LoggedClock {
 }
 
 impl Anchor {
-    fn new(term: u64, wall: Millis, at: Instant, last: Millis) -> Self {
+    fn new(term: u64, clock: &dyn Clock, at: Instant, last: Millis) -> Self {
+        let wall = clock.wall();
         // Before the first entry there is no logged time to compare with.
         let ahead = wall.checked_sub(last).filter(|ahead| last > 0 && *ahead > MAX_AHEAD);
         let logged = if ahead.is_some() { last } else { wall.max(last) };
-        Self { term, logged, at, ahead, is_compared: false, slew: Slew::default() }
+        Self {
+            term,
+            logged,
+            at,
+            ahead,
+            compared_lead: 0,
+            doubted: None,
+            suspended: clock.suspended(),
+            slew: Slew::default(),
+        }
     }
 
     fn time(&self, now: Instant) -> Millis {

@@ -16,32 +16,41 @@ const LEAST_BYTES: u64 = 128 << 20;
 
 /// The memory that a server plans with. By default, it is unknown.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Memory(Option<u64>);
+pub struct Memory {
+    limit: Option<u64>,
+    /// Whether it is that of this process, and not a simulated one.
+    is_real: bool,
+}
 
 impl Memory {
     /// A limit of this many bytes.
     pub fn of(bytes: u64) -> Self {
-        Self(Some(bytes))
+        Self { limit: Some(bytes), is_real: false }
     }
 
     /// The limit of this process.
     pub fn of_process() -> Self {
-        Self(Ram::read().map(|ram| ram.limit))
+        Self { limit: Ram::read().map(|ram| ram.limit), is_real: true }
     }
 
     /// The limit in bytes, if it is known.
     pub fn limit(self) -> Option<u64> {
-        self.0
+        self.limit
+    }
+
+    /// Measures [`Ram::used`], if this is the memory of the process.
+    pub fn used(self) -> Option<u64> {
+        self.is_real.then(|| kib(Path::new("/proc/self/status"), "RssAnon:"))?
     }
 
     /// Whether caches and buffers have their full size.
     pub fn is_ample(self) -> bool {
-        self.0.is_none_or(|limit| limit >= AMPLE_BYTES)
+        self.limit.is_none_or(|limit| limit >= AMPLE_BYTES)
     }
 
     /// The size for a cache or a buffer that has `full` bytes on a large machine.
     pub fn scale(self, full: usize) -> usize {
-        let limit = self.0.map_or(AMPLE_BYTES, |limit| limit.clamp(LEAST_BYTES, AMPLE_BYTES));
+        let limit = self.limit.map_or(AMPLE_BYTES, |limit| limit.clamp(LEAST_BYTES, AMPLE_BYTES));
         (full as u64 * limit / AMPLE_BYTES) as usize
     }
 }
@@ -63,12 +72,8 @@ impl Ram {
 
     fn read_below(root: &Path) -> Option<Self> {
         let text = |path: &Path| std::fs::read_to_string(root.join(path)).unwrap_or_default();
-        let kib = |file: &str, field: &str| {
-            let number = |line: &str| line.strip_prefix(field)?.split_whitespace().next()?.parse().ok();
-            text(Path::new(file)).lines().find_map(number).map(|kib: u64| kib << 10)
-        };
-        let used = kib("proc/self/status", "RssAnon:")?;
-        let mut limit = kib("proc/meminfo", "MemTotal:")?;
+        let used = kib(&root.join("proc/self/status"), "RssAnon:")?;
+        let mut limit = kib(&root.join("proc/meminfo"), "MemTotal:")?;
         for line in text(Path::new("proc/self/cgroup")).lines() {
             let (mount, files, group) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
                 // Above `memory.high`, the kernel throttles the process until it hardly runs.
@@ -84,6 +89,15 @@ impl Ram {
         }
         Some(Self { used, limit })
     }
+}
+
+/// Reads a field of a file in `/proc` that counts KiB, and returns bytes.
+fn kib(file: &Path, field: &str) -> Option<u64> {
+    number_in(&std::fs::read_to_string(file).ok()?, field).map(|kib| kib << 10)
+}
+
+fn number_in(text: &str, field: &str) -> Option<u64> {
+    text.lines().find_map(|line| line.strip_prefix(field)?.split_whitespace().next()?.parse().ok())
 }
 
 #[cfg(test)]

@@ -47,18 +47,19 @@ const VERSIONS: Table<(), Versions> = Table::new("versions");
 /// I/O errors; `InvalidData` if the hash of the rows differs from the one in `meta`. No file
 /// remains.
 pub fn write(path: &Path, store: &dyn Store, meta: &FlushMeta) -> io::Result<()> {
-    write_on(&Os, path, store, meta)
+    write_on(&Os, path, store, meta, &|| {})
 }
 
-/// [`write()`] on the file system `fs`.
+/// [`write()`] on the file system `fs`. Calls `on_progress` after each write.
 pub(crate) fn write_on(
     fs: &dyn FileSystem,
     path: &Path,
     store: &dyn Store,
     meta: &FlushMeta,
+    on_progress: &dyn Fn(),
 ) -> io::Result<()> {
     let temp = path.with_extension("tmp");
-    let written = write_rows(fs, &temp, store, meta).and_then(|()| fs.rename(&temp, path));
+    let written = write_rows(fs, &temp, store, meta, on_progress).and_then(|()| fs.rename(&temp, path));
     if written.is_err() {
         // Free the disk space. An error here is less useful than the first one.
         let _ = fs.remove_file(&temp);
@@ -79,25 +80,35 @@ pub fn size(store: &dyn Store) -> io::Result<u64> {
     })
 }
 
-fn write_rows(fs: &dyn FileSystem, path: &Path, store: &dyn Store, meta: &FlushMeta) -> io::Result<()> {
-    let mut out = SyncedInSteps { file: fs.open(path, Open::REPLACE)?, unsynced: 0 };
+fn write_rows(
+    fs: &dyn FileSystem,
+    path: &Path,
+    store: &dyn Store,
+    meta: &FlushMeta,
+    on_progress: &dyn Fn(),
+) -> io::Result<()> {
+    let mut out = SyncedInSteps { file: fs.open(path, Open::REPLACE)?, unsynced: 0, on_progress };
     write_to(&mut out, store, meta)?;
     out.file.sync_all()
 }
 
 /// One sync of a whole large file would delay the writes to the log.
-struct SyncedInSteps {
+struct SyncedInSteps<'a> {
     file: Box<dyn crate::fs::File>,
     unsynced: usize,
+    on_progress: &'a dyn Fn(),
 }
 
-impl Write for SyncedInSteps {
+impl Write for SyncedInSteps<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.unsynced >= SYNC_BYTES {
             self.file.sync_all()?;
             self.unsynced = 0;
         }
-        self.file.write(bytes).inspect(|written| self.unsynced += written)
+        let written = self.file.write(bytes)?;
+        self.unsynced += written;
+        (self.on_progress)();
+        Ok(written)
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use quorate_machine::Checkpoint;
 use quorate_machine::delta::{Author, Command, Outcome};
 use quorate_machine::versions::Versions;
+use quorate_policy::health::Report;
 use quorate_service::Millis;
 use quorate_storage::raft_types::{LogId, NodeId, NodeInfo, Vote};
 use quorate_tls::{ClusterKeys, Issued, Secret};
@@ -198,6 +199,8 @@ pub enum Request {
     /// An empty first voter asks the primary to commit an entry without its place. An older build rejects this
     /// as malformed.
     Vacancy(Nonce),
+    /// Asks for the receiver's health report. An older build rejects this as malformed.
+    Health,
 }
 
 /// The reply to a [`Request`].
@@ -304,6 +307,8 @@ pub enum Reply {
     Stake(Stake),
     /// The reply to `Vacancy`; false if the place is gone, or a replica has taken it.
     Vacancy(bool),
+    /// The reply to `Health`.
+    Health(Box<Report>),
 }
 
 /// What decides which voter succeeds a dead primary.

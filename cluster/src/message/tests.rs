@@ -9,6 +9,7 @@ use proptest::prelude::*;
 use proptest::sample::Index;
 use quorate_machine::delta::DeltaResult;
 use quorate_machine::versions::{ServiceVersion, Versions};
+use quorate_policy::health::{Disk, Flush, Report, Wait};
 use quorate_service::{Refusal, codec};
 use quorate_storage::raft_types::{Deltas, Entry, Payload, log_id};
 use serde::de::DeserializeOwned;
@@ -146,6 +147,7 @@ fn requests() -> Vec<Request> {
         Request::Cursor(9),
         Request::Stake,
         Request::Vacancy(Nonce(5)),
+        Request::Health,
     ]
 }
 
@@ -243,7 +245,38 @@ fn replies() -> Vec<Reply> {
         Reply::Cursor(Some("k".into())),
         Reply::Stake(Stake::Empty { nonce: Nonce(5), is_cleared: true }),
         Reply::Vacancy(true),
+        Reply::Health(Box::new(health_report())),
     ]
+}
+
+fn health_report() -> Report {
+    let secs = std::time::Duration::from_secs;
+    let wait = |time| Wait { time: secs(time), since_long: Some(secs(time + 1)) };
+    Report {
+        sync: wait(1),
+        sync_stalls_again: true,
+        reads: wait(3),
+        block: wait(5),
+        flush: Flush {
+            revision: 7,
+            backlog_percent: 8,
+            write_wait: secs(9),
+            backlog_wait: secs(10),
+            own_snapshot: secs(11),
+        },
+        apply_lag: secs(12),
+        commit_wait: secs(13),
+        quorum_silence: secs(14),
+        disk: Some(Disk { free: 15, reserve: 16, floor: 17 }),
+        memory_limit: Some(18),
+        memory_used: Some(19),
+        wall_ms: Some(20),
+        is_damaged: true,
+        differs: false,
+        is_out_of_service: true,
+        reaches: Some([(21, true)].into()),
+        gave_way: Some(("stuck".to_owned(), secs(22))),
+    }
 }
 
 #[test]

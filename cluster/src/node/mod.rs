@@ -10,6 +10,7 @@
 //! | `requests` | commands and reads of clients |
 //! | `events` | what has happened to the cluster |
 //! | `consensus` | replication, snapshots, fencing, leadership transfer |
+//! | `health` | what this server does about its own and the others' health |
 //! | `security` | certificates and the certificate authority (CA) |
 //! | `directory` | opening, creating and watching the data directory |
 //! | `membership` | joins and membership changes |
@@ -23,6 +24,7 @@ mod bootstrap;
 mod consensus;
 mod directory;
 mod events;
+mod health;
 mod maintenance;
 mod membership;
 mod options;
@@ -73,6 +75,7 @@ use self::membership::operations::Membership;
 pub use self::options::{LOG_KEEP, NodeOptions, Timing};
 use self::peers::member_search::MemberSearch;
 pub use self::peers::moves::Relocation;
+use self::peers::reports::Reports;
 use self::peers::senders::Senders;
 use self::reports::log_view::LogView;
 pub use self::reports::log_view::{LogPage, LoggedDelta};
@@ -131,6 +134,7 @@ struct Parts {
     reader: Arc<Reader>,
     search: Arc<MemberSearch>,
     senders: Arc<Senders>,
+    reports: Arc<Reports>,
     fencing: Arc<Fencing>,
     follower: Follower,
     mode: Arc<Mode>,

@@ -5,6 +5,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use quorate_machine::delta::Command;
+use quorate_policy::health::SLOWNESS_MEMORY;
 use quorate_standby as standby;
 use quorate_storage::raft_types::NodeId;
 use tokio::time::Instant;
@@ -39,7 +40,6 @@ impl PeerHandler {
 
     async fn answer(&self, from: NodeId, request: Request) -> Result<Reply> {
         let parts = &*self.node.parts;
-        parts.leadership.callers.note(from);
         // The check of a sender that is no member reads the state.
         if !(is_urgent(&request) && (is_open_to_removed(&request) || parts.core.may_be_member(from))) {
             standby::leave().await;
@@ -181,12 +181,17 @@ impl PeerHandler {
 
             Request::Status => self.node.status().map(|status| Reply::Status(Box::new(status))),
             Request::WhyNotReady => Ok(Reply::WhyNotReady(self.node.check_ready().err().map(|e| e.detail))),
+            Request::Health => Ok(Reply::Health(Box::new(parts.reports.own()))),
+            // Only older releases send these three.
             Request::DiskWorks => {
-                let disk = &parts.admission;
-                Ok(Reply::DiskWorks(disk.disk_works() && !disk.has_slow_reads() && !disk.is_damaged()))
+                let own = parts.reports.own();
+                Ok(Reply::DiskWorks(own.is_sound() && !own.reads.was_long(SLOWNESS_MEMORY)))
             }
+            Request::CanReplace => {
+                parts.lifecycle.check_fence().map(|()| Reply::CanReplace(parts.reports.can_replace(from)))
+            }
+            Request::Memory => Ok(Reply::Memory(parts.state.memory().limit())),
             Request::Flushes => Ok(Reply::Flushes(parts.flush_turns.is_busy())),
-            Request::CanReplace => parts.leadership.can_replace(from).await.map(Reply::CanReplace),
             Request::DataHash => {
                 Ok(Reply::DataHash(super::maintenance::refusal_texts::own_hash(&parts.state)))
             }
@@ -195,7 +200,6 @@ impl PeerHandler {
                 Ok(Reply::Cursor(parts.cursors.get().and_then(|table| table.key(cursor))))
             }
             Request::Room => Ok(Reply::Room(self.node.room())),
-            Request::Memory => Ok(Reply::Memory(parts.state.memory().limit())),
             Request::Build => Ok(Reply::Build(self.node.build())),
             Request::Superseded { by } => parts.fencing.superseded(from, by).await,
             Request::Clock => Ok(Reply::Clock(parts.clock.wall())),
@@ -265,6 +269,7 @@ fn is_urgent(request: &Request) -> bool {
             | Request::PreVote(_)
             | Request::TransferLeader(_)
             | Request::Candidacy
+            | Request::Health
             | Request::Hello(_)
             | Request::Clock
     )

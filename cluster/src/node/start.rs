@@ -11,14 +11,12 @@ use quorate_storage::node_disk::DiskError;
 use quorate_storage::presence::Presence;
 use quorate_storage::state_machine::StateMachine;
 use quorate_storage::task::Blocking;
+use tokio::sync::watch;
 
 use super::consensus::fencing::{self, Fencing};
 use super::consensus::follower::Follower;
-use super::consensus::hung_disk::HungDisk;
-use super::consensus::leadership::{self, Leadership};
-use super::consensus::low_disk::LowDisk;
+use super::consensus::leadership::Leadership;
 use super::consensus::succession::Succession;
-use super::consensus::{closed_port, lag, slow_reads, watchdog};
 use super::directory::copy_mark::CopyMark;
 use super::directory::file_watch::{self, FileWatch};
 use super::directory::join::parse_cluster_id;
@@ -28,6 +26,9 @@ use super::events;
 use super::events::file::{self as event_file, EventFile};
 use super::events::journal::Journal;
 use super::events::primary::Elections;
+use super::health::exchange;
+use super::health::gauges::Gauges;
+use super::health::monitor::Monitor;
 use super::maintenance::checkpoints::{self, Checkpoints};
 use super::maintenance::flush_turns::FlushTurns;
 use super::maintenance::log_limit::LogLimit;
@@ -42,10 +43,11 @@ use super::membership::joins::Joins;
 use super::membership::operations::Membership;
 use super::options::NodeOptions;
 use super::peers::member_search::{self, MemberSearch};
+use super::peers::reachability;
+use super::peers::reports::Reports;
 use super::peers::senders::{self, Senders};
-use super::peers::{reachability, round_trips};
 use super::reports::log_view::LogView;
-use super::requests::admission::{self, Admission};
+use super::requests::admission::Admission;
 use super::requests::capacity::Capacity;
 use super::requests::copies::{self, Copies};
 use super::requests::disk_space::DiskSpace;
@@ -138,6 +140,7 @@ impl Node {
                 }
             });
         }
+        let reports = Arc::new(Reports::new(core.clone(), lanes.clone(), wall_clock.clone()));
         let clock = Arc::new(LeaderClock::new(core.timing, options.clock));
         let space = DiskSpace::new(core.info.name.clone(), state.clone(), options.disk_reserve);
         let admission = Arc::new(Admission::new(core.clone(), lifecycle.clone(), state.clone(), space));
@@ -176,18 +179,19 @@ impl Node {
             core: core.clone(),
             lifecycle: lifecycle.clone(),
             lanes: lanes.clone(),
-            admission: admission.clone(),
+            reports: reports.clone(),
         };
         // The mode must be known before the node serves clients.
         let mode = Mode::new(core.clone(), lifecycle.clone(), state.clone());
         let mode = Arc::new(mode.map_err(StartError::Settings)?);
-        let leadership = Arc::new(Leadership::new(
-            core.clone(),
-            lifecycle.clone(),
-            lanes.clone(),
-            admission.clone(),
-            fencing.clone(),
-        ));
+        let leadership = Arc::new(Leadership {
+            core: core.clone(),
+            lifecycle: lifecycle.clone(),
+            lanes: lanes.clone(),
+            admission: admission.clone(),
+            fencing: fencing.clone(),
+            reports: reports.clone(),
+        });
         let changes =
             Arc::new(Changes::new(core.clone(), lifecycle.clone(), proposer.clone(), journal.clone()));
         let joins = Arc::new(Joins::new(
@@ -243,6 +247,7 @@ impl Node {
                 reader,
                 search,
                 senders,
+                reports,
                 fencing,
                 follower,
                 mode,
@@ -279,7 +284,7 @@ impl Node {
     ) {
         let parts = &*self.parts;
         let Parts { core, lanes, lifecycle, state, clock, admission, proposer, reader, .. } = parts;
-        let Parts { search, senders, fencing, mode, leadership, joins, .. } = parts;
+        let Parts { search, senders, fencing, mode, joins, .. } = parts;
         let Parts { checkpoints, file_watch, journal, .. } = parts;
         journal.record_start();
         let periodic = Arc::new(Periodic::new(
@@ -318,32 +323,13 @@ impl Node {
         lifecycle.run("flushing", periodic::flush(periodic.clone(), parts.flush_turns.clone()));
         lifecycle.run("logging checkpoints", periodic::checkpoint(periodic));
         self.keep_time();
-        let hung_disk = HungDisk {
-            core: core.clone(),
-            state: state.clone(),
-            lanes: lanes.clone(),
-            admission: admission.clone(),
-            proposer: proposer.clone(),
-            leadership: leadership.clone(),
-        };
-        lifecycle.run("watching disk syncs", hung_disk.clone().watch_syncs());
-        lifecycle.run("watching flushes", hung_disk.clone().watch_flushes());
-        lifecycle.run("watching for a stuck primary", hung_disk.watch_writes());
-        lifecycle.run("watching for a closed port", closed_port::watch(core.clone(), leadership.clone()));
-        let watchdog = watchdog::watch(core.clone(), lifecycle.clone(), state.clone(), leadership.clone());
-        lifecycle.cover("watching for a stuck server", watchdog);
-        let slow_reads =
-            slow_reads::watch(core.clone(), state.clone(), admission.clone(), leadership.clone());
-        lifecycle.cover("watching disk reads", slow_reads);
-        lifecycle.run("watching the lag", lag::watch(core.clone(), lifecycle.clone(), state.clone()));
-        lifecycle.run("measuring round trips", round_trips::watch(core.clone(), lanes.clone()));
+        self.watch_health();
         lifecycle.run("watching peers", reachability::watch(core.clone(), lanes.clone()));
         lifecycle.run("recording absent servers", parts.membership.absences.clone().watch());
         lifecycle.run("fetching events", events::peers::follow(journal.clone(), lanes.clone()));
         lifecycle.run("recording elections", events::primary::watch(parts.elections.clone()));
         lifecycle.run("saving events", event_file::keep(parts.event_file.clone()));
         lifecycle.run("watching for lost entries", fencing::watch(fencing.clone()));
-        lifecycle.cover("watching commits", admission::watch_commits(admission.clone()));
         lifecycle.run("comparing checkpoints", checkpoints::watch(checkpoints.clone()));
         let reconcile =
             refusal_texts::reconcile(core.clone(), lanes.clone(), proposer.clone(), state.clone());
@@ -352,7 +338,6 @@ impl Node {
         lifecycle.run("finding members", member_search::run(search.clone()));
         lifecycle.run("watching the directory", file_watch::watch_presence(file_watch.clone()));
         lifecycle.run("following the mode", mode::follow(mode.clone()));
-        lifecycle.cover("avoiding leadership", leadership::avoid_leading(leadership.clone()));
         lifecycle.run("reporting this server", announcer.run());
         if let Some(keyring) = &parts.keyring {
             let renewing = keys::watch(keyring.clone(), core.clone(), state.blocking());
@@ -364,7 +349,7 @@ impl Node {
 
     /// Starts the tasks that advance and correct the logged clocks.
     fn keep_time(&self) {
-        let Parts { core, lanes, lifecycle, state, clock, admission, mode, proposer, .. } = &*self.parts;
+        let Parts { core, lifecycle, state, clock, admission, mode, proposer, reports, .. } = &*self.parts;
         let ticker = Ticker {
             core: core.clone(),
             lifecycle: lifecycle.clone(),
@@ -379,7 +364,7 @@ impl Node {
         lifecycle.run("ticking", ticker.log_ticks());
         let wall_clocks = WallClocks {
             core: core.clone(),
-            lanes: lanes.clone(),
+            reports: reports.clone(),
             state: state.clone(),
             clock: clock.clone(),
             proposer: proposer.clone(),
@@ -387,18 +372,33 @@ impl Node {
         lifecycle.run("comparing wall clocks", wall_clocks.watch());
     }
 
-    /// Starts the tasks that watch the memory and the disk space, and give that back.
-    fn manage_space(&self, log_keep: u64) {
-        let Parts { core, lanes, lifecycle, state, admission, capacity, leadership, .. } = &*self.parts;
-        lifecycle.run("watching the voters' memory", capacity.clone().watch(core.clone(), lanes.clone()));
-        let low_disk = LowDisk {
+    fn watch_health(&self) {
+        let Parts { core, lanes, lifecycle, state, admission, proposer, reports, .. } = &*self.parts;
+        let (verdict, verdicts) = watch::channel(Default::default());
+        let gauges = Arc::new(Gauges::default());
+        let monitor = Monitor {
             core: core.clone(),
-            lanes: lanes.clone(),
+            lifecycle: lifecycle.clone(),
+            state: state.clone(),
             admission: admission.clone(),
-            leadership: leadership.clone(),
+            capacity: self.parts.capacity.clone(),
+            leadership: self.parts.leadership.clone(),
+            journal: self.parts.journal.clone(),
+            reports: reports.clone(),
+            gauges: gauges.clone(),
+            verdict,
         };
-        lifecycle.run("watching free disk space", low_disk.clone().watch_own());
-        lifecycle.run("watching the voters' disk space", low_disk.watch_voters());
+        lifecycle.cover("acting on the health", monitor.run());
+        let exchange = exchange::run(core.clone(), lanes.clone(), reports.clone(), verdicts.clone());
+        lifecycle.cover("fetching health reports", exchange);
+        let measuring =
+            gauges.measure(core.clone(), state.clone(), admission.clone(), proposer.clone(), verdicts);
+        lifecycle.run("measuring the disk and the memory", measuring);
+    }
+
+    /// Starts the tasks that give disk space back.
+    fn manage_space(&self, log_keep: u64) {
+        let Parts { core, lanes, lifecycle, state, admission, .. } = &*self.parts;
         let log_limit = LogLimit {
             core: core.clone(),
             lifecycle: lifecycle.clone(),

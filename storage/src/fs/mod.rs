@@ -17,6 +17,9 @@ use rustix::fs::OFlags;
 
 pub use self::os::{Os, free_bytes};
 
+/// The free space of a file system that does not report it. Every write then just tries.
+pub const UNKNOWN_SPACE: u64 = u64::MAX;
+
 /// The names in a directory, in any order.
 pub type Names = Box<dyn Iterator<Item = io::Result<OsString>>>;
 

@@ -135,7 +135,9 @@ fn restrict(path: &Path, metadata: &fs::Metadata) -> io::Result<()> {
 /// I/O errors.
 pub fn free_bytes(dir: &Path) -> io::Result<u64> {
     let stat = rustix::fs::statvfs(dir)?;
-    Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
+    // Some FUSE and network file systems report zeros.
+    let is_known = stat.f_blocks > 0 && stat.f_frsize > 0;
+    Ok(if is_known { stat.f_bavail.saturating_mul(stat.f_frsize) } else { super::UNKNOWN_SPACE })
 }
 
 impl File for fs::File {

@@ -155,7 +155,7 @@ impl State {
             tokio::task::yield_now().await;
         }
         *self.shared.last_flush.lock().unwrap_or_else(PoisonError::into_inner) = meta.clone();
-        *self.snapshot_begun() = None;
+        *self.snapshot_span() = None;
         self.shared.room.notify_waiters();
         Ok(meta)
     }

@@ -2,6 +2,7 @@
 //! link.
 
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -55,7 +56,7 @@ impl State {
             if state.check_room(2 * estimate).is_err() {
                 state.check_room(snapshot::size(store)?)?;
             }
-            snapshot::write_on(fs, &path, store, &meta)?;
+            snapshot::write_on(fs, &path, store, &meta, &|| state.note_snapshot_progress())?;
             Ok((path, meta))
         })
         .await
@@ -83,19 +84,28 @@ impl State {
             let _gate = state.shared.gate.lock().await;
             let meta = state.flush_gated().await?;
             let store = state.store()?;
-            *state.snapshot_begun() = Some(Instant::now());
+            *state.snapshot_span() = Some(Instant::now()..Instant::now());
             state.run(move || read(&*store, meta)).await.inspect_err(|error| state.note_damage(error))
         })
         .await
     }
 
-    /// The time since [`Self::read_flushed`] began to hold back the flushes; `None` once one has ended.
+    /// For how long the snapshot that holds back the flushes has made progress; `None` once a flush has ended.
     pub fn snapshot_time(&self) -> Option<Duration> {
-        self.snapshot_begun().map(|begun| begun.elapsed())
+        self.snapshot_span().as_ref().map(|span| span.end - span.start)
     }
 
-    pub(super) fn snapshot_begun(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.shared.snapshot_begun.lock().unwrap_or_else(PoisonError::into_inner)
+    /// A snapshot takes long on any disk, so only the time since its last write counts as [`Self::write_time`].
+    fn note_snapshot_progress(&self) {
+        let now = Instant::now();
+        *self.writing() = Some(now);
+        if let Some(span) = &mut *self.snapshot_span() {
+            span.end = now;
+        }
+    }
+
+    pub(super) fn snapshot_span(&self) -> MutexGuard<'_, Option<Range<Instant>>> {
+        self.shared.snapshot_span.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Sets how many bytes snapshots must leave free on the disk, for the log.

@@ -22,6 +22,7 @@ mod room;
 mod tests;
 
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, TryLockError};
@@ -213,8 +214,8 @@ struct Shared {
     flush_ms: AtomicU64,
     /// When the current write of tables or snapshots began.
     writing: Mutex<Option<Instant>>,
-    /// When a snapshot of the tables began, until the next flush has ended.
-    snapshot_begun: Mutex<Option<Instant>>,
+    /// From the beginning of a snapshot of the tables to its last progress, until the next flush has ended.
+    snapshot_span: Mutex<Option<Range<Instant>>>,
     applied: watch::Sender<Applied>,
     /// A copy of [`Reader::permissions`]. Requests compare it without a lock.
     permissions: AtomicU64,
@@ -268,7 +269,7 @@ impl State {
                 last_flush: Mutex::new(meta),
                 flush_ms: AtomicU64::new(0),
                 writing: Mutex::default(),
-                snapshot_begun: Mutex::default(),
+                snapshot_span: Mutex::default(),
                 applied: watch::Sender::new(applied),
                 permissions,
                 events: OnceLock::new(),
@@ -468,7 +469,7 @@ impl State {
         self.shared.writing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The duration of the current write of tables or snapshots so far; `None` if none is running.
+    /// How long the current write of tables or snapshots has not advanced; `None` if none is running.
     pub fn write_time(&self) -> Option<Duration> {
         self.writing().map(|begun| begun.elapsed())
     }
@@ -498,6 +499,11 @@ impl State {
     /// The position of the last flush.
     pub fn last_flush(&self) -> FlushMeta {
         self.shared.last_flush.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// The revision of the last flush.
+    pub fn flushed_revision(&self) -> u64 {
+        self.shared.last_flush.lock().unwrap_or_else(PoisonError::into_inner).revision
     }
 
     /// How long the last flush took.

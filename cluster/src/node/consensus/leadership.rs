@@ -1,28 +1,28 @@
 //! Transfers leadership: on request, before some membership changes, before a shutdown, and when
-//! this server should not lead.
+//! the monitor of this server's health says so.
 //!
 //! A witness replicates and votes, so that two data servers can lose one of them. It leads only
 //! when it alone has all committed entries. It then brings the other servers up to date and
 //! transfers leadership to one of them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::VoteRequest;
+use quorate_policy::health::{Report, SLOWNESS_MEMORY};
 use quorate_standby::{self as standby, sleep, timeout};
 use quorate_storage::raft_types::{NodeId, Vote, log_id};
 use tokio::time::Instant;
 
-use super::callers::Callers;
 use super::fencing::Fencing;
 use crate::error::{Code, NodeError};
-use crate::message::{NodeStatus, Reply, Request};
+use crate::message::NodeStatus;
+use crate::node::peers::reports::Reports;
 use crate::node::requests::admission::Admission;
-use crate::node::shared::core::{CAUGHT_UP, Core, POLL, RETRY_PAUSE, Raft};
-use crate::node::shared::lanes::{ASK, Lanes};
+use crate::node::shared::core::{Core, RETRY_PAUSE, Raft};
+use crate::node::shared::lanes::Lanes;
 use crate::node::shared::lifecycle::Lifecycle;
 use crate::sometimes;
 
@@ -30,47 +30,20 @@ use crate::sometimes;
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time limit for finishing the entries in flight before a transfer.
 const QUIET_TIMEOUT: Duration = Duration::from_secs(1);
-/// Time limit for one attempt of a primary to transfer leadership because of its disk.
-pub(crate) const HAND_OVER_LIMIT: Duration = Duration::from_secs(2);
-/// Interval between two checks of the disk.
-pub(crate) const DISK_POLL: Duration = Duration::from_millis(400);
-/// Pause before a witness, or a server whose state differs, tries again to transfer leadership.
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// For this long after it has stepped down, a server lets the others stand for election first.
-const RESTRAINT: Duration = Duration::from_secs(10);
 
 type Result<T> = std::result::Result<T, NodeError>;
 
 /// The part that transfers leadership.
 pub(crate) struct Leadership {
-    core: Arc<Core>,
-    lifecycle: Arc<Lifecycle>,
-    lanes: Arc<Lanes>,
-    admission: Arc<Admission>,
-    fencing: Arc<Fencing>,
-    pub(crate) callers: Callers,
-    stepped_down: Mutex<Option<Instant>>,
+    pub(crate) core: Arc<Core>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) lanes: Arc<Lanes>,
+    pub(crate) admission: Arc<Admission>,
+    pub(crate) fencing: Arc<Fencing>,
+    pub(crate) reports: Arc<Reports>,
 }
 
 impl Leadership {
-    pub(crate) fn new(
-        core: Arc<Core>,
-        lifecycle: Arc<Lifecycle>,
-        lanes: Arc<Lanes>,
-        admission: Arc<Admission>,
-        fencing: Arc<Fencing>,
-    ) -> Self {
-        Self {
-            core,
-            lifecycle,
-            lanes,
-            admission,
-            fencing,
-            callers: Callers::default(),
-            stepped_down: Mutex::default(),
-        }
-    }
-
     /// Transfers leadership to `name`, or to the best voter if the name is empty, and waits until
     /// it has arrived. A witness cannot be named: it leads only when it alone has all committed
     /// entries.
@@ -94,8 +67,9 @@ impl Leadership {
         self.transfer_to(target).await
     }
 
-    /// Ends this server's leadership. If `target` does not take over, an election decides.
-    async fn transfer_to(&self, target: NodeId) -> Result<()> {
+    /// Ends this server's leadership. If `target` does not take over, for example because it lacks entries,
+    /// an election decides.
+    pub(crate) async fn transfer_to(&self, target: NodeId) -> Result<()> {
         let core = &self.core;
         assert_ne!(target, core.id, "the primary transfers leadership to itself");
         self.let_change_finish().await;
@@ -156,7 +130,7 @@ impl Leadership {
             if let Some(target) = self.best_target(named, &unfit) {
                 let why = match self.examine(target).await {
                     Err(why) => why,
-                    Ok(_) if named.is_empty() && self.disk_works(target).await == Some(false) => {
+                    Ok(_) if named.is_empty() && self.has_bad_disk(target).await => {
                         last_resort.get_or_insert(target);
                         "has a disk that hangs or is full".to_owned()
                     }
@@ -174,8 +148,8 @@ impl Leadership {
             }
             if Instant::now() >= patience {
                 // Two servers with bad disks must not pass the role back and forth.
-                let is_sound = self.admission.disk_works() && !self.admission.is_damaged();
-                let last_resort = last_resort.filter(|_| is_sound || self.lifecycle.is_stuck());
+                let last_resort =
+                    last_resort.filter(|_| self.reports.own().is_sound() || self.lifecycle.is_stuck());
                 return last_resort.ok_or_else(|| self.no_target(name, named, &unfit));
             }
             sleep(RETRY_PAUSE).await;
@@ -185,23 +159,9 @@ impl Leadership {
         }
     }
 
-    /// Whether another server could take over now. One that is blocked cannot report its status.
-    pub(crate) async fn has_target(&self) -> bool {
-        self.target("", &BTreeSet::new()).await.is_ok()
-    }
-
-    /// Returns a server that could take over now, and says that its disk works.
-    pub(crate) async fn healthy_target(&self) -> Option<NodeId> {
-        let target = self.target("", &BTreeSet::new()).await.ok()?;
-        self.disk_works(target).await?.then_some(target)
-    }
-
-    /// Whether the disk of a member works. Returns `None` if it does not say.
-    async fn disk_works(&self, id: NodeId) -> Option<bool> {
-        if id == self.core.id {
-            return Some(self.admission.disk_works());
-        }
-        self.lanes.disk_works(id, &self.core.member(id)?).await
+    async fn has_bad_disk(&self, id: NodeId) -> bool {
+        let is_bad = |report: Report| !report.is_sound() || report.reads.was_long(SLOWNESS_MEMORY);
+        self.reports.fetch(id).await.is_some_and(|contact| is_bad(contact.report))
     }
 
     /// Asks a server for its status, and fails with the reason if it could not serve as the primary.
@@ -210,7 +170,7 @@ impl Leadership {
         let term = self.core.metrics.borrow_watched().current_term;
         let acknowledged = self.core.acknowledged.upto(id, term);
         let info = self.core.member(id).ok_or("is no longer a member")?;
-        let Ok(status) = self.lanes.status(id, &info).await else {
+        let Ok(status) = self.lanes.status_within(id, &info, self.reports.patience_for(id)).await else {
             return Err("does not answer".to_owned());
         };
         if status.disk_low && self.admission.disk.is_low() && !self.lifecycle.is_stuck() {
@@ -228,24 +188,15 @@ impl Leadership {
         Ok(status)
     }
 
-    /// Returns the last log index that each member is known to have.
-    fn matched(&self) -> BTreeMap<NodeId, u64> {
-        let metrics = self.core.metrics.borrow_watched();
-        let replication = metrics.replication.iter().flatten();
-        replication.filter_map(|(id, matched)| Some((*id, matched.as_ref()?.index))).collect()
-    }
-
     /// Returns the live voter with the smallest lag that is not `unfit`: one of `named`, or any
     /// data server if `named` is empty.
     fn best_target(&self, named: &BTreeSet<NodeId>, unfit: &BTreeMap<NodeId, String>) -> Option<NodeId> {
-        let matched = self.matched();
-        let last = self.core.metrics.borrow_watched().last_log_index.unwrap_or(0);
+        let matched = self.core.matched();
         let eligible = |id: &NodeId| {
             *id != self.core.id
                 && !unfit.contains_key(id)
                 && if named.is_empty() { !self.is_witness(*id) } else { named.contains(id) }
-                && self.core.alive(*id)
-                && matched.get(id).is_some_and(|at| last.saturating_sub(*at) <= CAUGHT_UP)
+                && self.core.is_caught_up(*id)
         };
         self.core.voters().into_iter().filter(eligible).max_by_key(|id| matched.get(id).copied())
     }
@@ -282,60 +233,6 @@ impl Leadership {
             Some(Err(e)) => tracing::warn!(error = %e, "leadership transfer failed"),
             None => tracing::warn!(error = "timed out", "leadership transfer failed"),
         }
-    }
-
-    /// Whether this server and the voters that it reaches are a quorum with working disks, without
-    /// `primary`.
-    pub(crate) async fn can_replace(&self, primary: NodeId) -> Result<bool> {
-        self.lifecycle.check_fence()?;
-        let sets = self.core.voter_sets();
-        if sets.is_empty() || !self.admission.disk_works() {
-            return Ok(false);
-        }
-        let others: BTreeSet<NodeId> = sets.iter().flatten().copied().filter(|id| *id != primary).collect();
-        let asked = others.into_iter().map(async |id| self.disk_works(id).await?.then_some(id));
-        let working: BTreeSet<NodeId> = join_all(asked).await.into_iter().flatten().collect();
-        Ok(sets.iter().all(|voters| 2 * voters.intersection(&working).count() > voters.len()))
-    }
-
-    /// Returns the voter with the smallest lag among those that can replace this primary.
-    ///
-    /// The voters that follow this primary are a majority. So if another majority has working disks and
-    /// links, one of its servers answers here.
-    pub(crate) async fn successor(&self) -> Option<NodeId> {
-        let others = self.core.voters().into_iter().filter(|id| *id != self.core.id);
-        let asked = others.map(async |id| {
-            let lane = self.lanes.to(id, &self.core.member(id)?);
-            // It waits for the answers of the others.
-            let reply = lane.call(&Request::CanReplace, 2 * ASK).await;
-            matches!(reply, Ok(Reply::CanReplace(true))).then_some(id)
-        });
-        let (able, matched) = (join_all(asked).await, self.matched());
-        able.into_iter().flatten().max_by_key(|id| (matched.get(id).copied(), !self.is_witness(*id)))
-    }
-
-    /// Steps down because this server cannot write.
-    pub(crate) async fn give_way(&self, successor: NodeId) {
-        self.step_down(successor, "this server cannot write, but the others can").await;
-    }
-
-    /// Gives up leadership in favour of `successor`. If that lacks entries, the others elect a server
-    /// that has all committed ones.
-    pub(crate) async fn step_down(&self, successor: NodeId, reason: &str) {
-        let to = self.core.name_of(successor);
-        tracing::warn!(to, reason, "stepping down");
-        // openraft would let it stand before the others, and with the longest log it would win.
-        *self.stepped_down.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
-        self.core.raft.runtime_config().elect(false);
-        match self.transfer_to(successor).await {
-            Ok(()) => tracing::info!(to, "leadership transferred"),
-            Err(error) => tracing::warn!(%error, "leadership transfer failed"),
-        }
-    }
-
-    fn has_stepped_down(&self) -> bool {
-        let at = *self.stepped_down.lock().unwrap_or_else(PoisonError::into_inner);
-        at.is_some_and(|at| at.elapsed() < RESTRAINT)
     }
 
     /// Transfers leadership if this server is among `leaving`, the servers that a change removes.
@@ -377,48 +274,5 @@ async fn end_transfer(raft: Raft, own: NodeId, target: NodeId, term: u64) {
     tracing::warn!(to = target, reason = "leadership was not taken over in time", "stepping down");
     if let Err(error) = stepped_down {
         tracing::debug!(%error, "Raft core has ended during the transfer");
-    }
-}
-
-/// Keeps a witness, and a server whose state differs or is damaged, from leading as long as another server
-/// can lead. A server that is stuck or behind, has stepped down, or whose disk does not work, lets the others
-/// stand for election first.
-pub(crate) async fn avoid_leading(leadership: Arc<Leadership>) {
-    let Leadership { core, lifecycle, admission, .. } = &*leadership;
-    let mut leaderless: Option<Instant> = None;
-    let mut restricted = false;
-    let mut logged = false;
-    loop {
-        let may_lead = !core.info.witness && lifecycle.differs().is_none() && !admission.is_damaged();
-        let keeps_up = !lifecycle.is_stuck() && !lifecycle.is_behind();
-        if may_lead && admission.disk_works() && keeps_up && !leadership.has_stepped_down() {
-            if std::mem::take(&mut restricted) {
-                core.raft.runtime_config().elect(lifecycle.check_fence().is_ok());
-            }
-            leaderless = None;
-            core.pace(POLL).await;
-            continue;
-        }
-        restricted = true;
-        let stands = match core.working_leader() {
-            Some(_) => {
-                leaderless = None;
-                false
-            }
-            // The other servers try first. This one stands for election only if none of them wins.
-            None => leaderless.get_or_insert_with(Instant::now).elapsed() >= core.timing.election.1 * 3,
-        };
-        core.raft.runtime_config().elect(stands && lifecycle.check_fence().is_ok());
-        sometimes::WITNESS_LEADS.reach_if(core.info.witness && core.is_leader());
-        if may_lead || !core.is_leader() {
-            logged = false;
-        } else if let Err(error) = leadership.transfer("").await {
-            if !std::mem::replace(&mut logged, true) {
-                tracing::warn!(%error, "no other server can lead yet, keeping leadership");
-            }
-            // Pause, because each attempt delays the writes.
-            sleep(RETRY_INTERVAL).await;
-        }
-        core.leader_may_change(POLL).await;
     }
 }

@@ -18,7 +18,7 @@ use quorate_storage::raft_types::{NodeId, Vote};
 use crate::error::NodeError;
 use crate::message::raft::Transfer;
 use crate::message::{Candidacy, Reply, Request};
-use crate::node::requests::admission::Admission;
+use crate::node::peers::reports::Reports;
 use crate::node::shared::core::Core;
 use crate::node::shared::lanes::Lanes;
 use crate::node::shared::lifecycle::Lifecycle;
@@ -29,7 +29,7 @@ pub(crate) struct Succession {
     pub(crate) core: Arc<Core>,
     pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) lanes: Arc<Lanes>,
-    pub(crate) admission: Arc<Admission>,
+    pub(crate) reports: Arc<Reports>,
 }
 
 impl Succession {
@@ -69,7 +69,7 @@ impl Succession {
 
     /// Describes this server. It keeps the rules of [`quorate_storage::standby`].
     pub(crate) async fn candidacy(&self) -> Result<Candidacy, NodeError> {
-        let Self { core, lifecycle, admission, .. } = self;
+        let Self { core, lifecycle, reports, .. } = self;
         lifecycle.check_fence()?;
         let last_log_id = core.raft.with_raft_state(|state| state.log_ids.last().copied()).await;
         let is_unfit = lifecycle.differs().is_some()
@@ -78,7 +78,7 @@ impl Succession {
             || lifecycle.draining();
         Ok(Candidacy {
             last_log_id: last_log_id.map_err(|error| lifecycle.fatal(error))?,
-            is_fit: admission.disk_works() && !is_unfit,
+            is_fit: reports.own().disk_works() && !is_unfit,
         })
     }
 }

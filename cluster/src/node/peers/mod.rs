@@ -6,10 +6,10 @@
 //! | `moves` | tells a member that has moved from a copy of its directory | – |
 //! | `senders` | decides which Raft requests this server accepts | what peers report about unknown senders |
 //! | `reachability` | logs leader changes and unreachable peers | – |
-//! | `round_trips` | measures the links for votes and heartbeats | – |
+//! | `reports` | fetches the health reports of the other voters | their last reports, and this server's |
 
 pub(super) mod member_search;
 pub(super) mod moves;
 pub(super) mod reachability;
-pub(super) mod round_trips;
+pub(super) mod reports;
 pub(super) mod senders;

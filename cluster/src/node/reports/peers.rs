@@ -24,14 +24,15 @@ impl Node {
     /// Returns the other members by name. Of two replicas of one server, it returns the newer one.
     pub fn peers(&self) -> BTreeMap<String, PeerReport> {
         let core = &self.parts.core;
-        let (round_trips, metrics) = (core.round_trips(), core.metrics.borrow_watched());
+        let contacts = self.parts.reports.contacts();
+        let metrics = core.metrics.borrow_watched();
         let lag = |id| {
             let matched = metrics.replication.as_ref()?.get(id)?.as_ref()?;
             Some(metrics.last_log_index?.saturating_sub(matched.index))
         };
         let others = metrics.membership_config.membership().nodes().filter(|(id, _)| **id != core.id);
         let reports = others.map(|(id, info)| {
-            let round_trip = round_trips.get(id).copied();
+            let round_trip = contacts.get(id).and_then(|contact| contact.round_trip);
             (info.name.clone(), PeerReport { node_id: *id, lag: lag(id), round_trip })
         });
         reports.collect()

@@ -277,7 +277,7 @@ impl Node {
 
     /// Returns a member's status and, if it is not ready, the reason.
     async fn ask_with_reason(&self, id: NodeId, info: &NodeInfo) -> (Option<NodeStatus>, Option<String>) {
-        let Parts { core, lanes, .. } = &*self.parts;
+        let Parts { core, lanes, reports, .. } = &*self.parts;
         if id == core.id {
             return match self.status() {
                 Ok(status) if status.ready => (Some(status), None),
@@ -285,7 +285,7 @@ impl Node {
                 Err(error) => (None, Some(error.detail)),
             };
         }
-        let status = match lanes.status(id, info).await {
+        let status = match lanes.status_within(id, info, reports.patience_for(id)).await {
             Ok(status) => status,
             Err(reason) => return (None, Some(reason)),
         };

@@ -1,34 +1,19 @@
 //! Derives the [`Bounds`] of log entries from the memory that a majority of the voters has.
 //!
-//! Every server asks the voters, so a new primary knows the limits at once, and each server reports
-//! the same ones.
+//! Every server has the voters' reports, so a new primary knows the limits at once, and each server reports the
+//! same ones.
 
-use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use futures_util::future::join_all;
 use quorate_machine::Reader;
 use quorate_machine::bounds::{Bounds, is_nearly_full, memory_reserve};
-use quorate_machine::versions::VERSION_5;
+use quorate_machine::versions::{VERSION_5, VERSION_6};
 use quorate_storage::data_size::DataSize;
-use quorate_storage::raft_types::NodeId;
 use quorate_storage::state_machine::State;
-use tokio::time::Instant;
 
-use crate::message::{Reply, Request};
 use crate::node::Node;
-use crate::node::shared::core::Core;
-use crate::node::shared::lanes::Lanes;
 
-/// Interval between two questions while an answer is missing, or the memory is full. A restart of the
-/// servers with more memory then soon lets writes resume.
-const SHORT_INTERVAL: Duration = Duration::from_secs(1);
-const LONG_INTERVAL: Duration = Duration::from_secs(30);
-/// A call that ends unanswered closes a silent connection, so this one outlasts the forwarded commands.
-const PATIENCE: Duration = Duration::from_secs(10);
 /// An entry may take this fraction of the memory.
 const ENTRY_FRACTION: u64 = 16;
 /// What caches and buffers take on a large machine, in bytes.
@@ -57,11 +42,25 @@ pub(crate) struct Capacity {
     state: State,
     /// The memory of a majority, in bytes; 0 if it is unknown.
     memory: AtomicU64,
+    /// Whether a majority has nearly used it up, whatever the rows count.
+    is_tight: AtomicBool,
 }
 
 impl Capacity {
     pub(crate) fn new(state: State) -> Self {
-        Self { memory: AtomicU64::new(state.memory().limit().unwrap_or(0)), state }
+        Self {
+            memory: AtomicU64::new(state.memory().limit().unwrap_or(0)),
+            is_tight: AtomicBool::default(),
+            state,
+        }
+    }
+
+    pub(crate) fn note_memory(&self, memory: Option<u64>, is_tight: bool) {
+        self.memory.store(memory.unwrap_or(0), Ordering::Relaxed);
+        if !self.is_tight.swap(is_tight, Ordering::Relaxed) && is_tight {
+            let hint = "add memory; if the data needs much less, restart the servers one at a time";
+            tracing::warn!(hint, "most voters have nearly used up their memory");
+        }
     }
 
     fn memory(&self) -> Option<u64> {
@@ -77,13 +76,15 @@ impl Capacity {
     ) -> Option<Bounds> {
         let memory = self.memory().filter(|_| machine.versions().cluster >= VERSION_5)?;
         let usage = self.usage_of(machine, size);
+        // A server that only wastes its memory must not make the services give up their history.
+        let planned = usage.limit.map(|_| data_limit(memory));
         Some(Bounds {
             entry_bytes: memory / ENTRY_FRACTION,
             full_at: usage.limit.filter(|_| usage.is_full()),
             rations_replies: is_disk_overgrown
-                || usage.limit.is_some_and(|limit| usage.data >= limit + memory_reserve(limit)),
+                || planned.is_some_and(|limit| usage.data >= limit + memory_reserve(limit)),
             is_disk_overgrown,
-            is_nearly_full: usage.limit.is_some_and(|limit| is_nearly_full(usage.data, limit)),
+            is_nearly_full: planned.is_some_and(|limit| is_nearly_full(usage.data, limit)),
         })
     }
 
@@ -99,43 +100,10 @@ impl Capacity {
 
     fn usage_of(&self, machine: &Reader<'_>, size: DataSize) -> MemoryUse {
         let limit = self.memory().filter(|_| machine.is_limited_by_memory()).map(data_limit);
+        let is_tight = self.is_tight.load(Ordering::Relaxed) && machine.versions().cluster >= VERSION_6;
+        let limit = limit.map(|limit| if is_tight { limit.min(size.memory) } else { limit });
         MemoryUse { data: size.memory, limit, own_limit: self.state.memory().limit().map(data_limit) }
     }
-
-    /// Keeps the memory of the majority current. A voter that does not answer counts with its last answer.
-    pub(crate) async fn watch(self: Arc<Self>, core: Arc<Core>, lanes: Arc<Lanes>) {
-        let Some(own) = self.state.memory().limit() else { return };
-        let mut known = BTreeMap::new();
-        let mut asked = Instant::now();
-        loop {
-            let voters = core.voters();
-            let is_complete = voters.iter().eq(known.keys());
-            if !is_complete || asked.elapsed() >= LONG_INTERVAL || self.is_full() {
-                let answers = voters.iter().map(async |&id| {
-                    Some((id, if id == core.id { own } else { ask(&core, &lanes, id).await? }))
-                });
-                known.extend(join_all(answers).await.into_iter().flatten());
-                known.retain(|id, _| voters.contains(id));
-                let memory = of_majority(known.values().copied().collect(), voters.len());
-                self.memory.store(memory.unwrap_or(own), Ordering::Relaxed);
-                asked = Instant::now();
-            }
-            core.pace(SHORT_INTERVAL).await;
-        }
-    }
-}
-
-async fn ask(core: &Core, lanes: &Lanes, id: NodeId) -> Option<u64> {
-    match lanes.to(id, &core.member(id)?).call(&Request::Memory, PATIENCE).await {
-        Ok(Reply::Memory(bytes)) => bytes,
-        _ => None,
-    }
-}
-
-/// The most memory that a majority of the `voters` has. If too few are `known`, it is the least of those.
-fn of_majority(mut known: Vec<u64>, voters: usize) -> Option<u64> {
-    known.sort_unstable_by(|a, b| b.cmp(a));
-    known.get(voters / 2).or(known.last()).copied()
 }
 
 /// The memory for rows. A server that installs a snapshot holds them twice. Below 2 GiB, the caches and
@@ -157,14 +125,6 @@ impl Node {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_minority_neither_raises_nor_lowers_the_limit() {
-        assert_eq!(of_majority(vec![1, 9, 4], 3), Some(4));
-        assert_eq!(of_majority(vec![9, 1, 8, 2], 4), Some(2));
-        assert_eq!(of_majority(vec![9, 4], 5), Some(4));
-        assert_eq!(of_majority(Vec::new(), 3), None);
-    }
 
     #[test]
     fn the_data_gets_a_quarter_of_a_small_memory_and_nearly_half_of_a_large_one() {

@@ -12,22 +12,21 @@
 //! |---|---|---|
 //! | below the reserve, on the primary or on too many voters | remedies | everything |
 //! | below half of the reserve | remedies | remedies and a little more; everything if the quorum needs it |
-//! | below the [`FLOOR`] | nothing | nothing |
+//! | below the [floor](DISK_FLOOR) | nothing | nothing |
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use quorate_machine::delta::{Command, EntryReader};
 use quorate_machine::envelope::{self, Part};
 use quorate_machine::{LOCKS_SERVICE, passes_low_disk};
+use quorate_policy::health::{DISK_FLOOR, Disk};
 use quorate_storage::data_size::DataSize;
+use quorate_storage::fs::UNKNOWN_SPACE;
 use quorate_storage::state_machine::State;
 
 use super::ration::brings_data;
 use crate::error::{Code, NodeError};
 
-/// Even remedies leave this many bytes free, or half of a smaller reserve. A failed write would stop
-/// the server, and with it the reads.
-pub(crate) const FLOOR: u64 = 8 << 20;
 /// Below half of the reserve, a follower gives this fraction of its free space to other commands than
 /// remedies. Entries arrive in order, so a single write would otherwise keep all later deletes away.
 const ALLOWANCE_FRACTION: u64 = 16;
@@ -69,7 +68,7 @@ impl DiskSpace {
             state,
             reserve,
             headroom: AtomicU64::new(0),
-            free: AtomicU64::new(u64::MAX),
+            free: AtomicU64::new(UNKNOWN_SPACE),
             promised,
             allowance_used,
             claims,
@@ -113,7 +112,7 @@ impl DiskSpace {
         }
         // A snapshot must not cause a shortage, but it can end one: a follower may need it to get deletes.
         // It can also end an outage, which is worse than a shortage.
-        let is_remedy = self.is_low() || self.is_stalled.load(Ordering::Relaxed);
+        let is_remedy = self.is_low() || self.is_stalled.load(Ordering::Relaxed) && free / 2 < self.reserve();
         self.state.keep_free(if is_remedy { self.floor().max(free.min(reserve) / 2) } else { reserve });
     }
 
@@ -135,13 +134,19 @@ impl DiskSpace {
         self.free.load(Ordering::Relaxed)
     }
 
+    /// `None` if the file system does not report its free space.
+    pub(crate) fn known(&self) -> Option<Disk> {
+        let disk = Disk { free: self.free(), reserve: self.reserve(), floor: self.floor() };
+        (disk.free != UNKNOWN_SPACE).then_some(disk)
+    }
+
     /// The free space at which writes stop, in bytes: the reserve and the headroom.
     pub(crate) fn reserve(&self) -> u64 {
         self.reserve.saturating_add(self.headroom.load(Ordering::Relaxed))
     }
 
     fn floor(&self) -> u64 {
-        FLOOR.min(self.reserve / 2)
+        DISK_FLOOR.min(self.reserve / 2)
     }
 
     /// Whether the free space is below the reserve.
@@ -164,11 +169,6 @@ impl DiskSpace {
         if !self.quorum_is_low.swap(quorum_is_low, Ordering::Relaxed) && quorum_is_low && !self.is_low() {
             tracing::warn!("disks of other voters almost full, rejecting writes");
         }
-    }
-
-    /// Whether a stall would give snapshots more room.
-    pub(crate) fn is_near_reserve(&self) -> bool {
-        !self.is_low() && self.free() / 2 < self.reserve()
     }
 
     /// Records whether the primary cannot commit. Snapshots may then use a part of the reserve.

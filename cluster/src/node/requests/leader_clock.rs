@@ -45,20 +45,20 @@ impl LeaderClock {
     /// Returns the clocks to log now, as the primary of `term`. `machine` must have applied an entry of
     /// that term.
     pub(crate) fn stamp(&self, term: u64, machine: &Reader<'_>) -> Stamp {
+        // Before cluster version 3, a jump would end the sessions and leases.
+        if logged_uptime(machine).is_some() {
+            self.logged.include_suspends(&*self.clock, term);
+        }
         let (time, last) = (self.now(term, machine.time()), machine.time());
         assert!(time >= last, "the logged time goes back from {last} to {time}");
         Stamp { time, uptime: logged_uptime(machine).map(|logged| self.uptime.now(term, logged)) }
     }
 
-    /// Like [`Self::stamp`], but `None` while an entry must wait. Before cluster version 3, a jump of the logged
-    /// time would end the sessions and leases that the entry begins.
+    /// Like [`Self::stamp`], but `None` while an entry must wait. A jump of the logged time would end the delays
+    /// and lifetimes that the entry begins.
     pub(crate) fn settled_stamp(&self, term: u64, machine: &Reader<'_>) -> Option<Stamp> {
         let stamp = self.stamp(term, machine);
-        if stamp.uptime.is_some() {
-            return Some(stamp);
-        }
-        // The time may have jumped since the first reading.
-        (!self.logged.may_jump_soon()).then(|| self.stamp(term, machine))
+        (!self.logged.may_jump_soon(self.wall())).then_some(stamp)
     }
 
     /// Keeps the uptime running: see [`UptimeClock::confirm`]. `machine` must have applied an entry of

@@ -59,8 +59,6 @@ pub(crate) struct Core {
     pub(crate) last_search: LastSearch,
     /// Advice for the operator while the link to a voter is too slow for the timeouts.
     slow_link: Mutex<Option<String>>,
-    /// The round trips to the other voters that have answered the latest ping.
-    round_trips: Mutex<BTreeMap<NodeId, Duration>>,
     /// The round trip to the nearest quorum, without the delays of busy servers.
     distance: Mutex<Duration>,
     pub(crate) acknowledged: Acknowledged,
@@ -98,7 +96,6 @@ impl Core {
             removed: watch::Sender::new(None),
             last_search: LastSearch::default(),
             slow_link: Mutex::default(),
-            round_trips: Mutex::default(),
             distance: Mutex::default(),
             acknowledged: network.acknowledged.clone(),
             confirmations: network.confirmations.clone(),
@@ -255,6 +252,28 @@ impl Core {
         metrics.heartbeat.as_ref()?.get(&id).copied().flatten().map(|at| at.elapsed())
     }
 
+    /// On the primary: the last log index that each member is known to have.
+    pub(crate) fn matched(&self) -> BTreeMap<NodeId, u64> {
+        let metrics = self.metrics.borrow_watched();
+        let replication = metrics.replication.iter().flatten();
+        replication.filter_map(|(id, matched)| Some((*id, matched.as_ref()?.index))).collect()
+    }
+
+    /// On the primary: whether a member answers, and lacks at most [`CAUGHT_UP`] entries.
+    pub(crate) fn is_caught_up(&self, id: NodeId) -> bool {
+        let last = self.last_index();
+        self.alive(id) && self.matched().get(&id).is_some_and(|at| last.saturating_sub(*at) <= CAUGHT_UP)
+    }
+
+    pub(crate) fn last_index(&self) -> u64 {
+        self.metrics.borrow_watched().last_log_index.unwrap_or(0)
+    }
+
+    /// The last log index that this server knows to be committed.
+    pub(crate) fn committed(&self) -> u64 {
+        self.metrics.borrow_watched().cluster_committed.as_ref().map_or(0, |id| id.index)
+    }
+
     /// Whether a member is receiving a snapshot from this server. It will need the entries after that.
     pub(crate) fn is_sending_snapshot(&self) -> bool {
         self.snapshots.receiver_count() > 0
@@ -354,11 +373,6 @@ impl Core {
         *self.slow_link.lock().unwrap_or_else(PoisonError::into_inner) = advice;
     }
 
-    /// Records the results of the latest pings.
-    pub(crate) fn note_round_trips(&self, times: BTreeMap<NodeId, Duration>) {
-        *self.round_trips.lock().unwrap_or_else(PoisonError::into_inner) = times;
-    }
-
     pub(crate) fn note_distance(&self, distance: Duration) {
         *self.distance.lock().unwrap_or_else(PoisonError::into_inner) = distance;
     }
@@ -366,11 +380,6 @@ impl Core {
     /// Returns the round trip to the nearest quorum, without the delays of busy servers.
     pub(crate) fn distance(&self) -> Duration {
         *self.distance.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Returns the round trips to the other voters that have answered the latest ping.
-    pub(crate) fn round_trips(&self) -> BTreeMap<NodeId, Duration> {
-        self.round_trips.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Describes what prevents an election and what the operator can do, if this server knows.

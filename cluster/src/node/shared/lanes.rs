@@ -93,19 +93,20 @@ impl Lanes {
 
     /// Asks another member for its status. The error says why there is none.
     pub(crate) async fn status(&self, id: NodeId, info: &NodeInfo) -> Result<NodeStatus, String> {
-        match self.to(id, info).call(&Request::Status, ASK).await {
+        self.status_within(id, info, ASK).await
+    }
+
+    pub(crate) async fn status_within(
+        &self,
+        id: NodeId,
+        info: &NodeInfo,
+        limit: Duration,
+    ) -> Result<NodeStatus, String> {
+        match self.to(id, info).call(&Request::Status, limit).await {
             Ok(Reply::Status(status)) => Ok(*status),
             Ok(_) => Err(format!("{} sent a reply of the wrong type", info.peer)),
             Err(CallError::Peer(error)) => Err(format!("at {}: {error}", info.peer)),
             Err(error) => Err(error.to_string()),
-        }
-    }
-
-    /// Asks another member whether its disk works. Returns `None` if it does not say.
-    pub(crate) async fn disk_works(&self, id: NodeId, info: &NodeInfo) -> Option<bool> {
-        match self.to(id, info).call(&Request::DiskWorks, ASK).await {
-            Ok(Reply::DiskWorks(works)) => Some(works),
-            _ => None,
         }
     }
 

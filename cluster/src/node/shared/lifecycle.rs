@@ -162,18 +162,18 @@ impl Lifecycle {
         self.stuck.load(Ordering::Relaxed)
     }
 
-    /// Records whether this server is stuck. Returns the previous value.
-    pub(crate) fn note_stuck(&self, is_stuck: bool) -> bool {
-        self.stuck.swap(is_stuck, Ordering::Relaxed)
+    /// Records whether this server is stuck.
+    pub(crate) fn note_stuck(&self, is_stuck: bool) {
+        self.stuck.store(is_stuck, Ordering::Relaxed);
     }
 
     pub(crate) fn is_behind(&self) -> bool {
         self.behind.load(Ordering::Relaxed)
     }
 
-    /// Records whether this server is behind. Returns the previous value.
-    pub(crate) fn note_behind(&self, is_behind: bool) -> bool {
-        self.behind.swap(is_behind, Ordering::Relaxed)
+    /// Records whether this server is behind.
+    pub(crate) fn note_behind(&self, is_behind: bool) {
+        self.behind.store(is_behind, Ordering::Relaxed);
     }
 
     /// Fences this server: from now on it neither votes nor serves.

@@ -1,0 +1,268 @@
+//! Makes this server's report, decides, and acts. It waits neither for the disk nor for the state, so it goes on
+//! while they hang.
+//!
+//! Invariant: no other code gives up the role because of this server's health.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use futures_util::future::{Fuse, FusedFuture as _};
+use quorate_policy::health::{
+    Cause, Flush, Peer, Recent, Report, Sample, Tracker, Verdict, View, Wait, decide,
+};
+use quorate_standby as standby;
+use quorate_storage::raft_types::NodeId;
+use quorate_storage::state_machine::{Activity, State};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::gauges::Gauges;
+use crate::message::events::{EventId, Phase};
+use crate::node::consensus::leadership::Leadership;
+use crate::node::events::journal::Journal;
+use crate::node::peers::reports::{Contact, Reports};
+use crate::node::requests::admission::Admission;
+use crate::node::requests::capacity::Capacity;
+use crate::node::shared::core::{Core, POLL, RETRY_PAUSE};
+use crate::node::shared::lifecycle::Lifecycle;
+use crate::sometimes;
+
+/// Other threads may still answer queries while the main thread hangs outside the state. After this time, that no
+/// longer counts as progress.
+const STALL_LIMIT: Duration = Duration::from_secs(60);
+
+/// The part that acts on this server's health.
+pub(crate) struct Monitor {
+    pub(crate) core: Arc<Core>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) state: State,
+    pub(crate) admission: Arc<Admission>,
+    pub(crate) capacity: Arc<Capacity>,
+    pub(crate) leadership: Arc<Leadership>,
+    pub(crate) journal: Arc<Journal>,
+    pub(crate) reports: Arc<Reports>,
+    pub(crate) gauges: Arc<Gauges>,
+    pub(crate) verdict: watch::Sender<Verdict>,
+}
+
+/// What one round leaves for the next.
+#[derive(Default)]
+struct History {
+    tracker: Tracker,
+    recent: Recent,
+    /// See [`Activity::steps`].
+    steps: u64,
+    /// The commit index at which the running sync has stalled.
+    stalled_at: Option<u64>,
+    gave_way: Option<(Cause, Instant)>,
+}
+
+impl Monitor {
+    /// The task must be covered.
+    pub(crate) async fn run(self) {
+        let core = &self.core;
+        let mut history = History::default();
+        let mut looked = Instant::now();
+        let giving_way = Fuse::terminated();
+        tokio::pin!(giving_way);
+        loop {
+            let term = core.leading_term().unwrap_or(0);
+            // A pause of the whole process proves nothing.
+            let passed = std::mem::replace(&mut looked, Instant::now()).elapsed().min(2 * POLL);
+            let view = self.look(&mut history, passed);
+            let mut verdict = decide(&view, &history.recent);
+            self.remember(&mut history, &view, &verdict, passed);
+            if let Some((successor, cause)) = verdict.hand_over.filter(|_| giving_way.is_terminated()) {
+                history.gave_way = Some((cause, Instant::now()));
+                verdict.stands_back = true;
+                giving_way.set(self.give_way(successor, cause).fuse());
+            }
+            self.act(verdict, &view.own);
+            // Clients wait while a witness leads, and its successor catches up within moments.
+            let is_urgent = history.recent.lasted.get(&Cause::Witness).is_some_and(|it| *it < core.recent());
+            tokio::select! {
+                biased;
+                () = &mut giving_way => {}
+                _ = core.elected_after(term), if core.info.witness => {}
+                () = standby::sleep(RETRY_PAUSE), if is_urgent => {}
+                () = core.pace(POLL) => {}
+            }
+        }
+    }
+
+    fn look(&self, history: &mut History, passed: Duration) -> View {
+        let Self { core, state, .. } = self;
+        let activity = state.activity();
+        let steps = std::mem::replace(&mut history.steps, activity.steps);
+        let sample = Sample {
+            passed,
+            slow_reads: state.slow_reads(),
+            advances: advances(steps, activity, core.standby.stall()),
+            leading_term: core.leading_term(),
+            last_index: core.last_index(),
+            committed: core.committed(),
+            applied: state.applied().borrow().log_id.map_or(0, |id| id.index),
+        };
+        let contacts = self.reports.contacts();
+        let own = history.tracker.observe(sample, self.measured(&contacts, history));
+        self.reports.publish(own.clone());
+        let matched = core.matched();
+        let peer = |(id, contact): (NodeId, Contact)| {
+            let peer = Peer {
+                report: contact.report,
+                age: contact.asked.elapsed(),
+                answers: contact.round_trip.is_some(),
+                matched: matched.get(&id).copied(),
+                is_caught_up: core.is_caught_up(id),
+            };
+            (id, peer)
+        };
+        View {
+            id: core.id,
+            quorum: core.quorum(),
+            leader: core.leader(),
+            hears_primary: core.working_leader().is_some(),
+            silence_limit: core.recent(),
+            election_timeout: core.timing.election.1,
+            own,
+            peers: contacts.into_iter().map(peer).collect(),
+        }
+    }
+
+    /// The facts that need no history.
+    fn measured(&self, contacts: &BTreeMap<NodeId, Contact>, history: &History) -> Report {
+        let Self { core, lifecycle, state, admission, gauges, .. } = self;
+        let answering = contacts.iter().filter(|(_, contact)| contact.round_trip.is_some());
+        Report {
+            sync: Wait { time: state.log().sync_time().unwrap_or_default(), since_long: None },
+            flush: Flush {
+                revision: state.flushed_revision(),
+                backlog_percent: gauges.backlog_percent(),
+                write_wait: state.write_time().unwrap_or_default(),
+                own_snapshot: state.snapshot_time().unwrap_or_default(),
+                ..Flush::default()
+            },
+            quorum_silence: if core.is_leader() { core.quorum_age() } else { Duration::ZERO },
+            disk: admission.disk.known(),
+            memory_limit: state.memory().limit(),
+            memory_used: gauges.memory_used(),
+            is_damaged: state.damage().borrow().is_some(),
+            differs: lifecycle.differs().is_some(),
+            is_out_of_service: lifecycle.draining() || lifecycle.check_readable().is_err(),
+            reaches: Some(answering.map(|(id, contact)| (*id, contact.report.works())).collect()),
+            gave_way: history.gave_way.map(|(cause, at)| (cause.name().to_owned(), at.elapsed())),
+            ..Report::default()
+        }
+    }
+
+    fn remember(&self, history: &mut History, view: &View, verdict: &Verdict, passed: Duration) {
+        let recent = &mut history.recent;
+        let causes = verdict.causes.iter().filter(|_| self.core.is_leader() && view.hears_primary);
+        let lasted =
+            |cause: &Cause| (*cause, recent.lasted.get(cause).map_or(Duration::ZERO, |it| *it + passed));
+        recent.lasted = causes.map(lasted).collect();
+        recent.leaderless = if view.hears_primary { Duration::ZERO } else { recent.leaderless + passed };
+        let committed = self.core.committed();
+        let is_stalled = verdict.causes.contains(&Cause::HungSync);
+        history.stalled_at = is_stalled.then(|| history.stalled_at.unwrap_or(committed));
+        recent.commits_beside_sync = history.stalled_at.is_some_and(|before| committed > before);
+    }
+
+    /// Passes the verdict to the parts that read it for each request.
+    fn act(&self, verdict: Verdict, own: &Report) {
+        let Self { core, lifecycle, admission, capacity, .. } = self;
+        let has = |cause| verdict.causes.contains(&cause);
+        lifecycle.note_stuck(has(Cause::Stuck));
+        lifecycle.note_behind(has(Cause::Behind));
+        admission.note_commits(has(Cause::NoCommit));
+        admission.disk.note_quorum(verdict.quorum_is_low);
+        admission.disk.note_stall(verdict.primary_stalls);
+        capacity.note_memory(verdict.memory, verdict.memory_is_tight);
+
+        let quorum_lost = own.quorum_silence >= core.recent();
+        core.quorum_lost.store(quorum_lost, Ordering::Relaxed);
+        // openraft pauses the heartbeats of such a primary, so that the others can elect. On links with
+        // different delays, its short pauses never reach a majority at the same time. So add long ones.
+        let period = own.quorum_silence.as_millis() / admission.stall_limit().as_millis();
+        core.silent.store(quorum_lost && !period.is_multiple_of(3), Ordering::Relaxed);
+
+        let before = self.verdict.borrow().clone();
+        if verdict.stands_back != before.stands_back {
+            core.raft.runtime_config().elect(!verdict.stands_back && lifecycle.check_fence().is_ok());
+        }
+        for cause in verdict.causes.symmetric_difference(&before.causes) {
+            log_change(*cause, has(*cause), own);
+        }
+        sometimes::COMMITS_STALL.reach_if(has(Cause::NoCommit));
+        sometimes::WITNESS_LEADS.reach_if(has(Cause::Witness) && core.is_leader());
+        if verdict != before {
+            self.verdict.send_replace(verdict);
+        }
+    }
+
+    async fn give_way(&self, successor: NodeId, cause: Cause) {
+        sometimes::HUNG_SYNC_LEFT.reach_if(cause == Cause::HungSync);
+        sometimes::HUNG_FLUSH_LEFT.reach_if(cause == Cause::HungFlush);
+        sometimes::STUCK_PRIMARY_LEFT.reach_if(cause == Cause::NoCommit);
+        let to = self.core.name_of(successor);
+        tracing::warn!(to, cause = cause.name(), reason = cause.reason(), "stepping down");
+        let id = EventId::new("gave_way", self.core.term(), Phase::Begin);
+        self.journal.record_own(id, "gave_way", &format!("{}; it hands over to {to}", cause.reason()));
+        match self.leadership.transfer_to(successor).await {
+            Ok(()) => tracing::info!(to, "leadership transferred"),
+            Err(error) => tracing::warn!(%error, "leadership transfer failed"),
+        }
+    }
+}
+
+/// The parts that measure the other causes log them.
+fn log_change(cause: Cause, has_begun: bool, own: &Report) {
+    match (cause, has_begun) {
+        (Cause::Stuck, true) => {
+            tracing::warn!(time = ?own.block.time, "server stuck: a command, query or hook does not return");
+        }
+        (Cause::Stuck, false) => tracing::info!("server no longer stuck"),
+        (Cause::HungSync, true) => tracing::warn!(time = ?own.sync.time, "disk sync stalled"),
+        (Cause::HungSync, false) => tracing::info!("disk sync recovered"),
+        (Cause::HungFlush, true) => tracing::warn!("flush stalled"),
+        (Cause::NoCommit, true) => {
+            tracing::warn!(
+                "commits stalled, rejecting writes: no majority has the last entries on its disks"
+            );
+        }
+        (Cause::NoCommit, false) => tracing::info!("commits recovered, or another server leads"),
+        (Cause::SlowReads, true) => tracing::warn!("disk reads are slow, requests are waiting for them"),
+        (Cause::Behind, true) => tracing::warn!("follower lags behind the primary, not ready"),
+        (Cause::Behind, false) => tracing::info!("follower no longer lags"),
+        _ => {}
+    }
+}
+
+/// Whether the server is free, or has made progress since it had taken `steps` steps. A busy server finishes
+/// commands and queries, however long its entry or its queue is. A stuck one does not.
+fn advances(steps: u64, now: Activity, stall: Option<Duration>) -> bool {
+    match stall {
+        _ if now.is_locked => now.steps != steps,
+        Some(stall) if stall >= POLL => now.steps != steps && stall < STALL_LIMIT,
+        _ => true,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_advances_while_it_is_free_or_takes_steps() {
+        let advances = |steps, is_locked, stall| advances(0, Activity { steps, is_locked }, stall);
+        assert!(advances(0, false, None), "idle");
+        assert!(advances(1, true, Some(STALL_LIMIT)), "a very long entry");
+        assert!(advances(1, false, Some(STALL_LIMIT / 2)), "between two of many queries");
+        assert!(!advances(0, true, None), "one of several workers hangs in a command");
+        assert!(!advances(0, false, Some(POLL)), "a hook hangs");
+        assert!(!advances(1, false, Some(STALL_LIMIT)), "a hook hangs, and other threads answer queries");
+    }
+}
