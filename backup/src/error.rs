@@ -46,7 +46,7 @@ pub enum BackupError {
     },
     /// The last epoch, at this path or URL, is not as it was written.
     #[error(
-        "the epoch {0} is damaged. Make sure that only one cluster uses this location, and move the object away"
+        "the epoch {0} is damaged. Make sure that only one cluster uses this location, and move its whole folder away"
     )]
     Epoch(String),
     /// This location lacks an epoch that the reader has seen there.

@@ -88,14 +88,14 @@ impl Location {
     }
 
     /// Returns the id of a cluster whose record replaces this one, unless this one has written since. That is
-    /// the only trace of a restore if one of the two has created no epoch. The `former` owners do not count.
+    /// the only trace of a restore if one of the two has created no epoch. The `overruled` ones do not count.
     ///
     /// # Errors
     /// If a transient error may hide such a record. A damaged or forbidden one does not count.
     pub async fn recorded_successor(
         &self,
         cluster_id: &str,
-        former: &[String],
+        overruled: &[String],
     ) -> Result<Option<String>, BackupError> {
         for folder in self.folders_with(|name| name.strip_prefix(PREFIX).is_some_and(is_short_id)).await? {
             let record = match self.takeover(folder.trim_start_matches(PREFIX)).await {
@@ -104,7 +104,7 @@ impl Location {
             };
             if let Some(Takeover { successor, replaces, .. }) = record
                 && replaces.cluster_id == cluster_id
-                && !former.contains(&successor.cluster_id)
+                && !overruled.contains(&successor.cluster_id)
                 && self.objects_of(cluster_id).await?.end().revision <= replaces.revision
             {
                 return Ok(Some(successor.cluster_id));

@@ -76,6 +76,8 @@ pub(crate) struct Backups {
     gap_after: watch::Sender<Option<u64>>,
     /// Held during a backup, because each needs room for its snapshot file.
     writing: Mutex<()>,
+    /// Held while the notes on conflicts are read and replaced.
+    noting: Mutex<()>,
 }
 
 impl Backups {
@@ -103,6 +105,7 @@ impl Backups {
             verdict: watch::Sender::default(),
             gap_after: watch::Sender::default(),
             writing: Mutex::default(),
+            noting: Mutex::default(),
         });
         let follower = Arc::clone(&backups);
         task::spawn_restarting("scheduled backups", move || {
@@ -165,6 +168,7 @@ impl Backups {
         let destination = self.destination(to).await?;
         if self.schedule()?.is_none_or(|current| current.to != to) {
             limited(PROBE_LIMIT, &destination, self.due_takeover(&destination)).await??;
+            limited(PROBE_LIMIT, &destination, self.check_new_home(&destination)).await??;
         }
         limited(PROBE_LIMIT, &destination, destination.probe(rand::random())).await?.map_err(failed)
     }

@@ -1,8 +1,8 @@
 //! A snapshot: the tables at a flush as one checksummed file.
 //!
 //! The file consists of a magic number and frames `length u32, CRC-32 u32, content`. The first
-//! frame contains the [`FlushMeta`]. The last frame is empty, and marks the end. The frames in
-//! between contain rows `key length u32, key, value length u32, value`. Numbers are little-endian.
+//! frame contains the [`FlushMeta`], and may name the cluster. The last frame is empty, and marks the end. The
+//! frames in between contain rows `key length u32, key, value length u32, value`. Numbers are little-endian.
 //!
 //! Writing and reading use bounded memory. After all rows are read, their hash must match the one
 //! in the [`FlushMeta`]. So a snapshot without some of its rows is rejected, even if all frames are
@@ -24,9 +24,12 @@ use quorate_service::tables::{Table, row_hash};
 use crate::data_size::DataSize;
 use crate::files;
 use crate::fs::{FileSystem, Open, Os};
+use crate::identity::valid_cluster_id;
 use crate::store::{FlushMeta, Store};
 
 const MAGIC: &[u8; 8] = b"QRSNAP\x00\x01";
+/// The tag of the header's extension with the id of the cluster.
+const CLUSTER_ID: u32 = 1;
 /// Approximate size of a frame of rows, in bytes.
 const FRAME_BYTES: usize = 256 << 10;
 /// Approximate number of bytes between two syncs of a new file.
@@ -47,7 +50,7 @@ const VERSIONS: Table<(), Versions> = Table::new("versions");
 /// I/O errors; `InvalidData` if the hash of the rows differs from the one in `meta`. No file
 /// remains.
 pub fn write(path: &Path, store: &dyn Store, meta: &FlushMeta) -> io::Result<()> {
-    write_on(&Os, path, store, meta, &|| {})
+    write_on(&Os, path, store, meta, None, &|| {})
 }
 
 /// [`write()`] on the file system `fs`. Calls `on_progress` after each write.
@@ -56,10 +59,16 @@ pub(crate) fn write_on(
     path: &Path,
     store: &dyn Store,
     meta: &FlushMeta,
+    cluster_id: Option<&str>,
     on_progress: &dyn Fn(),
 ) -> io::Result<()> {
     let temp = path.with_extension("tmp");
-    let written = write_rows(fs, &temp, store, meta, on_progress).and_then(|()| fs.rename(&temp, path));
+    let written = fs.open(&temp, Open::REPLACE).and_then(|file| {
+        let mut out = SyncedInSteps { file, unsynced: 0, on_progress };
+        write_frames(&mut out, store, meta, cluster_id)?;
+        out.file.sync_all()?;
+        fs.rename(&temp, path)
+    });
     if written.is_err() {
         // Free the disk space. An error here is less useful than the first one.
         let _ = fs.remove_file(&temp);
@@ -78,18 +87,6 @@ pub fn size(store: &dyn Store) -> io::Result<u64> {
         let (key, value) = row?;
         Ok(sum + (key.len() + value.len() + 2 * size_of::<u32>()) as u64)
     })
-}
-
-fn write_rows(
-    fs: &dyn FileSystem,
-    path: &Path,
-    store: &dyn Store,
-    meta: &FlushMeta,
-    on_progress: &dyn Fn(),
-) -> io::Result<()> {
-    let mut out = SyncedInSteps { file: fs.open(path, Open::REPLACE)?, unsynced: 0, on_progress };
-    write_to(&mut out, store, meta)?;
-    out.file.sync_all()
 }
 
 /// One sync of a whole large file would delay the writes to the log.
@@ -121,9 +118,20 @@ impl Write for SyncedInSteps<'_> {
 /// # Errors
 /// As [`write()`].
 pub fn write_to(out: impl Write, store: &dyn Store, meta: &FlushMeta) -> io::Result<()> {
+    write_frames(out, store, meta, None)
+}
+
+fn write_frames(
+    out: impl Write,
+    store: &dyn Store,
+    meta: &FlushMeta,
+    cluster_id: Option<&str>,
+) -> io::Result<()> {
     let mut out = BufWriter::with_capacity(1 << 20, out);
     out.write_all(MAGIC)?;
-    write_frame(&mut out, &codec::encode(meta))?;
+    let mut header = codec::encode(meta);
+    cluster_id.iter().for_each(|id| codec::extend(&mut header, CLUSTER_ID, id));
+    write_frame(&mut out, &header)?;
     let mut frame = Vec::with_capacity(FRAME_BYTES * 2);
     let mut hash = 0u128;
     for row in store.range(Bound::Unbounded, Bound::Unbounded) {
@@ -152,6 +160,14 @@ pub fn write_to(out: impl Write, store: &dyn Store, meta: &FlushMeta) -> io::Res
 /// `InvalidData` if the file is not a snapshot, or its beginning is damaged.
 pub fn read_meta(path: &Path) -> io::Result<FlushMeta> {
     Reader::new(File::open(path)?).map(|reader| reader.meta)
+}
+
+/// Reads the id of the cluster whose server has written a snapshot. Releases before 0.6.0 leave it out.
+///
+/// # Errors
+/// As [`read_meta`].
+pub fn read_cluster_id(path: &Path) -> io::Result<Option<String>> {
+    Reader::new(File::open(path)?).map(|reader| reader.cluster_id.filter(|id| valid_cluster_id(id)))
 }
 
 /// Like [`read_meta`], for the first bytes of a snapshot.
@@ -293,6 +309,7 @@ pub fn read_rows(
 struct Reader<R> {
     file: BufReader<R>,
     meta: FlushMeta,
+    cluster_id: Option<String>,
 }
 
 impl<R: Read> Reader<R> {
@@ -304,8 +321,9 @@ impl<R: Read> Reader<R> {
             return Err(damaged("the file is not a snapshot of this version"));
         }
         let frame = read_frame(&mut file)?.ok_or_else(|| damaged("the snapshot has no header"))?;
-        let meta = codec::decode(&frame).map_err(|e| damaged(&format!("the header is damaged: {e}")))?;
-        Ok(Self { file, meta })
+        let (meta, cluster_id) = codec::decode_extended(&frame, CLUSTER_ID)
+            .map_err(|e| damaged(&format!("the header is damaged: {e}")))?;
+        Ok(Self { file, meta, cluster_id })
     }
 
     /// The next frame of rows; `None` at the end mark, which must be the end of the file.
@@ -388,9 +406,11 @@ mod tests {
     fn a_large_file_reaches_the_disk_in_steps() {
         let (disk, path, step) = (SimDisk::new(1), Path::new("/file"), vec![7; SYNC_BYTES]);
         let fs = disk.boot().fs;
-        let mut out = SyncedInSteps { file: fs.open(path, Open::REPLACE).unwrap(), unsynced: 0 };
+        let (file, steps) = (fs.open(path, Open::REPLACE).unwrap(), std::cell::Cell::new(0));
+        let mut out = SyncedInSteps { file, unsynced: 0, on_progress: &|| steps.set(steps.get() + 1) };
         files::sync_parent(&*fs, path).unwrap();
         (0..3).for_each(|_| out.write_all(&step).unwrap());
+        assert!(steps.get() >= 2, "each step that reaches the disk is reported");
         disk.power_cut();
         assert!(disk.boot().fs.read(path).unwrap().starts_with(&step.repeat(2)));
     }
@@ -403,5 +423,6 @@ mod tests {
         write_frame(&mut file, &[&codec::encode(&meta)[..], b"+\x09\x03new"].concat()).unwrap();
         write_frame(&mut file, &[]).unwrap();
         assert_eq!(verify(file.path()).unwrap(), meta);
+        assert_eq!(read_cluster_id(file.path()).unwrap(), None);
     }
 }

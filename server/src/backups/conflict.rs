@@ -1,19 +1,26 @@
 //! Finds objects under this cluster's id that it has not written: those of its original, or of a copy.
 //!
-//! Invariant: a cluster that is behind its own backups writes nothing beside them. Once it has overtaken them,
-//! the rule of one writer continues this (`writer.rs`). Cluster version 5 lacks that rule, so it stores the newest
-//! such object in the setting `backup-conflict`.
+//! Invariant: a cluster that has found itself behind its own backups writes nothing beside them. It will soon have
+//! overtaken them, so it names the newest one in the setting `backup-conflict`, or before cluster version 5 in
+//! a file of that name. The rule of one writer (`writer.rs`) cannot replace that: it needs cluster version 6, a
+//! schedule, and an epoch that names the last writer.
 
-use quorate_backup::{Line, LineageError, Location, Point, short_id};
+use std::io;
+use std::sync::Arc;
+
+use quorate_backup::{BackupError, Line, LineageError, Location, Point, short_id};
 use quorate_cluster::node::ReadLevel;
 use quorate_machine::versions::VERSION_5;
 use quorate_machine::{BACKUP_CONFLICT, SystemCommand};
 use quorate_ports::ErrorResponse;
+use quorate_service::codec;
+use quorate_storage::fence::NODE;
+use quorate_storage::files;
 
 use super::{Backups, failed, refused};
 use crate::pipeline::deadline;
 
-/// How many objects the setting holds.
+/// How many objects the setting or the file holds.
 const MAX_CONFLICTS: usize = 64;
 
 /// Why the server uses a location.
@@ -65,23 +72,38 @@ impl Backups {
         Ok(())
     }
 
-    /// Whether the line lies beyond this cluster, or has the object that the setting `backup-conflict` names.
+    /// Whether the line lies beyond this cluster, or has an object that once did.
     pub(super) async fn has_foreign_object(&self, line: &Line) -> Result<bool, ErrorResponse> {
-        let (noted, version) = self
+        let _alone = self.noting.lock().await;
+        let (shared, version) = self
             .pipeline
             .look(|reader| Ok((reader.settings()?.backup_conflicts(), reader.versions().cluster)))?;
-        let noted = noted.into_iter().map(|(revision, time_ms)| Point { revision, time_ms });
+        let state = self.node.state();
+        let file = state.dir().join(NODE).join(BACKUP_CONFLICT);
+        let (fs, path) = (Arc::clone(state.fs()), file.clone());
+        let stored: Vec<Point> = match state.blocking().run(move || fs.read(&path)).await.flatten() {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            read => codec::decode(&read.map_err(BackupError::Local).map_err(failed)?).unwrap_or_default(),
+        };
+        let noted = shared.into_iter().map(|(revision, time_ms)| Point { revision, time_ms }).chain(stored);
         let (here, elsewhere): (Vec<_>, Vec<_>) = noted.partition(|it| line.points().any(|own| own == *it));
         let end = line.end();
         let is_foreign = !here.is_empty() || self.is_behind(end.revision).await?;
         // The writer of a noted object may still run, and prune it.
-        if is_foreign && version == VERSION_5 && !here.contains(&end) {
-            let objects = [end].into_iter().chain(elsewhere).take(MAX_CONFLICTS);
-            let value = Vec::from_iter(objects.map(|it| format!("{}@{}", it.revision, it.time_ms))).join(",");
-            let command = SystemCommand::Set { name: BACKUP_CONFLICT.to_owned(), value };
-            self.node.run_system(&command, deadline()).await?;
+        if !is_foreign || here.contains(&end) {
+            return Ok(is_foreign);
         }
-        Ok(is_foreign)
+        let objects = Vec::from_iter([end].into_iter().chain(elsewhere).take(MAX_CONFLICTS));
+        if version >= VERSION_5 {
+            let texts = Vec::from_iter(objects.iter().map(|it| format!("{}@{}", it.revision, it.time_ms)));
+            let command = SystemCommand::Set { name: BACKUP_CONFLICT.to_owned(), value: texts.join(",") };
+            self.node.run_system(&command, deadline()).await?;
+        } else {
+            let fs = Arc::clone(state.fs());
+            let storing = move || files::write_with_parent(&*fs, &file, &codec::encode(&objects));
+            state.blocking().run(storing).await.flatten().map_err(BackupError::Local).map_err(failed)?;
+        }
+        Ok(true)
     }
 
     pub(super) fn conflict(&self, location: &Location, end: u64) -> ErrorResponse {

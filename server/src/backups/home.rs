@@ -1,5 +1,5 @@
-//! Follows the epochs in the cluster's *home*: the destination of its schedule, or else `--restore-from`
-//! (design/identity.md).
+//! Follows the epochs in the cluster's *home*: the destination of its schedule, or else `--restore-from`, or else
+//! its last home (design/identity.md).
 //!
 //! Invariants:
 //! - A server creates an epoch only after a quorum has confirmed its cluster.
@@ -35,6 +35,8 @@ pub(super) struct Home {
     has_folder: bool,
     /// Whether a person has moved another owner's folders away. Disks of release 0.5.0 return like that.
     is_vacated: bool,
+    /// Whether another party has taken the number of this server's last epoch. Its answer is then overdue.
+    was_overtaken: bool,
 }
 
 impl Backups {
@@ -54,7 +56,9 @@ impl Backups {
     pub(super) async fn follow_epochs(&self) {
         let mut is_failing = false;
         loop {
-            sleep(POLL).await;
+            if !std::mem::take(&mut self.home.lock().await.was_overtaken) {
+                sleep(POLL).await;
+            }
             let result = self.take_step(&mut *self.home.lock().await).await;
             if let (Err(problem), false) = (&result, is_failing) {
                 tracing::warn!(error = problem.detail(), "cannot answer in the backup location, retrying");
@@ -135,7 +139,8 @@ impl Backups {
         {
             return Ok(known);
         }
-        let home = self.schedule()?.map(|schedule| schedule.to).or_else(|| self.restore_from.clone());
+        let home =
+            self.schedule()?.map(|schedule| schedule.to).or_else(|| self.restore_from.clone()).or(known);
         // A witness need not have access to the destination.
         Ok(home.filter(|home| !self.node.is_witness() || self.restore_from.as_ref() == Some(home)))
     }
@@ -235,6 +240,11 @@ impl Backups {
         if home.is_vacated {
             party.mandate = Mandate::Person;
         }
+        if let Some(server) =
+            party.server.as_mut().filter(|_| known.predecessors.contains(&known.epoch.owner))
+        {
+            server.lost = Some(known.epoch.owner.clone());
+        }
         let step = decide(&known.epoch, &party, waited);
         let Step::Create(next) = &step else {
             if step == Step::Wait {
@@ -265,7 +275,8 @@ impl Backups {
         }
         let epoch = epochs.create(next).await.map_err(failed)?;
         home.declined = None;
-        if epoch == *next {
+        home.was_overtaken = epoch != *next;
+        if !home.was_overtaken {
             tracing::info!(home = known.home, epoch = next.number, kind = ?next.kind, "epoch created");
             home.challenge = Stopwatch::default();
         }

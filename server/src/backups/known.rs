@@ -20,6 +20,9 @@ pub(super) struct Known {
     pub(super) epoch: Epoch,
     /// The former homes in which the cluster has yet to say that it has left, the oldest first.
     pub(super) leaving: Vec<FormerHome>,
+    /// The clusters that it has replaced in its former homes. They need no challenge in this one.
+    #[serde(default)]
+    pub(super) predecessors: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

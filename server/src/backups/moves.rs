@@ -4,13 +4,13 @@
 //! restore from there wait for a person. That can take long: an outage is the usual reason for a move.
 //! If the cluster is replaced there first, it stops.
 
-use quorate_backup::Epochs;
+use quorate_backup::{Epochs, Location};
 use quorate_cluster::node::ReadLevel;
 use quorate_policy::epochs::{Epoch, Kind, Step, decide};
 use quorate_ports::ErrorResponse;
 
 use super::known::{FormerHome, Known};
-use super::{Backups, STEP_LIMIT, failed, limited};
+use super::{Backups, STEP_LIMIT, failed, limited, refused};
 use crate::pipeline::deadline;
 
 /// How many former homes a server keeps trying. A further one replaces the oldest.
@@ -21,10 +21,12 @@ impl Backups {
         let cluster_id = self.node.cluster_id().to_owned();
         let mut epoch = Epoch::assumed(&cluster_id);
         let mut leaving = Vec::new();
+        let mut predecessors = Vec::new();
         if let Some(old) = earlier {
             let was_owner = old.is_owner();
             if was_owner {
                 epoch = Epoch { has_folder: false, ..old.epoch.assumed_at(0) };
+                predecessors = old.epoch.former;
             }
             leaving = old.leaving;
             leaving.push(FormerHome { location: old.home, was_owner });
@@ -32,9 +34,22 @@ impl Backups {
             leaving.drain(..leaving.len().saturating_sub(MAX_FORMER_HOMES));
         }
         let root = self.provenance()?.root(&cluster_id).to_owned();
-        let known = Known { cluster_id, root, home: to, epoch, leaving };
+        let known = Known { cluster_id, root, home: to, epoch, leaving, predecessors };
         self.remember(Some(known.clone())).await?;
         Ok(known)
+    }
+
+    /// Fails if this cluster was replaced in a location, perhaps after it had left. It would stop there.
+    pub(super) async fn check_new_home(&self, location: &Location) -> Result<(), ErrorResponse> {
+        let id = self.node.cluster_id();
+        match Epochs::new(location, self.provenance()?.root(id)).last(&Epoch::assumed(id)).await {
+            Ok(last) if last.has_replaced(id) => Err(refused(format!(
+                "in {location}, cluster {} has replaced this one, which would stop there. Choose another destination",
+                last.owner
+            ))),
+            // The probe of the destination reports an error.
+            _ => Ok(()),
+        }
     }
 
     pub(super) fn former_homes(&self) -> Vec<FormerHome> {
@@ -81,6 +96,7 @@ impl Backups {
         if last.owner == party.cluster && (last.kind == Kind::Left || is_unused) {
             known.leaving.retain(|home| home != former);
         } else if last.has_replaced(&party.cluster) {
+            known.leaving.retain(|home| home != former);
             known = Known { home: former.location.clone(), epoch: last, ..known };
         }
         self.remember(Some(known)).await

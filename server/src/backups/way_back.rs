@@ -107,7 +107,7 @@ fn party(known: &Known, consent: &Consent) -> Party {
     Party {
         cluster: known.cluster_id.clone(),
         names: vec![known.cluster_id.clone()],
-        word: consent.word.clone(),
+        word: consent.word.clone().filter(|word| known.epoch.accepts(word)),
         asks: consent.asks,
         time_ms: SystemClock.wall(),
         ..Party::default()
@@ -147,7 +147,9 @@ pub(super) async fn with_record(
     if last.has_replaced(cluster_id) {
         return Ok(last);
     }
-    Ok(match epochs.location().recorded_successor(cluster_id, &last.former).await? {
+    // Only a cluster that has returned has overruled its successors. Their own successors inherit their claim.
+    let overruled = if last.owner == cluster_id { &last.former[..] } else { &[] };
+    Ok(match epochs.location().recorded_successor(cluster_id, overruled).await? {
         Some(_) if last.owner != cluster_id => replacing(last, cluster_id),
         Some(owner) => replacing(
             Epoch { owner, can_answer: true, has_folder: true, ..last.assumed_at(last.number) },

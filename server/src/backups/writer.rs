@@ -13,7 +13,7 @@ use quorate_machine::versions::VERSION_6;
 use quorate_policy::epochs::{Epoch, History, Kind, Tenure};
 use quorate_ports::ErrorResponse;
 
-use super::{Backups, failed};
+use super::{Backups, failed, refused};
 use crate::pipeline::deadline;
 
 impl Backups {
@@ -47,14 +47,13 @@ impl Backups {
         let end = epochs.location().objects_of(self.node.cluster_id()).await.map_err(failed)?.scheduled_end();
         let history = self.history_for(last).await?;
         if !history.includes(last.writer, end) {
-            return Err(self.conflict(epochs.location(), end.unwrap_or_default()));
+            return Err(self.other_writer(epochs.location(), end.unwrap_or_default()));
         }
-        let Some(current) = history.current() else { return Ok(true) };
         if last.kind == Kind::Challenge {
             // The new epoch also answers it.
             self.node.read_point(ReadLevel::Linearizable, deadline()).await?;
         }
-        epochs.create(&last.written_by(&self.party(true)?, current)).await.map_err(failed)?;
+        epochs.create(&last.written_by(&self.party(true)?, history.current())).await.map_err(failed)?;
         Ok(false)
     }
 
@@ -72,9 +71,18 @@ impl Backups {
         if let Some(last) = last.ok().filter(|last| last.owner == id)
             && self.history_for(&last).await.is_ok_and(|history| !history.includes(last.writer, end))
         {
-            return Err(self.conflict(location, revision));
+            return Err(self.other_writer(location, revision));
         }
         Ok(())
+    }
+
+    /// The epochs of merged directories can end with any of their writers, which looks the same.
+    fn other_writer(&self, location: &Location, end: u64) -> ErrorResponse {
+        refused(format!(
+            "{}. If you have merged this cluster's directories of several machines there, move only the folder \
+             epochs-… away",
+            self.conflict(location, end).detail()
+        ))
     }
 
     /// Catches up first if this server does not know the writer, which may be a later primary.

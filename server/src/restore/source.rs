@@ -18,7 +18,7 @@ use super::moment::utc;
 
 /// A backup whose checksums are intact.
 pub struct Source {
-    /// A snapshot file has no manifest, so its cluster id and its services are empty.
+    /// A snapshot file has no manifest, so its services are empty. So is the cluster id of an older file.
     pub backup: Backup,
     /// The name of its cluster.
     pub cluster_name: Option<String>,
@@ -144,11 +144,16 @@ impl Source {
 
 /// Checks and describes a snapshot file that the user knows as `location`.
 fn read_snapshot(file: &Path, location: &str) -> Result<Backup, RestoreError> {
-    let read = snapshot::verify(file).and_then(|meta| Ok((meta, file.metadata()?.len())));
-    let (meta, bytes) = read.map_err(|error| RestoreError::Snapshot(location.to_owned(), error))?;
-    let state_hash = format!("{:032x}", meta.hash);
-    let manifest =
-        Manifest { revision: meta.revision, state_hash, time_ms: meta.time, ..Manifest::default() };
+    let read = || Ok((snapshot::verify(file)?, snapshot::read_cluster_id(file)?, file.metadata()?.len()));
+    let (meta, cluster_id, bytes) =
+        read().map_err(|error| RestoreError::Snapshot(location.to_owned(), error))?;
+    let manifest = Manifest {
+        cluster_id: cluster_id.unwrap_or_default(),
+        revision: meta.revision,
+        state_hash: format!("{:032x}", meta.hash),
+        time_ms: meta.time,
+        ..Manifest::default()
+    };
     Ok(Backup { location: location.to_owned(), bytes, manifest })
 }
 

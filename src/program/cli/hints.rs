@@ -42,7 +42,7 @@ pub(super) fn message(error: &CliError, data: Option<&Path>, file: Option<&Path>
     let dir = data.map(Path::to_owned).or_else(|| (error.unanswered || error.unjoined).then(by_default)?);
     let Some(dir) = dir.filter(|dir| Store::of(dir).exists()) else { return error.message.clone() };
     if let Some(reason) = error.unjoined.then(|| health::why_not_ready(&dir)).flatten() {
-        return format!("{}. The node at {reason}", error.message);
+        return format!("{}.\nThe node at {reason}", error.message);
     }
     let better = error.unanswered.then(|| why_server_is_dead(&dir)).flatten().or_else(|| {
         error.advice?.is_to_start.then(|| {

@@ -56,7 +56,9 @@ impl State {
             if state.check_room(2 * estimate).is_err() {
                 state.check_room(snapshot::size(store)?)?;
             }
-            snapshot::write_on(fs, &path, store, &meta, &|| state.note_snapshot_progress())?;
+            // A restore from the file needs the id. A peer does not, so an unreadable identity is no failure.
+            let id = Identity::read_on(fs, state.dir()).ok().flatten().map(|identity| identity.cluster_id);
+            snapshot::write_on(fs, &path, store, &meta, id.as_deref(), &|| state.note_snapshot_progress())?;
             Ok((path, meta))
         })
         .await

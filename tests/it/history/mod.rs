@@ -13,7 +13,7 @@ use quorate_harness::{Cluster, Setup, ensure};
 use serde_json::Value;
 
 /// Runs a shell command in the cluster's directory, with `quorate` as its administrator.
-async fn sh(cluster: &Cluster, script: &str) -> Run {
+pub(crate) async fn sh(cluster: &Cluster, script: &str) -> Run {
     let mut command = cluster.tool("bash");
     let script = format!("set -eo pipefail; quorate() {{ \"$0\" \"$@\"; }}; {script}");
     command.current_dir(cluster.dir()).arg("-c").arg(script).arg(quorate_harness::program());
@@ -44,10 +44,17 @@ async fn write(cluster: &Cluster, words: &str) -> u64 {
     reply["revision"].as_u64().expect("a revision")
 }
 
-/// Restores a backup of release 0.5.0, which gives a secured cluster that has not been finalized since.
+pub(crate) async fn at_version_4() -> Cluster {
+    restore_recording("archive.tar.gz").await
+}
+
 async fn at_version_5() -> Cluster {
+    restore_recording("releases/v0.5.0.tar.gz").await
+}
+
+/// Restores the backup of an earlier release. That gives a secured cluster, which keeps its cluster version.
+async fn restore_recording(file: &str) -> Cluster {
     let recorded = Cluster::new(Setup { secured: true, ..Setup::bare(1) }).await;
-    let recording = concat!(env!("CARGO_MANIFEST_DIR"), "/pins/releases/v0.5.0.tar.gz");
-    sh(&recorded, &format!("tar -xzf '{recording}' backups")).await.expect(0);
+    sh(&recorded, &format!("tar -xzf '{}/pins/{file}'", env!("CARGO_MANIFEST_DIR"))).await.expect(0);
     archive::restore(&recorded, &[]).await.0
 }

@@ -4,7 +4,7 @@ use quorate_harness::cli::Run;
 use quorate_harness::{Cluster, Setup, Signal};
 
 use super::archive::restore;
-use super::{at_version_5, begin_archive, sh, write};
+use super::{at_version_4, at_version_5, begin_archive, sh, write};
 
 /// Runs a script, and then returns the server to a copy of its disk from before.
 async fn roll_back(cluster: &Cluster, script: &str) {
@@ -40,23 +40,13 @@ async fn old_disks_write_a_requested_backup_only_to_another_location() {
 }
 
 #[tokio::test]
-async fn old_disks_without_a_schedule_remember_that_they_were_behind_before_cluster_version_6() {
-    let cluster = at_version_5().await;
+async fn old_disks_without_a_schedule_remember_that_they_were_behind() {
+    let cluster = Cluster::start(1).await;
     roll_back(&cluster, &format!("{}; quorate backup create backups", adds(5))).await;
     sh(&cluster, "quorate backup create backups").await.fails(1, "have not written");
     sh(&cluster, &adds(10)).await.expect(0);
     sh(&cluster, "quorate backup create backups").await.fails(1, "have not written");
     sh(&cluster, "mv backups old; quorate backup create backups").await.expect(0);
-}
-
-#[tokio::test]
-async fn old_disks_that_have_overtaken_a_requested_backup_write_beside_it_and_leave_it_whole() {
-    let cluster = Cluster::start(1).await;
-    roll_back(&cluster, &format!("{}; quorate backup create backups >later", adds(5))).await;
-    sh(&cluster, "quorate backup create backups").await.fails(1, "have not written");
-    sh(&cluster, &format!("{}; quorate backup create backups", adds(10))).await.expect(0);
-    sh(&cluster, "quorate export --from backups").await.expect(0).says(r#""value":10"#);
-    sh(&cluster, r#"quorate export --from "$(<later)""#).await.expect(0).says(r#""value":5"#);
 }
 
 #[tokio::test]
@@ -105,11 +95,36 @@ async fn a_running_archive_adds_no_part_after_a_remount() {
     sh(&cluster, "! ls -d store/archive-*").await.expect(0);
 }
 
+#[tokio::test]
+async fn old_disks_write_nothing_to_a_destination_that_the_cluster_has_left_since() {
+    let cluster = Cluster::start(1).await;
+    begin_archive(&cluster).await;
+    let leave = "quorate backup create backups; quorate backup schedule --every 1h --to other
+        until grep -rq '\"left\"' backups/epochs-*; do sleep 0.1; done; mv \"$(realpath backups)\" volume";
+    let archived = r#"until quorate export --from backups | grep -q '"value":5'; do sleep 0.2; done"#;
+    roll_back(&cluster, &format!("{}; {archived}; {leave}; rm -f backups; ln -s /dev/null backups", adds(5)))
+        .await;
+    sh(&cluster, &format!("{}; ln -s volume link; mv -T link backups", adds(30))).await.expect(0);
+    sh(&cluster, "quorate backup create backups").await.fails(1, "have not written");
+}
+
+/// A return to snapshots from before `finalize` leaves a writer in the epochs that the cluster does not know.
+#[tokio::test]
+async fn a_cluster_without_tenures_keeps_writing_once_the_other_history_is_moved_away() {
+    let cluster = at_version_5().await;
+    let schedule = "quorate backup schedule --every 1s --keep 100 --to backups";
+    let written =
+        |count| format!("until [[ $(ls backups/*/manifest.json | wc -l) -ge {count} ]]; do sleep 0.1; done");
+    roll_back(&cluster, &format!("quorate cluster upgrade finalize; {schedule}; {}", written(1))).await;
+    sh(&cluster, &format!("mkdir old; mv backups/2* old; {schedule}")).await.expect(0);
+    let has_gone_on = async || sh(&cluster, "[[ $(ls backups/*/manifest.json | wc -l) -ge 3 ]]").await.ok();
+    cluster.until("it has written several backups", has_gone_on).await;
+}
+
 /// Old disks find a later backup in `store`, and overtake it. Then `backups` leads to the empty `mount`.
 async fn begin_behind_and_unmount(cluster: &Cluster, schedule: &str) {
     sh(cluster, "mkdir store mount; ln -s store backups").await.expect(0);
-    let back_up = "quorate backup schedule --every 1h --to backups; until ls backups/*/manifest.json; do sleep 0.1; done";
-    roll_back(cluster, &format!("{}; {back_up}", adds(15))).await;
+    roll_back(cluster, &format!("{}; quorate backup create backups", adds(15))).await;
     sh(cluster, &format!("quorate backup schedule {schedule} --to backups")).await.expect(0);
     cluster.until_logged("S1", "have not written").await;
     sh(cluster, &format!("{}; ln -sfn mount backups", adds(20))).await.expect(0);
@@ -128,8 +143,8 @@ async fn an_unreadable_manifest_blocks_a_backup_unless_the_cluster_has_recorded_
 
 /// No backup is due, so the server checks only as each follower does.
 #[tokio::test]
-async fn each_server_finds_itself_behind_before_cluster_version_6() {
-    let cluster = at_version_5().await;
+async fn each_server_finds_itself_behind_before_cluster_version_5() {
+    let cluster = at_version_4().await;
     sh(&cluster, "quorate backup schedule --every 1h --to backups").await.expect(0);
     cluster.until_logged("S1", "backup written").await;
     roll_back(&cluster, &format!("{}; quorate backup create backups", adds(10))).await;

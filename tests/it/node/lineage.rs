@@ -114,9 +114,13 @@ impl Site {
 
     /// Unlike peers, `cluster restore` does not check that this site is lost.
     async fn restore_by_hand(&self) -> Cluster {
+        Self::restore_by_hand_from(&self.backups).await
+    }
+
+    async fn restore_by_hand_from(source: &str) -> Cluster {
         let mut restored = Cluster::new(Setup { secured: true, ..Setup::bare(1) }).await;
         let mut restore = restored.server("S1").command(&["cluster", "restore"]);
-        restore.arg(&self.backups).args(restored.server("S1").identity());
+        restore.arg(source).args(restored.server("S1").identity());
         cli::run(restore).await.expect(0);
         restored.use_keys_of("S1");
         restored.restart("S1").await;

@@ -167,12 +167,13 @@ impl Bootstrap {
         let word = last.word();
         let how = match Vec::from_iter(self.options.info.peer.split(['.', ':']))[..] {
             [_, _, namespace, "svc", ..] => format!(
-                "helm -n {namespace} upgrade RELEASE CHART --reuse-values --set-string env.QUORATE_REPLACES={word}, \
-                 and delete the pods"
+                "`helm -n {namespace} upgrade RELEASE CHART --reuse-values --no-hooks --set-string \
+                 env.QUORATE_REPLACES={word}`, and delete the pods"
             ),
+            // The log would double a backslash.
             _ => format!(
-                "printf '\\n%s\\n' QUORATE_REPLACES={word} | sudo tee -a /etc/quorate/quorate.env && sudo systemctl \
-                 restart quorate-node"
+                "`(echo; echo QUORATE_REPLACES={word}) | sudo tee -a /etc/quorate/quorate.env && sudo systemctl \
+                 restart quorate-node`"
             ),
         };
         format!(

@@ -86,18 +86,18 @@ impl Epoch {
     }
 
     /// Any later epoch but a challenge voids a word.
-    pub(super) fn accepts(&self, word: &Word) -> bool {
+    pub fn accepts(&self, word: &Word) -> bool {
         word.cluster == self.owner && (self.settled..=self.number).contains(&word.epoch)
     }
 
     /// The epoch with which the owner leaves. Its silence here then proves nothing, so only a word replaces it.
     pub fn left(&self, owner: &Party) -> Self {
-        Self { kind: Kind::Left, asks: true, has_folder: false, writer: None, ..self.alive(owner) }
+        Self { kind: Kind::Left, asks: true, has_folder: false, ..self.alive(owner) }
     }
 
-    /// The epoch that a primary of the owner takes before its first upload.
-    pub fn written_by(&self, owner: &Party, writer: Tenure) -> Self {
-        Self { writer: Some(writer), ..self.alive(owner) }
+    /// The epoch that a primary of the owner takes before its first upload. Before cluster version 6, it has no tenure.
+    pub fn written_by(&self, owner: &Party, writer: Option<Tenure>) -> Self {
+        Self { writer, ..self.alive(owner) }
     }
 
     pub(super) fn alive(&self, owner: &Party) -> Self {

@@ -19,10 +19,10 @@ export interface Question {
 /** Finds the question in the error of a server that has no data. Such a server has no other API. */
 export function questionIn(error: unknown): Question | undefined {
     if (!hasCode(error, "not_ready")) return undefined;
-    const text = error.message.replace(/\. Use another server.*/, "");
+    const text = error.message;
     const parts = /peers; (.*)\. Its backups end (\d+) min ago.*?(QUORATE_REPLACES=\w+:\d+)/.exec(text);
     if (!parts) return undefined;
-    const command = /for example: (.*?)(, and delete the pods)?$/.exec(text)?.[1];
+    const command = /for example: `(.*?)`/.exec(text)?.[1];
     const [, cause = "", minutes, setting = ""] = parts;
     return { cause, minutes: Number(minutes), setting, command };
 }

@@ -220,7 +220,7 @@ impl Site {
         let (_, printed) = text.split_once("helm -n").expect("a command for Helm");
         let (flags, rest) = printed.split_once("env.QUORATE_REPLACES=").expect("the value");
         let word = rest.split([',', '.', ' ', '`', '\n']).next().expect("a word");
-        let flags = flags.replace("RELEASE CHART", "quorate $CHART --no-hooks");
+        let flags = flags.replace("RELEASE CHART", "quorate $CHART");
         let upgrade = format!("helm -n{flags}env.QUORATE_REPLACES={word}");
         api.run(&upgrade).await.expect(0);
         let set = api.get("statefulset quorate").await;

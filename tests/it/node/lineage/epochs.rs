@@ -111,6 +111,15 @@ impl Site {
         self.run("export --from backups").await.expect(0).says(&format!(r#""value":{balance}}}"#));
     }
 
+    /// A node that has run for a while relaunches its server in vain, and does not exit.
+    async fn until_replaced(&self) {
+        self.cluster.until_logged("S1", "restored as cluster").await;
+        self.cluster
+            .until("its server has ended", async || ensure(self.node().server_pid().is_none(), "it runs"))
+            .await;
+        self.cluster.kill9_all();
+    }
+
     fn epochs(&self) -> usize {
         entries(&self.folders("epochs-")[0]).len()
     }
@@ -123,7 +132,7 @@ async fn a_cut_off_site_stops_when_its_uplink_returns(mode: &str) {
     site.restore(&site.backups, mode).await;
     old.set(1_000).await;
     site.connect();
-    old.node().finish().await.expect(1);
+    old.until_replaced().await;
     old.refuses_to_start(&[]).await.complains(&[&site.id().await]);
     site.until_backed_up(&site.backups).await;
     site.set(101).await;
@@ -192,13 +201,20 @@ async fn a_restore_from_a_mirror_stops_the_old_region_after_a_confirmation(mode:
     site.schedule(&mirror).await.expect(0);
     site.until_backed_up(&mirror).await;
     assert!(site.finds("unconfirmed_restore").await);
+    // Under `ask`, the word for the restore is that confirmation. A sign of life in the old location would void it.
+    old.cluster.pause("S1");
+    let before = site.epochs();
     site.connect();
-    // Under `ask`, the word for the restore is that confirmation. Any setting saves the wait for the next attempt.
+    // Any setting saves the wait for the next attempt.
     let setting = if mode == "auto" { format!("replaces {original}") } else { "stabilization 6s".to_owned() };
     site.run(&format!("cluster set {setting}")).await.expect(0);
-    old.node().finish().await.expect(1);
     let is_confirmed = async || ensure(!site.finds("unconfirmed_restore").await, "it is unconfirmed");
     site.cluster.until("the successor owns its home", is_confirmed).await;
+    site.cluster
+        .until("the old location has a new epoch", async || ensure(site.epochs() > before, before))
+        .await;
+    old.cluster.resume("S1");
+    old.until_replaced().await;
 }
 
 async fn of_two_empty_sites_one_restores(mode: &str) {
@@ -271,8 +287,46 @@ async fn a_damaged_epoch_fails_the_checks_of_a_restore_because_the_peers_would_w
     site.run("backup verify backups --restorable").await.fails(1, "is damaged");
     site.start(&["--restore-from", &site.backups]);
     until_waits(site.node(), "is damaged").await;
-    fs::remove_file(epoch).unwrap();
+    fs::remove_dir_all(epoch.parent().unwrap()).unwrap();
     site.until_ready().await;
+}
+
+#[tokio::test]
+async fn a_cluster_keeps_its_home_without_a_schedule_and_does_not_return_to_one_that_has_replaced_it() {
+    let twin = Site::new().await;
+    twin.boot(&[]).await;
+    twin.schedule(&twin.backups).await.expect(0);
+    twin.until_backed_up(&twin.backups).await;
+    twin.run("backup schedule --off").await.expect(0);
+    twin.stop().await;
+    let production = twin.hide_cluster().await;
+    twin.start(&["--restore-from", &twin.backups]);
+    until_waits(twin.node(), "has answered").await;
+
+    production.schedule(&production.backups).await.expect(0);
+    until_waits(twin.node(), "has changed its backup destination").await;
+    let word = twin.word().await;
+    twin.stop().await;
+    twin.boot(&["--restore-from", &twin.backups, "--replaces", &word]).await;
+    production.schedule(&twin.backups).await.fails(1, "has replaced this one");
+    production.set(1).await;
+}
+
+#[tokio::test]
+async fn a_successor_returns_to_a_destination_that_its_original_has_left() {
+    let site = Site::archived("auto").await;
+    let second = format!("{}-second", site.backups);
+    site.boot(&[]).await;
+    site.schedule(&second).await.expect(0);
+    site.until_backed_up(&second).await;
+    site.lose_disk().await;
+    site.restore(&second, "auto").await;
+    site.until_backed_up(&second).await;
+    site.schedule(&site.backups).await.expect(0);
+    site.until_backed_up(&site.backups).await;
+    site.set(101).await;
+    site.stop().await;
+    site.is_restorable_with(101).await;
 }
 
 #[tokio::test]
@@ -339,4 +393,20 @@ async fn disks_that_never_created_an_epoch_also_return_when_the_folders_are_move
     site.stop().await;
     site.swap_disk("volume", "mount point");
     site.refuses_to_start(&[]).await;
+}
+
+#[tokio::test]
+async fn disks_that_never_created_an_epoch_stay_replaced_after_a_second_restore() {
+    let site = Site::archived("auto").await;
+    fs::remove_dir_all(&site.folders("epochs-")[0]).unwrap();
+    fs::remove_file(site.node().data.join("node/epoch")).unwrap();
+    for lost in ["original", "first successor"] {
+        site.swap_disk(lost, "empty");
+        site.restore(&site.uplink(), "auto").await;
+        site.until_backed_up(&site.backups).await;
+        site.stop().await;
+    }
+    site.swap_disk("second successor", "original");
+    site.start(&[]);
+    site.until_replaced().await;
 }

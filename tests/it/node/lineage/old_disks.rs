@@ -166,6 +166,18 @@ async fn a_manual_restore_that_does_not_own_its_home_is_a_finding_until_it_is_co
 }
 
 #[tokio::test]
+async fn an_old_disk_does_not_start_beside_a_cluster_from_its_snapshot_file() {
+    let site = Site::production().await;
+    let file = site.node().soon("cluster snapshot").await.stdout;
+    site.node().stop(Signal::TERM).await.expect(0);
+    let restored = Site::restore_by_hand_from(file.trim()).await;
+    restored.soon(&format!("backup schedule --every 1h --to {}", site.backups)).await;
+    restored.until_logged("S1", "kind=Replaced").await;
+    let peers = addresses(&site.cluster, &["S1"]);
+    cli::run(command(&site.cluster, "S1", &["--peers", &peers])).await.fails(1, "restored as cluster");
+}
+
+#[tokio::test]
 async fn a_start_warns_if_it_may_miss_a_successor() {
     let site = Site::production().await;
     site.node().stop(Signal::TERM).await.expect(0);

@@ -81,10 +81,6 @@ impl Caller<'_> {
     /// `leave` in `server/src/backups/moves.rs`. The next attempt sees the result of a create.
     pub(super) fn leave(&mut self, former: Place) -> Option<()> {
         let id = name(self.at);
-        if self.world.sites[self.at].place() == Some(former) && self.without.excuses(Limit::GapLeavesOwnHome)
-        {
-            return None;
-        }
         let last = self.read(former, &Epoch::assumed(id)).filter(|last| last.kind != Kind::Assumed)?;
         let party = Party { has_folder: false, ..self.server() };
         let is_unused = last.former.is_empty() && !self.world.locations[former].has_folder(self.at);
@@ -97,6 +93,7 @@ impl Caller<'_> {
                 self.send(former, last.left(&party));
             }
         } else if last.has_replaced(id) && !self.without.lacks(Rule::FormerHomeStopsOwner) {
+            self.world.sites[self.at].known.as_mut()?.leaving[former] = false;
             self.remember(former, last);
         }
         Some(())
@@ -114,7 +111,9 @@ impl Caller<'_> {
             last.former.insert(0, id.to_owned());
         }
         let mandate = if self.are_folders_moved(home, &last) { Mandate::Person } else { Mandate::None };
-        match self.decide(&last, self.party(id, mandate)) {
+        let mut party = self.party(id, mandate);
+        party.word.take_if(|word| !last.accepts(word));
+        match self.decide(&last, party) {
             Step::Create(next) => self.send(home, next),
             Step::Own => self.serve(),
             Step::Wait | Step::Ask(_) | Step::Stop => {}
@@ -174,7 +173,7 @@ impl Caller<'_> {
         Some(())
     }
 
-    /// `challenge` in `src/program/cli/node/recovery.rs`.
+    /// `hold` in `src/program/cli/node/recovery/challenge.rs`.
     fn recover(&mut self) -> Option<()> {
         let lost = name(ORIGINAL);
         let home = self.world.sites[self.at].home()?;
@@ -207,9 +206,15 @@ impl Caller<'_> {
         let is_replacement = epoch.kind == Kind::Replaced;
         let knows_success = is_created && site.links[place] != Link::Down;
         match (site.phase, site.origin) {
+            (Phase::Challenging, Origin::Recovery) if is_replacement && is_created => {
+                self.serve_without_epoch(site.excuse)
+            }
+            (Phase::Challenging, Origin::Recovery) if is_replacement && site.links[place] == Link::Down => {
+                self.serve_without_epoch(Some(Limit::UnwritableHome))
+            }
             (Phase::Challenging, Origin::Recovery) if is_replacement => {
-                let excuse = if is_created { site.excuse } else { Some(Limit::GapRecoveryLosesRace) };
-                self.serve_without_epoch(excuse)
+                self.world.sites[self.at].phase = Phase::Refused;
+                Some(())
             }
             (Phase::Challenging, _) if is_replacement && knows_success => self.bootstrap(epoch.has_folder),
             (Phase::Serving, _) if knows_success && site.place() == Some(place) => {

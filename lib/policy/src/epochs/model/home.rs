@@ -129,10 +129,9 @@ fn each_limit_is_real() {
         (Limit::ManualRestore, MANUAL, NO_SPLIT),
         (Limit::OldRelease, OLD_RELEASE, NO_SPLIT),
         (Limit::IgnoredCondition, TWO_RESTORES, NO_SPLIT),
-        (Limit::GapRecordFollowsEpoch, WAY_BACK, PERMITTED),
-        (Limit::GapRecoveryLosesRace, RECOVERY, NO_SPLIT),
-        (Limit::GapExpiryWithoutOwner, EXPIRY, PERMITTED),
-        (Limit::GapExpiryWithoutOwner, EXPIRY, NO_SPLIT),
+        (Limit::RecordFollowsEpoch, WAY_BACK, PERMITTED),
+        (Limit::ExpiryWithoutOwner, EXPIRY, PERMITTED),
+        (Limit::ExpiryWithoutOwner, EXPIRY, NO_SPLIT),
     ] {
         scenario.assert_breaks(Without::Limit(limit), invariant);
     }

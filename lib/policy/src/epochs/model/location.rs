@@ -51,7 +51,7 @@ impl Location {
     pub(super) fn with_record(&self, mut last: Epoch, cluster: Id) -> Epoch {
         let is_successor = |other: &Id| {
             self.lines[*other].record.is_some_and(|record| record.replaces == cluster && !record.has_grown)
-                && !last.has_replaced(name(*other))
+                && !(last.owner == name(cluster) && last.has_replaced(name(*other)))
         };
         if !last.has_replaced(name(cluster))
             && let Some(successor) = (0..SITES).find(is_successor)

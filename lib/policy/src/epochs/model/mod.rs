@@ -60,10 +60,10 @@ enum Rule {
     AnswerKeepsWriter,
 }
 
-/// A case in which an invariant does not hold. A model excuses only the cases that are named here.
+/// A case in which an invariant does not hold. A model excuses only the cases that are named here, and
+/// operations/restore.md and design/identity.md state each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Limit {
-    // The section "Limits" of operations/restore.md states these.
     /// A cluster that cannot answer is replaced: it is cut off, too slow, or has booted without its volumes.
     CannotAnswer,
     /// A replaced cluster serves while it cannot read the home.
@@ -72,7 +72,7 @@ enum Limit {
     UnwritableHome,
     /// A cluster can be replaced in a former destination until it has noted its move there.
     UnnotedMove,
-    /// A cluster without a schedule and without `--restore-from` neither answers nor stops.
+    /// A cluster that has never had a schedule or `--restore-from` neither answers nor stops.
     NoHome,
     /// A manual restore serves beside old disks until it owns the location.
     ManualRestore,
@@ -82,38 +82,24 @@ enum Limit {
     IgnoredCondition,
     /// Exact copies run beside their original. Each can finish an upload after the other has taken the epoch.
     ExactCopies,
-
-    // Other sections of that page state this one.
     /// A word in a former destination does not stop the cluster that has left it.
     WordInFormerHome,
-
-    // Known gaps: the product has them, and the book does not state them.
     /// The last epoch expires while its owner is away. With it go `ask` and the former owners.
-    GapExpiryWithoutOwner,
+    ExpiryWithoutOwner,
     /// Until the peers have written their record, old disks take its absence for moved folders.
-    GapRecordFollowsEpoch,
-    /// `--recover` replaces its data before it creates its epoch, and serves even if that number is taken.
-    GapRecoveryLosesRace,
+    RecordFollowsEpoch,
     /// A cluster with two locations gets a successor in each. Neither reads the epochs of the other.
-    GapSuccessorInEachHome,
+    SuccessorInEachHome,
     /// A cluster owns one location and is replaced in another. If its rival fares alike, neither serves.
-    GapBothStop,
+    BothStop,
     /// Peers miss the reply to their victory, and then find another home. None serves until a person acts.
-    GapWinnerChangesHome,
-    /// A server that was stopped during its own challenge finishes it with any word, also a void one.
-    GapVoidWordContinues,
-    /// A former home that stops a server stays on its list. If that is its home again, it keeps leaving it.
-    GapLeavesOwnHome,
+    WinnerChangesHome,
     /// Each location counts from 1, so a void word is valid again when another location reaches its number.
-    GapWordFitsOtherHome,
-    /// Each site that joins a challenge can cost the owner one poll, and two of them use up the short wait.
-    GapThreeChallengers,
+    WordFitsOtherHome,
     /// Clients can write before a new primary has logged its token, so old disks prolong the last tenure.
-    GapWritesBeforeToken,
-    /// The epoch `left` drops the writer, so old disks pass the check in a former destination.
-    GapLeftDropsWriter,
+    WritesBeforeToken,
     /// A history that has dropped tenures accepts any unknown writer whose objects are older than the rest.
-    GapTruncatedHistory,
+    TruncatedHistory,
 }
 
 /// What one search leaves out.

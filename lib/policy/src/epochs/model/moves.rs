@@ -1,7 +1,7 @@
 //! Scenarios with a second location: a change of the destination, or a mirror that lags.
 
 use super::search::Action::{Confirm, CutOff, GiveWord, MoveFolders, Replicate, RestoreFrom, Schedule};
-use super::search::{NO_DUEL, NO_OUTAGE, NO_SPLIT, PERMITTED, Scenario, UNANSWERED};
+use super::search::{NO_OUTAGE, NO_SPLIT, PERMITTED, Scenario, UNANSWERED};
 use super::world::{FIRST, MIRROR, ORIGINAL, Origin, SECOND};
 use super::{Limit, Rule, Without};
 
@@ -56,7 +56,7 @@ const LAGGING_MIRROR: Scenario = Scenario {
     goal: |world| world.is_in_charge(1, FIRST) && !world.sites[ORIGINAL].serves(),
 };
 
-// These gaps need longer histories, so their searches have fewer kinds of mishaps.
+// These cases need longer histories, so their searches have fewer kinds of mishaps.
 const LONG_MOVE: Scenario =
     Scenario { mishaps: &[Schedule(SECOND), CutOff(SECOND), GiveWord], max_mishaps: 4, ..MOVE };
 const MOVE_BACK: Scenario = Scenario { mishaps: &[Schedule(SECOND), Schedule(FIRST), CutOff(FIRST)], ..MOVE };
@@ -74,6 +74,8 @@ const WINNER_MOVES: Scenario = Scenario {
 #[test]
 fn moves_keep_the_invariants() {
     MOVE.assert_holds();
+    MOVE_BACK.assert_holds();
+    LONG_MOVE.assert_holds();
 }
 
 #[test]
@@ -114,12 +116,10 @@ fn each_limit_is_real() {
         (Limit::UnnotedMove, MOVE, UNANSWERED),
         (Limit::WordInFormerHome, MOVE, NO_SPLIT),
         (Limit::UnwritableHome, LAGGING_MIRROR, NO_SPLIT),
-        (Limit::GapSuccessorInEachHome, TWO_RESTORES, NO_SPLIT),
-        (Limit::GapBothStop, MANUAL, NO_OUTAGE),
-        (Limit::GapVoidWordContinues, LONG_MOVE, PERMITTED),
-        (Limit::GapWinnerChangesHome, WINNER_MOVES, NO_OUTAGE),
-        (Limit::GapLeavesOwnHome, MOVE_BACK, NO_DUEL),
-        (Limit::GapWordFitsOtherHome, STALE_WORD, PERMITTED),
+        (Limit::SuccessorInEachHome, TWO_RESTORES, NO_SPLIT),
+        (Limit::BothStop, MANUAL, NO_OUTAGE),
+        (Limit::WinnerChangesHome, WINNER_MOVES, NO_OUTAGE),
+        (Limit::WordFitsOtherHome, STALE_WORD, PERMITTED),
     ] {
         scenario.assert_breaks(Without::Limit(limit), invariant);
     }

@@ -203,7 +203,6 @@ impl Search {
     /// Checks an epoch against the facts, and updates them.
     fn observe(&self, world: &mut World, at: Id, place: Place, last: Option<&Epoch>, next: &Epoch) {
         if next.kind == Kind::Challenge {
-            world.facts[place].has_served_in_challenge[at] = world.sites[at].serves();
             return;
         }
         let Some(last) = last else { return };
@@ -221,7 +220,6 @@ impl Search {
         }
         facts.was_answered[at] = false;
         facts.was_silent = false;
-        facts.has_served_in_challenge = Default::default();
     }
 
     fn broken_by_replacement(
@@ -238,18 +236,14 @@ impl Search {
             if *given_for == place {
                 *word == last.word()
             } else {
-                last.accepts(word) && self.without.excuses(Limit::GapWordFitsOtherHome)
+                last.accepts(word) && self.without.excuses(Limit::WordFitsOtherHome)
             }
         });
         if site.serves() && (has_word || site.is_confirmed && site.parent == Some(owner)) {
             return None;
         }
         let is_recovery = site.origin == Origin::Recovery && site.phase == Phase::Challenging;
-        let continues = site.phase == Phase::Replaced
-            && site.word.is_some()
-            && facts.has_served_in_challenge[at]
-            && self.without.excuses(Limit::GapVoidWordContinues);
-        let has_person = is_recovery || site.is_confirmed || facts.is_vacated || continues;
+        let has_person = is_recovery || site.is_confirmed || facts.is_vacated;
         let needs_person = world.sites[owner].asks || site.phase == Phase::Replaced;
         if !facts.was_silent {
             Some(UNANSWERED)
@@ -271,7 +265,7 @@ impl Search {
         if replaced.origin == Origin::OldRelease {
             Some(Limit::OldRelease)
         } else if has_successor_elsewhere {
-            Some(Limit::GapSuccessorInEachHome)
+            Some(Limit::SuccessorInEachHome)
         } else if !replaced.watches(place) {
             let has_word = site.word.is_some() || site.is_confirmed;
             site.excuse.or(has_word.then_some(Limit::WordInFormerHome))
@@ -308,7 +302,7 @@ impl Search {
             && !world.locations[place].has_folder(owner);
         facts.is_vacated |= lacks_record
             && world.sites[at].phase == Phase::Replaced
-            && self.without.excuses(Limit::GapRecordFollowsEpoch);
+            && self.without.excuses(Limit::RecordFollowsEpoch);
         world.sites[at].memory.waited = Some(last.settled);
         Some(())
     }
@@ -328,7 +322,7 @@ impl Search {
             let Some(last) = location.last.take_if(|last| expiry_ms(last) <= now_ms) else { continue };
             let owner = &world.sites[id_of(&last.owner)];
             let is_away = !owner.serves() || owner.links[place] != Link::Up;
-            if is_away && owner.watches(place) && self.without.excuses(Limit::GapExpiryWithoutOwner) {
+            if is_away && owner.watches(place) && self.without.excuses(Limit::ExpiryWithoutOwner) {
                 return None;
             }
             if !owner.watches(place) {
@@ -354,11 +348,11 @@ impl Search {
         let mut epochs = world.locations.iter().flat_map(|location| &location.last);
         let is_idle_owner = epochs.any(|last| last.owner == name(at) && last.kind != Kind::Left);
         let limit = match site.phase {
-            Phase::Replaced if is_idle_owner => Some(Limit::GapBothStop),
+            Phase::Replaced if is_idle_owner => Some(Limit::BothStop),
             Phase::Challenging
                 if is_idle_owner && site.place().and_then(|it| world.owner(it)) != Some(at) =>
             {
-                Some(Limit::GapWinnerChangesHome)
+                Some(Limit::WinnerChangesHome)
             }
             _ => None,
         };

@@ -35,7 +35,14 @@ const ONE_CHALLENGER: Timers = Timers {
 
 /// The second challenger can take the number of the owner's answer, and so cost it one round.
 const TWO_CHALLENGERS: Timers =
-    Timers { round: Duration::from_millis(500), challengers: 2, ..ONE_CHALLENGER };
+    Timers { round: Duration::from_millis(1250), challengers: 2, ..ONE_CHALLENGER };
+
+const THREE_CHALLENGERS: Timers = Timers {
+    tick: Duration::from_millis(500),
+    round: Duration::from_millis(500),
+    challengers: 3,
+    ..ONE_CHALLENGER
+};
 
 /// The owner's read and its create can each hang for their time limit of 20 s.
 const AFTER_OUTAGE: Timers =
@@ -169,6 +176,10 @@ impl Model for Timers {
                     world.known += 1;
                     if world.known > world.epochs.len() {
                         world.epochs.push(next);
+                    } else {
+                        world.owner = Owner::Reading;
+                        world.deadline = world.now + self.round;
+                        return Some(world);
                     }
                 }
                 world.deadline = world.now + POLL;
@@ -192,6 +203,7 @@ impl Model for Timers {
 fn no_wait_ends_while_the_owner_can_answer() {
     assert_holds("timers, one challenger", ONE_CHALLENGER);
     assert_holds("timers, two challengers", TWO_CHALLENGERS);
+    assert_holds("timers, three challengers", THREE_CHALLENGERS);
     assert_holds("timers, after an outage", AFTER_OUTAGE);
 }
 
@@ -208,6 +220,4 @@ fn each_limit_is_real() {
         Timers { round: timers.round + timers.tick, ..timers }
             .assert_breaks(Without::Limit(Limit::CannotAnswer));
     }
-    Timers { tick: POLL, round: Duration::ZERO, challengers: 3, ..ONE_CHALLENGER }
-        .assert_breaks(Without::Limit(Limit::GapThreeChallengers));
 }

@@ -57,8 +57,6 @@ pub(super) struct Facts {
     pub(super) was_silent: bool,
     /// The sites that have had their try.
     pub(super) was_answered: [bool; SITES],
-    /// The sites that served when they joined the open challenge.
-    pub(super) has_served_in_challenge: [bool; SITES],
     /// Whether a person has moved the owner's folders away.
     pub(super) is_vacated: bool,
 }

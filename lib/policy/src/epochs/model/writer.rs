@@ -111,13 +111,13 @@ impl Writers {
         }
         let has_diverged = world.ends[1 - at] > world.fork;
         let has_outlived = history.is_truncated && end < Some(history.tenures[0].begun);
-        if has_diverged && has_outlived && self.without.excuses(Limit::GapTruncatedHistory) {
+        if has_diverged && has_outlived && self.without.excuses(Limit::TruncatedHistory) {
             return None;
         }
         if writer == history.current() || self.without.lacks(Rule::WriterTakesEpoch) {
             disks.upload.as_mut()?.is_claimed = true;
         } else {
-            disks.pending = Some(world.last.written_by(&server(), history.current()?));
+            disks.pending = Some(world.last.written_by(&server(), history.current()));
         }
         Some(())
     }
@@ -165,10 +165,9 @@ impl Model for Writers {
     fn actions(&self, world: &World, actions: &mut Vec<Self::Action>) {
         for (at, disks) in world.disks.iter().enumerate().filter(|(_, disks)| disks.runs) {
             let has_room = disks.revision < self.max_revision;
-            let may_write = disks.has_token || !self.without.excuses(Limit::GapWritesBeforeToken);
+            let may_write = disks.has_token || !self.without.excuses(Limit::WritesBeforeToken);
             let is_claimed = disks.upload.map(|upload| upload.is_claimed);
             let is_race = Self::would_race(world, at) && self.without.excuses(Limit::ExactCopies);
-            let may_leave = !self.without.excuses(Limit::GapLeftDropsWriter);
             let possible = [
                 (Action::Write, has_room && may_write),
                 (Action::BeginTenure, has_room),
@@ -179,7 +178,7 @@ impl Model for Writers {
                 (Action::CopyDisks, world.fork.is_none()),
                 (Action::StartCopy, world.fork.is_some() && !world.disks[COPY].runs),
                 (Action::Answer, !self.run_together && world.last.refused.is_empty()),
-                (Action::Leave, may_leave && at == ORIGINAL && world.last.kind != Kind::Left),
+                (Action::Leave, at == ORIGINAL && world.last.kind != Kind::Left),
             ];
             actions.extend(possible.into_iter().filter(|(_, is)| *is).map(|(action, _)| (at, action)));
         }
@@ -267,7 +266,7 @@ fn each_rule_is_needed() {
 #[test]
 fn each_limit_is_real() {
     EXACT_COPIES.assert_breaks(Without::Limit(Limit::ExactCopies), ONE_HISTORY);
-    for gap in [Limit::GapWritesBeforeToken, Limit::GapLeftDropsWriter, Limit::GapTruncatedHistory] {
+    for gap in [Limit::WritesBeforeToken, Limit::TruncatedHistory] {
         OLD_DISKS.assert_breaks(Without::Limit(gap), ONE_HISTORY);
     }
 }

@@ -25,6 +25,7 @@ const KINDS: Record<string, [Tone, string]> = {
     replaced: ["warn", "was replaced"],
     removed: ["warn", "was removed"],
     rebuilt: ["neutral", "was rebuilt"],
+    gave_way: ["warn", "gave way"],
     setting_changed: ["neutral", "changed a setting"],
     backup_done: ["ok", "wrote a backup"],
     backup_failed: ["bad", "failed to write a backup"],
