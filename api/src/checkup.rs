@@ -19,13 +19,16 @@ pub struct Report {
     /// The time since the archive last had every change; absent without an archive.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub archive_age_ms: Option<u64>,
+    /// What is wrong with the server's health, by the names of the causes, such as `slow_reads`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub health_causes: Vec<String>,
     /// Seconds until its `--http-cert` expires; negative afterwards.
     pub http_certificate_secs: Option<i64>,
     /// The checkpoint at which the voters' state hashes differ, if none can get a majority.
     pub no_majority_at: Option<u64>,
     /// The resident memory of the process.
     pub memory_bytes: Option<u64>,
-    /// The memory of the machine, or the limit of the process's cgroup if that is lower.
+    /// `--memory`, or else the memory of the machine, or the limit of the process's cgroup if that is lower.
     pub memory_limit_bytes: Option<u64>,
     /// The bytes that `max-state-size` counts.
     pub state_bytes: Option<u64>,
@@ -37,6 +40,9 @@ pub struct Report {
     /// The memory that they may take: the cluster's limit, or less if this server has less memory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub data_memory_limit_bytes: Option<u64>,
+    /// The free bytes that the server needs for writes once the upgrade is finalized, if that is more than now.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub disk_reserve_after_finalize: Option<u64>,
     /// Why the last DNS look-up of a member has failed, by the member's name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub dns_errors: BTreeMap<String, String>,

@@ -29,3 +29,14 @@ pub struct ServerVersion {
     /// The highest cluster version that the program supports.
     pub supports: Option<u32>,
 }
+
+/// The body of `POST /v1/cluster/finalize`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Finalize {
+    /// Also turns the setting `limit-by-memory` off, for data that would exceed that limit.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub no_memory_limit: bool,
+}

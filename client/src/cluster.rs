@@ -18,7 +18,7 @@ use quorate_api::paths;
 use quorate_api::settings::{Settings, SettingsChange};
 use quorate_api::status::{OwnStatus, ServerStatus};
 use quorate_api::tokens::{Audit, TokenChange, TokenChanged, Tokens};
-use quorate_api::version::ClusterVersion;
+use quorate_api::version::{ClusterVersion, Finalize};
 use reqwest::Method;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -220,6 +220,14 @@ impl Client {
     /// Finalizes an upgrade. The old program cannot run afterwards.
     pub async fn finalize_upgrade(&self) -> Result<Reply<ClusterVersion>> {
         self.administer(&Request::bare(Method::POST, paths::cluster::FINALIZE)).await
+    }
+
+    /// Like [`Self::finalize_upgrade`], and turns the setting `limit-by-memory` off in the same step. Use it if the
+    /// data would exceed that limit.
+    pub async fn finalize_upgrade_without_memory_limit(&self) -> Result<Reply<ClusterVersion>> {
+        let mut request = Finalize::default();
+        request.no_memory_limit = true;
+        self.change(paths::cluster::FINALIZE, &request).await
     }
 
     /// The status of the server at `url`, and of no other.

@@ -88,7 +88,8 @@ pub use self::sessions::{
     DEFAULT_TTL, MAX_SESSIONS, RESERVED_SESSIONS, SessionCommand, SessionInfo, SessionReply, TTL_BOUNDS,
 };
 pub use self::settings::{
-    BACKUP_CONFLICT, BACKUP_CONTINUOUS, BACKUP_KEEP, BACKUP_SCHEDULE, CLUSTER_NAME, REPLACES, Settings, Share,
+    BACKUP_CONFLICT, BACKUP_CONTINUOUS, BACKUP_KEEP, BACKUP_SCHEDULE, CLUSTER_NAME, LIMIT_BY_MEMORY,
+    REPLACES, Settings, Share,
 };
 pub use self::slew::Slew;
 pub use self::succession::{GAP, Succession};

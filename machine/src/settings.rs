@@ -134,7 +134,8 @@ const CALL_FORMER_PEERS: &str = "call-former-peers";
 const CHECKPOINT_INTERVAL: &str = "checkpoint-interval";
 const EVENT_RETENTION: &str = "event-retention";
 const IDEMPOTENCY_TTL: &str = "idempotency-ttl";
-const LIMIT_BY_MEMORY: &str = "limit-by-memory";
+/// The name of the setting that says whether the cluster refuses growth before its memory is full.
+pub const LIMIT_BY_MEMORY: &str = "limit-by-memory";
 const MAX_EVENTS_SIZE: &str = "max-events-size";
 const MAX_STATE_SIZE: &str = "max-state-size";
 const MODE: &str = "mode";

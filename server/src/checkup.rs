@@ -10,6 +10,8 @@ use quorate_cluster::node::{MemoryUse, Node};
 use quorate_cluster::open_files::Budget;
 use quorate_ports::ErrorResponse;
 use quorate_resolver::{Resolver, host_of};
+use quorate_storage::fs::UNKNOWN_SPACE;
+use quorate_storage::node_disk::free_bytes;
 use quorate_storage::ram::Ram;
 use quorate_tls::HttpCertificate;
 use tokio::time::Instant;
@@ -37,9 +39,12 @@ pub(crate) async fn report(
     let (node, mut report) = (pipeline.node(), Report::default());
     let (checkup, inspected, verdict, unconditional) =
         tokio::join!(measure(node), backups.inspect(), backups.check_restore(), backups.unconditional());
+    report.disk_reserve_after_finalize =
+        Some(node.room().reserve).filter(|bytes| *bytes > node.disk_reserve());
     let dns_error = |to: &Link| Some((to.name.clone(), Resolver::system().failure(host_of(&to.peer))?));
     report.dns_errors = checkup.links.iter().filter_map(dns_error).collect();
     report.checkup = checkup;
+    report.health_causes = node.health_causes().into_iter().map(|cause| cause.name().to_owned()).collect();
     match inspected {
         Ok(missing_in) => report.backup_missing_in = missing_in,
         Err(problem) => report.checkup.backup_error = Some(problem.detail()),
@@ -97,7 +102,7 @@ async fn measure(node: &Node) -> Checkup {
     Checkup {
         name: node.name().to_owned(),
         links: links.collect(),
-        disk_reserve: node.room().reserve,
+        disk_reserve: node.disk_reserve(),
         heartbeat_ms: node.timing().heartbeat.as_millis() as u64,
         election_timeout_ms: node.timing().election.0.as_millis() as u64,
         certificate_secs: node
@@ -113,7 +118,7 @@ fn disk(dir: &Path) -> Checkup {
     Checkup {
         fsync_p99_us: fsync.as_ref().ok().map(|time| time.as_micros() as u64),
         disk_error: fsync.err().map(|error| error.to_string()),
-        disk_free: space.as_ref().map(|space| space.f_bavail.saturating_mul(space.f_frsize)),
+        disk_free: free_bytes(dir).ok().filter(|free| *free != UNKNOWN_SPACE),
         // File systems without a limit report no inodes at all.
         inodes_free: space.filter(|space| space.f_files > 0).map(|space| space.f_favail),
         descriptors_free: Budget::of_process()

@@ -5,6 +5,7 @@ use quorate_cluster::error::{Code, NodeError};
 use quorate_cluster::message::NodeStatus;
 use quorate_cluster::node::{self, Node};
 use quorate_policy::hashes::{DIFFER, first_difference};
+use quorate_storage::fs::UNKNOWN_SPACE;
 use quorate_storage::raft_types::term_of;
 
 /// Returns the status of this server. [`OwnStatus`] explains the other arguments.
@@ -82,7 +83,7 @@ pub(crate) fn describe(status: &NodeStatus, voter: bool, primary: bool) -> Serve
         flushed: Some(status.flushed),
         dirty_bytes: Some(status.dirty_bytes),
         log_bytes: Some(status.log_bytes),
-        disk_free: Some(status.disk_free),
+        disk_free: Some(status.disk_free).filter(|free| *free != UNKNOWN_SPACE),
         disk_low: Some(status.disk_low),
         uptime_secs: Some(status.uptime_secs),
     }

@@ -7,11 +7,12 @@ use std::ops::Bound;
 use quorate_api::problem::code;
 use quorate_api::version::{ClusterVersion, ServerVersion};
 use quorate_cluster::node::{Node, ReadLevel};
-use quorate_machine::SystemCommand;
 use quorate_machine::versions::{VERSION_3, Versions};
+use quorate_machine::{LIMIT_BY_MEMORY, SystemCommand};
 use quorate_ports::ErrorResponse;
 use quorate_storage::store::{Store, is_large};
 
+use crate::checkup::memory_use;
 use crate::pipeline::{Pipeline, deadline};
 use crate::room;
 
@@ -44,7 +45,10 @@ pub(crate) async fn status(pipeline: &Pipeline) -> Result<ClusterVersion, ErrorR
 }
 
 /// Raises the cluster's versions to those of this program, if all members run it and have room.
-pub(crate) async fn finalize(pipeline: &Pipeline) -> Result<ClusterVersion, ErrorResponse> {
+pub(crate) async fn finalize(
+    pipeline: &Pipeline,
+    no_memory_limit: bool,
+) -> Result<ClusterVersion, ErrorResponse> {
     let node = pipeline.node();
     // Otherwise, this server might not know all members.
     node.read_point(ReadLevel::Linearizable, deadline()).await?;
@@ -55,16 +59,39 @@ pub(crate) async fn finalize(pipeline: &Pipeline) -> Result<ClusterVersion, Erro
         return Err(ErrorResponse::new(409, code::REFUSED, text));
     }
     if status.pending.is_empty() {
+        if no_memory_limit {
+            node.set(LIMIT_BY_MEMORY, "off", deadline()).await?;
+        }
         return Ok(status);
     }
     check_room(node, status.version).await?;
+    if !no_memory_limit {
+        check_memory(pipeline)?;
+    }
     let versions = node.build().supports;
     let version = versions.cluster;
-    node.run_system(&SystemCommand::Finalize(versions), deadline()).await?;
+    let unlimit = SystemCommand::Set { name: LIMIT_BY_MEMORY.to_owned(), value: "off".to_owned() };
+    // In one entry, so that no write meets the limit in between.
+    let commands = Vec::from_iter(
+        [SystemCommand::Finalize(versions)].into_iter().chain(no_memory_limit.then_some(unlimit)),
+    );
+    node.run_system_together(&commands, deadline()).await?;
     tracing::info!(version, added = status.pending.join(", "), "upgrade finalized");
     // So that the caller's next request shows the new version. The upgrade is final either way.
     let _ = node.read_point(ReadLevel::Linearizable, deadline()).await;
     Ok(ClusterVersion { version, pending: Vec::new(), ..status })
+}
+
+fn check_memory(pipeline: &Pipeline) -> Result<(), ErrorResponse> {
+    let usage = memory_use(pipeline)?;
+    let Some(limit) = usage.limit_that_finalize_reaches() else { return Ok(()) };
+    let text = format!(
+        "the upgrade would stop writes, so nothing was changed: the data takes {} MiB of memory, and the new version \
+         allows {} MiB. Give most servers more memory, or run `quorate cluster upgrade finalize --no-memory-limit`",
+        usage.data >> 20,
+        limit >> 20
+    );
+    Err(ErrorResponse::new(409, code::REFUSED, text))
 }
 
 /// Checks that every member has room to convert its tables from the cluster version `from`.

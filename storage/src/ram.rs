@@ -4,6 +4,7 @@
 //! All replicas have the same data, and would reach their limit at the same time.
 
 use std::path::Path;
+use std::sync::OnceLock;
 
 /// The share of the limit from which an operator should act, in percent. The rest is needed for a
 /// snapshot install, which holds the old and the new tables at once.
@@ -14,10 +15,18 @@ const AMPLE_BYTES: u64 = 2 << 30;
 /// They shrink no further than for this limit.
 const LEAST_BYTES: u64 = 128 << 20;
 
+/// The smallest value of `--memory`.
+pub const MIN_LIMIT: u64 = 32 << 20;
+
+/// The value of `--memory`.
+static GIVEN_LIMIT: OnceLock<u64> = OnceLock::new();
+
 /// The memory that a server plans with. By default, it is unknown.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Memory {
     limit: Option<u64>,
+    /// See [`Self::visible_limit`].
+    visible_limit: Option<u64>,
     /// Whether it is that of this process, and not a simulated one.
     is_real: bool,
 }
@@ -25,17 +34,24 @@ pub struct Memory {
 impl Memory {
     /// A limit of this many bytes.
     pub fn of(bytes: u64) -> Self {
-        Self { limit: Some(bytes), is_real: false }
+        Self { limit: Some(bytes), visible_limit: Some(bytes), is_real: false }
     }
 
     /// The limit of this process.
     pub fn of_process() -> Self {
-        Self { limit: Ram::read().map(|ram| ram.limit), is_real: true }
+        let (limit, visible_limit) = limits_below(Path::new("/")).unzip();
+        Self { limit, visible_limit, is_real: true }
     }
 
     /// The limit in bytes, if it is known.
     pub fn limit(self) -> Option<u64> {
         self.limit
+    }
+
+    /// The limit without those that release 0.5.0 does not know: a lower `--memory`, and one that a cgroup v1
+    /// inherits from outside its container.
+    pub fn visible_limit(self) -> Option<u64> {
+        self.visible_limit
     }
 
     /// Measures [`Ram::used`], if this is the memory of the process.
@@ -60,7 +76,7 @@ impl Memory {
 pub struct Ram {
     /// Resident memory that the kernel cannot drop (`RssAnon`).
     pub used: u64,
-    /// The memory of the machine, or the limit of the process's cgroup if that is lower.
+    /// `--memory`, or else the memory of the machine, or the limit of the process's cgroup if that is lower.
     pub limit: u64,
 }
 
@@ -70,25 +86,46 @@ impl Ram {
         Self::read_below(Path::new("/"))
     }
 
-    fn read_below(root: &Path) -> Option<Self> {
-        let text = |path: &Path| std::fs::read_to_string(root.join(path)).unwrap_or_default();
-        let used = kib(&root.join("proc/self/status"), "RssAnon:")?;
-        let mut limit = kib(&root.join("proc/meminfo"), "MemTotal:")?;
-        for line in text(Path::new("proc/self/cgroup")).lines() {
-            let (mount, files, group) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
-                // Above `memory.high`, the kernel throttles the process until it hardly runs.
-                [_, "", group] => ("sys/fs/cgroup", &["memory.max", "memory.high"][..], group),
-                [_, "memory", group] => ("sys/fs/cgroup/memory", &["memory.limit_in_bytes"][..], group),
-                _ => continue,
-            };
-            // The limits of the parent groups apply, too. A group without a limit has the text `max`.
-            for group in Path::new(group.trim_start_matches('/')).ancestors() {
-                let limits = files.iter().map(|file| text(&Path::new(mount).join(group).join(file)));
-                limit = limits.filter_map(|text| text.trim().parse().ok()).fold(limit, u64::min);
-            }
-        }
-        Some(Self { used, limit })
+    /// Replaces the limit that this process would find. Only the first call counts.
+    pub fn set_limit(bytes: u64) {
+        GIVEN_LIMIT.get_or_init(|| bytes);
     }
+
+    fn read_below(root: &Path) -> Option<Self> {
+        Some(Self { used: kib(&root.join("proc/self/status"), "RssAnon:")?, limit: limits_below(root)?.0 })
+    }
+}
+
+/// Returns [`Memory::limit`] and [`Memory::visible_limit`].
+fn limits_below(root: &Path) -> Option<(u64, u64)> {
+    let found = found_below(root);
+    match GIVEN_LIMIT.get() {
+        Some(&given) => Some((given, found.map_or(given, |(_, visible)| visible.max(given)))),
+        None => found,
+    }
+}
+
+/// The same without `--memory`.
+fn found_below(root: &Path) -> Option<(u64, u64)> {
+    let text = |path: &Path| std::fs::read_to_string(root.join(path)).unwrap_or_default();
+    let mut visible = kib(&root.join("proc/meminfo"), "MemTotal:")?;
+    let mut inherited = u64::MAX;
+    for line in text(Path::new("proc/self/cgroup")).lines() {
+        let (mount, files, group) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
+            // Above `memory.high`, the kernel throttles the process until it hardly runs.
+            [_, "", group] => ("sys/fs/cgroup", &["memory.max", "memory.high"][..], group),
+            [_, "memory", group] => ("sys/fs/cgroup/memory", &["memory.limit_in_bytes"][..], group),
+            _ => continue,
+        };
+        // The limits of the parent groups apply, too. A group without a limit has the text `max`.
+        for group in Path::new(group.trim_start_matches('/')).ancestors() {
+            let read = |file: &str| text(&Path::new(mount).join(group).join(file));
+            visible = files.iter().filter_map(|file| read(file).trim().parse().ok()).fold(visible, u64::min);
+            inherited = number_in(&read("memory.stat"), "hierarchical_memory_limit ")
+                .map_or(inherited, |it| it.min(inherited));
+        }
+    }
+    Some((visible.min(inherited), visible))
 }
 
 /// Reads a field of a file in `/proc` that counts KiB, and returns bytes.
@@ -120,6 +157,9 @@ mod tests {
         assert_eq!(write("sys/fs/cgroup/slice/memory.max", "9000\n"), Some((2048, 9000)));
         assert_eq!(write("sys/fs/cgroup/slice/unit/memory.high", "8500\n"), Some((2048, 8500)));
         assert_eq!(write("sys/fs/cgroup/memory/memory.limit_in_bytes", "8000\n"), Some((2048, 8000)));
+        let stat = "cache 9\nhierarchical_memory_limit 7000\nhierarchical_memsw_limit 1\n";
+        assert_eq!(write("sys/fs/cgroup/memory/memory.stat", stat), Some((2048, 7000)));
+        assert_eq!(limits_below(root.path()), Some((7000, 8000)));
         assert!(Ram::read().is_some_and(|ram| 0 < ram.used && ram.used < ram.limit));
     }
 }

@@ -28,6 +28,7 @@ mod logs;
 mod losses;
 mod manager;
 mod membership;
+mod memory_limit;
 mod mistakes;
 mod monitoring;
 mod node;

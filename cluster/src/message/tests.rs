@@ -269,6 +269,7 @@ fn health_report() -> Report {
         quorum_silence: secs(14),
         disk: Some(Disk { free: 15, reserve: 16, floor: 17 }),
         memory_limit: Some(18),
+        visible_memory_limit: Some(23),
         memory_used: Some(19),
         wall_ms: Some(20),
         is_damaged: true,

@@ -47,6 +47,7 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use quorate_machine::delta::{Command, Delta, DeltaResult, Outcome, SYSTEM_SERVICE};
 use quorate_machine::{Checkpoint, SystemCommand};
+use quorate_policy::health::{Cause, Verdict};
 use quorate_service::{Millis, codec};
 use quorate_standby::Standby;
 use quorate_storage::fence::Fence;
@@ -84,7 +85,7 @@ pub use self::reports::status::{ClusterStatus, MemberStatus};
 pub use self::reports::survey::Ping;
 use self::requests::admission::Admission;
 use self::requests::capacity::Capacity;
-pub use self::requests::capacity::MemoryUse;
+pub use self::requests::capacity::{ENTRY_FRACTION, MemoryUse};
 use self::requests::copies::Copies;
 pub use self::requests::copies::{CopyWait, TooFewCopies};
 pub use self::requests::cursors::CursorTable;
@@ -147,6 +148,7 @@ struct Parts {
     file_watch: Arc<FileWatch>,
     journal: Arc<Journal>,
     event_file: Arc<EventFile>,
+    verdict: watch::Sender<Verdict>,
     ports: OnceLock<OptionalPorts>,
     cursors: OnceLock<Arc<dyn CursorTable>>,
     elections: Arc<Elections>,
@@ -251,9 +253,15 @@ impl Node {
         Box::pin(self.parts.scripts.run(stamp, body, deadline))
     }
 
-    /// From now on, `runner` runs the scripts while this server leads. Only the first call has an effect.
-    pub fn set_script_runner(&self, runner: Weak<dyn ScriptRunner>) {
-        self.parts.scripts.runner.get_or_init(|| runner);
+    /// All that is wrong with this server's health now.
+    pub fn health_causes(&self) -> BTreeSet<Cause> {
+        self.parts.verdict.borrow().causes.clone()
+    }
+
+    /// From now on, `runner` runs the scripts while this server leads; `None` turns them off. Only the first
+    /// runner counts.
+    pub fn set_script_runner(&self, runner: Option<Weak<dyn ScriptRunner>>) {
+        self.parts.scripts.set_runner(runner);
     }
 
     /// Queues a command for this server's log, without waiting. It is never forwarded.
@@ -311,7 +319,7 @@ impl Node {
     /// `BadRequest` if the setting or the value is invalid; otherwise those of [`Self::propose`].
     pub async fn set(&self, name: &str, value: &str, deadline: impl Into<Instant>) -> Result<()> {
         let command = SystemCommand::Set { name: name.to_owned(), value: value.to_owned() };
-        let revision = self.apply_system(&command, deadline.into()).await?;
+        let revision = self.apply_system(&[command], deadline.into()).await?;
         // The revision of the settings shows whether the value is new, once it is applied here.
         let is_applied =
             self.await_entry_after(revision.saturating_sub(1), Instant::now() + ASK).await.is_ok();
@@ -326,18 +334,38 @@ impl Node {
     /// # Errors
     /// `BadRequest` if the command is refused; otherwise those of [`Self::propose`].
     pub async fn run_system(&self, command: &SystemCommand, deadline: impl Into<Instant>) -> Result<()> {
-        self.apply_system(command, deadline.into()).await.map(drop)
+        self.run_system_together(std::slice::from_ref(command), deadline).await
     }
 
-    /// Returns the revision of the command.
-    async fn apply_system(&self, command: &SystemCommand, deadline: Instant) -> Result<u64> {
-        let command = Command::sessionless(SYSTEM_SERVICE, codec::encode(command));
-        let Outcome { revision, result } = self.propose(command, deadline).await?;
-        match result {
-            DeltaResult::Reply(_) => Ok(revision),
-            DeltaResult::Refused(refusal) => Err(NodeError::not_applied(Code::BadRequest, refusal.detail)),
-            other => Err(NodeError::unknown(Code::Failed, format!("unexpected outcome: {other:?}"))),
+    /// Like [`Self::run_system`], for several commands in one entry.
+    ///
+    /// # Errors
+    /// As [`Self::run_system`]. The commands before a refused one stay applied.
+    pub async fn run_system_together(
+        &self,
+        commands: &[SystemCommand],
+        deadline: impl Into<Instant>,
+    ) -> Result<()> {
+        self.apply_system(commands, deadline.into()).await.map(drop)
+    }
+
+    /// Returns the revision of the last command.
+    async fn apply_system(&self, commands: &[SystemCommand], deadline: Instant) -> Result<u64> {
+        let commands =
+            commands.iter().map(|command| Command::sessionless(SYSTEM_SERVICE, codec::encode(command)));
+        let mut last = Err(proposer::no_outcome());
+        for Outcome { revision, result } in self.propose_all(Vec::from_iter(commands), deadline).await? {
+            last = match result {
+                DeltaResult::Reply(_) => Ok(revision),
+                DeltaResult::Refused(refusal) => {
+                    return Err(NodeError::not_applied(Code::BadRequest, refusal.detail));
+                }
+                other => {
+                    return Err(NodeError::unknown(Code::Failed, format!("unexpected outcome: {other:?}")));
+                }
+            };
         }
+        last
     }
 
     /// Waits until this server may answer a query at `level`.

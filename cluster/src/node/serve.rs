@@ -190,7 +190,7 @@ impl PeerHandler {
             Request::CanReplace => {
                 parts.lifecycle.check_fence().map(|()| Reply::CanReplace(parts.reports.can_replace(from)))
             }
-            Request::Memory => Ok(Reply::Memory(parts.state.memory().limit())),
+            Request::Memory => Ok(Reply::Memory(parts.state.memory().visible_limit())),
             Request::Flushes => Ok(Reply::Flushes(parts.flush_turns.is_busy())),
             Request::DataHash => {
                 Ok(Reply::DataHash(super::maintenance::refusal_texts::own_hash(&parts.state)))

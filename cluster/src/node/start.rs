@@ -260,6 +260,7 @@ impl Node {
                 file_watch,
                 journal,
                 event_file,
+                verdict: watch::Sender::default(),
                 ports: OnceLock::new(),
                 cursors: OnceLock::new(),
                 elections,
@@ -374,7 +375,7 @@ impl Node {
 
     fn watch_health(&self) {
         let Parts { core, lanes, lifecycle, state, admission, proposer, reports, .. } = &*self.parts;
-        let (verdict, verdicts) = watch::channel(Default::default());
+        let verdicts = self.parts.verdict.subscribe();
         let gauges = Arc::new(Gauges::default());
         let monitor = Monitor {
             core: core.clone(),
@@ -386,7 +387,7 @@ impl Node {
             journal: self.parts.journal.clone(),
             reports: reports.clone(),
             gauges: gauges.clone(),
-            verdict,
+            verdict: self.parts.verdict.clone(),
         };
         lifecycle.cover("acting on the health", monitor.run());
         let exchange = exchange::run(core.clone(), lanes.clone(), reports.clone(), verdicts.clone());

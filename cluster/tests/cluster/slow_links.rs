@@ -76,3 +76,21 @@ async fn a_long_call_ends_early_if_its_connection_is_dead() {
     assert!(matches!(error, CallError::Lost { .. }), "{error}");
     cluster.finish().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_primary_that_answers_slowly_is_not_taken_for_dead() {
+    let timing = Timing {
+        heartbeat: Duration::from_secs(1),
+        election: (Duration::from_secs(3), Duration::from_secs(4)),
+    };
+    let cluster = Cluster::start_with(Options { timing, ..Options::default() }).await;
+    let [primary, follower, _] = cluster.roles().await;
+    cluster
+        .others(&primary)
+        .iter()
+        .for_each(|other| cluster.net.delay(&primary, other, Duration::from_millis(600)));
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    let status = cluster.node(&follower).cluster_status().await.unwrap();
+    assert!(status.repaired, "{status:?}");
+    cluster.finish().await;
+}

@@ -204,3 +204,30 @@ async fn a_single_server_follows_a_step_of_its_clock_only_if_that_lasts() {
     eventually("the logged time follows", async || logged(&node).await.abs_diff(node.wall()) < 1_000).await;
     cluster.finish().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_first_entry_after_a_suspend_has_the_new_time() {
+    let cluster = Cluster::single(Options::plain()).await;
+    cluster.finalize().await;
+    let node = cluster.node("S1");
+    logged(&node).await;
+    cluster.clock("S1").wake_after(8 * HOUR);
+    assert!(logged(&node).await.abs_diff(node.wall()) < 1_000);
+    cluster.finish().await;
+}
+
+/// Paused virtual machines resume, and their kernels know of no suspend.
+#[tokio::test(start_paused = true)]
+async fn the_first_entry_after_a_step_has_the_new_time_only_if_all_voters_show_it() {
+    for stepped in [2, 3] {
+        let cluster = Cluster::start_with(Options { servers: 3, ..Options::plain() }).await;
+        cluster.finalize().await;
+        let roles = cluster.roles().await;
+        let primary = cluster.node(&roles[0]);
+        let before = logged(&primary).await;
+        roles[..stepped].iter().for_each(|name| cluster.clock(name).set_offset(8 * HOUR));
+        let expected = if stepped == 3 { primary.wall() } else { before };
+        assert!(logged(&primary).await.abs_diff(expected) < 1_000, "{stepped} clocks");
+        cluster.finish().await;
+    }
+}

@@ -235,6 +235,8 @@ export interface components {
              * @description The time since the archive last had every change; absent without an archive.
              */
             archive_age_ms?: number | null;
+            /** @description What is wrong with the server's health, by the names of the causes, such as `slow_reads`. */
+            health_causes?: string[];
             /**
              * Format: int64
              * @description Seconds until its `--http-cert` expires; negative afterwards.
@@ -252,7 +254,7 @@ export interface components {
             memory_bytes: number | null;
             /**
              * Format: uint64
-             * @description The memory of the machine, or the limit of the process's cgroup if that is lower.
+             * @description `--memory`, or else the memory of the machine, or the limit of the process's cgroup if that is lower.
              */
             memory_limit_bytes: number | null;
             /**
@@ -275,6 +277,11 @@ export interface components {
              * @description The memory that they may take: the cluster's limit, or less if this server has less memory.
              */
             data_memory_limit_bytes?: number | null;
+            /**
+             * Format: uint64
+             * @description The free bytes that the server needs for writes once the upgrade is finalized, if that is more than now.
+             */
+            disk_reserve_after_finalize?: number | null;
             /** @description Why the last DNS look-up of a member has failed, by the member's name. */
             dns_errors?: {
                 [key: string]: string;
@@ -567,9 +574,15 @@ export interface components {
          *     - `hash_differs`: The server's state hash differs from that of other servers.
          *     - `hash_agrees`: The server's state hash agrees with the majority's again.
          *     - `rebuilt`: The server has replaced its state with the primary's snapshot.
+         *     - `gave_way`: The server gave up the role of the primary, because another voter is better suited.
          * @enum {string}
          */
-        EventKind: "elected" | "no_primary" | "primary_back" | "suspected" | "dead" | "alive" | "started" | "stopped" | "relaunched" | "joined" | "promoted" | "demoted" | "replaced" | "removed" | "setting_changed" | "backup_done" | "backup_failed" | "hash_differs" | "hash_agrees" | "rebuilt";
+        EventKind: "elected" | "no_primary" | "primary_back" | "suspected" | "dead" | "alive" | "started" | "stopped" | "relaunched" | "joined" | "promoted" | "demoted" | "replaced" | "removed" | "setting_changed" | "backup_done" | "backup_failed" | "hash_differs" | "hash_agrees" | "rebuilt" | "gave_way";
+        /** @description The body of `POST /v1/cluster/finalize`. */
+        Finalize: {
+            /** @description Also turns the setting `limit-by-memory` off, for data that would exceed that limit. */
+            no_memory_limit?: boolean;
+        };
         /** @description Something that is wrong, and what to do about it. The texts put commands between backticks. */
         Finding: {
             /** @description A stable name for scripts, such as `no_primary`. */

@@ -47,7 +47,7 @@ const FIRST_CONNECTIONS: usize = 128;
 /// The same for further connections. Their clients wait before they send more.
 const FEW_STREAMS: u32 = 16;
 /// Maximum size of a request's head, in bytes. A list of sequences for 4,096 commands fits.
-const MAX_HEAD: u32 = 64 << 10;
+pub(crate) const MAX_HEAD: u32 = 64 << 10;
 /// A response up to this size, in bytes, may wait for the client after its request has ended.
 const SMALL: usize = 1 << 10;
 

@@ -31,6 +31,10 @@ use crate::stalls::StallDetector;
 use crate::stream::Stream;
 use crate::tls::{self, Secured, Tls};
 
+/// Maximum size of the read buffer of an HTTP/1.1 connection, which must hold a request's whole head.
+/// The margin is for the names of the method and the version, separators, and line ends.
+const READ_BUFFER: usize = http2::MAX_HEAD as usize + (8 << 10);
+
 /// After how many milliseconds a rejected client may retry.
 pub const RETRY_MS: u64 = 1000;
 
@@ -230,6 +234,7 @@ impl Port {
             .header_read_timeout(None)
             // Otherwise each connection would keep a buffer as large as its largest response.
             .writev(true)
+            .max_buf_size(READ_BUFFER)
             .serve_connection(TokioIo::new(stream), service)
             .await;
     }

@@ -264,6 +264,22 @@ pub(super) const NO_MAJORITY: Kind = Kind {
             others with empty directories, one at a time, and keep the old ones.",
 };
 
+pub(super) const UNHEALTHY: Kind = Kind {
+    code: "unhealthy",
+    severity: Severity::Warning,
+    title: "requests wait for the tables on {names}",
+    cause: "The disk is overloaded or failing. A primary hands over only to a server whose disk is better.",
+    fix: "Check the disk, and what else uses it.",
+};
+
+pub(super) const NO_ROOM_TO_FINALIZE: Kind = Kind {
+    code: "no_room_to_finalize",
+    severity: Severity::Warning,
+    title: "the upgrade needs more disk space on {names}",
+    cause: "Once the upgrade is finalized, a server also keeps room for a flush and a snapshot of its data.",
+    fix: "Free disk space there. Until then, writes continue, and `quorate cluster upgrade finalize` refuses.",
+};
+
 pub(super) const LOW_MEMORY: Kind = Kind {
     code: "low_memory",
     severity: Severity::Warning,
@@ -456,7 +472,7 @@ pub(super) const BACKUP_MISSING: Kind = Kind {
     cause: "The destination is a local directory on each machine, so the backups are scattered, and \
             are lost with their machine. Or somebody has deleted the backup.",
     fix: "Use S3, or a file system that all servers share: `quorate backup schedule --every 1h --to \
-            DEST`",
+            DEST`. If you copy the old backups there, leave out the folders epochs-…",
 };
 
 pub(super) const HTTP_CERTIFICATE: Kind = Kind {

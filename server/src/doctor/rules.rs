@@ -7,6 +7,7 @@ use quorate_api::status::{Role, ServerState};
 use quorate_api::version::ClusterVersion;
 use quorate_machine::versions::FIRST_RELEASE;
 use quorate_policy::hashes::{DIFFER, disagreement, first_difference};
+use quorate_policy::health::Cause;
 use quorate_policy::quorum::majority;
 use quorate_storage::ram;
 use quorate_tls::HttpCertificate;
@@ -90,6 +91,7 @@ impl Facts {
             finding::HTTP_CERTIFICATE.on(&self.each_report(http_certificate)),
             self.with_commands(finding::LOW_RESOURCES, &low, free_space),
             finding::SLOW_DISK.on(&slow),
+            finding::UNHEALTHY.on(&self.each_report(unhealthy)),
             finding::UNLISTED_MEMBER.on(&self.each_report(unlisted_members)),
             finding::WRONG_SECRET.on(&self.each_report(|report| report.secret_error.clone())),
             finding::NO_RESTORE.on(&self.each_report(no_restore)),
@@ -151,6 +153,7 @@ impl Facts {
         let schedules = self.reports.iter().flat_map(|report| &report.schedule_errors);
         let findings = [
             finding::BACKUP_MISSING.on(&self.each_report(backup_missing)),
+            finding::NO_ROOM_TO_FINALIZE.on(&self.each_report(room_to_finalize)),
             finding::LOW_MEMORY.on(&self.each_report(low_memory)),
             finding::DATA_MEMORY.on(&self.each_report(data_memory)).filter(|_| !is_full),
             finding::STATE_SIZE.given(nearly_full),
@@ -443,6 +446,11 @@ fn http_certificate(server: &Report) -> Option<String> {
     }
 }
 
+fn room_to_finalize(server: &Report) -> Option<String> {
+    let (free, needed) = server.checkup.disk_free.zip(server.disk_reserve_after_finalize)?;
+    (free < needed).then(|| format!("{} MiB are free, and {} MiB are needed", free >> 20, needed >> 20))
+}
+
 fn low_memory(server: &Report) -> Option<String> {
     usage(server.memory_bytes?, server.memory_limit_bytes?, ram::WARN_PERCENT)
 }
@@ -465,6 +473,17 @@ fn slow_disk(server: &Checkup) -> Option<String> {
     let failed = server.disk_error.as_ref().map(|error| format!("a test of the disk failed: {error}"));
     let slow = server.fsync_p99_us.filter(|time| *time > MAX_FSYNC_US);
     failed.or(slow.map(|time| format!("the 99th percentile of fsync is {} ms", time / 1_000)))
+}
+
+/// The other causes have findings of their own.
+fn unhealthy(server: &Report) -> Option<String> {
+    let causes = [
+        (Cause::HungFlush, "it refuses writes, because a flush of its tables does not advance"),
+        (Cause::SlowReads, "its requests wait for slow reads of its disk"),
+    ];
+    let found =
+        causes.into_iter().find(|(cause, _)| server.health_causes.iter().any(|it| it == cause.name()));
+    found.map(|(_, evidence)| evidence.to_owned())
 }
 
 fn low_resources(server: &Checkup) -> Option<String> {

@@ -20,6 +20,7 @@ use quorate_ports::metrics::Scrape;
 use quorate_ports::{ErrorResponse, input};
 use quorate_service::Service as _;
 use quorate_services::locks::{Locks, census};
+use quorate_storage::fs::UNKNOWN_SPACE;
 use quorate_storage::ram::Ram;
 
 use super::cluster::detailed_status;
@@ -141,7 +142,9 @@ fn add_cluster(scrape: &mut Scrape, node: &Node, cluster: &DetailedStatus) {
 
 /// Adds the disk, the clock and the memory.
 fn add_machine(scrape: &mut Scrape, status: &NodeStatus) {
-    scrape.gauge("disk_free_bytes", "Free bytes on the disk", status.disk_free);
+    if status.disk_free != UNKNOWN_SPACE {
+        scrape.gauge("disk_free_bytes", "Free bytes on the disk", status.disk_free);
+    }
     scrape.gauge(
         "disk_low",
         "1 when the disk has less free space than its reserve, so that a primary rejects writes",
@@ -158,7 +161,7 @@ fn add_machine(scrape: &mut Scrape, status: &NodeStatus) {
     scrape.gauge("memory_bytes", "Resident memory of the process that the kernel cannot drop", memory);
     scrape.gauge(
         "memory_limit_bytes",
-        "Memory of the machine, or the limit of the process's cgroup if that is lower",
+        "The setting memory; else that of the machine, or the limit of the process's cgroup if lower",
         limit,
     );
 }

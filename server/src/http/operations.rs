@@ -7,6 +7,7 @@ use axum::extract::{Extension, State};
 use quorate_api::backup::CreateBackup;
 use quorate_api::checkup::Report;
 use quorate_api::problem::code;
+use quorate_api::version::Finalize;
 use quorate_ports::input::Nothing;
 use quorate_ports::{Caller, ErrorResponse};
 
@@ -22,10 +23,10 @@ pub(super) async fn version(State(app): Shared) -> Answer {
 
 /// `POST /v1/cluster/finalize`
 pub(super) async fn finalize(State(app): Shared, Extension(caller): Extension<Caller>, body: Body) -> Answer {
-    let Nothing {} = parse(&app, body).await?;
+    let Finalize { no_memory_limit, .. } = parse(&app, body).await?;
     app.pipeline.primary().await?;
     app.pipeline.note(&caller, "finalize", "").await?;
-    to_json(&upgrade::finalize(&app.pipeline).await?)
+    to_json(&upgrade::finalize(&app.pipeline, no_memory_limit).await?)
 }
 
 /// `GET /v1/cluster/backups`

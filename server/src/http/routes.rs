@@ -26,7 +26,7 @@ use quorate_api::session::{CloseSessions, Open, Session, SessionPage, SessionQue
 use quorate_api::settings::{Settings, SettingsChange};
 use quorate_api::status::OwnStatus;
 use quorate_api::tokens::{Audit, JoinTokens, Rotation, TokenChange, TokenChanged, Tokens};
-use quorate_api::version::ClusterVersion;
+use quorate_api::version::{ClusterVersion, Finalize};
 use quorate_api::whoami::Whoami;
 use quorate_machine::access::Level;
 use schemars::{JsonSchema as _, SchemaGenerator};
@@ -282,6 +282,7 @@ fn admin_routes() -> Vec<Route> {
         route(POST, paths::cluster::FINALIZE, ADMIN, Refuses::Both, operations::finalize)
             .about("finalizeUpgrade", "Finalizes an upgrade.")
             .guide("operations/upgrades.md")
+            .body::<Finalize>()
             .returns::<ClusterVersion>(),
         route(POST, paths::cluster::DEV, ADMIN, Refuses::Both, dashboard::dev)
             .about(

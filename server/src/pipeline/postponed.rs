@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_cluster::error::{Attempt, Code, NodeError};
+use quorate_cluster::node::ENTRY_FRACTION;
 use quorate_machine::MAX_REPLY_BYTES;
 use quorate_machine::delta::{Command, DeltaResult, Outcome};
 use quorate_ports::Caller;
@@ -43,7 +44,15 @@ impl Pipeline {
         outcomes: &mut [Outcome],
         deadline: Instant,
     ) -> Result<(), RequestError> {
-        while Instant::now() + MARGIN < deadline && (reply_bytes(&*outcomes) as u64) < MAX_REPLY_BYTES {
+        // As much as one entry may take, so that the replies do not depend on how many entries a batch needs.
+        let room = self
+            .node()
+            .state()
+            .memory()
+            .limit()
+            .map_or(0, |bytes| bytes / ENTRY_FRACTION)
+            .max(MAX_REPLY_BYTES);
+        while Instant::now() + MARGIN < deadline && (reply_bytes(&*outcomes) as u64) < room {
             let left = commands.iter().zip(&mut *outcomes).filter(|(_, it)| it.result.is_postponed());
             let (again, places): (Vec<_>, Vec<_>) = left.map(|(command, it)| (command.clone(), it)).unzip();
             if again.is_empty() {

@@ -30,7 +30,8 @@ pub(crate) enum Item {
 pub(crate) struct Scripts;
 
 impl Scripts {
-    pub(crate) fn start(_: Pipeline, _: bool) -> Self {
+    pub(crate) fn start(pipeline: Pipeline, _: bool) -> Self {
+        pipeline.node().set_script_runner(None);
         Self
     }
 

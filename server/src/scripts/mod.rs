@@ -30,7 +30,7 @@ mod tests;
 mod worker;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use quorate_cluster::error::{Attempt, Code};
@@ -98,10 +98,9 @@ struct Client<'a> {
 impl Scripts {
     pub(crate) fn start(pipeline: Pipeline, is_on: bool) -> Self {
         let primary = is_on.then(|| Arc::new(Primary::start(pipeline.clone())));
-        if let Some(primary) = primary.clone() {
-            let runner: Arc<dyn ScriptRunner> = primary;
-            pipeline.node().set_script_runner(Arc::downgrade(&runner));
-        }
+        pipeline.node().set_script_runner(
+            primary.as_ref().map(|primary| Arc::downgrade(primary) as Weak<dyn ScriptRunner>),
+        );
         Self { pipeline, primary, sweeps: Arc::new(Semaphore::new(MAX_SWEEPS)) }
     }
 

@@ -68,8 +68,17 @@ async fn the_replies_of_a_batch_are_bounded() {
             .await;
     let items = items.as_array().unwrap();
     let read = items.iter().take_while(|item| item["refused"].is_null()).count();
-    assert!(status == 200 && (130..200).contains(&read), "{status}, {read} replies");
+    assert!(status == 200 && (262..330).contains(&read), "{status}, {read} replies");
     assert!(items[read..].iter().all(|item| item["refused"]["refusal"] == quorate_service::POSTPONED));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_small_server_answers_a_whole_batch_of_large_reads() {
+    let [primary, ..] = &start([256; 3]).await;
+    set_documents(primary, 1, 30_000).await;
+    let items =
+        primary.post("batch", &json!(vec![json!({ "keys": { "get": { "register": "doc0" } } }); 200])).await;
+    assert_eq!(items.as_array().unwrap().iter().filter(|item| item["refused"].is_null()).count(), 200);
 }
 
 #[tokio::test(start_paused = true)]

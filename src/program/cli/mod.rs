@@ -327,6 +327,7 @@ fn dispatch(cli: Cli, services: Services) -> Result<Exit, CliError> {
             let config = flags.log.load(file, "server")?;
             let (redis_scripts, slow_request) = (flags.redis_scripts(&config)?, flags.slow_request(&config)?);
             let (threads, sentinel) = (flags.threads(&config)?, flags.sentinel_listen(&config)?);
+            let memory = flags.memory(&config)?;
             let mut restore_check = flags.restore_check();
             // The server needs the secret only if it was removed, and must rejoin.
             let secret = restore_check.secret_file.as_deref().and_then(|file| ClusterSecret::read(file).ok());
@@ -341,6 +342,10 @@ fn dispatch(cli: Cli, services: Services) -> Result<Exit, CliError> {
             restore_check.consent = settings.as_ref().map(Settings::consent).unwrap_or_default();
             restore_check.consent.word =
                 config.pick("replaces", restore_check.consent.word.take(), crate::config::parsed)?;
+            // The node has already chosen between its flag and the settings.
+            if let Some(bytes) = settings.as_ref().and_then(|settings| settings.memory).or(memory) {
+                quorate_storage::ram::Ram::set_limit(bytes);
+            }
             let cluster_name = settings.and_then(|settings| settings.cluster_name);
             crate::server::run_with(arguments, services, |mut builder| {
                 if let Some(address) = sentinel {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 use quorate_server::{DISK_RESERVE, LOG_KEEP, MAX_THREADS, RestoreCheck, SLOW_REQUEST, ServerError, Timing};
+use quorate_storage::ram;
 
 use super::addresses::{self, Exposure};
 use super::allow::AllowFlags;
@@ -78,6 +79,10 @@ pub(crate) struct ServerFlags {
     /// load [default: the number of cores]
     #[arg(long, value_name = "N", value_parser = config::whole(1..=MAX_THREADS))]
     threads: Option<usize>,
+    /// Memory that the server may use, such as 2GiB. It sizes the caches, and limits the data [default: the limit
+    /// of its cgroup, or the machine's memory]
+    #[arg(long, value_name = "SIZE", value_parser = memory)]
+    memory: Option<u64>,
     /// Print heartbeats, requests with the state before and after, checkpoints and roles on stdout
     #[arg(long)]
     transcript: bool,
@@ -137,6 +142,15 @@ fn role(text: &str) -> Result<args::Role, String> {
     }
 }
 
+pub(super) fn memory(text: &str) -> Result<u64, String> {
+    match config::bytes(text)? {
+        ..ram::MIN_LIMIT => {
+            Err(format!("`{text}` is too little; expected at least {}MiB", ram::MIN_LIMIT >> 20))
+        }
+        bytes => Ok(bytes),
+    }
+}
+
 fn switch(text: &str) -> Result<bool, String> {
     match text {
         "on" => Ok(true),
@@ -170,6 +184,10 @@ impl ServerFlags {
         Ok(config.pick("threads", self.threads, config::whole(1..=MAX_THREADS))?.unwrap_or_else(cores))
     }
 
+    pub(crate) fn memory(&self, config: &Config) -> Result<Option<u64>, ConfigError> {
+        config.pick("memory", self.memory, memory)
+    }
+
     pub(crate) fn sentinel_listen(&self, config: &Config) -> Result<Option<SocketAddr>, ConfigError> {
         config.pick("sentinel-listen", self.sentinel_listen, addresses::socket)
     }
@@ -183,6 +201,7 @@ impl ServerFlags {
         self.redis_scripts(config)?;
         self.slow_request(config)?;
         self.threads(config)?;
+        self.memory(config)?;
         self.log.format(config)?;
         let sentinel = self.sentinel_listen(config)?;
         let insecure = self.identity.insecure(config)?;

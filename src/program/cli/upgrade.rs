@@ -16,14 +16,21 @@ pub(super) enum UpgradeAction {
     Status,
     /// Enable the new version's features. Afterwards, the old version no longer starts
     #[command(after_help = "Example:\n  quorate cluster upgrade finalize")]
-    Finalize,
+    Finalize {
+        /// Also turn the setting limit-by-memory off, if the data would exceed that limit
+        #[arg(long)]
+        no_memory_limit: bool,
+    },
 }
 
 impl UpgradeAction {
     pub(super) async fn perform(&self, client: &Client) -> Result<Printed, Error> {
         let reply = match self {
             Self::Status => client.version().await?,
-            Self::Finalize => {
+            Self::Finalize { no_memory_limit: true } => {
+                client.finalize_upgrade_without_memory_limit().await?
+            }
+            Self::Finalize { no_memory_limit: false } => {
                 let reply = client.finalize_upgrade().await?;
                 warn_if_full(client).await;
                 reply
@@ -33,7 +40,7 @@ impl UpgradeAction {
     }
 }
 
-/// Cluster version 5 limits the data by the memory, which older data may exceed.
+/// A primary of release 0.5.0 finalizes even if the data exceeds the limit by the memory.
 async fn warn_if_full(client: &Client) {
     if client.cluster().await.is_ok_and(|status| status.data.missing.iter().any(|it| it == MEMORY_FULL)) {
         Output::note(&format!(

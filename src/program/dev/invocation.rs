@@ -20,7 +20,7 @@ const BIN: &str = "QUORATE_BIN";
 const OF_CLUSTER: &str = "_QUORATE_DEV";
 /// The settings that the processes inherit. Others, such as `QUORATE_LISTEN`, would give all servers
 /// the same address.
-const INHERITED: [&str; 11] = [
+const INHERITED: [&str; 12] = [
     "QUORATE_ALLOW_ORIGIN",
     "QUORATE_DETECTOR_HEARTBEAT",
     "QUORATE_DETECTOR_TIMEOUT",
@@ -30,6 +30,7 @@ const INHERITED: [&str; 11] = [
     "QUORATE_LOG_FORMAT",
     "QUORATE_LOG_KEEP",
     "QUORATE_LOG_LEVEL",
+    "QUORATE_MEMORY",
     "QUORATE_SLOW_REQUEST",
     "QUORATE_THREADS",
 ];

@@ -64,6 +64,9 @@ pub(crate) struct Settings {
     pub(crate) clone_from: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) cluster_name: Option<String>,
+    /// `--memory` at the last start, in bytes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) memory: Option<u64>,
 }
 
 impl Settings {

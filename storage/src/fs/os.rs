@@ -174,3 +174,13 @@ impl File for fs::File {
         Ok(fs::File::try_lock(self)?)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_system_that_reports_zeros_is_not_full() {
+        assert_eq!(free_bytes(Path::new("/proc")).unwrap(), crate::fs::UNKNOWN_SPACE);
+    }
+}

@@ -135,11 +135,13 @@ async fn every_port_checks_the_host_and_the_origin() {
         let long = format!("GET /{} HTTP/1.1\r\n{host}\r\n", "x".repeat(70_000));
         let many: String = (0..200).map(|n| format!("h{n}: v\r\n")).collect();
         let endless = format!("GET /healthz HTTP/1.1\r\n{host}h: {}", "v".repeat(600_000));
+        let large = format!("GET /healthz HTTP/1.1\r\n{host}h: {}\r\n\r\n", "v".repeat(200_000));
         for (what, bytes, status) in [
             ("not HTTP", b"\x16\x03\x01\x02\x00\x01\x00\r\n\r\n".to_vec(), 400),
             ("a bad header", format!("GET /healthz HTTP/1.1\r\n{host}a b: c\r\n\r\n").into_bytes(), 400),
             ("a long path", long.into_bytes(), 414),
             ("many headers", format!("GET /healthz HTTP/1.1\r\n{host}{many}\r\n").into_bytes(), 431),
+            ("a head above the limit", large.into_bytes(), 431),
             ("a long header", endless.into_bytes(), 431),
         ] {
             check_problem(&format!("{role}: {what}"), &ask(&address, &bytes).await, status, "bad_request");

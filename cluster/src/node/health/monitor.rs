@@ -148,6 +148,7 @@ impl Monitor {
             quorum_silence: if core.is_leader() { core.quorum_age() } else { Duration::ZERO },
             disk: admission.disk.known(),
             memory_limit: state.memory().limit(),
+            visible_memory_limit: state.memory().visible_limit(),
             memory_used: gauges.memory_used(),
             is_damaged: state.damage().borrow().is_some(),
             differs: lifecycle.differs().is_some(),
@@ -180,7 +181,7 @@ impl Monitor {
         admission.note_commits(has(Cause::NoCommit));
         admission.disk.note_quorum(verdict.quorum_is_low);
         admission.disk.note_stall(verdict.primary_stalls);
-        capacity.note_memory(verdict.memory, verdict.memory_is_tight);
+        capacity.note(&verdict);
 
         let quorum_lost = own.quorum_silence >= core.recent();
         core.quorum_lost.store(quorum_lost, Ordering::Relaxed);

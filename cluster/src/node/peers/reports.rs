@@ -124,12 +124,14 @@ impl Reports {
         };
         let has_stalled = matches!(disk_works, Some(Reply::DiskWorks(false))) && !status.disk_low;
         let all_voters = || self.core.voters().into_iter().map(|voter| (voter, true)).collect();
+        let memory_limit = if let Some(Reply::Memory(limit)) = memory { limit } else { None };
         let reserve = if status.disk_low { u64::MAX } else { 0 };
         Some(Report {
             sync: Wait { since_long: has_stalled.then_some(Duration::ZERO), ..Wait::default() },
             flush: Flush { revision: status.flushed, ..Flush::default() },
             disk: Some(Disk { free: status.disk_free, reserve, floor: 0 }),
-            memory_limit: if let Some(Reply::Memory(limit)) = memory { limit } else { None },
+            memory_limit,
+            visible_memory_limit: memory_limit,
             wall_ms: if let Some(Reply::Clock(wall)) = clock { Some(wall) } else { None },
             differs: status.differs_at.is_some(),
             is_out_of_service: !status.ready,

@@ -68,7 +68,13 @@ impl Node {
         let found = fs.read(Path::new(BOOT_ID)).ok().zip(fs.metadata(self.state().dir()).ok());
         let volume =
             found.map(|(boot, dir)| format!("{}:{}", String::from_utf8_lossy(&boot).trim(), dir.id.device));
-        Room { free: disk.free(), reserve: disk.reserve(), volume }
+        Room { free: disk.free(), reserve: disk.full_reserve(), volume }
+    }
+
+    /// The free space at which this server refuses writes now, in bytes. Before cluster version 5, that is less
+    /// than the reserve of [`Self::room`].
+    pub fn disk_reserve(&self) -> u64 {
+        self.parts.admission.disk.reserve()
     }
 
     /// Asks all members, this one included, for their room. An error says why one did not answer.

@@ -9,13 +9,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use quorate_machine::Reader;
 use quorate_machine::bounds::{Bounds, is_nearly_full, memory_reserve};
 use quorate_machine::versions::{VERSION_5, VERSION_6};
+use quorate_policy::health::Verdict;
 use quorate_storage::data_size::DataSize;
 use quorate_storage::state_machine::State;
 
 use crate::node::Node;
 
 /// An entry may take this fraction of the memory.
-const ENTRY_FRACTION: u64 = 16;
+pub const ENTRY_FRACTION: u64 = 16;
 /// What caches and buffers take on a large machine, in bytes.
 const WORKING_BYTES: u64 = 1 << 30;
 
@@ -28,12 +29,20 @@ pub struct MemoryUse {
     pub limit: Option<u64>,
     /// The limit if all voters had this server's memory.
     pub own_limit: Option<u64>,
+    /// The limit once the cluster has the newest version.
+    pub finalized_limit: Option<u64>,
 }
 
 impl MemoryUse {
     /// Whether the cluster refuses growth.
     pub fn is_full(self) -> bool {
         self.limit.is_some_and(|limit| self.data >= limit)
+    }
+
+    /// Returns the limit that `finalize` would lower, if the data would then nearly fill it.
+    pub fn limit_that_finalize_reaches(self) -> Option<u64> {
+        self.finalized_limit
+            .filter(|new| self.limit.is_none_or(|old| *new < old) && is_nearly_full(self.data, *new))
     }
 }
 
@@ -42,29 +51,32 @@ pub(crate) struct Capacity {
     state: State,
     /// The memory of a majority, in bytes; 0 if it is unknown.
     memory: AtomicU64,
+    /// The same as [`Verdict::visible_memory`].
+    visible_memory: AtomicU64,
     /// Whether a majority has nearly used it up, whatever the rows count.
     is_tight: AtomicBool,
 }
 
 impl Capacity {
     pub(crate) fn new(state: State) -> Self {
-        Self {
-            memory: AtomicU64::new(state.memory().limit().unwrap_or(0)),
-            is_tight: AtomicBool::default(),
-            state,
-        }
+        let [memory, visible_memory] = [state.memory().limit(), state.memory().visible_limit()]
+            .map(|it| AtomicU64::new(it.unwrap_or(0)));
+        Self { state, memory, visible_memory, is_tight: AtomicBool::default() }
     }
 
-    pub(crate) fn note_memory(&self, memory: Option<u64>, is_tight: bool) {
-        self.memory.store(memory.unwrap_or(0), Ordering::Relaxed);
-        if !self.is_tight.swap(is_tight, Ordering::Relaxed) && is_tight {
+    pub(crate) fn note(&self, verdict: &Verdict) {
+        self.memory.store(verdict.memory.unwrap_or(0), Ordering::Relaxed);
+        self.visible_memory.store(verdict.visible_memory.unwrap_or(0), Ordering::Relaxed);
+        if !self.is_tight.swap(verdict.memory_is_tight, Ordering::Relaxed) && verdict.memory_is_tight {
             let hint = "add memory; if the data needs much less, restart the servers one at a time";
             tracing::warn!(hint, "most voters have nearly used up their memory");
         }
     }
 
-    fn memory(&self) -> Option<u64> {
-        Some(self.memory.load(Ordering::Relaxed)).filter(|bytes| *bytes > 0)
+    /// The memory that counts in a cluster version. A limit that 0.5.0 did not see must not stop writes by surprise.
+    fn memory(&self, version: u32) -> Option<u64> {
+        let memory = if version >= VERSION_6 { &self.memory } else { &self.visible_memory };
+        Some(memory.load(Ordering::Relaxed)).filter(|bytes| *bytes > 0)
     }
 
     /// The bounds for the next entry. Older builds cannot read them, so they need cluster version 5.
@@ -74,7 +86,8 @@ impl Capacity {
         size: DataSize,
         is_disk_overgrown: bool,
     ) -> Option<Bounds> {
-        let memory = self.memory().filter(|_| machine.versions().cluster >= VERSION_5)?;
+        let version = machine.versions().cluster;
+        let memory = self.memory(version).filter(|_| version >= VERSION_5)?;
         let usage = self.usage_of(machine, size);
         // A server that only wastes its memory must not make the services give up their history.
         let planned = usage.limit.map(|_| data_limit(memory));
@@ -99,10 +112,19 @@ impl Capacity {
     }
 
     fn usage_of(&self, machine: &Reader<'_>, size: DataSize) -> MemoryUse {
-        let limit = self.memory().filter(|_| machine.is_limited_by_memory()).map(data_limit);
-        let is_tight = self.is_tight.load(Ordering::Relaxed) && machine.versions().cluster >= VERSION_6;
-        let limit = limit.map(|limit| if is_tight { limit.min(size.memory) } else { limit });
-        MemoryUse { data: size.memory, limit, own_limit: self.state.memory().limit().map(data_limit) }
+        let version = machine.versions().cluster;
+        let is_limited = machine.is_limited_by_memory();
+        let is_tight = self.is_tight.load(Ordering::Relaxed) && version >= VERSION_6;
+        let limit = self.memory(version).filter(|_| is_limited).map(data_limit);
+        MemoryUse {
+            data: size.memory,
+            limit: limit.map(|limit| if is_tight { limit.min(size.memory) } else { limit }),
+            own_limit: self.state.memory().limit().map(data_limit),
+            finalized_limit: self
+                .memory(VERSION_6)
+                .filter(|_| is_limited || version < VERSION_5)
+                .map(data_limit),
+        }
     }
 }
 

@@ -3,6 +3,7 @@
 //! A script runs outside the log, and the runner proposes only its effects. A request travels alone,
 //! because a slow script would delay a whole batch.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
@@ -33,13 +34,22 @@ pub(crate) struct Scripts {
     lifecycle: Arc<Lifecycle>,
     proposer: Arc<Proposer>,
     /// Weak, because the runner uses the node.
-    pub(crate) runner: OnceLock<Weak<dyn ScriptRunner>>,
+    runner: OnceLock<Weak<dyn ScriptRunner>>,
+    /// Otherwise a missing runner has yet to start, or has stopped.
+    is_off: AtomicBool,
     forwarded: Semaphore,
 }
 
 impl Scripts {
     pub(crate) fn new(core: Arc<Core>, lifecycle: Arc<Lifecycle>, proposer: Arc<Proposer>) -> Self {
-        Self { core, lifecycle, proposer, runner: OnceLock::new(), forwarded: Semaphore::new(MAX_FORWARDED) }
+        Self {
+            core,
+            lifecycle,
+            proposer,
+            runner: OnceLock::new(),
+            is_off: AtomicBool::new(false),
+            forwarded: Semaphore::new(MAX_FORWARDED),
+        }
     }
 
     pub(crate) async fn run(&self, stamp: Stamp, body: Bytes, deadline: Instant) -> Result<Outcome> {
@@ -47,15 +57,29 @@ impl Scripts {
         self.proposer.retry(deadline, attempt).await
     }
 
+    pub(crate) fn set_runner(&self, runner: Option<Weak<dyn ScriptRunner>>) {
+        self.is_off.store(runner.is_none(), Ordering::Relaxed);
+        if let Some(runner) = runner {
+            self.runner.get_or_init(|| runner);
+        }
+    }
+
     /// Passes a request to this server's runner. On the primary.
     pub(crate) async fn run_here(&self, stamp: Stamp, body: Bytes) -> Result<Outcome> {
-        let Some(runner) = self.runner.get().and_then(Weak::upgrade) else {
+        if self.is_off.load(Ordering::Relaxed) {
             let text = format!(
                 "scripts run on the primary, and {} has them turned off or was built without them: nothing was \
                  done. Start all servers with `--redis-scripts on`",
                 self.core.info.name
             );
             return Err(NodeError::not_applied(Code::Refused, text));
+        }
+        let Some(runner) = self.runner.get().and_then(Weak::upgrade) else {
+            let text = format!(
+                "{} is starting or stopping, so it runs no scripts; retry later",
+                self.core.info.name
+            );
+            return Err(NodeError::not_applied(Code::NotReady, text).retry_after(100));
         };
         runner.run(stamp, body).await
     }

@@ -107,6 +107,10 @@ spec:
             {{- range $key, $value := set $env "QUORATE_ALLOW_HOST" $hosts }}
             - {name: {{ $key | quote }}, value: {{ kindIs "string" $value | ternary $value (toJson $value) | quote }}}
             {{- end }}
+            {{- if and (include "quorate.canAsk" .) (not (hasKey $env "QUORATE_MEMORY")) }}
+            {{- /* Without a limit, Kubernetes passes what the machine leaves to pods. */}}
+            - {name: QUORATE_MEMORY, valueFrom: {resourceFieldRef: {resource: limits.memory}}}
+            {{- end }}
           {{- with $backups.credentials }}
           envFrom:
             - secretRef: {name: {{ . | quote }}}

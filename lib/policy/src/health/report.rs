@@ -48,6 +48,8 @@ pub struct Report {
     pub disk: Option<Disk>,
     /// The memory that it may use, in bytes.
     pub memory_limit: Option<u64>,
+    /// The same without the limits that release 0.5.0 does not know.
+    pub visible_memory_limit: Option<u64>,
     /// The memory that the kernel has given to it and cannot drop, in bytes.
     pub memory_used: Option<u64>,
     /// Its wall clock.

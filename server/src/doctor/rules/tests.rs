@@ -68,6 +68,12 @@ fn a_finding_appears_only_beyond_its_limit() {
     assert_eq!(codes(|it| it.checkup.links[0].round_trip_us = Some(31_000)), ["timeouts"]);
     assert_eq!(codes(|it| it.checkup.links[0].round_trip_us = Some(1_000)), ["clock_offset"]);
     assert_eq!(codes(|it| it.memory_bytes = Some(500)), ["low_memory"]);
+    assert_eq!(codes(|it| it.health_causes = vec!["slow_reads".to_owned()]), ["unhealthy"]);
+    assert!(codes(|it| it.health_causes = vec!["witness".to_owned()]).is_empty());
+    let lacks_room = |it: &mut Report| {
+        (it.checkup.disk_free, it.disk_reserve_after_finalize) = (Some(1 << 40), Some(2 << 40))
+    };
+    assert_eq!(codes(lacks_room), ["no_room_to_finalize"]);
     assert_eq!(codes(|it| it.state_bytes = Some(800)), ["state_size"]);
     assert_eq!(codes(|it| it.data_memory_bytes = Some(800)), ["data_memory"]);
     for left in [14 * 24 * 3_600 - 1, 0, -1] {

@@ -372,6 +372,9 @@ async fn only_a_script_that_compiles_enters_the_cache() {
 #[tokio::test(start_paused = true)]
 async fn scripts_must_be_on_at_the_clients_server_and_at_the_primary() {
     let mut members = start().await;
+    members[0].scripts.primary = None;
+    let absent = members[1].scripts.eval(ANYBODY, Stamp::default(), 0, script(ADD, "n")).await.unwrap_err();
+    assert!(!absent.detail().contains("turned off") && absent.attempt() == Attempt::NotApplied, "{absent:?}");
     members[0].scripts = Scripts::start(members[0].scripts.pipeline.clone(), false);
     for (member, cause) in members.iter().zip(["--redis-scripts off", "S1 has them turned off"]) {
         let error = member.scripts.eval(ANYBODY, Stamp::default(), 0, script(ADD, "n")).await.unwrap_err();

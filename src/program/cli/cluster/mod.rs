@@ -339,7 +339,7 @@ fn request(arguments: ClusterArgs, file: Option<&Path>) -> Result<Exit, CliError
             ClusterAction::Set { .. }
                 | ClusterAction::Sessions(SessionsAction::Close { .. })
                 | ClusterAction::Snapshot
-                | ClusterAction::Upgrade(UpgradeAction::Finalize)
+                | ClusterAction::Upgrade(UpgradeAction::Finalize { .. })
         );
     let connection = if moves_members {
         arguments.connect.resolve_with(&config, CHANGE_TIMEOUT)?

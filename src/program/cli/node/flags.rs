@@ -6,12 +6,14 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use quorate_machine::{CLUSTER_NAME, secrets};
 use quorate_storage::identity::{Identity, valid_name};
+use quorate_storage::ram::Ram;
 use quorate_text::shell;
 use quorate_tls::{Keyring, Role};
 
 use super::peers::PeerFlags;
 use crate::cli::log_flags::LogFlags;
 use crate::cli::output::CliError;
+use crate::cli::server_args;
 use crate::config::{self, Config, ConfigError};
 use crate::node::addresses::{self, Addresses, Host, Ports, machine_name};
 use crate::node::store::{Settings, Store};
@@ -36,6 +38,10 @@ pub(super) struct MachineFlags {
     /// Name for a cluster that has none yet, such as staging: 1 to 64 letters, digits, '-', '_' or '.'
     #[arg(long, value_name = "NAME")]
     cluster_name: Option<String>,
+    /// Memory that the server may use, such as 2GiB. Pass it at every start [default: the limit of the cgroup, or the
+    /// machine's memory]
+    #[arg(long, value_name = "SIZE", value_parser = server_args::memory)]
+    memory: Option<u64>,
     /// Address to listen on [default: --host if it is an IP address, otherwise all addresses]
     #[arg(long, value_name = "IP", help_heading = PORTS)]
     bind: Option<IpAddr>,
@@ -83,6 +89,11 @@ impl MachineFlags {
             return Err(CliError::usage(text));
         }
         Ok(Some(name))
+    }
+
+    /// Also applies it to this process, which restores backups and chooses the server's allocator options.
+    pub(super) fn memory(&self, config: &Config) -> Result<Option<u64>, CliError> {
+        Ok(config.pick("memory", self.memory, server_args::memory)?.inspect(|bytes| Ram::set_limit(*bytes)))
     }
 
     pub(super) fn cluster_name(&self, config: &Config) -> Result<Option<String>, CliError> {
@@ -287,6 +298,7 @@ impl RunFlags {
                 .clone_source(config, founds)?
                 .unwrap_or_else(|| stored?.clone_from.clone()),
             cluster_name: self.machine.cluster_name(config)?.or_else(|| stored?.cluster_name.clone()),
+            memory: self.machine.memory(config)?,
             witness: is_witness.unwrap_or(wants_witness || stored.is_some_and(|stored| stored.witness)),
             insecure: insecure.unwrap_or(stored.is_some_and(|stored| stored.insecure)),
             join,

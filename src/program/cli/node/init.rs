@@ -71,6 +71,7 @@ pub(super) fn run(
         omits_restore: false,
         clone_from: None,
         cluster_name: machine.cluster_name(config)?,
+        memory: machine.memory(config)?,
     };
     let store = Store::of(&data);
     let _lock = lock(&data)?;

@@ -12,6 +12,9 @@ use serde_json::{Value, json};
 
 use crate::operator::{build_image, sh};
 
+/// What a machine leaves to its pods. That is the memory limit of a container without one.
+const ALLOCATABLE_BYTES: &str = "4294967296";
+
 /// The minimal image, unpacked.
 pub(super) struct Image {
     files: PathBuf,
@@ -97,8 +100,14 @@ impl Pod {
     fn runtime_spec(&self, image: &Image, net: &Net) -> Value {
         let (container, user, image_config) =
             (self.container(), &self.spec["securityContext"], &image.config["Config"]);
-        let variables =
-            items(&container["env"]).map(|it| format!("{}={}", text(&it["name"]), text(&it["value"])));
+        let variables = items(&container["env"]).map(|it| {
+            let is_memory = it["valueFrom"]["resourceFieldRef"]["resource"] == "limits.memory";
+            format!(
+                "{}={}",
+                text(&it["name"]),
+                if is_memory { ALLOCATABLE_BYTES } else { text(&it["value"]) }
+            )
+        });
         let bind = |source: PathBuf, target: &str, mode: &str| json!({"source": source, "destination": target, "type": "bind", "options": ["bind", mode]});
         let mut mounts = vec![
             json!({"destination": "/proc", "type": "proc", "source": "proc"}),

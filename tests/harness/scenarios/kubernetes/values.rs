@@ -126,6 +126,11 @@ async fn restore_modes(api: &Api) {
         refused("0.6.0 or later", api.run(&format!("{render},backups.restoreMode=ask")).await);
     }
     ok!("old values restore unattended, and `ask` needs an image that obeys it");
+
+    api.run(render).await.expect(0).says("resource: limits.memory");
+    let given = api.run(&format!("{render},env.QUORATE_MEMORY=1GiB")).await.expect(0);
+    assert_eq!(given.stdout.matches("QUORATE_MEMORY").count(), 1, "{}", given.stdout);
+    ok!("a pod is told its memory, unless the values say otherwise");
 }
 
 /// Upgrades to this number of replicas, and returns the hooks with their arguments.
