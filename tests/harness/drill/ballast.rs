@@ -1,31 +1,24 @@
 //! The data and the load of the hard drill: a million keys, large values, and batches at a fixed rate.
 
 use std::cell::Cell;
-use std::ops::Range;
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use futures_util::future::join_all;
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use quorate_harness::http::{self, Keys};
-use quorate_harness::{story, within};
+use quorate_harness::story;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, interval, sleep};
+use tokio::time::{Instant, interval};
 
+use crate::batches::{self, BATCH, CLIENTS, add, batch, client, insist, name, request, send, send_all};
 use crate::site::Site;
 
-const BATCH: u64 = 1_000;
-/// The batches in flight, unless they are sent at a fixed rate.
-const CLIENTS: usize = 6;
 const GROWTH_STEP: u64 = 50_000;
 /// A cluster is full if it refuses a batch for so long. A flush or a snapshot takes room only for a while.
 const FULL_FOR: Duration = Duration::from_secs(30);
 const LARGE_VALUES: u64 = 200;
 /// A server reads each of these texts from its disk when it replaces it.
 const COLD_TEXTS: u64 = 60;
-/// A client gives up after this time.
-const PATIENCE: Duration = Duration::from_secs(5);
 const MEASUREMENT: Duration = Duration::from_secs(12);
 const BURST: Duration = Duration::from_secs(15);
 /// The share of the capacity that arrives at all times.
@@ -141,7 +134,7 @@ impl Ballast {
             Filling::Counters => "counter",
             Filling::Texts => "register",
         };
-        let delete = |n| format!(r#"{{"{service}":{{"delete":{{"name":"{}"}}}}}}"#, name(n));
+        let delete = |n| batches::delete(service, n);
         let deleted = send_all(site, self.keys..self.keys + self.grown.take(), delete, Duration::ZERO).await;
         let has_room = deleted.map_err(|answer| format!("a batch of deletes gets {answer}"))?;
         has_room.then_some(()).ok_or("a delete is refused".to_owned())
@@ -163,15 +156,6 @@ impl Ballast {
     }
 }
 
-/// Names in no order, so that each flush changes nearly all pages.
-fn name(n: u64) -> String {
-    format!("{:016x}", n.wrapping_mul(0x9e37_79b9_7f4a_7c15))
-}
-
-fn add(n: u64) -> String {
-    format!(r#"{{"counter":{{"add":{{"name":"{}","amount":1}}}}}}"#, name(n))
-}
-
 fn set(n: u64) -> String {
     // The tables are compressed.
     let text = BASE64_STANDARD.encode(rand::random::<[u8; 156]>());
@@ -181,63 +165,4 @@ fn set(n: u64) -> String {
 fn cold_texts() -> String {
     let text = name(rand::random()).repeat(64);
     batch(0..COLD_TEXTS, |n| format!(r#"{{"register":{{"set":{{"name":"cold/{n}","text":"{text}"}}}}}}"#))
-}
-
-/// Writes JSON directly. In an unoptimised build, serde would take the servers' CPU time.
-fn batch(numbers: Range<u64>, command: impl Fn(u64) -> String) -> String {
-    format!("[{}]", Vec::from_iter(numbers.map(command)).join(","))
-}
-
-fn client(site: &Site) -> reqwest::Client {
-    http::trusting(&Keys::read(site.cluster.dir()).ca).timeout(PATIENCE).build().expect("a client")
-}
-
-/// Chooses a healthy machine by chance. It uses the address, because DNS may be down.
-fn request(site: &Site, client: &reqwest::Client, body: String) -> reqwest::RequestBuilder {
-    let (cluster, healthy) = (&site.cluster, site.healthy());
-    let name = rand::seq::IndexedRandom::choose(&healthy[..], &mut rand::rng()).map_or("S1", String::as_str);
-    let (host, port) = (cluster.net().host(cluster.machine(name)), cluster.server(name).listen.number);
-    let token = &cluster.keys.as_ref().expect("a secured cluster").token;
-    client.post(format!("https://{host}:{port}/v1/batch")).bearer_auth(token).body(body)
-}
-
-/// Returns the status and the body; the status is 0 without an answer.
-async fn send(request: reqwest::RequestBuilder) -> (u16, String) {
-    let Ok(response) = request.send().await else { return (0, String::new()) };
-    let status = response.status().as_u16();
-    response.text().await.map_or_else(|_| (0, String::new()), |body| (status, body))
-}
-
-/// Repeats a batch until it has a result. Returns whether the cluster had room for all of it, or else the
-/// last answer.
-async fn insist(site: &Site, client: &reqwest::Client, body: &str) -> Result<bool, String> {
-    let attempt = async || match send(request(site, client, body.to_owned())).await {
-        (200, replies) => Ok(!replies.contains("state_full")),
-        (507, _) => Ok(false),
-        other => Err(format!("{other:?}")),
-    };
-    within(quorate_harness::PATIENCE, attempt).await
-}
-
-/// Runs a command for each number. Returns whether the cluster had room for all. A batch for which it has
-/// none is repeated until `persistence` has passed.
-async fn send_all(
-    site: &Site,
-    numbers: Range<u64>,
-    command: impl Fn(u64) -> String,
-    persistence: Duration,
-) -> Result<bool, String> {
-    let client = client(site);
-    let send = async |first| {
-        let (body, end) = (batch(first..first + BATCH, &command), Instant::now() + persistence);
-        loop {
-            let has_room = insist(site, &client, &body).await?;
-            if has_room || Instant::now() >= end {
-                return Ok(has_room);
-            }
-            sleep(Duration::from_secs(1)).await;
-        }
-    };
-    let batches = stream::iter(numbers.step_by(BATCH as usize));
-    batches.map(send).buffer_unordered(CLIENTS).try_all(async |has_room| has_room).await
 }

@@ -4,6 +4,8 @@
 //! The [`load`] checks the data, the [`checks`] judge the cluster, and all write one [`timeline`].
 
 mod ballast;
+mod batches;
+mod calm;
 mod checks;
 mod load;
 mod nemesis;
@@ -88,14 +90,15 @@ async fn drill(site: &mut Site, plan: &Plan) {
             loads.after(site).await;
         }
     };
-    let hard_parts = async {
-        match &site.ballast {
-            Some(ballast) => _ = tokio::join!(ballast.press(site), checks.watch_memory(site)),
-            None => std::future::pending().await,
+    let further_parts = async {
+        match (&site.ballast, &site.calm) {
+            (Some(ballast), _) => _ = tokio::join!(ballast.press(site), checks.watch_memory(site)),
+            (_, Some(calm)) => _ = tokio::join!(calm.press(site), checks.watch_findings(site)),
+            (None, None) => std::future::pending().await,
         }
     };
     tokio::select! {
-        () = hard_parts => {}
+        () = further_parts => {}
         () = rounds => {}
         _ = checks.watch(site) => {}
         () = nemesis.tend() => {}

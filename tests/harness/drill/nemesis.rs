@@ -206,6 +206,13 @@ impl<'a> Nemesis<'a> {
                 self.copy.replace(Some(operator.start_copy(&machines[0]).await));
                 sleep(HOUSEKEEPING).await;
             }
+            Kind::SlowSnapshot
+            | Kind::SlowBackup
+            | Kind::Refill
+            | Kind::RollingRestart
+            | Kind::MassDelete
+            | Kind::Suspend
+            | Kind::CpuQuota => site.calm.as_ref().expect("a calm drill").perform(site, operator, span).await,
             Kind::Kill if severity == Severity::Mild => fail(Trouble::Degraded, &|name| {
                 // A full disk may have stopped it already.
                 for pid in cluster.server(name).server_pids() {

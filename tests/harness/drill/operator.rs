@@ -79,12 +79,17 @@ impl<'a> Operator<'a> {
     pub(crate) async fn upgrade(&self, machines: &[String]) {
         for name in machines {
             self.site.install(name, &program());
-            self.site.cluster.server(name).soon(&format!("cluster safe-to-stop {name}")).await;
-            self.stop(Kind::Upgrade, name).await;
-            self.start(Kind::Upgrade, name);
-            self.until_votes(name).await;
+            self.restart(Kind::Upgrade, name).await;
         }
         self.site.finalize().await;
+    }
+
+    /// One step of a rolling restart.
+    pub(crate) async fn restart(&self, kind: Kind, name: &str) {
+        self.site.cluster.server(name).soon(&format!("cluster safe-to-stop {name}")).await;
+        self.stop(kind, name).await;
+        self.start(kind, name);
+        self.until_votes(name).await;
     }
 
     /// Copies the disk of a paused node, and starts the copy with the same flags on the drill's own machine.
@@ -111,7 +116,7 @@ impl<'a> Operator<'a> {
     /// Asks the server itself, because a wiped machine's old replica keeps its vote for a while.
     async fn until_votes(&self, name: &str) {
         let (http, url) = (self.site.http(), format!("{}/v1/status", self.site.cluster.url(name)));
-        let limit = if self.site.ballast.is_some() { HARD_CATCH_UP } else { PATIENCE };
+        let limit = if self.site.has_much_data() { HARD_CATCH_UP } else { PATIENCE };
         let votes = within(limit, async || {
             let server = http.typed::<OwnStatus>(&url).await?.server;
             let votes = matches!(server.role, Some(Role::Primary | Role::Backup));

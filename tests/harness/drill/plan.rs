@@ -11,7 +11,7 @@ use quorate_harness::story::usage;
 use quorate_harness::{cli, net, program};
 
 use crate::nginx;
-use crate::schedule::{Kind, Schedule};
+use crate::schedule::{Kind, Schedule, Style};
 
 const RELEASE: &str = "QUORATE_OLD_BIN";
 const NOTES: &str = "\
@@ -43,6 +43,9 @@ pub(crate) struct Plan {
     /// limits. Needs root
     #[arg(long)]
     pub(crate) hard: bool,
+    /// Inject no fault, but do what operators do. No guard may then fire. Needs root
+    #[arg(long, conflicts_with = "hard")]
+    pub(crate) calm: bool,
     /// The servers' `disk-reserve`, such as 16MiB [default: their own default]
     #[arg(long, value_name = "BYTES")]
     pub(crate) disk_reserve: Option<String>,
@@ -88,12 +91,15 @@ impl Plan {
     /// As root, this returns in new namespaces.
     pub(crate) fn from_arguments() -> Self {
         let mut plan = Self::parse();
-        let possible = Kind::all(plan.hard);
+        let possible = Kind::all(plan.style());
         if let Some(kind) = plan.kinds.iter().find(|kind| !possible.contains(kind)) {
-            usage(format!(
-                "the fault {kind} is drawn only {} --hard",
-                if plan.hard { "without" } else { "with" }
-            ));
+            let flag = match (plan.style(), kind.is_chore()) {
+                (Style::Calm, _) => "without --calm",
+                (_, true) => "with --calm",
+                (Style::Hard, false) => "without --hard",
+                (Style::Plain, false) => "with --hard",
+            };
+            usage(format!("the fault {kind} is drawn only {flag}"));
         }
         let is_wanted = |kind: &Kind| plan.kinds.is_empty() || plan.kinds.contains(kind);
         plan.kinds = possible.into_iter().filter(is_wanted).collect();
@@ -114,6 +120,11 @@ impl Plan {
             && let Some(why) = disks.as_ref().err().cloned().or_else(nginx::missing)
         {
             usage(format!("--hard cannot run here: {why}"));
+        }
+        if plan.calm
+            && let Err(why) = &network
+        {
+            usage(format!("--calm cannot run here: {why}"));
         }
         plan.has_network =
             plan.require("network namespaces and host names", network, Kind::needs_network).is_some();
@@ -142,6 +153,14 @@ impl Plan {
         found.ok()
     }
 
+    fn style(&self) -> Style {
+        match (self.hard, self.calm) {
+            (true, _) => Style::Hard,
+            (_, true) => Style::Calm,
+            _ => Style::Plain,
+        }
+    }
+
     /// The least time for which new faults begin.
     pub(crate) fn length(&self) -> Duration {
         if self.jobs.is_some() { Duration::ZERO } else { Duration::from_secs_f64(self.minutes * 60.0) }
@@ -149,19 +168,26 @@ impl Plan {
 
     /// The command that repeats the schedule, also on a machine that could run more faults.
     pub(crate) fn command(&self) -> String {
-        let Self { minutes, jobs, seed, nodes, hard, kinds, .. } = self;
+        let Self { minutes, jobs, seed, nodes, kinds, .. } = self;
         let length = jobs.map_or_else(|| format!("--minutes {minutes}"), |jobs| format!("--jobs {jobs}"));
-        let only =
-            if *kinds == Kind::all(*hard) { String::new() } else { format!(" --only {}", list(kinds)) };
+        let only = if *kinds == Kind::all(self.style()) {
+            String::new()
+        } else {
+            format!(" --only {}", list(kinds))
+        };
         let set = |name, path: &Path| format!("{name}='{}' ", path.to_string_lossy().replace('\'', r"'\''"));
         let new = set("QUORATE_BIN", &program());
         let old = String::from_iter(self.release.as_ref().map(|path| set(RELEASE, path)));
-        let hard = if *hard { "--hard " } else { "" };
+        let style = match self.style() {
+            Style::Plain => "",
+            Style::Hard => "--hard ",
+            Style::Calm => "--calm ",
+        };
         let reserve =
             self.disk_reserve.as_ref().map_or(String::new(), |bytes| format!("--disk-reserve {bytes} "));
         let tight = self.tight_disk.map_or(String::new(), |mib| format!("--tight-disk {mib} "));
         format!(
-            "{new}{old}scripts/drill.sh {hard}{reserve}{tight}{length} --seed {seed} --nodes {nodes}{only}"
+            "{new}{old}scripts/drill.sh {style}{reserve}{tight}{length} --seed {seed} --nodes {nodes}{only}"
         )
     }
 }

@@ -19,6 +19,14 @@ pub(crate) const RESTART: Duration = Duration::from_secs(45);
 /// Enough for an election, and for a client to leave a server that does not answer.
 pub(crate) const FAILOVER: Duration = Duration::from_millis(2_500);
 
+/// Which drill runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Style {
+    Plain,
+    Hard,
+    Calm,
+}
+
 /// Two faults strike in this order: commands need a whole cluster, and a failover should meet the
 /// other fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
@@ -63,6 +71,20 @@ pub(crate) enum Kind {
     ClockStep,
     /// A copy of a machine's disk starts on another machine (--hard)
     Copy,
+    /// A snapshot takes about 35 s (--calm)
+    SlowSnapshot,
+    /// So does a backup (--calm)
+    SlowBackup,
+    /// So does the snapshot for a follower with a new disk (--calm)
+    Refill,
+    /// Restart one node after another, each when that is safe (--calm)
+    RollingRestart,
+    /// Add 100,000 keys, and delete them (--calm)
+    MassDelete,
+    /// SIGSTOP for all nodes and servers, for 15 s (--calm)
+    Suspend,
+    /// All servers are stopped for 80 ms of every 100 (--calm)
+    CpuQuota,
     /// SIGKILL for servers, or for their nodes too
     Kill,
     /// SIGSTOP for nodes and their servers
@@ -85,9 +107,18 @@ impl Display for Kind {
 
 impl Kind {
     /// The kinds of a drill. The nginx of the hard one cannot serve passive mode.
-    pub(crate) fn all(is_hard: bool) -> Vec<Self> {
-        let is_drawn = |kind: &Self| if is_hard { *kind != Self::Mode } else { !kind.is_hard() };
+    pub(crate) fn all(style: Style) -> Vec<Self> {
+        let is_drawn = |kind: &Self| match style {
+            Style::Plain => !kind.is_hard() && !kind.is_chore(),
+            Style::Hard => *kind != Self::Mode && !kind.is_chore(),
+            Style::Calm => kind.is_chore(),
+        };
         Self::value_variants().iter().copied().filter(is_drawn).collect()
+    }
+
+    /// Whether it is no fault, but what operators do to a healthy cluster.
+    pub(crate) fn is_chore(self) -> bool {
+        (Self::SlowSnapshot..=Self::CpuQuota).contains(&self)
     }
 
     fn is_hard(self) -> bool {
@@ -106,14 +137,16 @@ impl Kind {
             Self::RotateCa | Self::RotateToken | Self::RestartProxy | Self::DnsSlow | Self::DnsDown => {
                 FAILOVER
             }
-            Self::FlippedBit | Self::ClockStep | Self::Copy => FAILOVER,
+            Self::FlippedBit | Self::ClockStep | Self::Copy | Self::RollingRestart => FAILOVER,
+            Self::SlowSnapshot | Self::SlowBackup | Self::Refill => LONGEST_PAUSE,
+            Self::MassDelete | Self::Suspend | Self::CpuQuota => LONGEST_PAUSE,
             Self::Kill | Self::Pause | Self::Reboot | Self::PowerCut | Self::Wipe => FAILOVER,
         }
     }
 
     /// Whether the machine gets a new replica.
     pub(crate) fn loses_data(self) -> bool {
-        matches!(self, Self::Wipe | Self::FlippedBit)
+        matches!(self, Self::Wipe | Self::FlippedBit | Self::Refill)
     }
 
     pub(crate) fn needs_network(self) -> bool {
@@ -143,6 +176,7 @@ impl Kind {
             (Self::DnsSlow | Self::DnsDown, Self::DnsDown | Self::DnsLate)
             | (Self::DnsLate, Self::Partition) => false,
             (first, second) if first.is_hard() || second.is_hard() => false,
+            (first, _) if first.is_chore() => false,
             // Any other fault would explain a lost lock.
             (first, second) if first.strikes_clients() != second.strikes_clients() => false,
             (first, Self::StaggeredShutdown) => !first.stops_servers(),
@@ -204,7 +238,11 @@ impl Schedule {
         let count = match kind {
             Kind::Upgrade | Kind::TightDisk | Kind::StaggeredShutdown => self.nodes,
             Kind::RotateCa | Kind::Mode | Kind::DnsSlow | Kind::DnsDown | Kind::Burst | Kind::Growth => 0,
+            Kind::RollingRestart | Kind::Suspend | Kind::CpuQuota => self.nodes,
+            Kind::SlowSnapshot | Kind::SlowBackup | Kind::MassDelete => 0,
             Kind::Copy => 1,
+            // The primary must stay, so that a hand-over shows.
+            Kind::Refill => return Fault { kind, severity, targets: vec![1] },
             _ if kind.strikes_clients() => 0,
             Kind::DnsLate if severity == Severity::Harsh => 2,
             Kind::FullDisk | Kind::SlowDisk | Kind::Kill | Kind::Reboot | Kind::PowerCut if strikes_all => {

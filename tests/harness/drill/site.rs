@@ -14,6 +14,7 @@ use quorate_harness::{Cluster, Port, Setup, program, until};
 use tokio::sync::watch;
 
 use crate::ballast::Ballast;
+use crate::calm::{self, Calm};
 use crate::nginx::{self, Nginx};
 use crate::plan::Plan;
 use crate::schedule::Kind;
@@ -45,6 +46,8 @@ pub(crate) struct Site {
     pub(crate) proxy_runs: watch::Sender<bool>,
     /// The data and the load of the hard drill.
     pub(crate) ballast: Option<Ballast>,
+    /// Those of the calm drill.
+    pub(crate) calm: Option<Calm>,
     upgrading: AtomicBool,
 }
 
@@ -53,6 +56,10 @@ impl Site {
         let mut setup = Setup::nodes(plan.nodes).production_timing().env("QUORATE_ALLOW_HOST", nginx::NAME);
         if let Some(reserve) = &plan.disk_reserve {
             setup = setup.env("QUORATE_DISK_RESERVE", reserve);
+        }
+        if plan.calm {
+            // Otherwise a new disk would be refilled from the log.
+            setup = setup.env("QUORATE_LOG_KEEP", "10");
         }
         let cluster = Cluster::new(Setup { redis: true, has_secret: plan.hard, ..setup }).await;
         let (backups, upgrading) = (cluster.dir().join("backups"), plan.release.is_some().into());
@@ -70,6 +77,7 @@ impl Site {
             nginx: None,
             proxy_runs,
             ballast: None,
+            calm: None,
             upgrading,
         }
     }
@@ -79,10 +87,10 @@ impl Site {
         if plan.has_disks {
             self.cluster.use_disks(DISK);
         }
-        if plan.hard {
-            self.cluster.use_memory(MEMORY);
+        if plan.hard || plan.calm {
+            self.cluster.use_memory(if plan.hard { MEMORY } else { calm::MEMORY });
         }
-        if plan.hard || plan.kinds.contains(&Kind::SlowDisk) {
+        if plan.hard || plan.calm || plan.kinds.contains(&Kind::SlowDisk) {
             self.cluster.use_preloaded_faults();
         }
         for name in self.cluster.names() {
@@ -95,6 +103,9 @@ impl Site {
             self.nginx = Some(Nginx::new(self.cluster.dir()));
             self.run_proxy(true).await;
             self.ballast = Some(Ballast::load(self).await);
+        }
+        if plan.calm {
+            self.calm = Some(Calm::load(self).await);
         }
         self.schedule_backups().await;
         self.issue_token("create holder --allow locks:holder*=write --allow jobs:holder*=write").await;
@@ -113,6 +124,11 @@ impl Site {
         self.nginx.iter().for_each(|nginx| nginx.reload(self));
     }
 
+    /// Whether the cluster holds more than the few keys of the mixed load.
+    pub(crate) fn has_much_data(&self) -> bool {
+        self.ballast.is_some() || self.calm.is_some()
+    }
+
     /// Whether the cluster's version has an archive.
     pub(crate) async fn has_archive(&self) -> bool {
         let client = self.client().build().expect("a client");
@@ -122,7 +138,7 @@ impl Site {
 
     async fn schedule_backups(&self) {
         let keep = if self.has_archive().await { "3,2h --continuous" } else { "3" };
-        let every = if self.ballast.is_some() { "1m" } else { "15s" };
+        let every = if self.has_much_data() { "1m" } else { "15s" };
         self.must(&format!("backup schedule --every {every} --to {} --keep {keep}", self.backups.display()))
             .await;
     }

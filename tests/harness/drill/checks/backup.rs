@@ -51,7 +51,7 @@ async fn moments(site: &Site, loads: &Loads) -> Result<(), String> {
     };
     let backups: Vec<Value> = read(&["backup", "list", "--json"], 0).await?.parse();
     let spans = Vec::from_iter(backups.iter().filter_map(span));
-    let count = if story::quick() || site.ballast.is_some() { 3 } else { 20 };
+    let count = if story::quick() || site.has_much_data() { 3 } else { 20 };
     for _ in 0..count {
         let span = spans.choose(&mut rand::rng()).ok_or("no backup has an archive")?;
         let revision = rand::random_range(span.clone());

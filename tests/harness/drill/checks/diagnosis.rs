@@ -206,6 +206,11 @@ impl Diagnosis {
     }
 }
 
+pub(super) async fn finds_nothing(site: &Site) -> Result<(), String> {
+    let sight = Sight::of(site, "S1").await?;
+    sight.require([true, sight.findings.is_empty(), true], "no fault")
+}
+
 /// Returns a healthy machine, or else the one with the fewest faults whose server still answers.
 async fn observer(site: &Site) -> Option<String> {
     let (mut names, now) = (site.reachable(), site.timeline.now());

@@ -19,12 +19,12 @@ const FOR_BALLAST: Usage = [200, 0, 320, 0, 0];
 pub(super) struct Growth([Vec<u64>; RESOURCES.len()]);
 
 impl Growth {
-    pub(super) fn measure(&mut self, cluster: &Cluster, is_hard: bool) -> Result<(), String> {
+    pub(super) fn measure(&mut self, cluster: &Cluster, has_much_data: bool) -> Result<(), String> {
         for (series, used) in self.0.iter_mut().zip(usage::highest(cluster)) {
             series.push(used);
         }
         for (n, resource) in RESOURCES.into_iter().enumerate() {
-            if has_grown(&self.0[n], ALLOWANCES[n] + if is_hard { FOR_BALLAST[n] } else { 0 }) {
+            if has_grown(&self.0[n], ALLOWANCES[n] + if has_much_data { FOR_BALLAST[n] } else { 0 }) {
                 return Err(format!("{resource} after each round: {:?}", self.0[n]));
             }
         }

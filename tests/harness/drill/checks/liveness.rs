@@ -74,13 +74,14 @@ pub(super) fn is_stuck(record: &Record, machines: usize, now: Duration) -> bool 
         && now > since + pause_limit(record, machines) + stalled.sum::<Duration>()
 }
 
-/// Faults of DNS, a rotation of the CA and a change of the mode explain no election.
+/// Faults of DNS, a rotation of the CA, a change of the mode and the refill of a follower explain no election.
 pub(super) fn excuse_for_election(record: &Record, time: &Range<Duration>) -> Option<&'static str> {
     let covers = |begin, end: Duration, grace| begin <= time.end && time.start <= end.saturating_add(grace);
     // A server that a full disk has stopped stays down until the next attempt of its detector.
     let end = |it: &Failure| if it.trouble == Trouble::DiskFull { it.back } else { it.end };
     let is_upgrade = |span: &Span| span.kind == Kind::Upgrade && covers(span.begin, span.end, AFTER_FAILURE);
-    if record.failures.iter().any(|failure| covers(failure.begin, end(failure), AFTER_FAILURE)) {
+    let mut failures = record.failures.iter().filter(|failure| failure.cause != Kind::Refill);
+    if failures.any(|failure| covers(failure.begin, end(failure), AFTER_FAILURE)) {
         Some("an election: a machine has failed")
     } else if record.spans.iter().any(is_upgrade) {
         Some("an election: the upgrade")

@@ -18,7 +18,9 @@ impl Logs {
             let troubles = site.timeline.record().troubles(&name, since);
             let read = self.0.entry(name.clone()).or_default();
             for line in site.cluster.server(&name).log().lines().skip(*read) {
-                found.extend(broken_rule(line, &troubles).map(|rule| (rule, format!("{name}: {line}"))));
+                let gives_way = site.calm.is_some() && line.contains("stepping down");
+                let rule = broken_rule(line, &troubles).or(gives_way.then_some("needless hand-over"));
+                found.extend(rule.map(|rule| (rule, format!("{name}: {line}"))));
                 *read += 1;
             }
         }

@@ -31,6 +31,8 @@ use crate::site::{MEMORY, Site};
 
 const POLL: Duration = Duration::from_millis(500);
 const ANSWER_LIMIT: Duration = Duration::from_secs(2);
+/// The pause between two runs of the doctor in the calm drill.
+const CHECKUP: Duration = Duration::from_secs(5);
 const SETTLE_LIMIT: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
@@ -74,6 +76,18 @@ impl Checks {
         site.cluster.sample_memory(judge).await;
     }
 
+    /// Checks that the doctor finds nothing, in the rounds of the calm drill that stop no machine. Never returns.
+    pub(crate) async fn watch_findings(&self, site: &Site) {
+        loop {
+            sleep(CHECKUP).await;
+            let since = self.round_began.get();
+            let found = diagnosis::finds_nothing(site).await;
+            if site.timeline.record().failures.iter().all(|failure| failure.end < since) {
+                self.judge(site, "false finding", found);
+            }
+        }
+    }
+
     /// Keeps the faults until the cluster has named them, and has committed if it must.
     pub(crate) async fn during(&self, site: &Site) {
         let began = site.timeline.now();
@@ -94,11 +108,7 @@ impl Checks {
         let is_settled = settled.is_ok();
         if is_settled && !site.is_upgrading() {
             self.judge(site, "not clean", self.diagnosis.is_clean(site).await);
-            self.judge(
-                site,
-                "growth",
-                self.growth.borrow_mut().measure(&site.cluster, site.ballast.is_some()),
-            );
+            self.judge(site, "growth", self.growth.borrow_mut().measure(&site.cluster, site.has_much_data()));
         }
         self.review(site);
         self.judge(site, "not settled", settled);

@@ -1,9 +1,12 @@
 /* For LD_PRELOAD: a sync waits one millisecond for each byte of the file that SYNC_DELAY names, and a
- * read for each byte of READ_DELAY. The wall clock is ahead by the length of CLOCK_AHEAD. */
+ * read for each byte of READ_DELAY, and so does each MiB of a new snapshot for SNAPSHOT_DELAY. The wall
+ * clock is ahead by the length of CLOCK_AHEAD. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <fcntl.h>
+#include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/stat.h>
 #include <sys/syscall.h>
 #include <time.h>
@@ -20,6 +23,20 @@ int fdatasync(int file) { return syscall(SYS_fdatasync, delayed("SYNC_DELAY", fi
 
 ssize_t pwrite64(int file, const void *data, size_t length, off_t at) {
     return syscall(SYS_pwrite64, fcntl(file, F_GETFL) & O_DSYNC ? delayed("SYNC_DELAY", file) : file, data, length, at);
+}
+
+/* The name of a snapshot that the server writes itself begins with its revision, padded with zeros. */
+static int is_own_snapshot(int file) {
+    char link[32], path[4096] = "";
+    snprintf(link, sizeof link, "/proc/self/fd/%d", file);
+    return readlink(link, path, sizeof path - 1) > 0 && strstr(path, "/snapshots/0");
+}
+
+ssize_t write(int file, const void *data, size_t length) {
+    struct stat delay;
+    if (length >= 4096 && !stat(getenv("SNAPSHOT_DELAY"), &delay) && delay.st_size && is_own_snapshot(file))
+        usleep(length * delay.st_size * 1000 >> 20);
+    return syscall(SYS_write, file, data, length);
 }
 
 ssize_t pread64(int file, void *data, size_t length, off_t at) {

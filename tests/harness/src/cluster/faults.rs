@@ -49,7 +49,7 @@ impl Cluster {
         library
     }
 
-    /// Prepares [`Cluster::delay_syncs`], [`Cluster::delay_reads`] and [`Cluster::advance_clock`]. Needs a C
+    /// Prepares [`Cluster::delay_syncs`], the other delays, and [`Cluster::advance_clock`]. Needs a C
     /// compiler, but not root. A frozen file system would be more realistic, but would outlast a killed test.
     pub fn use_preloaded_faults(&mut self) {
         let dir = self.dir().display().to_string();
@@ -58,6 +58,7 @@ impl Cluster {
             server.env.push(("LD_PRELOAD".to_owned(), library.clone()));
             server.env.push(("SYNC_DELAY".to_owned(), format!("{dir}/{name}.delay")));
             server.env.push(("READ_DELAY".to_owned(), format!("{dir}/{name}.read-delay")));
+            server.env.push(("SNAPSHOT_DELAY".to_owned(), format!("{dir}/{name}.snapshot-delay")));
             server.env.push(("CLOCK_AHEAD".to_owned(), format!("{dir}/{name}.ahead")));
         }
     }
@@ -69,6 +70,11 @@ impl Cluster {
 
     pub fn delay_reads(&self, name: &str, delay: Duration) {
         self.set_delay(&format!("{name}.read-delay"), delay);
+    }
+
+    /// Each MiB of a snapshot that the server writes takes this long.
+    pub fn delay_snapshots(&self, name: &str, delay: Duration) {
+        self.set_delay(&format!("{name}.snapshot-delay"), delay);
     }
 
     /// Steps the machine's wall clock to this far ahead of the true time, in whole seconds.
