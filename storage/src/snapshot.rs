@@ -162,7 +162,7 @@ pub fn read_meta(path: &Path) -> io::Result<FlushMeta> {
     Reader::new(File::open(path)?).map(|reader| reader.meta)
 }
 
-/// Reads the id of the cluster whose server has written a snapshot. Releases before 0.6.0 leave it out.
+/// Reads the id of the cluster whose server has written a snapshot. Before cluster version 6, it has none.
 ///
 /// # Errors
 /// As [`read_meta`].
@@ -413,6 +413,16 @@ mod tests {
         assert!(steps.get() >= 2, "each step that reaches the disk is reported");
         disk.power_cut();
         assert!(disk.boot().fs.read(path).unwrap().starts_with(&step.repeat(2)));
+    }
+
+    #[test]
+    fn the_bytes_of_the_cluster_id_never_change() {
+        let id = "0f".repeat(16);
+        let mut file = tempfile::NamedTempFile::new().unwrap();
+        file.write_all(MAGIC).unwrap();
+        let header = [&codec::encode(&FlushMeta::default())[..], b"+\x01\x21\x20", id.as_bytes()].concat();
+        write_frame(&mut file, &header).unwrap();
+        assert_eq!(read_cluster_id(file.path()).unwrap(), Some(id));
     }
 
     #[test]

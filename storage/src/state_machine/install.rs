@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use quorate_machine::versions::VERSION_6;
 use tokio::time::Instant;
 
 use super::{Applied, Positions, Replica, State, damaged, to_the_end};
@@ -56,12 +57,18 @@ impl State {
             if state.check_room(2 * estimate).is_err() {
                 state.check_room(snapshot::size(store)?)?;
             }
-            // A restore from the file needs the id. A peer does not, so an unreadable identity is no failure.
-            let id = Identity::read_on(fs, state.dir()).ok().flatten().map(|identity| identity.cluster_id);
+            let id = state.id_for_snapshots()?;
             snapshot::write_on(fs, &path, store, &meta, id.as_deref(), &|| state.note_snapshot_progress())?;
             Ok((path, meta))
         })
         .await
+    }
+
+    /// A restore from the file needs the cluster's id. A peer does not, so an unreadable identity is no failure.
+    fn id_for_snapshots(&self) -> io::Result<Option<String>> {
+        let is_finalized = self.read(|reader| reader.versions().cluster >= VERSION_6)?;
+        let identity = Identity::read_on(&**self.fs(), self.dir()).ok().flatten();
+        Ok(identity.filter(|_| is_finalized).map(|identity| identity.cluster_id))
     }
 
     /// Records an error of a read if it means that the tables are damaged.
