@@ -67,6 +67,22 @@ async fn remedies_and_expiry_work_whichever_disks_are_low() {
     }
 }
 
+/// The simulated time only passes while no task spins.
+#[tokio::test(start_paused = true)]
+async fn a_primary_whose_log_has_failed_pauses_between_its_attempts_to_give_way() {
+    let (cluster, names) = start(3).await;
+    let primary = cluster.node(&names[0]);
+    cluster.disk(&names[0]).sim().set_free(Some(0));
+    for _ in 0..8 {
+        let _ = primary.propose(tally::put("text", MIB as usize), within(10)).await;
+    }
+    timeout(SECOND, primary.failed()).await.expect("the write to the log fails");
+    sleep(5 * SECOND).await;
+    drop(primary);
+    cluster.kill(&names[0]).await;
+    tally::await_commit(&cluster.node(&names[1]), tally::add("hits")).await;
+}
+
 #[tokio::test(start_paused = true)]
 async fn remedies_that_bring_data_get_a_part_of_the_reserve_in_each_shortage() {
     let (cluster, names) = start(1).await;

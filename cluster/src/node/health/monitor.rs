@@ -66,10 +66,10 @@ impl Monitor {
         let core = &self.core;
         let mut history = History::default();
         let mut looked = Instant::now();
+        let mut elected = 0;
         let giving_way = Fuse::terminated();
         tokio::pin!(giving_way);
         loop {
-            let term = core.leading_term().unwrap_or(0);
             // A pause of the whole process proves nothing.
             let passed = std::mem::replace(&mut looked, Instant::now()).elapsed().min(2 * POLL);
             let view = self.look(&mut history, passed);
@@ -85,8 +85,9 @@ impl Monitor {
             let is_urgent = history.recent.lasted.get(&Cause::Witness).is_some_and(|it| *it < core.recent());
             tokio::select! {
                 biased;
-                () = &mut giving_way => {}
-                _ = core.elected_after(term), if core.info.witness => {}
+                // After Raft has failed, a transfer ends at once. Without a pause, the server could never stop.
+                () = &mut giving_way => standby::sleep(RETRY_PAUSE).await,
+                term = core.elected_after(elected), if core.info.witness => elected = term,
                 () = standby::sleep(RETRY_PAUSE), if is_urgent => {}
                 () = core.pace(POLL) => {}
             }
