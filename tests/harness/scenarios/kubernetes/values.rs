@@ -130,7 +130,7 @@ async fn restore_modes(api: &Api) {
     api.run(render).await.expect(0).says("resource: limits.memory");
     let given = api.run(&format!("{render},env.QUORATE_MEMORY=1GiB")).await.expect(0);
     assert_eq!(given.stdout.matches("QUORATE_MEMORY").count(), 1, "{}", given.stdout);
-    ok!("a pod is told its memory, unless the values say otherwise");
+    ok!("a pod gets its memory limit, unless the values set one");
 }
 
 /// Upgrades to this number of replicas, and returns the hooks with their arguments.
