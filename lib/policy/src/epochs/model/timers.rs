@@ -172,7 +172,7 @@ impl Model for Timers {
             Action::OwnerReads => world.owner = Owner::Finishing(world.read()),
             Action::OwnerFinishes => {
                 if let Owner::Finishing(Some(next)) = std::mem::replace(&mut world.owner, Owner::Sleeping) {
-                    // A create returns the epoch that has the number, whoever has created it.
+                    // A create returns the epoch with that number, even if another party created it.
                     world.known += 1;
                     if world.known > world.epochs.len() {
                         world.epochs.push(next);
