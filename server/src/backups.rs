@@ -1,7 +1,7 @@
 //! Writes backups, on request and by the schedule.
 //!
-//! The server first writes a snapshot file to its own disk, and then copies that. So a slow
-//! destination does not hold back flushes. Without room for that file, it copies straight from its tables.
+//! The server first writes a snapshot file to its own disk, and then copies that. Without room for that file,
+//! it copies straight from its tables.
 
 mod archive;
 mod conflict;

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::ops::Bound;
 
 use quorate_api::problem::code;
 use quorate_api::version::{ClusterVersion, ServerVersion};
@@ -10,7 +9,8 @@ use quorate_cluster::node::{Node, ReadLevel};
 use quorate_machine::versions::{VERSION_3, Versions};
 use quorate_machine::{LIMIT_BY_MEMORY, SystemCommand};
 use quorate_ports::ErrorResponse;
-use quorate_storage::store::{Store, is_large};
+use quorate_storage::snapshot::FlushedRows;
+use quorate_storage::store::is_large;
 
 use crate::checkup::memory_use;
 use crate::pipeline::{Pipeline, deadline};
@@ -102,7 +102,7 @@ async fn check_room(node: &Node, from: u32) -> Result<(), ErrorResponse> {
     let mut bytes = 0;
     if from < VERSION_3 {
         // All members have the same rows.
-        let measured = node.state().read_flushed(|store, _| bytes_to_move(store)).await;
+        let measured = node.state().read_flushed(|rows, _| bytes_to_move(rows)).await;
         bytes = measured.map_err(|error| refused(format!("cannot measure the tables: {error}")))?;
     }
     let mut members = Vec::new();
@@ -115,7 +115,6 @@ async fn check_room(node: &Node, from: u32) -> Result<(), ErrorResponse> {
 }
 
 /// The room that large values need in their own file, with a quarter more for padding and new pages.
-fn bytes_to_move(store: &dyn Store) -> io::Result<u64> {
-    let rows = store.range(Bound::Unbounded, Bound::Unbounded);
+fn bytes_to_move(rows: FlushedRows) -> io::Result<u64> {
     rows.map(|row| row.map(|(_, value)| if is_large(&value) { value.len() as u64 * 5 / 4 } else { 0 })).sum()
 }

@@ -10,6 +10,7 @@
 
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
+mod view;
 
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Seek as _, Write};
@@ -21,11 +22,13 @@ use quorate_machine::versions::{VERSION_3, Versions};
 use quorate_service::codec;
 use quorate_service::tables::{Table, row_hash};
 
+pub use self::view::FlushedRows;
+pub(crate) use self::view::OldRows;
 use crate::data_size::DataSize;
 use crate::files;
 use crate::fs::{FileSystem, Open, Os};
 use crate::identity::valid_cluster_id;
-use crate::store::{FlushMeta, Store};
+use crate::store::{FlushMeta, Row, Store};
 
 const MAGIC: &[u8; 8] = b"QRSNAP\x00\x01";
 /// The tag of the header's extension with the id of the cluster.
@@ -50,22 +53,21 @@ const VERSIONS: Table<(), Versions> = Table::new("versions");
 /// I/O errors; `InvalidData` if the hash of the rows differs from the one in `meta`. No file
 /// remains.
 pub fn write(path: &Path, store: &dyn Store, meta: &FlushMeta) -> io::Result<()> {
-    write_on(&Os, path, store, meta, None, &|| {})
+    write_on(&Os, path, store.range(Bound::Unbounded, Bound::Unbounded), meta, None)
 }
 
-/// [`write()`] on the file system `fs`. Calls `on_progress` after each write.
+/// [`write()`] for any `rows`, on the file system `fs`.
 pub(crate) fn write_on(
     fs: &dyn FileSystem,
     path: &Path,
-    store: &dyn Store,
+    rows: impl Iterator<Item = io::Result<Row>>,
     meta: &FlushMeta,
     cluster_id: Option<&str>,
-    on_progress: &dyn Fn(),
 ) -> io::Result<()> {
     let temp = path.with_extension("tmp");
     let written = fs.open(&temp, Open::REPLACE).and_then(|file| {
-        let mut out = SyncedInSteps { file, unsynced: 0, on_progress };
-        write_frames(&mut out, store, meta, cluster_id)?;
+        let mut out = SyncedInSteps { file, unsynced: 0 };
+        write_frames(&mut out, rows, meta, cluster_id)?;
         out.file.sync_all()?;
         fs.rename(&temp, path)
     });
@@ -90,13 +92,12 @@ pub fn size(store: &dyn Store) -> io::Result<u64> {
 }
 
 /// One sync of a whole large file would delay the writes to the log.
-struct SyncedInSteps<'a> {
+struct SyncedInSteps {
     file: Box<dyn crate::fs::File>,
     unsynced: usize,
-    on_progress: &'a dyn Fn(),
 }
 
-impl Write for SyncedInSteps<'_> {
+impl Write for SyncedInSteps {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.unsynced >= SYNC_BYTES {
             self.file.sync_all()?;
@@ -104,7 +105,6 @@ impl Write for SyncedInSteps<'_> {
         }
         let written = self.file.write(bytes)?;
         self.unsynced += written;
-        (self.on_progress)();
         Ok(written)
     }
 
@@ -117,13 +117,17 @@ impl Write for SyncedInSteps<'_> {
 ///
 /// # Errors
 /// As [`write()`].
-pub fn write_to(out: impl Write, store: &dyn Store, meta: &FlushMeta) -> io::Result<()> {
-    write_frames(out, store, meta, None)
+pub fn write_to(
+    out: impl Write,
+    rows: impl Iterator<Item = io::Result<Row>>,
+    meta: &FlushMeta,
+) -> io::Result<()> {
+    write_frames(out, rows, meta, None)
 }
 
 fn write_frames(
     out: impl Write,
-    store: &dyn Store,
+    rows: impl Iterator<Item = io::Result<Row>>,
     meta: &FlushMeta,
     cluster_id: Option<&str>,
 ) -> io::Result<()> {
@@ -134,7 +138,7 @@ fn write_frames(
     write_frame(&mut out, &header)?;
     let mut frame = Vec::with_capacity(FRAME_BYTES * 2);
     let mut hash = 0u128;
-    for row in store.range(Bound::Unbounded, Bound::Unbounded) {
+    for row in rows {
         let (key, value) = row?;
         hash = hash.wrapping_add(row_hash(&key, &value));
         push_bytes(&mut frame, &key);
@@ -406,11 +410,9 @@ mod tests {
     fn a_large_file_reaches_the_disk_in_steps() {
         let (disk, path, step) = (SimDisk::new(1), Path::new("/file"), vec![7; SYNC_BYTES]);
         let fs = disk.boot().fs;
-        let (file, steps) = (fs.open(path, Open::REPLACE).unwrap(), std::cell::Cell::new(0));
-        let mut out = SyncedInSteps { file, unsynced: 0, on_progress: &|| steps.set(steps.get() + 1) };
+        let mut out = SyncedInSteps { file: fs.open(path, Open::REPLACE).unwrap(), unsynced: 0 };
         files::sync_parent(&*fs, path).unwrap();
         (0..3).for_each(|_| out.write_all(&step).unwrap());
-        assert!(steps.get() >= 2, "each step that reaches the disk is reported");
         disk.power_cut();
         assert!(disk.boot().fs.read(path).unwrap().starts_with(&step.repeat(2)));
     }

@@ -13,6 +13,7 @@ quorate_machine::marks! {
 
     // The tables.
     FLUSH: "a flush has written the tables",
+    FLUSH_BESIDE_SNAPSHOT: "a flush saves old rows for a running snapshot",
     INSTALL: "a snapshot is installed",
     INSTALL_INTERRUPTED: "recovery removes the tables that an interrupted install has left",
     RETRY_FROM_SNAPSHOT: "a retry gets a reply that came with a snapshot",

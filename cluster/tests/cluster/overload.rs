@@ -58,27 +58,6 @@ async fn ticks_and_renewals_pass_while_the_flush_lags() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn bulk_writes_give_way_to_a_snapshot_and_the_primary_stays() {
-    let cluster = Cluster::start_with(Options { servers: 3, ..Options::default() }).await;
-    let primary = cluster.primary_node().await;
-    primary.set("checkpoint-interval", "never", within(10_000)).await.unwrap();
-    primary.state().flush().await.unwrap();
-    let hang = cluster.disk(primary.name()).hang(Part::Tables);
-    let clients = async {
-        tally::overload(&primary).await;
-        sleep(Duration::from_secs(15)).await;
-        assert!(primary.is_primary());
-        primary.propose(tally::add("hits"), within(1000)).await.unwrap();
-        drop(hang);
-    };
-    let (snapshot, ()) = tokio::join!(primary.state().snapshot_file(), clients);
-    snapshot.unwrap();
-    primary.state().flush().await.unwrap();
-    primary.propose(tally::put("text", 4 << 20), within(20_000)).await.unwrap();
-    cluster.finish().await;
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_renewal_does_not_wait_for_the_entry_of_another_one() {
     let cluster = Cluster::single(Options::default()).await;
     let node = cluster.node("S1");

@@ -1,7 +1,7 @@
 //! Where a backup reads its snapshot: in a file, or straight from the tables.
 //!
-//! Flushes wait while the tables are read. So that way is only for a disk without room for the file,
-//! and it gives up before it would hold back the cluster.
+//! An install waits while the tables are read, and the old values of changed rows pile up. So that way is only
+//! for a disk without room for the file.
 
 use std::io;
 use std::os::unix::net;
@@ -15,22 +15,17 @@ use tokio::fs::File;
 use tokio::net::UnixStream;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep};
+use tokio::time::timeout;
 
-/// Time limit for one block while flushes wait.
+/// Time limit for one block from the tables.
 const BLOCK_LIMIT: Duration = Duration::from_secs(60);
-/// Maximum growth of the log while flushes wait, in bytes.
-const LOG_GROWTH: u64 = 64 << 20;
-const POLL: Duration = Duration::from_millis(200);
 
 pub(super) enum Source {
     File(File),
     Tables {
-        node: Node,
         /// Closing it ends the `writer`.
         pipe: UnixStream,
         writer: JoinHandle<io::Result<()>>,
-        max_log_bytes: u64,
     },
 }
 
@@ -42,10 +37,10 @@ impl Source {
         let (pipe, state, (begun, flushed)) =
             (UnixStream::from_std(pipe)?, node.state().clone(), oneshot::channel());
         let writer = tokio::spawn(async move {
-            let writing = state.read_flushed(move |store, meta| {
+            let writing = state.read_flushed(move |rows, meta| {
                 // Without a receiver, the pipe is closed too.
                 let _ = begun.send(meta.clone());
-                snapshot::write_to(input, store, &meta)
+                snapshot::write_to(input, rows, &meta)
             });
             writing.await
         });
@@ -53,19 +48,16 @@ impl Source {
             writer.await.map_err(io::Error::other)??;
             return Err(io::Error::other("the tables were not flushed").into());
         };
-        let max_log_bytes = node.state().log().disk_bytes() + LOG_GROWTH;
-        Ok((Self::Tables { node: node.clone(), pipe, writer, max_log_bytes }, meta))
+        Ok((Self::Tables { pipe, writer }, meta))
     }
 
     /// Copies the next block. Returns false at the end of a complete snapshot.
     pub(super) async fn copy_block(&mut self, upload: &mut Upload) -> Result<bool, BackupError> {
         match self {
             Self::File(file) => upload.copy_block(file).await,
-            Self::Tables { node, pipe, writer, max_log_bytes } => {
-                let has_more = tokio::select! {
-                    copied = upload.copy_block(pipe) => copied?,
-                    error = flush_needed(node, *max_log_bytes) => return Err(error.into()),
-                };
+            Self::Tables { pipe, writer } => {
+                let has_more =
+                    timeout(BLOCK_LIMIT, upload.copy_block(pipe)).await.map_err(|_| too_slow())??;
                 if !has_more {
                     // The pipe also ends if a row cannot be read.
                     writer.await.map_err(io::Error::other)??;
@@ -76,18 +68,9 @@ impl Source {
     }
 }
 
-/// Returns the error for the backup when the next flush can wait no longer.
-async fn flush_needed(node: &Node, max_log_bytes: u64) -> io::Error {
-    let (state, deadline) = (node.state(), Instant::now() + BLOCK_LIMIT);
-    while Instant::now() < deadline
-        && !node.draining()
-        && state.log().disk_bytes() <= max_log_bytes
-        && state.dirty_bytes().is_ok_and(|dirty| dirty < 2 * state.dirty_limits().flush)
-    {
-        sleep(POLL).await;
-    }
+fn too_slow() -> io::Error {
     io::Error::other(
-        "this server has no room for a snapshot file, and its flushes cannot wait for the destination any \
+        "this server has no room for a snapshot file, and its tables cannot wait for the destination any \
          longer. Free disk space, or use a faster destination",
     )
 }

@@ -3,12 +3,14 @@
 use std::io;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
+use std::time::Duration;
 
 use quorate_machine::versions::VERSION_3;
 use tokio::time::Instant;
 
 use super::{State, to_the_end};
 use crate::identity::Identity;
+use crate::rows::Changes;
 use crate::sometimes;
 use crate::store::{FlushMeta, Store};
 
@@ -136,6 +138,7 @@ impl State {
             tokio::task::yield_now().await;
         }
         let changes = self.replica()?.rows_mut().take_frozen();
+        let changes = self.save_old_rows(changes).await?;
         let mut changes = self.await_room(changes).await?;
         let (dir, version) = (self.shared.dir.clone(), self.read(|reader| reader.versions().cluster)?);
         let fs = Arc::clone(self.fs());
@@ -155,8 +158,20 @@ impl State {
             tokio::task::yield_now().await;
         }
         *self.shared.last_flush.lock().unwrap_or_else(PoisonError::into_inner) = meta.clone();
-        *self.snapshot_span() = None;
+        self.reading().took = Duration::ZERO;
         self.shared.room.notify_waiters();
         Ok(meta)
+    }
+
+    /// Keeps the rows that a running snapshot still needs, before the `changes` replace them.
+    async fn save_old_rows(&self, mut changes: Changes) -> io::Result<Changes> {
+        let Some(old_rows) = self.reading().old_rows.upgrade() else { return Ok(changes) };
+        let store = self.store()?;
+        let reserve = self.reserve();
+        self.run_now(move || {
+            old_rows.save(&*store, changes.sorted().map(|(key, _)| key), reserve);
+            Ok(changes)
+        })
+        .await
     }
 }

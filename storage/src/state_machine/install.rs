@@ -1,14 +1,11 @@
-//! Snapshot files: written when a peer or a backup needs one, installed by switching the state
-//! link.
+//! Builds the tables of a received snapshot, and installs them by switching the state link.
 
 use std::io;
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use quorate_machine::versions::VERSION_6;
 use tokio::time::Instant;
 
 use super::{Applied, Positions, Replica, State, damaged, to_the_end};
@@ -33,90 +30,6 @@ const LOG_POLL: Duration = Duration::from_millis(20);
 const MAX_FAILED_BUILDS: usize = 3;
 
 impl State {
-    /// Returns a snapshot file of the last flush: an existing one, or a new one.
-    ///
-    /// Flushes wait while the file is written, because sled has no view of an older state. So the
-    /// file is written at disk speed, and slow peers read the file.
-    ///
-    /// # Errors
-    /// Those of [`Self::read_flushed`]; `StorageFull` if the file would take the disk below its reserve.
-    pub async fn snapshot_file(&self) -> io::Result<(PathBuf, FlushMeta)> {
-        let state = self.clone();
-        self.read_flushed(move |store, meta| {
-            let dir = state.snapshots_dir();
-            let index = meta.applied.as_ref().map_or(0, |id| id.index);
-            let path = dir.join(format!("{index:020}-{:020}.snapshot", meta.revision));
-            let fs = &**state.fs();
-            fs.create_dir_all(&dir)?;
-            if fs.exists(&path)? {
-                return Ok((path, meta));
-            }
-            remove_finished(fs, &dir)?;
-            // The exact size takes a pass over all rows, for which the flushes would wait.
-            let estimate = state.read_sized(|_, size| size.snapshot_bytes())?;
-            if state.check_room(2 * estimate).is_err() {
-                state.check_room(snapshot::size(store)?)?;
-            }
-            let id = state.id_for_snapshots()?;
-            snapshot::write_on(fs, &path, store, &meta, id.as_deref(), &|| state.note_snapshot_progress())?;
-            Ok((path, meta))
-        })
-        .await
-    }
-
-    /// A restore from the file needs the cluster's id. A peer does not, so an unreadable identity is no failure.
-    fn id_for_snapshots(&self) -> io::Result<Option<String>> {
-        let is_finalized = self.read(|reader| reader.versions().cluster >= VERSION_6)?;
-        let identity = Identity::read_on(&**self.fs(), self.dir()).ok().flatten();
-        Ok(identity.filter(|_| is_finalized).map(|identity| identity.cluster_id))
-    }
-
-    /// Records an error of a read if it means that the tables are damaged.
-    fn note_damage(&self, error: &io::Error) {
-        let is_damage = matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof);
-        if is_damage && self.shared.damage.send_replace(Some(error.to_string())).is_none() {
-            tracing::error!(%error, "tables damaged, no snapshot can be written; fetching another server's copy");
-        }
-    }
-
-    /// Flushes, and runs `read` on the tables of that flush. It may block, but flushes wait for it.
-    ///
-    /// # Errors
-    /// Those of [`Self::flush`] and of `read`. If the tables are damaged, [`Self::damage`] says so afterwards.
-    pub async fn read_flushed<R: Send + 'static>(
-        &self,
-        read: impl FnOnce(&dyn Store, FlushMeta) -> io::Result<R> + Send + 'static,
-    ) -> io::Result<R> {
-        let state = self.clone();
-        to_the_end(async move {
-            // Held until the end: an install would close and remove the tables that are being read.
-            let _gate = state.shared.gate.lock().await;
-            let meta = state.flush_gated().await?;
-            let store = state.store()?;
-            *state.snapshot_span() = Some(Instant::now()..Instant::now());
-            state.run(move || read(&*store, meta)).await.inspect_err(|error| state.note_damage(error))
-        })
-        .await
-    }
-
-    /// For how long the snapshot that holds back the flushes has made progress; `None` once a flush has ended.
-    pub fn snapshot_time(&self) -> Option<Duration> {
-        self.snapshot_span().as_ref().map(|span| span.end - span.start)
-    }
-
-    /// A snapshot takes long on any disk, so only the time since its last write counts as [`Self::write_time`].
-    fn note_snapshot_progress(&self) {
-        let now = Instant::now();
-        *self.writing() = Some(now);
-        if let Some(span) = &mut *self.snapshot_span() {
-            span.end = now;
-        }
-    }
-
-    pub(super) fn snapshot_span(&self) -> MutexGuard<'_, Option<Range<Instant>>> {
-        self.shared.snapshot_span.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Sets how many bytes snapshots must leave free on the disk, for the log.
     pub fn keep_free(&self, bytes: u64) {
         self.shared.reserve.store(bytes, Ordering::Relaxed);
@@ -334,6 +247,8 @@ impl State {
     }
 
     async fn install_now(&self, built: Built) -> io::Result<FlushMeta> {
+        // This closes and removes the tables that a snapshot reads.
+        let _reader = self.shared.reader.lock().await;
         let _gate = self.shared.gate.lock().await;
         // Truncations must be on disk before the switch. Otherwise, truncated entries could
         // reappear after a power cut: a log whose last entry has a greater index but an older term
@@ -493,7 +408,7 @@ pub(super) fn remove_leftovers(fs: &dyn FileSystem, dir: &Path) -> io::Result<()
     Ok(())
 }
 
-fn remove_finished(fs: &dyn FileSystem, dir: &Path) -> io::Result<()> {
+pub(super) fn remove_finished(fs: &dyn FileSystem, dir: &Path) -> io::Result<()> {
     for name in fs.names(dir)? {
         let path = dir.join(name?);
         if path.extension().is_some_and(|extension| extension == "snapshot") {

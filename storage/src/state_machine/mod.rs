@@ -6,8 +6,8 @@
 //! - An install also syncs the delta log first, truncations included. Then it switches one symbolic
 //!   link.
 //! - To openraft, the last flush *is* the current snapshot, so the log is never purged beyond it.
-//! - Only one flush, snapshot file or install runs at a time (`gate`), because each needs the
-//!   tables exactly as one flush left them.
+//! - Only one flush or install runs at a time (`gate`), because each needs the tables exactly as one
+//!   flush left them. A snapshot begins between two, and keeps seeing the rows of that moment.
 
 mod adapter;
 mod apply;
@@ -17,12 +17,12 @@ mod positions;
 mod progress;
 mod replica;
 mod room;
+mod snapshots;
 
 #[cfg(test)]
 mod tests;
 
 use std::io;
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, TryLockError};
@@ -42,6 +42,7 @@ pub use self::positions::RevisionLocation;
 use self::progress::Progress;
 use self::replica::Replica;
 pub use self::room::Peak;
+use self::snapshots::Reading;
 use crate::data_size::DataSize;
 use crate::files;
 use crate::fs::{File, FileSystem, Part};
@@ -199,7 +200,9 @@ struct Shared {
     offered: AtomicBool,
     /// Ends the wait of a flush for disk space.
     is_closing: AtomicBool,
-    /// Held by a flush, by the writing of a snapshot file, and by an install.
+    /// Held while a snapshot reads the tables, and by an install. It is locked before `gate`.
+    reader: tokio::sync::Mutex<()>,
+    /// Held by a flush, a build and an install.
     gate: tokio::sync::Mutex<()>,
     /// Counts up before an install changes the link, and again when `replica` has the new tables.
     switches: AtomicU64,
@@ -212,10 +215,9 @@ struct Shared {
     last_flush: Mutex<FlushMeta>,
     /// How long the last flush took, in milliseconds.
     flush_ms: AtomicU64,
-    /// When the current write of tables or snapshots began.
+    /// When the current write of tables began.
     writing: Mutex<Option<Instant>>,
-    /// From the beginning of a snapshot of the tables to its last progress, until the next flush has ended.
-    snapshot_span: Mutex<Option<Range<Instant>>>,
+    reading: Mutex<Reading>,
     applied: watch::Sender<Applied>,
     /// A copy of [`Reader::permissions`]. Requests compare it without a lock.
     permissions: AtomicU64,
@@ -261,6 +263,7 @@ impl State {
                 skipping: Mutex::default(),
                 offered: AtomicBool::new(false),
                 is_closing: AtomicBool::new(false),
+                reader: tokio::sync::Mutex::new(()),
                 gate: tokio::sync::Mutex::new(()),
                 switches: AtomicU64::new(0),
                 failed_builds: Mutex::default(),
@@ -269,7 +272,7 @@ impl State {
                 last_flush: Mutex::new(meta),
                 flush_ms: AtomicU64::new(0),
                 writing: Mutex::default(),
-                snapshot_span: Mutex::default(),
+                reading: Mutex::default(),
                 applied: watch::Sender::new(applied),
                 permissions,
                 events: OnceLock::new(),
@@ -444,7 +447,7 @@ impl State {
         self.shared.medium.blocking
     }
 
-    /// Runs a blocking operation that writes tables or snapshots.
+    /// Runs a blocking operation that writes tables.
     async fn run<R: Send + 'static>(
         &self,
         work: impl FnOnce() -> io::Result<R> + Send + 'static,
@@ -469,7 +472,7 @@ impl State {
         self.shared.writing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// How long the current write of tables or snapshots has not advanced; `None` if none is running.
+    /// How long the current write of tables has taken; `None` if none is running.
     pub fn write_time(&self) -> Option<Duration> {
         self.writing().map(|begun| begun.elapsed())
     }

@@ -143,7 +143,7 @@ impl Monitor {
                 revision: state.flushed_revision(),
                 backlog_percent: gauges.backlog_percent(),
                 write_wait: state.write_time().unwrap_or_default(),
-                own_snapshot: state.snapshot_time().unwrap_or_default(),
+                own_snapshot: state.snapshot_time(),
                 ..Flush::default()
             },
             quorum_silence: if core.is_leader() { core.quorum_age() } else { Duration::ZERO },

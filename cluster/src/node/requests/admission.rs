@@ -65,25 +65,18 @@ impl Admission {
         self.check_hang()
     }
 
-    /// Checks that the disk keeps up with the writes. `is_bulk` says whether the entry has many or long commands.
-    ///
-    /// Flushes wait for a snapshot, so bulk entries leave the last quarter of the room to the others until
-    /// the next flush has ended.
-    pub(crate) fn check_load(&self, is_bulk: impl FnOnce() -> bool) -> Result<()> {
+    /// Checks that the disk keeps up with the writes.
+    pub(crate) fn check_load(&self) -> Result<()> {
         let dirty =
             self.state.dirty_bytes().map_err(|e| NodeError::not_applied(Code::Failed, e.to_string()))?;
         let limit = self.state.dirty_limits().overloaded;
-        let awaits_snapshot = || self.state.snapshot_time().is_some();
         // The others can commit without this log, whose entries then wait in memory.
         let synced = self.state.log().synced().end;
         let unsynced = self.state.log().mark().end - synced;
-        let text = if dirty >= limit || unsynced >= limit as u64 {
-            "the disk is too slow for the current writes; retry later"
-        } else if dirty >= limit / 4 * 3 && awaits_snapshot() && is_bulk() {
-            "large writes wait until the primary has written a snapshot; retry later"
-        } else {
+        if dirty < limit && unsynced < limit as u64 {
             return Ok(());
-        };
+        }
+        let text = "the disk is too slow for the current writes; retry later";
         Err(NodeError::not_applied(Code::Overloaded, text).retry_after(200))
     }
 

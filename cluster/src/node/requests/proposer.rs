@@ -57,19 +57,10 @@ const IN_FLIGHT_IF_FAR: usize = 16;
 const MIN_GAP: Duration = Duration::from_micros(1_500);
 /// Apply is slow if an entry waits for it at least this long, and no shorter than for its commit.
 const SLOW_APPLY: Duration = Duration::from_millis(50);
-/// From this many commands on, or this many bytes, an entry gives way to a snapshot.
-const BULK_COMMANDS: usize = 128;
-const BULK_BYTES: usize = 64 << 10;
 /// Time limit for the primary's reply to forwarded commands.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) type Result<T> = std::result::Result<T, NodeError>;
-
-fn is_bulk<'a>(commands: impl IntoIterator<Item = &'a Command, IntoIter: Clone>) -> bool {
-    let commands = commands.into_iter();
-    commands.clone().map(machine::envelope::count_parts).sum::<usize>() >= BULK_COMMANDS
-        || commands.map(Command::size).sum::<usize>() >= BULK_BYTES
-}
 
 /// The part that has commands applied. On a follower it forwards them to the primary.
 pub(crate) struct Proposer {
@@ -343,7 +334,7 @@ impl Proposer {
     {
         self.admission.check_writes()?;
         self.check_room(commands.clone())?;
-        if let Err(overloaded) = self.admission.check_load(|| is_bulk(commands.clone()))
+        if let Err(overloaded) = self.admission.check_load()
             && !self.pass_overload(commands.clone())
         {
             return Err(overloaded);

@@ -83,9 +83,9 @@ pub struct Flush {
     pub revision: u64,
     /// The rows that wait for the next, in percent of the amount at which the server refuses writes.
     pub backlog_percent: u64,
-    /// How long the running write of tables or of a snapshot has not advanced.
+    /// How long the running write of tables has taken.
     pub write_wait: Duration,
-    /// How long the backlog has been full without such progress.
+    /// How long the backlog has been full without the end of a flush.
     pub backlog_wait: Duration,
     /// How long the server's own snapshot or backup has made progress, until the flush after it has ended.
     pub own_snapshot: Duration,

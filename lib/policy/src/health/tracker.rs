@@ -67,8 +67,7 @@ impl Tracker {
             && if is_same_stall { before.sync_stalls_again } else { before.sync.was_long(HANG) };
 
         let flush = &mut report.flush;
-        let stands_still =
-            flush.revision == before.flush.revision && flush.own_snapshot == before.flush.own_snapshot;
+        let stands_still = flush.revision == before.flush.revision;
         flush.backlog_wait = lasting(flush.backlog_percent >= 100 && stands_still, before.flush.backlog_wait);
 
         let entries_wait = |it: Sample| it.leading_term.is_some() && it.committed < it.last_index;
@@ -155,9 +154,9 @@ mod tests {
     }
 
     #[test]
-    fn a_full_backlog_does_not_wait_while_a_snapshot_advances() {
-        let set = |secs, _: &mut Sample, report: &mut Report| {
-            report.flush = Flush { backlog_percent: 100, own_snapshot: secs * SECOND, ..Flush::default() };
+    fn a_full_backlog_waits_only_between_two_flushes() {
+        let set = |revision: u32, _: &mut Sample, report: &mut Report| {
+            report.flush = Flush { backlog_percent: 100, revision: revision.into(), ..Flush::default() };
         };
         assert_eq!(track([1, 2, 3, 3, 3], set, |it| it.flush.backlog_wait.as_secs()), [0, 0, 0, 1, 2]);
     }

@@ -107,7 +107,7 @@ mod tests {
     use quorate_machine::delta::{Command, encode_entry};
     use quorate_server::restore::scratch;
     use quorate_storage::raft_types::{Deltas, Entry, Payload, log_id};
-    use quorate_storage::store::{FlushMeta, SledStore};
+    use quorate_storage::store::FlushMeta;
 
     use super::*;
 
@@ -133,11 +133,9 @@ mod tests {
 
     /// Writes a backup of revision 24.
     async fn back_up(to: &str, term: u64, time_ms: u64) {
-        let dir = scratch().unwrap();
-        let store = SledStore::open(&dir.path().join("tables")).unwrap();
         let meta = FlushMeta { applied: Some(log_id(term, 24)), revision: 24, ..FlushMeta::default() };
         let mut bytes: Vec<u8> = Vec::new();
-        snapshot::write_to(&mut bytes, &store, &meta).unwrap();
+        snapshot::write_to(&mut bytes, std::iter::empty(), &meta).unwrap();
         let manifest =
             Manifest { cluster_id: CLUSTER.to_owned(), revision: 24, time_ms, ..Manifest::default() };
         let mut upload = Upload::new(&source::location(to).unwrap(), manifest);

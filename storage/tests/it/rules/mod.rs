@@ -7,6 +7,7 @@ mod flushes;
 mod formats;
 mod installs;
 mod root;
+mod snapshots;
 
 use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
