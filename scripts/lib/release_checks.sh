@@ -33,6 +33,7 @@ queue_drills() {
     LIMIT=900 check heavy '' short_drill --minutes 2.5 --seed 341 \
         --only rotate-ca,mode,rotate-token,restart-proxy,dns-down,partition,full-disk,kill,pause,reboot,power-cut,wipe
     LIMIT=900 check heavy 'root ip nginx' short_drill --hard --minutes 1.5 --seed 1 --only clock-step,copy,wrong-mtu
+    LIMIT=900 check heavy 'root ip' short_drill --calm --minutes 1.5 --seed 1 --only refill,cpu-quota
 }
 
 queue_long_runs() {

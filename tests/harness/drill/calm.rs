@@ -1,13 +1,12 @@
 //! The calm drill: what operators do to a healthy cluster, under a steady load of large writes.
 
-use std::cell::Cell;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
-use quorate_harness::{POLL, Signal, process, within};
-use tokio::time::{MissedTickBehavior, interval, sleep};
+use quorate_harness::{Signal, process, within};
+use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use crate::batches::{self, add, batch, client, request, send, send_all};
 use crate::operator::Operator;
@@ -17,7 +16,6 @@ use crate::timeline::{Record, Span, Trouble};
 
 /// The memory of each server. The steady writes fill its room for unflushed changes in about 25 s.
 pub(crate) const MEMORY: u64 = 256 << 20;
-/// A primary refuses longer values early during a snapshot, so that its room would never fill.
 const VALUE_BYTES: usize = 30_000;
 const VALUES: u64 = 1_500;
 /// The time between two steady writes.
@@ -26,21 +24,16 @@ const WRITES_IN_FLIGHT: usize = 2;
 const DELETED_KEYS: u64 = 100_000;
 /// What a slow snapshot takes for each MiB.
 const SLOW_MIB: Duration = Duration::from_millis(1_500);
-/// A snapshot stays slow until writes have waited for it this long. That is more than a hung flush gets.
-const STALL: Duration = Duration::from_secs(8);
-/// What a primary says when it has no more room for unflushed changes. Large entries are refused earlier.
-const BACKLOG_FULL: &str = "the disk is too slow";
-const LONGEST_SLOWNESS: Duration = Duration::from_mins(1);
+/// A snapshot stays slow for this long. Without flushes, the writes would stop, and the primary would give way.
+const SLOWNESS: Duration = Duration::from_secs(45);
+/// Time limit for a snapshot or a backup.
+const PATIENCE: Duration = Duration::from_mins(3);
 /// A quota stops the servers for the first time, and lets them run for the second.
 const QUOTA: [Duration; 2] = [Duration::from_millis(80), Duration::from_millis(20)];
 /// A chore still explains a refusal for this long after its end.
 const AFTERMATH: Duration = Duration::from_secs(5);
 
-#[derive(Default)]
-pub(crate) struct Calm {
-    /// The number of steady writes that have got [`BACKLOG_FULL`].
-    overloads: Cell<u64>,
-}
+pub(crate) struct Calm;
 
 impl Calm {
     /// Writes the data.
@@ -50,7 +43,7 @@ impl Calm {
             let written = batches::insist(site, &client, &batch(first..first + 20, set)).await;
             assert_eq!(written, Ok(true), "no room for the values");
         }
-        Self::default()
+        Self
     }
 
     /// Replaces one value after another, and judges each answer. Never returns.
@@ -67,7 +60,6 @@ impl Calm {
         let mut answers = std::pin::pin!(numbers.map(write).buffer_unordered(WRITES_IN_FLIGHT));
         let mut reported = None;
         while let Some((begin, (status, body))) = answers.next().await {
-            self.overloads.update(|count| count + u64::from(status == 429 && body.contains(BACKLOG_FULL)));
             let is_done = status == 200 && !body.contains("refused");
             let round = Some(site.timeline.record().spans.len());
             if !is_done
@@ -81,18 +73,18 @@ impl Calm {
 
     pub(crate) async fn perform(&self, site: &Site, operator: &Operator<'_>, span: &Span) {
         let Span { kind, machines, .. } = span;
-        let patient = site.client().timeout(3 * LONGEST_SLOWNESS).build().expect("a client");
+        let patient = site.client().timeout(PATIENCE).build().expect("a client");
         match kind {
-            Kind::SlowSnapshot => self.slowly(site, persist(async || patient.snapshot().await)).await,
+            Kind::SlowSnapshot => slowly(site, persist(async || patient.snapshot().await)).await,
             Kind::SlowBackup => {
                 let to = site.cluster.dir().join("requested");
-                self.slowly(site, persist(async || patient.create_backup(&to.to_string_lossy()).await)).await;
+                slowly(site, persist(async || patient.create_backup(&to.to_string_lossy()).await)).await;
                 std::fs::remove_dir_all(to).expect("the backup");
             }
             Kind::Refill => {
                 site.timeline.failed(*kind, &machines[0], Trouble::Away);
                 site.cluster.wipe(operator.keep_down(&machines[0]));
-                self.slowly(site, operator.rejoin(&machines[0])).await;
+                slowly(site, operator.rejoin(&machines[0])).await;
                 operator.start(*kind, &machines[0]);
             }
             Kind::RollingRestart => {
@@ -123,32 +115,23 @@ impl Calm {
             _ => unreachable!("{kind} is no chore"),
         }
     }
+}
 
-    /// Runs `work`, which must need a snapshot, while snapshots are slow on all servers.
-    async fn slowly(&self, site: &Site, work: impl Future<Output = ()>) {
-        let delay =
-            |time| site.cluster.names().iter().for_each(|name| site.cluster.delay_snapshots(name, time));
-        let (begin, overloads) = (site.timeline.now(), self.overloads.get());
-        delay(SLOW_MIB);
-        let slowness = async {
-            while self.overloads.get() == overloads && site.timeline.now() < begin + LONGEST_SLOWNESS {
-                sleep(POLL).await;
-            }
-            sleep(STALL).await;
-            delay(Duration::ZERO);
-        };
-        tokio::join!(work, slowness);
-        assert!(
-            self.overloads.get() > overloads,
-            "no write has waited for the snapshot, so this shows nothing"
-        );
-    }
+/// Runs `work`, which must need a snapshot, while snapshots are slow on all servers.
+async fn slowly(site: &Site, work: impl Future<Output = ()>) {
+    let delay = |time| site.cluster.names().iter().for_each(|name| site.cluster.delay_snapshots(name, time));
+    delay(SLOW_MIB);
+    let mut work = std::pin::pin!(work);
+    let was_fast = timeout(SLOWNESS, &mut work).await.is_ok();
+    delay(Duration::ZERO);
+    assert!(!was_fast, "the snapshot was not slow, so this shows nothing");
+    work.await;
 }
 
 /// Repeats a request that a scheduled backup can make fail.
 async fn persist<T>(request: impl AsyncFn() -> Result<T, quorate_client::Error>) {
     let attempt = async || request().await.map(drop).map_err(|error| error.to_string());
-    within(3 * LONGEST_SLOWNESS, attempt).await.expect("the request succeeds");
+    within(PATIENCE, attempt).await.expect("the request succeeds");
 }
 
 fn set(n: u64) -> String {
@@ -160,9 +143,6 @@ fn set(n: u64) -> String {
 fn excuse_for_refusal(record: &Record, since: Duration, status: u16) -> Option<&'static str> {
     let since = since.saturating_sub(AFTERMATH);
     record.spans_after(since).find_map(|span| match (span.kind, status) {
-        (Kind::SlowSnapshot | Kind::SlowBackup | Kind::Refill, 429) => {
-            Some("a 429: flushes wait for a snapshot")
-        }
         (Kind::MassDelete | Kind::CpuQuota, 429) => Some("a 429: the servers lack CPU time"),
         (Kind::Refill | Kind::RollingRestart | Kind::Suspend, 0 | 503 | 504) => {
             Some("a failed write: a machine was away")
@@ -209,11 +189,11 @@ mod tests {
     fn only_a_recent_chore_explains_a_refusal_and_none_a_full_cluster() {
         let explains = |kind, since, status| {
             let span =
-                Span { kind, severity: Severity::Mild, machines: Vec::new(), begin: STALL, end: STALL };
+                Span { kind, severity: Severity::Mild, machines: Vec::new(), begin: SLOWNESS, end: SLOWNESS };
             excuse_for_refusal(&Record { spans: vec![span], ..Record::default() }, since, status).is_some()
         };
-        assert!(explains(Kind::SlowBackup, STALL, 429) && explains(Kind::Suspend, STALL, 503));
-        assert!(!explains(Kind::SlowBackup, 2 * STALL, 429) && !explains(Kind::SlowBackup, STALL, 503));
-        assert!(!explains(Kind::MassDelete, STALL, 507) && !explains(Kind::RollingRestart, STALL, 429));
+        assert!(explains(Kind::MassDelete, SLOWNESS, 429) && explains(Kind::Suspend, SLOWNESS, 503));
+        assert!(!explains(Kind::MassDelete, 2 * SLOWNESS, 429) && !explains(Kind::MassDelete, SLOWNESS, 503));
+        assert!(!explains(Kind::MassDelete, SLOWNESS, 507) && !explains(Kind::SlowBackup, SLOWNESS, 429));
     }
 }
