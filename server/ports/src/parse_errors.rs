@@ -16,9 +16,9 @@ use crate::problem::ErrorResponse;
 /// How long to read and discard what the client still sends after such a response. If a socket is
 /// closed while it holds unread bytes, the client may never see the response.
 const DISCARD: Duration = Duration::from_secs(1);
-/// Maximum size of one read, in bytes. Hyper doubles its buffer whenever a read fills it, up to 400 KiB, and
-/// an idle connection keeps that buffer. Hyper's own setting would also limit the head of a request.
-const MAX_READ: u64 = 31 << 10;
+/// Maximum size of one read, in bytes. Hyper doubles its buffer whenever a read fills it, and an idle
+/// connection keeps that buffer. Hyper's own limit must leave room for the head of a request.
+const MAX_READ: u64 = 15 << 10;
 
 /// The beginnings of hyper's own responses, each with the status and the detail of its replacement.
 /// Hyper closes the connection after such a response.
