@@ -60,6 +60,12 @@ async fn gives_way(millis: u64) {
 #[tokio::test]
 async fn the_primary_stays_if_all_disks_are_slow() {
     let (cluster, primary) = write_with_slow_reads(700, |_| true).await;
+    let shows_it = async || {
+        let url = format!("{}/v1/cluster/overview", cluster.url(&primary));
+        let overview = cluster.http.get(&url).await?.json();
+        ensure(overview.to_string().contains(r#""code":"unhealthy""#), overview)
+    };
+    cluster.until("the dashboard names the slow disks", shows_it).await;
     cluster.until_writable(&primary).await;
     assert!(!cluster.server(&primary).log().contains("stepping down"), "{}", cluster.server(&primary).tail());
     assert_eq!(cluster.primary().await, primary);

@@ -258,6 +258,13 @@ impl Node {
         self.parts.verdict.borrow().causes.clone()
     }
 
+    /// What is wrong with this server and with each voter that answers it, by their names.
+    pub fn health_causes_by_name(&self) -> BTreeMap<String, BTreeSet<Cause>> {
+        let Verdict { causes, peer_causes, .. } = self.parts.verdict.borrow().clone();
+        let peers = peer_causes.into_iter().map(|(id, causes)| (self.parts.core.name_of(id), causes));
+        peers.chain([(self.name().to_owned(), causes)]).collect()
+    }
+
     /// From now on, `runner` runs the scripts while this server leads; `None` turns them off. Only the first
     /// runner counts.
     pub fn set_script_runner(&self, runner: Option<Weak<dyn ScriptRunner>>) {

@@ -303,6 +303,8 @@ pub(super) const MEMORY_FULL: Kind = Kind {
     severity: Severity::Error,
     title: "the cluster refuses new data",
     cause: "The servers need the rest of their memory to run. Reads and deletions still work.",
+    fix: "Delete data, such as finished jobs (`quorate jobs purge`). Or restart the servers with more memory, \
+          one at a time. If the data needs much less than they use, a restart alone returns the waste.",
     ..DATA_MEMORY
 };
 

@@ -1,5 +1,7 @@
 //! Judges the facts about a running cluster. Each rule returns the evidence for one finding.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use quorate_api::checkup::{Checkup, Report};
 use quorate_api::cluster::MEMORY_FULL;
 use quorate_api::doctor::{Finding, Severity};
@@ -91,7 +93,7 @@ impl Facts {
             finding::HTTP_CERTIFICATE.on(&self.each_report(http_certificate)),
             self.with_commands(finding::LOW_RESOURCES, &low, free_space),
             finding::SLOW_DISK.on(&slow),
-            finding::UNHEALTHY.on(&self.each_report(unhealthy)),
+            finding::UNHEALTHY.on(&self.each_report(reports_unhealthy)),
             finding::UNLISTED_MEMBER.on(&self.each_report(unlisted_members)),
             finding::WRONG_SECRET.on(&self.each_report(|report| report.secret_error.clone())),
             finding::NO_RESTORE.on(&self.each_report(no_restore)),
@@ -134,9 +136,12 @@ impl Facts {
     }
 
     /// Returns only what is wrong at this moment. This needs neither measurements nor versions.
-    pub(crate) fn acute_findings(&self) -> Vec<Finding> {
+    pub(crate) fn acute_findings(&self, health: &BTreeMap<String, BTreeSet<Cause>>) -> Vec<Finding> {
         let mut findings = self.findings();
         findings.retain(|found| found.code != finding::NO_BACKUP.code);
+        let sick =
+            health.iter().filter_map(|(name, causes)| Some((&**name, unhealthy(|it| causes.contains(&it))?)));
+        findings.extend(finding::UNHEALTHY.on(&sick.collect()));
         findings
     }
 
@@ -475,15 +480,17 @@ fn slow_disk(server: &Checkup) -> Option<String> {
     failed.or(slow.map(|time| format!("the 99th percentile of fsync is {} ms", time / 1_000)))
 }
 
+fn reports_unhealthy(server: &Report) -> Option<String> {
+    unhealthy(|cause| server.health_causes.iter().any(|it| it == cause.name()))
+}
+
 /// The other causes have findings of their own.
-fn unhealthy(server: &Report) -> Option<String> {
+fn unhealthy(has: impl Fn(Cause) -> bool) -> Option<String> {
     let causes = [
         (Cause::HungFlush, "it refuses writes, because a flush of its tables does not advance"),
         (Cause::SlowReads, "its requests wait for slow reads of its disk"),
     ];
-    let found =
-        causes.into_iter().find(|(cause, _)| server.health_causes.iter().any(|it| it == cause.name()));
-    found.map(|(_, evidence)| evidence.to_owned())
+    causes.into_iter().find(|(cause, _)| has(*cause)).map(|(_, evidence)| evidence.to_owned())
 }
 
 fn low_resources(server: &Checkup) -> Option<String> {

@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::View;
-use super::report::{HANG, SLOW_READS, STALLED_SYNC};
+use super::report::{HANG, Report, SLOW_READS, STALLED_SYNC};
+use crate::NodeId;
 
-/// The longest time by which a server's own snapshot excuses the flush that waits for it.
+/// The longest time by which a server's own snapshot excuses a slow flush.
 const MAX_SNAPSHOT_EXCUSE: Duration = Duration::from_secs(60);
 
 /// A reason not to lead, or not to be ready. The first one for which another voter is better moves the role.
@@ -76,27 +77,34 @@ impl Cause {
 
 /// Returns all that is wrong with this server.
 pub(super) fn find(view: &View) -> BTreeSet<Cause> {
-    let own = &view.own;
-    let leads = view.leads();
-    // The flush after a snapshot has all changes of that time, and would on any server.
-    let flush_limit = HANG + own.flush.own_snapshot.min(MAX_SNAPSHOT_EXCUSE);
-    let flush_wait = own.flush.write_wait.max(own.flush.backlog_wait);
     let cannot_connect = |id: &_| {
         let reaches = view.answering(*id).map(|peer| peer.report.reaches.as_ref());
         *id != view.id && reaches.is_none_or(|known| known.is_some_and(|it| !it.contains_key(&view.id)))
     };
+    let mut causes = in_report(view.id, &view.own, view);
+    if view.leads() && view.hears_primary && view.quorum.is_met(cannot_connect) {
+        causes.insert(Cause::ClosedPort);
+    }
+    causes
+}
+
+/// Returns what the report of any server shows.
+pub(super) fn in_report(id: NodeId, report: &Report, view: &View) -> BTreeSet<Cause> {
+    let leads = view.leader == Some(id);
+    // A snapshot takes the disk from the flushes, and would on any server.
+    let flush_limit = HANG + report.flush.own_snapshot.min(MAX_SNAPSHOT_EXCUSE);
+    let flush_wait = report.flush.write_wait.max(report.flush.backlog_wait);
     let checks = [
-        (Cause::Witness, view.quorum.is_witness(&view.id)),
-        (Cause::WrongState, own.differs || own.is_damaged),
-        (Cause::Stuck, own.block.time >= HANG.max(view.silence_limit)),
-        (Cause::LowDisk, own.is_disk_low()),
-        (Cause::HungSync, own.sync.time >= STALLED_SYNC),
-        (Cause::SlowSyncs, own.sync_stalls_again),
-        (Cause::HungFlush, leads && own.flush.backlog_percent >= 100 && flush_wait >= flush_limit),
-        (Cause::NoCommit, leads && own.commit_wait >= super::commit_limit(view.silence_limit)),
-        (Cause::ClosedPort, leads && view.hears_primary && view.quorum.is_met(cannot_connect)),
-        (Cause::SlowReads, own.reads.time >= SLOW_READS),
-        (Cause::Behind, !leads && own.apply_lag >= HANG),
+        (Cause::Witness, view.quorum.is_witness(&id)),
+        (Cause::WrongState, report.differs || report.is_damaged),
+        (Cause::Stuck, report.block.time >= HANG.max(view.silence_limit)),
+        (Cause::LowDisk, report.is_disk_low()),
+        (Cause::HungSync, report.sync.time >= STALLED_SYNC),
+        (Cause::SlowSyncs, report.sync_stalls_again),
+        (Cause::HungFlush, leads && report.flush.backlog_percent >= 100 && flush_wait >= flush_limit),
+        (Cause::NoCommit, leads && report.commit_wait >= super::commit_limit(view.silence_limit)),
+        (Cause::SlowReads, report.reads.time >= SLOW_READS),
+        (Cause::Behind, !leads && report.apply_lag >= HANG),
     ];
     checks.into_iter().filter(|(_, holds)| *holds).map(|(cause, _)| cause).collect()
 }

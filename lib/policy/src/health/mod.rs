@@ -81,6 +81,8 @@ pub struct Recent {
 pub struct Verdict {
     /// All that is wrong with it.
     pub causes: BTreeSet<Cause>,
+    /// What the reports of the other voters show, if they answer.
+    pub peer_causes: BTreeMap<NodeId, BTreeSet<Cause>>,
     /// It gives way to this voter.
     pub hand_over: Option<(NodeId, Cause)>,
     /// It logs an entry, to learn whether the others can commit without its disk.
@@ -119,7 +121,9 @@ pub fn decide(view: &View, recent: &Recent) -> Verdict {
     let causes = cause::find(view);
     let is_primary = view.leads() && view.hears_primary;
     let hand_over = |cause: &Cause| Some((hand_over::target(*cause, view, recent)?, *cause));
+    let answering = view.peers.iter().filter(|(_, peer)| peer.answers);
     Verdict {
+        peer_causes: answering.map(|(id, peer)| (*id, cause::in_report(*id, &peer.report, view))).collect(),
         hand_over: causes.iter().filter(|_| is_primary).find_map(hand_over),
         probes: view.leads() && causes.contains(&Cause::HungSync) && !recent.commits_beside_sync,
         stands_back: stands_back(view, &causes, recent),

@@ -45,7 +45,7 @@ pub(in crate::http) async fn overview(
     (overview.server, overview.time_ms) = (app.node.name().to_owned(), app.node.wall());
     overview.writable = is_writable(&facts.cluster);
     overview.tolerated_failures = failures_tolerated(&app.node, &facts.cluster);
-    overview.findings = facts.acute_findings();
+    overview.findings = facts.acute_findings(&app.node.health_causes_by_name());
     (overview.cluster, overview.dev, overview.manager) = (facts.cluster, facts.dev, manager.ok().flatten());
     (overview.absent, overview.processes) = (facts.absent, processes);
     // The pipeline would wait for a primary that might know such a token. Only the node's owner has one.
