@@ -139,11 +139,40 @@ fn fsync_p99(dir: &Path) -> io::Result<Duration> {
     };
     // The first write also allocates the block.
     sync()?;
-    let (begun, mut times) = (Instant::now(), vec![sync()?]);
+    let begun = Instant::now();
+    let mut syncs = vec![sync()?];
+    let mut stalls = vec![Duration::ZERO];
     while begun.elapsed() < PERIOD {
+        let paused = Instant::now();
         std::thread::sleep(PAUSE);
-        times.push(sync()?);
+        stalls.push(paused.elapsed().saturating_sub(PAUSE));
+        syncs.push(sync()?);
     }
-    times.sort_unstable();
-    Ok(times[times.len() * 99 / 100])
+    Ok(disk_share(syncs, stalls))
+}
+
+/// A CPU quota stops the whole process, in syncs and in pauses alike. What the pauses lose is not the disk's time.
+fn disk_share(syncs: Vec<Duration>, stalls: Vec<Duration>) -> Duration {
+    let p99 = |mut times: Vec<Duration>| {
+        times.sort_unstable();
+        times[times.len() * 99 / 100]
+    };
+    let fastest = syncs.iter().copied().min().unwrap_or_default();
+    p99(syncs).saturating_sub(p99(stalls)).max(fastest)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stopped_process_is_no_slow_disk() {
+        let share = |syncs: [u64; 3], stalls: [u64; 3]| {
+            let [syncs, stalls] = [syncs, stalls].map(|times| times.map(Duration::from_millis).to_vec());
+            disk_share(syncs, stalls).as_millis()
+        };
+        assert_eq!(share([1, 86, 2], [0, 0, 80]), 6);
+        assert_eq!(share([1, 86, 2], [0, 0, 0]), 86);
+        assert_eq!(share([60, 70, 60], [0, 0, 80]), 60, "every sync is slow");
+    }
 }

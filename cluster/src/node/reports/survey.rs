@@ -17,6 +17,8 @@ use crate::transport::lane::CallError;
 /// Time limit for one ping. It is long enough to measure a slow network.
 const LIMIT: Duration = Duration::from_secs(2);
 const PINGS: usize = 5;
+/// A busy server delays several pings in a row. So while all are slow, further ones follow for this long.
+const SLOW_PINGS: Duration = Duration::from_millis(1_500);
 const WRONG_REPLY: &str = "it sent a reply of the wrong type";
 /// Identifies the running kernel, also in a container.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
@@ -106,7 +108,11 @@ impl Node {
     async fn ping(&self, id: NodeId, info: &NodeInfo) -> Result<Ping, String> {
         let lane = self.parts.lanes.dial_anew(id, info.peer.clone());
         let mut best = Ping { round_trip: Duration::MAX, clock_offset_ms: 0 };
-        for _ in 0..PINGS {
+        let end = Instant::now() + SLOW_PINGS;
+        for count in 0.. {
+            if count >= PINGS && (best.round_trip < self.timing().election.0 / 10 || Instant::now() >= end) {
+                break;
+            }
             let (begun, sent) = (Instant::now(), self.parts.clock.wall());
             let Reply::Clock(theirs) = lane.call(&Request::Clock, LIMIT).await.map_err(|e| e.to_string())?
             else {
