@@ -6,7 +6,8 @@
 //! The queue is limited by waiting time. It takes any burst until it has to refuse a request that could no
 //! longer be answered in time. It then refuses the backlog too, and keeps only the newest requests that fit
 //! into one entry. From then on it *sheds*: it refuses new requests at once while the oldest one has waited
-//! for [`SHORT_WAIT`], or for two entries if those take longer.
+//! for [`SHORT_WAIT`], or for two entries if those take longer. A few short commands still pass, so that a flood of
+//! batches does not starve them.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -46,6 +47,9 @@ const LARGE: usize = 128;
 /// An entry of [`CROWD`] commands is also large from this many bytes on. Long commands, such as the
 /// pipelines of Redis clients, are as much work as many short ones.
 const LARGE_BYTES: usize = 8 << 10;
+/// While the queue sheds, it takes this many requests with one short command for each entry. That is at most a
+/// quarter of the entry, so a flood of such requests is shed too.
+const SPARED: usize = LARGE / 2;
 /// Before the queue closes an entry, it yields to the runtime, which serves the connections that
 /// have requests. The queue closes the entry after one round without new requests. If the entry is
 /// smaller than the previous one, it waits for this many rounds, because the previous entry's
@@ -126,6 +130,10 @@ impl Size {
 
     fn fits(self, max_work: usize) -> bool {
         self.work <= max_work && self.bytes <= MAX_ENTRY_BYTES
+    }
+
+    fn is_one_short_command(self) -> bool {
+        self.work == 1 && self.bytes <= LARGE_BYTES / CROWD
     }
 
     /// Whether an entry of this size is sent without waiting for the one in flight.
@@ -370,6 +378,8 @@ struct Contents {
     flight: Duration,
     /// Until when the queue sheds.
     sheds_until: Option<Instant>,
+    /// How many requests have passed the shedding since the last entry.
+    spared: usize,
     /// Whether the proposer has stopped.
     is_closed: bool,
 }
@@ -387,6 +397,13 @@ impl Contents {
             self.begin_shedding();
         }
         sheds
+    }
+
+    /// Whether a request may pass the shedding. This counts it.
+    fn spares(&mut self, size: Size) -> bool {
+        let spares = size.is_one_short_command() && self.spared < SPARED;
+        self.spared += usize::from(spares);
+        spares
     }
 
     fn begin_shedding(&mut self) {
@@ -427,7 +444,7 @@ impl Queue {
             || contents.waiting.is_slow()
     }
 
-    /// Fails if [`Self::submit`] would refuse any request now, because of the waiting time.
+    /// Fails if [`Self::submit`] would refuse a batch now, because of the waiting time.
     pub(super) fn check_wait(&self) -> Result<()> {
         if self.lock().sheds() { Err(overloaded()) } else { Ok(()) }
     }
@@ -457,7 +474,7 @@ impl Queue {
             ));
         }
         let is_full = contents.bytes() > 0 && contents.bytes() + size.bytes > self.max_bytes;
-        if is_full || contents.sheds() {
+        if is_full || contents.sheds() && !contents.spares(size) {
             return Err(overloaded());
         }
         if !request.passes_hold && contents.blocks.as_ref().is_some_and(|blocks| commands.iter().any(blocks))
@@ -556,6 +573,7 @@ impl Inbox {
         }
         let max_work = contents.max_work;
         let batch = contents.waiting.take_entry(max_work);
+        contents.spared = 0;
         contents.in_flight = contents.in_flight.plus(batch.size);
         self.expected = batch.size.commands.max(self.expected * 7 / 8);
         batch

@@ -360,6 +360,22 @@ async fn a_wait_for_one_slow_entry_is_no_overload() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_flood_of_batches_does_not_starve_single_commands() {
+    let (queue, mut inbox) = Queue::new(Memory::default());
+    let batch = commands(&[1; MAX_DELTAS_PER_ENTRY]);
+    let _backlog = [(); 3].map(|()| send(&queue, &request(&batch)));
+    queue.lock().begin_shedding();
+    sleep(SHORT_WAIT).await;
+    let taken = |bodies| {
+        (0..2 * SPARED).filter(|_| queue.submit(&request(&commands(bodies)), || Ok(())).is_ok()).count()
+    };
+    for _ in 0..2 {
+        assert_eq!([taken(&[1, 2]), taken(&[1])], [0, SPARED]);
+        inbox.gather(true).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn entries_shrink_while_commands_are_slow_to_apply() {
     let (queue, mut inbox) = Queue::new(Memory::default());
     let batch = commands(&[1; 1_000]);
