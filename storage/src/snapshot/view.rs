@@ -2,14 +2,16 @@
 //!
 //! The reader goes through the keys in order. Before a flush changes rows that the reader has yet to read, it
 //! appends their old values to a scratch file, as one sorted run. The reader merges the runs with the store, and
-//! the oldest run wins.
+//! a run wins.
 //!
 //! Invariants:
 //! - A flush registers its run before it changes the store, and the reader asks for runs after it has read the
 //!   store. So it knows the old value of each row that it has seen changed.
+//! - A row is saved only once, so the file is no larger than the rows that have changed.
 //! - A flush never waits for the reader. If it cannot save its run, the reader fails instead.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
+use std::hash::{BuildHasher as _, RandomState};
 use std::io::{self, BufReader, BufWriter, Read, Seek as _, Write as _};
 use std::ops::{Bound, Range};
 use std::path::PathBuf;
@@ -24,6 +26,10 @@ use crate::fs::{File, FileSystem, Open};
 use crate::sometimes;
 use crate::store::{Row, Store};
 
+/// In a run, each row has a frame with its key, and one with this byte and its value, if it had one. So the reader
+/// keeps only one key of each run in memory.
+const OLD_VALUE: u8 = 0;
+
 /// What the flushes and one reader share.
 pub(crate) struct OldRows {
     fs: Arc<dyn FileSystem>,
@@ -31,7 +37,22 @@ pub(crate) struct OldRows {
     dir: PathBuf,
     /// Created by the first run. Its name is removed at once, so its space is freed with the reader.
     file: Mutex<Option<Box<dyn File>>>,
+    saved: Mutex<Saved>,
     progress: Mutex<Progress>,
+}
+
+/// The keys in the scratch file, as 128-bit hashes. The hashers' keys are secret, so nobody can make two collide.
+#[derive(Default)]
+struct Saved {
+    hashers: [RandomState; 2],
+    hashes: BTreeSet<[u64; 2]>,
+}
+
+impl Saved {
+    /// Returns whether the key is new.
+    fn insert(&mut self, key: &[u8]) -> bool {
+        self.hashes.insert(self.hashers.each_ref().map(|hasher| hasher.hash_one(key)))
+    }
 }
 
 struct Progress {
@@ -41,6 +62,8 @@ struct Progress {
     span: Range<Instant>,
     /// Where the runs are that the reader has yet to take, oldest first.
     new_runs: Vec<Range<u64>>,
+    /// The size of the scratch file.
+    saved_bytes: u64,
     /// Why a run is missing.
     failure: Option<io::Error>,
 }
@@ -65,15 +88,25 @@ impl Position {
 impl OldRows {
     pub(crate) fn new(fs: Arc<dyn FileSystem>, dir: PathBuf) -> Self {
         let now = Instant::now();
-        let progress =
-            Progress { read_upto: Position::Start, span: now..now, new_runs: Vec::new(), failure: None };
-        Self { fs, dir, file: Mutex::default(), progress: Mutex::new(progress) }
+        let progress = Progress {
+            read_upto: Position::Start,
+            span: now..now,
+            new_runs: Vec::new(),
+            saved_bytes: 0,
+            failure: None,
+        };
+        Self { fs, dir, file: Mutex::default(), saved: Mutex::default(), progress: Mutex::new(progress) }
     }
 
     /// For how long the reader has made progress.
     pub(crate) fn reading_time(&self) -> Duration {
         let span = &self.progress().span;
         span.end - span.start
+    }
+
+    /// The disk space that the end of the reader will free.
+    pub(crate) fn saved_bytes(&self) -> u64 {
+        self.progress().saved_bytes
     }
 
     /// Saves the rows that a flush is about to change. The `keys` are in order.
@@ -84,13 +117,18 @@ impl OldRows {
             Progress { failure: Some(_), .. } => return,
             progress => progress.read_upto.clone(),
         };
-        let mut keys = keys.filter(|key| read_upto.is_before(key)).peekable();
+        let mut saved = self.saved.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut keys = keys.filter(|key| read_upto.is_before(key) && saved.insert(key)).peekable();
         if keys.peek().is_none() {
             return;
         }
         sometimes::FLUSH_BESIDE_SNAPSHOT.reach();
         match self.append_run(store, keys, reserve) {
-            Ok(run) => self.progress().new_runs.push(run),
+            Ok(run) => {
+                let mut progress = self.progress();
+                progress.saved_bytes = run.end;
+                progress.new_runs.push(run);
+            }
             Err(error) => self.progress().failure = Some(error),
         }
     }
@@ -111,11 +149,11 @@ impl OldRows {
         let mut checked = start;
         let mut length = start;
         for key in keys {
-            let mut frame = Vec::new();
-            push_bytes(&mut frame, &key);
+            let mut frame = vec![OLD_VALUE];
             store.get(&key)?.inspect(|value| push_bytes(&mut frame, value));
+            write_frame(&mut out, &key)?;
             write_frame(&mut out, &frame)?;
-            length += frame.len() as u64;
+            length += (key.len() + frame.len()) as u64;
             if length - checked >= FRAME_BYTES as u64 {
                 self.check_room(reserve.min(length))?;
                 checked = length;
@@ -181,8 +219,8 @@ pub struct FlushedRows {
     stored: VecDeque<Row>,
     has_read_all: bool,
     runs: Vec<BufReader<Run>>,
-    /// The next row of each run, by its key and the run's index. `None` means that it did not exist.
-    heads: BTreeMap<(Vec<u8>, usize), Option<Vec<u8>>>,
+    /// The next key of each run, with the run's index.
+    heads: BTreeSet<(Vec<u8>, usize)>,
     /// The last key that is decided. No row has the empty key.
     passed: Vec<u8>,
 }
@@ -196,7 +234,7 @@ impl FlushedRows {
             stored: VecDeque::new(),
             has_read_all: false,
             runs: Vec::new(),
-            heads: BTreeMap::new(),
+            heads: BTreeSet::new(),
             passed: Vec::new(),
         }
     }
@@ -208,10 +246,10 @@ impl FlushedRows {
                 self.take_runs()?;
             }
             let next_stored = self.stored.front().map(|(key, _)| key);
-            let head =
-                self.heads.first_entry().filter(|head| next_stored.is_none_or(|key| head.key().0 <= *key));
-            let (key, value) = if let Some(head) = head {
-                let ((key, run), value) = head.remove_entry();
+            let is_saved =
+                self.heads.first().is_some_and(|(head, _)| next_stored.is_none_or(|key| head <= key));
+            let (key, value) = if let Some((key, run)) = is_saved.then(|| self.heads.pop_first()).flatten() {
+                let value = self.read_value(run)?;
                 self.advance(run)?;
                 (key, value)
             } else if let Some((key, value)) = self.stored.pop_front() {
@@ -262,16 +300,24 @@ impl FlushedRows {
         Ok(())
     }
 
-    /// Puts the next row of a run among the heads. An error here says nothing about the tables.
+    /// Puts the next key of a run among the heads.
     fn advance(&mut self, run: usize) -> io::Result<()> {
-        let unreadable =
-            |error| io::Error::other(format!("cannot read the saved rows of a snapshot: {error}"));
-        let Some(frame) = read_frame(&mut self.runs[run]).map_err(unreadable)? else { return Ok(()) };
-        let mut rest = &frame[..];
-        let key = take_bytes(&mut rest)?.to_vec();
-        let value = if rest.is_empty() { None } else { Some(take_bytes(&mut rest)?.to_vec()) };
-        self.heads.insert((key, run), value);
+        let key = self.read_frame(run)?;
+        self.heads.extend(key.map(|key| (key, run)));
         Ok(())
+    }
+
+    /// Reads the value of a run's head. `None` means that the row did not exist.
+    fn read_value(&mut self, run: usize) -> io::Result<Option<Vec<u8>>> {
+        let frame = self.read_frame(run)?.unwrap_or_default();
+        let value = frame.strip_prefix(&[OLD_VALUE]).filter(|value| !value.is_empty());
+        value.map(|mut value| take_bytes(&mut value).map(<[u8]>::to_vec)).transpose()
+    }
+
+    /// An error here says nothing about the tables.
+    fn read_frame(&mut self, run: usize) -> io::Result<Option<Vec<u8>>> {
+        read_frame(&mut self.runs[run])
+            .map_err(|error| io::Error::other(format!("cannot read the saved rows of a snapshot: {error}")))
     }
 }
 
@@ -302,7 +348,10 @@ mod tests {
         let read = |free_mib: u64, reserve_mib: u64| {
             disk.set_free(Some(free_mib << 20));
             let old = Arc::new(OldRows::new(Arc::clone(&medium.fs), "/snapshots".into()));
-            old.save(&*store, keys(), reserve_mib << 20);
+            // Rows that change again and again take no further space.
+            for _ in 0..5 {
+                old.save(&*store, keys(), reserve_mib << 20);
+            }
             FlushedRows::new(store.handle(), old).try_fold(0, |count, row| row.map(|_| count + 1))
         };
         assert_eq!([read(7, 1).unwrap(), read(10, 100).unwrap()], [4, 4]);

@@ -102,7 +102,8 @@ impl State {
     pub fn missing_for(&self, peak: Peak, borrowed: u64) -> io::Result<u64> {
         let fs = &**self.fs();
         let tables = tree_size(fs, &self.dir().join("state"))?.allocated;
-        let snapshots = tree_size(fs, &self.snapshots_dir())?.allocated;
+        let scratch = self.reading().old_rows.upgrade().map_or(0, |old_rows| old_rows.saved_bytes());
+        let snapshots = tree_size(fs, &self.snapshots_dir())?.allocated + scratch;
         let least = snapshot::room_with_holes(peak.snapshot, peak.paged);
         let build = if least < peak.snapshot && self.lacks_holes() { peak.snapshot } else { least };
         let for_tables = peak.tables.saturating_sub(tables).max(build.saturating_sub(borrowed));
