@@ -162,6 +162,14 @@ impl LoggedClock {
         }
     }
 
+    /// Records that a majority is ahead of the logged time, which will follow if that lasts.
+    pub(crate) fn prolong_doubt(&self, term: u64) {
+        let mut lock = self.anchor.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(anchor) = lock.as_mut().filter(|anchor| anchor.term == term) {
+            anchor.doubted = Some(Instant::now());
+        }
+    }
+
     /// Whether the wall clock has jumped ahead, and a majority may confirm that in a moment.
     pub(crate) fn may_jump_soon(&self, wall: Millis) -> bool {
         let now = Instant::now();

@@ -152,6 +152,8 @@ async fn a_secret_admits_servers_until_its_authority_is_replaced() {
     for name in cluster.names() {
         cluster.clock(&name).set_offset(DAY_MS / 2);
     }
+    // The only voter follows its clock after 10 s.
+    primary.propose(tally::add("hits"), within(15_000)).await.unwrap();
     primary.replace_authority(true).await.unwrap();
     assert!(cluster.nodes.all().iter().all(|node| ClusterSecret::of(node.keyring().unwrap()) == new));
 

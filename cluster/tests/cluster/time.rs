@@ -11,7 +11,7 @@ const HOUR: i64 = 3_600_000;
 
 /// Adds one and returns its logged time.
 async fn logged(node: &Node) -> u64 {
-    node.propose(tally::add("hits"), within(10_000)).await.unwrap();
+    node.propose(tally::add("hits"), within(15_000)).await.unwrap();
     node.status().unwrap().time
 }
 
@@ -201,7 +201,8 @@ async fn a_single_server_follows_a_step_of_its_clock_only_if_that_lasts() {
     }
     assert!(logged(&node).await.abs_diff(node.wall()) < 1_000);
     cluster.clock("S1").set_offset(HOUR / 2);
-    eventually("the logged time follows", async || logged(&node).await.abs_diff(node.wall()) < 1_000).await;
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    assert!(logged(&node).await.abs_diff(node.wall()) < 1_000);
     cluster.finish().await;
 }
 
@@ -218,16 +219,20 @@ async fn the_first_entry_after_a_suspend_has_the_new_time() {
 
 /// Paused virtual machines resume, and their kernels know of no suspend.
 #[tokio::test(start_paused = true)]
-async fn the_first_entry_after_a_step_has_the_new_time_only_if_all_voters_show_it() {
-    for stepped in [2, 3] {
-        let cluster = Cluster::start_with(Options { servers: 3, ..Options::plain() }).await;
+async fn no_entry_gets_the_old_time_while_a_majority_shows_a_step() {
+    for (servers, stepped) in [(3, 1), (3, 2), (3, 3), (1, 1)] {
+        let cluster = Cluster::start_with(Options { servers, ..Options::plain() }).await;
         cluster.finalize().await;
-        let roles = cluster.roles().await;
-        let primary = cluster.node(&roles[0]);
+        let primary = cluster.primary_node().await;
+        let names = [vec![primary.name().to_owned()], cluster.others(primary.name())].concat();
         let before = logged(&primary).await;
-        roles[..stepped].iter().for_each(|name| cluster.clock(name).set_offset(8 * HOUR));
-        let expected = if stepped == 3 { primary.wall() } else { before };
-        assert!(logged(&primary).await.abs_diff(expected) < 1_000, "{stepped} clocks");
+        names[..stepped].iter().for_each(|name| cluster.clock(name).set_offset(8 * HOUR));
+        let has_waited = stepped < servers.max(2) && 2 * stepped > servers;
+        let begun = tokio::time::Instant::now();
+        let time = logged(&primary).await;
+        let expected = if 2 * stepped > servers { primary.wall() } else { before };
+        assert!(time.abs_diff(expected) < 1_000, "{stepped} of {servers}");
+        assert_eq!(begun.elapsed() > Duration::from_secs(5), has_waited, "{stepped} of {servers}");
         cluster.finish().await;
     }
 }

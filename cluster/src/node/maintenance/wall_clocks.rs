@@ -59,11 +59,16 @@ impl WallClocks {
         }
         let Some((now, _)) = self.clock.logged.current(term) else { return false };
         *behind_since = clocks.ahead_of(now).map(|_| behind_since.unwrap_or_else(Instant::now));
-        if let Some(wall) = clocks.jump(now, behind_since.map_or(Duration::ZERO, |since| since.elapsed())) {
+        let jump = clocks.jump(now, behind_since.map_or(Duration::ZERO, |since| since.elapsed()));
+        if let Some(wall) = jump {
             self.catch_up(term, wall);
         }
         let Some(wall) = clocks.upper_bound() else { return false };
-        self.clock.logged.note_compared(term, self.clock.wall());
+        if behind_since.is_some() && jump.is_none() {
+            self.clock.logged.prolong_doubt(term);
+        } else {
+            self.clock.logged.note_compared(term, self.clock.wall());
+        }
         self.clock.logged.steer(term, logged, wall);
         // A voter that is down may later give a wrong clock its majority.
         let agrees = |wall: &Millis| logged < wall + MIN_LEAD && *wall < now + MIN_LEAD;

@@ -55,10 +55,15 @@ impl LeaderClock {
     }
 
     /// Like [`Self::stamp`], but `None` while an entry must wait. A jump of the logged time would end the delays
-    /// and lifetimes that the entry begins.
-    pub(crate) fn settled_stamp(&self, term: u64, machine: &Reader<'_>) -> Option<Stamp> {
+    /// and lifetimes that the entry begins. An entry that `only_renews` goes by the uptime, and must not wait.
+    pub(crate) fn settled_stamp(
+        &self,
+        term: u64,
+        machine: &Reader<'_>,
+        only_renews: impl FnOnce() -> bool,
+    ) -> Option<Stamp> {
         let stamp = self.stamp(term, machine);
-        (!self.logged.may_jump_soon(self.wall())).then_some(stamp)
+        (!self.logged.may_jump_soon(self.wall()) || only_renews()).then_some(stamp)
     }
 
     /// Keeps the uptime running: see [`UptimeClock::confirm`]. `machine` must have applied an entry of

@@ -344,12 +344,12 @@ impl Proposer {
     }
 
     /// Returns the header of the next entry, as soon as this primary knows its clocks.
-    async fn header(&self) -> Result<Header> {
+    async fn header(&self, only_renews: impl Fn() -> bool) -> Result<Header> {
         let term = self.core.term();
         self.caught_up_with(term).await?;
         loop {
             let header = self.state.read_sized(|machine, size| {
-                let Stamp { time, uptime } = self.clock.settled_stamp(term, machine)?;
+                let Stamp { time, uptime } = self.clock.settled_stamp(term, machine, &only_renews)?;
                 let is_disk_overgrown = self.admission.disk.is_overgrown(size);
                 Some(Header { time, uptime, bounds: self.capacity.bounds(machine, size, is_disk_overgrown) })
             });
@@ -368,7 +368,13 @@ impl Proposer {
     where
         I: IntoIterator<Item = &'a Command, IntoIter: Clone>,
     {
-        let header = self.header().await?;
+        let commands = commands.into_iter();
+        // A new token gets its lifetime from the logged time.
+        let only_renews = || {
+            self.pass_overload(commands.clone())
+                && commands.clone().all(|it| it.service != delta::ACCESS_SERVICE)
+        };
+        let header = self.header(only_renews).await?;
         let entry = delta::encode_entry_with(header, commands);
         let _in_flight = self.clock.uptime.begin_entry();
         sometimes::ENTRY.reach();
