@@ -87,7 +87,8 @@ fn check_memory(pipeline: &Pipeline) -> Result<(), ErrorResponse> {
     let Some(limit) = usage.limit_that_finalize_reaches() else { return Ok(()) };
     let text = format!(
         "the upgrade would stop writes, so nothing was changed: the data takes {} MiB of memory, and the new version \
-         allows {} MiB. Give most servers more memory, or run `quorate cluster upgrade finalize --no-memory-limit`",
+         allows {} MiB. Give most servers more memory, restart them one at a time if they use far more than \
+         that, or run `quorate cluster upgrade finalize --no-memory-limit`",
         usage.data >> 20,
         limit >> 20
     );

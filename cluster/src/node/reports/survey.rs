@@ -11,7 +11,6 @@ use tokio::time::Instant;
 use crate::error::{Code, NodeError};
 use crate::message::{Build, Reply, Request, Room};
 use crate::node::Node;
-use crate::node::shared::lanes::ASK;
 use crate::transport::lane::CallError;
 
 /// Time limit for one ping. It is long enough to measure a slow network.
@@ -53,7 +52,7 @@ impl Node {
         if id == self.node_id() {
             return Ok(self.build());
         }
-        match self.parts.lanes.to(id, info).call(&Request::Build, ASK).await {
+        match self.parts.lanes.to(id, info).call(&Request::Build, self.parts.reports.patience_for(id)).await {
             Ok(Reply::Build(build)) => Ok(build),
             Ok(_) => Err(WRONG_REPLY.to_owned()),
             Err(CallError::Peer(NodeError { code: Code::BadRequest, .. })) => {

@@ -114,16 +114,16 @@ impl Capacity {
     fn usage_of(&self, machine: &Reader<'_>, size: DataSize) -> MemoryUse {
         let version = machine.versions().cluster;
         let is_limited = machine.is_limited_by_memory();
-        let is_tight = self.is_tight.load(Ordering::Relaxed) && version >= VERSION_6;
-        let limit = self.memory(version).filter(|_| is_limited).map(data_limit);
+        let is_tight = self.is_tight.load(Ordering::Relaxed);
+        let limit_at = |version| {
+            let limit = data_limit(self.memory(version)?);
+            Some(if is_tight && version >= VERSION_6 { limit.min(size.memory) } else { limit })
+        };
         MemoryUse {
             data: size.memory,
-            limit: limit.map(|limit| if is_tight { limit.min(size.memory) } else { limit }),
+            limit: limit_at(version).filter(|_| is_limited),
             own_limit: self.state.memory().limit().map(data_limit),
-            finalized_limit: self
-                .memory(VERSION_6)
-                .filter(|_| is_limited || version < VERSION_5)
-                .map(data_limit),
+            finalized_limit: limit_at(VERSION_6).filter(|_| is_limited || version < VERSION_5),
         }
     }
 }
