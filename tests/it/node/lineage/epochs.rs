@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::symlink;
 
 use quorate_harness::cli::{self, Run};
-use quorate_harness::{Cluster, Signal, ensure};
+use quorate_harness::{Cluster, Signal, ensure, until};
 
 use super::{Site, word_in};
 use crate::node::ALL;
@@ -134,7 +134,11 @@ async fn a_cut_off_site_stops_when_its_uplink_returns(mode: &str) {
     site.connect();
     old.until_replaced().await;
     old.refuses_to_start(&[]).await.complains(&[&site.id().await]);
-    site.until_backed_up(&site.backups).await;
+    // The successor's first backup may have met the cut uplink, and the schedule would repeat it only much later.
+    until("the successor has a backup", async || {
+        site.run(&format!("backup create {}", site.uplink())).await.ok()
+    })
+    .await;
     site.set(101).await;
     site.stop().await;
     site.is_restorable_with(101).await;
