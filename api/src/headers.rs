@@ -15,9 +15,13 @@ pub const COPIES: &str = "quorate-copies";
 pub const FENCE: &str = "quorate-fence";
 /// `Quorate-Atomic`: with `true`, a batch applies all its commands or none.
 pub const ATOMIC: &str = "quorate-atomic";
-/// `Quorate-Idempotency-Key`: a repeat of the atomic batch gets the first replies, and changes nothing.
+/// `Quorate-Idempotency-Key`: a repeat of the command or the atomic batch gets the first replies, and changes nothing.
 /// The key lasts for `idempotency-ttl`, by default 24 hours.
 pub const IDEMPOTENCY_KEY: &str = "quorate-idempotency-key";
+/// `Idempotency-Key`: the standard name of [`IDEMPOTENCY_KEY`]. It is ignored where it cannot apply.
+pub const STANDARD_IDEMPOTENCY_KEY: &str = "idempotency-key";
+/// `Idempotent-Replayed`: `true` in a response that repeats the first replies of an idempotency key.
+pub const REPLAYED: &str = "idempotent-replayed";
 /// `Quorate-Cluster`: the cluster's id. Every response has it. A request with another id is
 /// refused.
 pub const CLUSTER: &str = "quorate-cluster";

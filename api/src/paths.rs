@@ -76,6 +76,8 @@ pub mod cluster {
     pub const NODES: &str = "/v1/cluster/nodes";
     /// The health of the cluster in one answer.
     pub const OVERVIEW: &str = "/v1/cluster/overview";
+    /// Replaces the permissions of a token.
+    pub const PERMISSIONS: &str = "/v1/cluster/permissions";
     /// Rotates a token with a grace period.
     pub const ROTATIONS: &str = "/v1/cluster/rotations";
     /// Lists or closes the sessions of all tokens.

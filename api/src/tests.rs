@@ -154,7 +154,7 @@ fn check_response(exchange: &Exchange<'_>) {
         (JSON, _, ["cluster", "snapshot"]) => unchanged::<Snapshot>(body),
         (JSON, _, ["cluster", "members" | "transfer"]) => unchanged::<Members>(body),
         (JSON, _, ["cluster", "tokens"]) if exchange.request.starts_with("GET") => unchanged::<Tokens>(body),
-        (JSON, _, ["cluster", "tokens" | "rotations"]) => unchanged::<TokenChanged>(body),
+        (JSON, _, ["cluster", "tokens" | "rotations" | "permissions"]) => unchanged::<TokenChanged>(body),
         (JSON, _, ["cluster", "join-tokens"]) => unchanged::<JoinTokens>(body),
         (JSON, _, ["cluster", "sessions"]) if exchange.request.starts_with("GET") => {
             unchanged::<SessionPage>(body)
@@ -200,6 +200,7 @@ fn check_request(exchange: &Exchange<'_>) {
         ["cluster", "deaths"] => unchanged::<DeathNotice>(body),
         ["cluster", "transfer"] => unchanged::<Transfer>(body),
         ["cluster", "tokens"] => unchanged::<TokenChange>(body),
+        ["cluster", "permissions"] => unchanged::<crate::tokens::TokenUpdate>(body),
         ["cluster", "rotations"] => unchanged::<Rotation>(body),
         ["cluster", "sessions"] => unchanged::<CloseSessions>(body),
         ["cluster", "authority"] => unchanged::<AuthorityChange>(body),

@@ -108,6 +108,35 @@ impl Rotation {
     }
 }
 
+/// The body of `POST /v1/cluster/permissions`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct TokenUpdate {
+    /// The name of the token.
+    pub name: String,
+    /// All its permissions from now on, such as `counter:hits/*=write` and `*=read`.
+    pub allow: Vec<String>,
+}
+
+impl TokenUpdate {
+    /// Gives the token `name` exactly these permissions.
+    pub fn new(name: impl Into<String>, allow: Vec<String>) -> Self {
+        Self { name: name.into(), allow }
+    }
+}
+
+/// What an update or a revocation of a token does besides. It is a part of their answers.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct TokenEffects {
+    /// The schedules that ran with the token's rights, and now pause. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stopped_schedules: Vec<String>,
+}
+
 /// The answer to `POST /v1/cluster/tokens`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]

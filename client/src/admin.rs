@@ -2,7 +2,7 @@
 
 use quorate_api::paths;
 use quorate_api::session::{CloseSessions, SessionPage, SessionsClosed};
-use quorate_api::tokens::{JoinTokens, Rotation, TokenChanged};
+use quorate_api::tokens::{JoinTokens, Rotation, TokenChanged, TokenUpdate};
 use quorate_api::whoami::Whoami;
 
 use super::request::{Repeat, Request, body};
@@ -25,6 +25,14 @@ impl Client {
     pub async fn rotate_token(&self, rotation: &Rotation) -> Result<Reply<TokenChanged>> {
         // The same secret again changes nothing.
         let request = Request::post(paths::cluster::ROTATIONS, body(rotation), Repeat::Harmless);
+        decode(self.call(&request, self.deadline()).await?, true)
+    }
+
+    /// Replaces the permissions of a token. It keeps its secret, sessions, schedules and idempotency keys. This
+    /// needs cluster version 6.
+    pub async fn update_token(&self, update: &TokenUpdate) -> Result<Reply<TokenChanged>> {
+        // The same permissions again change nothing.
+        let request = Request::post(paths::cluster::PERMISSIONS, body(update), Repeat::Harmless);
         decode(self.call(&request, self.deadline()).await?, true)
     }
 

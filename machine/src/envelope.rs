@@ -140,6 +140,19 @@ pub fn unwrapped(command: &Command) -> Cow<'_, Command> {
     Cow::Owned(Command { service, body, ..*command })
 }
 
+/// The command itself or, if it is an envelope, the commands in it.
+pub fn opened(command: &Command) -> Vec<Command> {
+    let Some(envelope) = Envelope::open(&command.service, &command.body) else {
+        return vec![command.clone()];
+    };
+    let open = |part: &Part<'_>| Command {
+        service: part.service.to_owned().into(),
+        body: command.body.slice_ref(part.body),
+        ..*command
+    };
+    envelope.parts().iter().map(open).collect()
+}
+
 /// Whether `test` accepts a command or, if that is an envelope, each command in it.
 pub fn all_parts(service: &str, body: &[u8], mut test: impl FnMut(Part<'_>) -> bool) -> bool {
     match Envelope::open(service, body) {
@@ -166,6 +179,20 @@ pub fn count_parts(command: &Command) -> usize {
 /// If the bytes are no such reply.
 pub fn replies(reply: &[u8]) -> Result<Vec<EncodedReply>, CodecError> {
     codec::decode(reply)
+}
+
+/// The tag of the extension that marks the reply to a repeated idempotency key, from cluster version 6.
+const REPLAY: u32 = 1;
+
+pub(crate) fn as_replay(reply: &[u8]) -> EncodedReply {
+    let mut marked = reply.to_vec();
+    codec::extend(&mut marked, REPLAY, &());
+    marked[..].into()
+}
+
+/// Whether the reply of an atomic batch is a copy of the first one with its idempotency key.
+pub fn is_replay(reply: &[u8]) -> bool {
+    matches!(codec::decode_extended::<Vec<&[u8]>, ()>(reply, REPLAY), Ok((_, Some(()))))
 }
 
 /// Turns the refusal of the command at `index` into that of its atomic batch. The fields of a refusal

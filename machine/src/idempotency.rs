@@ -15,8 +15,9 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::delta::{BATCH_SERVICE, Delta, DeltaResult, EncodedReply, Outcome};
-use crate::envelope::{Envelope, Part};
+use crate::envelope::{Envelope, Part, as_replay};
 use crate::meter::Usage;
+use crate::versions::VERSION_6;
 use crate::{Machine, Reader, budget, reader};
 
 pub(super) const NAMESPACE: &str = BATCH_SERVICE;
@@ -83,7 +84,8 @@ impl Machine {
         if record.commands != commands {
             return Ok(refused(Refusal::of(REUSED).with_status(422).rendered(refusal_text)));
         }
-        Ok(Some(Outcome { revision: record.revision, result: DeltaResult::Reply(record.reply) }))
+        let reply = if self.versions.cluster >= VERSION_6 { as_replay(&record.reply) } else { record.reply };
+        Ok(Some(Outcome { revision: record.revision, result: DeltaResult::Reply(reply) }))
     }
 
     /// Stores the reply of a batch under its key. Returns a refusal if the data has no room for it.
@@ -159,7 +161,7 @@ impl Reader<'_> {
 
 pub(super) fn refusal_text(key: &str) -> Option<&'static str> {
     (key == REUSED).then_some(
-        "a batch with other commands has already used this idempotency key: nothing was \
-         changed. Repeat that batch exactly, or use another key",
+        "a request with other commands has already used this idempotency key: nothing was \
+         changed. Repeat that request exactly, or use another key",
     )
 }

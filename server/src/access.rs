@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use foldhash::fast::RandomState;
-use quorate_machine::access::{CLUSTER, Level, Principal};
+use quorate_machine::access::{CLUSTER, Grant, Level, Principal};
 use quorate_machine::delta::{Author, Command, Delta};
 use quorate_machine::{Reader, Registry, Share, envelope};
 use quorate_ports::shares::Claimant;
@@ -38,6 +38,14 @@ impl User {
         match self {
             Self::Unlimited => Author::default(),
             Self::Holder { principal, checked } => Author { principal: principal.id, checked: *checked },
+        }
+    }
+
+    /// The permissions of a token.
+    pub(crate) fn grants(&self) -> Option<&[Grant]> {
+        match self {
+            Self::Unlimited => None,
+            Self::Holder { principal, .. } => Some(&principal.allow),
         }
     }
 

@@ -66,6 +66,20 @@ fn may_submit(author: Option<&Principal>, queue: &str) -> bool {
     author.is_some_and(|author| author.check(Jobs::NAME, Names::Prefix(queue), Level::Write).is_ok())
 }
 
+/// The schedules that are not paused, but whose authors may not submit their jobs after this `change`.
+pub(crate) fn stopped_by(
+    reader: &Reader<'_>,
+    change: impl Fn(&mut Principal),
+) -> Result<Vec<String>, Damage> {
+    let all = reader.view(Schedules::NAME, schedules::states)?;
+    let mut authors = authors_of(&all, reader)?;
+    authors.values_mut().for_each(change);
+    let stops = |state: &State| {
+        !state.is_paused && state.author.is_some_and(|id| !may_submit(authors.get(&id), &state.queue))
+    };
+    Ok(all.into_iter().filter(|(_, state)| stops(state)).map(|(name, _)| name).collect())
+}
+
 impl Scheduler {
     async fn run(mut self) {
         loop {
@@ -143,8 +157,11 @@ fn step(
     if state.revision < cloned_at {
         return Some(schedules::Command::Pause(Named::new(name, None)));
     }
-    let next = if state.author.is_some_and(|author| !may_submit(authors.get(&author), &state.queue)) {
+    let author = state.author.map(|id| authors.get(&id));
+    let next = if matches!(author, Some(None)) {
         Err("the access token that added it was revoked or has expired".to_owned())
+    } else if author.is_some_and(|author| !may_submit(author, &state.queue)) {
+        Err("the access token that added it may no longer write to its queue".to_owned())
     } else {
         let from = match state.next_ms {
             None => state.since_ms,

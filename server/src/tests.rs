@@ -18,6 +18,7 @@ mod redis;
 mod schedules;
 pub(crate) mod simulated;
 mod space;
+mod tokens;
 mod waits;
 
 use std::time::Duration;

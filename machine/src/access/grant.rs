@@ -30,6 +30,13 @@ impl Grant {
         Self { service: None, prefix: String::new(), level: Level::Admin }
     }
 
+    /// Whether this permission allows all that `other` does.
+    pub fn includes(&self, other: &Self) -> bool {
+        self.level >= other.level
+            && (self.service.is_none() || self.service == other.service)
+            && other.prefix.starts_with(&self.prefix)
+    }
+
     fn covers(&self, service: &str, level: Level) -> bool {
         self.level >= level && self.service.as_deref().is_none_or(|own| own == service)
     }

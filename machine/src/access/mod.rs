@@ -9,8 +9,8 @@
 //! - The state has hashes of secrets, never a secret.
 //! - The id of a principal is the revision of the command that created it. So a principal that is
 //!   created again inherits nothing from the earlier one.
-//! - The *revision of the permissions* is that of the last command that ended a token. So it
-//!   increases whenever a token stops working.
+//! - The *revision of the permissions* is that of the last command that ended or updated a token. So it
+//!   increases whenever a token may do less.
 
 mod grace;
 mod grant;
@@ -50,7 +50,7 @@ const EXPIRIES_PER_TICK: usize = 128;
 const ADMISSION_MS: Millis = 60_000;
 
 const AUTHORITY: Table<(), Authority> = Table::new("authority");
-/// The revision of the permissions: that of the last command that ended a token.
+/// The revision of the permissions: that of the last command that ended or updated a token.
 const CHANGED: Table<(), u64> = Table::new("changed");
 const TOKENS: Table<Hash, Token> = Table::new("tokens");
 const PRINCIPALS: Table<u64, Row> = principals::table();
@@ -147,6 +147,13 @@ pub enum AccessCommand {
         hash: [u8; 32],
         /// How long the old secret works, in milliseconds.
         grace_ms: Millis,
+    },
+    /// Replaces the permissions of a token. Its principal and its secrets stay. Needs cluster version 6.
+    UpdateToken {
+        /// The name of its principal.
+        name: String,
+        /// What its holder may do from now on.
+        allow: Vec<Grant>,
     },
 }
 
@@ -249,12 +256,13 @@ struct Counts {
 impl AccessCommand {
     /// The kind of the act and what it concerns, for people who read the log and the audit.
     fn describe(&self) -> (&str, String) {
+        let with_grants = |name: &str, allow: &[Grant]| {
+            allow.iter().fold(name.to_owned(), |text, grant| format!("{text} {grant}"))
+        };
         match self {
             Self::SetAuthority(_) => ("set_authority", String::new()),
-            Self::CreateToken { name, allow, .. } => {
-                let allow = allow.iter().map(|grant| format!(" {grant}"));
-                ("create_token", format!("{name}{}", allow.collect::<String>()))
-            }
+            Self::CreateToken { name, allow, .. } => ("create_token", with_grants(name, allow)),
+            Self::UpdateToken { name, allow } => ("update_token", with_grants(name, allow)),
             Self::RotateToken { name, .. } => ("rotate_token", name.clone()),
             Self::RotateWithGrace { name, grace_ms, .. } => {
                 ("rotate_token", format!("{name} (grace {grace_ms} ms)"))
@@ -268,10 +276,11 @@ impl AccessCommand {
         }
     }
 
-    /// The name of the token whose secret the command ends, at once or after a grace period.
+    /// The name of the token whose secret or permissions the command may end, at once or after a grace period.
     pub fn ended_token(&self) -> Option<&str> {
         match self {
             Self::RevokeToken { name }
+            | Self::UpdateToken { name, .. }
             | Self::RotateToken { name, .. }
             | Self::RotateWithGrace { name, .. } => Some(name),
             _ => None,
@@ -329,6 +338,7 @@ pub(super) fn apply(
         }
         AccessCommand::RotateToken { name, hash } => rotate(tables, &name, hash, 0, at)?,
         AccessCommand::RotateWithGrace { name, hash, grace_ms } => rotate(tables, &name, hash, grace_ms, at)?,
+        AccessCommand::UpdateToken { name, allow } => update(tables, &name, allow, at)?,
         AccessCommand::RevokeToken { name } => {
             let (id, row) = find(tables, &name)?;
             check_other_admin(tables, id, &row)?;
@@ -382,24 +392,14 @@ pub(super) fn apply(
 }
 
 fn create(tables: &mut Tables<'_>, row: Row, revision: u64) -> Result<bool, Refusal> {
-    let bad = |text: String| Err(Refusal::new("bad_token", text).with_status(400));
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.' | '@');
     if !(1..=MAX_NAME_BYTES).contains(&row.name.len()) || !row.name.chars().all(plain) {
-        return bad(format!(
+        return Err(bad_token(format!(
             "{:?} is not a valid name: use 1 to {MAX_NAME_BYTES} letters, digits, '-', '_', '.' and '@'",
             row.name
-        ));
+        )));
     }
-    let named = row
-        .allow
-        .iter()
-        .all(|grant| grant.prefix.len() <= MAX_PREFIX_BYTES && !grant.prefix.contains(char::is_control));
-    if !(1..=MAX_GRANTS).contains(&row.allow.len()) || !named {
-        return bad(format!(
-            "a token has 1 to {MAX_GRANTS} permissions, for names of up to {MAX_PREFIX_BYTES} bytes without \
-             control characters"
-        ));
-    }
+    check_grants(&row.allow)?;
     if let Some(id) = tables.get(&NAMES, &row.name) {
         // The reply to an earlier attempt may have been lost.
         let same = |old: Row| old.hash == row.hash && old.allow == row.allow;
@@ -414,6 +414,38 @@ fn create(tables: &mut Tables<'_>, row: Row, revision: u64) -> Result<bool, Refu
     add(tables, Hash(row.hash), &Token::Caller(revision), row.expires)?;
     tables.put(&NAMES, &row.name, &revision);
     tables.put(&PRINCIPALS, &revision, &row);
+    Ok(true)
+}
+
+fn bad_token(text: String) -> Refusal {
+    Refusal::new("bad_token", text).with_status(400)
+}
+
+fn check_grants(allow: &[Grant]) -> Result<(), Refusal> {
+    let is_valid =
+        |grant: &Grant| grant.prefix.len() <= MAX_PREFIX_BYTES && !grant.prefix.contains(char::is_control);
+    if (1..=MAX_GRANTS).contains(&allow.len()) && allow.iter().all(is_valid) {
+        return Ok(());
+    }
+    Err(bad_token(format!(
+        "a token has 1 to {MAX_GRANTS} permissions, for names of up to {MAX_PREFIX_BYTES} bytes without \
+         control characters"
+    )))
+}
+
+fn update(tables: &mut Tables<'_>, name: &String, allow: Vec<Grant>, at: &At) -> Result<bool, Refusal> {
+    let (id, old) = find(tables, name)?;
+    check_grants(&allow)?;
+    let new = Row { allow, ..old.clone() };
+    if new == old {
+        return Ok(false);
+    }
+    if old.is_admin() && !new.is_admin() {
+        check_other_admin(tables, id, &old)?;
+        join_tokens::end_of(tables, Some(id), at);
+    }
+    tables.put(&PRINCIPALS, &id, &new);
+    tables.put(&CHANGED, &(), &at.revision);
     Ok(true)
 }
 
@@ -747,13 +779,18 @@ mod tests {
     #[test]
     fn the_encoding_of_commands_is_pinned() {
         let (name, hash) = ("ada".to_owned(), [7; 32]);
-        let allow = vec!["counter:a*=write".parse().unwrap()];
+        let allow: Vec<Grant> = vec!["counter:a*=write".parse().unwrap()];
         let authority = Authority { certificates: vec![vec![1, 2]], sealed_key: vec![3] };
         let note = AccessCommand::Note { act: "x".to_owned(), subject: "y".to_owned() };
-        let commands: [(AccessCommand, &[&[u8]]); 11] = [
+        let commands: [(AccessCommand, &[&[u8]]); 12] = [
             (AccessCommand::SetAuthority(authority), &[b"\x00\x01\x02\x01\x02\x01\x03"]),
             (
-                AccessCommand::CreateToken { name: name.clone(), hash, allow, ttl_ms: Some(5) },
+                AccessCommand::CreateToken {
+                    name: name.clone(),
+                    hash,
+                    allow: allow.clone(),
+                    ttl_ms: Some(5),
+                },
                 &[b"\x01\x03ada", &hash, b"\x01\x01\x07counter\x01a\x01\x01\x05"],
             ),
             (AccessCommand::RotateToken { name: name.clone(), hash }, &[b"\x02\x03ada", &hash]),
@@ -770,6 +807,10 @@ mod tests {
             (
                 AccessCommand::RotateWithGrace { name: "ada".to_owned(), hash, grace_ms: 5 },
                 &[b"\x0a\x03ada", &hash, b"\x05"],
+            ),
+            (
+                AccessCommand::UpdateToken { name: "ada".to_owned(), allow },
+                &[b"\x0b\x03ada\x01\x01\x07counter\x01a\x01"],
             ),
         ];
         for (command, bytes) in commands {

@@ -118,10 +118,11 @@ pub fn check_no_fence(method: &Method, headers: &HeaderMap) -> Result<(), ErrorR
     if headers.contains_key(headers::FENCE) {
         return Err(only_for_commands("Quorate-Fence"));
     }
-    check_not_atomic(headers)
+    check_not_atomic(headers)?;
+    check_no_idempotency_key(headers)
 }
 
-/// Refuses the headers of atomic batches, for requests other than batches.
+/// Refuses `Quorate-Atomic`, for requests other than batches.
 pub fn check_not_atomic(headers: &HeaderMap) -> Result<(), ErrorResponse> {
     // A request has few headers, so a search is cheaper than a hash of the name.
     if headers.keys().any(|name| name.as_str() == headers::ATOMIC) {
@@ -129,10 +130,10 @@ pub fn check_not_atomic(headers: &HeaderMap) -> Result<(), ErrorResponse> {
                     /v1/batch) use it";
         return Err(ErrorResponse::bad_request(text));
     }
-    check_no_idempotency_key(headers)
+    Ok(())
 }
 
-/// Refuses an idempotency key, for requests other than atomic batches. Their callers would rely on it.
+/// Refuses an idempotency key, for requests to which it cannot apply. Their callers would rely on it.
 pub fn check_no_idempotency_key(headers: &HeaderMap) -> Result<(), ErrorResponse> {
     if headers.keys().any(|name| name.as_str() == headers::IDEMPOTENCY_KEY) {
         let text = "the header Quorate-Idempotency-Key needs an atomic batch: nothing was done. Send the commands \

@@ -36,8 +36,9 @@ const METHODS: HeaderValue = HeaderValue::from_static("GET, POST, DELETE");
 /// The request headers that a page may send if its preflight lists none.
 const DEFAULT_HEADERS: HeaderValue = HeaderValue::from_static("content-type");
 /// The response headers that a page may read.
-const EXPOSED: HeaderValue =
-    HeaderValue::from_static("quorate-cluster, quorate-copies, retry-after, preference-applied");
+const EXPOSED: HeaderValue = HeaderValue::from_static(
+    "quorate-cluster, quorate-copies, retry-after, preference-applied, idempotent-replayed",
+);
 /// For how many seconds a browser may cache the answer to a preflight.
 const MAX_AGE: HeaderValue = HeaderValue::from_static("600");
 /// The longest name in the DNS.

@@ -21,8 +21,8 @@ use quorate_ports::{Caller, ErrorResponse, input};
 use super::body::Bodies;
 use super::copies::{self, Awaited};
 use super::fences::Fences;
-use super::{Answer, App, Shared, json_for, release_head};
-use crate::pipeline::{MAX_SEQUENCE, Rejects, RequestError, find_service, only, push_reply};
+use super::{Answer, App, Shared, idempotency, json_for, release_head};
+use crate::pipeline::{MAX_SEQUENCE, Rejects, Replies, RequestError, find_service, only, push_reply};
 
 /// [`FENCED_QUERY`] as OpenAPI clients send it, which know no parameters without a value.
 const FENCED_FLAG: &str = "fenced=true";
@@ -130,6 +130,10 @@ async fn execute(
     let (session, fences) = CommandHeaders::read(request.headers())?;
     let copies = copies::read(request.headers())?;
     check_url(service, name, request.uri(), &fences)?;
+    let key = match idempotency::is_present(request.headers()) {
+        true => Box::pin(idempotency::of_command(app, request.headers())).await?,
+        false => None,
+    };
     release_head(request);
     let encoded = service.command_from_json(name, &app.bodies.read(take(request.body_mut())).await?);
     let encoded = encoded.map_err(|e| match e {
@@ -137,8 +141,18 @@ async fn execute(
         BadRequest::Fields(_) => bad(service.name(), e),
     })?;
     let mut awaited = Awaited::begin(app, copies).await?;
-    let commands = vec![command_of(session, &fences, service.name(), encoded.into())];
-    let outcome = only(app.pipeline.run(caller, &user, commands, Rejects::Command).await?)?;
+    let Replies { results, is_replay } = if let Some(key) = &key {
+        let commands = vec![command_of(session, &[], service.name(), encoded.into())];
+        let batch = app.pipeline.run_atomic(caller, &user, commands, &fences, Some(key));
+        Box::pin(batch).await.map_err(RequestError::without_item)?
+    } else {
+        let commands = vec![command_of(session, &fences, service.name(), encoded.into())];
+        Replies {
+            results: app.pipeline.run(caller, &user, commands, Rejects::Command).await?,
+            is_replay: false,
+        }
+    };
+    let outcome = only(results)?;
     if let Some(error) = RequestError::of_result(&outcome.result) {
         return Err(error.into());
     }
@@ -149,7 +163,7 @@ async fn execute(
     }
     let reply = app.responses.admit(reply).map_err(ErrorResponse::unknown)?;
     awaited.note([&outcome]);
-    awaited.respond(|| json_for(request, reply)).await
+    awaited.respond(|| idempotency::mark(json_for(request, reply), is_replay)).await
 }
 
 /// Checks the parameters in the URL of the command `name`.

@@ -15,6 +15,7 @@ mod errors;
 mod events;
 mod fences;
 mod gateway;
+mod idempotency;
 mod items;
 mod local;
 mod metrics;

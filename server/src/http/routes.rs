@@ -25,7 +25,7 @@ use quorate_api::paths;
 use quorate_api::session::{CloseSessions, Open, Session, SessionPage, SessionQuery, SessionsClosed};
 use quorate_api::settings::{Settings, SettingsChange};
 use quorate_api::status::OwnStatus;
-use quorate_api::tokens::{Audit, JoinTokens, Rotation, TokenChange, TokenChanged, Tokens};
+use quorate_api::tokens::{Audit, JoinTokens, Rotation, TokenChange, TokenChanged, TokenUpdate, Tokens};
 use quorate_api::version::{ClusterVersion, Finalize};
 use quorate_api::whoami::Whoami;
 use quorate_machine::access::Level;
@@ -318,7 +318,12 @@ fn security_routes() -> Vec<Route> {
                  `hash` is the SHA-256 hash of the secret, which has 32 bytes.",
             )
             .body::<TokenChange>()
-            .returns::<TokenChanged>(),
+            .returns::<tokens::TokenChangedWithEffects>(),
+        route(POST, paths::cluster::PERMISSIONS, ADMIN, Refuses::Both, tokens::update)
+            .about("updateToken", "Replaces the permissions of a token (version 6).")
+            .guide("operations/tokens.md#change-the-permissions")
+            .body::<TokenUpdate>()
+            .returns::<tokens::TokenChangedWithEffects>(),
         route(POST, paths::cluster::ROTATIONS, ADMIN, Refuses::Both, tokens::rotate)
             .about("rotateToken", "Rotates a token, and lets the old secret work for up to 90 days (version 4).")
             .guide("operations/tokens.md#replace-or-revoke-a-token")

@@ -6,12 +6,13 @@ use quorate_api::authority::{AuthorityChange, AuthorityChanged, Step};
 use quorate_api::local;
 use quorate_api::problem::code;
 use quorate_api::tokens::{
-    Act, Audit, Hash, JoinToken, JoinTokens, Rotation, Token, TokenChange, TokenChanged, Tokens,
+    Act, Audit, Hash, JoinToken, JoinTokens, Rotation, Token, TokenChange, TokenChanged, TokenEffects,
+    TokenUpdate, Tokens,
 };
 use quorate_cluster::node::ReadLevel;
-use quorate_machine::access::{AccessCommand, CLUSTER, Grant, join_token_name, unknown_token};
+use quorate_machine::access::{AccessCommand, CLUSTER, Grant, Principal, join_token_name, unknown_token};
 use quorate_machine::secrets;
-use quorate_machine::versions::{VERSION_3, VERSION_4};
+use quorate_machine::versions::{VERSION_3, VERSION_4, VERSION_6};
 use quorate_ports::{Caller, ErrorResponse};
 use quorate_service::Service as _;
 use quorate_services::keys::Keys;
@@ -19,15 +20,27 @@ use quorate_services::keyspace::Store;
 use quorate_services::queues::Queues;
 use quorate_services::schedules::Schedules;
 use quorate_tls::{Keyring, Secret, fingerprint};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use super::cluster::parse;
 use super::{Answer, App, Shared, to_json};
 use crate::pipeline::lookups::catch_up;
 use crate::pipeline::service_names;
+use crate::schedules;
 
 /// From this length on, an unknown name may be a secret that lacks its prefix, or a part of one.
 const LONG_NAME: usize = 20;
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
+
+/// The answer to a change of a token.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct TokenChangedWithEffects {
+    #[serde(flatten)]
+    changed: TokenChanged,
+    #[serde(flatten)]
+    effects: TokenEffects,
+}
 
 /// `GET /v1/cluster/tokens`
 pub(super) async fn list(State(app): Shared, Extension(caller): Extension<Caller>) -> Answer {
@@ -79,6 +92,7 @@ pub(super) async fn change(State(app): Shared, Extension(caller): Extension<Call
             AccessCommand::CreateServerToken { hash: hash.0, uses, ttl_ms }
         }
     };
+    let effects = effects_of(&app, &command).await?;
     let revision = app.pipeline.run_access(&caller, &command).await?;
     let authority = match command {
         AccessCommand::CreateServerToken { .. } => app.pipeline.look(|reader| reader.authority())?,
@@ -86,7 +100,42 @@ pub(super) async fn change(State(app): Shared, Extension(caller): Extension<Call
     };
     let certificate = authority.and_then(|authority| authority.certificates.into_iter().next());
     let authority = certificate.and_then(|certificate| fingerprint(&certificate.into()));
-    to_json(&TokenChanged { revision, authority: authority.map(Hash) })
+    to_json(&TokenChangedWithEffects {
+        changed: TokenChanged { revision, authority: authority.map(Hash) },
+        effects,
+    })
+}
+
+/// `POST /v1/cluster/permissions`
+pub(super) async fn update(State(app): Shared, Extension(caller): Extension<Caller>, body: Body) -> Answer {
+    let TokenUpdate { name, allow, .. } = parse(&app, body).await?;
+    let allow = allow.iter().map(|text| grant(&app, text)).collect::<Result<_, _>>()?;
+    check_version(&app, "updating a token", VERSION_6).await?;
+    let Found::Caller(name) = find(&app, name).await? else {
+        return Err(ErrorResponse::bad_request("a join token has no permissions that could change"));
+    };
+    let command = AccessCommand::UpdateToken { name, allow };
+    let effects = effects_of(&app, &command).await?;
+    let revision = app.pipeline.run_access(&caller, &command).await?;
+    to_json(&TokenChangedWithEffects { changed: TokenChanged { revision, authority: None }, effects })
+}
+
+/// Looks before the command runs, because the primary pauses the schedules right after it.
+async fn effects_of(app: &App, command: &AccessCommand) -> Result<TokenEffects, ErrorResponse> {
+    let mut effects = TokenEffects::default();
+    let (name, allow) = match command {
+        AccessCommand::RevokeToken { name } => (name, &[][..]),
+        AccessCommand::UpdateToken { name, allow } => (name, &allow[..]),
+        _ => return Ok(effects),
+    };
+    catch_up(&app.pipeline).await?;
+    let change = |author: &mut Principal| {
+        if author.name == *name {
+            author.allow = allow.to_vec();
+        }
+    };
+    effects.stopped_schedules = app.pipeline.look(|reader| schedules::stopped_by(reader, change))?;
+    Ok(effects)
 }
 
 /// `POST /v1/cluster/rotations`

@@ -11,6 +11,14 @@ use super::commands::{Rejects, Results, no_outcome, not_finalized};
 use super::{Pipeline, RequestError};
 use crate::access::User;
 
+/// What an atomic batch has returned.
+#[derive(Default)]
+pub(crate) struct Replies {
+    pub(crate) results: Results,
+    /// Whether they are those of an earlier request with the same idempotency key.
+    pub(crate) is_replay: bool,
+}
+
 impl Pipeline {
     /// Like [`Self::run`], but applies all commands or none, under the sequence of the first one.
     /// Returns a reply for each command. With an idempotency `key`, a repeat gets the first replies.
@@ -24,7 +32,7 @@ impl Pipeline {
         mut commands: Vec<Command>,
         fences: &[u64],
         key: Option<&str>,
-    ) -> Result<Results, RequestError> {
+    ) -> Result<Replies, RequestError> {
         let count = commands.len();
         let note = |error: &RequestError| self.refusals.note(error, count);
         self.admit().await.inspect_err(note)?;
@@ -34,7 +42,7 @@ impl Pipeline {
             return Err(error);
         }
         if commands.is_empty() {
-            return Ok(Vec::new());
+            return Ok(Replies::default());
         }
         let screening = self.screen(caller, user, &mut commands, Rejects::Batch).await.inspect_err(note)?;
         let batch = match key {
@@ -43,10 +51,12 @@ impl Pipeline {
         };
         drop(commands);
         let Outcome { revision, result } = self.propose_one(caller, user, batch).await.inspect_err(note)?;
+        let is_replay =
+            key.is_some() && matches!(&result, DeltaResult::Reply(reply) if envelope::is_replay(reply));
         let (results, error) = split(result, count).inspect_err(note)?;
         let results = results.into_iter().map(|result| Ok(Outcome { revision, result }));
         let results = self.merge(screening, results.collect());
-        error.map_or(Ok(results), Err)
+        error.map_or(Ok(Replies { results, is_replay }), Err)
     }
 }
 

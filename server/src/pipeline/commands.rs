@@ -6,11 +6,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use quorate_api::service::{FENCED, NOT_FINALIZED};
 use quorate_cluster::stages::{self, Stage};
-use quorate_machine::delta::{BATCH_SERVICE, Command, DeltaResult, Outcome};
+use quorate_machine::access::{CLUSTER, Level};
+use quorate_machine::delta::{
+    ACCESS_SERVICE, BATCH_SERVICE, Command, DeltaResult, Outcome, SESSION_SERVICE, SYSTEM_SERVICE,
+};
 use quorate_machine::versions::{VERSION_3, VERSION_4};
 use quorate_machine::{ErasedService, envelope, passes_low_disk};
 use quorate_ports::Caller;
-use quorate_service::{Refusal, Service as _, View};
+use quorate_service::{Names, Refusal, Service as _, View};
 use quorate_services::schedules::Schedules;
 use tokio::time::Instant;
 
@@ -20,7 +23,7 @@ use crate::access::User;
 use crate::hooks::Call;
 use crate::slots;
 
-/// How many times a command is proposed, if tokens are revoked while it waits.
+/// How many times a command is proposed, if tokens change while it waits.
 const MAX_PROPOSALS: usize = 8;
 
 /// What became of each command of a request. A refusal by the service or the session is not an error
@@ -316,8 +319,26 @@ impl Pipeline {
             let Some(revision) = stale.map(|outcome| outcome.revision).filter(|_| left > 0) else {
                 return Ok(outcomes);
             };
-            user = self.identify_again(caller, &user, revision, deadline).await?;
+            let now = self.identify_again(caller, &user, revision, deadline).await?;
+            if now.grants() != user.grants() {
+                self.check_again(&now, &commands).await?;
+            }
+            user = now;
         }
+    }
+
+    /// Checks commands whose sender's token was updated while they waited.
+    async fn check_again(&self, user: &User, commands: &[Command]) -> Result<(), RequestError> {
+        let mut permissions = PermissionCheck::new(self, user);
+        let opened = Vec::from_iter(commands.iter().flat_map(envelope::opened));
+        for command in opened {
+            match &*command.service {
+                SESSION_SERVICE => {}
+                ACCESS_SERVICE | SYSTEM_SERVICE => user.check(CLUSTER, Names::All, Level::Admin)?,
+                _ => permissions.check(&command).await?,
+            }
+        }
+        Ok(())
     }
 
     /// Checks that `caller` is still `user` at `revision`, where the permissions had changed.
@@ -333,7 +354,6 @@ impl Pipeline {
         // If this server does not get there in time, the next proposal is refused as well.
         let _ = tokio::time::timeout_at(deadline, reached).await;
         let now = self.identify(caller).await?;
-        // The permissions of a principal never change, so they need no other check.
         if now.author().principal != user.author().principal {
             return Err(RequestError::unauthenticated());
         }

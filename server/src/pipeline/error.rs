@@ -116,7 +116,7 @@ impl RequestError {
             }
             DeltaResult::Unsupported(detail) => Some(Self::new(ErrorKind::UnknownService, detail)),
             DeltaResult::PermissionsChanged => {
-                let text = "tokens were revoked while the command was waiting, again and again: nothing was \
+                let text = "tokens were changed while the command was waiting, again and again: nothing was \
                             done. Retry later";
                 Some(Self::new(ErrorKind::Node(Code::NotReady), text).retry_after(50))
             }
@@ -164,6 +164,14 @@ impl RequestError {
     pub(crate) fn in_item(mut self, n: usize) -> Self {
         self.0.detail = format!("item {n}: {}", self.0.detail);
         self.0.item = Some(n);
+        self
+    }
+
+    /// Undoes [`Self::in_item`], for a command that only the server has put into a batch.
+    pub(crate) fn without_item(mut self) -> Self {
+        if let Some(n) = self.0.item.take() {
+            self.0.detail = self.0.detail.replacen(&format!("item {n}: "), "", 1);
+        }
         self
     }
 

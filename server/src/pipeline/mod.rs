@@ -46,6 +46,7 @@ use quorate_machine::{ErasedService, Reader, Registry};
 use quorate_service::tables::Damage;
 use tokio::time::Instant;
 
+pub(crate) use self::atomic::Replies;
 pub(crate) use self::auth_failures::Afterwards;
 use self::auth_failures::AuthFailures;
 pub(crate) use self::commands::{Activation, Rejects, Results, no_outcome, only, push_reply};

@@ -7,14 +7,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_api::backup::Manifest;
 use quorate_backup::{Line, Position, short_id};
-use quorate_machine::Registry;
-use quorate_machine::access::AccessCommand;
+use quorate_machine::access::{AccessCommand, Grant};
 use quorate_machine::delta::ACCESS_SERVICE;
+use quorate_machine::{Reader, Registry};
+use quorate_service::tables::Damage;
 
 use super::catalog::Catalog;
 use super::error::RestoreError;
 use super::history::History;
 use super::source::Source;
+use crate::schedules;
 
 /// What becomes of the tokens that a successor lacks only because a person has restored it without them.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -22,6 +24,45 @@ pub(super) enum Discarded {
     /// A person asks for them, perhaps to correct that restore.
     Return,
     StayRevoked,
+}
+
+/// The hash of the secret, and the permissions of each token, by its name.
+struct Tokens(BTreeMap<String, ([u8; 32], Vec<Grant>)>);
+
+impl Tokens {
+    fn of(reader: &Reader<'_>) -> Result<Self, Damage> {
+        let hashes = reader.token_hashes()?;
+        let principals = reader.principals()?.into_iter();
+        Ok(Self(
+            principals.filter_map(|it| Some((it.name.clone(), (*hashes.get(&it.name)?, it.allow)))).collect(),
+        ))
+    }
+
+    fn hash(&self, name: &str) -> Option<[u8; 32]> {
+        self.0.get(name).map(|(hash, _)| *hash)
+    }
+
+    /// Whether the token still has its secret and all its permissions in a `later` state.
+    fn lasts(&self, name: &str, later: &Self) -> bool {
+        self.0.get(name).zip(later.0.get(name)).is_some_and(|((hash, allow), (later_hash, later_allow))| {
+            hash == later_hash && allow.iter().all(|grant| later_allow.iter().any(|it| it.includes(grant)))
+        })
+    }
+}
+
+impl Source {
+    /// The schedules that pause after a restore, because their authors' tokens are missing. `None` if the cluster
+    /// is not secured.
+    pub fn stopping_schedules(
+        &self,
+        registry: &Registry,
+        keeps_tokens: bool,
+    ) -> Result<Option<Vec<String>>, RestoreError> {
+        self.look(registry, |reader| {
+            let stopping = schedules::stopped_by(reader, |author| author.allow.retain(|_| keeps_tokens))?;
+            Ok((reader.permissions() != 0).then_some(stopping))
+        })
+    }
 }
 
 impl Catalog {
@@ -38,9 +79,9 @@ impl Catalog {
         let mut replay = state.load(registry)?;
         for name in ended {
             replay.end_token(&name).map_err(RestoreError::Replay)?;
-            state
-                .notes
-                .push(format!("the token {name} is left out, because it was revoked or rotated later"));
+            state.notes.push(format!(
+                "the token {name} is left out, because it was revoked, rotated or restricted later"
+            ));
         }
         state.replaced_by(replay)
     }
@@ -52,7 +93,7 @@ impl Catalog {
         registry: &Registry,
     ) -> Result<BTreeSet<String>, RestoreError> {
         let manifest = &state.backup.manifest;
-        let tokens = state.look(registry, |reader| reader.token_hashes())?;
+        let tokens = state.look(registry, Tokens::of)?;
         let mut ended = BTreeSet::new();
         for line in self.listing.descendants(&manifest.cluster_id) {
             line.check_end_known().map_err(|cause| self.location.explain(cause))?;
@@ -62,18 +103,18 @@ impl Catalog {
             let mut has_these_tokens = is_own || discarded == Discarded::StayRevoked || keeps_tokens(line);
             // A line that went back further never had the tokens that were created or rotated in between.
             // Without the state at that fork, it may have had, and revoked, any of them.
-            let mut shared = tokens.clone();
+            let mut shared = Vec::from_iter(tokens.0.keys());
             if let Some(fork) = self.fork_before(line, manifest)
                 && let Some(inherited) = self.tokens_at(fork, registry).await
             {
-                shared.retain(|name, hash| inherited.get(name) == Some(&*hash));
+                shared.retain(|name| inherited.hash(name) == tokens.hash(name));
             }
             if (is_own || !shared.is_empty())
                 && let Some(later) = newest_intact(line, start).await?
             {
                 let (valid, provenance) =
-                    later.look(registry, |reader| Ok((reader.token_hashes()?, reader.provenance()?)))?;
-                let gone = Vec::from_iter(shared.keys().filter(|name| valid.get(*name) != tokens.get(*name)));
+                    later.look(registry, |reader| Ok((Tokens::of(reader)?, reader.provenance()?)))?;
+                let gone = Vec::from_iter(shared.iter().copied().filter(|name| !tokens.lasts(name, &valid)));
                 // A successor that a person has restored may have begun without any tokens.
                 has_these_tokens |= provenance.keeps_tokens || gone.len() < shared.len();
                 if has_these_tokens {
@@ -84,22 +125,22 @@ impl Catalog {
             let commands: Vec<AccessCommand> =
                 history.commands_after(start, ACCESS_SERVICE, usize::MAX).await?;
             let mut named = Vec::from_iter(commands.iter().filter_map(AccessCommand::ended_token));
-            named.retain(|name| tokens.contains_key(*name) && !ended.contains(*name));
+            named.retain(|name| tokens.0.contains_key(*name) && !ended.contains(*name));
             // The archive also has refused commands. Each one counts, unless a replay proves that its token is valid.
             if !named.is_empty()
                 && let Some(valid) = last_tokens(&history, registry).await
             {
-                named.retain(|name| valid.get(*name) != tokens.get(*name));
+                named.retain(|name| !tokens.lasts(name, &valid));
             }
             ended.extend(named.into_iter().map(str::to_owned));
         }
         Ok(ended)
     }
 
-    /// The hashes of the tokens at a position; `None` if that can no longer be restored.
-    async fn tokens_at(&self, at: &Position, registry: &Registry) -> Option<BTreeMap<String, [u8; 32]>> {
+    /// The tokens at a position; `None` if that can no longer be restored.
+    async fn tokens_at(&self, at: &Position, registry: &Registry) -> Option<Tokens> {
         let state = self.history(&at.cluster_id).ok()?.state(at.revision, registry).await.ok()?;
-        state.look(registry, |reader| reader.token_hashes()).ok()
+        state.look(registry, Tokens::of).ok()
     }
 
     /// The earliest position to which the line or an ancestor went back, if that is before `state`.
@@ -116,14 +157,14 @@ impl Catalog {
     }
 }
 
-/// The hashes of the tokens at the end of a history; `None` if no replay gets there.
-async fn last_tokens(history: &History<'_>, registry: &Registry) -> Option<BTreeMap<String, [u8; 32]>> {
+/// The tokens at the end of a history; `None` if no replay gets there.
+async fn last_tokens(history: &History<'_>, registry: &Registry) -> Option<Tokens> {
     let end = history.line.newest().ok()?.revision;
     let base = history.base(end).await.ok()?;
     let mut replay = base.load(registry).ok()?;
     history.apply(&mut replay, end).await.ok()?;
     let reader = replay.reader();
-    reader.token_hashes().ok().filter(|_| reader.revision() == end)
+    Tokens::of(&reader).ok().filter(|_| reader.revision() == end)
 }
 
 fn keeps_tokens(line: &Line) -> bool {

@@ -9,7 +9,7 @@ use quorate_cluster::clock::{Clock as _, SystemClock};
 use quorate_machine::access::AccessCommand;
 use quorate_machine::delta::{ACCESS_SERVICE, Command};
 use quorate_machine::{Registry, Settings, Succession};
-use quorate_server::restore::{Moment, moment};
+use quorate_server::restore::{Moment, Source, moment};
 use quorate_service::codec;
 use quorate_storage::fence::{ADMIN_TOKEN, AUTHORITY};
 use quorate_storage::node_disk;
@@ -22,7 +22,7 @@ use super::handover::write_for_owner;
 use super::identity::IdentityFlags;
 use super::output::{CliError, Output};
 use super::source::{state_at, without_ended_tokens};
-use super::token::SERVER_TTL;
+use super::token::{SERVER_TTL, stopped_schedules};
 use crate::config::{Config, ConfigError};
 use crate::server::ServerError;
 use crate::server::args::{InitArgs, is_secured};
@@ -126,8 +126,28 @@ pub(super) fn restore(flags: RestoreFlags, config: &Config, registry: &Registry)
             "only root can open the files. For a server of another user: `chown -R USER: {dir}`"
         ));
     }
+    note_lost_rights(&source, registry, flags.keep_security);
     Output::note("the new cluster writes no backups until you run `quorate backup schedule`");
     Ok(())
+}
+
+/// Says what has ended with the tokens. The restore is complete, so an error is only a note.
+fn note_lost_rights(source: &Source, registry: &Registry, keeps_tokens: bool) {
+    match source.stopping_schedules(registry, keeps_tokens) {
+        Ok(Some(names)) => {
+            stopped_schedules(&names).inspect(|note| Output::note(note));
+            if !keeps_tokens {
+                Output::note(
+                    "the old access tokens no longer work, and their idempotency keys are forgotten. \
+                     `--keep-security` keeps both",
+                );
+            }
+        }
+        Ok(None) => {}
+        Err(error) => {
+            Output::note(&format!("cannot check the schedules, see `quorate jobs schedule list`: {error}"))
+        }
+    }
 }
 
 fn is_only_for_root(dir: Metadata) -> bool {

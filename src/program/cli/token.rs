@@ -1,4 +1,4 @@
-//! `quorate token`: creates, lists, rotates and revokes tokens.
+//! `quorate token`: creates, lists, updates, rotates and revokes tokens.
 //!
 //! This process makes the secrets, and sends only their hashes. So a secret is known to nobody but
 //! the reader of stdout.
@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use quorate_api::problem::code;
-use quorate_api::tokens::{Hash, JoinToken as Listed, Rotation, TokenChange, Tokens};
+use quorate_api::tokens::{
+    Hash, JoinToken as Listed, Rotation, TokenChange, TokenEffects, TokenUpdate, Tokens,
+};
 use quorate_client::Client;
 use quorate_machine::access::{Grant, join_token_name};
 use quorate_tls::{JoinToken, Secret};
@@ -15,7 +17,7 @@ use serde_json::{Value, json};
 
 use super::admin::{self, AdminFlags};
 use super::connect::runtime;
-use super::output::{CliError, Exit, Printed};
+use super::output::{CliError, Exit, Output, Printed};
 use super::status::{table, trimmed, utc};
 use super::terminal::cell;
 use crate::config::{self, Config};
@@ -36,6 +38,12 @@ PERMISSION: SERVICE=LEVEL, or SERVICE:PREFIX*=LEVEL for names that begin with PR
 LEVEL: read, write (includes read) or admin (includes both).
 The service `cluster` stands for the cluster itself: its metrics and its whole log (read), and its
 members, settings and tokens (admin). The service * stands for everything.";
+const UPDATE_EXAMPLE: &str = "\
+Example:
+  quorate token update ada --allow 'counter:hits/*=write' --allow 'jobs:mails*=write'
+
+List all permissions that the token should have: they replace the old ones at once. The token keeps
+its secret, sessions, schedules and idempotency keys.";
 const ROTATE_EXAMPLE: &str = "\
 Examples:
   quorate token rotate ada > ada.token
@@ -63,6 +71,15 @@ enum Action {
     /// List the access tokens and join tokens
     #[command(after_help = "Example:\n  quorate token list")]
     List,
+    /// Replace the permissions of a token
+    #[command(after_help = UPDATE_EXAMPLE)]
+    Update {
+        /// Name of the token
+        name: String,
+        /// Permission to grant, such as 'counter=write'. The flag can be repeated
+        #[arg(long, value_name = "PERMISSION", required = true)]
+        allow: Vec<Grant>,
+    },
     /// Replace a token with a new one with the same name and permissions, and print it
     #[command(after_help = ROTATE_EXAMPLE)]
     Rotate {
@@ -171,13 +188,29 @@ async fn perform(client: &Client, action: Action) -> Result<Printed, Failure> {
             let reply = client.change_token(&TokenChange::Rotate { name, hash }).await?;
             Ok(with_token(&secret.to_token(), &reply.body))
         }
+        Action::Update { name, allow } => {
+            let done = format!("{} is updated", shown(&name));
+            let update = TokenUpdate::new(name, allow.iter().map(ToString::to_string).collect());
+            match client.update_token(&update).await {
+                Err(error) if error.code() == Some(code::UNKNOWN_SERVICE) => {
+                    let text =
+                        "this server is too old to update a token: nothing was done. Upgrade the cluster";
+                    Err(Failure::Other(CliError::failed(text)))
+                }
+                reply => Ok(with_effects(done, reply?.body)),
+            }
+        }
         Action::Revoke { name } => {
-            // The last part of a token is its secret, even without the prefix.
-            let last = name.trim().rsplit('.').next().unwrap_or_default();
-            let is_secret = format!("q1.{last}").parse::<Secret>().is_ok();
-            let done = format!("{} is revoked", cell(if is_secret { "the token" } else { &name }));
-            let reply = client.change_token(&TokenChange::Revoke { name }).await?;
-            Ok(Printed::new(done, reply.body))
+            let done = format!("{} is revoked", shown(&name));
+            let is_join_token = name.starts_with("join:") || name.trim().parse::<JoinToken>().is_ok();
+            let printed = with_effects(done, client.change_token(&TokenChange::Revoke { name }).await?.body);
+            if !is_join_token {
+                Output::note(
+                    "its idempotency keys are forgotten, so a new token can apply a repeat again. `quorate token \
+                     rotate` and `update` keep them",
+                );
+            }
+            Ok(printed)
         }
         Action::List => {
             let reply = client.tokens().await?;
@@ -195,6 +228,33 @@ async fn perform(client: &Client, action: Action) -> Result<Printed, Failure> {
             Ok(Printed::new(render(&reply, &joins), body.to_string()))
         }
     }
+}
+
+/// How a message names a token that was given by its name or its secret.
+fn shown(name: &str) -> String {
+    // The last part of a token is its secret, even without the prefix.
+    let last = name.trim().rsplit('.').next().unwrap_or_default();
+    cell(if format!("q1.{last}").parse::<Secret>().is_ok() { "the token" } else { name })
+}
+
+/// Warns of the schedules that a change stops.
+fn with_effects(done: String, body: String) -> Printed {
+    let effects: TokenEffects = serde_json::from_str(&body).unwrap_or_default();
+    if let Some(note) = stopped_schedules(&effects.stopped_schedules) {
+        Output::note(&note);
+    }
+    Printed::new(done, body)
+}
+
+/// Says how to resume these schedules, if there are any.
+pub(super) fn stopped_schedules(names: &[String]) -> Option<String> {
+    (!names.is_empty()).then(|| {
+        format!(
+            "these schedules stop, because their token may no longer submit their jobs: {}. To resume one, run \
+             `quorate jobs schedule resume NAME` with a token that may write to its queue",
+            names.join(", ")
+        )
+    })
 }
 
 /// Makes a secret. Returns it with its hash.

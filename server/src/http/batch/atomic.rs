@@ -2,7 +2,7 @@
 
 use axum::extract::Request;
 use axum::http::HeaderMap;
-use quorate_api::batch::{FailedCommand, MAX_ATOMIC_COMMANDS, MAX_IDEMPOTENCY_KEY_BYTES, is_idempotency_key};
+use quorate_api::batch::{FailedCommand, MAX_ATOMIC_COMMANDS};
 use quorate_api::headers;
 use quorate_api::problem::code;
 use quorate_cluster::node::Node;
@@ -14,9 +14,9 @@ use crate::access::User;
 use crate::http::copies::{self, Awaited};
 use crate::http::fences::Fences;
 use crate::http::gateway::{self, CommandHeaders};
-use crate::http::{Answer, App, items, json};
+use crate::http::{Answer, App, idempotency, items, json};
 use crate::metrics::SeriesId;
-use crate::pipeline::{Rejects, RequestError, reply_bytes};
+use crate::pipeline::{Rejects, Replies, RequestError, reply_bytes};
 
 /// Reads the header.
 pub(super) fn is_wanted(headers: &HeaderMap) -> Result<bool, ErrorResponse> {
@@ -25,17 +25,6 @@ pub(super) fn is_wanted(headers: &HeaderMap) -> Result<bool, ErrorResponse> {
         Some(value) if value.as_bytes().eq_ignore_ascii_case(b"true") => Ok(true),
         Some(value) if value.as_bytes().eq_ignore_ascii_case(b"false") => Ok(false),
         Some(_) => Err(ErrorResponse::bad_request("the header Quorate-Atomic must be true or false")),
-    }
-}
-
-fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, ErrorResponse> {
-    match headers.get(headers::IDEMPOTENCY_KEY).map(|value| value.to_str()) {
-        None => Ok(None),
-        Some(Ok(key)) if is_idempotency_key(key) => Ok(Some(key.to_owned())),
-        Some(_) => Err(ErrorResponse::bad_request(format!(
-            "the header Quorate-Idempotency-Key must have 1 to {MAX_IDEMPOTENCY_KEY_BYTES} printable ASCII \
-             characters"
-        ))),
     }
 }
 
@@ -63,7 +52,7 @@ pub(super) async fn run(
         let text = "an atomic batch has one sequence, so Quorate-Sequence must be a number, not a list";
         return Err(ErrorResponse::bad_request(text));
     };
-    let key = idempotency_key(request.headers())?;
+    let key = idempotency::of_batch(app, request.headers()).await?;
     let copies = copies::read(request.headers())?;
     let body = app.bodies.read(request.into_body()).await?;
     let node = app.node.clone();
@@ -71,14 +60,14 @@ pub(super) async fn run(
         gateway::aside(app, body.len() > LARGE, move || parse(&node, headers, fences, &body)).await?;
     *series = app.pipeline.metrics().requests.series_of_batch(services.iter().copied());
     let mut awaited = Awaited::begin(app, copies).await?;
-    let results = app.pipeline.run_atomic(caller, user, commands, &fences, key.as_deref()).await;
-    let results = results.map_err(|error| with_cause(error, &names))?;
+    let replies = app.pipeline.run_atomic(caller, user, commands, &fences, key.as_deref()).await;
+    let Replies { results, is_replay } = replies.map_err(|error| with_cause(error, &names))?;
     awaited.note(results.iter().flatten());
     let large = reply_bytes(results.iter().flatten()) > LARGE;
     let (node, items) = (app.node.clone(), services.into_iter().map(Ok).collect());
     let answers = gateway::aside(app, large, move || to_json(&node, items, results, Rejects::Batch)).await;
     let answers = answers.and_then(|json| app.responses.admit(json)).map_err(ErrorResponse::unknown)?;
-    awaited.respond(|| json(answers)).await
+    awaited.respond(|| idempotency::mark(json(answers), is_replay)).await
 }
 
 fn parse(node: &Node, headers: CommandHeaders, fences: Fences, body: &[u8]) -> Result<Batch, ErrorResponse> {

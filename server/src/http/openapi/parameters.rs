@@ -7,9 +7,26 @@ use serde_json::{Map, Value, json};
 use crate::pipeline::MAX_SEQUENCE;
 
 // Keys of `shared`.
-pub(super) const OF_COMMAND: &[&str] = &["Session", "Sequence", "Acked", "Copies", "Fence", "Fenced"];
-pub(super) const OF_BATCH: &[&str] =
-    &["Session", "Sequences", "Acked", "Copies", "Fence", "Atomic", "IdempotencyKey"];
+pub(super) const OF_COMMAND: &[&str] = &[
+    "Session",
+    "Sequence",
+    "Acked",
+    "Copies",
+    "Fence",
+    "Fenced",
+    "IdempotencyKey",
+    "StandardIdempotencyKey",
+];
+pub(super) const OF_BATCH: &[&str] = &[
+    "Session",
+    "Sequences",
+    "Acked",
+    "Copies",
+    "Fence",
+    "Atomic",
+    "IdempotencyKey",
+    "StandardIdempotencyKey",
+];
 pub(super) const OF_QUERY: &[&str] = &["Read", "MaxAge"];
 pub(super) const OF_WATCH: &[&str] = &["LastEventId", "Prefer"];
 
@@ -54,8 +71,11 @@ pub(super) fn shared() -> Value {
             "With `true`, the batch applies all its commands or none. It may have 1,024. A refusal is 409, and \
              names the command in `index`, `service` and `command`."),
         "IdempotencyKey": parameter("header", "Quorate-Idempotency-Key", text("^[!-~]([ -~]{0,254}[!-~])?$"),
-            "For an atomic batch: a repeat with this key gets the first replies, and changes nothing. The key \
-             lasts for `idempotency-ttl`, by default 24 hours."),
+            "For a command or an atomic batch: a repeat with this key gets the first replies, and changes nothing. \
+             The key lasts for `idempotency-ttl`, by default 24 hours."),
+        "StandardIdempotencyKey": parameter("header", "Idempotency-Key", text("^[!-~]([ -~]{0,254}[!-~])?$"),
+            "The standard name of `Quorate-Idempotency-Key`. The key may be in quotes. A batch that is not atomic \
+             ignores it, and so does a cluster before version 6."),
         "Cluster": parameter("header", "Quorate-Cluster", text(CLUSTER_ID),
             "The id of the cluster. Every response has it. If a request has the id of another cluster, the server \
              refuses it."),
@@ -74,6 +94,10 @@ pub(super) fn response_headers() -> Value {
             "required": true,
             "schema": {"type": "string", "pattern": CLUSTER_ID},
         },
+        "Replayed": {
+            "description": "Present if the response repeats the first replies of its idempotency key.",
+            "schema": {"type": "boolean", "const": true},
+        },
         "Copies": {
             "description": "If the request has this header: how many voters have the command on disk.",
             "schema": {"type": "integer", "minimum": 1},
@@ -83,8 +107,13 @@ pub(super) fn response_headers() -> Value {
 
 /// The headers of the response to a request with the `shared` parameters.
 pub(super) fn headers_of_response(shared: &[&str]) -> Map<String, Value> {
-    let keys = ["Cluster"].into_iter().chain(shared.iter().copied().filter(|key| *key == "Copies"));
-    keys.map(|key| (format!("Quorate-{key}"), json!({"$ref": format!("#/components/headers/{key}")})))
+    let optional =
+        [("Copies", "Quorate-Copies", "Copies"), ("IdempotencyKey", "Idempotent-Replayed", "Replayed")];
+    let wanted = optional.into_iter().filter(|(parameter, ..)| shared.contains(parameter));
+    let headers =
+        [("Quorate-Cluster", "Cluster")].into_iter().chain(wanted.map(|(_, name, key)| (name, key)));
+    headers
+        .map(|(name, key)| (name.to_owned(), json!({"$ref": format!("#/components/headers/{key}")})))
         .collect()
 }
 

@@ -432,6 +432,7 @@ impl Watch {
         };
         if !is_current {
             self.user = self.app.pipeline.look_as(&self.caller, |_, user| Ok(user.clone()))?;
+            check_filter(&self.app.node, &self.user, &self.filter)?;
         }
         Ok(())
     }
