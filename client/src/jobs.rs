@@ -256,6 +256,15 @@ impl Jobs {
         self.client.service::<queues::Queues>().call(&queues::Command::Enqueue(job)).await
     }
 
+    /// Like [`Jobs::enqueue`], for a job that never starts twice. Where another job would run again, it becomes a
+    /// dead letter. Needs cluster version 6.
+    ///
+    /// # Errors
+    /// As [`Jobs::submit`].
+    pub async fn enqueue_once(&self, job: queues::Enqueue) -> Result<Reply<queues::Submitted>> {
+        self.client.service::<queues::Queues>().call(&queues::Command::EnqueueOnce(job)).await
+    }
+
     /// Submits up to [`WINDOW`](super::WINDOW) jobs as one log entry. Returns a number or a refusal
     /// for each job, in the same order.
     ///
@@ -326,6 +335,21 @@ impl Jobs {
         self.client.query("jobs", "list", &params, ReadLevel::Linearizable).await
     }
 
+    /// Reads all dead letters of a queue, sorted by number.
+    ///
+    /// # Errors
+    /// Refused with `unknown_queue`.
+    pub async fn dead(&self, queue: &str) -> Result<Vec<JobRow>> {
+        let mut dead = Vec::new();
+        let mut after = Some(0);
+        while let Some(from) = after {
+            let page = self.list(Some(queue), Some(State::Dead), from, 1_000).await?.data;
+            dead.extend(page.jobs);
+            after = page.next;
+        }
+        Ok(dead)
+    }
+
     /// Reads all queues, sorted by name.
     ///
     /// # Errors
@@ -382,6 +406,14 @@ impl Jobs {
     pub async fn resume(&self, queue: &str) -> Result<Reply<Paused>> {
         let resume = queues::Command::Resume { queue: queue.to_owned() };
         self.client.service::<queues::Queues>().call(&resume).await
+    }
+
+    /// Sets or removes a rate limit of a queue, and returns both of its limits. Needs cluster version 6.
+    ///
+    /// # Errors
+    /// Refused with `bad_rate` or `too_many_queues`, and a removal with `unknown_queue`.
+    pub async fn limit(&self, limit: queues::Limit) -> Result<Reply<queues::Rates>> {
+        self.client.service::<queues::Queues>().call(&queues::Command::Limit(limit)).await
     }
 
     /// Reads the workers of a queue, and the slots that each of them owns.

@@ -70,6 +70,14 @@ impl Schedules {
         self.call(Command::Resume(self.named(name))).await
     }
 
+    /// Submits the job of a schedule now, even if that is paused. Needs cluster version 6.
+    ///
+    /// # Errors
+    /// Refused with `unknown_schedule`, or as [`Jobs::submit`](crate::Jobs::submit).
+    pub async fn run(&self, name: &str) -> Result<Reply<Changed>> {
+        self.call(Command::Run(self.named(name))).await
+    }
+
     /// Reads all schedules, sorted by name.
     ///
     /// # Errors

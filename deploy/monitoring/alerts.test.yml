@@ -55,8 +55,10 @@ tests:
       - {series: 'quorate_clock_ahead_seconds{job="quorate", instance="a"}', values: 0x60}
       - {series: 'quorate_log_lines_lost_total{job="quorate", instance="a"}', values: 7x60}
       - {series: 'quorate_queue_oldest_job_age_seconds{job="quorate", instance="a", queue="q"}', values: 600x60}
+      - {series: 'quorate_queue_oldest_waiting_job_age_seconds{job="quorate", instance="a", queue="q"}', values: 600x60}
       - {series: 'quorate_queue_paused{job="quorate", instance="a", queue="q"}', values: 0x60}
       - {series: 'quorate_queue_oldest_job_age_seconds{job="quorate", instance="a", queue="paused"}', values: 9000x60}
+      - {series: 'quorate_queue_oldest_waiting_job_age_seconds{job="quorate", instance="a", queue="paused"}', values: 9000x60}
       - {series: 'quorate_queue_paused{job="quorate", instance="a", queue="paused"}', values: 1x60}
       - {series: 'quorate_queue_failures_total{job="quorate", instance="a", queue="q"}', values: 0+5x60}
       - {series: 'quorate_queue_completions_total{job="quorate", instance="a", queue="q"}', values: 0+5x60}
@@ -189,6 +191,7 @@ tests:
       - {series: 'quorate_clock_ahead_seconds{job="quorate", instance="a"}', values: 90x20}
       - {series: 'quorate_log_lines_lost_total{job="quorate", instance="a"}', values: 0x15 1x4}
       - {series: 'quorate_queue_oldest_job_age_seconds{job="quorate", instance="a", queue="q"}', values: 601x20}
+      - {series: 'quorate_queue_oldest_waiting_job_age_seconds{job="quorate", instance="a", queue="q"}', values: 601x20}
       - {series: 'quorate_queue_paused{job="quorate", instance="a", queue="q"}', values: 0x20}
       - {series: 'quorate_queue_failures_total{job="quorate", instance="a", queue="q"}', values: 0+6x20}
       - {series: 'quorate_queue_completions_total{job="quorate", instance="a", queue="q"}', values: 0+5x20}
@@ -209,6 +212,7 @@ tests:
           - {labels: '{alertname="QuorateStateAlmostFull"}', value: 1}
           - {labels: '{alertname="QuorateDataMemoryAlmostFull"}', value: 1}
           - {labels: '{alertname="QuorateJobsWait"}', value: 1}
+          - {labels: '{alertname="QuorateKeyBlocked"}', value: 1}
           - {labels: '{alertname="QuorateJobsFail"}', value: 1}
           - {labels: '{alertname="QuorateDeadLetters"}', value: 1}
           - {labels: '{alertname="QuorateScheduleStopped"}', value: 1}

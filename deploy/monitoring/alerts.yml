@@ -194,6 +194,18 @@ groups:
             The queue has no workers, or too few. `quorate jobs ring --queue {{ $labels.queue }}` shows
             what each one does.
 
+      - alert: QuorateKeyBlocked
+        expr: |
+          max by (job, quorate, queue) (quorate_queue_oldest_waiting_job_age_seconds) > 600
+          and max by (job, quorate, queue) (quorate_queue_paused) == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A job of the queue {{ $labels.queue }} has waited behind its key for {{ $value | humanizeDuration }}.
+          description: >-
+            An earlier job with the same key is slow, keeps failing, or keeps postponing itself.
+            `quorate jobs list --queue {{ $labels.queue }}` shows the jobs with their keys.
+
       - alert: QuorateJobsFail
         expr: |
           max by (job, quorate, queue) (rate(quorate_queue_failures_total[10m]))

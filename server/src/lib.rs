@@ -52,7 +52,8 @@ mod schedules;
 #[cfg_attr(not(feature = "scripts"), path = "scripts/absent.rs")]
 mod scripts;
 mod server;
-mod slots;
+#[doc(hidden)]
+pub mod slots;
 mod status;
 mod sweep;
 #[cfg(test)]

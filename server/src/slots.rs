@@ -49,7 +49,29 @@ pub(crate) fn first_after(timing: &Timing, time: Millis) -> Result<Millis, Timin
 
 fn parse(expression: &str) -> Result<Cron, croner::CronError> {
     let parser = CronParser::builder().seconds(Seconds::Disallowed).year(Year::Disallowed);
-    parser.fixed_time_rule(FixedTimeRule::NoWildcard).build().parse(expression)
+    parser.fixed_time_rule(FixedTimeRule::NoWildcard).sloppy_ranges(true).build().parse(expression)
+}
+
+/// Shows the first `count` slots after `time` as local times, with their weekdays and their zone.
+pub fn preview(timing: &Timing, mut time: Millis, count: usize) -> Vec<String> {
+    let name = timing.tz.as_deref().unwrap_or("UTC");
+    let next = || {
+        time = first_after(timing, time).ok()?;
+        let slot = Timestamp::from_millisecond(time.cast_signed())
+            .ok()?
+            .to_zoned_datetime(TimeZone::get(name).ok()?);
+        Some(format!("{} {name}", slot.strftime("%a %Y-%m-%d %H:%M:%S")))
+    };
+    std::iter::from_fn(next).take(count).collect()
+}
+
+/// Whether Debian's cron fires this expression on fewer days. If the day or the weekday begins with `*`, it wants
+/// both to match. Here, either is enough unless one is a plain `*`.
+pub fn differs_from_vixie_cron(expression: &str) -> bool {
+    let [_, _, day, _, weekday] = Vec::from_iter(expression.split_whitespace())[..] else { return false };
+    let fields = [day, weekday];
+    !fields.iter().any(|field| matches!(*field, "*" | "?"))
+        && fields.iter().any(|field| field.starts_with('*'))
 }
 
 /// Checks a command of the service `schedules`. Refuses a new schedule whose slots cannot be computed.
@@ -102,6 +124,27 @@ mod tests {
     fn a_wildcard_continues_through_the_repeated_hour() {
         let slots = ["2027-10-31T02:30+02:00", "2027-10-31T02:00+01:00", "2027-10-31T02:30+01:00"];
         check("*/30 * * * *", "2027-10-31T02:00:00.999+02:00", &slots);
+    }
+
+    #[test]
+    fn a_step_may_begin_at_a_number() {
+        check(
+            "5/30 3 * * *",
+            "2027-01-04T00:00+01:00",
+            &["2027-01-04T03:05+01:00", "2027-01-04T03:35+01:00"],
+        );
+    }
+
+    #[test]
+    fn a_step_in_the_day_and_a_weekday_match_either() {
+        let timing = Timing::cron("0 3 */2 * 5", Some("Europe/Berlin".to_owned()));
+        assert_eq!(
+            preview(&timing, millis("2027-01-04T12:00Z"), 1),
+            ["Tue 2027-01-05 03:00:00 Europe/Berlin"]
+        );
+        let differs =
+            ["0 3 */2 * 5", "0 3 1 * */2", "0 3 */2 * *", "0 3 1 * 5", "@daily"].map(differs_from_vixie_cron);
+        assert_eq!(differs, [true, true, false, false, false]);
     }
 
     #[test]

@@ -132,7 +132,12 @@ pub(super) struct Deadlines(Index);
 impl Deadlines {
     /// Declares the deadlines of the service `owner`.
     pub(super) const fn of(owner: &'static str) -> Self {
-        Self(Index::of(owner, "deadlines", "deadlines_cursor"))
+        Self::named(owner, "deadlines", "deadlines_cursor")
+    }
+
+    /// Declares further deadlines, in two other tables.
+    pub(super) const fn named(owner: &'static str, entries: &'static str, cursor: &'static str) -> Self {
+        Self(Index::of(owner, entries, cursor))
     }
 
     pub(super) fn insert(&self, tables: &mut Tables<'_>, deadline: Millis, name: String) {

@@ -26,7 +26,9 @@ pub mod redis;
 pub mod register;
 pub mod schedules;
 
+mod appended;
 mod blocks;
+mod buckets;
 mod expiry;
 mod index;
 mod leased;

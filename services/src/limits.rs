@@ -1,42 +1,19 @@
 //! Rate limits: token buckets by name, with the generic cell rate algorithm (GCRA).
 //!
-//! - A bucket is one number: the uptime at which it is full again. Taking tokens moves that time
-//!   into the future, but at most as far as a whole burst needs to refill.
 //! - Each command states the rate and the burst, so a bucket needs no set-up. A take with another rate
 //!   keeps the number of used tokens. They then return at its rate, even if the take is refused.
-//! - A bucket without a row is full. Ticks remove the rows of full buckets.
 //! - Each take or reset emits an event on the topic named after the bucket. A refusal emits nothing.
-//!
-//! Invariant: each row has one entry in `DEADLINES`, at most a second after the bucket is full. A take
-//! moves that entry only if its rate is faster. The tick moves it, if it finds that the bucket is not full
-//! yet. An entry from before cluster version 4 stays until its tick, because its row does not name it.
 
 use std::time::Duration;
 
-use quorate_service::{
-    Context, Extended as _, Millis, Names, QueryContext, Refusal, Service, Table, Tables, Timed, View,
-};
+use quorate_service::{Context, Millis, Names, QueryContext, Refusal, Service, Tables, View};
 use serde::{Deserialize, Serialize};
 
-use super::index::Deadlines;
+use super::buckets::{Buckets, Size};
+pub use super::buckets::{MAX_PERIOD_MS, MAX_TOKENS, Shortage, Taken};
 use super::names;
 
-/// A time in picoseconds, so that rounding the time for one token hardly changes a rate.
-type Picos = u128;
-const PICOS_PER_MS: Picos = 1_000_000_000;
-
-/// The uptime at which each bucket is full, with a [`Refill`] as its extension.
-const BUCKETS: Table<String, Picos> = Table::new("buckets");
-const DEADLINES: Deadlines = Deadlines::of(<Limits as Service>::NAME);
-/// Deadlines are rounded up to this, so that one tick serves many buckets.
-const SWEEP_EVERY_MS: Millis = 1_000;
-/// The first cluster version in which rows have a [`Refill`].
-const REFILL_SINCE: u32 = 4;
-
-/// Maximum rate and burst, in tokens.
-pub const MAX_TOKENS: u64 = 1_000_000_000;
-/// Maximum period of a rate, and maximum time to refill a whole burst: 3,650 days.
-pub const MAX_PERIOD_MS: Millis = 3_650 * 24 * 3_600_000;
+const BUCKETS: Buckets = Buckets::of(<Limits as Service>::NAME);
 
 /// The service `limits`.
 #[derive(Debug, Clone, Copy, Default)]
@@ -107,8 +84,8 @@ impl Take {
         Self { amount, ..self }
     }
 
-    /// Checks the fields. Returns the times in which the bucket gains one token, and a whole burst.
-    fn refill_times(&self) -> Result<(Picos, Picos), Refusal> {
+    /// Checks the fields. Returns the size of the bucket.
+    pub(crate) fn size(&self) -> Result<Size, Refusal> {
         names::check(&self.name)?;
         let burst = self.burst.unwrap_or(self.rate);
         for (field, value, max) in [
@@ -125,30 +102,8 @@ impl Take {
         if u128::from(self.per_ms) * u128::from(burst) / u128::from(self.rate) > u128::from(MAX_PERIOD_MS) {
             return Err(Refusal::of("bad_rate.slow").with("burst", burst).with_status(400));
         }
-        let token = picos(self.per_ms).div_ceil(self.rate.into());
-        Ok((token, token * Picos::from(burst)))
+        Ok(Size::new(self.rate, self.per_ms, burst))
     }
-}
-
-/// The reply to a take or a reset.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-#[non_exhaustive]
-pub struct Taken {
-    /// The whole tokens that are left. After a reset, this is 0: only a take states the burst.
-    pub remaining: u64,
-    /// The time until the bucket is full again.
-    pub full_in_ms: Millis,
-}
-
-/// The current value of the refusal `rate_limited`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct Shortage {
-    /// The whole tokens in the bucket.
-    pub remaining: u64,
-    /// The time until the bucket has enough tokens, if nobody else takes any.
-    pub retry_after_ms: Millis,
 }
 
 /// A query of the service `limits`.
@@ -188,15 +143,6 @@ struct WasReset<'a> {
     reset: bool,
 }
 
-/// How a bucket fills. Stored by position.
-#[derive(Clone, Copy, Serialize, Deserialize)]
-struct Refill {
-    /// The time in which it gains one token.
-    token: Picos,
-    /// Its entry in `DEADLINES`, unless that is from before cluster version 4.
-    sweep_at: Option<Millis>,
-}
-
 impl Service for Limits {
     const NAME: &'static str = "quorate-limits";
     const HAS_ALL_API_SCHEMAS: bool = cfg!(feature = "schemas");
@@ -224,9 +170,7 @@ impl Service for Limits {
         Query::Get { name }: Query,
     ) -> Result<Bucket, Refusal> {
         names::check(&name)?;
-        Ok(Bucket {
-            full_in_ms: view.get(&BUCKETS, &name).map_or(0, |full_at| view.remaining(millis(full_at))),
-        })
+        Ok(Bucket { full_in_ms: BUCKETS.full_in(view, &name) })
     }
 
     #[cfg(feature = "schemas")]
@@ -248,26 +192,11 @@ impl Service for Limits {
     }
 
     fn next_uptime_deadline(&self, view: &View<'_>) -> Option<Millis> {
-        DEADLINES.next(view)
+        BUCKETS.next_deadline(view)
     }
 
-    fn tick(&self, tables: &mut Tables<'_>, context: &mut Context<'_>) {
-        let now = picos(context.uptime());
-        DEADLINES.sweep(tables, |tables, (deadline, name)| {
-            DEADLINES.remove(tables, *deadline, name.clone());
-            let row = read(tables, name);
-            tables.check(row.is_some(), "each deadline has a bucket");
-            match row.filter(|(full_at, _)| *full_at > now) {
-                Some((full_at, refill)) => {
-                    let sweep_at = Some(schedule(tables, name, full_at));
-                    if let Some(refill) = refill {
-                        tables.put_extended(&BUCKETS, name, &full_at, Some(&Refill { sweep_at, ..refill }));
-                    }
-                }
-                None => tables.remove(&BUCKETS, name),
-            }
-            size_of::<Picos>()
-        });
+    fn tick(&self, tables: &mut Tables<'_>, _: &mut Context<'_>) {
+        BUCKETS.sweep(tables);
     }
 
     fn command_names<'a>(&self, command: &'a Command) -> Names<'a> {
@@ -289,91 +218,21 @@ impl Service for Limits {
 }
 
 fn take(tables: &mut Tables<'_>, context: &mut Context<'_>, take: &Take) -> Result<Taken, Refusal> {
-    let (name, (token, burst)) = (&take.name, take.refill_times()?);
-    // At most a burst, so it fits.
-    let tokens_left = |debt: Picos| (burst.saturating_sub(debt) / token) as u64;
-    let (now, stored) = (picos(context.uptime()), read(tables, name));
-    let (debt, old) = stored.map_or((0, None), |(full_at, refill)| (full_at.saturating_sub(now), refill));
-    let keeps_rate = context.cluster_version() >= REFILL_SINCE;
-    // The time that the bucket needs to be full, before and after this take.
-    let before = match old {
-        Some(old) => rescale(debt, old.token, token),
-        // The earlier rate is unknown. At worst, the bucket is empty.
-        None if keeps_rate => debt.min(burst),
-        None => debt,
-    };
-    let after = before + token * Picos::from(take.amount);
-    let mut store = |full_at: Picos| {
-        let sweep_at = match old.and_then(|old| old.sweep_at) {
-            None if stored.is_none() => Some(schedule(tables, name, full_at)),
-            Some(late) if late > sweep_time(full_at) => {
-                DEADLINES.remove(tables, late, name.clone());
-                Some(schedule(tables, name, full_at))
-            }
-            kept => kept,
-        };
-        tables.put_extended(&BUCKETS, name, &full_at, keeps_rate.then_some(&Refill { token, sweep_at }));
-    };
-    if after > burst {
-        // The time to wait is only true if the bucket fills at this rate from now on.
-        if keeps_rate && old.is_none_or(|old| old.token != token) {
-            store(now + before);
-        }
-        let shortage = Shortage { remaining: tokens_left(before), retry_after_ms: millis(after - burst) };
-        let refusal = Refusal::of("rate_limited").with("name", name).with("wait", shortage.retry_after_ms);
-        return Err(refusal.with_current(shortage));
-    }
-    store(now + after);
-    let remaining = tokens_left(after);
-    context.emit_packed(name, &Changed { name, remaining });
-    Ok(Taken { remaining, full_in_ms: millis(after) })
+    let name = &take.name;
+    let offer = BUCKETS.offer(tables, context, name, take.size()?, take.amount).map_err(|shortage| {
+        Refusal::of("rate_limited")
+            .with("name", name)
+            .with("wait", shortage.retry_after_ms)
+            .with_current(shortage)
+    })?;
+    let taken = offer.take(tables);
+    context.emit_packed(name, &Changed { name, remaining: taken.remaining });
+    Ok(taken)
 }
 
 fn reset(tables: &mut Tables<'_>, context: &mut Context<'_>, name: &String) -> Result<Taken, Refusal> {
     names::check(name)?;
-    match read(tables, name) {
-        Some((_, Some(Refill { sweep_at: Some(sweep_at), .. }))) => {
-            DEADLINES.remove(tables, sweep_at, name.clone());
-            tables.remove(&BUCKETS, name);
-        }
-        Some(_) => tables.put(&BUCKETS, name, &0),
-        None => {}
-    }
+    BUCKETS.fill(tables, name);
     context.emit_packed(name, &WasReset { name, reset: true });
     Ok(Taken { remaining: 0, full_in_ms: 0 })
-}
-
-fn read(tables: &Tables<'_>, name: &String) -> Option<(Picos, Option<Refill>)> {
-    tables.get_extended(&BUCKETS, name)
-}
-
-/// Converts the time until a bucket is full, when the time for one token changes from `old` to `new`.
-fn rescale(debt: Picos, old: Picos, new: Picos) -> Picos {
-    /// Tokens are counted in these parts, because the product of two times can overflow.
-    const PARTS: u128 = 1_000_000_000;
-    if old == new {
-        return debt;
-    }
-    let used = (debt * PARTS).div_ceil(old);
-    used.saturating_mul(new).div_ceil(PARTS).min(picos(MAX_PERIOD_MS))
-}
-
-/// Lets a tick look at a bucket when it is full. Returns the uptime of that tick.
-fn schedule(tables: &mut Tables<'_>, name: &str, full_at: Picos) -> Millis {
-    let sweep_at = sweep_time(full_at);
-    DEADLINES.insert(tables, sweep_at, name.to_owned());
-    sweep_at
-}
-
-fn sweep_time(full_at: Picos) -> Millis {
-    millis(full_at).div_ceil(SWEEP_EVERY_MS).saturating_mul(SWEEP_EVERY_MS)
-}
-
-fn picos(time: Millis) -> Picos {
-    Picos::from(time) * PICOS_PER_MS
-}
-
-/// Rounds up, so that a caller who waits for this time is never early.
-fn millis(time: Picos) -> Millis {
-    Millis::try_from(time.div_ceil(PICOS_PER_MS)).unwrap_or(Millis::MAX)
 }

@@ -28,7 +28,7 @@ use quorate_machine::delta::{
 };
 use quorate_machine::detectors::{Addresses, Update};
 use quorate_machine::provenance::{self, Fork};
-use quorate_machine::versions::{ServiceVersion, VERSION_3, VERSION_4, VERSION_5, Versions};
+use quorate_machine::versions::{ServiceVersion, VERSION_3, VERSION_4, VERSION_5, VERSION_6, Versions};
 use quorate_machine::{Machine, SessionCommand, Succession, SystemCommand, envelope};
 use quorate_service::codec;
 use quorate_service::tables::MemRows;
@@ -415,6 +415,23 @@ fn the_bytes_of_workers_schedules_and_idempotency_keys_never_change() {
     });
     let entries = WORK.lines().skip(1).map(parse).chain(losses).chain([vec![keyed]]);
     check("work", &applied_with_new_tables(VERSION_5, entries));
+}
+
+#[test]
+fn the_bytes_of_rates_details_silent_workers_and_replays_never_change() {
+    let keyed = || vec![envelope::idempotent(&parse(r#"1 counter/add {"amount":1}"#), &[], "k")];
+    let entries = [
+        parse(r#"1 jobs/join {"worker":"W","lease_ms":600000}"#),
+        parse(r#"1 queues/limit {"limit":{"rate":1,"per_ms":60000}}"#),
+        parse(r#"1 queues/enqueue_once {"payload":"x","unique":"u"}"#),
+        parse(r#"1 schedules/add {"name":"s","timing":{"every_ms":1000},"job":{"payload":"y"}}"#),
+        parse(r#"1 schedules/run {"name":"s"}"#),
+        vec![system(SystemCommand::Tick)],
+        parse(r#"1 queues/take {"member":1,"count":2}"#),
+        keyed(),
+        keyed(),
+    ];
+    check("rates", &applied_with_new_tables(VERSION_6, entries.into_iter()));
 }
 
 #[test]

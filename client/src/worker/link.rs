@@ -3,7 +3,7 @@
 use std::sync::OnceLock;
 
 use quorate_api::problem::code;
-use quorate_services::jobs::{self, Claim, JobStatus, Jobs, Phase, Standing, State};
+use quorate_services::jobs::{self, Claim, JobDetails, JobStatus, Jobs, Phase, Standing, State};
 use quorate_services::queues::{self, Fail, Postpone, Queues, Renew, Take};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -27,6 +27,8 @@ pub(super) struct Taken {
     pub(super) has_more: bool,
     pub(super) standing: Standing,
     pub(super) revision: u64,
+    #[serde(default)]
+    details: Vec<JobDetails>,
 }
 
 #[derive(Deserialize)]
@@ -37,6 +39,8 @@ pub(super) struct TakenJob {
     /// True for a job that was claimed before cluster version 4.
     #[serde(skip)]
     pub(super) lacks_fence: bool,
+    #[serde(skip)]
+    pub(super) details: JobDetails,
 }
 
 /// The reply to `renew`.
@@ -89,10 +93,13 @@ impl Link {
 
     pub(super) async fn take(&self, after: u64, count: u32) -> Result<Taken> {
         let take = queues::Command::Take(Take::new(&self.queue, self.member, after, count));
-        match self.send(&self.urgent(), &take).await? {
-            Some(taken) => Ok(taken),
-            None => self.claim().await,
+        let Some(mut taken) = self.send::<Taken>(&self.urgent(), &take).await? else {
+            return self.claim().await;
+        };
+        for job in &mut taken.jobs {
+            job.details = taken.details.iter().find(|it| it.id == job.claim.id).copied().unwrap_or_default();
         }
+        Ok(taken)
     }
 
     /// Returns the member's job again if it has one.
@@ -110,7 +117,7 @@ impl Link {
             Some(claim) => self.with_details(claim).await?,
             None => None,
         };
-        Ok(Taken { jobs: Vec::from_iter(job), after: 0, has_more, standing, revision })
+        Ok(Taken { jobs: Vec::from_iter(job), after: 0, has_more, standing, revision, details: Vec::new() })
     }
 
     /// Reads what the reply to a claim cannot carry. Returns `None` if the job is no longer this member's.
@@ -119,9 +126,15 @@ impl Link {
         match self.client.query::<JobStatus>("jobs", "status", &[("id", &id)], ReadLevel::Linearizable).await
         {
             Ok(status) => {
-                let JobStatus { job, fence, .. } = status.data;
+                let JobStatus { job, fence, details, .. } = status.data;
+                let details = details.unwrap_or_default();
                 let is_held = job.state == State::Running && job.token == claim.token;
-                Ok(is_held.then_some(TakenJob { claim, progress: job.progress, lacks_fence: !fence }))
+                Ok(is_held.then_some(TakenJob {
+                    claim,
+                    progress: job.progress,
+                    lacks_fence: !fence,
+                    details,
+                }))
             }
             Err(error) if error.is_refusal("unknown_job") => Ok(None),
             // An embedded server may forbid the query. The worker would then wait for ever.
@@ -130,7 +143,12 @@ impl Link {
                     && !matches!(error.code(), Some(code::WRONG_CLUSTER | code::UNAUTHENTICATED)) =>
             {
                 tracing::warn!(%error, job = claim.id, "cannot read the job's status, starting without it");
-                Ok(Some(TakenJob { claim, progress: String::new(), lacks_fence: true }))
+                Ok(Some(TakenJob {
+                    claim,
+                    progress: String::new(),
+                    lacks_fence: true,
+                    details: JobDetails::default(),
+                }))
             }
             Err(error) => Err(error),
         }

@@ -209,6 +209,7 @@ where
                 if let Some(held) = member.jobs.remove(&token)
                     && !is_settled
                     && !member.link.is_single()
+                    && held.may_restart
                     && held.task.shared.borrow().is_interrupted()
                 {
                     member.interrupted.push(held);
@@ -309,7 +310,7 @@ where
         if link.is_single() && !was_single && self.worker.concurrency > 1 {
             tracing::warn!("running one job at a time, because more need cluster version 5");
         }
-        let Taken { jobs, after, has_more, standing, revision } = taken;
+        let Taken { jobs, after, has_more, standing, revision, .. } = taken;
         member.update_standing(&standing, sent);
         if !jobs.is_empty() && !self.has_time_to_begin(member) {
             // The next request returns the same jobs, if the worker still has them.
@@ -333,21 +334,38 @@ where
     fn restart(&mut self, member: &mut Member, held: &Held) {
         let latest = held.task.shared.borrow().progress.clone();
         let progress = if latest.is_empty() { held.task.last_progress.clone() } else { latest };
-        let job = TakenJob { claim: held.task.claim.clone(), progress, lacks_fence: false };
+        let job = TakenJob {
+            claim: held.task.claim.clone(),
+            progress,
+            lacks_fence: false,
+            details: held.task.details,
+        };
         self.begin(member, job, held.since);
+        if let Some(again) = member.jobs.get_mut(&held.task.claim.token) {
+            again.may_restart = false;
+        }
     }
 
     fn begin(&mut self, member: &mut Member, job: TakenJob, since: u64) {
-        let TakenJob { claim, progress: last_progress, lacks_fence } = job;
+        let TakenJob { claim, progress: last_progress, lacks_fence, details } = job;
         self.announce(WorkerEvent::Begun(claim.clone()));
         let token = claim.token;
         let fence = (!lacks_fence).then_some(token);
-        let task =
-            Task { claim, last_progress, fence, renewal: member.renewal.subscribe(), shared: Arc::default() };
+        let task = Task {
+            claim,
+            last_progress,
+            fence,
+            details,
+            renewal: member.renewal.subscribe(),
+            shared: Arc::default(),
+        };
         let attendant =
             Attendant { link: Arc::clone(&member.link), task: task.clone(), notes: member.notifier.clone() };
         let attendant = attendant.spawn((self.work)(task.clone()), &self.worker);
-        member.jobs.insert(token, Held { task, since, attendant, lost_at: None, is_overdue: false });
+        let may_restart = !details.at_most_once;
+        member
+            .jobs
+            .insert(token, Held { task, since, attendant, lost_at: None, is_overdue: false, may_restart });
     }
 
     async fn heartbeat(&mut self, member: &mut Member, stop: Stop) -> Result<(), End> {

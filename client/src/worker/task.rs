@@ -1,9 +1,9 @@
 //! A job as its handler sees it, and what the handler shares with its worker.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use quorate_services::jobs::{Claim, MAX_PROGRESS_BYTES};
+use quorate_services::jobs::{Claim, JobDetails, MAX_PROGRESS_BYTES};
 use quorate_services::queues::MAX_TRACEBACK_BYTES;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -88,6 +88,7 @@ pub struct Task {
     pub claim: Claim,
     pub(super) last_progress: String,
     pub(super) fence: Option<u64>,
+    pub(super) details: JobDetails,
     pub(super) renewal: watch::Receiver<Renewal>,
     pub(super) shared: Arc<watch::Sender<Shared>>,
 }
@@ -112,6 +113,17 @@ impl Task {
     /// ```
     pub fn last_progress(&self) -> Option<&str> {
         Some(self.last_progress.as_str()).filter(|text| !text.is_empty())
+    }
+
+    /// The slot for which a schedule has submitted the job. It is the same in every attempt. `None` for other
+    /// jobs, and for those from before cluster version 6.
+    pub fn slot(&self) -> Option<SystemTime> {
+        self.details.slot_ms.map(|millis| SystemTime::UNIX_EPOCH + Duration::from_millis(millis))
+    }
+
+    /// How often the job has [postponed](Self::postpone) itself, since cluster version 6.
+    pub fn postponements(&self) -> u32 {
+        self.details.postponements
     }
 
     /// Sets the progress of the job, a text that is truncated to 128 bytes. The cluster records it
@@ -194,7 +206,7 @@ impl Task {
 
     /// Makes the worker ignore the handler's outcome, as if its lease had ended. Call this if you stop
     /// the work because too little time [remains](Self::remaining). If the worker can renew its lease
-    /// after all, it begins the same attempt again.
+    /// after all, it begins the same attempt again, once.
     pub fn abandon(&self) {
         self.shared.send_modify(|shared| shared.is_abandoned = true);
     }

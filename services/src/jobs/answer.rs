@@ -7,7 +7,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Counts, Phase, State};
+use super::stored::Rates;
+use super::{Counts, JobDetails, Phase, State};
 
 /// The reply to a [`super::Command`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -136,6 +137,9 @@ pub struct JobStatus {
     /// later. Otherwise absent.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub fence: bool,
+    /// Absent if the job has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub details: Option<JobDetails>,
 }
 
 /// The job in the answer to the query `result`.
@@ -149,6 +153,9 @@ pub struct TracedJob {
     /// The traceback that belongs to `error`. Absent if the worker has sent none.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub traceback: String,
+    /// Absent if the job has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub details: Option<JobDetails>,
 }
 
 /// A queue in the answer to the query `queues`.
@@ -176,6 +183,9 @@ pub struct QueueStatus {
     /// Whether its jobs are kept from starting.
     #[serde(default)]
     pub paused: bool,
+    /// Its rate limits. Absent if it has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rates: Option<Rates>,
 }
 
 /// A worker in the answer to the query `ring`.
@@ -306,6 +316,6 @@ pub struct RingEvent {
     pub pending: u32,
     /// The worker that caused the event; null for `phase`.
     pub worker: Option<String>,
-    /// What happened: `phase`, `joined`, `left`, `evicted` or `acknowledged`.
+    /// What happened: `phase`, `joined`, `left`, `evicted`, `acknowledged` or `silent`.
     pub what: String,
 }

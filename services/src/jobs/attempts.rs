@@ -3,6 +3,7 @@
 use quorate_service::{Context, Refusal, Table, Tables};
 
 use super::desk::{Desk, FAILURES, JOBS, clear_holder, held};
+use super::details::{self, JobDetails};
 use super::pools::SUSPECTS;
 use super::stored::{Job, SERVICE};
 use super::work::{Ended, Fail, MAX_TRACEBACK_BYTES, Postpone};
@@ -14,6 +15,10 @@ use super::{
 const COUNTS_FAILURES: u32 = 5;
 /// A queue with more dead letters than this stores no further tracebacks.
 const TRACED_LETTERS: u64 = if cfg!(test) { 2 } else { 1_000 };
+
+/// The errors of a job that runs at most once, if it would have to start again.
+const RETURNED: &str = "its worker has returned it unfinished, and it may start at most once";
+const POSTPONED: &str = "it was postponed, but it may start at most once";
 
 /// The longest pause between two attempts, for the jobs that have their own.
 pub(super) const MAX_BACKOFFS: Table<u64, u64> = Table::of(SERVICE, "max_backoffs");
@@ -41,16 +46,29 @@ impl Desk<'_, '_, '_> {
         }
     }
 
-    /// Takes a running job away from its worker. The attempt counts only if it has an `error`.
+    /// Takes a running job away from its worker. The attempt counts only if it has an `error`, or if the job
+    /// runs at most once.
     pub(super) fn take_back(&mut self, id: u64, mut job: Job, error: Option<&str>) {
-        match error {
-            Some(error) => self.end_attempt(id, &mut job, error.to_owned(), Some(0)),
-            None => {
-                self.tables.count_down("a job's number of attempts", &mut job.attempts, 1);
-                self.set_state(id, &mut job, State::Ready);
-            }
+        if let Some(error) = error.or_else(|| runs_at_most_once(self.tables, id).then_some(RETURNED)) {
+            return self.end_attempt(id, &mut job, error.to_owned(), Some(0));
         }
+        self.tables.count_down("a job's number of attempts", &mut job.attempts, 1);
+        let count = |details: &mut JobDetails| details.restarts = details.restarts.saturating_add(1);
+        // The first restart is usually a deployment, which is no reason to wait.
+        let state = match details::update(self.tables, self.context, id, count).restarts {
+            0 | 1 => State::Ready,
+            restarts => {
+                job.due_ms =
+                    self.context.time() + backoff(&job, restarts - 1, self.tables.get(&MAX_BACKOFFS, &id));
+                self.delayed_or_ready(&job)
+            }
+        };
+        self.set_state(id, &mut job, state);
     }
+}
+
+fn runs_at_most_once(tables: &Tables<'_>, id: u64) -> bool {
+    details::of(tables, id).is_some_and(|details| details.at_most_once)
 }
 
 /// The permission was checked for `queue`, so the job of another queue must count as unknown.
@@ -85,7 +103,7 @@ pub(crate) fn fail(tables: &mut Tables<'_>, context: &mut Context<'_>, fail: Fai
         return Ok(reply);
     }
     let mut job = reported(tables, id, token, progress)?;
-    let pause = (!last).then(|| backoff(&job, tables.get(&MAX_BACKOFFS, &id)));
+    let pause = (!last).then(|| backoff(&job, job.attempts, tables.get(&MAX_BACKOFFS, &id)));
     let mut desk = Desk::open(tables, context, &job.queue);
     if !(still_running && desk.block_key(&job)) {
         clear_holder(desk.tables, &job, false);
@@ -99,10 +117,10 @@ pub(crate) fn fail(tables: &mut Tables<'_>, context: &mut Context<'_>, fail: Fai
     Ok(ended(id, &job))
 }
 
-/// The pause after the job's last attempt. With a `limit` of its own, it is up to half shorter, so that
+/// The pause after this many `failures` of the job. With a `limit` of its own, it is up to half shorter, so that
 /// jobs that have failed together do not return together.
-fn backoff(job: &Job, limit: Option<u64>) -> u64 {
-    let doublings = job.attempts.saturating_sub(1).min(32);
+fn backoff(job: &Job, failures: u32, limit: Option<u64>) -> u64 {
+    let doublings = failures.saturating_sub(1).min(32);
     let pause = job.backoff_ms.saturating_mul(1 << doublings).min(limit.unwrap_or(MAX_BACKOFF_MS));
     match limit {
         Some(_) => pause - ring::hash(job.token.to_be_bytes().into_iter()) % (pause / 2 + 1),
@@ -126,7 +144,13 @@ pub(crate) fn postpone(
     if let Some(reply) = repeated(tables, id, token) {
         return Ok(reply);
     }
+    if runs_at_most_once(tables, id) {
+        return fail(tables, context, Fail { progress, ..Fail::new("", id, token, POSTPONED) });
+    }
     let mut job = reported(tables, id, token, progress)?;
+    details::update(tables, context, id, |details| {
+        details.postponements = details.postponements.saturating_add(1)
+    });
     clear_holder(tables, &job, false);
     tables.count_down("a job's number of attempts", &mut job.attempts, 1);
     job.due_ms = context.time() + delay_ms;

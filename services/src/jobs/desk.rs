@@ -4,11 +4,13 @@ use quorate_service::{Context, Key, Refusal, Table, Tables};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::ring::slot_of;
-use super::stored::{DROPS, Front, Job, KeyLine, LINES, MEMBERS, NOBODY, Queue, SERVICE, first, is_paused};
+use super::ring::{Slots, slot_of};
+use super::stored::{
+    DROPS, Front, Job, KeyLine, LINES, MEMBERS, NOBODY, Queue, SERVICE, first, has_settings,
+};
 use super::{
     JobEvent, MAX_OPEN, MAX_QUEUES, MAX_RESULT_BYTES, PURGED_BYTES, ReadyEvent, Reply, State, check_queue,
-    pools, unknown_job, unknown_queue,
+    details, pools, unknown_job, unknown_queue,
 };
 
 pub(super) const JOBS: Table<u64, Job> = Table::of(SERVICE, "jobs");
@@ -30,7 +32,7 @@ pub(super) struct Global {
     /// No row of [`super::places::DELAYED`] is at this key or before it, so searches start after
     /// it.
     pub(super) delayed: (u64, u64),
-    /// The same for [`super::members::EXPIRIES`].
+    /// The same for [`super::stored::EXPIRIES`].
     pub(super) expiries: (u64, u64),
 }
 
@@ -49,13 +51,26 @@ impl<'x, 't, 'c> Desk<'x, 't, 'c> {
         Self { tables, context, name, queue }
     }
 
-    pub(super) fn close(self) {
+    pub(super) fn close(mut self) {
+        self.save();
+    }
+
+    /// Stores the queue's row now, for a change in a command that may not close the desk.
+    pub(super) fn save(&mut self) {
         self.tables.put(&QUEUES, &self.name, &self.queue);
     }
 
-    /// Whether a purge deletes the queue too. A pause must outlast it.
+    /// Announces a ready job without its slot. That wakes every worker, also one of a release that knows neither
+    /// pauses nor rates.
+    pub(super) fn wake_workers(&mut self) {
+        if let Some((job, _)) = self.pick(&Slots::ALL, 0) {
+            self.context.emit_for(SERVICE, format!("ready:{}", self.name), &ReadyEvent { job, slot: None });
+        }
+    }
+
+    /// Whether a purge deletes the queue too. Its settings must outlast it.
     fn is_unused(&self) -> bool {
-        self.queue.is_idle() && !is_paused(self.tables, &self.name)
+        self.queue.is_idle() && !has_settings(self.tables, &self.name)
     }
 
     /// Moves a job from its current state to `state`.
@@ -75,7 +90,7 @@ impl<'x, 't, 'c> Desk<'x, 't, 'c> {
         self.place(id, job);
         self.tables.put(&JOBS, &id, job);
         if state == State::Ready {
-            let slot = job.key.as_deref().map(slot_of);
+            let slot = job.own_key().map(slot_of);
             self.context.emit_for(SERVICE, format!("ready:{}", self.name), &ReadyEvent { job: id, slot });
         } else {
             let worker = (!job.worker.is_empty()).then(|| job.worker.clone());
@@ -106,7 +121,7 @@ impl<'x, 't, 'c> Desk<'x, 't, 'c> {
         }
     }
 
-    fn delayed_or_ready(&self, job: &Job) -> State {
+    pub(super) fn delayed_or_ready(&self, job: &Job) -> State {
         if job.due_ms > self.context.time() { State::Delayed } else { State::Ready }
     }
 
@@ -328,6 +343,7 @@ pub(super) fn retry(tables: &mut Tables<'_>, context: &mut Context<'_>, id: u64)
         return Err(Refusal::of("queue_full.retry").with("queue", &job.queue).with_status(429));
     }
     desk.discard(&pools::SUSPECTS, &id);
+    details::update(desk.tables, desk.context, id, |details| details.restarts = 0);
     let state = desk.first_state(id, &job);
     desk.set_state(id, &mut job, state);
     desk.close();

@@ -12,11 +12,12 @@ use std::collections::BTreeSet;
 use quorate_service::{Context, Millis, Refusal, Tables};
 
 use super::desk::{Desk, JOBS, PAYLOADS};
-use super::members::{self, usable};
+use super::members;
 use super::pools::{self, HOLDS, Hold, POOLS, Pool, SUSPECTS, holds, pool};
+use super::resize::usable;
 use super::stored::{Job, MEMBERS, Member, NOBODY, is_paused};
 use super::work::{MAX_CONCURRENCY, Renew, Renewed, Take, Taken, TakenJob};
-use super::{MAX_PROGRESS_BYTES, cut};
+use super::{MAX_PROGRESS_BYTES, cut, details};
 
 /// Maximum number of jobs in one reply.
 const TAKEN_JOBS: usize = 256;
@@ -91,7 +92,7 @@ impl Desk<'_, '_, '_> {
         if pool.held >= most || is_paused(self.tables, &self.name) {
             return None;
         }
-        let (id, _) = self.pick(&usable(&self.queue.ring, member), 0)?;
+        let (id, _) = self.pick_within_rates(&usable(&self.queue.ring, member), 0)?;
         let limit = self.tables.get(&SUSPECTS, &id);
         let has_waited = |job: Job| job.due_ms + DRAIN_MS <= self.context.time();
         let may_start = limit.is_none_or(|limit| pool.held < limit)
@@ -111,7 +112,8 @@ impl Desk<'_, '_, '_> {
         self.tables.check(payload.is_some(), "every stored job has a payload");
         let payload = payload.unwrap_or_default();
         let bytes = payload.len();
-        let Job { token, key, attempts: attempt, progress, .. } = job;
+        let key = job.own_key().map(str::to_owned);
+        let Job { token, attempts: attempt, progress, .. } = job;
         jobs.push(TakenJob { id, token, key, attempt, payload, progress });
         bytes
     }
@@ -126,7 +128,7 @@ pub(crate) fn take(tables: &mut Tables<'_>, context: &mut Context<'_>, take: Tak
     let Take { queue, member: id, mut after, count } = take;
     let mut member = member_of(tables, &queue, id)?;
     let mut desk = Desk::open(tables, context, &queue);
-    desk.extend(&mut member);
+    desk.hear(id, &mut member);
     desk.tables.put(&MEMBERS, &id, &member);
 
     let count = TAKEN_JOBS.min(count as usize);
@@ -161,8 +163,9 @@ pub(crate) fn take(tables: &mut Tables<'_>, context: &mut Context<'_>, take: Tak
 
     let has_more = desk.has_more(id, &member, after);
     let standing = desk.standing(id, &member);
+    let details = jobs.iter().filter_map(|job| details::of(desk.tables, job.id)).collect();
     desk.close();
-    Ok(Taken { jobs, after, has_more, standing })
+    Ok(Taken { jobs, after, has_more, standing, details })
 }
 
 pub(crate) fn renew(
@@ -176,7 +179,7 @@ pub(crate) fn renew(
     }
     let mut member = member_of(tables, &queue, id)?;
     let mut desk = Desk::open(tables, context, &queue);
-    desk.extend(&mut member);
+    desk.hear(id, &mut member);
     desk.tables.put(&MEMBERS, &id, &member);
 
     for report in progress.into_iter().filter(|report| !report.text.is_empty()) {

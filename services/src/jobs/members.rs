@@ -1,66 +1,26 @@
-//! The workers of a queue: their leases and claims, and the phases of a resize.
+//! The workers of a queue: their leases and claims.
 
-use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
 
-use quorate_service::{Context, Millis, Readable, Refusal, Table, Tables};
+use quorate_service::{Context, Millis, Refusal, Tables};
 
 use super::desk::{Desk, JOBS, PAYLOADS, ensure_queue};
-use super::pools::{POOLS, Pool, pool};
-use super::ring::{Slots, assign};
-use super::stored::{Job, MEMBERS, Member, NOBODY, Ring, SERVICE, is_paused};
+use super::pools::{POOLS, Pool};
+use super::resize::{self, PENDING, is_asked, usable};
+use super::ring::Slots;
+use super::stored::{EXPIRIES, Job, MEMBERS, Member, NAMES, NOBODY, is_paused, members};
 use super::{
     Claim, MAX_LEASE_MS, MAX_MEMBERS, MAX_NAME_BYTES, MAX_PROGRESS_BYTES, MIN_LEASE_MS, Phase, Reply,
-    RingEvent, Standing, State, check_queue, cut, names, tokens,
+    Standing, State, check_queue, cut, names, tokens,
 };
-
-/// The next check of each lease: uptime, member. A heartbeat does not move the row. Instead, a
-/// check that finds the lease extended moves it to the new end.
-pub(super) const EXPIRIES: Table<(u64, u64), ()> = Table::of(SERVICE, "expiries");
-/// A queue's members by name.
-const NAMES: Table<(String, String), u64> = Table::of(SERVICE, "names");
 
 /// From this cluster version on, a claim keeps the progress of earlier attempts.
 const KEEPS_PROGRESS: u32 = 3;
-
-/// How errors name [`Ring::pending`].
-const PENDING: &str = "the number of workers that a phase waits for";
-
-/// The ids of a queue's members, ordered by name.
-pub(super) fn members(view: &impl Readable, queue: &str) -> Vec<u64> {
-    let mut found = Vec::new();
-    let from = (queue.to_owned(), String::new());
-    view.range(&NAMES, (Bound::Included(&from), Bound::Unbounded), |(other, _), member| {
-        if other != queue {
-            return ControlFlow::Break(());
-        }
-        found.push(member);
-        ControlFlow::Continue(())
-    });
-    found
-}
 
 /// Converts `moment` from the uptime to the logged time, given what the two clocks show now. Rows
 /// store the uptime, but replies and answers show the time.
 pub(super) fn time_at(moment: Millis, time: Millis, uptime: Millis) -> Millis {
     time.saturating_add(moment).saturating_sub(uptime)
-}
-
-/// Whether the current phase waits for this member.
-pub(super) fn is_asked(ring: &Ring, member: &Member) -> bool {
-    let takes_part = match ring.phase {
-        Phase::Normal => false,
-        // A new member has nothing to announce.
-        Phase::Announce => member.epoch > 0,
-        _ => member.epoch == ring.epoch,
-    };
-    takes_part && member.acknowledged < (ring.epoch, ring.phase)
-}
-
-/// The slots whose jobs a member may claim. In phase 2, a slot that changes its owner is served by
-/// nobody.
-pub(super) fn usable(ring: &Ring, member: &Member) -> Slots {
-    if ring.phase == Phase::Synchronise { member.slots.and(&member.next) } else { member.slots }
 }
 
 fn member(tables: &Tables<'_>, id: u64) -> Result<Member, Refusal> {
@@ -72,7 +32,15 @@ pub(super) fn unknown(id: u64) -> Refusal {
 }
 
 impl Desk<'_, '_, '_> {
-    /// Extends a member's lease. Every command of a member does this. While a phase waits for the
+    /// Records a command of a member. The caller stores its row.
+    pub(super) fn hear(&mut self, id: u64, member: &mut Member) {
+        if member.is_silent() {
+            self.take_in_again(id, member);
+        }
+        self.extend(member);
+    }
+
+    /// Extends a member's lease. While a phase waits for the
     /// member, however, the lease ends at most one lease after the start of the phase, so that a
     /// member that never acknowledges cannot block a resize.
     pub(super) fn extend(&self, member: &mut Member) {
@@ -94,85 +62,6 @@ impl Desk<'_, '_, '_> {
         }
     }
 
-    fn emit_ring_event(&mut self, worker: Option<&str>, what: &str) {
-        let Ring { epoch, phase, pending, .. } = self.queue.ring;
-        let (worker, what) = (worker.map(str::to_owned), what.to_owned());
-        self.context.emit_for(
-            SERVICE,
-            format!("ring:{}", self.name),
-            &RingEvent { epoch, phase, pending, worker, what },
-        );
-    }
-
-    /// Begins a resize, or asks for another one after the current one.
-    pub(super) fn resize(&mut self) {
-        self.queue.ring.changed = true;
-        self.advance();
-    }
-
-    /// Moves the ring to the next phase, and further while no member has to acknowledge.
-    fn advance(&mut self) {
-        loop {
-            let ring = self.queue.ring;
-            match ring.phase {
-                Phase::Normal if ring.changed => {
-                    self.queue.ring.epoch += 1;
-                    self.queue.ring.pending = self.on_the_ring();
-                }
-                Phase::Announce if ring.pending == 0 => self.compute_ring(),
-                Phase::Synchronise if ring.pending == 0 => self.adopt_ring(),
-                Phase::Resume if ring.pending == 0 => {}
-                _ => return,
-            }
-            self.queue.ring.phase = ring.phase.next();
-            self.queue.ring.since_ms = self.context.uptime();
-            self.emit_ring_event(None, "phase");
-        }
-    }
-
-    /// Number of members that own slots, or did.
-    fn on_the_ring(&self) -> u32 {
-        let rows =
-            members(self.tables, &self.name).into_iter().filter_map(|id| self.tables.get(&MEMBERS, &id));
-        rows.filter(|member| member.epoch > 0).count() as u32
-    }
-
-    /// Ends phase 1: distributes the slots among the current members.
-    fn compute_ring(&mut self) {
-        let ids = members(self.tables, &self.name);
-        let is_on_ring = |id: &u64| !pool(self.tables, *id).is_off_ring;
-        let rows: Vec<(u64, Member)> = ids
-            .into_iter()
-            .filter_map(|id| Some((id, self.tables.get(&MEMBERS, &id)?)))
-            .filter(|(id, member)| member.epoch > 0 || is_on_ring(id))
-            .collect();
-        let owners = rows.iter().filter(|(id, _)| is_on_ring(id));
-        let names: Vec<String> = owners.map(|(_, member)| member.name.clone()).collect();
-        let shares = BTreeMap::from_iter(names.iter().zip(assign(&names)));
-        self.queue.ring.pending = rows.len() as u32;
-        for (id, mut member) in rows {
-            member.next = shares.get(&member.name).copied().unwrap_or_default();
-            member.epoch = self.queue.ring.epoch;
-            self.tables.put(&MEMBERS, &id, &member);
-        }
-        self.queue.ring.changed = false;
-        self.queue.ring.sync = self.context.revision();
-    }
-
-    /// Ends phase 2: the new slots take effect.
-    fn adopt_ring(&mut self) {
-        let mut pending = 0;
-        for id in members(self.tables, &self.name) {
-            let row = self.tables.get(&MEMBERS, &id).filter(|member| member.epoch == self.queue.ring.epoch);
-            if let Some(mut member) = row {
-                member.slots = member.next;
-                self.tables.put(&MEMBERS, &id, &member);
-                pending += 1;
-            }
-        }
-        self.queue.ring.pending = pending;
-    }
-
     /// The job that a member holds.
     fn held_by(&self, member: &Member) -> Option<Job> {
         self.tables.get(&JOBS, &member.job).filter(|job| member.token != 0 && job.token == member.token)
@@ -180,6 +69,7 @@ impl Desk<'_, '_, '_> {
 
     /// Gives a ready job to the member with the id `holder`.
     pub(super) fn begin_attempt(&mut self, id: u64, job: &mut Job, holder: u64, member: &Member) {
+        self.take_tokens(job);
         job.token = tokens::begin_attempt(self.tables, self.context);
         job.member = holder;
         job.worker.clone_from(&member.name);
@@ -208,7 +98,7 @@ impl Desk<'_, '_, '_> {
 
     /// Keeps the members that are not on the ring yet off it, until their next `renew`. In a crash loop,
     /// most of them are dead, and their slots would be served by nobody.
-    fn defer_new_members(&mut self) {
+    pub(super) fn defer_new_members(&mut self) {
         for id in members(self.tables, &self.name) {
             if let Some(pool) = self.tables.get(&POOLS, &id).filter(|pool| !pool.is_off_ring)
                 && self.tables.get(&MEMBERS, &id).is_some_and(|member| member.epoch == 0)
@@ -231,6 +121,7 @@ impl Desk<'_, '_, '_> {
         let asked = is_asked(&self.queue.ring, member);
         self.tables.remove(&EXPIRIES, &(member.look_ms, id));
         self.tables.remove(&MEMBERS, &id);
+        self.discard(&resize::SLOW, &id);
         self.tables.remove(&NAMES, &(self.name.clone(), member.name.clone()));
         self.tables.count_down("a queue's number of workers", &mut self.queue.members, 1);
         self.tables.count_down(PENDING, &mut self.queue.ring.pending, u32::from(asked));
@@ -265,8 +156,8 @@ pub(super) fn join(
         // The reply to an earlier join was lost.
         if other.session != 0 && (other.session, other.run) == (context.session(), run) {
             other.lease_ms = lease_ms;
-            let desk = Desk::open(tables, context, queue);
-            desk.extend(&mut other);
+            let mut desk = Desk::open(tables, context, queue);
+            desk.hear(id, &mut other);
             desk.tables.put(&MEMBERS, &id, &other);
             return Ok(Reply::Standing(desk.standing(id, &other)));
         }
@@ -336,8 +227,8 @@ pub(super) fn end_all(tables: &mut Tables<'_>, context: &mut Context<'_>) {
     }
 }
 
-/// Evicts the member if its lease has ended. Otherwise schedules the next check for the end of the
-/// lease. Does nothing if the member has left.
+/// Evicts the member if its lease has ended. Otherwise schedules the next check, and lets a phase pass
+/// over the member if that is due. Does nothing if the member has left.
 ///
 /// Evictions return up to about `budget` held jobs. Further ones wait for the next tick.
 pub(super) fn check_lease(tables: &mut Tables<'_>, context: &mut Context<'_>, id: u64, budget: &mut usize) {
@@ -346,9 +237,15 @@ pub(super) fn check_lease(tables: &mut Tables<'_>, context: &mut Context<'_>, id
     if member.until_ms <= desk.context.uptime() && *budget > 0 {
         *budget = budget.saturating_sub(desk.end_membership(id, &member, true));
     } else {
-        member.look_ms = member.until_ms.max(desk.context.uptime() + 1);
+        let now = desk.context.uptime();
+        let silent_at = desk.silent_at(id, &member);
+        let next = silent_at.filter(|at| *at > now).map_or(member.until_ms, |at| at.min(member.until_ms));
+        member.look_ms = next.max(now + 1);
         desk.tables.put(&EXPIRIES, &(member.look_ms, id), &());
         desk.tables.put(&MEMBERS, &id, &member);
+        if silent_at.is_some_and(|at| at <= now) {
+            desk.pass_over(id, member);
+        }
     }
     desk.close();
 }
@@ -356,13 +253,13 @@ pub(super) fn check_lease(tables: &mut Tables<'_>, context: &mut Context<'_>, id
 pub(super) fn claim(tables: &mut Tables<'_>, context: &mut Context<'_>, id: u64) -> Result<Reply, Refusal> {
     let mut member = member(tables, id)?;
     let mut desk = Desk::open(tables, context, &member.queue);
-    desk.extend(&mut member);
+    desk.hear(id, &mut member);
     let freed = member.cancelled.is_some();
     desk.release_key(&mut member, 0);
     let job = match member.job {
         0 if is_paused(desk.tables, &member.queue) => None,
         0 => {
-            let picked = desk.pick(&usable(&desk.queue.ring, &member), member.cursor);
+            let picked = desk.pick_within_rates(&usable(&desk.queue.ring, &member), member.cursor);
             let job = picked.and_then(|(job, cursor)| Some((job, desk.tables.get(&JOBS, &job)?, cursor)));
             job.map(|(number, mut job, cursor)| {
                 desk.begin_attempt(number, &mut job, id, &member);
@@ -380,7 +277,7 @@ pub(super) fn claim(tables: &mut Tables<'_>, context: &mut Context<'_>, id: u64)
         Claim {
             id: member.job,
             token: job.token,
-            key: job.key,
+            key: job.own_key().map(str::to_owned),
             attempt: job.attempts,
             payload: payload.unwrap_or_default(),
         }
@@ -402,7 +299,7 @@ pub(super) fn heartbeat(
 ) -> Result<Reply, Refusal> {
     let mut member = member(tables, id)?;
     let mut desk = Desk::open(tables, context, &member.queue);
-    desk.extend(&mut member);
+    desk.hear(id, &mut member);
     desk.release_key(&mut member, token);
     desk.tables.put(&MEMBERS, &id, &member);
     let holds = member.token != 0 && member.token == token;
@@ -434,8 +331,9 @@ pub(super) fn acknowledge(
             .with("ring_phase", u8::from(ring.phase))
             .with("ring_epoch", ring.epoch));
     }
-    desk.extend(&mut member);
+    desk.hear(id, &mut member);
     desk.release_key(&mut member, token);
+    let ring = desk.queue.ring;
     // An acknowledgement that is repeated or belongs to an earlier phase changes nothing.
     let counts = is_asked(&ring, &member) && (epoch, phase) == (ring.epoch, ring.phase);
     if counts {

@@ -12,9 +12,10 @@
 //!   waits for its next attempt, the later ones wait too. They do not wait for a dead letter.
 //! - Workers are members of a queue. Each owns a part of a consistent-hash ring, and gets the jobs
 //!   whose keys it owns. When a worker joins or leaves, the ring is resized in three phases (see
-//!   [`Phase`]). A phase ends when every member has acknowledged it. A member that does not
-//!   acknowledge within its lease is evicted, so no phase lasts for ever. Keys that keep their
-//!   owner are served throughout.
+//!   [`Phase`]). A phase ends when every member has acknowledged it. From cluster version 6, a resize
+//!   continues without a member that is silent for 2 s, and leaves that member its slots. A member
+//!   that does not acknowledge within its lease is evicted, so no phase lasts for ever. Keys that
+//!   keep their owner are served throughout.
 //! - A member holds one job at a time, or several if it uses the commands of [`crate::queues`].
 //! - A restore ends all memberships, so no token of the old cluster can complete a job.
 //! - Events: `ready:QUEUE` announces a job that can be claimed, `QUEUE` any other change of a job,
@@ -27,6 +28,7 @@ pub(crate) mod attempts;
 pub mod census;
 mod command;
 mod desk;
+pub(crate) mod details;
 pub(crate) mod enqueue;
 pub(crate) mod holds;
 mod members;
@@ -35,7 +37,9 @@ pub(crate) mod pause;
 mod places;
 mod pools;
 mod query;
+pub(crate) mod rates;
 mod refusals;
+mod resize;
 mod ring;
 mod stored;
 pub(crate) mod submission;
@@ -53,16 +57,19 @@ use serde::Serialize;
 pub use self::answer::*;
 pub use self::command::*;
 use self::desk::{Desk, Global, JOBS, PURGES, STATE};
+pub use self::details::JobDetails;
 use self::enqueue::Enqueue;
-use self::members::EXPIRIES;
 use self::places::DELAYED;
 pub use self::ring::{SLOTS, slot_of};
+use self::stored::EXPIRIES;
 use self::stored::MEMBERS;
 pub use self::stored::{Counts, Phase, State};
 use self::work::{Ended, Fail};
 use super::names::{self, Listing};
 use super::tokens;
 
+/// The cluster version from which jobs have details, and a resize passes over silent members.
+const VERSION_6: u32 = 6;
 /// Maximum number of jobs that one tick makes ready, and of leases that it checks. The next tick
 /// continues with the rest.
 const PER_TICK: usize = if cfg!(test) { 3 } else { 512 };
@@ -252,7 +259,8 @@ impl Service for Jobs {
     }
 
     fn next_uptime_deadline(&self, view: &View<'_>) -> Option<Millis> {
-        first_due(view, &EXPIRIES, view.get(&STATE, &()).unwrap_or_default().expiries)
+        let expiry = first_due(view, &EXPIRIES, view.get(&STATE, &()).unwrap_or_default().expiries);
+        expiry.into_iter().chain(rates::next_deadline(view)).min()
     }
 
     fn tick(&self, tables: &mut Tables<'_>, context: &mut Context<'_>) {
@@ -273,6 +281,7 @@ impl Service for Jobs {
             tables.remove(&EXPIRIES, &row);
             members::check_lease(tables, context, row.1, &mut budget);
         }
+        rates::tick(tables, context);
         if let Some(queue) = first_purge(tables) {
             desk::continue_purge(tables, context, &queue, PURGED_PLACES);
         }

@@ -4,9 +4,8 @@ use quorate_service::{Context, Refusal, Tables};
 use serde::{Deserialize, Serialize};
 
 use super::desk::{Desk, ensure_queue};
-use super::ring::Slots;
 use super::stored::{PAUSED, SERVICE, is_paused};
-use super::{ReadyEvent, check_queue, query};
+use super::{check_queue, query};
 
 /// The reply to `pause` and `resume`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,10 +54,7 @@ pub(crate) fn resume(
         tables.remove(&PAUSED, name);
         context.emit_for(SERVICE, format!("paused:{name}"), &PausedEvent { paused: false });
         let mut desk = Desk::open(tables, context, name);
-        // An event without a slot wakes every worker, also one of a release that knows no pauses.
-        if let Some((job, _)) = desk.pick(&Slots::ALL, 0) {
-            desk.context.emit_for(SERVICE, format!("ready:{name}"), &ReadyEvent { job, slot: None });
-        }
+        desk.wake_workers();
         desk.close();
     }
     Ok(Paused { paused: false, changed, created: false })

@@ -4,6 +4,7 @@ use quorate_service::{Readable, Table};
 
 use super::attempts::{MAX_BACKOFFS, TRACEBACKS};
 use super::desk::{Desk, JOBS, PAYLOADS, RESULTS};
+use super::details::DETAILS;
 use super::pools::SUSPECTS;
 use super::ring::{Slots, slot_of};
 use super::stored::{DROPS, Front, Job, LEVELS, LINES, SERVICE, first};
@@ -37,7 +38,7 @@ impl Desk<'_, '_, '_> {
                 self.update_line(key, |_, line| line.behind.add(id));
             }
             (State::Delayed, _) => self.tables.put(&DELAYED, &(job.due_ms, id), &()),
-            (State::Ready, None) => {
+            (State::Ready, _) if job.own_key().is_none() => {
                 self.tables.put(&READY, &(queue, (level(job), id)), &());
                 self.plain(level(job)).add(id);
             }
@@ -60,9 +61,9 @@ impl Desk<'_, '_, '_> {
                 self.drop_old();
             }
             (State::Dead, _) => self.tables.put(&DEAD, &(queue, id), &()),
-            // A running job is found through its member. A waiting job always has a key, so the arm
-            // above handled it.
-            (State::Running | State::Waiting, _) => {}
+            // A running job is found through its member. The arms above handle all waiting and
+            // ready jobs.
+            (State::Running | State::Waiting | State::Ready, _) => {}
         }
     }
 
@@ -74,7 +75,7 @@ impl Desk<'_, '_, '_> {
                 self.update_line(key, |tables, line| line.behind.remove(tables, id));
             }
             (State::Delayed, _) => self.tables.remove(&DELAYED, &(job.due_ms, id)),
-            (State::Ready, None) => {
+            (State::Ready, _) if job.own_key().is_none() => {
                 self.tables.remove(&READY, &(queue, (level(job), id)));
                 let front = &mut self.queue.plain[level(job) as usize % LEVELS];
                 front.remove(self.tables, id);
@@ -101,7 +102,7 @@ impl Desk<'_, '_, '_> {
             }
             (State::Dead, _) => self.tables.remove(&DEAD, &(queue, id)),
             (State::Running, _) => tokens::end_attempt(self.tables, job.token),
-            (State::Waiting, None) => {}
+            (State::Waiting | State::Ready, None) => {}
         }
     }
 
@@ -169,6 +170,7 @@ impl Desk<'_, '_, '_> {
         let traceback = self.discard(&TRACEBACKS, &id).map_or(0, |text| text.len());
         self.discard(&MAX_BACKOFFS, &id);
         self.discard(&SUSPECTS, &id);
+        self.discard(&DETAILS, &id);
         self.tables.remove(&ENDED, &place);
         self.tables.remove(&JOBS, &id);
         self.tables.count_down("a queue's number of kept jobs", &mut self.queue.kept, 1);

@@ -7,13 +7,14 @@ use serde::Serialize;
 
 use super::attempts::TRACEBACKS;
 use super::desk::{JOBS, PAYLOADS, QUEUES, RESULTS};
-use super::members::{is_asked, members, time_at};
+use super::members::time_at;
 use super::places::DEAD;
+use super::resize::is_asked;
 use super::ring::slot_of;
-use super::stored::{Job, MEMBERS, Member, Queue, is_paused};
+use super::stored::{Job, MEMBERS, Member, Queue, RATES, is_paused, members};
 use super::{
-    Answer, JobRow, JobStatus, Listing, MemberRow, Phase, QueueRow, QueueStatus, SLOTS, State, check_queue,
-    names, pools, tokens, unknown_job, unknown_queue,
+    Answer, JobDetails, JobRow, JobStatus, Listing, MemberRow, Phase, QueueRow, QueueStatus, SLOTS, State,
+    check_queue, details, names, pools, tokens, unknown_job, unknown_queue,
 };
 
 /// Maximum number of jobs in one answer.
@@ -29,7 +30,10 @@ pub(super) enum HttpAnswer {
     Traced {
         #[serde(flatten)]
         job: Answer,
-        traceback: String,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        traceback: Option<String>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        details: Option<JobDetails>,
     },
     Queues {
         queues: Vec<QueueStatus>,
@@ -40,15 +44,22 @@ pub(super) enum HttpAnswer {
 
 pub(super) fn for_http(view: &View<'_>, answer: Answer) -> HttpAnswer {
     match answer {
-        Answer::Status(job) => {
-            HttpAnswer::Status(JobStatus { fence: tokens::is_job_fence(view, job.token), job })
-        }
-        Answer::Result { ref job, .. } => match view.get(&TRACEBACKS, &job.id) {
-            Some(traceback) => HttpAnswer::Traced { job: answer, traceback },
-            None => HttpAnswer::Other(answer),
+        Answer::Status(job) => HttpAnswer::Status(JobStatus {
+            fence: tokens::is_job_fence(view, job.token),
+            details: details::of(view, job.id),
+            job,
+        }),
+        Answer::Result { job: JobRow { id, .. }, .. } => HttpAnswer::Traced {
+            job: answer,
+            traceback: view.get(&TRACEBACKS, &id),
+            details: details::of(view, id),
         },
         Answer::Queues { queues, next } => {
-            let status = |queue: QueueRow| QueueStatus { paused: is_paused(view, &queue.name), queue };
+            let status = |queue: QueueRow| QueueStatus {
+                paused: is_paused(view, &queue.name),
+                rates: view.get(&RATES, &queue.name),
+                queue,
+            };
             HttpAnswer::Queues { queues: queues.into_iter().map(status).collect(), next }
         }
         other => HttpAnswer::Other(other),
@@ -60,8 +71,8 @@ fn row(id: u64, job: Job) -> JobRow {
     let text = |text: String| (!text.is_empty()).then_some(text);
     JobRow {
         id,
+        key: job.own_key().map(str::to_owned),
         queue: job.queue,
-        key: job.key,
         priority: job.priority,
         state: job.state,
         attempts: job.attempts,

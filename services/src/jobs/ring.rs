@@ -48,6 +48,10 @@ impl Slots {
         both
     }
 
+    pub(super) fn without(&self, other: &Self) -> Self {
+        self.and(&Self(other.0.map(|word| !word)))
+    }
+
     /// The first slot of the set at or after `from`, wrapping around at the end.
     pub(super) fn first_from(&self, from: u32) -> Option<u32> {
         let at = from as usize / 64 % WORDS;

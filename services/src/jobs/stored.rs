@@ -3,7 +3,7 @@
 
 use std::ops::{Bound, ControlFlow};
 
-use quorate_service::{Key, Readable, Table, Tables};
+use quorate_service::{Key, Millis, Readable, Table, Tables};
 use serde::{Deserialize, Serialize};
 
 use super::MAX_PRIORITY;
@@ -103,6 +103,7 @@ impl TryFrom<u8> for Phase {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Job {
     pub(super) queue: String,
+    /// The line in which it waits for earlier jobs. See [`Job::own_key`].
     pub(super) key: Option<String>,
     pub(super) priority: u8,
     pub(super) state: State,
@@ -131,6 +132,16 @@ pub(super) struct Job {
     pub(super) failed: u64,
 }
 
+/// Begins the line of the jobs that share a unique key, and have no key of their own. No key can contain it.
+pub(super) const UNIQUE_LINE: char = '\0';
+
+impl Job {
+    /// The key that it was submitted with. Only such a key is shown, and has an owner on the ring.
+    pub(super) fn own_key(&self) -> Option<&str> {
+        self.key.as_deref().filter(|key| !key.starts_with(UNIQUE_LINE))
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(super) struct Queue {
     pub(super) counts: Counts,
@@ -155,10 +166,10 @@ impl Queue {
         self.counts.open() == 0 && self.members == 0
     }
 
-    /// Whether the purge in progress will also delete the queue. A new job, a worker or a pause
+    /// Whether the purge in progress will also delete the queue. A new job, a worker or a setting
     /// prevents that.
     pub(super) fn is_being_deleted(&self, view: &impl Readable, name: &String) -> bool {
-        self.is_idle() && self.dropped < self.purged && self.purged == self.ended && !is_paused(view, name)
+        self.is_idle() && self.dropped < self.purged && self.purged == self.ended && !has_settings(view, name)
     }
 }
 
@@ -271,7 +282,7 @@ pub(super) struct Member {
     pub(super) done: u64,
     /// The last resize that gave this member slots; 0: none yet.
     pub(super) epoch: u64,
-    /// The last phase that the member has acknowledged, and its resize.
+    /// The last phase that the member has acknowledged, and its resize. See also [`Member::is_silent`].
     pub(super) acknowledged: (u64, Phase),
     /// The slots that it owns.
     pub(super) slots: Slots,
@@ -296,6 +307,59 @@ pub(super) const DROPS: u64 = 2;
 
 pub(super) fn is_paused(view: &impl Readable, queue: &String) -> bool {
     view.get(&PAUSED, queue).is_some()
+}
+
+/// The next check of each lease: uptime, member. A heartbeat does not move the row. Instead, a
+/// check that finds the lease extended moves it to the new end.
+pub(super) const EXPIRIES: Table<(u64, u64), ()> = Table::of(SERVICE, "expiries");
+/// A queue's members by name.
+pub(super) const NAMES: Table<(String, String), u64> = Table::of(SERVICE, "names");
+
+/// The ids of a queue's members, ordered by name.
+pub(super) fn members(view: &impl Readable, queue: &str) -> Vec<u64> {
+    let mut found = Vec::new();
+    let from = (queue.to_owned(), String::new());
+    view.range(&NAMES, (Bound::Included(&from), Bound::Unbounded), |(other, _), member| {
+        if other != queue {
+            return ControlFlow::Break(());
+        }
+        found.push(member);
+        ControlFlow::Continue(())
+    });
+    found
+}
+
+/// How many attempts may begin in a period. They are spread evenly over it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Rate {
+    /// The number of attempts.
+    #[cfg_attr(feature = "schemas", schemars(range(min = 1, max = crate::limits::MAX_TOKENS)))]
+    pub rate: u64,
+    /// The period, in milliseconds.
+    #[cfg_attr(feature = "schemas", schemars(range(min = 1, max = crate::limits::MAX_PERIOD_MS)))]
+    pub per_ms: Millis,
+}
+
+/// The rate limits of a queue.
+// Stored by position: never change its fields.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct Rates {
+    /// The limit for all its jobs together.
+    pub limit: Option<Rate>,
+    /// The limit for the jobs of each key.
+    pub key_limit: Option<Rate>,
+}
+
+pub(super) const RATES: Table<String, Rates> = Table::of(SERVICE, "rates");
+
+/// Whether a queue is paused, or has a rate limit.
+pub(super) fn has_settings(view: &impl Readable, queue: &String) -> bool {
+    is_paused(view, queue) || view.get(&RATES, queue).is_some()
 }
 
 /// The first key of a range. Both bounds are included.

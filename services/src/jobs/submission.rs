@@ -5,9 +5,9 @@ use quorate_service::{Context, Millis, Refusal, Tables};
 use super::attempts::MAX_BACKOFFS;
 use super::desk::{Desk, PAYLOADS, STATE, ensure_queue};
 use super::enqueue::{Enqueue, LONGEST_BACKOFF_MS};
-use super::stored::Job;
+use super::stored::{Job, UNIQUE_LINE};
 use super::{
-    MAX_ATTEMPTS, MAX_BACKOFF_MS, MAX_DELAY_MS, MAX_OPEN, MAX_PAYLOAD_BYTES, MAX_PRIORITY, State,
+    MAX_ATTEMPTS, MAX_BACKOFF_MS, MAX_DELAY_MS, MAX_OPEN, MAX_PAYLOAD_BYTES, MAX_PRIORITY, State, VERSION_6,
     check_queue, names,
 };
 
@@ -54,7 +54,7 @@ pub(crate) fn check(job: &Enqueue, context: &Context<'_>) -> Result<(), Refusal>
 }
 
 /// Returns the id and the first state of the job, whose delay begins at the time `from`. A refusal changes
-/// nothing. This ignores the unique key.
+/// nothing. This does not look whether its unique key is taken.
 pub(crate) fn submit(
     tables: &mut Tables<'_>,
     context: &mut Context<'_>,
@@ -62,11 +62,14 @@ pub(crate) fn submit(
     from: Millis,
 ) -> Result<(u64, State), Refusal> {
     check(&job, context)?;
+    // A key that lasts until its job has ended excludes a second one. The line keeps that true after a `retry`.
+    let excludes = job.unique_for_ms.is_none() && context.cluster_version() >= VERSION_6;
+    let line = job.unique.filter(|_| excludes).map(|unique| format!("{UNIQUE_LINE}{unique}"));
     let Enqueue { queue, payload, key, priority, delay_ms, attempts, backoff_ms, max_backoff_ms, .. } = job;
     let now = context.time();
     let mut job = Job {
         queue,
-        key,
+        key: key.or(line),
         priority,
         state: State::Ready,
         attempts: 0,

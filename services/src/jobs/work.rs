@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::jobs::{self, Standing, State};
+use crate::jobs::{self, JobDetails, Standing, State};
 
 /// Maximum number of jobs that one worker holds.
 pub const MAX_CONCURRENCY: u32 = if cfg!(test) { 6 } else { 2_048 };
@@ -49,6 +49,13 @@ pub struct Taken {
     pub has_more: bool,
     /// The state of the membership.
     pub standing: Standing,
+    /// The details of those jobs that have any. Absent if none has.
+    #[serde(
+        default,
+        skip_serializing_if = "Vec::is_empty",
+        deserialize_with = "crate::appended::or_default"
+    )]
+    pub details: Vec<JobDetails>,
 }
 
 /// A job as a worker gets it.

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Ended, Enqueue, Fail, Postpone, Renew, Renewed, Take, Taken};
+use super::{Ended, Enqueue, Fail, Limit, Postpone, Rates, Renew, Renewed, Take, Taken};
 use crate::jobs;
 use crate::jobs::pause::Paused;
 
@@ -39,6 +39,11 @@ pub enum Command {
     Fail(Fail),
     /// Returns a running job to its queue for later. The attempt does not count.
     Postpone(Postpone),
+    /// Like `enqueue`, for a job that never starts twice, whatever its `attempts` are. Where another job would run
+    /// again, it becomes a dead letter. This and the following commands need cluster version 6.
+    EnqueueOnce(Enqueue),
+    /// Limits how often the attempts of a queue begin, or those of each of its keys.
+    Limit(Limit),
 }
 
 impl Command {
@@ -47,6 +52,8 @@ impl Command {
         | Self::Pause { queue }
         | Self::Resume { queue }
         | Self::Enqueue(Enqueue { queue, .. })
+        | Self::EnqueueOnce(Enqueue { queue, .. })
+        | Self::Limit(Limit { queue, .. })
         | Self::Take(Take { queue, .. })
         | Self::Renew(Renew { queue, .. })
         | Self::Fail(Fail { queue, .. })
@@ -138,7 +145,7 @@ impl From<Submit> for Enqueue {
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub enum Reply {
-    /// The reply to `submit` and `enqueue`.
+    /// The reply to `submit`, `enqueue` and `enqueue_once`.
     Submitted(Submitted),
     /// The reply to `pause` and `resume`.
     Paused(Paused),
@@ -148,6 +155,8 @@ pub enum Reply {
     Renewed(Renewed),
     /// The reply to `fail` and `postpone`.
     Ended(Ended),
+    /// The reply to `limit`.
+    Rates(Rates),
 }
 
 /// The job that a submission has created, or that already had its unique key.

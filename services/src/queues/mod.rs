@@ -1,5 +1,5 @@
 //! Unique jobs and pauses of queues, from cluster version 4. Workers that run several jobs at once, and
-//! further options of jobs, from version 5.
+//! further options of jobs, from version 5. Jobs that start at most once, and rate limits, from version 6.
 //!
 //! The commands of [`Jobs`] are final, so these are a service of their own. It uses the rows, the events
 //! and the permissions of `jobs`: register the two together.
@@ -16,11 +16,13 @@ use quorate_service::{Context, Millis, Names, Need, QueryContext, Refusal, Servi
 pub use self::command::{Command, DEFAULT_UNIQUE_MS, Found, Query, Reply, Submit, Submitted};
 pub use crate::jobs::enqueue::{Enqueue, LONGEST_BACKOFF_MS, MAX_UNIQUE_MS};
 pub use crate::jobs::pause::Paused;
+pub use crate::jobs::rates::{Limit, Rate, Rates};
 pub use crate::jobs::work::{
     Ended, Fail, MAX_CONCURRENCY, MAX_TRACEBACK_BYTES, Postpone, Progress, Renew, Renewed, Take, Taken,
     TakenJob,
 };
-use crate::jobs::{Jobs, attempts, holds, pause};
+use crate::jobs::{Jobs, attempts, details, holds, pause, rates};
+use crate::limits::Limits;
 
 /// The service `queues`.
 #[derive(Debug, Clone, Copy, Default)]
@@ -45,6 +47,14 @@ impl Service for Queues {
         match command {
             Command::Submit(job) => unique::submit(tables, context, job.into(), now).map(Reply::Submitted),
             Command::Enqueue(job) => unique::submit(tables, context, job, now).map(Reply::Submitted),
+            Command::EnqueueOnce(job) => {
+                let submitted = unique::submit(tables, context, Enqueue { attempts: 1, ..job }, now)?;
+                if submitted.created {
+                    details::update(tables, context, submitted.id, |details| details.at_most_once = true);
+                }
+                Ok(Reply::Submitted(submitted))
+            }
+            Command::Limit(limit) => rates::limit(tables, context, limit).map(Reply::Rates),
             Command::Take(take) => holds::take(tables, context, take).map(Reply::Taken),
             Command::Renew(renew) => holds::renew(tables, context, renew).map(Reply::Renewed),
             Command::Fail(fail) => {
@@ -68,9 +78,10 @@ impl Service for Queues {
     #[cfg(feature = "schemas")]
     fn api_schemas() -> quorate_service::Schemas {
         crate::schemas::of::<Self, Found>(
-            "Unique jobs, pauses of job queues, and workers that run several jobs.",
+            "Unique jobs, pauses and rate limits of job queues, and workers that run several jobs.",
         )
-        .reply_to(&["submit", "enqueue"], "Submitted")
+        .reply_to(&["submit", "enqueue", "enqueue_once"], "Submitted")
+        .reply_to(&["limit"], "Rates")
         .reply_to(&["take"], "Taken")
         .reply_to(&["renew"], "Renewed")
         .reply_to(&["fail", "postpone"], "Ended")
@@ -83,7 +94,7 @@ impl Service for Queues {
             "bad_unique" => {
                 Some("unique_for_ms and unique_while_pending need a unique key, and exclude each other")
             }
-            _ => Jobs.refusal_text(key),
+            _ => Jobs.refusal_text(key).or_else(|| Limits.refusal_text(key)),
         }
     }
 
@@ -106,7 +117,7 @@ impl Service for Queues {
 
     fn runs_when_full(&self, command: &Command) -> bool {
         // A pause stops the workers that fill the state, and only a resumed queue can drain.
-        !matches!(command, Command::Submit(_) | Command::Enqueue(_))
+        !matches!(command, Command::Submit(_) | Command::Enqueue(_) | Command::EnqueueOnce(_))
     }
 
     fn frees_space(&self, command: &Command) -> bool {

@@ -32,6 +32,8 @@ pub enum Command {
     Fire(Fire),
     /// Only the primary sends this. It pauses a schedule because of an error.
     Suspend(Suspend),
+    /// Submits the job of a schedule now, even if that is paused. Its slots stay. Needs cluster version 6.
+    Run(Named),
 }
 
 /// A job that is submitted again and again.
@@ -149,6 +151,13 @@ pub struct Suspend {
 pub struct Changed {
     /// False if the schedule already was as requested.
     pub changed: bool,
+    /// After `run`: the new job, or the one that has its unique key. Otherwise absent.
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        deserialize_with = "crate::appended::or_default"
+    )]
+    pub job: Option<u64>,
 }
 
 /// A query of the service `schedules`.

@@ -18,7 +18,7 @@ pub use self::command::{
 #[doc(hidden)]
 pub use self::state::{State, states};
 use crate::jobs::Jobs;
-use crate::queues::Queues;
+use crate::queues::{Queues, Submitted};
 
 /// The service `schedules`.
 #[derive(Debug, Clone, Copy, Default)]
@@ -43,13 +43,17 @@ impl Service for Schedules {
             Command::Remove(named) => state::remove(tables, &named)?,
             Command::Pause(named) => state::pause(tables, &named)?,
             Command::Resume(named) => state::resume(tables, context, &named)?,
+            Command::Run(named) => {
+                let Submitted { id, created } = state::run(tables, context, &named)?;
+                return Ok(Changed { changed: created, job: Some(id) });
+            }
             Command::Fire(_) | Command::Suspend(_) if context.principal().is_some() => {
                 return Err(Refusal::of("only_primary").with_status(403));
             }
             Command::Fire(fire) => state::fire(tables, context, fire)?,
             Command::Suspend(suspend) => state::suspend(tables, suspend),
         };
-        Ok(Changed { changed })
+        Ok(Changed { changed, job: None })
     }
 
     fn query(&self, view: &View<'_>, _: &QueryContext, query: Query) -> Result<Listed, Refusal> {
@@ -83,7 +87,9 @@ impl Service for Schedules {
     fn command_needs(&self, command: &Command, need: &mut dyn FnMut(Need<'_>)) {
         let queue = match command {
             Command::Add(schedule) => Some(schedule.job.queue.as_str()),
-            Command::Remove(named) | Command::Pause(named) | Command::Resume(named) => named.queue.as_deref(),
+            Command::Remove(named) | Command::Pause(named) | Command::Resume(named) | Command::Run(named) => {
+                named.queue.as_deref()
+            }
             Command::Fire(_) | Command::Suspend(_) => None,
         };
         need(Need::write(Jobs::NAME, queue.map_or(Names::All, Names::Prefix)));

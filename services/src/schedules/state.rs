@@ -13,9 +13,9 @@ use super::{
     Fire, Listed, MAX_CRON_BYTES, MAX_EVERY_MS, MAX_SCHEDULES, MIN_EVERY_MS, Named, Schedule, ScheduleRow,
     Suspend, Timing,
 };
-use crate::jobs::{self, MAX_ERROR_BYTES, MAX_NAME_BYTES};
+use crate::jobs::{self, MAX_ERROR_BYTES, MAX_NAME_BYTES, details};
 use crate::names::{self, MAX_PAGE_BYTES};
-use crate::queues::{Enqueue, unique};
+use crate::queues::{Enqueue, Submitted, unique};
 
 const STATES: Table<String, State> = Table::new("states");
 /// The jobs have rows of their own, because a state changes with each slot.
@@ -150,7 +150,7 @@ pub(super) fn add(
 fn find(tables: &Tables<'_>, Named { name, queue }: &Named) -> Result<State, Refusal> {
     check_name(name)?;
     let state = tables.get(&STATES, name).filter(|state| queue.as_ref().is_none_or(|it| *it == state.queue));
-    state.ok_or_else(|| Refusal::of("unknown_schedule").with("name", name).with_status(404))
+    state.ok_or_else(|| unknown(name))
 }
 
 pub(super) fn remove(tables: &mut Tables<'_>, named: &Named) -> Result<bool, Refusal> {
@@ -186,6 +186,35 @@ fn unchanged(tables: &Tables<'_>, name: &String, revision: u64) -> Option<State>
     tables.get(&STATES, name).filter(|state| state.revision == revision && !state.is_paused)
 }
 
+pub(super) fn run(
+    tables: &mut Tables<'_>,
+    context: &mut Context<'_>,
+    named: &Named,
+) -> Result<Submitted, Refusal> {
+    find(tables, named)?;
+    submit(tables, context, &named.name, context.wall_time())
+}
+
+/// Submits the job of a stored schedule.
+fn submit(
+    tables: &mut Tables<'_>,
+    context: &mut Context<'_>,
+    name: &String,
+    slot: Millis,
+) -> Result<Submitted, Refusal> {
+    let job = tables.get(&JOBS, name);
+    tables.check(job.is_some(), "every schedule has a job");
+    let submitted = unique::submit(tables, context, job.ok_or_else(|| unknown(name))?, slot)?;
+    if submitted.created {
+        details::update(tables, context, submitted.id, |details| details.slot_ms = Some(slot));
+    }
+    Ok(submitted)
+}
+
+fn unknown(name: &str) -> Refusal {
+    Refusal::of("unknown_schedule").with("name", name).with_status(404)
+}
+
 /// If the queue refuses the job, the slot stays due.
 pub(super) fn fire(tables: &mut Tables<'_>, context: &mut Context<'_>, fire: Fire) -> Result<bool, Refusal> {
     let Fire { name, revision, slot_ms, next_ms } = fire;
@@ -195,10 +224,7 @@ pub(super) fn fire(tables: &mut Tables<'_>, context: &mut Context<'_>, fire: Fir
     let Some(mut state) = unchanged(tables, &name, revision).filter(is_next) else { return Ok(false) };
     if let Some(slot) = slot_ms.filter(|slot| *slot < next_ms) {
         tables.check(state.last.is_none_or(|(last, _)| last < slot), "no slot of a schedule fires twice");
-        let job = tables.get(&JOBS, &name);
-        tables.check(job.is_some(), "every schedule has a job");
-        let Some(job) = job else { return Ok(false) };
-        state.last = Some((slot, unique::submit(tables, context, job, slot)?.id));
+        state.last = Some((slot, submit(tables, context, &name, slot)?.id));
     }
     // Only a wrong clock has fired such a slot.
     state.last.take_if(|(last, _)| *last >= next_ms);

@@ -53,6 +53,19 @@ impl Shop {
     }
 }
 
+/// Returns the revision and the replies, and whether they are marked as a replay.
+fn opened(outcome: &Outcome) -> ((u64, Vec<Vec<u8>>), bool) {
+    let reply = reply_in(&outcome.result).unwrap();
+    let replies = envelope::replies(reply).unwrap().into_iter().map(|reply| reply.to_vec()).collect();
+    ((outcome.revision, replies), envelope::is_replay(reply))
+}
+
+#[track_caller]
+fn assert_replays(repeat: Outcome, first: &Outcome) {
+    let (replies, is_replay) = opened(first);
+    assert_eq!((opened(&repeat), is_replay), ((replies, true), false));
+}
+
 fn refusal(outcome: &Outcome) -> String {
     reply_in(&outcome.result).unwrap_err()
 }
@@ -61,8 +74,8 @@ fn refusal(outcome: &Outcome) -> String {
 fn a_repeat_gets_the_first_outcome_whatever_its_fences() {
     let mut shop = Shop::new();
     let first = shop.sell("order", 1);
-    assert_eq!(shop.sell("order", 1), first);
-    assert_eq!(shop.apply(shop.sale("order", 1, &[999])), first);
+    assert_replays(shop.sell("order", 1), &first);
+    assert_replays(shop.apply(shop.sale("order", 1, &[999])), &first);
     assert_eq!(refusal(&shop.sell("order", 2)), "idempotency_key_reused");
     assert_eq!(shop.sold(), 1);
 }
@@ -96,7 +109,7 @@ fn a_key_lasts_a_day_of_uptime_and_then_leaves_no_row() {
     }
     shop.replicas.outage(DAY);
     shop.tick_at(2 * DAY - 1);
-    assert_eq!(shop.sell("order", 1), first);
+    assert_replays(shop.sell("order", 1), &first);
     assert_eq!(shop.replicas.reader().next_uptime_deadline().unwrap(), Some(DAY));
 
     shop.tick_at(2 * DAY);
@@ -116,7 +129,7 @@ fn a_full_state_answers_repeats_but_takes_no_new_key() {
     let first = shop.sell("order", 1);
     let full = (1..100).find(|number| reply_in(&shop.sell(&number.to_string(), 1).result).is_err()).unwrap();
     assert_eq!(refusal(&shop.sell("one more", 1)), "state_full");
-    assert_eq!(shop.sell("order", 1), first);
+    assert_replays(shop.sell("order", 1), &first);
     assert_eq!(shop.sold(), full);
 
     shop.apply(system(SystemCommand::Set { name: "idempotency-ttl".to_owned(), value: "1m".to_owned() }));
@@ -132,5 +145,5 @@ fn a_key_survives_a_restore() {
     shop.time = 1_000_000;
     shop.replicas.restore(shop.time);
     shop.tick_at(shop.time);
-    assert_eq!(shop.sell("order", 1), first);
+    assert_replays(shop.sell("order", 1), &first);
 }

@@ -29,6 +29,13 @@ enum Step {
     },
     End(Index, End),
     Cancel(Index),
+    /// The other worker stalls for some seconds, while a third one joins and leaves.
+    Stall,
+    /// Sets or removes a rate limit.
+    Limit {
+        per_key: bool,
+        is_on: bool,
+    },
     /// The worker exits, with or without a word, and another one starts.
     Replace {
         leaves: bool,
@@ -54,6 +61,8 @@ fn step() -> impl Strategy<Value = Step> {
         4 => prop::bool::weighted(0.8).prop_map(|takes_jobs| Step::Renew { takes_jobs }),
         6 => (any::<Index>(), end).prop_map(|(index, end)| Step::End(index, end)),
         1 => any::<Index>().prop_map(Step::Cancel),
+        1 => Just(Step::Stall),
+        1 => any::<(bool, bool)>().prop_map(|(per_key, is_on)| Step::Limit { per_key, is_on }),
         1 => any::<bool>().prop_map(|leaves| Step::Replace { leaves }),
     ]
 }
@@ -161,8 +170,7 @@ impl World {
             // Each step can begin a phase, which limits the lease of the other worker too.
             for _ in 0..4 {
                 self.renew(1 - at, true);
-                self.time += LEASE_MS / 3;
-                self.replicas.apply(self.time, &[tick()]);
+                self.wait(LEASE_MS / 3);
             }
         }
         self.join(at);
@@ -184,7 +192,33 @@ impl World {
                 _ = self.post("jobs/cancel", &json!({"id": index.get(&self.submitted)}));
             }
             Step::Replace { leaves } => self.replace(at, leaves),
+            Step::Stall => {
+                let visitor = self.post("jobs/join", &json!({"worker": "V", "lease_ms": LEASE_MS})).unwrap();
+                self.work_alone(at, 2);
+                self.post("jobs/leave", &json!({"member": visitor["member"]})).unwrap();
+                self.work_alone(at, 1);
+                self.renew(1 - at, true);
+            }
+            Step::Limit { per_key, is_on } => {
+                let limit = is_on.then(|| json!({"rate": 2, "per_ms": 1_000}));
+                self.post("queues/limit", &json!({"limit": limit, "per_key": per_key})).unwrap();
+            }
             Step::End(..) | Step::Cancel(_) => {}
+        }
+    }
+
+    fn wait(&mut self, millis: u64) {
+        self.time += millis;
+        self.replicas.apply(self.time, &[tick()]);
+    }
+
+    /// One worker keeps taking jobs. In each round, a phase can pass over the others.
+    fn work_alone(&mut self, at: usize, rounds: usize) {
+        for _ in 0..rounds {
+            self.renew(at, true);
+            self.wait(2_000);
+            self.renew(at, true);
+            self.take(at, 8, false);
         }
     }
 
@@ -281,11 +315,29 @@ fn a_crash_loop_with_new_names_starves_no_key() {
                 world.take(at, 8, false);
                 world.complete_all(at);
             }
-            world.time += LEASE_MS / 3;
-            world.replicas.apply(world.time, &[tick()]);
+            world.wait(LEASE_MS / 3);
         }
         assert_eq!(world.open_jobs(), 0, "with a healthy worker: {has_healthy_worker}");
     }
+}
+
+#[test]
+fn a_resize_waits_for_no_dead_worker_and_only_its_keys_do() {
+    let mut world = World::new();
+    for at in [0, 1, 0, 1, 0, 1] {
+        world.renew(at, true);
+    }
+    // The first worker dies, and the second one restarts.
+    world.replace(1, true);
+    for key in 0..6 {
+        world.run(1, Step::Submit { key: Some(key) });
+    }
+    world.work_alone(1, 1);
+    let taken = world.workers[1].running.len();
+    assert!((1..6).contains(&taken), "{taken}");
+    world.complete_all(1);
+    world.work_alone(1, (LEASE_MS / 2_000) as usize);
+    assert_eq!(taken + world.workers[1].running.len(), 6);
 }
 
 #[test]
@@ -333,6 +385,7 @@ proptest! {
             if world.open_jobs() == 0 {
                 break;
             }
+            world.wait(500);
             world.complete_all(at);
             world.renew(at, true);
             world.take(at, 8, false);

@@ -63,12 +63,12 @@ struct TakeArgs {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Rate {
-    tokens: u64,
-    per: Duration,
+pub(super) struct Rate {
+    pub(super) tokens: u64,
+    pub(super) per: Duration,
 }
 
-fn rate(text: &str) -> Result<Rate, String> {
+pub(super) fn rate(text: &str) -> Result<Rate, String> {
     let (tokens, per) = text.split_once('/').ok_or("expected tokens and a time, such as 100/m or 1/10s")?;
     let one = if per.starts_with(char::is_alphabetic) { "1" } else { "" };
     Ok(Rate {

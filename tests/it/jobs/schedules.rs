@@ -38,6 +38,60 @@ async fn each_slot_fires_once_through_a_failover_and_an_outage_has_one_job() {
 }
 
 #[tokio::test]
+async fn add_explains_its_expression_and_run_gives_the_job_a_slot() {
+    let cluster = Cluster::start(1).await;
+    for (cron, differs) in [("0/15 3 1 1 *", false), ("0 3 */2 * 5", true), ("0 3 1,15 1 5", false)] {
+        let add = jobs(&cluster, &["schedule", "add", "report", "--cron", cron, "--tz", "Asia/Tokyo"])
+            .await
+            .expect(0);
+        assert_eq!(
+            (add.stderr.matches("Asia/Tokyo").count(), add.stderr.contains("warning")),
+            (3, differs),
+            "{cron}"
+        );
+    }
+    cluster.cli("jobs schedule pause report").await.expect(0);
+    let id = cluster.cli("jobs schedule run report").await.expect(0).stdout;
+    let work = r#"echo "$QUORATE_SLOT $QUORATE_POSTPONED"; [ "$QUORATE_POSTPONED" = 1 ] || exit 75"#;
+    let flags = [
+        "jobs",
+        "work",
+        "--until-empty",
+        "--postpone-on",
+        "75",
+        "--postpone-for",
+        "10ms",
+        "--",
+        "sh",
+        "-c",
+        work,
+    ];
+    cluster.run(&flags).await.expect(0);
+    let result = cluster.cli(&format!("jobs result {id}")).await.expect(0).stdout;
+    let pattern = regex::Regex::new(r"^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ 1\n$").expect("a pattern");
+    assert!(pattern.is_match(&result), "{result:?}");
+}
+
+#[tokio::test]
+async fn a_job_behind_one_that_postpones_itself_has_an_age() {
+    let cluster = Cluster::start(1).await;
+    for _ in 0..2 {
+        cluster.cli("jobs submit --key a x").await.expect(0);
+    }
+    let _worker = cluster
+        .spawn("worker", &["jobs", "work", "--postpone-on", "1", "--postpone-for", "1h", "--", "false"]);
+    let has_age = async || {
+        let metrics = cluster.http.ok(&format!("{}/metrics", cluster.url("S1"))).await?;
+        let age = |kind: &str| {
+            let name = format!("quorate_queue_oldest_{kind}_age_seconds{{queue=\"default\"}} ");
+            metrics.lines().find_map(|line| line.strip_prefix(&name)?.parse::<u64>().ok())
+        };
+        ensure(age("job") == Some(0) && age("waiting_job") > Some(0), &metrics)
+    };
+    cluster.until("only the waiting job has an age", has_age).await;
+}
+
+#[tokio::test]
 async fn a_schedule_is_listed_paused_and_removed() {
     let cluster = Cluster::start(1).await;
     let add = async |flags: &[&str]| jobs(&cluster, &[&["schedule", "add", "report"], flags].concat()).await;

@@ -34,6 +34,11 @@ pub(super) fn add(scrape: &mut Scrape, pipeline: &Pipeline) -> Result<(), Reques
         series(&|queue| queue.ready_since.map_or(0, |since| now.saturating_sub(since) / 1000)),
     );
     scrape.gauges(
+        "queue_oldest_waiting_job_age_seconds",
+        "How long the oldest job of `queue` has been due that waits for an earlier one with its key",
+        series(&|queue| queue.waiting_since.map_or(0, |since| now.saturating_sub(since) / 1000)),
+    );
+    scrape.gauges(
         "queue_oldest_handler_age_seconds",
         "How long the oldest handler of `queue` has run, also if it has timed out and still blocks its key",
         series(&|queue| queue.running_since.map_or(0, |since| now.saturating_sub(since) / 1000)),

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::pin::pin;
 use std::process::ExitStatus;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use futures_util::future::maybe_done;
 use quorate_client::{Attempt, Client, Failed, Stop, Task};
@@ -25,6 +25,7 @@ use super::scratch::Scratch;
 use crate::cli::executable::check_with_interpreter;
 use crate::cli::fences::Fences;
 use crate::cli::output::Output;
+use crate::cli::status;
 use crate::supervisor::{Ended, MARK, Mode, Supervisor, Work};
 
 /// Maximum time to wait for the command's pipes to close. Processes that it left in other sessions
@@ -124,6 +125,8 @@ impl Program {
             ("QUORATE_ATTEMPT", claim.attempt.to_string().into()),
             (MARK, claim.token.to_string().into()),
             ("QUORATE_KEY", claim.key.as_deref().unwrap_or_default().into()),
+            ("QUORATE_SLOT", task.slot().map(slot_text).unwrap_or_default().into()),
+            ("QUORATE_POSTPONED", task.postponements().to_string().into()),
         ];
         let fences = self.fences.under_job(self.client.cluster_id(), task.fence());
         variables.extend(fences.into_iter().map(|(name, value)| (name, value.into())));
@@ -228,6 +231,12 @@ async fn read_error(mut stderr: impl AsyncRead + Unpin, tail: &mut Vec<u8>) {
         let excess = tail.len().saturating_sub(MAX_TRACEBACK_BYTES);
         tail.drain(..excess);
     }
+}
+
+/// Formats a time by RFC 3339, in whole seconds, which `date -d` reads.
+fn slot_text(slot: SystemTime) -> String {
+    let millis = slot.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_millis();
+    format!("{:.19}Z", status::utc(millis as u64).replacen(' ', "T", 1))
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 mod clear;
 mod command;
 mod completion;
+mod limit;
 mod options;
 mod progress;
 mod result;
@@ -53,6 +54,8 @@ its stdout is the result, which is stored as UTF-8 and truncated at 64 KiB. An e
   QUORATE_JOB          number of the job
   QUORATE_KEY          key of the job, or empty
   QUORATE_ATTEMPT      number of the attempt, from 1
+  QUORATE_SLOT         slot of a scheduled job in UTC, such as 2030-01-31T03:00:00Z, or empty
+  QUORATE_POSTPONED    how often the job has postponed itself
   QUORATE_TOKEN        fencing token, larger for each attempt
   QUORATE_FENCES       fences of the job and of enclosing locks, which `quorate` sends with writes
   QUORATE_PROGRESS     path of a file; `status` and `ring` show the last line that you write to it.
@@ -83,9 +86,6 @@ Examples:
 const QUEUES_HINT: &str = ". `quorate jobs queues` lists the queues";
 const WORK_COPIES: &str = "a worker does not take --copies, because it would lose its lease and its job \
                            whenever a server is down. Use it with `quorate jobs submit`";
-
-/// Number of jobs in a page of a list.
-const PAGE: u32 = 1_000;
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLE)]
@@ -202,6 +202,9 @@ enum Request {
         #[arg(long, value_parser = config::name)]
         queue: Option<String>,
     },
+    /// Limit how often the jobs of a queue start, or those of each key
+    #[command(after_help = limit::EXAMPLE)]
+    Limit(limit::LimitArgs),
     /// List the queues, with the number of jobs in each state
     #[command(after_help = "Example:\n  quorate jobs queues\n\n\
                       The counts include done and cancelled jobs that have since been deleted.")]
@@ -327,6 +330,7 @@ async fn perform(
             return submit::run(client, queue, arguments, connection.timeout, output).await;
         }
         Request::Schedule(action) => return schedule::run(client, queue, action, output).await,
+        Request::Limit(arguments) => return limit::run(&jobs, queue, arguments, output).await,
         Request::Result { id, wait } => {
             return match result::find(client, id, wait).await {
                 Ok(job) => result::show(&job, output, CliError::from),
@@ -431,12 +435,7 @@ async fn all_dead(jobs: &Jobs, queue: Option<&str>) -> Result<Vec<JobRow>, Error
     };
     let mut dead = Vec::new();
     for queue in queues {
-        let mut after = Some(0);
-        while let Some(from) = after {
-            let page = jobs.list(Some(&queue), Some(State::Dead), from, PAGE).await?.data;
-            dead.extend(page.jobs);
-            after = page.next;
-        }
+        dead.extend(jobs.dead(&queue).await?);
     }
     Ok(dead)
 }

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use quorate_client::{Client, Schedules};
+use quorate_cluster::clock::{Clock as _, SystemClock};
 use quorate_machine::span;
+use quorate_server::slots;
 use quorate_services::schedules::{MAX_EVERY_MS, MIN_EVERY_MS, Schedule, ScheduleRow, Timing};
 use serde_json::json;
 
@@ -51,6 +53,9 @@ pub(super) enum Action {
     /// Resume a paused schedule from its next slot, with the rights of your access token
     #[command(after_help = "Example:\n  quorate jobs schedule resume report")]
     Resume(Selection),
+    /// Submit the job of a schedule now, and print its number
+    #[command(after_help = "Example:\n  quorate jobs schedule run report")]
+    Run(Selection),
 }
 
 #[derive(Debug, Args)]
@@ -109,7 +114,22 @@ pub(super) async fn run(
 ) -> Result<Exit, CliError> {
     let of = |queue: Option<String>| queue.into_iter().fold(client.schedules(), Schedules::of_queue);
     let (word, reply) = match action {
-        Action::Add(arguments) => ("scheduled", client.schedules().add(arguments.schedule(queue)?).await),
+        Action::Add(arguments) => {
+            let schedule = arguments.schedule(queue)?;
+            let timing = schedule.timing.clone();
+            ("scheduled", client.schedules().add(schedule).await.inspect(|_| explain(&timing)))
+        }
+        Action::Run(Selection { name, queue }) => {
+            return match of(queue).run(&name).await {
+                Ok(reply) => {
+                    if !reply.changed {
+                        Output::note("nothing was submitted, because an earlier job has the unique key");
+                    }
+                    done(&Printed::new(reply.job.unwrap_or_default().to_string(), reply.body), output)
+                }
+                Err(error) => refused(error, output),
+            };
+        }
         Action::Remove(Selection { name, queue }) => ("removed", of(queue).remove(&name).await),
         Action::Pause(Selection { name, queue }) => ("paused", of(queue).pause(&name).await),
         Action::Resume(Selection { name, queue }) => ("resumed", of(queue).resume(&name).await),
@@ -126,6 +146,17 @@ pub(super) async fn run(
         Ok(reply) => done(&Printed::new(word.to_owned(), reply.body), output),
         Err(error) => refused(error, output),
     }
+}
+
+/// Shows what a cron expression means, because it is easy to get wrong.
+fn explain(timing: &Timing) {
+    let Some(expression) = &timing.cron else { return };
+    if slots::differs_from_vixie_cron(expression) {
+        Output::note(
+            "warning: this fires whenever the day or the weekday matches. Debian's cron would want both to match",
+        );
+    }
+    Output::note(&format!("next slots: {}", slots::preview(timing, SystemClock.wall(), 3).join(", ")));
 }
 
 fn table(schedules: &[ScheduleRow]) -> String {

@@ -3,9 +3,10 @@
 use quorate_client::{JobResult, Reply};
 use serde_json::json;
 
+use super::limit;
 use crate::cli::output::Printed;
 use crate::cli::status;
-use crate::cli::terminal::cell;
+use crate::cli::terminal::{self, cell};
 use quorate_services::jobs::{JobRow, QueueStatus, State, TracedJob};
 
 /// Returns the name of a state, as in the API.
@@ -51,7 +52,7 @@ pub(super) fn job_table(jobs: &[JobRow]) -> String {
     status::trimmed(&table)
 }
 
-/// The last column appears only if a queue is paused.
+/// The last column appears only if a queue is paused or limited.
 pub(super) fn queue_table(queues: &[QueueStatus]) -> String {
     let mut titles = vec![
         "queue",
@@ -65,15 +66,18 @@ pub(super) fn queue_table(queues: &[QueueStatus]) -> String {
         "cancelled",
         "ring",
     ];
-    titles.extend(queues.iter().any(|queue| queue.paused).then_some("state"));
+    titles.extend(queues.iter().any(|queue| queue.paused || queue.rates.is_some()).then_some("state"));
     let mut table = status::table(&titles);
-    for QueueStatus { queue, paused, .. } in queues {
+    for QueueStatus { queue, paused, rates, .. } in queues {
         let jobs = queue.jobs;
         let counts =
             [jobs.ready, jobs.running, jobs.waiting, jobs.delayed, jobs.done, jobs.dead, jobs.cancelled];
         let row = [cell(&queue.name), queue.workers.to_string()].into_iter();
-        let words = [queue.phase.name()].into_iter().chain(paused.then_some("paused"));
-        table.add_row(row.chain(counts.map(|count| count.to_string())).chain(words.map(str::to_owned)));
+        let state =
+            Vec::from_iter(paused.then(|| "paused".to_owned()).into_iter().chain(rates.map(limit::describe)));
+        let words =
+            [queue.phase.name().to_owned()].into_iter().chain((!state.is_empty()).then(|| state.join(", ")));
+        table.add_row(row.chain(counts.map(|count| count.to_string())).chain(words));
     }
     status::trimmed(&table)
 }
@@ -81,6 +85,7 @@ pub(super) fn queue_table(queues: &[QueueStatus]) -> String {
 /// Formats the output of `quorate jobs status`.
 pub(super) fn describe(found: &Reply<JobResult>) -> Printed {
     let traced = serde_json::from_str::<TracedJob>(&found.body).ok();
+    let details = traced.as_ref().and_then(|job| job.details);
     let traceback = traced.map(|job| job.traceback).filter(|text| !text.is_empty());
     let job = &found.job;
     let mut lines = vec![
@@ -91,6 +96,11 @@ pub(super) fn describe(found: &Reply<JobResult>) -> Printed {
     let mut add =
         |what: &str, text: Option<String>| lines.extend(text.map(|text| format!("{what:<10} {text}")));
     add("key", job.key.as_deref().map(cell));
+    let count = |count: u32| (count > 0).then(|| counted(count.into(), "time"));
+    add("slot", details.and_then(|details| details.slot_ms).map(status::utc));
+    add("starts", details.filter(|details| details.at_most_once).map(|_| "at most once".to_owned()));
+    add("postponed", details.and_then(|details| count(details.postponements)));
+    add("restarted", details.and_then(|details| count(details.restarts)));
     add("due", (job.due_ms > job.submitted_ms).then(|| status::utc(job.due_ms)));
     add(
         "claimed",
@@ -104,14 +114,20 @@ pub(super) fn describe(found: &Reply<JobResult>) -> Printed {
         }),
     );
     add("progress", Some(cell(&job.progress)).filter(|text| !text.is_empty()));
-    add(if job.state == State::Done { "last error" } else { "error" }, job.error.as_deref().map(cell));
+    add(
+        if job.state == State::Done { "last error" } else { "error" },
+        job.error.clone().map(terminal::whole),
+    );
     add("ended", job.ended_ms.map(status::utc));
     add("payload", Some(cell(&found.payload)));
     add("result", found.result.as_deref().map(cell));
     let mut body = json!(found.data);
+    if let Some(details) = details {
+        body["details"] = json!(details);
+    }
     if let Some(traceback) = traceback {
         lines.push("traceback".to_owned());
-        lines.extend(traceback.lines().map(|line| format!("  {}", cell(line))));
+        lines.extend(traceback.lines().map(|line| format!("  {}", terminal::line(line))));
         body["traceback"] = traceback.into();
     }
     Printed::new(lines.join("\n"), body.to_string())

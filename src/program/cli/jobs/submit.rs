@@ -45,6 +45,9 @@ pub(super) struct SubmitArgs {
     payload: Option<String>,
     #[command(flatten)]
     job: JobFlags,
+    /// Never start the job twice: where it would run again, it becomes a dead letter
+    #[arg(long, conflicts_with_all = ["attempts", "backoff", "max_backoff"])]
+    at_most_once: bool,
     /// Submit each line of stdin as a job. Trims whitespace and skips blank lines
     #[arg(long, conflicts_with_all = ["payload", "wait", "unique", "unique_for", "unique_while_pending"])]
     lines: bool,
@@ -73,7 +76,7 @@ pub(super) async fn run(
     let submitted = loop {
         // Only the client's own retries can settle an unknown outcome, so they get the whole wait.
         let patient = (left() > timeout).then(|| client.with_timeout(left()));
-        match submit(patient.as_ref().unwrap_or(client), &job, &arguments.job).await {
+        match submit(patient.as_ref().unwrap_or(client), &job, &arguments).await {
             Err(error @ (Error::Refused(_) | Error::NotApplied(_)))
                 if result::is_passing(&error, client.cluster_id().is_some()) && left() > result::AGAIN =>
             {
@@ -113,9 +116,11 @@ struct Accepted {
 }
 
 /// A repeat of a unique job gets no note on stderr, because cron would mail it.
-async fn submit(client: &Client, job: &NewJob, flags: &JobFlags) -> Result<Accepted, Error> {
+async fn submit(client: &Client, job: &NewJob, arguments: &SubmitArgs) -> Result<Accepted, Error> {
     let jobs = client.jobs();
+    let flags = &arguments.job;
     let reply = match &flags.unique {
+        _ if arguments.at_most_once => jobs.enqueue_once(flags.complete(job.clone())).await?,
         _ if flags.need_enqueue() => jobs.enqueue(flags.complete(job.clone())).await?,
         Some(key) => jobs.submit_unique(job, key, flags.unique_for).await?,
         None => return jobs.submit(job).await.map(|it| Accepted { id: it.id, created: true, body: it.body }),
@@ -126,12 +131,14 @@ async fn submit(client: &Client, job: &NewJob, flags: &JobFlags) -> Result<Accep
 async fn submit_all(
     client: &Client,
     jobs: Vec<NewJob>,
-    flags: &JobFlags,
+    arguments: &SubmitArgs,
 ) -> Result<Reply<Vec<BatchResult>>, Error> {
-    if !flags.need_enqueue() {
+    let flags = &arguments.job;
+    if !flags.need_enqueue() && !arguments.at_most_once {
         return client.jobs().submit_all(&jobs).await;
     }
-    let commands = Vec::from_iter(jobs.into_iter().map(|job| Command::Enqueue(flags.complete(job))));
+    let enqueue = if arguments.at_most_once { Command::EnqueueOnce } else { Command::Enqueue };
+    let commands = Vec::from_iter(jobs.into_iter().map(|job| enqueue(flags.complete(job))));
     client.service::<Queues>().batch(&commands).await
 }
 
@@ -177,7 +184,7 @@ async fn submit_lines(
             }
         };
         if let Some((first, last)) = numbers.first().zip(numbers.last()) {
-            let results = submit_all(client, jobs, &arguments.job).await.map_err(|error| {
+            let results = submit_all(client, jobs, arguments).await.map_err(|error| {
                 let error = CliError::from(error);
                 CliError { message: format!("lines {first} to {last}: {}", error.message), ..error }
             })?;

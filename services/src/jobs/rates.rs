@@ -1,0 +1,150 @@
+//! Limits how often the attempts of a queue begin, and those of each of its keys.
+//!
+//! A job whose key has no token is delayed, so that other keys pass it. If the queue has no token, its jobs stay
+//! ready, and a tick wakes the workers when it has one again.
+
+use std::time::Duration;
+
+use quorate_service::{Context, Millis, Refusal, Tables, View};
+use serde::{Deserialize, Serialize};
+
+use super::desk::{Desk, JOBS, QUEUES, ensure_queue};
+use super::ring::Slots;
+use super::stored::{Job, RATES, SERVICE};
+pub use super::stored::{Rate, Rates};
+use super::{State, check_queue, unknown_queue};
+use crate::buckets::{Buckets, Size};
+use crate::index::Deadlines;
+use crate::limits::Take;
+
+/// By `QUEUE`, and by `QUEUE:KEY`. The name of a queue has no colon.
+const BUCKETS: Buckets = Buckets::of(SERVICE);
+/// The queues whose workers wait for a token.
+const WAKE_UPS: Deadlines = Deadlines::named(SERVICE, "wake_ups", "wake_ups_cursor");
+/// An attempt may begin this much ahead of its turn. So the time that a worker takes to ask does not lower the rate.
+const SLACK_MS: Millis = 100;
+/// Maximum number of jobs that one search delays.
+const MAX_DELAYED: usize = if cfg!(test) { 3 } else { 64 };
+
+impl Rate {
+    /// Allows `rate` attempts in each period `per`, which is rounded up to milliseconds.
+    pub fn new(rate: u64, per: Duration) -> Self {
+        Self { rate, per_ms: Take::new("", rate, per).per_ms }
+    }
+
+    fn size(self) -> Size {
+        Size::new(self.rate, self.per_ms, 1).with_slack(SLACK_MS)
+    }
+}
+
+/// Sets or removes one rate limit of a queue.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Limit {
+    /// Queue name. A new queue is created.
+    #[serde(default = "super::default_queue")]
+    #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = super::MAX_NAME_BYTES)))]
+    pub queue: String,
+    /// The limit. Null removes it.
+    pub limit: Option<Rate>,
+    /// With true, it is the limit for the jobs of each key. The queue's own limit stays as it is.
+    #[serde(default)]
+    pub per_key: bool,
+}
+
+impl Limit {
+    /// The limit for all jobs of a queue together.
+    pub fn new(queue: impl Into<String>, limit: Option<Rate>) -> Self {
+        Self { queue: queue.into(), limit, per_key: false }
+    }
+}
+
+pub(crate) fn limit(
+    tables: &mut Tables<'_>,
+    context: &mut Context<'_>,
+    limit: Limit,
+) -> Result<Rates, Refusal> {
+    let Limit { queue, limit, per_key } = limit;
+    check_queue(&queue)?;
+    match limit {
+        Some(Rate { rate, per_ms }) => {
+            Take::new(&queue, rate, Duration::from_millis(per_ms)).size()?;
+            ensure_queue(tables, &queue)?;
+        }
+        None if tables.get(&QUEUES, &queue).is_none() => return Err(unknown_queue(&queue)),
+        None => {}
+    }
+    let mut rates = tables.get(&RATES, &queue).unwrap_or_default();
+    *(if per_key { &mut rates.key_limit } else { &mut rates.limit }) = limit;
+    if rates == Rates::default() {
+        tables.remove(&RATES, &queue);
+    } else {
+        tables.put(&RATES, &queue, &rates);
+    }
+    let mut desk = Desk::open(tables, context, &queue);
+    desk.wake_workers();
+    desk.close();
+    Ok(rates)
+}
+
+impl Desk<'_, '_, '_> {
+    /// Like [`Self::pick`], for a job that may begin now.
+    pub(super) fn pick_within_rates(&mut self, slots: &Slots, cursor: u32) -> Option<(u64, u32)> {
+        let Some(rates) = self.tables.get(&RATES, &self.name) else { return self.pick(slots, cursor) };
+        let mut wait = 1;
+        for _ in 0..MAX_DELAYED {
+            let (id, cursor) = self.pick(slots, cursor)?;
+            if let Some(time) = rates.limit.and_then(|rate| self.wait_for(&self.name.clone(), rate)) {
+                wait = time;
+                break;
+            }
+            let mut job = self.tables.get(&JOBS, &id)?;
+            let bucket = self.bucket_of(&job).zip(rates.key_limit);
+            let Some(time) = bucket.and_then(|(name, rate)| self.wait_for(&name, rate)) else {
+                return Some((id, cursor));
+            };
+            job.due_ms = self.context.time() + time;
+            self.set_state(id, &mut job, State::Delayed);
+            self.save();
+        }
+        WAKE_UPS.insert(self.tables, self.context.uptime() + wait, self.name.clone());
+        None
+    }
+
+    /// Takes the tokens for a job from [`Self::pick_within_rates`].
+    pub(super) fn take_tokens(&mut self, job: &Job) {
+        let Some(rates) = self.tables.get(&RATES, &self.name) else { return };
+        let own = rates.limit.map(|rate| (self.name.clone(), rate));
+        for (name, rate) in own.into_iter().chain(self.bucket_of(job).zip(rates.key_limit)) {
+            match BUCKETS.offer(self.tables, self.context, &name, rate.size(), 1) {
+                Ok(offer) => drop(offer.take(self.tables)),
+                Err(_) => self.tables.check(false, "an attempt begins only with its tokens"),
+            }
+        }
+    }
+
+    fn bucket_of(&self, job: &Job) -> Option<String> {
+        job.own_key().map(|key| format!("{}:{key}", self.name))
+    }
+
+    /// The time until a bucket has a token; `None` if it has one now.
+    fn wait_for(&mut self, name: &String, rate: Rate) -> Option<Millis> {
+        BUCKETS.offer(self.tables, self.context, name, rate.size(), 1).err().map(|lack| lack.retry_after_ms)
+    }
+}
+
+pub(super) fn next_deadline(view: &View<'_>) -> Option<Millis> {
+    WAKE_UPS.next(view).into_iter().chain(BUCKETS.next_deadline(view)).min()
+}
+
+pub(super) fn tick(tables: &mut Tables<'_>, context: &mut Context<'_>) {
+    BUCKETS.sweep(tables);
+    WAKE_UPS.sweep(tables, |tables, (deadline, queue)| {
+        WAKE_UPS.remove(tables, *deadline, queue.clone());
+        // The queue may have been deleted, so its row is not stored.
+        Desk::open(tables, context, queue).wake_workers();
+        queue.len()
+    });
+}
