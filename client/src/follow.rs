@@ -6,10 +6,11 @@
 use std::collections::BTreeMap;
 
 use quorate_api::problem::code;
-use quorate_services::keys::{Kind, Value};
+use quorate_services::kv::Row;
 
-use crate::key_list::{Found, KeyList};
-use crate::{Client, Event, Position, Result, Watch, waiting};
+use crate::kv::Reading;
+use crate::kv::by_kind::{KeyList, PAGE_ROWS};
+use crate::{Client, Event, ListQuery, Position, ReadLevel, Result, Watch, waiting};
 
 /// The new values of some keys, by name. `None` means that the key was deleted, or has expired.
 pub type KeyChanges = BTreeMap<String, Option<Vec<u8>>>;
@@ -20,14 +21,19 @@ pub struct Follow {
     client: Client,
     prefix: String,
     /// What the caller has seen.
-    keys: BTreeMap<String, Found>,
+    keys: BTreeMap<String, Reading>,
+    /// The revisions at which keys were read because of an event. Their events up to there are outdated.
+    read_at: BTreeMap<String, u64>,
+    /// The highest of those revisions.
+    last_read: u64,
     has_begun: bool,
     /// `None` if events may be missing.
     watch: Option<Watch>,
 }
 
 impl Client {
-    /// Follows the keys whose names begin with `prefix`, for example to keep a configuration current.
+    /// Follows the keys whose names begin with `prefix`, one change at a time, with servers of any release.
+    /// [`Kv::follow`](crate::Kv::follow) keeps the changes of a transaction together.
     ///
     /// A counter's value is its decimal digits. If a counter and a register have the same name, the
     /// counter's value counts. The token must be allowed to read both kinds.
@@ -47,6 +53,8 @@ impl Client {
             client: self.clone(),
             prefix: prefix.into(),
             keys: BTreeMap::new(),
+            read_at: BTreeMap::new(),
+            last_read: 0,
             has_begun: false,
             watch: None,
         }
@@ -92,14 +100,15 @@ impl Follow {
 
     /// Replaces the copy, and returns the differences.
     async fn list(&mut self) -> Result<KeyChanges> {
-        let mut list = KeyList::begin(&self.client, &self.prefix).await?;
-        let mut listed = BTreeMap::new();
-        while let Some((name, found)) = list.next().await? {
-            listed.insert(name, found);
+        let query = ListQuery { prefix: self.prefix.clone(), after: None, limit: Some(PAGE_ROWS) };
+        let mut list = KeyList::begin(&self.client, &query, ReadLevel::Linearizable).await?;
+        let absent =
+            |key: &String| (key.clone(), Reading { row: Row::new(key.clone(), None, None), revision: 0 });
+        let mut listed = BTreeMap::from_iter(self.keys.keys().map(absent));
+        while let Some(reading) = list.next().await? {
+            listed.insert(reading.row.key.clone(), reading);
         }
-        let gone = Vec::from_iter(self.keys.keys().filter(|name| !listed.contains_key(*name)).cloned());
-        let mut changes = KeyChanges::from_iter(gone.into_iter().filter_map(|name| self.store(name, None)));
-        changes.extend(listed.into_iter().filter_map(|(name, found)| self.store(name, Some(found))));
+        let changes = listed.into_values().filter_map(|reading| self.store(reading)).collect();
         self.watch = Some(self.client.watch_all_services(&self.prefix, Position::after(list.revision())));
         self.has_begun = true;
         Ok(changes)
@@ -111,49 +120,42 @@ impl Follow {
         let (Some(service), Some(name)) = (data["service"].as_str(), data["topic"].as_str()) else {
             return Ok(None);
         };
-        let (kind, other, is_deleted, value) = match service {
-            "counter" => (
-                Kind::Counter,
-                Kind::Register,
-                data["deleted"] == true,
-                data["value"].as_i64().map(Value::from),
-            ),
-            "register" => (
-                Kind::Register,
-                Kind::Counter,
-                data["length"].is_null(),
-                data["text"].as_str().map(Value::from),
-            ),
+        // A delete has no value, and neither has the event of a long or binary one.
+        let (is_counter, counter, register) = match service {
+            "counter" => (true, data["value"].as_i64().filter(|_| data["deleted"] != true), None),
+            "register" => (false, None, data["text"].as_str().map(Vec::from)),
             _ => return Ok(None),
         };
-        if let Some(known) = self.keys.get(name) {
-            let is_outdated = known.kind == kind && event.position.revision <= known.revision;
-            let is_hidden = known.kind == Kind::Counter && kind == Kind::Register;
-            if is_outdated || is_hidden {
-                return Ok(None);
-            }
+        let revision = event.position.revision;
+        if revision > self.last_read {
+            self.read_at.clear();
         }
-        let found = if is_deleted {
-            // The key may only have changed its kind.
-            Found::read(&self.client, other, name).await?
-        } else if let Some(value) = value {
-            // Further events of the same revision can follow.
-            Some(Found::new(&value, event.position.revision.saturating_sub(1)))
-        } else {
-            // The event lacks a long or binary value. If the register is gone by now, another event says so.
-            let Some(found) = Found::read(&self.client, kind, name).await? else { return Ok(None) };
-            Some(found)
+        let is_outdated_or_hidden = |known: &Reading| match known.row.counter == is_counter {
+            true => revision <= known.revision,
+            false => known.row.counter,
         };
-        Ok(self.store(name.to_owned(), found))
+        let was_read = self.read_at.get(name).is_some_and(|read| revision <= *read);
+        if was_read || self.keys.get(name).is_some_and(is_outdated_or_hidden) {
+            return Ok(None);
+        }
+        let row = Row::new(name.to_owned(), counter, register);
+        if row.value.is_some() {
+            // Further events of the same revision can follow.
+            return Ok(self.store(Reading { row, revision: revision.saturating_sub(1) }));
+        }
+        // After a delete, the key may only have changed its kind.
+        let reading = self.client.kv().reading(name).await?;
+        self.read_at.insert(name.to_owned(), reading.revision);
+        self.last_read = reading.revision;
+        Ok(self.store(reading))
     }
 
     /// Updates the copy. Returns the change, unless the value has stayed the same.
-    fn store(&mut self, name: String, found: Option<Found>) -> Option<(String, Option<Vec<u8>>)> {
-        let value = found.as_ref().map(|found| found.bytes.clone());
-        let old = match found {
-            Some(found) => self.keys.insert(name.clone(), found),
-            None => self.keys.remove(&name),
-        };
-        (old.map(|old| old.bytes) != value).then_some((name, value))
+    fn store(&mut self, reading: Reading) -> Option<(String, Option<Vec<u8>>)> {
+        let name = reading.row.key.clone();
+        let value = reading.row.bytes().map(<[u8]>::to_vec);
+        let old =
+            if value.is_some() { self.keys.insert(name.clone(), reading) } else { self.keys.remove(&name) };
+        (old.as_ref().and_then(|old| old.row.bytes()) != value.as_deref()).then_some((name, value))
     }
 }

@@ -55,8 +55,8 @@ mod group;
 mod hooks;
 mod inherited;
 mod jobs;
-mod key_list;
 mod keys;
+mod kv;
 mod limits;
 mod local;
 mod locks;
@@ -121,13 +121,16 @@ pub use follow::{Follow, KeyChanges};
 pub use group::Group;
 pub use hooks::{Call, Hooks};
 pub use jobs::{JobList, JobResult, JobState, Jobs, NewJob, Purged, RingView, Submitted};
+pub use kv::{Kv, KvFollow, KvList};
 pub use local::{LocalReply, LocalRequest};
 pub use locks::{
     ClaimState, DEFAULT_TTL, Election, Forced, Holder, Lease, LeaseKeys, LeaseLock, LeaseLocks, LeaseRow,
     LeaseRows, LeaseTimes, LockGuard, LockOptions, LockRow, LockRows, LockState, Locks, Waiter,
 };
 pub use members::{MemberChange, MemberEvent, MemberWatch};
-pub use pipeline::{Executed, Pending, Pipeline, PipelineCounter, PipelineRegister};
+pub use pipeline::{
+    Executed, KvRead, KvWritten, Pending, Pipeline, PipelineCounter, PipelineKv, PipelineRegister,
+};
 pub use schedules::Schedules;
 pub use services::{
     Counter, CounterReply, CounterRow, CounterRows, CounterValue, ListQuery, Register, RegisterReply,
@@ -156,7 +159,6 @@ use transport::Transport;
 pub mod internals {
     pub use crate::error::{PEER_PORT, finds_nobody};
     pub use crate::inherited::InheritedFence;
-    pub use crate::key_list::{Found, KeyList};
     pub use crate::pin::{Pin, is_cluster_id};
     pub use crate::problem::{Received, means_wrong_address};
     pub use crate::servers::{is_loopback, parse as parse_server};

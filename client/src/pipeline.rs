@@ -6,7 +6,8 @@ use quorate_service::Service;
 use quorate_services::keys::{self, Keys, Operation, Outcome, Transacted, Transaction};
 use quorate_services::limits::{self, Limits, Take, Taken};
 use quorate_services::queues::{self, Enqueue, Queues};
-use quorate_services::{counter, jobs, register};
+use quorate_services::{counter, jobs, kv, register};
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -105,6 +106,11 @@ impl Pipeline {
         Pending { index: self.commands.len() - 1, reply: PhantomData }
     }
 
+    /// Like [`Client::kv`]. Needs servers of release 0.6.0.
+    pub fn kv(&mut self) -> PipelineKv<'_> {
+        PipelineKv { pipeline: self }
+    }
+
     /// Like [`Client::counter`].
     pub fn counter(&mut self, name: impl Into<String>) -> PipelineCounter<'_> {
         PipelineCounter { pipeline: self, name: name.into() }
@@ -138,6 +144,50 @@ impl Pipeline {
     /// Like [`Jobs::enqueue`](crate::Jobs::enqueue). A taken unique key does not refuse the other commands.
     pub fn enqueue(&mut self, job: Enqueue) -> Pending<queues::Submitted> {
         self.built_in::<Queues, _>(&queues::Command::Enqueue(job))
+    }
+}
+
+/// Records a command on a key, with the methods of [`Kv`](crate::Kv).
+#[derive(Debug)]
+pub struct PipelineKv<'a> {
+    pipeline: &'a mut Pipeline,
+}
+
+/// The reply to a write of a key in a pipeline.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[non_exhaustive]
+pub struct KvWritten {
+    /// False if a delete has found no key.
+    pub changed: bool,
+}
+
+/// The reply to a read of a key in a pipeline.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[non_exhaustive]
+pub struct KvRead {
+    /// The bytes, which are digits for a number. `None` if the key does not exist.
+    pub value: Option<keys::Value>,
+}
+
+impl PipelineKv<'_> {
+    /// Reads a value of up to 32 KiB, as the earlier commands have left it.
+    pub fn get(self, key: &str) -> Pending<KvRead> {
+        self.pipeline.built_in::<kv::Kv, _>(&kv::Command::Get(kv::Name::new(key)))
+    }
+
+    /// Replaces the value.
+    pub fn set(self, key: &str, value: impl Into<keys::Value>) -> Pending<KvWritten> {
+        self.set_with(kv::Set::new(key, value))
+    }
+
+    /// If the condition does not hold, the whole pipeline is refused with `compare_failed`.
+    pub fn set_with(self, set: kv::Set) -> Pending<KvWritten> {
+        self.pipeline.built_in::<kv::Kv, _>(&kv::Command::Set(set))
+    }
+
+    /// Removes the key, if it exists.
+    pub fn delete(self, key: &str) -> Pending<KvWritten> {
+        self.pipeline.built_in::<kv::Kv, _>(&kv::Command::Delete(kv::Name::new(key)))
     }
 }
 

@@ -7,6 +7,7 @@ mod dashboard;
 mod fences;
 mod holdings;
 mod inputs;
+mod kv;
 mod limits;
 mod local;
 mod memory;

@@ -17,6 +17,7 @@ pub mod exchange;
 pub mod jobs;
 pub mod keys;
 pub mod keyspace;
+pub mod kv;
 pub mod limits;
 pub mod locks;
 pub mod queues;

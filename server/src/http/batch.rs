@@ -26,7 +26,7 @@ use super::copies::{self, Awaited};
 use super::fences::Fences;
 use super::gateway::{self, CommandHeaders};
 use super::items::{self, Item};
-use super::{Answer, App, Shared, json};
+use super::{Answer, App, Shared, json, kv};
 use crate::access::User;
 use crate::metrics::SeriesId;
 use crate::pipeline::{MAX_SEQUENCE, Rejects, RequestError, Results, find_service, no_outcome, reply_bytes};
@@ -260,7 +260,7 @@ fn to_json(
             let outcome = results.next().unwrap_or_else(|| Err(no_outcome()))?;
             match RequestError::of_result(&outcome.result) {
                 None => gateway::push_outcome(service, &outcome, &mut out).map(|()| None),
-                Some(refusal) => Ok(Some(ErrorResponse::from(refusal))),
+                Some(refusal) => Ok(Some(ErrorResponse::from(kv::error(name, refusal)))),
             }
         });
         let refused = match (refusal, rejects) {

@@ -21,7 +21,7 @@ use quorate_ports::{Caller, ErrorResponse, input};
 use super::body::Bodies;
 use super::copies::{self, Awaited};
 use super::fences::Fences;
-use super::{Answer, App, Shared, idempotency, json_for, release_head};
+use super::{Answer, App, Shared, idempotency, json_for, kv, release_head};
 use crate::pipeline::{MAX_SEQUENCE, Rejects, Replies, RequestError, find_service, only, push_reply};
 
 /// [`FENCED_QUERY`] as OpenAPI clients send it, which know no parameters without a value.
@@ -144,7 +144,7 @@ async fn execute(
     let Replies { results, is_replay } = if let Some(key) = &key {
         let commands = vec![command_of(session, &[], service.name(), encoded.into())];
         let batch = app.pipeline.run_atomic(caller, &user, commands, &fences, Some(key));
-        Box::pin(batch).await.map_err(RequestError::without_item)?
+        Box::pin(batch).await.map_err(|error| kv::error(service.name(), error.without_item()))?
     } else {
         let commands = vec![command_of(session, &fences, service.name(), encoded.into())];
         Replies {
@@ -154,7 +154,7 @@ async fn execute(
     };
     let outcome = only(results)?;
     if let Some(error) = RequestError::of_result(&outcome.result) {
-        return Err(error.into());
+        return Err(kv::error(service.name(), error).into());
     }
     let mut reply = Vec::with_capacity(96);
     push_outcome(service, &outcome, &mut reply)?;
@@ -227,6 +227,7 @@ pub(super) fn command_of(
     body: Bytes,
 ) -> Command {
     let CommandHeaders { session, sequence, acked } = session;
+    let (service, body) = kv::command(service, body);
     envelope::fenced(Command { session, sequence, acked, ..Command::sessionless(service, body) }, fences)
 }
 
@@ -247,7 +248,7 @@ pub(super) fn push_outcome(
         return Err(ErrorResponse::new(500, code::FAILED, "a refusal is not a reply").unknown());
     };
     let start = out.len();
-    push_reply(service, reply, out)?;
+    push_reply(service, &kv::reply(service.name(), reply), out)?;
     push_fields(out, start, outcome.revision, None);
     Ok(())
 }

@@ -17,6 +17,7 @@ mod fences;
 mod gateway;
 mod idempotency;
 mod items;
+mod kv;
 mod local;
 mod metrics;
 mod nodes;

@@ -17,6 +17,7 @@ use quorate_ports::{Caller, ErrorResponse};
 use quorate_service::Service as _;
 use quorate_services::keys::Keys;
 use quorate_services::keyspace::Store;
+use quorate_services::kv::Kv;
 use quorate_services::queues::Queues;
 use quorate_services::schedules::Schedules;
 use quorate_tls::{Keyring, Secret, fingerprint};
@@ -253,6 +254,7 @@ fn grant(app: &App, text: &str) -> Result<Grant, ErrorResponse> {
     if let Some(service) = grant.service.as_deref().and_then(|name| registry.resolve(name)) {
         let instead = match service.name() {
             Keys::NAME => Some("keys needs permissions for counter and register"),
+            Kv::NAME => Some("kv needs permissions for counter and register"),
             Store::NAME => Some("keyspace needs permissions for redis"),
             Queues::NAME => Some("queues needs permissions for jobs"),
             Schedules::NAME => Some("schedules needs permissions for jobs"),

@@ -87,7 +87,7 @@ pub(crate) fn find_service<'a>(
 
 /// The names of all services, as clients write them.
 pub(crate) fn service_names(registry: &Registry) -> Vec<&str> {
-    registry.iter().map(|service| registry.short_name(service.name())).collect()
+    registry.offered().map(|service| registry.short_name(service.name())).collect()
 }
 
 /// Makes the node fail because its state cannot be read, and returns the error for the client.

@@ -9,6 +9,7 @@ mod jobs_model;
 mod keys;
 mod keys_model;
 mod keyspace;
+mod kv;
 mod lease_orphans;
 mod lease_turns;
 mod limits_model;

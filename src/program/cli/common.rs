@@ -156,7 +156,7 @@ pub(super) fn read_level(
     level(read.unwrap_or(ReadName::Linearizable), max_age)
 }
 
-fn level(read: ReadName, max_age: Option<Duration>) -> Result<ReadLevel, CliError> {
+pub(super) fn level(read: ReadName, max_age: Option<Duration>) -> Result<ReadLevel, CliError> {
     match (read, max_age) {
         (read, None) => Ok(read.into()),
         (ReadName::Stale, max_age) => Ok(ReadLevel::Stale { max_age }),

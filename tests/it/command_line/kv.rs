@@ -73,6 +73,23 @@ async fn conditions_hold_for_both_kinds() {
 }
 
 #[tokio::test]
+async fn a_default_stands_only_for_an_absent_key_and_a_shared_name_is_a_warning() {
+    let cluster = Cluster::start(2).await;
+    assert_eq!(prints(&cluster, "kv get key --default -1").await, "-1");
+    run(&cluster, "kv set key --literal -", b"not read").await.expect(0);
+    assert_eq!(prints(&cluster, "kv get key --default -1").await, "-");
+    cluster.cli("client set key 5").await.expect(0);
+    for line in ["kv get key", "kv list --values"] {
+        cluster.cli(line).await.expect(0).says("5").complains(&["hides the register"]);
+    }
+    let primary = cluster.primary().await;
+    cluster.kill9(if primary == "S1" { "S2" } else { "S1" });
+    assert_eq!(cluster.cli("kv get other --default x --timeout 300ms").await.expect(1).stdout, "");
+    assert_eq!(cluster.soon("kv get key --read stale").await.stdout, "5");
+    assert_eq!(cluster.soon("kv list --read stale").await.stdout, "key\n");
+}
+
+#[tokio::test]
 async fn a_stale_fence_stops_writes_and_deletes() {
     let cluster = Cluster::start(1).await;
     cluster.cli("kv set key a").await.expect(0);

@@ -14,6 +14,7 @@ use quorate_machine::access::Level;
 use quorate_machine::registry::{OperationDescription, ServiceDescription};
 use quorate_service::Service as _;
 use quorate_services::keys::Keys;
+use quorate_services::kv::Kv;
 use quorate_services::locks::Locks;
 use quorate_services::queues::Queues;
 use quorate_services::schedules::Schedules;
@@ -171,12 +172,13 @@ fn service_permission(service: &str, name: &str, is_command: bool) -> String {
         (Locks::NAME, "force_release" | "force_revoke") => "admin",
         (Locks::NAME, "lease_counters") => return "counter=read".to_owned(),
         (Locks::NAME, "lease_registers") => return "register=read".to_owned(),
-        (Keys::NAME, "get") => "read",
+        (Keys::NAME | Kv::NAME, "get") => "read",
         _ if is_command => "write",
         _ => "read",
     };
     match service {
         Keys::NAME => format!("counter={level} or register={level}"),
+        Kv::NAME => format!("counter={level} and register={level}"),
         Queues::NAME | Schedules::NAME => format!("jobs={level}"),
         _ => format!("{service}={level}"),
     }

@@ -3,6 +3,7 @@
 use quorate_machine::Position;
 use quorate_ports::sse::Events;
 use quorate_service::Event;
+use quorate_services::kv::Changes;
 
 use crate::http::options::event_data;
 
@@ -23,8 +24,19 @@ impl Format {
     }
 
     pub(super) fn push(self, (revision, number): Position, event: &Event, out: &mut Vec<u8>) {
-        let Event { service, topic, data } = event;
-        out.extend_from_slice(format!("id: {revision}.{number}\n").as_bytes());
+        self.push_with_id(&format!("{revision}.{number}"), event, out);
+    }
+
+    /// The last part of a group has a whole revision as its id.
+    pub(super) fn push_changes(self, (revision, number): Position, changes: &Changes, out: &mut Vec<u8>) {
+        let id = if changes.more { format!("{revision}.{number}") } else { revision.to_string() };
+        // These types always have a JSON form.
+        let data = serde_json::to_string(changes).unwrap_or_default();
+        self.push_with_id(&id, &Event { service: "kv".into(), topic: "keys".into(), data: data.into() }, out);
+    }
+
+    fn push_with_id(self, id: &str, Event { service, topic, data }: &Event, out: &mut Vec<u8>) {
+        out.extend_from_slice(format!("id: {id}\n").as_bytes());
         // Before the data: simple clients handle an event as soon as they have read that.
         if self.events == Events::Topic {
             out.extend([b"event: ", topic.as_bytes(), b"\n"].concat());

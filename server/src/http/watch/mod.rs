@@ -6,6 +6,7 @@
 mod format;
 mod hub;
 mod index;
+mod keys;
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -30,6 +31,7 @@ use quorate_service::tables::Damage;
 use quorate_service::{Event, Names, Service as _};
 use quorate_services::keys::Keys;
 use quorate_services::keyspace::Store;
+use quorate_services::kv::Kv;
 use quorate_services::queues::Queues;
 use quorate_services::schedules::Schedules;
 use schemars::{Schema, SchemaGenerator, json_schema};
@@ -38,6 +40,7 @@ use tokio::time::{Instant, timeout_at};
 use self::format::Format;
 use self::hub::{GROUPS, Next};
 pub(super) use self::hub::{Hub, News, Subscription};
+use self::keys::KeyWatch;
 use super::options::StringInts;
 use super::responses::Backlog;
 use super::{Answer, App, Shared};
@@ -139,7 +142,8 @@ pub(super) fn parameters(generator: &mut SchemaGenerator) -> Schema {
     from.insert("description".to_owned(), text.into());
     json_schema!({"properties": {
         "service": {
-            "description": "Only events of this service. The changes of `keys` are events of `counter` and `register`.",
+            "description": "Only events of this service. The changes of `keys` are events of `counter` and `register`. \
+                            With `kv`, an event has the new values of several keys, and `from=0` begins with all keys.",
             "type": "string",
         },
         "topic": {
@@ -203,8 +207,9 @@ pub(super) async fn watch(
             return Err(ErrorResponse::bad_request(text));
         }
     }
+    let is_of_keys = params.filter.service.take_if(|service| service == Kv::NAME).is_some();
     let user = app.pipeline.identify(&caller).await?;
-    check_filter(&app.node, &user, &params.filter)?;
+    check_filter(&app.node, &user, &params.filter, is_of_keys)?;
     let after = match after {
         Some(after) => {
             check_reached(&app.node, after).await?;
@@ -212,6 +217,14 @@ pub(super) async fn watch(
         }
         None => (revision(&app.node), u32::MAX),
     };
+    let (keys, after) = match is_of_keys.then(|| KeyWatch::after(after)) {
+        Some((keys, after)) => (Some(keys), after),
+        None => (None, after),
+    };
+    if keys.as_ref().is_some_and(KeyWatch::is_new) {
+        // The first state includes all earlier writes.
+        app.pipeline.read_point(&caller, ReadLevel::Linearizable).await?;
+    }
     let permit = permit(&app, &caller)?;
     let subscription = app.hub.open(&params.filter);
     let format = Format { events: params.events.unwrap_or_default(), string_ints: string_ints.is_some() };
@@ -222,6 +235,7 @@ pub(super) async fn watch(
         subscription,
         filter: params.filter,
         format,
+        keys,
         after,
         acknowledged: None,
         was_ahead: false,
@@ -262,9 +276,16 @@ pub(super) fn permit(app: &App, caller: &Caller) -> Result<Permit, ErrorResponse
 
 /// Refuses a watch that could never show an event, because the user may not read any of them, and
 /// one whose prefix goes beyond the user's. Other watches leave out the events that the user may not read.
-fn check_filter(node: &Node, user: &User, filter: &EventFilter) -> Result<(), Missing> {
-    let Some(service) = &filter.service else { return Ok(()) };
+/// A watch of keys leaves out nothing.
+fn check_filter(node: &Node, user: &User, filter: &EventFilter, is_of_keys: bool) -> Result<(), Missing> {
     let registry = node.state().registry();
+    if is_of_keys {
+        let names =
+            if filter.topics.is_empty() { std::slice::from_ref(&filter.prefix) } else { &filter.topics };
+        let check = |service| names.iter().try_for_each(|name| user.check_topic(registry, service, name));
+        return keys::SERVICES.into_iter().try_for_each(check);
+    }
+    let Some(service) = &filter.service else { return Ok(()) };
     if !filter.prefix.is_empty() {
         return user.check_topic(registry, service, &filter.prefix);
     }
@@ -343,6 +364,8 @@ struct Watch {
     subscription: Subscription,
     filter: EventFilter,
     format: Format,
+    /// Only for a watch of the service `kv`.
+    keys: Option<KeyWatch>,
     /// The client has all events up to here.
     after: Position,
     /// The position in the last sign of life.
@@ -397,6 +420,9 @@ impl Watch {
     fn read(&mut self) -> Result<Vec<u8>, ErrorResponse> {
         self.check_user()?;
         let most_bytes = if self.app.responses.chunks.is_full() { SHORT_CHUNK_BYTES } else { CHUNK_BYTES };
+        if self.keys.is_some() {
+            return self.read_keys(most_bytes);
+        }
         let mut out = Vec::new();
         loop {
             match self.subscription.next(self.after, most_bytes) {
@@ -420,6 +446,27 @@ impl Watch {
         }
     }
 
+    /// Like [`Self::read`], for a watch of keys.
+    fn read_keys(&mut self, most_bytes: usize) -> Result<Vec<u8>, ErrorResponse> {
+        let mut out = Vec::new();
+        let Some(keys) = &mut self.keys else { return Ok(out) };
+        // The hub spares a search of the table, which also has the events of all other keys.
+        let mut is_idle = false;
+        if !keys.is_full()
+            && let Next::Events(events, next) = self.subscription.next(self.after, most_bytes)
+        {
+            events.iter().for_each(|published| keys.note(&published.event.service, &published.event.topic));
+            self.after = next;
+            is_idle = events.is_empty() && !keys.is_behind();
+        }
+        let read = |machine: &Reader<'_>| keys.read(machine, &self.filter, &mut self.after, most_bytes);
+        match (!is_idle).then(|| read_state(&self.app.node, read)).transpose()?.flatten() {
+            Some((position, changes)) => self.format.push_changes(position, &changes, &mut out),
+            None => keys.reach(self.after.0),
+        }
+        Ok(out)
+    }
+
     /// Looks the caller up again if the permissions have changed.
     fn check_user(&mut self) -> Result<(), ErrorResponse> {
         let changed = self.app.node.state().permissions();
@@ -432,7 +479,7 @@ impl Watch {
         };
         if !is_current {
             self.user = self.app.pipeline.look_as(&self.caller, |_, user| Ok(user.clone()))?;
-            check_filter(&self.app.node, &self.user, &self.filter)?;
+            check_filter(&self.app.node, &self.user, &self.filter, self.keys.is_some())?;
         }
         Ok(())
     }
@@ -458,14 +505,7 @@ impl Watch {
 
     /// Reads events from the table, until `out` has `most_bytes`. Returns whether there may be more.
     fn read_table(&mut self, out: &mut Vec<u8>, most_bytes: usize) -> Result<bool, ErrorResponse> {
-        let node = &self.app.node;
-        let page = node.state().read(|machine| self.page(machine));
-        let page = page.map_err(|e| ErrorResponse::new(503, code::SHUTTING_DOWN, e.to_string()))?;
-        let page = page.map_err(|damage| {
-            node.fail(&damage);
-            ErrorResponse::new(503, code::SHUTTING_DOWN, damage.to_string())
-        })?;
-        match page {
+        match read_state(&self.app.node, |machine| self.page(machine))? {
             Ok((events, next)) => {
                 for (position, event) in &events {
                     self.format.push(*position, event, out);
@@ -502,6 +542,18 @@ impl Watch {
         self.acknowledged = Some(self.after);
         Some(format!("id: {}\n\n", self.after.0).into_bytes())
     }
+}
+
+fn read_state<R>(
+    node: &Node,
+    read: impl FnOnce(&Reader<'_>) -> Result<R, Damage>,
+) -> Result<R, ErrorResponse> {
+    let result =
+        node.state().read(read).map_err(|e| ErrorResponse::new(503, code::SHUTTING_DOWN, e.to_string()))?;
+    result.map_err(|damage| {
+        node.fail(&damage);
+        ErrorResponse::new(503, code::SHUTTING_DOWN, damage.to_string())
+    })
 }
 
 /// Runs the watches while the server runs.

@@ -5,8 +5,7 @@ use std::pin::pin;
 use clap::Args;
 use futures_util::FutureExt as _;
 use quorate_agent::process::signals;
-use quorate_client::internals::KeyList;
-use quorate_client::{BatchCommand, Client};
+use quorate_client::{BatchCommand, Client, KvList};
 use quorate_service::Service as _;
 use quorate_services::keys::{Condition, Key, Keys, Operation, Transaction};
 use serde_json::json;
@@ -56,7 +55,7 @@ pub(super) async fn run(
     connection: &Connection,
 ) -> Result<(), CliError> {
     if let Some(prefix) = arguments.prefix.as_ref().filter(|_| arguments.dry_run) {
-        return read::list(client, prefix, false, connection.json).await;
+        return read::list(&client.kv(), prefix, false, connection.json).await;
     }
     let mut deleted = 0;
     if let Err(error) = delete_all(client, arguments, &mut deleted).await {
@@ -83,7 +82,7 @@ async fn delete_all(client: &Client, arguments: &DelArgs, deleted: &mut u64) -> 
         delete_next(names).await?;
     }
     if let Some(prefix) = &arguments.prefix {
-        let mut list = KeyList::begin(client, prefix).await?;
+        let mut list = client.kv().list(prefix);
         while let names @ [_, ..] = &next_names(&mut list).await?[..] {
             delete_next(names).await?;
         }
@@ -91,12 +90,12 @@ async fn delete_all(client: &Client, arguments: &DelArgs, deleted: &mut u64) -> 
     Ok(())
 }
 
-async fn next_names(list: &mut KeyList) -> Result<Vec<String>, CliError> {
+async fn next_names(list: &mut KvList) -> Result<Vec<String>, CliError> {
     let mut names = Vec::new();
     while names.len() < BATCH_KEYS
-        && let Some((name, _)) = list.next().await?
+        && let Some(row) = list.next().await?
     {
-        names.push(name);
+        names.push(row.key);
     }
     Ok(names)
 }

@@ -7,6 +7,8 @@ mod del;
 mod read;
 mod set;
 
+use std::ffi::OsString;
+
 use clap::{Args, Subcommand};
 use quorate_services::keys::Key;
 
@@ -27,11 +29,12 @@ Examples:
 A whole number is stored as a counter, which `quorate client add` can change. Any other value is
 stored as a register. Redis clients see the same keys in database 0.";
 const GET_HELP: &str = "\
-Example:
+Examples:
   quorate kv get config/color
+  quorate kv get config/limit --default 100 --read stale
 
 In a pipe or a file, the output is exactly the stored bytes, without an added line break. If the key
-does not exist, the exit code is 1.";
+does not exist, the exit code is 1, as in an outage. With --default, only an outage fails.";
 const LIST_HELP: &str = "\
 Example:
   quorate kv list config/ --values
@@ -66,6 +69,11 @@ enum Action {
         /// Name of the key
         #[arg(value_parser = key)]
         key: String,
+        /// Print this if the key does not exist
+        #[arg(long, value_name = "V", allow_negative_numbers = true)]
+        default: Option<OsString>,
+        #[command(flatten)]
+        level: read::LevelFlags,
     },
     /// Delete keys, and print how many existed
     #[command(after_help = del::HELP, visible_alias = "delete")]
@@ -79,6 +87,8 @@ enum Action {
         /// Print each key's value too, after a tab
         #[arg(long)]
         values: bool,
+        #[command(flatten)]
+        level: read::LevelFlags,
     },
     /// Print the current values, and then each change
     #[command(after_help = WATCH_HELP)]
@@ -113,10 +123,12 @@ pub(crate) fn run(mut arguments: KvArgs, config: &Config) -> Result<Exit, CliErr
     runtime()?.block_on(async {
         let result = match &arguments.action {
             Action::Set(set) => set::run(&client, set, &connection).await,
-            Action::Get { key } => read::get(&client, key, json).await,
+            Action::Get { key, default, level } => {
+                read::get(&level.apply(&client)?, key, default.as_deref(), json).await
+            }
             Action::Del(del) => del::run(&client, del, &connection).await,
-            Action::List { prefix, values } => {
-                read::list(&client, prefix.as_deref().unwrap_or_default(), *values, json).await
+            Action::List { prefix, values, level } => {
+                read::list(&level.apply(&client)?, prefix.as_deref().unwrap_or_default(), *values, json).await
             }
             Action::Watch { prefix } => {
                 read::watch(&client, prefix.as_deref().unwrap_or_default(), json).await

@@ -1,38 +1,71 @@
 //! `quorate kv get`, `list` and `watch`
 
+use std::ffi::OsStr;
 use std::io::{self, IsTerminal as _};
+use std::os::unix::ffi::OsStrExt as _;
 use std::pin::pin;
+use std::time::Duration;
 
+use clap::Args;
 use quorate_agent::process::signals;
-use quorate_client::Client;
-use quorate_client::internals::{Found, KeyList};
-use quorate_services::keys::{Kind, Value};
+use quorate_client::{Client, Kv};
+use quorate_services::keys::Value;
+use quorate_services::kv::Row;
 use serde_json::json;
 
 use crate::cli::client::keys::shown;
+use crate::cli::common::{self, ReadName};
 use crate::cli::output::{CliError, Output};
 use crate::cli::terminal::{cell, whole};
+use crate::config;
 
-pub(super) async fn get(client: &Client, key: &str, json: bool) -> Result<(), CliError> {
-    // The key can turn from a register into a counter between the first two reads.
-    for kind in [Kind::Counter, Kind::Register, Kind::Counter] {
-        let Some(Found { bytes, .. }) = Found::read(client, kind, key).await? else { continue };
-        if json {
-            Output::line(&json!({"key": key, "value": Value::from(bytes)}).to_string())?;
-        } else if io::stdout().is_terminal() {
-            Output::line(&whole(shown(&bytes.into())))?;
-        } else {
-            Output::raw(&bytes)?;
-        }
-        return Ok(());
-    }
-    Err(CliError::failed(format!("the key {key:?} does not exist")))
+#[derive(Debug, Args)]
+pub(super) struct LevelFlags {
+    /// Consistency of the read [default: linearizable]
+    #[arg(long, value_name = "LEVEL")]
+    read: Option<ReadName>,
+    /// Maximum age of the data in a stale read, such as 1s [default: no limit]
+    #[arg(long, value_name = "TIME", value_parser = config::duration)]
+    max_age: Option<Duration>,
 }
 
-pub(super) async fn list(client: &Client, prefix: &str, values: bool, json: bool) -> Result<(), CliError> {
-    let mut list = KeyList::begin(client, prefix).await?;
-    while let Some((key, found)) = list.next().await? {
-        let value = Value::from(found.bytes);
+impl LevelFlags {
+    /// The setting `read` does not apply, because released scripts rely on linearizable reads here.
+    pub(super) fn apply(&self, client: &Client) -> Result<Kv, CliError> {
+        Ok(client.kv().read_level(common::level(self.read.unwrap_or(ReadName::Linearizable), self.max_age)?))
+    }
+}
+
+fn warn_if_shared(row: &Row) {
+    if row.shared {
+        Output::note(&format!(
+            "warning: a counter hides the register {:?}; `quorate kv set` replaces both",
+            row.key
+        ));
+    }
+}
+
+pub(super) async fn get(kv: &Kv, key: &str, default: Option<&OsStr>, json: bool) -> Result<(), CliError> {
+    let row = kv.read(key).await?;
+    warn_if_shared(&row);
+    let Some(bytes) = row.bytes().or(default.map(OsStr::as_bytes)) else {
+        return Err(CliError::failed(format!("the key {key:?} does not exist")));
+    };
+    if json {
+        Output::line(&json!({"key": key, "value": Value::from(bytes.to_vec())}).to_string())?;
+    } else if io::stdout().is_terminal() {
+        Output::line(&whole(shown(&bytes.to_vec().into())))?;
+    } else {
+        Output::raw(bytes)?;
+    }
+    Ok(())
+}
+
+pub(super) async fn list(kv: &Kv, prefix: &str, values: bool, json: bool) -> Result<(), CliError> {
+    let mut list = kv.list(prefix);
+    while let Some(row) = list.next().await? {
+        warn_if_shared(&row);
+        let Row { key, value: Some(value), .. } = row else { continue };
         let line = match (json, values) {
             (true, true) => json!({"key": key, "value": value}).to_string(),
             (true, false) => json!({"key": key}).to_string(),

@@ -1,0 +1,140 @@
+//! Keys: counters and registers as one kind.
+
+pub(crate) mod by_kind;
+mod follow;
+mod list;
+
+use quorate_api::problem::code;
+use quorate_service::Service as _;
+use quorate_services::keys::Value;
+use quorate_services::kv::{self, Command, Name, Row, Set};
+use serde::Deserialize;
+
+pub use self::follow::KvFollow;
+pub use self::list::KvList;
+use crate::{Client, ReadLevel, Result};
+
+/// A handle on the keys, as `quorate kv` and Redis clients see them.
+///
+/// A whole number is stored as a counter, which [`Client::counter`] can add to, and any other value as a register.
+/// The token needs permissions for both.
+///
+/// ```no_run
+/// # async fn example(client: quorate_client::Client) -> quorate_client::Result<()> {
+/// use quorate_services::kv::Set;
+///
+/// let kv = client.kv();
+/// kv.set("config/limit", "100").await?;
+/// assert_eq!(kv.get("config/limit").await?, Some(b"100".to_vec()));
+/// if !kv.set_with(Set::new("config/limit", "200").if_value("100")).await? {
+///     println!("somebody else has changed it");
+/// }
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Debug, Clone)]
+pub struct Kv {
+    client: Client,
+    level: ReadLevel,
+}
+
+impl Client {
+    /// Returns a handle on the keys. Its reads are linearizable.
+    pub fn kv(&self) -> Kv {
+        Kv { client: self.clone(), level: ReadLevel::Linearizable }
+    }
+}
+
+/// A key as of a revision.
+#[derive(Debug, Deserialize)]
+pub(crate) struct Reading {
+    #[serde(flatten)]
+    pub(crate) row: Row,
+    pub(crate) revision: u64,
+}
+
+impl Kv {
+    /// Sets the level of [`Self::get`], [`Self::read`] and [`Self::list`].
+    #[must_use]
+    pub fn read_level(self, level: ReadLevel) -> Self {
+        Self { level, ..self }
+    }
+
+    /// Returns the value of a key, or `None` if it does not exist. A number has its digits.
+    ///
+    /// # Errors
+    /// As [`Client::query`].
+    pub async fn get(&self, key: &str) -> Result<Option<Vec<u8>>> {
+        Ok(self.read(key).await?.bytes().map(<[u8]>::to_vec))
+    }
+
+    /// Like [`Self::get`], and also says how the key is stored.
+    ///
+    /// # Errors
+    /// As [`Client::query`].
+    pub async fn read(&self, key: &str) -> Result<Row> {
+        Ok(self.reading(key).await?.row)
+    }
+
+    pub(crate) async fn reading(&self, key: &str) -> Result<Reading> {
+        match self.client.query(kv::Kv::NAME, "get", &[("key", key)], self.level).await {
+            // The server is older than 0.6.0, or the token may read only counters.
+            Err(error) if matches!(error.code(), Some(code::UNKNOWN_SERVICE | code::FORBIDDEN)) => {
+                by_kind::read(&self.client, key, self.level).await
+            }
+            reply => Ok(reply?.data),
+        }
+    }
+
+    /// Replaces the value of a key, which then no longer expires.
+    ///
+    /// # Errors
+    /// As [`Client::command`].
+    pub async fn set(&self, key: &str, value: impl Into<Value>) -> Result<()> {
+        self.set_with(Set::new(key, value)).await.map(drop)
+    }
+
+    /// Like [`Self::set`], with an expiry or a condition. Returns false if the condition does not hold.
+    ///
+    /// # Errors
+    /// As [`Client::command`].
+    pub async fn set_with(&self, set: Set) -> Result<bool> {
+        // Servers of all releases know the transaction.
+        match self.client.transaction(&Command::Set(set).transaction()).await {
+            Err(error) if kv::FAILED_CONDITION.iter().any(|code| error.is_refusal(code)) => Ok(false),
+            reply => reply.map(|_| true),
+        }
+    }
+
+    /// Removes a key, and returns whether it existed.
+    ///
+    /// # Errors
+    /// As [`Client::command`].
+    pub async fn delete(&self, key: &str) -> Result<bool> {
+        let reply = self.client.transaction(&Command::Delete(Name::new(key)).transaction()).await?;
+        Ok(!reply.results.is_empty())
+    }
+
+    /// Lists the keys whose names begin with `prefix`, sorted by name. It reads page after page, so it is no
+    /// snapshot.
+    pub fn list(&self, prefix: &str) -> KvList {
+        KvList::new(self.clone(), prefix)
+    }
+
+    /// Follows the keys whose names begin with `prefix`, for example to keep a configuration current. Needs servers
+    /// of release 0.6.0.
+    ///
+    /// ```no_run
+    /// # async fn example(client: quorate_client::Client) -> quorate_client::Result<()> {
+    /// let mut config = client.kv().follow("config/");
+    /// loop {
+    ///     for (name, value) in config.next().await? {
+    ///         println!("{name} is now {:?}", value.map(String::from_utf8));
+    ///     }
+    /// }
+    /// # }
+    /// ```
+    pub fn follow(&self, prefix: &str) -> KvFollow {
+        KvFollow::new(&self.client, prefix)
+    }
+}
