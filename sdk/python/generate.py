@@ -33,6 +33,7 @@ SCHEMAS = [
     "keys.Operation",
     "keys.OnError",
     "jobs.Claim",
+    "jobs.JobRow",
     "jobs.Standing",
     "locks.LeaseLock",
     "schedules.ScheduleRow",

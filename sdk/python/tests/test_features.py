@@ -42,7 +42,7 @@ def test_a_listing_reads_all_pages(quorate_cluster, client, name, monkeypatch):
         async with quorate_cluster.async_client() as other:
             return [row async for row in other.counters(name, after=f"{name}/b")]
 
-    monkeypatch.setattr("quorate._sync.bulk._PAGE", 2)
+    monkeypatch.setattr("quorate._sync.bulk.PAGE", 2)
     for key, value in [("a", {"base64": "/w=="}), ("b", ""), ("c", "é")]:
         client.call("keys", "set", {"register": f"{name}/{key}", "value": value})
         client.counter(f"{name}/{key}").set(7)

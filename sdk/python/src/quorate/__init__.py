@@ -3,6 +3,7 @@
 from ._async.client import AsyncClient
 from ._async.jobs import AsyncQueue, AsyncWorker
 from ._async.keys import AsyncCounter, AsyncLimit, AsyncRegister
+from ._async.kv import AsyncKv
 from ._async.leases import AsyncLease, AsyncLeases
 from ._async.locks import AsyncElection, AsyncLock
 from ._async.pipeline import AsyncPipeline
@@ -16,6 +17,7 @@ from ._core.pipeline import Pending, Submitted, Writes
 from ._sync.client import Client
 from ._sync.jobs import Queue, Worker
 from ._sync.keys import Counter, Limit, Register
+from ._sync.kv import Kv
 from ._sync.leases import Lease, Leases
 from ._sync.locks import Election, Lock
 from ._sync.pipeline import Pipeline
@@ -25,6 +27,7 @@ __all__ = [
     "AsyncClient",
     "AsyncCounter",
     "AsyncElection",
+    "AsyncKv",
     "AsyncLease",
     "AsyncLeases",
     "AsyncLimit",
@@ -44,6 +47,7 @@ __all__ = [
     "Health",
     "Job",
     "JobFailedError",
+    "Kv",
     "Lease",
     "LeaseDetails",
     "Leases",

@@ -258,6 +258,45 @@ class JobsClaim(TypedDict):
     """The text that was submitted."""
 
 
+JobsState: TypeAlias = Literal["waiting", "delayed", "ready", "running", "done", "dead", "cancelled"]
+"""The state of a job."""
+
+
+class JobsJobRow(TypedDict):
+    """A job without its payload and result."""
+
+    id: int
+    """Job id."""
+    queue: str
+    """Queue name."""
+    key: str | None
+    """The key; null if the job has none."""
+    priority: int
+    """Priority, from 0 to 9. The highest runs first."""
+    state: JobsState
+    """The current state."""
+    attempts: int
+    """Number of attempts begun so far."""
+    most_attempts: int
+    """Maximum number of attempts."""
+    submitted_ms: int
+    """When it was submitted, in logged milliseconds since 1970."""
+    due_ms: int
+    """Earliest time of the next attempt, in logged milliseconds since 1970."""
+    claimed_ms: int | None
+    """Time of the last claim, in logged milliseconds since 1970."""
+    ended_ms: int | None
+    """When the job ended, in logged milliseconds since 1970."""
+    worker: str | None
+    """The worker of the last claim."""
+    token: int
+    """Fencing token of the last claim."""
+    progress: str
+    """The last progress that any attempt reported. Before cluster version 3, each claim clears it."""
+    error: str | None
+    """The error of the last failed attempt."""
+
+
 JobsPhase: TypeAlias = int
 """The phase of a resize: 0 normal, 1 announce, 2 synchronise, 3 resume."""
 
@@ -551,10 +590,6 @@ class LocksLeases(TypedDict):
     """With `read=stale`: how old the state is at most, if the server knows it."""
 
 
-JobsState: TypeAlias = Literal["waiting", "delayed", "ready", "running", "done", "dead", "cancelled"]
-"""The state of a job."""
-
-
 class JobsSubmit(TypedDict):
     """The reply to `POST /v1/jobs/submit`."""
 
@@ -564,6 +599,21 @@ class JobsSubmit(TypedDict):
     """The state of the job."""
     revision: int
     """The revision at which the command was applied."""
+
+
+class JobsJobDetails(TypedDict):
+    """Further facts about a job."""
+
+    id: int
+    """Job id."""
+    slot_ms: int | None
+    """The slot for which a schedule has submitted it, in milliseconds since 1970."""
+    postponements: int
+    """How often it has postponed itself."""
+    restarts: int
+    """How often a worker has returned it unfinished, without using an attempt."""
+    at_most_once: bool
+    """Whether it must never start a second time. A worker must not restart its handler either."""
 
 
 class JobsResult(TypedDict):
@@ -601,6 +651,8 @@ class JobsResult(TypedDict):
     """The error of the last failed attempt."""
     traceback: NotRequired[str]
     """The traceback that belongs to `error`. Absent if the worker has sent none."""
+    details: NotRequired[JobsJobDetails | None]
+    """Absent if the job has none."""
     payload: str
     """The text that was submitted."""
     result: str | None

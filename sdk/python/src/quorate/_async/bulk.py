@@ -1,23 +1,17 @@
 """Reads of many counters or registers."""
 
-from base64 import b64decode
 from collections.abc import AsyncIterator, Iterable
 from dataclasses import replace
 from typing import Any
 
 from .._core.errors import NotAppliedError, OutcomeUnknownError, RefusedError
 from .._core.request import Read, check_name
-from .._core.writes import KEYS
+from .._core.writes import KEYS, value_of
 from .caller import AsyncCaller
 
 # The limits of the API for a page, and for the operations of a transaction.
-_PAGE = 1000
+PAGE = 1000
 _OPERATIONS = 128
-
-
-def value_of(row: dict[str, Any]) -> Any:
-    value = row.get("value", row.get("text"))
-    return b64decode(value["base64"]) if isinstance(value, dict) else value
 
 
 async def scan(
@@ -33,7 +27,7 @@ async def pages(
 ) -> AsyncIterator[tuple[int, list[dict[str, Any]]]]:
     """Yields the revision and the rows of each page."""
     while True:
-        page = await caller.query(service, "list", {"prefix": prefix, "after": after, "limit": _PAGE, "read": read})
+        page = await caller.query(service, "list", {"prefix": prefix, "after": after, "limit": PAGE, "read": read})
         yield page["revision"], sorted(page[f"{service}s"] + page.get("binary", []), key=lambda row: row["name"])
         if (after := page["next"]) is None:
             return

@@ -25,6 +25,7 @@ from .caller import AsyncCaller
 from .follow import follow
 from .jobs import AsyncQueue
 from .keys import AsyncCounter, AsyncLimit, AsyncRegister
+from .kv import AsyncKv
 from .leases import AsyncLease, AsyncLeases
 from .locks import AsyncElection, AsyncLock
 from .pipeline import AsyncPipeline
@@ -134,6 +135,11 @@ class AsyncClient:
         handle._caller, handle._is_original = caller, False
         return handle
 
+    @property
+    def kv(self) -> AsyncKv:
+        """A handle on the keys, with `get`, `set`, `delete`, `list` and `follow`."""
+        return AsyncKv(self._caller)
+
     def counter(self, name: str) -> AsyncCounter:
         """Returns a handle on a counter."""
         return AsyncCounter(self._caller, name)
@@ -159,6 +165,7 @@ class AsyncClient:
 
         A deleted key has the value None, a counter has its digits, and a value that is not UTF-8 comes as
         bytes. After the first dict, it waits through any outage, and then yields all differences at once.
+        `kv.follow` keeps the changes of a transaction together; this also works with servers before 0.6.0.
         """
         return follow(self._caller, prefix)
 

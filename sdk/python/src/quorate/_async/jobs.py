@@ -24,7 +24,7 @@ from .._engine.member import Member, Post
 from .._engine.outcome import wait_job
 from .._runtime.base import log
 from .._runtime.signals import stop_on
-from ..types import JobsResult, SchedulesScheduleRow
+from ..types import JobsJobRow, JobsResult, SchedulesScheduleRow
 from .caller import AsyncCaller
 
 _CONCURRENCY_MAX = 2048
@@ -158,6 +158,7 @@ class AsyncQueue:
         unique_for: Duration | None = None,
         unique_while_pending: bool = False,
         max_backoff: Duration | None = None,
+        at_most_once: bool = False,
     ) -> int:
         """Puts a job into the queue, and returns its id.
 
@@ -173,6 +174,7 @@ class AsyncQueue:
             unique_while_pending: Instead of `unique_for`: it forgets the key as soon as the job has ended.
             max_backoff: The longest pause between two attempts, up to 30 days; by default 5 minutes. If it is
                 given, each pause is also shortened at random, by up to half.
+            at_most_once: The job never starts twice. Where another job would run again, it becomes a dead letter.
         """
         job = await self.enqueue(
             payload,
@@ -185,6 +187,7 @@ class AsyncQueue:
             unique=unique,
             unique_for=unique_for,
             unique_while_pending=unique_while_pending,
+            at_most_once=at_most_once,
         )
         return job.id
 
@@ -211,6 +214,8 @@ class AsyncQueue:
             tz: The IANA time zone of `cron`; by default UTC.
             every: Instead of `cron`: an interval of at least 1 s.
         """
+        if options.get("at_most_once"):
+            raise ValueError("the jobs of a schedule cannot have at_most_once")
         timing = present(cron=cron, tz=tz, every_ms=None if every is None else millis("every", every))
         job = writes.job(self.name, payload, **options).fields
         await self._caller.call(SCHEDULES, "add", {"name": name, "timing": timing, "job": job})
@@ -218,6 +223,10 @@ class AsyncQueue:
     async def unschedule(self, name: str) -> None:
         """Removes a schedule of this queue. Refused with `unknown_schedule` if there is none."""
         await self._caller.call(SCHEDULES, "remove", {"name": name, "queue": self.name})
+
+    async def run_schedule(self, name: str) -> int:
+        """Submits the job of a schedule now, even if that is paused, and returns its id."""
+        return int((await self._caller.call(SCHEDULES, "run", {"name": name, "queue": self.name}))["job"])
 
     async def schedules(self) -> list[SchedulesScheduleRow]:
         """Returns the schedules of this queue, ordered by name."""
@@ -227,6 +236,15 @@ class AsyncQueue:
             rows += page["schedules"]
             if (after := page["next"]) is None:
                 return rows
+
+    async def dead(self) -> list[JobsJobRow]:
+        """Returns the dead letters of this queue, ordered by id."""
+        rows, after = [], 0
+        while after is not None:
+            page = await self._caller.query("jobs", "list", {"queue": self.name, "state": "dead", "after": after})
+            rows += page["jobs"]
+            after = page["next"]
+        return rows
 
     async def job(self, id: int) -> JobsResult:
         """Returns a job with its `state`, `result`, `error` and `traceback`."""
@@ -266,6 +284,11 @@ class AsyncQueue:
     async def resume(self) -> None:
         """Lets the jobs of a paused queue start again."""
         await self._caller.call(QUEUES, "resume", {"queue": self.name})
+
+    async def limit(self, rate: int | None, per: Duration = 1, *, per_key: bool = False) -> None:
+        """Lets at most `rate` attempts start in `per` seconds, in the queue or for each key. None removes the limit."""
+        limit = None if rate is None else {"rate": rate, "per_ms": millis("per", per)}
+        await self._caller.call(QUEUES, "limit", {"queue": self.name, "limit": limit, "per_key": per_key})
 
     def worker(
         self,

@@ -4,8 +4,9 @@ import json
 import re
 import signal
 import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from datetime import datetime, timezone
 from types import FrameType
 from typing import Any
 
@@ -61,6 +62,8 @@ class Job:
         token: Grows with each claim, so that other systems can reject an older attempt.
         fence: The token, for `client.fenced`. None if the job was claimed before an upgrade was finalized.
         last_progress: What earlier attempts last passed to `progress`; empty if nothing.
+        slot: The time in UTC for which a schedule has submitted the job, the same in every attempt. Otherwise None.
+        postponements: How often the job has postponed itself.
         completion: Has the methods of a pipeline. Its calls are applied exactly once, in the step in which the
             job becomes done. If one is refused, none is applied, and the attempt has failed.
     """
@@ -73,6 +76,7 @@ class Job:
         *,
         is_fence: bool = False,
         getpid: Callable[[], int] = int,
+        details: Mapping[str, Any] | None = None,
     ) -> None:
         self.id = claim["id"]
         self.payload = claim["payload"]
@@ -81,6 +85,12 @@ class Job:
         self.token = claim["token"]
         self.fence = self.token if is_fence else None
         self.last_progress = last_progress
+        self._details = details = details or {}
+        slot_ms = details.get("slot_ms")
+        self.slot = None if slot_ms is None else datetime.fromtimestamp(slot_ms / 1000, timezone.utc)
+        self.postponements: int = details.get("postponements", 0)
+        # A worker restarts a handler once, and then returns the job, so that the cluster can back off.
+        self._may_restart = not details.get("at_most_once")
         self._completion = _Completion(getpid)
         self.completion: Writes = self._completion
         # The timer of the worker's lease.
@@ -127,7 +137,10 @@ class Job:
         """Returns the same attempt for a new run of its handler."""
         claim = JobsClaim(id=self.id, payload=self.payload, key=self.key, attempt=self.attempt, token=self.token)
         progress = self._progress or self.last_progress
-        return Job(claim, progress, self._timer, is_fence=self.fence is not None, getpid=self._completion._getpid)
+        getpid = self._completion._getpid
+        job = Job(claim, progress, self._timer, is_fence=self.fence is not None, getpid=getpid, details=self._details)
+        job._may_restart = False
+        return job
 
     def _end(self) -> None:
         self.completion._closed = f"the handler of {self} has ended; attach commands before it returns"

@@ -10,7 +10,7 @@ from typing_extensions import TypedDict, Unpack
 from . import writes
 from .request import check_name, encode
 from .timer import Duration, millis
-from .writes import KEYS, LIMITS, HasId, Write
+from .writes import KEYS, KV, LIMITS, HasId, SetOptions, Write, value_of
 
 T = TypeVar("T")
 
@@ -27,6 +27,7 @@ class JobOptions(TypedDict, total=False):
     unique: str | None
     unique_for: Duration | None
     unique_while_pending: bool
+    at_most_once: bool
 
 
 @dataclass(frozen=True)
@@ -87,6 +88,11 @@ class Writes:
         self._pending.append(pending := Pending(read))
         return pending
 
+    @property
+    def kv(self) -> "PipelineKv":
+        """Like the client's handle."""
+        return PipelineKv(self)
+
     def counter(self, name: str) -> "PipelineCounter":
         """Like the client's method."""
         return PipelineCounter(self, name)
@@ -106,6 +112,25 @@ class Writes:
     def call(self, service: str, command: str, fields: Mapping[str, object] | None = None) -> Pending[Any]:
         """Records a command of any service."""
         return self._record(Write(service, command, dict(fields or {})), dict)
+
+
+class PipelineKv:
+    """The keys in a pipeline."""
+
+    def __init__(self, pipeline: Writes) -> None:
+        self._record = pipeline._record
+
+    def get(self, key: str) -> Pending[str | bytes | None]:
+        """Reads a value of up to 32 KiB, as the earlier calls have left it."""
+        return self._record(Write(KV, "get", {"key": check_name("key", key)}), value_of)
+
+    def set(self, key: str, value: str | bytes | int, **options: Unpack[SetOptions]) -> Pending[bool]:
+        """Like `Kv.set`. If a condition does not hold, the whole pipeline is refused with `compare_failed`."""
+        return self._record(writes.set_key(key, value, options), itemgetter("changed"))
+
+    def delete(self, key: str) -> Pending[bool]:
+        """Like `Kv.delete`."""
+        return self._record(Write(KV, "delete", {"key": check_name("key", key)}), itemgetter("changed"))
 
 
 class _PipelineKey:

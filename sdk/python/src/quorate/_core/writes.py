@@ -1,13 +1,17 @@
 """Builds the commands that both the handles and a pipeline send."""
 
+from base64 import b64decode, b64encode
 from collections.abc import Mapping
-from typing import NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol
 
-from .request import encode, present
+from typing_extensions import TypedDict
+
+from .request import check_name, encode, present
 from .timer import Duration, millis
 
 # The full names, because a user's service may have the short ones.
 KEYS = "quorate-keys"
+KV = "quorate-kv"
 LIMITS = "quorate-limits"
 QUEUES = "quorate-queues"
 SCHEDULES = "quorate-schedules"
@@ -44,6 +48,42 @@ def replace(service: str, name: str, value: object, expires: Mapping[str, int]) 
     return Write(service, "set", {"name": name, "value" if service == "counter" else "text": value})
 
 
+def value_of(row: Mapping[str, Any]) -> Any:
+    """Reads the value in a reply. One that is not UTF-8 comes as bytes."""
+    value = row.get("value", row.get("text"))
+    return b64decode(value["base64"]) if isinstance(value, dict) else value
+
+
+def _json_of(value: str | bytes | int) -> object:
+    if isinstance(value, bytes | bytearray | memoryview):
+        return {"base64": b64encode(value).decode()}
+    if isinstance(value, bool) or not isinstance(value, str | int):
+        raise TypeError(f"a value must be a str, bytes or an int, not {type(value).__name__}")
+    return value if isinstance(value, str) else str(int(value))
+
+
+class SetOptions(TypedDict, total=False):
+    """The options of `Kv.set`."""
+
+    ttl: Duration | None
+    lease: HasId | int | None
+    if_absent: bool
+    if_value: str | bytes | int | None
+
+
+def set_key(key: str, value: str | bytes | int, options: SetOptions) -> Write:
+    if unknown := options.keys() - SetOptions.__annotations__.keys():
+        raise TypeError(f"set() has no option {min(unknown)!r}")
+    fields = {"key": check_name("key", key), "value": _json_of(value)}
+    fields.update(expiry(options.get("ttl"), options.get("lease")))
+    # `get` returns None for an absent key, and passing that on must not remove the condition.
+    if options.get("if_absent") or options.get("if_value", "") is None:
+        fields["if_absent"] = True
+    if (expected := options.get("if_value")) is not None:
+        fields["if_value"] = _json_of(expected)
+    return Write(KV, "set", fields)
+
+
 def bucket(name: str, rate: int, per: Duration, burst: int | None) -> dict[str, object]:
     return present(name=name, rate=rate, per_ms=millis("per", per), burst=burst)
 
@@ -61,10 +101,13 @@ def job(
     unique: str | None = None,
     unique_for: Duration | None = None,
     unique_while_pending: bool = False,
+    at_most_once: bool = False,
 ) -> Write:
     """Chooses the oldest command that has the options, so that older clusters accept it."""
     if unique is None and (unique_for is not None or unique_while_pending):
         raise ValueError("unique_for and unique_while_pending need a key; pass it as unique")
+    if at_most_once and attempts not in (None, 1):
+        raise ValueError("a job with at_most_once has one attempt; leave out attempts")
     fields = present(
         queue=queue,
         payload=payload if isinstance(payload, str) else encode(payload).decode(),
@@ -78,6 +121,8 @@ def job(
         unique_for_ms=None if unique_for is None else millis("unique_for", unique_for),
         unique_while_pending=unique_while_pending or None,
     )
+    if at_most_once:
+        return Write(QUEUES, "enqueue_once", fields)
     if max_backoff is not None or unique_while_pending:
         return Write(QUEUES, "enqueue", fields)
     return Write("jobs" if unique is None else QUEUES, "submit", fields)

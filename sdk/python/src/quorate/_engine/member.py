@@ -189,8 +189,10 @@ class Member:
             # The next request returns the same jobs, if the worker still has them.
             self._has_more = True
             return []
+        details = {each["id"]: each for each in taken.get("details", ())}
+        new_job = partial(Job, timer=self._timer, getpid=os.getpid)
         jobs = [
-            Job(each, each["progress"], self._timer, is_fence=each.get("fence", True), getpid=os.getpid)
+            new_job(each, each["progress"], is_fence=each.get("fence", True), details=details.get(each["id"]))
             for each in taken["jobs"]
         ]
         self._jobs.update({job.token: _Held(job, link) for job in jobs})
@@ -236,7 +238,7 @@ class Member:
             if self._error and job._is_void:
                 return  # It stays listed, so that `leave` returns it with its progress.
             # Before cluster version 5, the next claim returns the same attempt.
-            if job._has_seen_loss and job._lost_at is None and not held.link.is_single:
+            if job._has_seen_loss and job._lost_at is None and job._may_restart and not held.link.is_single:
                 log.warning("job lost: %d: its lease could not be renewed; it restarts if possible", job.id)
                 self._interrupted.append(held)
                 self._changed.set()

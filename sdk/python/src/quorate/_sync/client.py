@@ -26,6 +26,7 @@ from .caller import Caller
 from .follow import follow
 from .jobs import Queue
 from .keys import Counter, Limit, Register
+from .kv import Kv
 from .leases import Lease, Leases
 from .locks import Election, Lock
 from .pipeline import Pipeline
@@ -135,6 +136,11 @@ class Client:
         handle._caller, handle._is_original = caller, False
         return handle
 
+    @property
+    def kv(self) -> Kv:
+        """A handle on the keys, with `get`, `set`, `delete`, `list` and `follow`."""
+        return Kv(self._caller)
+
     def counter(self, name: str) -> Counter:
         """Returns a handle on a counter."""
         return Counter(self._caller, name)
@@ -160,6 +166,7 @@ class Client:
 
         A deleted key has the value None, a counter has its digits, and a value that is not UTF-8 comes as
         bytes. After the first dict, it waits through any outage, and then yields all differences at once.
+        `kv.follow` keeps the changes of a transaction together; this also works with servers before 0.6.0.
         """
         return follow(self._caller, prefix)
 

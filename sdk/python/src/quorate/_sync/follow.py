@@ -8,11 +8,11 @@ follower lists again, and compares the result with its copy.
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from .._core.errors import Error
+from .._core.errors import Error, RefusedError
 from .._core.events import Cursor, Event
-from .._core.writes import KEYS
+from .._core.writes import KEYS, KV, value_of
 from .._engine.patience import Patience
-from .bulk import pages, value_of
+from .bulk import pages
 from .caller import Caller
 from .watch import Watch
 
@@ -32,6 +32,39 @@ def _found(kind: str, value: int | str | bytes, revision: int) -> _Found:
     return _Found(kind, str(value) if isinstance(value, int) else value, revision)
 
 
+class _Reads:
+    """Reads a key because of an event, and remembers that its events up to then are outdated."""
+
+    def __init__(self, caller: Caller) -> None:
+        self._caller = caller
+        self._revisions: dict[str, int] = {}
+        self._last = 0
+
+    def cover(self, name: str, revision: int) -> bool:
+        if revision > self._last:
+            self._revisions.clear()
+        return revision <= self._revisions.get(name, 0)
+
+    def read(self, name: str) -> _Found | None:
+        try:
+            answer = self._caller.query(KV, "get", {"key": name})
+        except RefusedError as error:
+            if error.code != "unknown_service":
+                raise
+            return self._read_by_kind(name)
+        self._revisions[name] = self._last = answer["revision"]
+        kind = "counter" if answer.get("counter") else "register"
+        return None if answer["value"] is None else _found(kind, value_of(answer), self._last)
+
+    def _read_by_kind(self, name: str) -> _Found | None:
+        """For servers before release 0.6.0. The key can turn into a counter between the first two reads."""
+        for kind in ("counter", "register", "counter"):
+            answer = self._caller.query(KEYS, "get", {kind: name})
+            if answer["exists"]:
+                return _found(kind, value_of(answer), answer["revision"])
+        return None
+
+
 def follow(caller: Caller, prefix: str) -> Iterator[Changes]:
     keys: dict[str, _Found] = {}
     has_begun = False
@@ -45,9 +78,10 @@ def follow(caller: Caller, prefix: str) -> Iterator[Changes]:
             if changes or not has_begun:
                 has_begun = True
                 yield changes
+            reads = _Reads(caller)
             with Watch[Event](caller, Cursor(None, (), prefix, revision)) as watch:
                 for event in watch:
-                    if changes := _store(keys, _interpret(caller, keys, event)):
+                    if changes := _store(keys, _interpret(reads, keys, event)):
                         yield changes
         except Error as error:
             if not has_begun or not (error._may_pass or error.code == "compacted"):
@@ -69,32 +103,25 @@ def _list(caller: Caller, prefix: str) -> tuple[int, dict[str, _Found]]:
     return revisions[0], listed
 
 
-def _interpret(caller: Caller, keys: dict[str, _Found], event: Event) -> dict[str, _Found | None]:
+def _interpret(reads: _Reads, keys: dict[str, _Found], event: Event) -> dict[str, _Found | None]:
     """Returns the new state of the event's key, or nothing if the event does not matter."""
     data = event.data
     kind, name = data["service"], data["topic"]
     if kind not in ("counter", "register"):
         return {}
     revision = int(event.position.partition(".")[0])
+    if reads.cover(name, revision):
+        return {}
     if known := keys.get(name):
         is_outdated = known.kind == kind and revision <= known.revision
         is_hidden = known.kind == "counter" and kind == "register"
         if is_outdated or is_hidden:
             return {}
-    if data.get("deleted") or data.get("length", 0) is None:
-        # The key may only have changed its kind.
-        return {name: _read(caller, "register" if kind == "counter" else "counter", name)}
-    if (value := value_of(data)) is not None:
+    if not data.get("deleted") and (value := value_of(data)) is not None:
         # Further events of the same revision can follow.
         return {name: _found(kind, value, revision - 1)}
-    # The event lacks a long or binary value. If the register is gone by now, another event says so.
-    found = _read(caller, kind, name)
-    return {name: found} if found else {}
-
-
-def _read(caller: Caller, kind: str, name: str) -> _Found | None:
-    answer = caller.query(KEYS, "get", {kind: name})
-    return _found(kind, value_of(answer), answer["revision"]) if answer["exists"] else None
+    # The event lacks a long or binary value. After a delete, the key may only have changed its kind.
+    return {name: reads.read(name)}
 
 
 def _store(keys: dict[str, _Found], news: dict[str, _Found | None]) -> Changes:

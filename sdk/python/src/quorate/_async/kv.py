@@ -1,0 +1,103 @@
+"""Keys: counters and registers as one kind."""
+
+from collections.abc import AsyncIterator
+
+from typing_extensions import Unpack
+
+from .._core import writes
+from .._core.errors import Error, RefusedError
+from .._core.events import Cursor, Event
+from .._core.request import Read, check_name
+from .._core.writes import KV, SetOptions, value_of
+from .._engine.patience import Patience
+from .bulk import PAGE
+from .caller import AsyncCaller
+from .follow import Changes
+from .watch import AsyncWatch
+
+
+class AsyncKv:
+    """The keys, as `quorate kv` and Redis clients see them. It needs servers of release 0.6.0.
+
+    A whole number is stored as a counter, which `client.counter` can add to, and any other value as a register.
+    A value is read as a str, which has the digits of a number, or as bytes if it is not UTF-8.
+    """
+
+    def __init__(self, caller: AsyncCaller) -> None:
+        self._caller = caller
+
+    async def get(self, key: str, default: str | None = None, *, read: Read = "linearizable") -> str | bytes | None:
+        """Returns the value, or `default` if the key does not exist. By default, it includes all earlier writes."""
+        value = value_of(await self._caller.query(KV, "get", {"key": check_name("key", key), "read": read}))
+        return default if value is None else value
+
+    async def set(self, key: str, value: str | bytes | int, **options: Unpack[SetOptions]) -> bool:
+        """Replaces the value and the expiry. Returns False if a condition does not hold.
+
+        Args:
+            key: Up to 256 bytes.
+            value: Up to 256 KiB.
+            **options: With `ttl` or `lease`, the key expires. With `if_absent=True` or `if_value=None`, it must not
+                exist. With another `if_value`, it must have that value.
+        """
+        try:
+            await self._caller.call(*writes.set_key(key, value, options))
+        except RefusedError as error:
+            if error.refusal == "compare_failed":
+                return False
+            raise
+        return True
+
+    async def delete(self, key: str) -> bool:
+        """Removes a key, and returns whether it existed."""
+        return bool((await self._caller.call(KV, "delete", {"key": check_name("key", key)}))["changed"])
+
+    async def list(
+        self, prefix: str = "", *, after: str | None = None, read: Read = "linearizable"
+    ) -> AsyncIterator[tuple[str, str | bytes]]:
+        """Yields the name and value of each key, ordered by name. It reads pages, so it is no snapshot."""
+        while True:
+            page = await self._caller.query(KV, "list", {"prefix": prefix, "after": after, "limit": PAGE, "read": read})
+            for row in page["keys"]:
+                yield row["key"], value_of(row)
+            if (after := page["next"]) is None:
+                return
+
+    async def follow(self, prefix: str = "") -> AsyncIterator[Changes]:
+        """Yields all keys with this prefix as one dict, which may be empty, and then dicts with what has changed.
+
+        A deleted key has the value None. After each dict, you have the state at one revision, so the keys of a
+        transaction or a pipeline come together. Changes in quick succession may come as one. It waits through any
+        outage, also at its start.
+        """
+        keys: Changes = {}
+        parts: Changes = {}
+        is_first = True
+        async for event in self._events(prefix):
+            part = event.data
+            if part["part"] == 0:
+                parts = dict.fromkeys(keys if part["all"] else ())
+            parts.update((row["key"], value_of(row)) for row in part["keys"])
+            if part["more"]:
+                continue
+            changes = {key: value for key, value in sorted(parts.items()) if keys.pop(key, None) != value}
+            keys.update((key, value) for key, value in parts.items() if value is not None)
+            if changes or is_first:
+                is_first = False
+                yield changes
+
+    async def _events(self, prefix: str) -> AsyncIterator[Event]:
+        bridge = self._caller.bridges.here()
+        patience = Patience(bridge.engine.runtime, "follow", prefix)
+        async with AsyncWatch[Event](self._caller, Cursor(KV, (), prefix, 0)) as watch:
+            while True:
+                try:
+                    async for event in watch:
+                        patience.recovered()
+                        yield event
+                except Error as error:
+                    if not error._may_pass:
+                        raise
+                    await bridge.run(patience.pause, error)
+                else:
+                    return
