@@ -5,12 +5,13 @@ import type { CallOptions, Connection, ReadOptions } from "./connection.js";
 import { isRefusal } from "./errors.js";
 import type { Params } from "./http.js";
 import { toJson } from "./json.js";
-import { counterValue, registerValue, type Value } from "./keys.js";
+import { counterValue, type Value } from "./keys.js";
 import { CALL, checkOptions, READ } from "./options.js";
 import type { Replies } from "./schema.js";
+import { valueOf } from "./writes.js";
 
 /** The API's limit for a page. */
-const PAGE_MAX = 1_000;
+export const PAGE_MAX = 1_000;
 /** The API's limit for a transaction. */
 const OPERATIONS_MAX = 128;
 
@@ -39,7 +40,7 @@ export async function* listRegisters(
     for await (const { registers, binary = [] } of pages(connection, "register", options)) {
         const rows = [...registers.map(({ name, text }) => ({ name, value: text })), ...binary];
         if (binary.length > 0) rows.sort((a, b) => compareNames(a.name, b.name));
-        for (const { name, value } of rows) yield [name, registerValue(value) ?? ""];
+        for (const { name, value } of rows) yield [name, valueOf(value) ?? ""];
     }
 }
 

@@ -2,9 +2,9 @@
 
 import { acquire, type LockOptions } from "./acquire.js";
 import { type BatchCommand, toItem } from "./atomic.js";
+import type { Access } from "./briefs.js";
 import { getMany, type KeyListOptions, listCounters, listRegisters } from "./bulk.js";
 import {
-    type Access,
     type AtomicOptions,
     type CallOptions,
     Connection,
@@ -17,14 +17,8 @@ import { redact } from "./errors.js";
 import { followKeys, type FollowOptions, type KeyChanges } from "./follow.js";
 import { Http, type Params, withParams } from "./http.js";
 import { type Fields, type Json, toJson } from "./json.js";
-import {
-    Counter,
-    counterValue,
-    Register,
-    registerValue,
-    type Transaction,
-    type TransactionReply,
-} from "./keys.js";
+import { Counter, counterValue, Register, type Transaction, type TransactionReply } from "./keys.js";
+import { Kv } from "./kv.js";
 import { Lease, type LeaseOptions } from "./lease.js";
 import { Leases } from "./leases.js";
 import { Limit, type Rate } from "./limit.js";
@@ -41,7 +35,7 @@ import { Token } from "./token.js";
 import { Transport } from "./transport.js";
 import { type TopicOptions, watch, type WatchEvent } from "./watch.js";
 import { work } from "./worker.js";
-import { exact } from "./writes.js";
+import { exact, valueOf } from "./writes.js";
 
 /** The servers that `quorate dev up` starts. */
 const DEFAULT_SERVERS = ["127.0.0.1:8001", "127.0.0.1:8002", "127.0.0.1:8003"];
@@ -126,6 +120,11 @@ export class Client {
         transport.seeksPrimary = false;
     }
 
+    /** The keys, with `get`, `set`, `delete`, `list` and `follow`. */
+    get kv(): Kv {
+        return new Kv(this, this.#connection);
+    }
+
     counter(name: string): Counter {
         return new Counter(this, "counter", name);
     }
@@ -156,7 +155,7 @@ export class Client {
         names: Iterable<string>,
         options?: CallOptions,
     ): Promise<(string | Uint8Array | null)[]> {
-        return (await getMany(this.#connection, "register", names, options)).map(registerValue);
+        return (await getMany(this.#connection, "register", names, options)).map(valueOf);
     }
 
     /** A condition that does not hold is no error: see `succeeded`. */
@@ -263,7 +262,8 @@ export class Client {
     /**
      * Yields all keys with this prefix as one map, which may be empty, and then a map for each change. A
      * counter's value is its digits. After the first map, it waits through any outage, and then yields all
-     * differences at once.
+     * differences at once. `kv.follow` keeps the changes of a transaction together; this also works with
+     * servers before 0.6.0.
      */
     follow(prefix: string, options: FollowOptions = {}): AsyncGenerator<KeyChanges, void> {
         if (typeof prefix !== "string") throw new TypeError('expected a prefix such as "config/"');

@@ -3,6 +3,7 @@
 import { atomicRequest } from "./atomic.js";
 import type { Attempt } from "./attempt.js";
 import { Lane, numbers, servicePath, single } from "./batch.js";
+import type { Access } from "./briefs.js";
 import { closed, notApplied, QuorateError, RefusedError } from "./errors.js";
 import { type HttpRequest, type Limit, type Params, withParams } from "./http.js";
 import { type Fields, toJson } from "./json.js";
@@ -62,12 +63,6 @@ type Send = (numbered: Numbered, server: string, limit: Limit) => Promise<Attemp
 export interface Caller {
     call<T>(service: string, command: string, fields: Fields, options?: CallOptions): Promise<T>;
     query<T>(service: string, query: string, params: Params, options?: ReadOptions): Promise<T>;
-}
-
-/** The arguments with which another thread creates a client like this one. */
-export interface Access {
-    servers: readonly string[];
-    options: Record<"token" | "ca" | "cluster", string | undefined> & { discover: boolean };
 }
 
 interface Setup {

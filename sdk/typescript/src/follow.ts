@@ -6,11 +6,13 @@
 import { pages, type Service } from "./bulk.js";
 import type { Connection } from "./connection.js";
 import { QuorateError } from "./errors.js";
-import { counterValue, registerValue, type Value } from "./keys.js";
+import type { Value } from "./keys.js";
+import type { Replies } from "./schema.js";
 import { sleep } from "./time.js";
 import { watch, type WatchEvent } from "./watch.js";
+import { KV, valueOf } from "./writes.js";
 
-const RETRY_PAUSE_MS = 200;
+export const FOLLOW_PAUSE_MS = 200;
 
 export interface FollowOptions {
     /** Stops following: the iteration throws the signal's reason. */
@@ -57,20 +59,21 @@ export async function* followKeys(
             const isFirst = !hasBegun;
             hasBegun = true;
             if (isFirst || differences.size > 0) yield differences;
+            const reads = new Reads(connection, signal);
             for await (const event of watch<Message>(connection, null, { prefix, from, signal })) {
-                const changes = store(keys, await interpret(connection, keys, event, signal));
+                const changes = store(keys, await interpret(reads, keys, event));
                 if (changes.size > 0) yield changes;
             }
             return;
         } catch (error) {
             signal?.throwIfAborted();
             if (!hasBegun || !mayPass(connection, error)) throw error;
-            await sleep(RETRY_PAUSE_MS, signal);
+            await sleep(FOLLOW_PAUSE_MS, signal);
         }
     }
 }
 
-function mayPass(connection: Connection, error: unknown): boolean {
+export function mayPass(connection: Connection, error: unknown): boolean {
     // A page that has too many watches gets this error from the client itself.
     if (error instanceof QuorateError && error.code === "overloaded" && error.status === 0) return false;
     return (error instanceof QuorateError && error.code === "compacted") || connection.isTemporary(error);
@@ -98,39 +101,63 @@ async function list(connection: Connection, prefix: string, signal: AbortSignal 
 
 /** Returns the new state of the event's key, or nothing if the event does not matter. */
 async function interpret(
-    connection: Connection,
+    reads: Reads,
     keys: Keys,
     { data: { service: kind, topic: name, ...data }, position }: WatchEvent<Message>,
-    signal: AbortSignal | undefined,
 ): Promise<News[]> {
     if (kind !== "counter" && kind !== "register") return [];
     const revision = Number.parseInt(position, 10);
     const known = keys.get(name);
     const isOutdated = known?.kind === kind && revision <= known.revision;
     const isHidden = known?.kind === "counter" && kind === "register";
-    if (isOutdated || isHidden) return [];
-    // The key may only have changed its kind.
-    if (data.deleted === true || data.length === null)
-        return [[name, await read(connection, kind === "counter" ? "register" : "counter", name, signal)]];
+    if (reads.cover(name, revision) || isOutdated || isHidden) return [];
     // Further events of the same revision can follow.
-    if (data.text !== null) return [[name, found(kind, data.value ?? data.text, revision - 1)]];
-    // The event lacks a long or binary value. If the register is gone by now, another event says so.
-    const current = await read(connection, kind, name, signal);
-    return current ? [[name, current]] : [];
+    if (data.deleted !== true && data.text !== null)
+        return [[name, found(kind, data.value ?? data.text, revision - 1)]];
+    // The event lacks a long or binary value. After a delete, the key may only have changed its kind.
+    return [[name, await reads.read(name)]];
 }
 
-async function read(connection: Connection, kind: Service, name: string, signal: AbortSignal | undefined) {
-    const { exists, value, revision } = await connection.query<{
-        exists: boolean;
-        value: Value;
-        revision: number;
-    }>("quorate-keys", "get", { [kind]: name }, { signal });
-    return exists ? found(kind, value, revision) : undefined;
+/** Reads a key because of an event, and remembers that its events up to then are outdated. */
+class Reads {
+    readonly #revisions = new Map<string, number>();
+    #last = 0;
+
+    constructor(
+        readonly connection: Connection,
+        readonly signal: AbortSignal | undefined,
+    ) {}
+
+    cover(name: string, revision: number): boolean {
+        if (revision > this.#last) this.#revisions.clear();
+        return revision <= (this.#revisions.get(name) ?? 0);
+    }
+
+    async read(key: string): Promise<Found | undefined> {
+        try {
+            const { value, counter, revision } = await this.#get<Replies["kv_get_Query"]>(KV, { key });
+            this.#revisions.set(key, (this.#last = revision));
+            return value === null ? undefined : found(counter ? "counter" : "register", value, revision);
+        } catch (error) {
+            if (!(error instanceof QuorateError && error.code === "unknown_service")) throw error;
+        }
+        // For servers before release 0.6.0. The key can turn into a counter between the first two reads.
+        for (const kind of ["counter", "register", "counter"] as const) {
+            const { exists, value, revision } = await this.#get<Replies["keys_set"]>("quorate-keys", {
+                [kind]: key,
+            });
+            if (exists) return found(kind, value, revision);
+        }
+        return undefined;
+    }
+
+    #get<T>(service: string, params: Record<string, string>): Promise<T> {
+        return this.connection.query<T>(service, "get", params, { signal: this.signal });
+    }
 }
 
 function found(kind: Service, json: Value, revision: number): Found {
-    const value = kind === "counter" ? String(counterValue(json)) : (registerValue(json) ?? "");
-    return { kind, value, revision };
+    return { kind, value: valueOf(json) ?? "", revision };
 }
 
 /** Updates the copy, and returns the values that have changed. */
@@ -144,7 +171,7 @@ function store(keys: Keys, news: News[]): KeyChanges {
     return changes;
 }
 
-function isSame(a: Found["value"] | undefined, b: Found["value"] | undefined): boolean {
+export function isSame(a: Found["value"] | undefined, b: Found["value"] | undefined): boolean {
     if (typeof a !== "object" || typeof b !== "object") return a === b;
     return a.length === b.length && a.every((byte, at) => byte === b[at]);
 }

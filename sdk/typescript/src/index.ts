@@ -26,11 +26,19 @@ export type {
     TransactionReply,
     WriteOptions,
 } from "./keys.js";
+export type { Kv, SetOptions } from "./kv.js";
 export type { Lease, LeaseOptions } from "./lease.js";
 export type { LeasePage, LeaseRecord, Leases, ListOptions, ShowOptions } from "./leases.js";
 export type { Limit, Rate, TakeOptions } from "./limit.js";
 export type { Pending, Pipeline, Writes } from "./pipeline.js";
-export type { Queue, ScheduleOptions, ScheduleRecord, SubmitOptions } from "./queue.js";
+export type {
+    DeadLetter,
+    Queue,
+    RateOptions,
+    ScheduleOptions,
+    ScheduleRecord,
+    SubmitOptions,
+} from "./queue.js";
 export type { TopicOptions, WatchEvent, WatchOptions } from "./watch.js";
 export type { WorkOptions } from "./worker.js";
-export type { JobOptions, Submitted } from "./writes.js";
+export type { JobOptions, KeyOptions, KeyValue, Submitted } from "./writes.js";

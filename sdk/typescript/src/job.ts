@@ -41,6 +41,10 @@ export interface Job {
 
 /** What a handler gets. */
 export interface RunningJob extends Job {
+    /** The time for which a schedule has submitted the job, the same in every attempt. Otherwise `null`. */
+    readonly slot: Date | null;
+    /** How often the job has postponed itself. */
+    readonly postponements: number;
     /** Like `onComplete`, with the methods of a pipeline. */
     readonly completion: Writes;
     /** Returns the payload, parsed as JSON. An empty one is `null`. `T` is your claim; nothing checks it. */
@@ -65,7 +69,12 @@ shareAcrossCopies({ FinalError });
 export type OnFailure = (error: unknown, job: Job) => void;
 
 /** A job as the cluster hands it out. Its token is a fence, unless `fence` is false. */
-export type Claim = components["schemas"]["queues.TakenJob"] & { fence?: boolean };
+export type Claim = components["schemas"]["queues.TakenJob"] & {
+    fence?: boolean;
+    details?: components["schemas"]["queues.JobDetails"] | undefined;
+    /** A worker restarts a handler once, and then returns the job, so that the cluster can back off. */
+    isRestart?: boolean;
+};
 
 /** Why an attempt has failed, in the fields of the command `fail`. */
 export type Failure = { error: string; traceback?: string; last?: boolean; still_running?: boolean };
@@ -94,7 +103,7 @@ export class JobRun {
         handler: Handler,
         onFailure: OnFailure,
     ) {
-        const { id, payload, key, attempt, token } = claim;
+        const { id, payload, key, attempt, token, details } = claim;
         const listen = () => {
             this.#listener ??= new AbortController();
             this.checkLease();
@@ -110,6 +119,8 @@ export class JobRun {
             token,
             fence: claim.fence === false ? null : token,
             lastProgress: claim.progress || null,
+            slot: typeof details?.slot_ms === "number" ? new Date(details.slot_ms) : null,
+            postponements: details?.postponements ?? 0,
             completion: this.completion,
             get signal() {
                 return listen();

@@ -12,6 +12,7 @@ import {
     exact,
     type Expiry,
     registerWrite,
+    valueOf,
     type Write,
 } from "./writes.js";
 
@@ -61,11 +62,6 @@ export type TransactionReply = Replies["keys_transaction"];
 
 export function counterValue(value: Value): bigint {
     return BigInt((value ?? 0) as Int);
-}
-
-export function registerValue(value: Value): string | Uint8Array | null {
-    if (typeof value !== "object" || value === null) return (value ?? null) as string | null;
-    return Uint8Array.from(atob(value.base64), (byte) => byte.charCodeAt(0));
 }
 
 /** What counters and registers have in common. */
@@ -207,7 +203,7 @@ export class Register extends Key {
 
     /** Like `get`, with the TTL and the revision. A value that is not UTF-8 comes as bytes. */
     read(options?: ReadOptions): Promise<Reading<string | Uint8Array | null>> {
-        return this.reading(registerValue, options);
+        return this.reading(valueOf, options);
     }
 
     /** Replaces the text, and the TTL or lease. */

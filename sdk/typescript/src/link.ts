@@ -1,12 +1,12 @@
 // The commands of one member of a queue. Before cluster version 5, they become those of a member with one job.
 
 import { toItem } from "./atomic.js";
+import type { Heartbeat } from "./briefs.js";
 import type { Connection } from "./connection.js";
 import { isRefusal, RefusedError } from "./errors.js";
 import type { Claim, Failure, JobRun } from "./job.js";
 import type { Fields } from "./json.js";
 import type { components, Replies } from "./schema.js";
-import type { Heartbeat } from "./standin.js";
 
 const CLIENT_REFUSALS = ["wrong_cluster", "unauthenticated", "too_many_sessions"];
 

@@ -214,7 +214,7 @@ export class Member {
             }
             if (!this.#mayBegin(at)) return this.#heartbeatSoon();
             this.#drop(job, true);
-            this.#begin({ ...job.claim, progress: job.progress || job.claim.progress });
+            this.#begin({ ...job.claim, progress: job.progress || job.claim.progress, isRestart: true });
             // Lets the handler begin.
             await Promise.resolve();
         }
@@ -261,7 +261,7 @@ export class Member {
                 this.#mayHaveJobs = true;
                 return;
             }
-            this.#begin(claim);
+            this.#begin({ ...claim, details: taken.details?.find(({ id }) => id === claim.id) });
             this.#link.after = claim.token;
             // Lets the handler begin.
             await Promise.resolve();
@@ -297,7 +297,9 @@ export class Member {
         const deadline = performance.now() + jobTimeoutMs;
         const outcome = await (deadline === Infinity ? job.ended : within(job.ended, { deadline }));
         // Before cluster version 5, the next claim returns the same attempt.
-        const mayRestart = outcome && job.loss && !this.#link.isSingle;
+        const { isRestart, details } = job.claim;
+        const mayRestart =
+            outcome && job.loss && !this.#link.isSingle && !isRestart && !details?.at_most_once;
         const isReported = outcome
             ? !job.loss && (await this.#report(job, outcome))
             : await this.#timeOut(job);

@@ -4,6 +4,7 @@ import { toItem } from "./atomic.js";
 import type { Fields, Int, Json } from "./json.js";
 import type { Rate } from "./limit.js";
 import { checkOptions } from "./options.js";
+import type { Replies } from "./schema.js";
 import {
     type Bounds,
     checkName,
@@ -12,9 +13,14 @@ import {
     type Expiry,
     type JobOptions,
     jobWrite,
+    type KeyOptions,
+    type KeyValue,
+    keyWrite,
+    KV,
     registerWrite,
     type Submitted,
     submitted,
+    valueOf,
     type Write,
 } from "./writes.js";
 
@@ -24,7 +30,16 @@ export interface Pending<T> {
     readonly value: T;
 }
 
-/** A key in a pipeline. */
+/** The keys in a pipeline. */
+export interface PipelineKv {
+    /** Reads a value of up to 32 KiB, as the earlier calls have left it. */
+    get(key: string): Pending<string | Uint8Array | null>;
+    /** If a condition does not hold, the whole pipeline is refused with `compare_failed`. */
+    set(key: string, value: KeyValue, options?: KeyOptions): Pending<boolean>;
+    delete(key: string): Pending<boolean>;
+}
+
+/** A counter or a register in a pipeline. */
 export interface PipelineKey {
     delete(): Pending<void>;
     expire(ttlMs: number): Pending<void>;
@@ -65,6 +80,16 @@ export class Writes {
     protected replies: unknown[] | undefined;
     /** @internal */
     protected readonly results: (() => unknown)[] = [];
+
+    get kv(): PipelineKv {
+        const changed = (reply: Replies["kv_delete"]) => reply.changed;
+        const value = (reply: Replies["kv_get_Query"]) => valueOf(reply.value);
+        return {
+            get: (key) => this.#record([KV, "get", { key: checkName("key", key) }], value),
+            set: (key, value, options = {}) => this.#record(checked(keyWrite(key, value, options)), changed),
+            delete: (key) => this.#record([KV, "delete", { key: checkName("key", key) }], changed),
+        };
+    }
 
     counter(name: string): PipelineCounter {
         const write = <T>(

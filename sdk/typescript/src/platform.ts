@@ -1,7 +1,7 @@
 // What differs between browsers and Node. Only src/node/ imports Node's modules.
 
+import type { StandInChannel } from "./briefs.js";
 import { Semaphore } from "./semaphore.js";
-import type { StandInChannel } from "./standin.js";
 import type { Reread } from "./token.js";
 
 export type Fetch = (url: string, init: RequestInit) => Promise<Response>;

@@ -1,10 +1,11 @@
 import type { Caller, CallOptions, ReadOptions } from "./connection.js";
 import type { Endings, JobRecord, WaitOptions } from "./endings.js";
+import type { Params } from "./http.js";
 import type { Handler } from "./job.js";
 import { checkOptions } from "./options.js";
 import type { components, Replies } from "./schema.js";
 import type { WorkOptions } from "./worker.js";
-import { checkName, type JobOptions, jobWrite, type Submitted, submitted } from "./writes.js";
+import { checkName, exact, type JobOptions, jobWrite, type Submitted, submitted } from "./writes.js";
 
 export interface SubmitOptions extends CallOptions, JobOptions {}
 
@@ -20,6 +21,16 @@ export interface ScheduleOptions extends SubmitOptions {
 
 /** A schedule and its state. The fields are the HTTP API's. */
 export type ScheduleRecord = components["schemas"]["schedules.ScheduleRow"];
+
+/** A job without its payload. The fields are the HTTP API's. */
+export type DeadLetter = Replies["jobs_list"]["jobs"][number];
+
+export interface RateOptions extends CallOptions {
+    /** The period of the rate. By default, a second. */
+    perMs?: number | undefined;
+    /** Changes the limit for the jobs of each key, instead of that for the whole queue. */
+    perKey?: boolean | undefined;
+}
 
 type Work = (handler: Handler, options: WorkOptions) => Promise<void>;
 
@@ -51,6 +62,7 @@ export class Queue {
 
     /** Lets the cluster submit a job for each slot. It replaces the schedule with this name, so it is safe to repeat. */
     async schedule(name: string, payload: unknown, options: ScheduleOptions): Promise<void> {
+        if (options.atMostOnce) throw new TypeError("the jobs of a schedule cannot have atMostOnce");
         const [[, , job], { cron, tz, everyMs: every_ms, ...call }] = jobWrite(this.name, payload, options);
         await this.#client.call(
             "quorate-schedules",
@@ -63,6 +75,12 @@ export class Queue {
     /** Removes a schedule of this queue. It must exist. */
     async unschedule(name: string, options?: CallOptions): Promise<void> {
         await this.#client.call("quorate-schedules", "remove", { name, queue: this.name }, options);
+    }
+
+    /** Submits the job of a schedule now, even if that is paused, and returns its id. */
+    async runSchedule(name: string, options?: CallOptions): Promise<number> {
+        const fields = { name, queue: this.name };
+        return (await this.#client.call<{ job: number }>("quorate-schedules", "run", fields, options)).job;
     }
 
     /** Returns the schedules of this queue, ordered by name. */
@@ -90,6 +108,29 @@ export class Queue {
 
     async resume(options?: CallOptions): Promise<void> {
         await this.#client.call("quorate-queues", "resume", { queue: this.name }, options);
+    }
+
+    /** Lets at most `rate` attempts start in each period. `null` removes the limit. */
+    async limit(rate: number | null, { perMs = 1_000, perKey, ...call }: RateOptions = {}): Promise<void> {
+        const limit = rate === null ? null : { rate, per_ms: perMs };
+        await this.#client.call(
+            "quorate-queues",
+            "limit",
+            exact({ queue: this.name, limit, per_key: perKey }),
+            call,
+        );
+    }
+
+    /** Returns the dead letters of this queue, ordered by id. */
+    async dead(options?: ReadOptions): Promise<DeadLetter[]> {
+        const rows: DeadLetter[] = [];
+        for (let after: number | null = 0; after !== null;) {
+            const params: Params = { queue: this.name, state: "dead", after };
+            const page = await this.#client.query<Replies["jobs_list"]>("jobs", "list", params, options);
+            rows.push(...page.jobs);
+            after = page.next;
+        }
+        return rows;
     }
 
     job(id: number, options?: ReadOptions): Promise<JobRecord> {

@@ -1624,6 +1624,25 @@ export interface components {
             /** @description The hash of the authority's public key, which is part of a token for servers. */
             authority?: components["schemas"]["Hash"] | null;
         };
+        /** @description The answer to a change of a token. */
+        TokenChangedWithEffects: {
+            /**
+             * Format: uint64
+             * @description The revision of the change.
+             */
+            revision: number;
+            /** @description The hash of the authority's public key, which is part of a token for servers. */
+            authority?: components["schemas"]["Hash"] | null;
+            /** @description The schedules that ran with the token's rights, and now pause. Absent if there are none. */
+            stopped_schedules?: string[];
+        };
+        /** @description The body of `POST /v1/cluster/permissions`. */
+        TokenUpdate: {
+            /** @description The name of the token. */
+            name: string;
+            /** @description All its permissions from now on, such as `counter:hits/*=write` and `*=read`. */
+            allow: string[];
+        };
         /** @description The answer to `GET /v1/cluster/tokens`. */
         Tokens: {
             /** @description The tokens of callers, in the order of their creation. */
@@ -1926,6 +1945,31 @@ export interface components {
              */
             cancelled: number;
         };
+        /** @description Further facts about a job. */
+        "jobs.JobDetails": {
+            /**
+             * Format: uint64
+             * @description Job id.
+             */
+            id: number;
+            /**
+             * Format: uint64
+             * @description The slot for which a schedule has submitted it, in milliseconds since 1970.
+             */
+            slot_ms: number | null;
+            /**
+             * Format: uint32
+             * @description How often it has postponed itself.
+             */
+            postponements: number;
+            /**
+             * Format: uint32
+             * @description How often a worker has returned it unfinished, without using an attempt.
+             */
+            restarts: number;
+            /** @description Whether it must never start a second time. A worker must not restart its handler either. */
+            at_most_once: boolean;
+        };
         /** @description A job without its payload and result. */
         "jobs.JobRow": {
             /**
@@ -2055,6 +2099,28 @@ export interface components {
              * @default false
              */
             paused: boolean;
+            /** @description Its rate limits. Absent if it has none. */
+            rates?: components["schemas"]["jobs.Rates"] | null;
+        };
+        /** @description How many attempts may begin in a period. They are spread evenly over it. */
+        "jobs.Rate": {
+            /**
+             * Format: uint64
+             * @description The number of attempts.
+             */
+            rate: number;
+            /**
+             * Format: uint64
+             * @description The period, in milliseconds.
+             */
+            per_ms: number;
+        };
+        /** @description The rate limits of a queue. */
+        "jobs.Rates": {
+            /** @description The limit for all its jobs together. */
+            limit: components["schemas"]["jobs.Rate"] | null;
+            /** @description The limit for the jobs of each key. */
+            key_limit: components["schemas"]["jobs.Rate"] | null;
         };
         /** @description The state of a membership. */
         "jobs.Standing": {
@@ -2410,6 +2476,31 @@ export interface components {
         "keys.Value": (number | bigint) | string | {
             base64: string;
         };
+        /** @description Further facts about a job. */
+        "queues.JobDetails": {
+            /**
+             * Format: uint64
+             * @description Job id.
+             */
+            id: number;
+            /**
+             * Format: uint64
+             * @description The slot for which a schedule has submitted it, in milliseconds since 1970.
+             */
+            slot_ms: number | null;
+            /**
+             * Format: uint32
+             * @description How often it has postponed itself.
+             */
+            postponements: number;
+            /**
+             * Format: uint32
+             * @description How often a worker has returned it unfinished, without using an attempt.
+             */
+            restarts: number;
+            /** @description Whether it must never start a second time. A worker must not restart its handler either. */
+            at_most_once: boolean;
+        };
         /** @description The phase of a resize: 0 normal, 1 announce, 2 synchronise, 3 resume. */
         "queues.Phase": number;
         /** @description How far a job is. */
@@ -2421,6 +2512,19 @@ export interface components {
             token: number;
             /** @description The progress. It is truncated to 128 bytes. */
             text: string;
+        };
+        /** @description How many attempts may begin in a period. They are spread evenly over it. */
+        "queues.Rate": {
+            /**
+             * Format: uint64
+             * @description The number of attempts.
+             */
+            rate: number;
+            /**
+             * Format: uint64
+             * @description The period, in milliseconds.
+             */
+            per_ms: number;
         };
         /** @description The state of a membership. */
         "queues.Standing": {
@@ -2679,6 +2783,21 @@ export interface components {
              */
             every_ms: number | null;
         };
+        /** @description A key with its value. */
+        "kv.Row": {
+            /** @description Its name. */
+            key: string;
+            /** @description A text, or bytes that are not UTF-8. A counter has its digits. Null if the key does not exist. */
+            value: components["schemas"]["kv.Value"] | null;
+            /** @description True if a counter holds the value. Otherwise absent. */
+            counter?: boolean;
+            /** @description True if that counter hides a register with the same name. Otherwise absent. */
+            shared?: boolean;
+        };
+        /** @description The number of a counter, the text of a register, or bytes that are not UTF-8. */
+        "kv.Value": (number | bigint) | string | {
+            base64: string;
+        };
         Replies: {
             counter_add: {
                 /**
@@ -2827,6 +2946,56 @@ export interface components {
                  * @description With `read=stale`: how old the state is at most, if the server knows it.
                  */
                 age_ms?: number;
+            };
+            kv_get_Query: {
+                /** @description Its name. */
+                key: string;
+                /** @description A text, or bytes that are not UTF-8. A counter has its digits. Null if the key does not exist. */
+                value: components["schemas"]["kv.Value"] | null;
+                /** @description True if a counter holds the value. Otherwise absent. */
+                counter?: boolean;
+                /** @description True if that counter hides a register with the same name. Otherwise absent. */
+                shared?: boolean;
+                /**
+                 * Format: uint64
+                 * @description The time until the key expires, by its TTL or its lease. Absent if it does not.
+                 */
+                ttl_ms?: number | null;
+                /**
+                 * Format: uint64
+                 * @description The revision of the state that was read.
+                 */
+                revision: number;
+                /**
+                 * Format: uint64
+                 * @description With `read=stale`: how old the state is at most, if the server knows it.
+                 */
+                age_ms?: number;
+            };
+            kv_list: {
+                /** @description The keys, sorted by name. */
+                keys: components["schemas"]["kv.Row"][];
+                /** @description Pass it as `after` to get the next page. Null on the last one. */
+                next: string | null;
+                /**
+                 * Format: uint64
+                 * @description The revision of the state that was read.
+                 */
+                revision: number;
+                /**
+                 * Format: uint64
+                 * @description With `read=stale`: how old the state is at most, if the server knows it.
+                 */
+                age_ms?: number;
+            };
+            kv_delete: {
+                /** @description False if a delete has found no key. */
+                changed: boolean;
+                /**
+                 * Format: uint64
+                 * @description The revision at which the command was applied.
+                 */
+                revision: number;
             };
             locks_create_lease: {
                 /**
@@ -3039,6 +3208,8 @@ export interface components {
                 has_more: boolean;
                 /** @description The state of the membership. */
                 standing: components["schemas"]["queues.Standing"];
+                /** @description The details of those jobs that have any. Absent if none has. */
+                details?: components["schemas"]["queues.JobDetails"][];
                 /**
                  * Format: uint64
                  * @description The revision at which the command was applied.
@@ -3198,6 +3369,8 @@ export interface components {
                  *     later. Otherwise absent.
                  */
                 fence?: boolean;
+                /** @description Absent if the job has none. */
+                details?: components["schemas"]["jobs.JobDetails"] | null;
                 /**
                  * Format: uint64
                  * @description The revision of the state that was read.
@@ -3269,6 +3442,8 @@ export interface components {
                 error: string | null;
                 /** @description The traceback that belongs to `error`. Absent if the worker has sent none. */
                 traceback?: string;
+                /** @description Absent if the job has none. */
+                details?: components["schemas"]["jobs.JobDetails"] | null;
                 /** @description The text that was submitted. */
                 payload: string;
                 /** @description The result, if the job is done. */
@@ -3289,6 +3464,25 @@ export interface components {
                 queues: components["schemas"]["jobs.QueueRow"][];
                 /** @description The name to pass as `after` for the next page; null on the last page. */
                 next: string | null;
+                /**
+                 * Format: uint64
+                 * @description The revision of the state that was read.
+                 */
+                revision: number;
+                /**
+                 * Format: uint64
+                 * @description With `read=stale`: how old the state is at most, if the server knows it.
+                 */
+                age_ms?: number;
+            };
+            jobs_list: {
+                /** @description One page of jobs. */
+                jobs: components["schemas"]["jobs.JobRow"][];
+                /**
+                 * Format: uint64
+                 * @description The id to pass as `after` for the next page; null if there is none.
+                 */
+                next: number | null;
                 /**
                  * Format: uint64
                  * @description The revision of the state that was read.

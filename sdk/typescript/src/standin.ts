@@ -7,43 +7,13 @@
 // A browser has no such thread, and no thread can call the program's own `fetch`. There, a worker that has
 // missed its lease takes a longer one.
 
-import type { Access, Connection } from "./connection.js";
+import type { Heartbeat, StandInChannel } from "./briefs.js";
+import type { Connection } from "./connection.js";
 import { platform } from "./platform.js";
 import { Stopwatch } from "./time.js";
 
 /** A handler that blocks for ever must not keep the worker's jobs for ever. */
 const LIMIT_MAX_MS = 300_000;
-
-/** The fields of the command `renew`. */
-export type Heartbeat = {
-    queue: string;
-    member: number;
-    after: number;
-    running: number[];
-    takes_jobs: boolean;
-};
-
-export interface Brief {
-    number: number;
-    access: Access;
-    fences: readonly number[];
-    heartbeat: Heartbeat;
-    leaseMs: number;
-    /** For how long the thread repeats this heartbeat. */
-    limitMs: number;
-}
-
-/** The lease lasts at least `forMs` from when the brief with this number was sent. */
-export interface Cover {
-    number: number;
-    forMs: number;
-}
-
-export interface StandInChannel {
-    send(brief: Brief): void;
-    receive(): Cover | undefined;
-    close(): void;
-}
 
 interface Settings {
     connection: Connection;

@@ -2,6 +2,9 @@
 
 import { type Fields, type Int, type Json, toJson } from "./json.js";
 
+/** The full name, because a user's service may have the short one. */
+export const KV = "quorate-kv";
+
 export type Write = [service: string, command: string, fields: Fields];
 
 export interface Expiry {
@@ -9,6 +12,16 @@ export interface Expiry {
     ttlMs?: number | undefined;
     /** Instead of `ttlMs`: the key lives as long as the lease with this id. */
     lease?: number | undefined;
+}
+
+/** A number is the same as its digits. */
+export type KeyValue = string | Uint8Array | Int;
+
+export interface KeyOptions extends Expiry {
+    /** The key must not exist. */
+    ifAbsent?: boolean | undefined;
+    /** The key must have this value, or not exist for `null`. */
+    ifValue?: KeyValue | null | undefined;
 }
 
 export interface Bounds {
@@ -36,6 +49,8 @@ export interface JobOptions {
     uniqueForMs?: number | undefined;
     /** Instead of `uniqueForMs`: it forgets `unique` as soon as the job has ended. */
     uniqueWhilePending?: boolean | undefined;
+    /** The job never starts twice. Where another job would run again, it becomes a dead letter. */
+    atMostOnce?: boolean | undefined;
 }
 
 /** The result of `enqueue`. */
@@ -86,6 +101,35 @@ export function registerWrite<O extends Expiry>(name: string, text: string, opti
     return [write, rest] as const;
 }
 
+/** Like `counterWrite`, to set a key. */
+export function keyWrite<O extends KeyOptions>(key: string, value: KeyValue, options: O) {
+    const { ttlMs: ttl_ms, lease, ifAbsent, ifValue, ...rest } = options;
+    const fields = {
+        ...{ key: checkName("key", key), value: jsonOf(value), ttl_ms, lease },
+        if_absent: ifAbsent || ifValue === null || undefined,
+        if_value: ifValue === undefined || ifValue === null ? undefined : jsonOf(ifValue),
+    };
+    const write: Write = [KV, "set", exact(fields)];
+    return [write, rest] as const;
+}
+
+function jsonOf(value: KeyValue): Json {
+    if (value instanceof Uint8Array)
+        return { base64: btoa(Array.from(value, (byte) => String.fromCharCode(byte)).join("")) };
+    if (typeof value === "string" || typeof value === "bigint" || Number.isSafeInteger(value))
+        return String(value);
+    throw new TypeError("a value must be a string, a Uint8Array, an integer, or a bigint beyond 2^53");
+}
+
+/** Reads a value in a reply. One that is not UTF-8 comes as bytes. */
+export function valueOf(
+    value: string | Int | { base64: string } | null | undefined,
+): string | Uint8Array | null {
+    if (value === undefined || value === null) return null;
+    if (typeof value !== "object") return String(value);
+    return Uint8Array.from(atob(value.base64), (byte) => byte.charCodeAt(0));
+}
+
 /** Like `counterWrite`. It chooses the oldest command that has the options, so that older clusters accept it. */
 export function jobWrite<O extends JobOptions>(queue: string, value: unknown, options: O) {
     const { key, priority, attempts, delayMs: delay_ms, backoffMs: backoff_ms, ...others } = options;
@@ -94,10 +138,12 @@ export function jobWrite<O extends JobOptions>(queue: string, value: unknown, op
         unique,
         uniqueForMs: unique_for_ms,
         uniqueWhilePending,
+        atMostOnce,
         ...rest
     } = others;
     if (unique === undefined && (unique_for_ms !== undefined || uniqueWhilePending))
         throw new TypeError("uniqueForMs and uniqueWhilePending need unique");
+    if (atMostOnce && (attempts ?? 1) !== 1) throw new TypeError("a job with atMostOnce has one attempt");
     const fields = {
         ...{
             queue,
@@ -112,8 +158,8 @@ export function jobWrite<O extends JobOptions>(queue: string, value: unknown, op
         ...{ unique, unique_for_ms, unique_while_pending: uniqueWhilePending || undefined },
     };
     const write: Write =
-        max_backoff_ms !== undefined || uniqueWhilePending
-            ? ["quorate-queues", "enqueue", fields]
+        max_backoff_ms !== undefined || uniqueWhilePending || atMostOnce
+            ? ["quorate-queues", atMostOnce ? "enqueue_once" : "enqueue", fields]
             : [unique === undefined ? "jobs" : "quorate-queues", "submit", fields];
     return [write, rest] as const;
 }

@@ -3,7 +3,7 @@
 import { setTimeout as sleep } from "node:timers/promises";
 import { type MessagePort, parentPort } from "node:worker_threads";
 import type { Standing } from "../link.js";
-import type { Brief, Cover, Heartbeat } from "../standin.js";
+import type { Brief, Cover, Heartbeat } from "../briefs.js";
 import { Client, QuorateError, RefusedError } from "./index.js";
 
 /** The pause after a failed renewal. */

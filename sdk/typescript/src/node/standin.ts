@@ -2,7 +2,7 @@
 
 import { MessageChannel, type MessagePort, receiveMessageOnPort, Worker } from "node:worker_threads";
 import { platform } from "../platform.js";
-import type { Brief, Cover, StandInChannel } from "../standin.js";
+import type { Brief, Cover, StandInChannel } from "../briefs.js";
 import { SOURCE } from "./standin-source.js";
 
 /** `null` means that the thread cannot run. */
