@@ -103,6 +103,19 @@ pub enum Request {
     List,
     /// Returns the values of the counters `many/0`, `many/1`, …
     GetMany { count: usize },
+    /// Uses the keys under `NAME/` through `kv`: alone, with conditions, and in a pipeline. Returns all results.
+    Keys,
+    /// Sets the key `NAME` through the lock's client.
+    FencedSet,
+    /// Follows the keys under `config/`, with `kv.follow` or with the older `follow`.
+    Follow { kv: bool },
+    /// Returns the next changes of those keys.
+    NextChanges,
+    /// Limits the queue, submits a job `fail` at most once, and runs a yearly schedule of a job `slot`. Returns
+    /// both ids.
+    SubmitSpecial,
+    /// Returns the ids of the queue's dead letters.
+    Dead,
     /// Returns whether a token is held, with a long poll.
     PollHeld { token: u64, wait_ms: u64 },
     /// Returns `writable` of the cluster's health.
@@ -112,7 +125,8 @@ pub enum Request {
     /// Starts a worker, whose handler returns the payload. With `hold`, it first waits for `Finish`.
     /// With `fail` and `final`, it fails with "out of paper", for this attempt or for good. With `crash`, it
     /// does the worst that its language can. With `later`, it postpones its job once. With `count`, it adds 1
-    /// to the counter with its completion. With a path, it blocks its thread until that file exists.
+    /// to the counter with its completion. With a path, it blocks its thread until that file exists. With
+    /// `slot`, it postpones its job once, and then returns its slot in milliseconds and its postponements.
     Work { lease_ms: u64 },
     /// Like `Work`, with a long lease and several jobs at once.
     Pool { concurrency: u32, job_timeout_ms: u64 },

@@ -14,6 +14,7 @@ mod credentials;
 mod driver;
 mod features;
 mod hung;
+mod keys;
 mod network;
 mod ongoing;
 mod refusals;

@@ -187,3 +187,21 @@ async fn scheduled_jobs_count_with_their_completions() {
     }
     until_counted(&cluster, &drivers.names(), 2).await;
 }
+
+#[tokio::test]
+#[ignore = "needs the Python and TypeScript clients"]
+async fn a_job_knows_its_slot_and_one_that_starts_at_most_once_becomes_a_dead_letter() {
+    let (cluster, mut drivers) = start(2, HOUR_MS).await;
+    for driver in &mut drivers.all {
+        let [once, scheduled]: [u64; 2] =
+            serde_json::from_value(driver.value(Request::SubmitSpecial).await).expect("ids");
+        assert_eq!(until_job(&cluster, once, "dead").await["attempts"], 1, "{}", driver.name);
+        assert_eq!(driver.value(Request::Dead).await, json!([once]));
+        let slot = until_job(&cluster, scheduled, "done").await["details"]["slot_ms"].take();
+        let seen: Value =
+            result(&cluster, scheduled).await["result"].as_str().expect("a text").parse().expect("JSON");
+        assert_eq!(seen, json!([slot, 1]), "{}", driver.name);
+        let queues = format!("{}/v1/jobs/queues?prefix={}&limit=1", cluster.url("S1"), driver.name);
+        until_json(&cluster, &queues, |page| page["queues"][0]["rates"]["key_limit"]["rate"] == 1_000).await;
+    }
+}

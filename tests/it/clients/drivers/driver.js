@@ -49,7 +49,7 @@ function operations(quorate, settings) {
   const counter = client.counter(name);
   const ended = [];
   const closed = [];
-  let events, lock, lease, finish;
+  let events, changes, lock, lease, finish;
   let calls = 0;
   const finished = new Promise((resolve) => (finish = resolve));
   const handle = async (job) => {
@@ -63,6 +63,10 @@ function operations(quorate, settings) {
     if (payload === "later" && !job.lastProgress) {
       job.progress("postponed");
       job.postpone(10);
+    }
+    if (payload === "slot") {
+      if (!job.postponements) job.postpone(10);
+      return [job.slot.getTime(), job.postponements];
     }
     if (payload.startsWith("/")) blockUntil(payload);
     return payload;
@@ -112,6 +116,33 @@ function operations(quorate, settings) {
       return rows;
     },
     get_many: ({ count }) => client.getCounters(Array.from({ length: count }, (_, n) => `many/${n}`)),
+    async keys() {
+      const { kv } = client;
+      const [a, b] = [`${name}/a`, `${name}/b`];
+      const results = [await kv.get(a), await kv.set(a, 100, { ifAbsent: true })];
+      results.push(await kv.set(a, "x", { ifAbsent: true }), await kv.set(a, "x", { ifValue: "99" }));
+      results.push(await kv.set(a, "off", { ifValue: "100", ttlMs: LONG_MS }), await kv.get(a));
+      const both = client.pipeline();
+      both.kv.set(b, Uint8Array.of(55));
+      both.kv.get(b);
+      both.kv.delete(`${name}/c`);
+      results.push(...(await both.execute()));
+      const rows = [];
+      for await (const row of kv.list(`${name}/`)) rows.push(row);
+      return [...results, rows, await kv.delete(a), await kv.delete(a)];
+    },
+    fenced_set: () => lock.client.kv.set(name, "x"),
+    follow({ kv }) {
+      changes = (kv ? client.kv : client).follow("config/");
+    },
+    next_changes: async () => Object.fromEntries((await changes.next()).value),
+    async submit_special() {
+      const queue = client.queue(name);
+      await queue.limit(1000, { perKey: true });
+      await queue.schedule(name, "slot", { cron: "0 3 1 1 *" });
+      return [await queue.submit("fail", { atMostOnce: true }), await queue.runSchedule(name)];
+    },
+    dead: async () => (await client.queue(name).dead()).map(({ id }) => id),
     poll_held: async ({ token, wait_ms }) =>
       (await client.longPoll("locks", "held", { token }, { waitMs: wait_ms })).held,
     is_writable: async () => (await client.health()).writable,

@@ -52,6 +52,10 @@ def result_of(job, name):
     if job.payload == "later" and not job.last_progress:
         job.progress("postponed")
         job.postpone(0.01)
+    if job.payload == "slot":
+        if not job.postponements:
+            job.postpone(0.01)
+        return [round(job.slot.timestamp() * 1000), job.postponements]
     if job.payload.startswith("/"):
         with open(f"{job.payload}.begun", "a") as begun:
             begun.write(".")
@@ -139,6 +143,34 @@ class Driver:
 
     def get_many(self, count):
         return self.client.get_counters([f"many/{n}" for n in range(count)])
+
+    def keys(self):
+        kv, a, b = self.client.kv, f"{self.name}/a", f"{self.name}/b"
+        results = [kv.get(a), kv.set(a, 100, if_absent=True), kv.set(a, "x", if_absent=True)]
+        results += [kv.set(a, "x", if_value="99"), kv.set(a, "off", if_value="100", ttl=LONG), kv.get(a)]
+        with self.client.pipeline() as both:
+            pending = [both.kv.set(b, b"7"), both.kv.get(b), both.kv.delete(f"{self.name}/c")]
+        results += [each.value for each in pending]
+        results += [[row for row in kv.list(f"{self.name}/")], kv.delete(a), kv.delete(a)]
+        return results
+
+    def fenced_set(self):
+        return self.held.client.kv.set(self.name, "x")
+
+    def follow(self, kv):
+        self.changes = (self.client.kv if kv else self.client).follow("config/")
+
+    def next_changes(self):
+        return next(self.changes)
+
+    def submit_special(self):
+        queue = self.client.queue(self.name)
+        queue.limit(1000, per_key=True)
+        queue.schedule(self.name, "slot", cron="0 3 1 1 *")
+        return [queue.submit("fail", at_most_once=True), queue.run_schedule(self.name)]
+
+    def dead(self):
+        return [row["id"] for row in self.client.queue(self.name).dead()]
 
     def poll_held(self, token, wait_ms):
         answer = self.client.long_poll("locks", "held", {"token": token}, wait=wait_ms / 1000)

@@ -6,16 +6,17 @@ use std::io::Write as _;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use futures_util::future::{join_all, try_join_all};
 use quorate_client::{
-    self as client, Attempt, BatchCommand, Client, Failed, Lease, ListQuery, LockGuard, LockOptions,
-    Pipeline, Position, ReadLevel, Stop, Task, Watch, Worker,
+    self as client, Attempt, BatchCommand, Client, Failed, Follow, KvFollow, Lease, ListQuery, LockGuard,
+    LockOptions, Pipeline, Position, ReadLevel, Stop, Task, Watch, Worker,
 };
 use quorate_services::keys::{Amount, Expiry, Key, Operation};
+use quorate_services::kv::Set;
 use quorate_services::limits::Take;
-use quorate_services::queues::Enqueue;
+use quorate_services::queues::{Enqueue, Limit, Rate};
 use quorate_services::schedules::{Schedule, Timing};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -79,6 +80,12 @@ enum Request {
     Revoke,
     List,
     GetMany { count: usize },
+    Keys,
+    FencedSet,
+    Follow { kv: bool },
+    NextChanges,
+    SubmitSpecial,
+    Dead,
     PollHeld { token: u64, wait_ms: u64 },
     IsWritable,
     Take,
@@ -117,6 +124,13 @@ impl Handler {
                 task.progress("postponed");
                 task.postpone(Duration::from_millis(10));
             }
+            "slot" => {
+                if task.postponements() == 0 {
+                    task.postpone(Duration::from_millis(10));
+                }
+                let slot = task.slot().expect("a slot").duration_since(UNIX_EPOCH).expect("after 1970");
+                return Ok(json!([slot.as_millis(), task.postponements()]).to_string());
+            }
             path if path.starts_with('/') => block_until(path),
             _ => {}
         }
@@ -132,10 +146,20 @@ fn block_until(path: &str) {
     }
 }
 
+enum Follower {
+    Kv(KvFollow),
+    Older(Follow),
+}
+
+fn text(bytes: Option<&[u8]>) -> Value {
+    json!(bytes.map(String::from_utf8_lossy))
+}
+
 struct Driver {
     client: Client,
     name: String,
     watch: Option<Watch>,
+    follower: Option<Follower>,
     lock: Option<LockGuard>,
     lease: Option<Lease>,
     handler: Arc<Handler>,
@@ -147,8 +171,8 @@ struct Driver {
 impl Driver {
     fn new(settings: Settings) -> Self {
         let (client, name) = (settings.connect(), settings.name.clone());
-        let (watch, lock, lease, handler, ended, closed) = Default::default();
-        Self { client, name, watch, lock, lease, handler, ended, closed, settings }
+        let (watch, follower, lock, lease, handler, ended, closed) = Default::default();
+        Self { client, name, watch, follower, lock, lease, handler, ended, closed, settings }
     }
 
     async fn run(&mut self, request: Request) -> client::Result<Value> {
@@ -201,6 +225,24 @@ impl Driver {
                 let names = Vec::from_iter((0..count).map(|n| format!("many/{n}")));
                 json!(self.client.get_counters(&names).await?)
             }
+            Request::Keys => self.keys().await?,
+            Request::FencedSet => json!(self.lock().client().kv().set_with(Set::new(&self.name, "x")).await?),
+            Request::Follow { kv } => {
+                self.follower = Some(match kv {
+                    true => Follower::Kv(self.client.kv().follow("config/")),
+                    false => Follower::Older(self.client.follow("config/")),
+                });
+                Value::Null
+            }
+            Request::NextChanges => {
+                let changes = match self.follower.as_mut().expect("a follower") {
+                    Follower::Kv(follow) => follow.next().await?,
+                    Follower::Older(follow) => follow.next().await?,
+                };
+                Value::Object(changes.into_iter().map(|(key, value)| (key, text(value.as_deref()))).collect())
+            }
+            Request::SubmitSpecial => self.submit_special().await?,
+            Request::Dead => self.client.jobs().dead(&self.name).await?.iter().map(|row| row.id).collect(),
             Request::PollHeld { token, wait_ms } => {
                 let (token, wait) = (token.to_string(), Duration::from_millis(wait_ms));
                 self.client.long_poll::<Value>("locks", "held", &[("token", &token)], wait).await?.data["held"].take()
@@ -262,6 +304,51 @@ impl Driver {
                 return Ok(json!(rows));
             }
         }
+    }
+
+    async fn keys(&self) -> client::Result<Value> {
+        let kv = self.client.kv();
+        let [prefix, a, b, c] = ["", "a", "b", "c"].map(|key| format!("{}/{key}", self.name));
+        let mut results = vec![text(kv.get(&a).await?.as_deref())];
+        for set in [
+            Set::new(&a, 100).if_absent(),
+            Set::new(&a, "x").if_absent(),
+            Set::new(&a, "x").if_value("99"),
+            Set::new(&a, "off").if_value("100").expiry(Expiry::ttl(LONG)),
+        ] {
+            results.push(kv.set_with(set).await?.into());
+        }
+        results.push(text(kv.get(&a).await?.as_deref()));
+        let mut both = Pipeline::new();
+        let set = both.kv().set(&b, b"7".to_vec());
+        let get = both.kv().get(&b);
+        let delete = both.kv().delete(&c);
+        let replies = self.client.execute(&both).await?;
+        results.extend([
+            json!(replies.get(&set)?.changed),
+            json!(replies.get(&get)?.value),
+            json!(replies.get(&delete)?.changed),
+        ]);
+        let mut list = kv.list(&prefix);
+        let mut rows = Vec::new();
+        while let Some(row) = list.next().await? {
+            rows.push(json!([row.key, row.value]));
+        }
+        results.extend([rows.into(), kv.delete(&a).await?.into(), kv.delete(&a).await?.into()]);
+        Ok(results.into())
+    }
+
+    async fn submit_special(&self) -> client::Result<Value> {
+        let jobs = self.client.jobs();
+        let schedules = self.client.schedules();
+        let mut limit = Limit::new(&self.name, Some(Rate::new(1_000, Duration::from_secs(1))));
+        limit.per_key = true;
+        jobs.limit(limit).await?;
+        schedules
+            .add(Schedule::new(&self.name, Timing::cron("0 3 1 1 *", None), Enqueue::new(&self.name, "slot")))
+            .await?;
+        let once = jobs.enqueue_once(Enqueue::new(&self.name, "fail")).await?;
+        Ok(json!([once.id, schedules.run(&self.name).await?.job]))
     }
 
     fn work(&self, configure: impl FnOnce(Worker) -> Worker) {

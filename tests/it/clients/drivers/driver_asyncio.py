@@ -89,6 +89,34 @@ class Driver:
     async def get_many(self, count):
         return await self.client.get_counters([f"many/{n}" for n in range(count)])
 
+    async def keys(self):
+        kv, a, b = self.client.kv, f"{self.name}/a", f"{self.name}/b"
+        results = [await kv.get(a), await kv.set(a, 100, if_absent=True), await kv.set(a, "x", if_absent=True)]
+        results += [await kv.set(a, "x", if_value="99"), await kv.set(a, "off", if_value="100", ttl=LONG), await kv.get(a)]
+        async with self.client.pipeline() as both:
+            pending = [both.kv.set(b, b"7"), both.kv.get(b), both.kv.delete(f"{self.name}/c")]
+        results += [each.value for each in pending]
+        results += [[row async for row in kv.list(f"{self.name}/")], await kv.delete(a), await kv.delete(a)]
+        return results
+
+    async def fenced_set(self):
+        return await self.held.client.kv.set(self.name, "x")
+
+    async def follow(self, kv):
+        self.changes = (self.client.kv if kv else self.client).follow("config/")
+
+    async def next_changes(self):
+        return await self.changes.__anext__()
+
+    async def submit_special(self):
+        queue = self.client.queue(self.name)
+        await queue.limit(1000, per_key=True)
+        await queue.schedule(self.name, "slot", cron="0 3 1 1 *")
+        return [await queue.submit("fail", at_most_once=True), await queue.run_schedule(self.name)]
+
+    async def dead(self):
+        return [row["id"] for row in await self.client.queue(self.name).dead()]
+
     async def poll_held(self, token, wait_ms):
         answer = await self.client.long_poll("locks", "held", {"token": token}, wait=wait_ms / 1000)
         return answer["held"]
