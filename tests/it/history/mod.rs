@@ -4,6 +4,7 @@ mod archive;
 mod copies;
 mod defects;
 mod mounts;
+pub(crate) mod pairs;
 mod replays;
 mod requested;
 mod transfer;

@@ -11,6 +11,7 @@ use quorate_harness::{Cluster, Server, Setup, Signal, ensure, until};
 use serde_json::Value;
 
 use super::peers::{addresses, as_user, entries, findings, log_in, machines, new_secret, start, until_waits};
+use crate::history::pairs::{ALLOW, App, ONLY_DATA};
 
 fn word_in(text: &str) -> Option<String> {
     let (_, rest) = text.rsplit_once("QUORATE_REPLACES=")?;
@@ -67,6 +68,10 @@ impl Site {
 
     async fn run(&self, line: &str) -> Run {
         as_user(&self.cluster, line).await
+    }
+
+    async fn app(&self) -> App {
+        App::with(&self.cluster, &self.run(&format!("token create shop {ALLOW}")).await.expect(0).stdout)
     }
 
     async fn schedule(&self, to: &str) -> Run {
@@ -187,6 +192,7 @@ async fn a_node_passes_its_server_only_flags_that_release_0_4_0_knows() {
 async fn a_clone_needs_its_own_secret_and_returns_from_its_own_backups() {
     let production = Site::production().await;
     production.run("jobs schedule add billing --every 1s").await.expect(0);
+    production.app().await.store().await;
     let at = production.set(100).await.to_string();
     production.set(200).await;
     production.lose_disk().await;
@@ -227,6 +233,8 @@ async fn a_clone_needs_its_own_secret_and_returns_from_its_own_backups() {
         ensure(listed["schedules"][0]["paused"] == true, listed)
     })
     .await;
+
+    assert_eq!(clone.app().await.check(&clone.cluster).await, ONLY_DATA);
 
     clone.schedule(&clone.backups).await.expect(0);
     clone.until_backed_up(&clone.backups).await;
