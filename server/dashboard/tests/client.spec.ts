@@ -8,13 +8,13 @@ import { shellQuote } from "../src/format";
 import { expect, open, test } from "./harness";
 
 async function createCounter(page: Page, name: string) {
-    await page.getByRole("button", { name: "New counter" }).click();
+    await page.getByRole("button", { name: "New key" }).click();
     await page.getByRole("dialog").getByLabel("Name").fill(name);
     await page.getByRole("dialog").getByLabel("Value").fill("7");
     await page.getByRole("button", { name: "Save" }).click();
 }
 
-const isCommand = (url: URL) => /^\/v1\/(counter|keys)\/(compare_and_set|transaction)$/.test(url.pathname);
+const isCommand = (url: URL) => /^\/v1\/(quorate-)?kv\/set$/.test(url.pathname);
 
 test("a shell reads each quoted word as it was", () => {
     const words = ["", "a b", "it's", "$HOME `id` !1 *", "=x", "~", "#", "\\", "a\n'\\1", "\u202e1", "é"];

@@ -11,7 +11,7 @@ test("counters are paged by prefix, and follow changes", async ({ page, cluster 
     );
     await post(page, cluster, "keys/expire", { counter: "paged/10", ttl_ms: 3_600_000 });
     await open(page, cluster.url(), "data?prefix=paged/");
-    const counters = rows(page, "Counters");
+    const counters = rows(page, "Keys");
     await expect(counters).toHaveCount(20);
 
     const ttl = counters.first().locator("[data-title=TTL]");
@@ -34,13 +34,13 @@ test("counters are paged by prefix, and follow changes", async ({ page, cluster 
     await page.getByLabel("Prefix").fill("paged/1");
     await expect(counters).toHaveCount(10);
     await page.getByLabel("Prefix").fill("paged/x");
-    await expect(page.getByText("No counters begin with this prefix.")).toBeVisible();
+    await expect(page.getByText("No keys begin with this prefix.")).toBeVisible();
 });
 
 test("an edit that conflicts shows the new value, and keeps the input", async ({ page, cluster }) => {
     await cluster.run("client", "set", "9223372036854775807", "--counter", "edited");
     await open(page, cluster.url(), "data?prefix=edited");
-    await expect(rows(page, "Counters")).toContainText("9,223,372,036,854,775,807");
+    await expect(rows(page, "Keys")).toContainText("9,223,372,036,854,775,807");
     await button(page, "Edit edited").press("Enter");
     const [dialog, value] = [page.getByRole("dialog"), page.getByLabel("Value")];
     await expect(value).toBeFocused();
@@ -60,26 +60,26 @@ test("an edit that conflicts shows the new value, and keeps the input", async ({
     expect(await cluster.run("client", "get", "edited")).toBe("-9223372036854775807");
     await button(page, "Delete edited").click();
     await answer(page, "Delete");
-    await expect(page.getByText("No counters begin with this prefix.")).toBeVisible();
+    await expect(page.getByText("No keys begin with this prefix.")).toBeVisible();
 });
 
 test("names and texts stay text, also on the command line", async ({ page, cluster }) => {
     const [name, shown] = [`-${HOSTILE}`, `-${HOSTILE_SHOWN}`];
-    await open(page, cluster.url(), "data?kind=register&prefix=-");
-    await button(page, "New register").click();
+    await open(page, cluster.url(), "data?prefix=-");
+    await button(page, "New key").click();
     await page.getByLabel("Name").fill(name);
-    await page.getByLabel("Text").fill("<b>one</b>\n\x1b[2J");
+    await page.getByLabel("Value").fill("<b>one</b>\n\x1b[2J");
     await answer(page, "Save");
-    const cells = rows(page, "Registers").getByRole("cell");
+    const cells = rows(page, "Keys").getByRole("cell");
     await expect(cells).toContainText([shown, "<b>one</b>\\n\\u001b[2J"]);
 
     await button(page, `Edit ${shown}`).click();
-    await page.getByLabel("Text").fill(HOSTILE);
+    await page.getByLabel("Value").fill(HOSTILE);
     await runInstead(page, cluster);
     await expect(cells.nth(1)).toHaveText(HOSTILE_SHOWN);
     await button(page, `Delete ${shown}`).click();
     await runInstead(page, cluster);
-    await expect(page.getByText("No registers begin with this prefix.")).toBeVisible();
+    await expect(page.getByText("No keys begin with this prefix.")).toBeVisible();
 });
 
 test("long, empty and binary values are shown, and an edit keeps the TTL", async ({ page, cluster }) => {
@@ -93,8 +93,8 @@ test("long, empty and binary values are shown, and an edit keeps the TTL", async
         name: `odd/${"n".repeat(250)}`,
         text: `${"x".repeat(5_000)}end`,
     });
-    await open(page, cluster.url(), "data?kind=register&prefix=odd/");
-    const values = rows(page, "Registers").locator("[data-title=Value]");
+    await open(page, cluster.url(), "data?prefix=odd/");
+    const values = rows(page, "Keys").locator("[data-title=Value]");
     await expect(values).toHaveText([/^3 bytes.*gP8A$/, "empty", /^x{160}… Show all$/]);
     await values.getByRole("button").click();
     await expect(values.last()).toContainText("xend");
@@ -106,9 +106,9 @@ test("long, empty and binary values are shown, and an edit keeps the TTL", async
     await expect(values.first()).toContainText("gP8B");
     expect(await post(page, cluster, "keys/get", { register: "odd/binary" })).toHaveProperty("ttl_ms");
 
-    await button(page, "New register").click();
+    await button(page, "New key").click();
     await page.getByLabel("Name").fill("odd/empty");
-    await page.getByLabel("Text").fill("new");
+    await page.getByLabel("Value").fill("new");
     await page.getByLabel("TTL").fill("1h");
     await answer(page, "Save");
     await expect(page.getByRole("dialog").getByRole("alert")).toContainText("exists already");
@@ -140,4 +140,23 @@ test("the log shows each command of an atomic batch", async ({ page, cluster }) 
     await open(page, cluster.url(), "data");
     const batch = rows(page, "Recent log").filter({ hasText: "atomic batch" });
     await expect(batch).toContainText(/counter add .*name="both".*register set .*name="both"/);
+});
+
+test("one list has both kinds, and every page has the cluster's name", async ({ page, ownCluster }) => {
+    const cluster = await ownCluster("1", "--bare");
+    await post(page, cluster, "cluster/settings", { "cluster-name": "staging" });
+    await post(page, cluster, "counter/set", { name: "both", value: 1 });
+    await post(page, cluster, "register/set", { name: "both", text: "hidden" });
+    await cluster.run("kv", "set", "color", "blue");
+    await open(page, cluster.url(), "data");
+    await expect(rows(page, "Keys")).toContainText([/both1 hides a register/, /colorblue/]);
+    await button(page, "Edit color").click();
+    await page.getByLabel("Value").fill("41");
+    await answer(page, "Save");
+    await expect(page.getByRole("dialog")).toBeHidden();
+    expect(await cluster.run("client", "add", "color", "1")).toBe("42");
+    for (const name of ["Cluster", "Data", "Locks", "Jobs", "Services"]) {
+        await page.getByRole("link", { name, exact: true }).click();
+        await expect(page.getByRole("banner")).toContainText("staging");
+    }
 });

@@ -65,12 +65,36 @@ test("the command lines do what the buttons do", async ({ page, cluster }) => {
     ]);
 });
 
-test("a paused queue says so", async ({ page, cluster }) => {
+test("a queue is paused and resumed", async ({ page, cluster }) => {
     await cluster.run("jobs", "pause", "--queue", "resting");
+    await cluster.run("jobs", "submit", "--queue", "resting", "x");
     await open(page, cluster.url(), "jobs?prefix=resting");
     await expect(rows(page, "Queues")).toContainText("paused");
-    await cluster.run("jobs", "resume", "--queue", "resting");
+    await button(page, "Resume the queue resting").click();
+    await answer(page, "Resume");
     await expect(rows(page, "Queues")).not.toContainText("paused");
+    await button(page, "Pause the queue resting").click();
+    await runInstead(page, cluster);
+    await expect(rows(page, "Queues")).toContainText("paused");
+});
+
+test("a schedule is paused and run, and its job is listed in each state", async ({ page, cluster }) => {
+    await cluster.run("jobs", "schedule", "add", "yearly", "--cron=0 3 1 1 *", "--queue=states");
+    await open(page, cluster.url(), "jobs?queue=states");
+    await button(page, "Pause the schedule yearly").click();
+    await answer(page, "Pause");
+    await expect(rows(page, "Schedules")).toContainText("paused");
+    await button(page, "Run the schedule yearly").click();
+    await runInstead(page, cluster);
+    await page.getByRole("combobox").selectOption("ready");
+    await expect(rows(page, "Ready jobs")).toHaveCount(1);
+    await expectAccessible(page);
+    await button(page, "Cancel all").click();
+    await answer(page, "Cancel 1 job");
+    await expect(page.getByText("This queue has no ready jobs.")).toBeVisible();
+    await page.getByRole("combobox").selectOption("cancelled");
+    await expect(rows(page, "Cancelled jobs")).toHaveCount(1);
+    await cluster.run("jobs", "schedule", "remove", "yearly");
 });
 
 test("schedules and tracebacks are shown", async ({ page, cluster }) => {

@@ -6,14 +6,15 @@ import { expect, open, test } from "./harness";
 import { answer, button, failJobs, post, rows } from "./steps";
 
 const go = (page: Page, name: string) => page.getByRole("link", { name, exact: true }).click();
-const actions = (page: Page) => page.getByRole("button", { name: /^(New|Edit|Delete|Force|Retry|Cancel)/ });
+const actions = (page: Page) =>
+    page.getByRole("button", { name: /^(New|Edit|Delete|Force|Retry|Cancel|Pause the|Run)/ });
 
 test("a read-only token sees the data and no action, until it is revoked", async ({ page, secured }) => {
     await post(page, secured, "counter/add", { name: "seen", amount: 1 });
     await post(page, secured, "locks/acquire", { name: "seen", ttl_ms: 3_600_000 });
     await failJobs(page, secured, "seen", ["no luck"]);
     await open(page, secured.url(), "locks", await secured.token("pages-reader", "*=read"));
-    for (const [name, table] of Object.entries({ Data: "Counters", Locks: "Locks", Jobs: "Failed jobs" })) {
+    for (const [name, table] of Object.entries({ Data: "Keys", Locks: "Locks", Jobs: "Failed jobs" })) {
         await go(page, name);
         await expect(rows(page, table).first()).toBeVisible();
         await expect(actions(page)).toHaveCount(0);

@@ -13,7 +13,7 @@ test("without a majority, the pages show old data, and their actions are off", a
     await open(page, cluster.url(), "data");
 
     const pages = [
-        { name: "Data", card: "Counters", table: "Counters", text: "visits7", action: "Edit visits" },
+        { name: "Data", card: "Keys", table: "Keys", text: "visits7", action: "Edit visits" },
         {
             name: "Locks",
             card: "Held locks",

@@ -30,13 +30,14 @@ export function Frame({ user }: { user: Whoami }) {
     const path = usePage();
     const pages = user.diagnosis_only ? [HOME] : PAGES;
     const page = pages.find((page) => page.path === path) ?? HOME;
+    const name = useStore(overview).data?.cluster.settings?.["cluster-name"] || undefined;
     useEffect(followOverview, []);
     return (
         <>
             <header class="top">
                 <span class="brand">
                     <img src="/ui/icon.svg" alt="" width={24} height={24} />
-                    Quorate
+                    <bdi>{name ?? "Quorate"}</bdi>
                 </span>
                 <nav aria-label="Pages">
                     {pages.map(({ path, title }) => (
@@ -53,7 +54,7 @@ export function Frame({ user }: { user: Whoami }) {
                     {user.diagnosis_only && user.expires_ms && (
                         <span class="muted via">Diagnosis only, until {clock(user.expires_ms)}</span>
                     )}
-                    <Health title={page.title} />
+                    <Health title={name ? `${page.title} · ${name}` : page.title} />
                     {user.secured && (
                         <button type="button" class="quiet" onClick={logOut}>
                             Log out <bdi>{user.name}</bdi>

@@ -6,10 +6,10 @@ import { ActionDialog } from "../../ui/Action";
 import { Note } from "../../ui/Note";
 import { visible } from "../../ui/UserText";
 import { formatOf, parseTtl, parseValue, ttlText, valueText } from "./input";
-import { compareAndSet, type Expiry, type Kind, readExpiry, readValue, type Value } from "./keys";
+import { compareAndSet, type Expiry, type Key, type Kind, readExpiry, readValue, type Value } from "./keys";
 import { KeyValue } from "./KeyValue";
 
-const VALUE_LABELS = { number: "Value", text: "Text", json: "Value, as JSON" };
+const VALUE_LABELS = { number: "Value", text: "Value", json: "Value, as JSON" };
 
 interface Props {
     kind: Kind;
@@ -21,8 +21,8 @@ interface Props {
 }
 
 /** Edits a key. A write replaces the key's TTL, so the form begins with the current one. */
-export function EditKey(props: Props) {
-    const { data, error } = useLoad((signal) => readExpiry(props.kind, props.name, signal), []);
+export function EditKey(props: Props & Key) {
+    const { data, error } = useLoad((signal) => readExpiry(props, signal), []);
     return data || error ? <KeyEditor {...props} expiry={data} /> : null;
 }
 

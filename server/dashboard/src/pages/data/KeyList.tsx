@@ -3,6 +3,7 @@ import { toJson } from "quorate/json";
 
 import { prefixes } from "../../state/access";
 import { ActionDialog } from "../../ui/Action";
+import { Badge } from "../../ui/Badge";
 import { Card } from "../../ui/Card";
 import { CommandLine } from "../../ui/CommandLine";
 import { Listing, useListing } from "../../ui/Listing";
@@ -15,8 +16,9 @@ import { deleteKey, type Key, type Kind, listKeys } from "./keys";
 import { KeyValue } from "./KeyValue";
 import { Ttl, useExpiries } from "./Ttl";
 
-export const TITLES = { counter: "Counters", register: "Registers" };
+export const TITLES = { key: "Keys", counter: "Counters", register: "Registers" };
 const EXAMPLES = {
+    key: ["kv", "set", "config/color", "blue"],
     counter: ["client", "add", "visits", "1"],
     register: ["client", "register", "set", "hello", "--name", "greeting"],
 };
@@ -24,12 +26,14 @@ const EXAMPLES = {
 /** The open dialog. It keeps the key as the user saw it, even if its row changes or vanishes. */
 type Task = { to: "create"; name: string } | ({ to: "edit" | "delete" } & Key);
 
-/** The counters or the registers. */
+/** The keys, or those of one kind. */
 export function KeyList({ kind }: { kind: Kind }) {
-    const listing = useListing(kind, (range, signal) => listKeys(kind, range, signal));
+    // For all keys, the token has the same permissions for both kinds.
+    const service = kind === "key" ? "counter" : kind;
+    const listing = useListing(service, (range, signal) => listKeys(kind, range, signal));
     const { page, prefix } = listing;
     const keys = page.data?.keys;
-    const expiries = useExpiries(kind, keys);
+    const expiries = useExpiries(keys);
     const changed = useChanged(keys);
     const [task, setTask] = useState<Task>();
     const close = () => {
@@ -38,17 +42,23 @@ export function KeyList({ kind }: { kind: Kind }) {
         expiries.reload();
     };
 
-    const writeTo = (name: string) => ({ service: kind, level: "write" as const, name });
-    const writable = prefixes(kind, "write");
+    const writeTo = (name: string) => ({ service, level: "write" as const, name });
+    const writable = prefixes(service, "write");
     const newName = writable.some((own) => prefix.startsWith(own)) ? prefix : (writable[0] ?? "");
     const columns: Column<Key>[] = [
         { title: "Name", kind: "text", cell: (key) => <bdi>{visible(key.name)}</bdi> },
         {
             title: "Value",
             kind: kind === "counter" ? "number" : "text",
-            cell: ({ name, value }) => (
+            cell: ({ name, value, shared }) => (
                 <div class={changed.has(name) ? "changed" : undefined}>
                     <KeyValue value={value} />
+                    {shared && (
+                        <>
+                            {" "}
+                            <Badge tone="warn">hides a register</Badge>
+                        </>
+                    )}
                 </div>
             ),
         },

@@ -89,6 +89,9 @@ const HOUSEKEEPING = new Set([
     "system archive",
     "quorate-locks renew_lease",
     "jobs heartbeat",
+    "jobs acknowledge",
+    "quorate-queues renew",
+    "quorate-queues take",
 ]);
 
 function isHousekeeping({ service, command }: Delta): boolean {

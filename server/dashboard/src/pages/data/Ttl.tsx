@@ -2,7 +2,7 @@ import { useRef } from "preact/hooks";
 
 import { duration } from "../../format";
 import { useLoad, useNow } from "../../state/hooks";
-import { type Expiry, type Key, type Kind, readExpiry } from "./keys";
+import { type Expiry, type Key, readExpiry } from "./keys";
 
 /** A list has no TTLs, so each key takes a query. Between those, the page counts down by itself. */
 const REFRESH_MS = 5_000;
@@ -11,7 +11,7 @@ const REFRESH_MS = 5_000;
 type Reading = Expiry & { at: number; age_ms?: number };
 
 /** The expiries of the keys of a page, by name. */
-export function useExpiries(kind: Kind, keys: Key[] = []) {
+export function useExpiries(keys: Key[] = []) {
     const known = useRef(new Map<string, Reading>());
     const names = keys.map((key) => key.name);
     const { reload } = useLoad(
@@ -19,9 +19,9 @@ export function useExpiries(kind: Kind, keys: Key[] = []) {
             const readings = known.current;
             for (const name of readings.keys()) if (!names.includes(name)) readings.delete(name);
             // The oldest first, so that all get their turn although the names keep changing.
-            const readAt = (name: string) => readings.get(name)?.at ?? 0;
-            for (const name of names.toSorted((a, b) => readAt(a) - readAt(b))) {
-                readings.set(name, { ...(await readExpiry(kind, name, signal)), at: Date.now() });
+            const readAt = ({ name }: Key) => readings.get(name)?.at ?? 0;
+            for (const key of keys.toSorted((a, b) => readAt(a) - readAt(b))) {
+                readings.set(key.name, { ...(await readExpiry(key, signal)), at: Date.now() });
             }
         },
         [names.join("\n")],

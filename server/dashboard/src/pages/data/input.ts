@@ -3,7 +3,7 @@
 import { parseJson, toJson } from "quorate/json";
 
 import { isObject } from "../../call";
-import type { Kind, Value } from "./keys";
+import { isNumber, type Kind, type Value } from "./keys";
 
 const UNIT_MS: Record<string, number> = { ms: 1, s: 1_000, m: 60_000, h: 3_600_000, d: 86_400_000 };
 
@@ -12,7 +12,7 @@ export type Format = "number" | "text" | "json";
 
 /** A text area cannot hold bytes, and changes carriage returns. JSON keeps both. */
 export function formatOf(kind: Kind, value: Value | undefined): Format {
-    if (kind === "counter") return "number";
+    if (kind === "counter" || isNumber(value)) return "number";
     return typeof value === "object" || (typeof value === "string" && /[\r\0]/.test(value)) ? "json" : "text";
 }
 

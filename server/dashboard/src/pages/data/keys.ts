@@ -1,15 +1,18 @@
 // The requests for counters and registers. Together, they are called keys.
 
-import type { Int } from "quorate";
+import type { Fields, Int } from "quorate";
+import type { Replies } from "quorate/schema";
 
 import { callArgs } from "../../call";
 import { command, hasCode, query } from "../../client";
 import type { Range } from "../../ui/Listing";
 
-/** The full name. The short one can belong to a user's service. */
+// The full names. The short ones can belong to a user's services.
 const KEYS = "quorate-keys";
+const KV = "quorate-kv";
 
-export type Kind = "counter" | "register";
+/** `key` stands for both others. */
+export type Kind = "key" | "counter" | "register";
 
 /** A counter's number, a register's text, or bytes that are not UTF-8. */
 export type Value = Int | string | { base64: string };
@@ -17,6 +20,8 @@ export type Value = Int | string | { base64: string };
 export interface Key {
     name: string;
     value: Value;
+    /** Whether it is a counter that hides a register. */
+    shared?: boolean;
 }
 
 export interface Expiry {
@@ -32,6 +37,13 @@ interface Answer {
 }
 
 export async function listKeys(kind: Kind, range: Range, signal?: AbortSignal) {
+    if (kind === "key") {
+        const page = await query<Replies["kv_list"]>(KV, "list", range, signal);
+        const keys = page.keys.map(({ key, value, counter, shared }): Key => {
+            return { name: key, value: counter ? BigInt(value as string) : (value ?? ""), shared };
+        });
+        return { ...page, keys };
+    }
     const {
         counters = [],
         registers = [],
@@ -52,8 +64,12 @@ export async function readValue(kind: Kind, name: string): Promise<Value | undef
     return keys.find((key) => key.name === name)?.value;
 }
 
-export function readExpiry(kind: Kind, name: string, signal: AbortSignal) {
-    return query<Expiry>(KEYS, "ttl", { [kind]: name }, signal);
+export function isNumber(value: Value | undefined): value is Int {
+    return typeof value === "number" || typeof value === "bigint";
+}
+
+export function readExpiry({ name, value }: Key, signal: AbortSignal) {
+    return query<Expiry>(KEYS, "ttl", { [isNumber(value) ? "counter" : "register"]: name }, signal);
 }
 
 /** A compare-and-set. */
@@ -68,6 +84,10 @@ export interface Change {
 
 /** Returns the change as a command line, and a function that makes it and says if `expect` held. */
 export function compareAndSet({ kind, name, expect, value, ttlMs }: Change) {
+    if (kind === "key") {
+        const fields = { key: name, value, ttl_ms: ttlMs, if_absent: expect === undefined, if_value: expect };
+        return { args: callArgs(KV, "set", fields, true), run: () => swap(KV, "set", fields) };
+    }
     // The command `compare_and_set` knows neither TTLs nor binary values.
     if (ttlMs !== undefined || typeof expect === "object" || typeof value === "object") {
         const key = { [kind]: name };
@@ -83,19 +103,25 @@ export function compareAndSet({ kind, name, expect, value, ttlMs }: Change) {
         kind === "counter"
             ? { name, expect: expect ?? 0, value }
             : { name, expect: expect ?? null, text: value };
-    const run = async () => {
-        try {
-            await command(kind, "compare_and_set", fields);
-            return true;
-        } catch (error) {
-            if (hasCode(error, "compare_failed")) return false;
-            throw error;
-        }
+    return {
+        args: callArgs(kind, "compare_and_set", fields),
+        run: () => swap(kind, "compare_and_set", fields),
     };
-    return { args: callArgs(kind, "compare_and_set", fields), run };
+}
+
+async function swap(service: string, name: string, fields: Fields): Promise<boolean> {
+    try {
+        await command(service, name, fields);
+        return true;
+    } catch (error) {
+        if (hasCode(error, "compare_failed")) return false;
+        throw error;
+    }
 }
 
 export function deleteKey(kind: Kind, name: string) {
+    if (kind === "key")
+        return { args: ["kv", "del", "--", name], run: () => command(KV, "delete", { key: name }) };
     const [words, flag] = kind === "counter" ? [["delete"], "--counter"] : [["register", "delete"], "--name"];
     const option = name.startsWith("-") ? [`${flag}=${name}`] : [flag, name];
     return { args: ["client", ...words, ...option], run: () => command(kind, "delete", { name }) };

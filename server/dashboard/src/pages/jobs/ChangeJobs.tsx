@@ -1,4 +1,4 @@
-// The questions before failed jobs are retried or cancelled.
+// The questions before jobs are retried or cancelled.
 
 import { useState } from "preact/hooks";
 import type { Int } from "quorate";
@@ -9,7 +9,7 @@ import { ActionDialog } from "../../ui/Action";
 import { Dialog } from "../../ui/Dialog";
 import { ErrorNote } from "../../ui/Note";
 import { visible } from "../../ui/UserText";
-import { changeAll, findAll, type Progress, type Search, type Verb } from "./jobs";
+import { changeAll, findAll, type Progress, type Search, STATES, type Verb } from "./jobs";
 
 export const WORDS = {
     retry: {
@@ -37,7 +37,7 @@ export function ChangeMatches(props: Props) {
     const { data: ids, error } = useLoad((signal) => findAll(props.search, signal), []);
     if (ids?.length) return <ChangeJobs {...props} ids={ids} isAll={!props.search.filter} />;
     return (
-        <Dialog title={ids ? "No failed job matches" : "Counting the matches…"} onClose={props.onClose}>
+        <Dialog title={ids ? "No job matches" : "Counting the matches…"} onClose={props.onClose}>
             <div class="stack">
                 <ErrorNote error={error} />
                 <div class="row end">
@@ -50,7 +50,7 @@ export function ChangeMatches(props: Props) {
     );
 }
 
-/** `isAll` says that `ids` are all failed jobs of the queue. */
+/** `isAll` says that `ids` are all jobs of the queue in that state. */
 export function ChangeJobs({
     verb,
     search,
@@ -75,12 +75,12 @@ export function ChangeJobs({
     const handled = progress.changed + progress.skipped;
     return (
         <ActionDialog
-            title={`${label} ${plural(ids.length, "failed job")} of ${visible(search.queue)}?`}
+            title={`${label} ${plural(ids.length, `${STATES[search.state]} job`)} of ${visible(search.queue)}?`}
             label={`${label} ${plural(ids.length, "job")}`}
             destroys={verb === "cancel"}
             run={() => changeAll(verb, ids, progress, report)}
             onClose={onClose}
-            {...commandLine(verb, given.isAll ? search.queue : ids)}
+            {...commandLine(verb, given.isAll && search.state === "dead" ? search.queue : ids)}
         >
             <p>{effect}</p>
             {handled > 0 && <progress aria-label="Progress" max={ids.length} value={handled} />}

@@ -1,6 +1,7 @@
 import { Fragment } from "preact";
 import { useEffect } from "preact/hooks";
 
+import { command } from "../../client";
 import { count } from "../../format";
 import { useParam } from "../../state/route";
 import { Badge } from "../../ui/Badge";
@@ -10,7 +11,8 @@ import { Listing, useListing } from "../../ui/Listing";
 import { Stale } from "../../ui/Stale";
 import { type Column, Table } from "../../ui/Table";
 import { visible } from "../../ui/UserText";
-import { FailedJobs } from "./FailedJobs";
+import { Command } from "./Command";
+import { JobList } from "./JobList";
 import "./jobs.css";
 import { listQueues, type Queue } from "./jobs";
 import { Schedules } from "./Schedules";
@@ -33,7 +35,27 @@ const COUNTS: Column<Queue>[] = [
         cell: ({ jobs, workers }) =>
             workers === 0 && jobs.ready > 0 ? <Badge tone="warn">none</Badge> : workers,
     },
+    { title: "Actions", kind: "actions", cell: (queue) => <Pause of={queue} /> },
 ];
+
+function Pause({ of: { name, paused } }: { of: Queue }) {
+    const verb = paused ? "resume" : "pause";
+    return (
+        <Command
+            queue={name}
+            label={paused ? "Resume" : "Pause"}
+            subject={`the queue ${name}`}
+            args={["jobs", verb, `--queue=${name}`]}
+            run={() => command("quorate-queues", verb, { queue: name })}
+        >
+            <p>
+                {paused
+                    ? "Its jobs start again."
+                    : "No further job starts. The queue still accepts new ones."}
+            </p>
+        </Command>
+    );
+}
 
 export function JobsPage() {
     const listing = useListing("jobs", listQueues);
@@ -92,7 +114,7 @@ export function JobsPage() {
             {chosen && (
                 <Fragment key={chosen}>
                     <Workers queue={chosen} />
-                    <FailedJobs queue={chosen} />
+                    <JobList queue={chosen} />
                 </Fragment>
             )}
         </>

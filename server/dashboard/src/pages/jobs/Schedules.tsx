@@ -1,6 +1,6 @@
 import type { ScheduleRecord } from "quorate";
 
-import { query } from "../../client";
+import { command, query } from "../../client";
 import { clock, count } from "../../format";
 import { may } from "../../state/access";
 import { useLoad } from "../../state/hooks";
@@ -10,6 +10,7 @@ import { Pager, useTrail } from "../../ui/Pager";
 import { Stale } from "../../ui/Stale";
 import { type Column, Table } from "../../ui/Table";
 import { UserText, visible } from "../../ui/UserText";
+import { Command } from "./Command";
 
 /** A page contains the payloads of its schedules, so it polls less often than other lists. */
 const POLL_MS = 3_000;
@@ -38,6 +39,28 @@ function NextSlot({ of: { error, paused, next_ms } }: { of: ScheduleRecord }) {
     );
 }
 
+const ACTIONS = {
+    run: { label: "Run", effect: "Its job is submitted now. The next slot stays as it is." },
+    pause: { label: "Pause", effect: "It submits no job until you resume it." },
+    resume: { label: "Resume", effect: "It continues with its next slot, with the rights of your token." },
+};
+
+function Actions({ of: { name, job, paused } }: { of: ScheduleRecord }) {
+    const queue = job.queue ?? "default";
+    return (["run", paused ? "resume" : "pause"] as const).map((verb, at) => (
+        <Command
+            key={at}
+            queue={queue}
+            label={ACTIONS[verb].label}
+            subject={`the schedule ${name}`}
+            args={["jobs", "schedule", verb, `--queue=${queue}`, "--", name]}
+            run={() => command("quorate-schedules", verb, { name, queue })}
+        >
+            <p>{ACTIONS[verb].effect}</p>
+        </Command>
+    ));
+}
+
 const COLUMNS: Column<ScheduleRecord>[] = [
     { title: "Schedule", kind: "text", cell: ({ name }) => <UserText text={name} /> },
     { title: "Queue", kind: "text", cell: ({ job }) => <UserText text={job.queue ?? ""} /> },
@@ -49,6 +72,7 @@ const COLUMNS: Column<ScheduleRecord>[] = [
     },
     { title: "Last slot", cell: ({ last_ms }) => last_ms && clock(last_ms) },
     { title: "Next slot", kind: "text", cell: (schedule) => <NextSlot of={schedule} /> },
+    { title: "Actions", kind: "actions", cell: (schedule) => <Actions of={schedule} /> },
 ];
 
 /** All schedules, or those of `chosen` if the token may read only some queues. It is absent if there are none. */

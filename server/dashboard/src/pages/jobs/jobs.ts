@@ -11,13 +11,27 @@ const CHUNK = 1_000;
 /** A page of matches searches at most this many chunks, which bounds the traffic of a poll. */
 const CHUNKS_PER_PAGE = 5;
 /** The refusals that mean that somebody else has dealt with the job. */
-const NO_LONGER_FAILED = ["not_ended", "already_done", "already_cancelled", "unknown_job"];
+const DEALT_WITH = ["not_ended", "already_done", "already_cancelled", "unknown_job"];
 
 export type Queue = Replies["jobs_queues"]["queues"][number];
 export type Job = components["schemas"]["jobs.JobRow"];
 
+export type State = Job["state"];
+
+/** What the page calls the jobs in each state. */
+export const STATES: Record<State, string> = {
+    dead: "failed",
+    running: "running",
+    ready: "ready",
+    waiting: "waiting",
+    delayed: "delayed",
+    done: "done",
+    cancelled: "cancelled",
+};
+
 export interface Search {
     queue: string;
+    state: State;
     /** A text that the job's id, key, worker or error must contain, in any case. */
     filter: string;
 }
@@ -26,9 +40,14 @@ export function listQueues(range: Range, signal: AbortSignal) {
     return query<{ queues: Queue[]; next: string | null }>("jobs", "queues", range, signal);
 }
 
-/** Reads up to `limit` failed jobs, and returns those that match. */
-async function search({ queue, filter }: Search, after: Int | undefined, limit: number, signal: AbortSignal) {
-    const fields = { queue, state: "dead", after, limit };
+/** Reads up to `limit` jobs, and returns those that match. */
+async function search(
+    { queue, state, filter }: Search,
+    after: Int | undefined,
+    limit: number,
+    signal: AbortSignal,
+) {
+    const fields = { queue, state, after, limit };
     const page = await query<{ jobs: Job[]; next: Int | null }>("jobs", "list", fields, signal);
     const wanted = filter.toLowerCase();
     const matches = ({ id, key, worker, error }: Job) =>
@@ -37,7 +56,7 @@ async function search({ queue, filter }: Search, after: Int | undefined, limit: 
 }
 
 /** A page of matches. It can be short, or empty, although another page follows. */
-export async function listFailed(wanted: Search, after: Int | undefined, signal: AbortSignal) {
+export async function listJobs(wanted: Search, after: Int | undefined, signal: AbortSignal) {
     const limit = wanted.filter ? CHUNK : PAGE_ROWS;
     let page = await search(wanted, after, limit, signal);
     for (
@@ -67,7 +86,7 @@ export type Verb = "retry" | "cancel";
 
 export interface Progress {
     changed: number;
-    /** The jobs that were no longer failed. */
+    /** The jobs that somebody else has dealt with. */
     skipped: number;
 }
 
@@ -86,7 +105,7 @@ export async function changeAll(
         );
         for (const result of results) {
             if (result.status === "fulfilled") changed++;
-            else if (NO_LONGER_FAILED.some((refusal) => hasCode(result.reason, refusal))) skipped++;
+            else if (DEALT_WITH.some((refusal) => hasCode(result.reason, refusal))) skipped++;
             else throw result.reason;
         }
         report({ changed, skipped });

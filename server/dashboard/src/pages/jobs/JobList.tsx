@@ -13,20 +13,33 @@ import { type Column, Table } from "../../ui/Table";
 import { UserText, visible } from "../../ui/UserText";
 import { WriteButton } from "../../ui/WriteButton";
 import { ChangeJobs, ChangeMatches, WORDS } from "./ChangeJobs";
-import { type Job, listFailed, type Verb } from "./jobs";
+import { type Job, listJobs, type State, STATES, type Verb } from "./jobs";
 import { Payload } from "./Payload";
 
-const VERBS: Verb[] = ["retry", "cancel"];
+const VERBS: Partial<Record<State, Verb[]>> = { dead: ["retry", "cancel"], cancelled: ["retry"], done: [] };
+/** The time that matters in each state. */
+const TIMES: Partial<Record<State, [string, "ended_ms" | "claimed_ms"]>> = {
+    dead: ["Failed at", "ended_ms"],
+    done: ["Done at", "ended_ms"],
+    cancelled: ["Cancelled at", "ended_ms"],
+    running: ["Started at", "claimed_ms"],
+};
 /** A filter reads thousands of jobs, so it polls less often. */
 const FILTERED_POLL_MS = 10_000;
 
-export function FailedJobs({ queue }: { queue: string }) {
+/** The jobs of a queue in one state. */
+export function JobList({ queue }: { queue: string }) {
     const [filter, setFilter] = useParam("filter");
-    const search = { queue, filter };
-    const trail = useTrail<Int>([filter]);
+    const [chosen, setState] = useParam("state", "dead");
+    const state = Object.hasOwn(STATES, chosen) ? (chosen as State) : "dead";
+    const word = STATES[state];
+    const title = `${word.charAt(0).toUpperCase()}${word.slice(1)} jobs`;
+    const [timeTitle, time] = TIMES[state] ?? (["Due at", "due_ms"] as const);
+    const search = { queue, state, filter };
+    const trail = useTrail<Int>([state, filter]);
     const page = useLoad(
-        (signal) => listFailed(search, trail.after, signal),
-        [filter, trail.after],
+        (signal) => listJobs(search, trail.after, signal),
+        [state, filter, trail.after],
         filter ? FILTERED_POLL_MS : POLL_MS,
     );
     /** Without `id`, the action applies to all matches. */
@@ -35,7 +48,7 @@ export function FailedJobs({ queue }: { queue: string }) {
     const [shownPayload, showPayload] = useState<Int>();
 
     const buttons = (id?: Int) =>
-        VERBS.map((verb) => (
+        (VERBS[state] ?? ["cancel" as const]).map((verb) => (
             <WriteButton
                 key={verb}
                 label={WORDS[verb].label + (id !== undefined ? "" : filter ? " all matches" : " all")}
@@ -60,7 +73,7 @@ export function FailedJobs({ queue }: { queue: string }) {
         { title: "Key", kind: "text", cell: (job) => job.key && <UserText text={job.key} /> },
         { title: "Worker", kind: "text", cell: (job) => job.worker && <UserText text={job.worker} /> },
         { title: "Attempts", kind: "number", cell: (job) => job.attempts },
-        { title: "Failed at", kind: "number", cell: (job) => job.ended_ms && clock(job.ended_ms) },
+        { title: timeTitle, kind: "number", cell: ({ [time]: ms }) => ms && clock(ms) },
         { title: "Actions", kind: "actions", cell: (job) => buttons(job.id) },
     ];
     const isOnlyPage = trail.after === undefined && !page.data?.next;
@@ -81,12 +94,22 @@ export function FailedJobs({ queue }: { queue: string }) {
     const empty = !isOnlyPage
         ? "This page has no match. Try the other pages."
         : filter
-          ? "No failed job matches the filter."
-          : "No job of this queue has used up its attempts.";
+          ? `No ${word} job matches the filter.`
+          : `This queue has no ${word} jobs.`;
 
     return (
-        <Card title={`Failed jobs of ${visible(queue)}`} aside={aside}>
+        <Card title={`${title} of ${visible(queue)}`} aside={aside}>
             <div class="toolbar">
+                <label class="row">
+                    State
+                    <select value={state} onChange={(event) => setState(event.currentTarget.value)}>
+                        {Object.entries(STATES).map(([value, word]) => (
+                            <option key={value} value={value}>
+                                {word}
+                            </option>
+                        ))}
+                    </select>
+                </label>
                 <label class="row">
                     Filter
                     <input
@@ -97,15 +120,15 @@ export function FailedJobs({ queue }: { queue: string }) {
                         onInput={(event) => setFilter(event.currentTarget.value)}
                     />
                 </label>
-                <Pager nouns="failed jobs" trail={trail} next={page.data?.next} />
+                <Pager nouns={`${word} jobs`} trail={trail} next={page.data?.next} />
             </div>
             {report && <Note tone="ok">{report}</Note>}
             {page.error && !page.data ? (
                 <ErrorNote error={page.error} />
             ) : (
-                <div class="failed-jobs">
+                <div class="job-list">
                     <Table
-                        label="Failed jobs"
+                        label={title}
                         columns={columns}
                         rows={page.data?.jobs}
                         rowKey={(job) => String(job.id)}
