@@ -18,10 +18,13 @@ create table if not exists outbox (
     queue text not null,
     payload text not null check (octet_length(payload) <= 65536)
 );
+alter table outbox add column if not exists error text;
 create index if not exists outbox_created on outbox (created);
 create table if not exists inbox (job bigint primary key, created timestamptz not null default now());
 """
-OLDEST = "select id, queue, payload from outbox order by created limit 100 for update skip locked"
+OLDEST = "select id, queue, payload from outbox where error is null order by created limit 100 for update skip locked"
+# Other refusals can pass: the cluster may be full, or the token may still get its permission.
+BAD_ROW = ("bad_name", "bad_request", "too_large")
 
 log = logging.getLogger("outbox")
 
@@ -34,9 +37,11 @@ def relay(db: psycopg.Connection, client: quorate.Client) -> int:
             try:
                 # If the commit fails, the row stays, and its key keeps it from becoming a job again.
                 client.queue(queue).submit(payload, unique=f"outbox/{row}")
-            except quorate.RefusedError as error:
-                log.warning("row %s was refused, and moves to the back: %s", row, error)
-                db.execute("update outbox set created = clock_timestamp() where id = %s", [row])
+            except (quorate.RefusedError, ValueError) as error:
+                is_bad = not isinstance(error, quorate.RefusedError) or (error.refusal or error.code) in BAD_ROW
+                log.warning("row %s %s: %s", row, "is set aside" if is_bad else "moves to the back", error)
+                reason = str(error) if is_bad else None
+                db.execute("update outbox set created = clock_timestamp(), error = %s where id = %s", [reason, row])
             else:
                 db.execute("delete from outbox where id = %s", [row])
                 submitted += 1

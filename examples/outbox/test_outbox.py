@@ -32,7 +32,8 @@ def test_each_committed_row_has_one_effect(db):
             raise ConnectionError("the worker fails after its commit")
 
     db.execute("create table shipped (name text)")
-    db.execute("insert into outbox (queue, payload) values ('no such name', ''), ('ship', 'ada'), ('ship', 'bob')")
+    db.execute("insert into outbox (queue, payload) values ('no such name', ''), ('', '')")
+    db.execute("insert into outbox (queue, payload) values ('ship', 'ada'), ('ship', 'bob')")
     with db.transaction(force_rollback=True):
         db.execute("insert into outbox (queue, payload) values ('ship', 'never ordered')")
     with DevCluster() as cluster, cluster.client() as client:
@@ -43,3 +44,4 @@ def test_each_committed_row_has_one_effect(db):
         client.queue("ship").worker(handle, lease=60, until_empty=True).run()
         assert [job["attempts"] for job in client.query("jobs", "list", {"queue": "ship"})["jobs"]] == [2, 2]
     assert db.execute("select name from shipped order by name").fetchall() == [("ada",), ("bob",)]
+    assert db.execute("select count(*), count(error) from outbox").fetchone() == (2, 2)
