@@ -1,5 +1,10 @@
 //! Reads keys of both kinds.
 
+#![allow(
+    clippy::disallowed_types,
+    reason = "the decoder for `serde(flatten)` names floats; no field has one"
+)]
+
 use std::collections::BTreeMap;
 
 use quorate_service::{Millis, Refusal, Timed as _, View};

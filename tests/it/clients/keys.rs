@@ -32,10 +32,9 @@ async fn a_key_is_one_whatever_its_kind() {
 async fn a_key_is_set_under_a_lock_only_while_that_is_held() {
     let (cluster, mut drivers, _) = start().await;
     for driver in &mut drivers.all {
-        let token = driver.value(Request::Lock { ttl_ms: 600_000 }).await;
+        driver.value(Request::Lock { ttl_ms: 600_000 }).await;
         assert_eq!(driver.value(Request::FencedSet).await, true);
-        until_applied(&cluster, "S1", "locks/force_release", json!({"name": driver.name, "token": token}))
-            .await;
+        until_applied(&cluster, "S1", "locks/force_release", json!({"name": driver.name})).await;
     }
     drivers.check(Request::FencedSet, refused("fenced")).await;
 }

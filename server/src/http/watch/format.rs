@@ -32,7 +32,7 @@ impl Format {
         let id = if changes.more { format!("{revision}.{number}") } else { revision.to_string() };
         // These types always have a JSON form.
         let data = serde_json::to_string(changes).unwrap_or_default();
-        self.push_with_id(&id, &Event { service: "kv".into(), topic: "keys".into(), data: data.into() }, out);
+        self.push_with_id(&id, &Event { service: "kv".into(), topic: "keys".into(), data }, out);
     }
 
     fn push_with_id(self, id: &str, Event { service, topic, data }: &Event, out: &mut Vec<u8>) {
