@@ -262,7 +262,7 @@ fn cancel_running(
     let mut desk = Desk::open(tables, context, &job.queue);
     let event = JobEvent { job: id, state: State::Cancelled, worker: Some(job.worker.clone()) };
     desk.context.emit_for(SERVICE, format!("cancelled:{}", desk.name), &event);
-    match (member, job.key.clone()) {
+    match (member, job.own_key().map(str::to_owned)) {
         (Some(mut member), Some(key)) => {
             desk.set_state(id, &mut job, State::Cancelled);
             desk.update_line(&key, |_, line| line.head = NOBODY);

@@ -34,13 +34,13 @@ const DRAIN_MS: Millis = 60_000;
 
 impl Desk<'_, '_, '_> {
     /// Keeps the jobs of this job's key waiting until its worker no longer lists it. Returns false if
-    /// the job has no key, or was not taken by `take`.
+    /// the job has no key of its own, or was not taken by `take`.
     pub(super) fn block_key(&mut self, job: &Job) -> bool {
         let row = (job.member, job.token);
-        let Some(key) = job.key.as_ref().filter(|_| self.tables.get(&HOLDS, &row).is_some()) else {
+        let Some(key) = job.own_key().filter(|_| self.tables.get(&HOLDS, &row).is_some()) else {
             return false;
         };
-        self.tables.put(&HOLDS, &row, &Hold::Key { key: key.clone(), claimed_ms: job.claimed_ms });
+        self.tables.put(&HOLDS, &row, &Hold::Key { key: key.to_owned(), claimed_ms: job.claimed_ms });
         self.update_line(key, |_, line| line.head = NOBODY);
         let mut pool = pool(self.tables, job.member);
         if pool.limits.remove(&job.token).is_some() {
