@@ -435,6 +435,31 @@ fn the_bytes_of_rates_details_silent_workers_and_replays_never_change() {
 }
 
 #[test]
+fn the_bytes_of_jobs_that_wait_for_their_keys_rate_never_change() {
+    let take = |after| parse(&format!(r#"1 queues/take {{"member":1,"after":{after},"count":64}}"#));
+    let limit = |limit| parse(&format!(r#"1 queues/limit {{"limit":{limit},"per_key":true}}"#));
+    let jobs = (0..64).flat_map(|key| parse(&format!(r#"1 queues/enqueue {{"payload":"","key":"{key}"}}"#)));
+    let entries = [
+        parse(r#"1 jobs/join {"worker":"W","lease_ms":600000}"#),
+        parse(r#"1 jobs/acknowledge {"member":1,"epoch":1,"phase":2}"#),
+        limit(r#"{"rate":1,"per_ms":60000}"#),
+        jobs.collect(),
+        take(0),
+        // The worker returns all jobs, so they need a second token.
+        parse(r#"1 queues/renew {"member":1,"after":1000,"running":[],"takes_jobs":true}"#),
+        vec![system(SystemCommand::Tick)],
+        take(1000),
+        limit("null"),
+    ];
+    let applied = applied_with_new_tables(VERSION_6, entries.into_iter());
+    let mut rows = applied.lines().filter(|row| row.contains("throttled") || row.contains("releases"));
+    check(
+        "throttled",
+        &format!("{}\n{}\n", rows.next().expect("a delayed job"), rows.next_back().expect("a cursor")),
+    );
+}
+
+#[test]
 fn the_bytes_of_atomic_batches_offers_and_orphaned_leases_never_change() {
     let mut all = built_in_commands()[..5].to_vec();
     all.extend([

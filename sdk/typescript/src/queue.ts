@@ -110,7 +110,7 @@ export class Queue {
         await this.#client.call("quorate-queues", "resume", { queue: this.name }, options);
     }
 
-    /** Lets at most `rate` attempts start in each period. `null` removes the limit. */
+    /** Spreads `rate` attempts evenly over each period. `null` removes the limit. */
     async limit(rate: number | null, { perMs = 1_000, perKey, ...call }: RateOptions = {}): Promise<void> {
         const limit = rate === null ? null : { rate, per_ms: perMs };
         await this.#client.call(

@@ -6,6 +6,7 @@ use super::attempts::{MAX_BACKOFFS, TRACEBACKS};
 use super::desk::{Desk, JOBS, PAYLOADS, RESULTS};
 use super::details::DETAILS;
 use super::pools::SUSPECTS;
+use super::rates::THROTTLED;
 use super::ring::{Slots, slot_of};
 use super::stored::{DROPS, Front, Job, LEVELS, LINES, SERVICE, first};
 use super::{KEPT, MAX_PRIORITY, SLOTS, State, tokens};
@@ -74,7 +75,12 @@ impl Desk<'_, '_, '_> {
                 self.tables.remove(&LINES, &(queue, (key.clone(), id)));
                 self.update_line(key, |tables, line| line.behind.remove(tables, id));
             }
-            (State::Delayed, _) => self.tables.remove(&DELAYED, &(job.due_ms, id)),
+            (State::Delayed, key) => {
+                self.tables.remove(&DELAYED, &(job.due_ms, id));
+                if key.is_some() {
+                    self.discard(&THROTTLED, &(queue, id));
+                }
+            }
             (State::Ready, _) if job.own_key().is_none() => {
                 self.tables.remove(&READY, &(queue, (level(job), id)));
                 let front = &mut self.queue.plain[level(job) as usize % LEVELS];

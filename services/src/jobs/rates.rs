@@ -1,11 +1,13 @@
 //! Limits how often the attempts of a queue begin, and those of each of its keys.
 //!
 //! A job whose key has no token is delayed, so that other keys pass it. If the queue has no token, its jobs stay
-//! ready, and a tick wakes the workers when it has one again.
+//! ready, and a tick wakes the workers when it has one again. A new limit for the keys ends these delays.
 
+use std::ops::Bound::{Excluded, Included};
+use std::ops::ControlFlow;
 use std::time::Duration;
 
-use quorate_service::{Context, Millis, Refusal, Tables, View};
+use quorate_service::{Context, Millis, Refusal, Table, Tables, View};
 use serde::{Deserialize, Serialize};
 
 use super::desk::{Desk, JOBS, QUEUES, ensure_queue};
@@ -14,16 +16,23 @@ use super::stored::{Job, RATES, SERVICE};
 pub use super::stored::{Rate, Rates};
 use super::{State, check_queue, unknown_queue};
 use crate::buckets::{Buckets, Size};
-use crate::index::Deadlines;
+use crate::index::{Deadlines, ROW_COST};
 use crate::limits::Take;
 
 /// By `QUEUE`, and by `QUEUE:KEY`. The name of a queue has no colon.
 const BUCKETS: Buckets = Buckets::of(SERVICE);
 /// The queues whose workers wait for a token.
 const WAKE_UPS: Deadlines = Deadlines::named(SERVICE, "wake_ups", "wake_ups_cursor");
+/// The jobs that are delayed for a token of their key: queue, job.
+pub(super) const THROTTLED: Table<(String, u64), ()> = Table::of(SERVICE, "throttled");
+/// The queues whose limit for keys has changed, and the job after which delays are still to be ended.
+const RELEASES: Table<String, u64> = Table::of(SERVICE, "releases");
 /// An attempt may begin this much ahead of its turn. So the time that a worker takes to ask does not lower the rate.
 const SLACK_MS: Millis = 100;
-/// Maximum number of jobs that one search delays.
+/// The same if another worker has to run the queue's next job. That worker gets a head start, or the one that is
+/// nearest to the primary would win every token.
+const OUT_OF_TURN_MS: Millis = 20;
+/// Maximum number of jobs that one search delays, and that one step releases.
 const MAX_DELAYED: usize = if cfg!(test) { 3 } else { 64 };
 
 impl Rate {
@@ -32,8 +41,8 @@ impl Rate {
         Self { rate, per_ms: Take::new("", rate, per).per_ms }
     }
 
-    fn size(self) -> Size {
-        Size::new(self.rate, self.per_ms, 1).with_slack(SLACK_MS)
+    fn size(self, slack: Millis) -> Size {
+        Size::new(self.rate, self.per_ms, 1).with_slack(slack)
     }
 }
 
@@ -77,6 +86,10 @@ pub(crate) fn limit(
         None => {}
     }
     let mut rates = tables.get(&RATES, &queue).unwrap_or_default();
+    if !per_key && rates.limit != limit {
+        // Otherwise the slack of a high rate would count as many tokens of a low one.
+        BUCKETS.fill(tables, &queue);
+    }
     *(if per_key { &mut rates.key_limit } else { &mut rates.limit }) = limit;
     if rates == Rates::default() {
         tables.remove(&RATES, &queue);
@@ -84,6 +97,9 @@ pub(crate) fn limit(
         tables.put(&RATES, &queue, &rates);
     }
     let mut desk = Desk::open(tables, context, &queue);
+    if per_key {
+        desk.release_throttled(0);
+    }
     desk.wake_workers();
     desk.close();
     Ok(rates)
@@ -96,21 +112,45 @@ impl Desk<'_, '_, '_> {
         let mut wait = 1;
         for _ in 0..MAX_DELAYED {
             let (id, cursor) = self.pick(slots, cursor)?;
-            if let Some(time) = rates.limit.and_then(|rate| self.wait_for(&self.name.clone(), rate)) {
+            if let Some(time) = rates.limit.and_then(|rate| self.wait_for_turn(id, rate)) {
                 wait = time;
                 break;
             }
             let mut job = self.tables.get(&JOBS, &id)?;
             let bucket = self.bucket_of(&job).zip(rates.key_limit);
-            let Some(time) = bucket.and_then(|(name, rate)| self.wait_for(&name, rate)) else {
+            let Some(time) = bucket.and_then(|(name, rate)| self.wait_for(&name, rate.size(SLACK_MS))) else {
                 return Some((id, cursor));
             };
             job.due_ms = self.context.time() + time;
             self.set_state(id, &mut job, State::Delayed);
+            self.tables.put(&THROTTLED, &(self.name.clone(), id), &());
             self.save();
         }
         WAKE_UPS.insert(self.tables, self.context.uptime() + wait, self.name.clone());
         None
+    }
+
+    /// Ends the delays of some jobs above the id `after`. A tick continues with the others.
+    fn release_throttled(&mut self, after: u64) {
+        let (from, to) = ((self.name.clone(), after), (self.name.clone(), u64::MAX));
+        let mut ids = Vec::new();
+        self.tables.range(&THROTTLED, (Excluded(&from), Included(&to)), |(_, id), ()| {
+            ids.push(id);
+            if ids.len() < MAX_DELAYED { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        });
+        for id in &ids {
+            let Some(mut job) = self.tables.get(&JOBS, id) else { continue };
+            self.set_state(*id, &mut job, State::Ready);
+            self.tables.put(&JOBS, id, &Job { due_ms: self.context.time(), ..job });
+            self.save();
+        }
+        match ids.get(MAX_DELAYED - 1) {
+            Some(last) => {
+                self.tables.put(&RELEASES, &self.name, last);
+                WAKE_UPS.insert(self.tables, self.context.uptime() + 1, self.name.clone());
+            }
+            None => drop(self.discard(&RELEASES, &self.name.clone())),
+        }
     }
 
     /// Takes the tokens for a job from [`Self::pick_within_rates`].
@@ -118,7 +158,7 @@ impl Desk<'_, '_, '_> {
         let Some(rates) = self.tables.get(&RATES, &self.name) else { return };
         let own = rates.limit.map(|rate| (self.name.clone(), rate));
         for (name, rate) in own.into_iter().chain(self.bucket_of(job).zip(rates.key_limit)) {
-            match BUCKETS.offer(self.tables, self.context, &name, rate.size(), 1) {
+            match BUCKETS.offer(self.tables, self.context, &name, rate.size(SLACK_MS), 1) {
                 Ok(offer) => drop(offer.take(self.tables)),
                 Err(_) => self.tables.check(false, "an attempt begins only with its tokens"),
             }
@@ -129,9 +169,18 @@ impl Desk<'_, '_, '_> {
         job.own_key().map(|key| format!("{}:{key}", self.name))
     }
 
+    /// The time until the queue has a token for this job, or for an earlier one; `None` if the job may begin.
+    fn wait_for_turn(&mut self, id: u64, rate: Rate) -> Option<Millis> {
+        let name = self.name.clone();
+        self.wait_for(&name, rate.size(SLACK_MS)).or_else(|| {
+            let is_next = self.pick(&Slots::ALL, 0).is_some_and(|(next, _)| next == id);
+            if is_next { None } else { self.wait_for(&name, rate.size(OUT_OF_TURN_MS)) }
+        })
+    }
+
     /// The time until a bucket has a token; `None` if it has one now.
-    fn wait_for(&mut self, name: &String, rate: Rate) -> Option<Millis> {
-        BUCKETS.offer(self.tables, self.context, name, rate.size(), 1).err().map(|lack| lack.retry_after_ms)
+    fn wait_for(&mut self, name: &String, size: Size) -> Option<Millis> {
+        BUCKETS.offer(self.tables, self.context, name, size, 1).err().map(|lack| lack.retry_after_ms)
     }
 }
 
@@ -143,8 +192,11 @@ pub(super) fn tick(tables: &mut Tables<'_>, context: &mut Context<'_>) {
     BUCKETS.sweep(tables);
     WAKE_UPS.sweep(tables, |tables, (deadline, queue)| {
         WAKE_UPS.remove(tables, *deadline, queue.clone());
-        // The queue may have been deleted, so its row is not stored.
-        Desk::open(tables, context, queue).wake_workers();
-        queue.len()
+        // The queue may have been deleted, so the desk is not closed.
+        let mut desk = Desk::open(tables, context, queue);
+        let after = desk.tables.get(&RELEASES, queue);
+        after.into_iter().for_each(|after| desk.release_throttled(after));
+        desk.wake_workers();
+        queue.len() + after.map_or(0, |_| MAX_DELAYED * ROW_COST)
     });
 }

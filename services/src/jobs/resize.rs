@@ -2,7 +2,8 @@
 //!
 //! From cluster version 6, a phase does not wait long for a member that may be dead. Such a *silent* member keeps
 //! exactly its slots, so it misses no change that concerns it, and only its own keys wait for its lease. If it
-//! turns out to be only slow, it takes part in a new resize, and phases wait for it from then on.
+//! turns out to be only slow, it takes part in a new resize, and phases wait for it until a resize has
+//! included all members.
 //!
 //! Invariant: [`Ring::pending`] is the number of members that [`is_asked`] accepts.
 
@@ -76,13 +77,23 @@ impl Desk<'_, '_, '_> {
                 Phase::Normal if ring.changed => self.queue.ring.epoch += 1,
                 Phase::Announce if ring.pending == 0 => self.compute_ring(),
                 Phase::Synchronise if ring.pending == 0 => self.adopt_ring(),
-                Phase::Resume if ring.pending == 0 => {}
+                Phase::Resume if ring.pending == 0 => self.forget_slow(),
                 _ => return,
             }
             self.queue.ring.phase = ring.phase.next();
             self.queue.ring.since_ms = self.context.uptime();
             self.ask_members();
             self.emit_ring_event(None, "phase");
+        }
+    }
+
+    /// Ends phase 3. Not before all members have taken part, or two slow ones would cause resizes in turn.
+    fn forget_slow(&mut self) {
+        let rows = self.member_rows();
+        if !self.queue.ring.changed && !rows.iter().any(|(_, member)| member.is_silent()) {
+            for (id, _) in rows {
+                self.discard(&SLOW, &id);
+            }
         }
     }
 

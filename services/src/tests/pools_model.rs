@@ -323,8 +323,18 @@ fn a_crash_loop_with_new_names_starves_no_key() {
 
 #[test]
 fn a_resize_waits_for_no_dead_worker_and_only_its_keys_do() {
+    only_the_keys_of_a_dead_worker_wait(World::new());
+}
+
+#[test]
+fn a_worker_that_was_once_slow_is_passed_over_when_it_dies() {
     let mut world = World::new();
-    for at in [0, 1, 0, 1, 0, 1] {
+    world.run(1, Step::Stall);
+    only_the_keys_of_a_dead_worker_wait(world);
+}
+
+fn only_the_keys_of_a_dead_worker_wait(mut world: World) {
+    for at in [0, 1].repeat(8) {
         world.renew(at, true);
     }
     // The first worker dies, and the second one restarts.
@@ -392,4 +402,27 @@ proptest! {
         }
         prop_assert_eq!(world.open_jobs(), 0);
     }
+}
+
+#[test]
+fn under_a_rate_limit_a_distant_worker_gets_its_turns() {
+    let mut world = World::new();
+    for at in [0, 1].repeat(3) {
+        world.renew(at, true);
+    }
+    world.run(0, Step::Limit { per_key: false, is_on: true });
+    for key in (0..6).cycle().take(60) {
+        world.run(0, Step::Submit { key: Some(key) });
+    }
+    let mut starts = [0, 0];
+    // The first worker asks at each moment, and the second one only every 50 ms.
+    for moment in 0..500 {
+        world.wait(10);
+        for at in [0, 1].into_iter().take(if moment % 5 == 2 { 2 } else { 1 }) {
+            world.take(at, 1, false);
+            starts[at] += world.workers[at].running.len();
+            world.complete_all(at);
+        }
+    }
+    assert!(starts[0] >= 2 && starts[1] >= 2, "{starts:?}");
 }

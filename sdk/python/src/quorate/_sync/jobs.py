@@ -287,7 +287,7 @@ class Queue:
         self._caller.call(QUEUES, "resume", {"queue": self.name})
 
     def limit(self, rate: int | None, per: Duration = 1, *, per_key: bool = False) -> None:
-        """Lets at most `rate` attempts start in `per` seconds, in the queue or for each key. None removes the limit."""
+        """Spreads `rate` attempts over each `per` seconds, in the queue or for each key. None removes the limit."""
         limit = None if rate is None else {"rate": rate, "per_ms": millis("per", per)}
         self._caller.call(QUEUES, "limit", {"queue": self.name, "limit": limit, "per_key": per_key})
 
