@@ -5,7 +5,8 @@
 
 use quorate_service::{Millis, Refusal};
 use serde::de::Error as _;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::ser::SerializeStruct as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::read::text_of;
 use crate::keys::{self, Amount, Condition, Expiry, Key, Operation, Transaction, Value};
@@ -44,7 +45,7 @@ impl Name {
 }
 
 /// The fields of `set`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
@@ -62,8 +63,34 @@ pub struct Set {
     /// A condition: the key must not exist.
     #[serde(default)]
     pub if_absent: bool,
-    /// A condition: the key must have this value. It excludes `if_absent`.
+    /// A condition: the key must have this value. It excludes `if_absent`, and must not be null.
+    #[serde(default, deserialize_with = "not_null")]
     pub if_value: Option<Value>,
+}
+
+impl Serialize for Set {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let has_if_value = self.if_value.is_some() || !serializer.is_human_readable();
+        let mut fields = serializer.serialize_struct("Set", 5 + usize::from(has_if_value))?;
+        fields.serialize_field("key", &self.key)?;
+        fields.serialize_field("value", &self.value)?;
+        fields.serialize_field("ttl_ms", &self.ttl_ms)?;
+        fields.serialize_field("lease", &self.lease)?;
+        fields.serialize_field("if_absent", &self.if_absent)?;
+        if has_if_value {
+            fields.serialize_field("if_value", &self.if_value)?;
+        }
+        fields.end()
+    }
+}
+
+/// A read of an absent key gives null. Passed on as `if_value`, that must not mean "no condition".
+fn not_null<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Value>, D::Error> {
+    let is_json = deserializer.is_human_readable();
+    match Option::deserialize(deserializer)? {
+        None if is_json => Err(D::Error::custom("must not be null; use if_absent, or leave it out")),
+        value => Ok(value),
+    }
 }
 
 impl Set {

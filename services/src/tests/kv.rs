@@ -71,7 +71,10 @@ proptest! {
                     model.insert(key, value.to_owned());
                 }
                 Step::SetIf(expected, value) => {
-                    let set = json!({"key": key, "value": value, "if_absent": expected.is_none(), "if_value": expected});
+                    let set = match expected {
+                        Some(expected) => json!({"key": key, "value": value, "if_value": expected}),
+                        None => json!({"key": key, "value": value, "if_absent": true}),
+                    };
                     let holds = model.get(key).map(String::as_str) == expected;
                     prop_assert_eq!(cluster.post("kv/set", set).err(), (!holds).then(|| "compare_failed".to_owned()));
                     model.extend(holds.then(|| (key, value.to_owned())));
@@ -124,4 +127,11 @@ fn a_failed_condition_keeps_the_ttl_and_a_write_replaces_it() {
     cluster.now = 100;
     cluster.tick();
     assert_eq!(cluster.get("kv", "get", "key=k"), json!({"key": "k", "value": null}));
+}
+
+#[test]
+fn a_null_condition_is_not_taken_for_none() {
+    let encode = |fields: Value| cluster().replicas.encode("kv", "set", &fields.to_string());
+    assert!(encode(json!({"key": "k", "value": 1, "if_value": null})).is_err());
+    assert!(encode(json!(crate::kv::Set::new("k", "x"))).is_ok());
 }
