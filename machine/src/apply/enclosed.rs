@@ -13,6 +13,7 @@ use crate::delta::{Delta, DeltaResult};
 use crate::envelope::{self, Envelope};
 use crate::idempotency::Identity;
 use crate::limits::Call;
+use crate::versions::VERSION_6;
 use crate::{ApplyError, Machine, budget, fence, system};
 
 /// Maximum number of rows that an atomic batch changes. A scan has to step over those in the draft.
@@ -75,6 +76,7 @@ impl Machine {
         let mut result = self.run_on_draft(&mut draft, calls, step)?;
         if let (Some(identity), DeltaResult::Reply(reply)) = (identity, &result)
             && let Some(full) = self.store_key(&mut draft, identity, reply)?
+            && !self.passes_without_key(calls)
         {
             result = DeltaResult::Refused(full.into());
         }
@@ -93,6 +95,16 @@ impl Machine {
             self.overdraft = overdraft;
         }
         Ok(result)
+    }
+
+    /// Whether a batch stands although its idempotency key does not fit. Otherwise a client that always sends
+    /// a key could not make room.
+    fn passes_without_key(&self, calls: &[Call<'_>]) -> bool {
+        let passes = |call: &Call<'_>| {
+            let service = self.registry.at(call.place);
+            call.command.is_some_and(|body| service.frees_space(body) || service.runs_when_full(body))
+        };
+        self.versions.cluster >= VERSION_6 && calls.iter().all(passes)
     }
 
     /// Runs the commands of an atomic batch until one is refused.

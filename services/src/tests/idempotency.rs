@@ -131,6 +131,9 @@ fn a_full_state_answers_repeats_but_takes_no_new_key() {
     assert_eq!(refusal(&shop.sell("one more", 1)), "state_full");
     assert_replays(shop.sell("order", 1), &first);
     assert_eq!(shop.sold(), full);
+    let delete = shop.command("counter", "delete", r#"{"name":"absent"}"#);
+    let deleted = shop.apply(envelope::idempotent(&[delete], &[], &"a long key".repeat(20)));
+    assert!(reply_in(&deleted.result).is_ok(), "{deleted:?}");
 
     shop.apply(system(SystemCommand::Set { name: "idempotency-ttl".to_owned(), value: "1m".to_owned() }));
     shop.tick_at(60_000);
