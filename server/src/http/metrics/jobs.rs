@@ -35,7 +35,8 @@ pub(super) fn add(scrape: &mut Scrape, pipeline: &Pipeline) -> Result<(), Reques
     );
     scrape.gauges(
         "queue_oldest_waiting_job_age_seconds",
-        "How long the oldest job of `queue` has been due that waits for an earlier one with its key",
+        "How long the oldest job of `queue` has been due that waits for an earlier one with its key. It \
+         looks at the next job of up to 512 keys",
         series(&|queue| queue.waiting_since.map_or(0, |since| now.saturating_sub(since) / 1000)),
     );
     scrape.gauges(
