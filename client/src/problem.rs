@@ -115,7 +115,7 @@ pub(crate) fn judge(status: u16, body: &[u8]) -> Verdict {
         return Verdict::SessionLost(received);
     }
     // A refusal by the service is stored like a reply.
-    if problem.refusal.is_some() || problem.code == code::WRONG_HOST {
+    if problem.refusal.is_some() || [code::WRONG_HOST, code::PANICKED].contains(&&*problem.code) {
         return Verdict::Final(received);
     }
     // 421: this server serves no clients. 429, 507: this server cannot accept the request now. 408,

@@ -2,6 +2,8 @@
 
 mod enclosed;
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
 use quorate_service::codec;
 use quorate_service::tables::{Damage, Rows, Tables};
 use quorate_service::{Context, Moment, POSTPONED, Refusal};
@@ -11,6 +13,7 @@ use super::bounds::Bounds;
 use super::budget::{self, Budget};
 use super::limits::Call;
 use super::meter::{Meter, MeteredRows, Usage};
+use super::panics::{Callback, Running};
 use super::replies::{self, Admission};
 use super::sessions::{self, SessionCommand, SessionReply};
 use super::system::{self, SystemCommand, SystemReply};
@@ -447,8 +450,10 @@ impl Machine {
         };
         let mut rows = MeteredRows::new(rows);
         let events = self.emitted.bytes();
+        self.running = Some(Running { place: call.place, callback: None });
         let result =
             self.call(&mut rows, call, apply)?.unwrap_or_else(|full| Some(DeltaResult::Refused(full)));
+        self.running = None;
         self.budget.spend(call.spender(), spent);
         let reply = result.as_ref().map_or(0, reply_size);
         let usage = Usage { rows: rows.written(), events: self.emitted.bytes() - events, reply };
@@ -478,12 +483,18 @@ impl Machine {
         &mut self,
         rows: &mut dyn Rows,
         session: u64,
-        call: impl Fn(&dyn ErasedService, &mut Tables<'_>, &mut Context<'_>),
+        callback: Callback,
     ) -> Result<(), ApplyError> {
         for place in 0..self.registry.iter().count() {
             let Some(version) = self.version_of(self.registry.at(place)) else { continue };
             let upkeep = Call { place, version, session, principal: None, command: None, is_atomic: false };
-            let called = self.call(rows, upkeep, &call)?;
+            self.running = Some(Running { place, callback: Some(callback) });
+            let called = self.call(rows, upkeep, |service, tables, context| match callback {
+                Callback::Tick => service.tick(tables, context),
+                Callback::SessionEnded => service.session_ended(tables, context),
+                Callback::Restored => service.restored(tables, context),
+            })?;
+            self.running = None;
             debug_assert!(called.is_ok(), "only commands are refused");
         }
         Ok(())
@@ -499,14 +510,14 @@ impl Machine {
             self.change_access(rows, |tables| access::tick(tables, &at))?;
         }
         self.sweep_keys(rows)?;
-        self.each_service(rows, 0, |service, tables, context| service.tick(tables, context))
+        self.each_service(rows, 0, Callback::Tick)
     }
 
     /// Notifies all services of the end of a session.
     pub(super) fn session_ended(&mut self, rows: &mut dyn Rows, session: u64) -> Result<(), ApplyError> {
         self.sessions.ended(session);
         self.owners.ended(session);
-        self.each_service(rows, session, |service, tables, context| service.session_ended(tables, context))
+        self.each_service(rows, session, Callback::SessionEnded)
     }
 
     /// Stores the events emitted since the last call.
@@ -588,7 +599,8 @@ pub fn passes_low_disk(registry: &Registry, service: &str, body: &[u8]) -> bool 
     }
 }
 
-/// Whether a command, or each one in its envelope, is for a registered service and passes `test`.
+/// Whether a command, or each one in its envelope, is for a registered service and passes `test`. A test that
+/// panics has failed.
 fn all_services(
     registry: &Registry,
     service: &str,
@@ -596,7 +608,8 @@ fn all_services(
     test: impl Fn(&dyn ErasedService, &[u8]) -> bool,
 ) -> bool {
     envelope::all_parts(service, body, |Part { service, body }| {
-        registry.get(service).is_some_and(|service| test(&**service, body))
+        let passes = || registry.get(service).is_some_and(|service| test(&**service, body));
+        catch_unwind(AssertUnwindSafe(passes)).unwrap_or(false)
     })
 }
 

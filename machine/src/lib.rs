@@ -46,12 +46,14 @@ mod limits;
 mod meter;
 pub mod number;
 mod owners;
+pub mod panics;
 pub mod provenance;
 mod reader;
 pub mod registry;
 mod replies;
 mod reply_index;
 mod reply_rows;
+pub mod script;
 pub mod secrets;
 mod session_row;
 mod sessions;
@@ -80,6 +82,7 @@ pub use self::fence::LOCKS_SERVICE;
 pub use self::last_events::EventFilter;
 use self::meter::Meter;
 use self::owners::Owners;
+use self::panics::Running;
 pub use self::reader::{QueryError, Reader};
 pub use self::registry::{BadRequest, ErasedService, Registry};
 use self::replies::Live;
@@ -181,6 +184,7 @@ pub struct Machine {
     /// Whether the last tick has changed a row.
     tick_did_work: bool,
     at_checkpoint: bool,
+    running: Option<Running>,
     unusable: bool,
 }
 
@@ -225,6 +229,7 @@ impl Machine {
             scratch,
             tick_did_work: false,
             at_checkpoint: false,
+            running: None,
             unusable: false,
         };
         machine.read_system(rows)?;

@@ -6,6 +6,7 @@
 use quorate_service::Millis;
 use quorate_service::tables::Rows;
 
+use crate::panics::Callback;
 use crate::provenance::{self, Fork, ManualFork};
 use crate::system::Predecessor;
 use crate::{
@@ -101,7 +102,7 @@ impl Machine {
         for session in self.change(rows, sessions::NAMESPACE, sessions::end_all)? {
             self.session_ended(rows, session)?;
         }
-        self.each_service(rows, 0, |service, tables, context| service.restored(tables, context))?;
+        self.each_service(rows, 0, Callback::Restored)?;
 
         self.emitted = Default::default();
         let mut kept = std::mem::take(&mut self.events);

@@ -7,6 +7,7 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use crate::panics::contain;
 use foldhash::fast::RandomState;
 use quorate_machine::access::{CLUSTER, Grant, Level, Principal};
 use quorate_machine::delta::{Author, Command, Delta};
@@ -154,7 +155,8 @@ impl User {
         if matches!(self, Self::Unlimited) {
             return Ok(());
         }
-        let names = registry.get(service).map_or(Names::All, |service| service.topic_names(topic));
+        let names = || registry.get(service).map_or(Names::All, |service| service.topic_names(topic));
+        let names = contain("the permission check of a topic", service, names).unwrap_or(Names::All);
         self.check(service, names, Level::Read)
     }
 }

@@ -14,6 +14,9 @@ use quorate_services::keyspace::Store;
 use quorate_services::redis::Redis;
 use serde_json::Value;
 
+use crate::panics::contain;
+use crate::pipeline::RequestError;
+
 /// A command that a client sent to this server.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Call {
@@ -67,6 +70,9 @@ impl Call {
 /// server with other hooks may accept the same command, and a retry calls the hook again. If an
 /// earlier attempt of the command may have been applied, the client therefore reports an unknown
 /// outcome.
+///
+/// If `before_call` panics, the command fails with the status 500 and the code `panicked`. If
+/// `after_reply` panics, the client still gets its reply.
 pub trait Hooks: Debug + Send + Sync {
     /// Runs before a command is proposed, also for each retry.
     ///
@@ -89,8 +95,29 @@ pub(crate) struct Hooked(pub(crate) Option<Arc<dyn Hooks>>);
 
 impl Hooked {
     /// Runs [`Hooks::before_call`] for a command. Returns the call, for [`Hooked::after`].
-    pub(crate) fn before(&self, registry: &Registry, command: &Command) -> Result<Option<Call>, Refusal> {
+    pub(crate) fn before(
+        &self,
+        registry: &Registry,
+        command: &Command,
+    ) -> Result<Option<Call>, RequestError> {
         let Some(hooks) = &self.0 else { return Ok(None) };
+        let run = || Self::run_before(&**hooks, registry, command);
+        contain("the hook before a command", &command.service, run)?.map_err(RequestError::of_hook)
+    }
+
+    /// Runs [`Hooks::after_reply`] for a command.
+    pub(crate) fn after(&self, registry: &Registry, call: Option<&Call>, result: &DeltaResult) {
+        let (Some(hooks), Some(call)) = (&self.0, call) else { return };
+        let run = || Self::run_after(&**hooks, registry, call, result);
+        // The command has been applied, so its reply stands.
+        let _ = contain("the hook after a command", &call.service, run);
+    }
+
+    fn run_before(
+        hooks: &dyn Hooks,
+        registry: &Registry,
+        command: &Command,
+    ) -> Result<Option<Call>, Refusal> {
         let call = match &*command.service {
             Store::NAME => keyspace::command(&command.body).and_then(|json| Call::of_json(command, json)),
             _ => Call::decode(registry, command),
@@ -100,9 +127,7 @@ impl Hooked {
         verdict.map(|()| Some(call))
     }
 
-    /// Runs [`Hooks::after_reply`] for a command.
-    pub(crate) fn after(&self, registry: &Registry, call: Option<&Call>, result: &DeltaResult) {
-        let (Some(hooks), Some(call)) = (&self.0, call) else { return };
+    fn run_after(hooks: &dyn Hooks, registry: &Registry, call: &Call, result: &DeltaResult) {
         let reply = match result {
             DeltaResult::Reply(reply) if call.service == Store::NAME => {
                 let Some(reply) = keyspace::reply(&call.command, &call.fields, reply) else { return };

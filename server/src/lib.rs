@@ -40,6 +40,7 @@ mod hooks;
 pub mod http;
 mod metrics;
 #[cfg_attr(not(feature = "scripts"), allow(dead_code, reason = "only scripts use some of its methods"))]
+mod panics;
 mod pipeline;
 #[doc(hidden)]
 pub mod ports;

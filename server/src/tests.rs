@@ -15,6 +15,7 @@ mod metrics;
 mod needs;
 mod nodes;
 mod outages;
+mod panics;
 mod redis;
 mod schedules;
 pub(crate) mod simulated;

@@ -48,6 +48,7 @@ use tokio::sync::watch;
 
 use self::command::TextCommand;
 use self::primary::Finder;
+use crate::panics::decoding;
 use crate::pipeline::{
     MAX_SEQUENCE, Pipeline, Rejects, RequestError, check_session_name, find_service, only, push_reply,
 };
@@ -303,7 +304,7 @@ impl TextPort {
         // So pass the command as JSON, and let the service encode it.
         let tagged = serde_json::to_string(&parsed).map_err(|error| Failed::refused(error.to_string()))?;
         let mut encoded = Vec::new();
-        let checked = service.command_from_tagged_json(&tagged, &mut encoded);
+        let checked = decoding(service.name(), || service.command_from_tagged_json(&tagged, &mut encoded))?;
         checked.map_err(|error| Failed::refused(error.to_string()))?;
         // If this fails, the client's command was not proposed, so it was certainly not applied.
         let session = self.session(client).await.map_err(RequestError::not_applied)?;

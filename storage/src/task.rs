@@ -12,6 +12,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+pub use quorate_machine::panics::panic_text;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinHandle;
 
@@ -72,12 +73,6 @@ impl Blocking {
             Self::Inline => Ok(work()),
         }
     }
-}
-
-/// The message of a panic.
-pub fn panic_text(payload: &(dyn Any + Send)) -> &str {
-    let text = payload.downcast_ref::<String>().map(String::as_str);
-    text.or_else(|| payload.downcast_ref::<&str>().copied()).unwrap_or("no message")
 }
 
 /// Spawns a task that its owner needs. If the task panics, `fail` receives the cause, and should

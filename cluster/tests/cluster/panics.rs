@@ -21,7 +21,11 @@ async fn a_panic_in_a_service_stops_the_server_with_the_cause() {
     let error = node.propose(command, within(5_000)).await.expect_err("the command has no outcome");
     assert_eq!(error.attempt, Attempt::Unknown, "{error:?}");
     let cause = timeout(PATIENCE, node.failed()).await.expect("the server fails");
-    assert!(cause.cause.contains("apply panicked: a bug in the tally"), "{cause}");
+    assert!(
+        cause.cause.contains("the service tally panicked at revision")
+            && cause.cause.contains("a bug in the tally"),
+        "{cause}"
+    );
 }
 
 /// The writer of a subscriber that panics when it logs the failure.

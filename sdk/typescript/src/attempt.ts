@@ -29,7 +29,7 @@ export function judge(status: number, problem: Problem): Failure {
 }
 
 function kindOf(status: number, { code, refusal }: Problem): Failure["kind"] {
-    if (refusal) return "refused";
+    if (refusal || code === "panicked") return "refused";
     if (SESSION_CODES.includes(code)) return "session";
     if (FOREIGN_CODES.includes(code)) return "foreign";
     return status >= 500 || [408, 421, 429].includes(status) ? "busy" : "refused";

@@ -179,6 +179,7 @@ impl From<Refusal> for ErrorResponse {
             410 if refusal.code == code::SESSION_EXPIRED => code::SESSION_EXPIRED,
             413 => code::TOO_LARGE,
             429 => code::OVERLOADED,
+            500 if refusal.code == code::PANICKED => code::PANICKED,
             _ => code::REFUSED,
         };
         let mut problem = Self::new(refusal.status, code, refusal.detail);

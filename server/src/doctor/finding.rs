@@ -511,6 +511,17 @@ pub const DAMAGED_NODE: Kind = Kind {
     ..DAMAGED
 };
 
+/// A service panics at a command in the log of a data directory.
+pub const SERVICE_PANICKED: Kind = Kind {
+    code: "service_panicked",
+    severity: Severity::Error,
+    title: "a service panics at a command in the log",
+    cause: "The service has a bug. Each server applies that command, and stops there. No data is lost.",
+    fix: "Change the service so that it refuses or handles this command, and change nothing else. Check the \
+            new build with this command, and start it on all servers. These lines repeat the command in a \
+            golden script:",
+};
+
 /// A data directory is marked as fenced.
 pub const FENCED: Kind = Kind {
     code: "fenced",

@@ -29,6 +29,7 @@ use super::items::{self, Item};
 use super::{Answer, App, Shared, json, kv};
 use crate::access::User;
 use crate::metrics::SeriesId;
+use crate::panics::decoding;
 use crate::pipeline::{MAX_SEQUENCE, Rejects, RequestError, Results, find_service, no_outcome, reply_bytes};
 
 /// A batch with a larger body, in bytes, is converted on a blocking thread.
@@ -177,8 +178,9 @@ fn text_of(body: &[u8]) -> Result<&str, ErrorResponse> {
 fn encode(node: &Node, numbers: &Numbers, text: &str) -> Result<Encoded, ErrorResponse> {
     // One pass is enough if all commands are valid and for the same service.
     for service in node.state().registry().iter() {
-        if let Some(commands) = service.batch_from_json(text, MAX_DELTAS_PER_ENTRY) {
-            let name = service.name();
+        let name = service.name();
+        // After a panic, the second pass finds the item.
+        if let Ok(Some(commands)) = decoding(name, || service.batch_from_json(text, MAX_DELTAS_PER_ENTRY)) {
             let items = commands.ends.iter().map(|_| Ok(name)).collect();
             return Ok(Encoded { items, commands, fences: BTreeMap::new() });
         }
@@ -212,11 +214,13 @@ fn encode_item(
     place: Option<usize>,
     out: &mut Vec<u8>,
 ) -> Result<&'static str, ErrorResponse> {
-    let service = find_service(node, &item.service).map_err(|error| match place {
+    let in_place = |error: RequestError| match place {
         Some(n) => error.in_item(n),
         None => error,
-    })?;
-    let encoded = service.command_from_tagged_json(item.command.get(), out);
+    };
+    let service = find_service(node, &item.service).map_err(in_place)?;
+    let encode = || service.command_from_tagged_json(item.command.get(), out);
+    let encoded = decoding(service.name(), encode).map_err(in_place)?;
     encoded.map_err(|error| item.misplaced_field().unwrap_or(error)).map_err(|error| match place {
         Some(n) => gateway::bad(&format!("item {n}: {}", item.service), error),
         None => gateway::bad(service.name(), error),

@@ -22,6 +22,7 @@ impl From<RequestError> for ErrorResponse {
             ErrorKind::Node(code) => {
                 NodeError::not_applied(*code, detail).with_primary(error.primary().map(str::to_owned)).into()
             }
+            ErrorKind::Panicked => Self::new(500, code::PANICKED, detail),
             ErrorKind::Internal => Self::new(500, code::FAILED, detail),
         };
         if let Some(ms) = error.retry_after_ms() {

@@ -22,6 +22,7 @@ use super::body::Bodies;
 use super::copies::{self, Awaited};
 use super::fences::Fences;
 use super::{Answer, App, Shared, idempotency, json_for, kv, release_head};
+use crate::panics::decoding;
 use crate::pipeline::{MAX_SEQUENCE, Rejects, Replies, RequestError, find_service, only, push_reply};
 
 /// [`FENCED_QUERY`] as OpenAPI clients send it, which know no parameters without a value.
@@ -135,7 +136,10 @@ async fn execute(
         false => None,
     };
     release_head(request);
-    let encoded = service.command_from_json(name, &app.bodies.read(take(request.body_mut())).await?);
+    let encoded = {
+        let fields = app.bodies.read(take(request.body_mut())).await?;
+        decoding(service.name(), || service.command_from_json(name, &fields))?
+    };
     let encoded = encoded.map_err(|e| match e {
         BadRequest::UnknownName(_) => as_query(service, name).unwrap_or_else(|| bad(service.name(), e)),
         BadRequest::Fields(_) => bad(service.name(), e),
@@ -191,7 +195,8 @@ fn check_url(
 /// The error for a query that was sent as a command, if `name` is one.
 fn as_query(service: &dyn ErasedService, name: &str) -> Option<ErrorResponse> {
     let text = format!("{name} is a query, not a command: send it with GET, its fields in the URL");
-    service.has_query(name).then(|| bad(service.name(), BadRequest::UnknownName(text)))
+    let is_query = decoding(service.name(), || service.has_query(name)).unwrap_or(false);
+    is_query.then(|| bad(service.name(), BadRequest::UnknownName(text)))
 }
 
 /// Prints what a command did to the transcript.

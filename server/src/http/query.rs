@@ -7,15 +7,17 @@ use std::time::Duration;
 
 use axum::extract::{Extension, Path, Request, State};
 use axum::http::Version;
+use quorate_api::problem::code;
 use quorate_cluster::node::{Node, ReadLevel, ReadPoint};
 use quorate_cluster::stages;
 use quorate_machine::{BadRequest, QueryError};
 use quorate_ports::{Caller, ErrorResponse};
-use quorate_service::Millis;
+use quorate_service::{Millis, Refusal};
 use serde::Deserialize;
 
 use super::gateway::{bad, push_fields};
 use super::{Answer, App, Shared, json_for, release_head};
+use crate::panics::{contain, decoding};
 use crate::pipeline::lookups::may_query;
 use crate::pipeline::{RequestError, failed, find_service};
 
@@ -87,16 +89,23 @@ impl Query<'_> {
         let Self { app, caller, service, name, fields, .. } = *self;
         let registry = app.node.state().registry();
         loop {
-            let (revision, (answer, waits)) = app.pipeline.look_as(caller, |machine, user| {
-                let mut permitted = user.check_query(registry, service, name, fields);
-                if permitted.is_err()
-                    && let Some(service) = registry.get(service)
-                    && may_query(machine, user, &**service, name, fields)?
-                {
-                    permitted = Ok(());
-                }
-                Ok(permitted.map(|()| (machine.revision(), machine.ask(service, name, fields, point.uptime))))
-            })??;
+            let look = || {
+                app.pipeline.look_as(caller, |machine, user| {
+                    let mut permitted = user.check_query(registry, service, name, fields);
+                    if permitted.is_err()
+                        && let Some(service) = registry.get(service)
+                        && may_query(machine, user, &**service, name, fields)?
+                    {
+                        permitted = Ok(());
+                    }
+                    Ok(permitted
+                        .map(|()| (machine.revision(), machine.ask(service, name, fields, point.uptime))))
+                })
+            };
+            let (revision, (answer, waits)) = match contain("a query", service, look) {
+                Ok(looked) => looked??,
+                Err(panicked) => return Ok((Err(as_refusal(panicked)), None)),
+            };
             if waits.uptime.is_none() || matches!(answer, Err(QueryError::Damage(_))) {
                 let answer = answer.map_err(|error| self.problem(error)).map(|mut answer| {
                     let age = point.age.filter(|_| matches!(self.level, ReadLevel::Stale { .. }));
@@ -125,9 +134,15 @@ impl Query<'_> {
     }
 }
 
+/// Marks the panic of a query as a refusal, so that clients before 0.6.0 do not retry it either.
+fn as_refusal(panicked: RequestError) -> ErrorResponse {
+    Refusal::new(code::PANICKED, panicked.detail()).with_status(500).into()
+}
+
 /// Returns the error text for an unknown query. It has a hint if a command has the same name.
 fn with_command_hint(node: &Node, service: &str, name: &str, text: String) -> String {
-    let found = node.state().registry().get(service).map(|service| service.command_from_json(name, b"{}"));
+    let found = node.state().registry().get(service);
+    let found = found.and_then(|found| decoding(service, || found.command_from_json(name, b"{}")).ok());
     match found {
         // Missing fields also show that the command exists.
         Some(Ok(_) | Err(BadRequest::Fields(_))) => {

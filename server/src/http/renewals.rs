@@ -11,6 +11,7 @@ use quorate_machine::passes_overload;
 use tokio::time::timeout;
 
 use super::{App, gateway};
+use crate::panics::decoding;
 
 /// Maximum size of a renewal's body, in bytes.
 const MAX_BODY: usize = 16 << 10;
@@ -30,6 +31,8 @@ pub(super) async fn is_renewal(app: &App, request: &mut Request<Body>) -> bool {
         // These keep a session alive, or close it.
         return request.uri().path().strip_prefix(paths::SESSIONS).is_some_and(|id| id.starts_with('/'));
     };
-    let command = service.command_from_json(name, &fields);
+    let Ok(command) = decoding(service.name(), || service.command_from_json(name, &fields)) else {
+        return false;
+    };
     command.is_ok_and(|command| passes_overload(app.node.state().registry(), service.name(), &command))
 }

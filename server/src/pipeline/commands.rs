@@ -21,6 +21,7 @@ use super::lookups::{PermissionCheck, catch_up};
 use super::{Pipeline, REQUEST_TIMEOUT, RequestError, deadline};
 use crate::access::User;
 use crate::hooks::Call;
+use crate::panics::contain;
 use crate::slots;
 
 /// How many times a command is proposed, if tokens change while it waits.
@@ -185,7 +186,7 @@ impl Pipeline {
                 }
                 match self.hooked.before(self.node.state().registry(), &envelope::unwrapped(command)) {
                     Ok(call) => calls.push(call),
-                    Err(refusal) => drop(rejected.insert(n, reject(n, RequestError::of_hook(refusal))?)),
+                    Err(error) => drop(rejected.insert(n, reject(n, error)?)),
                 }
             }
         }
@@ -389,10 +390,13 @@ pub(crate) fn push_reply(
     reply: &[u8],
     out: &mut Vec<u8>,
 ) -> Result<(), RequestError> {
-    service.reply_to_json(reply, out).map_err(|error| {
-        let text = format!("the command was applied, but its reply cannot be read: {error}");
-        RequestError::internal(text)
-    })
+    let cause = match contain("the encoder of a reply", service.name(), || service.reply_to_json(reply, out))
+    {
+        Ok(Ok(())) => return Ok(()),
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => format!("the service {} panicked", service.name()),
+    };
+    Err(RequestError::internal(format!("the command was applied, but its reply cannot be read: {cause}")))
 }
 
 pub(crate) fn no_outcome() -> RequestError {

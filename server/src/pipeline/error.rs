@@ -48,6 +48,8 @@ pub(crate) enum ErrorKind {
     Hook(Refusal),
     /// A condition that the node also reports, such as overload or the lack of a primary.
     Node(Code),
+    /// A user's code has panicked before anything was proposed.
+    Panicked,
     /// The command has no outcome that this server can read.
     Internal,
 }
@@ -72,6 +74,15 @@ impl RequestError {
         Self::new(ErrorKind::Internal, detail).unknown()
     }
 
+    /// See [`contain`](crate::panics::contain).
+    pub(crate) fn panicked(what: &str, service: &str) -> Self {
+        let text = format!(
+            "{what} of the service {service} panicked: nothing was done. This is a bug in that code, and the \
+             server's log has the cause"
+        );
+        Self::new(ErrorKind::Panicked, text)
+    }
+
     pub(crate) fn unauthenticated() -> Self {
         Self::new(ErrorKind::Unauthenticated, UNAUTHENTICATED)
     }
@@ -83,7 +94,7 @@ impl RequestError {
     }
 
     /// The error for a command that a hook refused.
-    pub(super) fn of_hook(refusal: Refusal) -> Self {
+    pub(crate) fn of_hook(refusal: Refusal) -> Self {
         let detail = refusal.detail.clone();
         Self::new(ErrorKind::Hook(refusal), detail)
     }

@@ -13,6 +13,7 @@ use quorate_services::redis::Redis;
 
 use super::{Pipeline, RequestError, deadline};
 use crate::access::User;
+use crate::panics::contain;
 
 /// Checks the permissions for the commands of one request.
 pub(super) struct PermissionCheck<'a> {
@@ -33,7 +34,8 @@ impl<'a> PermissionCheck<'a> {
     /// If the user lacks it. The error does not show the name behind an id.
     pub(super) async fn check(&mut self, command: &Command) -> Result<(), RequestError> {
         let registry = self.pipeline.node().state().registry();
-        let Err(missing) = self.user.check_command(registry, command) else {
+        let check = || self.user.check_command(registry, command);
+        let Err(missing) = contain("the permission check of a command", &command.service, check)? else {
             // The Redis port logs no reads, and HTTP must not let a reader log them either.
             if command.service == Store::NAME {
                 self.user.check(Redis::NAME, Names::Any, Level::Write)?;
@@ -63,9 +65,11 @@ impl<'a> PermissionCheck<'a> {
         service: &dyn ErasedService,
         command: &Command,
     ) -> Result<Option<Lookup>, RequestError> {
-        self.pipeline.look(|reader| {
-            reader.look_up(service, |view, context| service.command_lookup(view, context, &command.body))
-        })
+        contain("the permission check of a command", service.name(), || {
+            self.pipeline.look(|reader| {
+                reader.look_up(service, |view, context| service.command_lookup(view, context, &command.body))
+            })
+        })?
     }
 }
 

@@ -81,7 +81,7 @@ fn reason(kind: &ErrorKind) -> Option<&'static str> {
         ErrorKind::Node(Code::NotReady | Code::ShuttingDown) => "not_ready",
         ErrorKind::Node(Code::NotServing) => "not_serving",
         ErrorKind::Node(Code::Timeout) => "timeout",
-        ErrorKind::Node(_) | ErrorKind::UnknownService | ErrorKind::Internal => "other",
+        ErrorKind::Node(_) | ErrorKind::UnknownService | ErrorKind::Panicked | ErrorKind::Internal => "other",
     })
 }
 

@@ -57,8 +57,10 @@ pub(super) fn needs_other_server(error: &RequestError) -> bool {
 
 /// Whether nothing was done because the command itself was refused.
 pub(super) fn is_refusal(error: &RequestError) -> bool {
-    matches!(error.kind(), ErrorKind::Forbidden | ErrorKind::Refusal(_) | ErrorKind::Hook(_))
-        && error.attempt() == Attempt::NotApplied
+    matches!(
+        error.kind(),
+        ErrorKind::Forbidden | ErrorKind::Refusal(_) | ErrorKind::Hook(_) | ErrorKind::Panicked
+    ) && error.attempt() == Attempt::NotApplied
 }
 
 /// The beginning of a client's word, for an error.

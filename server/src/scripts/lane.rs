@@ -208,7 +208,7 @@ impl Task {
     fn submit(&self, command: Command, turn: Option<&Turn>) -> Result<Proposed, NodeError> {
         let node = self.pipeline.node();
         let call = self.pipeline.hooked().before(node.state().registry(), &command);
-        let call = call.map_err(|refusal| NodeError::not_applied(Code::Refused, refusal.detail))?;
+        let call = call.map_err(|error| NodeError::not_applied(Code::Refused, error.detail()))?;
         let submitted = match turn {
             Some(turn) => turn.submit(command)?,
             None => node.submit(command)?,

@@ -4,6 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use quorate_machine::ApplyError;
+use quorate_machine::panics::Panic;
 use quorate_text::shell;
 
 use crate::fence::{self, Fence};
@@ -159,6 +160,12 @@ pub enum DiskError {
 }
 
 impl DiskError {
+    /// The panic of a service, if that is why the log cannot be applied.
+    pub fn panic(&self) -> Option<&Panic> {
+        let Self::Io { error, .. } = self else { return None };
+        error.get_ref()?.downcast_ref()
+    }
+
     /// The fence to write when the server rejoins as a new replica; `None` if it cannot rejoin with
     /// this error.
     pub fn fence(&self) -> Option<&Fence> {

@@ -47,7 +47,7 @@ impl Replay {
     /// # Errors
     /// If this program cannot apply it; I/O errors.
     pub fn apply(&mut self, entry: &[u8]) -> io::Result<Vec<Outcome>> {
-        let outcomes = self.machine.apply(&mut self.rows, entry).map_err(io::Error::other)?;
+        let outcomes = self.machine.apply_or_halt(&mut self.rows, entry, &|| ()).map_err(io::Error::other)?;
         self.rows.cache_reads();
         if self.rows.dirty_bytes() >= self.flush_bytes {
             self.flush()?;

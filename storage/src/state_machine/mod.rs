@@ -23,6 +23,7 @@ mod snapshots;
 mod tests;
 
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, TryLockError};
@@ -285,7 +286,8 @@ impl State {
         })
     }
 
-    /// Reads the state. The revision does not change while the closure runs.
+    /// Reads the state. The revision does not change while the closure runs. If the closure panics, the
+    /// state stays usable.
     ///
     /// # Errors
     /// If an apply failed or panicked, because the state may then be half changed. Also if a
@@ -293,9 +295,11 @@ impl State {
     /// server has this state.
     pub fn read<R>(&self, read: impl FnOnce(&Reader<'_>) -> R) -> io::Result<R> {
         let mut replica = self.replica()?;
-        let result = read(&replica.reader());
+        let result = catch_unwind(AssertUnwindSafe(|| read(&replica.reader())));
         replica.rows_mut().cache_reads();
-        Ok(result)
+        // A panic would poison the lock.
+        drop(replica);
+        Ok(result.unwrap_or_else(|panic| resume_unwind(panic)))
     }
 
     /// Like [`Self::read`], but also passes the size of the rows.

@@ -4,6 +4,7 @@
 use std::io;
 
 use quorate_machine::delta::Outcome;
+use quorate_machine::panics::Halt;
 use quorate_machine::{Checkpoint, Machine, Reader, Registry};
 use quorate_service::tables::Rows as _;
 
@@ -80,8 +81,7 @@ impl Replica {
             }
             Payload::Normal(deltas) => {
                 let (revision, time) = (self.machine.revision(), self.machine.time());
-                let outcomes =
-                    self.machine.apply_in_steps(&mut self.rows, &deltas.0, step).map_err(damaged)?;
+                let outcomes = self.machine.apply_or_halt(&mut self.rows, &deltas.0, step).map_err(halted)?;
                 assert_eq!(
                     self.machine.revision(),
                     revision + outcomes.len() as u64,
@@ -186,5 +186,25 @@ impl Replica {
         };
         self.rows.freeze();
         Ok(meta)
+    }
+}
+
+/// Converts the error of an entry. The panic of a service says nothing about the disk, and stays a value
+/// that [`DiskError::panic`](crate::node_disk::DiskError::panic) finds.
+fn halted(halt: Halt) -> io::Error {
+    match halt {
+        Halt::Error(error) => damaged(error),
+        Halt::Panic(panic) => {
+            // Here, because another task may report the unusable state first.
+            tracing::error!(
+                service = panic.service,
+                revision = panic.revision,
+                during = panic.during,
+                cause = panic.message,
+                fix = "`doctor --offline DIR` prints the command. Fix the service, and start that build",
+                "service panicked"
+            );
+            io::Error::other(*panic)
+        }
     }
 }

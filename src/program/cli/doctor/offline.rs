@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use quorate_api::doctor::Finding;
 use quorate_machine::Registry;
+use quorate_machine::panics::Panic;
 use quorate_policy::hashes::{disagreement, first_difference};
 use quorate_server::doctor::finding::{self, Kind};
 use quorate_storage::node_disk::DiskError;
@@ -17,6 +18,7 @@ pub(super) async fn findings(dirs: &[PathBuf], registry: &Registry) -> Result<Ve
     let names: Vec<String> = dirs.iter().map(|dir| dir.display().to_string()).collect();
     let (mut damaged, mut fenced, mut copies) = (Vec::new(), Vec::new(), Vec::new());
     let (mut nodes, mut states) = (BTreeMap::new(), Vec::new());
+    let mut panics = Vec::new();
     for (dir, name) in dirs.iter().zip(names.iter().map(String::as_str)) {
         let found = match Inspection::of(dir, registry.clone()).await {
             Ok(found) => found,
@@ -24,7 +26,10 @@ pub(super) async fn findings(dirs: &[PathBuf], registry: &Registry) -> Result<Ve
                 damaged.push(cause);
                 continue;
             }
-            Err(error) => return Err(CliError::failed(error)),
+            Err(error) => {
+                panics.push((name, error.panic().ok_or_else(|| CliError::failed(&error))?.clone()));
+                continue;
+            }
         };
         let Inspection { identity, committed, .. } = &found;
         let (server, revision) = (&identity.name, found.last.revision);
@@ -54,10 +59,23 @@ pub(super) async fn findings(dirs: &[PathBuf], registry: &Registry) -> Result<Ve
     let has_nodes = dirs.iter().any(|dir| Store::of(dir).exists());
     let either = |for_servers: Kind, for_nodes| if has_nodes { for_nodes } else { for_servers };
     let findings = [
+        panicked(&panics),
         either(finding::DAMAGED, finding::DAMAGED_NODE).given(damaged),
         either(finding::FENCED, finding::FENCED_NODE).given(fenced),
         finding::HASHES_DIFFER.given(first_difference(states).filter(|_| clusters.is_none())),
         either(finding::MIXED_IDENTITIES, finding::MIXED_NODES).given(clusters.into_iter().chain(copies)),
     ];
     Ok(findings.into_iter().flatten().collect())
+}
+
+/// The finding for the directories whose logs make a service panic.
+fn panicked(panics: &[(&str, Panic)]) -> Option<Finding> {
+    let evidence = panics.iter().map(|(dir, panic)| format!("{dir}: {panic}"));
+    let mut found = finding::SERVICE_PANICKED.given(evidence)?;
+    let (_, Panic { time, request, .. }) = panics.first()?;
+    let request =
+        request.as_ref().map_or("# Scripts cannot express this command.".to_owned(), |it| format!("> {it}"));
+    // Not in `commands`, which are for a shell.
+    found.fix += &format!("\n> TIME {time}\n{request}");
+    Some(found)
 }

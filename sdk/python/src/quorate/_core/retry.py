@@ -91,7 +91,7 @@ def judge(status: int, problem: Any) -> Failure:
         return Failure(Kind.SESSION_LOST, cause, True, problem)
     if code in _ADDRESS_CODES:
         return Failure(Kind.STRANGER, cause, problem=problem)
-    if status in (408, 421, 429) or status >= 500:
+    if (status in (408, 421, 429) or status >= 500) and code != "panicked":
         outcome = problem.get("outcome") or ("not_applied" if status in (421, 429) else "unknown")
         return Failure(Kind.BUSY, cause, outcome != "not_applied", problem)
     return Failure(Kind.FINAL if is_ours or status == 413 else Kind.STRANGER, cause, problem=problem)
