@@ -10,12 +10,13 @@ use quorate_service::tables::{MemRows, Scratch, View, row_hash};
 use quorate_service::{Millis, QueryContext, Refusal, Service, codec};
 use serde::de::DeserializeOwned;
 
-use crate::Replicas;
+use crate::replicas::at_version;
+use crate::{Replicas, rules};
 
 /// Number of replies that a session keeps for retries. The kit acknowledges older ones.
 const KEPT: u64 = 100;
 /// The initial time of a kit: 2023-11-14, in milliseconds since the Unix epoch.
-const START: Millis = 1_700_000_000_000;
+pub(crate) const START: Millis = 1_700_000_000_000;
 
 /// A session of a client with a [`Kit`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,8 +45,7 @@ impl<S: Service> Kit<S> {
     pub fn at_version(service: S, version: u32) -> Self {
         let service = Arc::new(service);
         let registry = Registry::new().with_shared(Arc::clone(&service) as _);
-        let mut versions = registry.versions().clone();
-        versions.services.entry(S::NAME.to_owned()).and_modify(|service| service.version = version);
+        let versions = at_version(&registry, S::NAME, version);
         let mut replicas = Replicas::with_versions(registry, &versions);
         // As in a new cluster, the uptime begins at 0.
         replicas.outage(START);
@@ -79,29 +79,14 @@ impl<S: Service> Kit<S> {
     /// If a check fails, or the session has ended.
     pub fn call(&mut self, session: Session, command: &S::Command) -> Result<S::Reply, Refusal> {
         let body = codec::encode(command);
-        let readable = codec::decode::<S::Command>(&body).is_ok_and(|read| codec::encode(&read) == body);
-        assert!(
-            readable,
-            "the command cannot be decoded after it was encoded; serde's `untagged`, `flatten` and \
-             `skip_serializing_if` cause this"
-        );
+        rules::check_command::<S>(&body).unwrap_or_else(|breach| panic!("{}", breach.detail));
         let sequence = self.last_call(session).map_or(0, |(last, _)| last.sequence) + 1;
         let acked = sequence.saturating_sub(KEPT);
         let delta = Command { session: session.0, sequence, acked, ..Command::sessionless(S::NAME, body) };
         let before = self.hash();
         let outcome = self.send(&delta);
-        if let DeltaResult::Refused(refusal) = &outcome.result {
-            assert_eq!(before, self.hash(), "the refused command changed rows: check first, then write");
-            assert!(
-                refusal.reason.is_some() && refusal.detail != refusal.code,
-                "a retry would get no text for {:?}: use `Refusal::of` and `Service::refusal_text`",
-                refusal.code
-            );
-        }
-        if let DeltaResult::Reply(reply) = &outcome.result {
-            let json = quorate_machine::ErasedService::reply_to_json(&*self.service, reply, &mut Vec::new());
-            json.unwrap_or_else(|error| panic!("a server could not send the reply: {error}"));
-        }
+        rules::check_result(&*self.service, &outcome.result, before != self.hash())
+            .unwrap_or_else(|breach| panic!("{}", breach.detail));
         self.calls.push((delta, outcome.clone()));
         reply(outcome)
     }
@@ -204,7 +189,7 @@ impl<S: Service> Kit<S> {
             line("row    ", key);
             line("     = ", value);
         }
-        if std::env::var_os("UPDATE_GOLDENFILES").is_some_and(|update| update == "1") {
+        if is_updating() {
             std::fs::write(path, &pins).expect("the file can be written");
         }
         let before = std::fs::read_to_string(path)
@@ -245,9 +230,18 @@ impl<S: Service> Kit<S> {
 
     /// The hash of the service's own rows.
     fn hash(&self) -> u128 {
-        own_rows(self.replicas.rows(), S::NAME)
-            .fold(0, |sum, (key, value)| sum.wrapping_add(row_hash(key, value)))
+        own_hash(self.replicas.rows(), S::NAME)
     }
+}
+
+/// The hash of the rows of one service.
+pub(crate) fn own_hash(rows: &MemRows, service: &'static str) -> u128 {
+    own_rows(rows, service).fold(0, |sum, (key, value)| sum.wrapping_add(row_hash(key, value)))
+}
+
+/// Whether the user wants golden files to be written.
+pub(crate) fn is_updating() -> bool {
+    std::env::var_os("UPDATE_GOLDENFILES").is_some_and(|update| update == "1")
 }
 
 fn own_rows<'a>(rows: &'a MemRows, service: &'static str) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {

@@ -18,18 +18,34 @@ pub struct Replicas {
     outage: Millis,
 }
 
-struct Replica {
-    machine: Machine,
-    rows: MemRows,
+/// A machine and its rows.
+pub(crate) struct Replica {
+    pub(crate) machine: Machine,
+    pub(crate) rows: MemRows,
+}
+
+/// The versions of a cluster that runs `registry`, but has only finalized this `version` of `service`.
+pub(crate) fn at_version(registry: &Registry, service: &str, version: u32) -> Versions {
+    let mut versions = registry.versions().clone();
+    versions.services.entry(service.to_owned()).and_modify(|service| service.version = version);
+    versions
 }
 
 impl Replica {
-    fn open(registry: Registry, rows: MemRows, revision: u64, time: Millis) -> Self {
+    /// An empty replica of a cluster that has finalized `versions`.
+    pub(crate) fn new(registry: Registry, versions: &Versions) -> Self {
+        let mut rows = MemRows::default();
+        versions.write(&mut Tables::new(&mut rows, &Scratch::default(), SYSTEM_SERVICE));
+        Self::open(registry, rows, 0, 0)
+    }
+
+    pub(crate) fn open(registry: Registry, rows: MemRows, revision: u64, time: Millis) -> Self {
         let machine = Machine::new(registry, &rows, revision, time).expect("rows can be read");
         Self { machine, rows }
     }
 
-    fn hash(&mut self) -> u128 {
+    /// Writes the sessions to their rows, and returns the hash of all rows.
+    pub(crate) fn hash(&mut self) -> u128 {
         self.machine.settle(&mut self.rows).expect("the replies of sessions can be read");
         self.rows.hash()
     }
@@ -40,7 +56,7 @@ impl Replica {
         *self = Self::open(self.machine.registry().clone(), std::mem::take(&mut self.rows), revision, time);
     }
 
-    fn reader(&self) -> Reader<'_> {
+    pub(crate) fn reader(&self) -> Reader<'_> {
         self.machine.reader(&self.rows)
     }
 }
@@ -54,11 +70,7 @@ impl Replicas {
 
     /// Creates two empty replicas of a cluster that has finalized `versions`.
     pub fn with_versions(registry: Registry, versions: &Versions) -> Self {
-        let open = |registry| {
-            let mut rows = MemRows::default();
-            versions.write(&mut Tables::new(&mut rows, &Scratch::default(), SYSTEM_SERVICE));
-            Replica::open(registry, rows, 0, 0)
-        };
+        let open = |registry| Replica::new(registry, versions);
         Self { first: open(registry.clone()), second: open(registry), entries: 0, outage: 0 }
     }
 

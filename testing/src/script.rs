@@ -9,11 +9,12 @@ use quorate_service::{Millis, Refusal, codec};
 use serde_json::Value;
 
 use crate::Replicas;
+use crate::replicas::at_version;
 
 /// From this length on, runs of one character are written as `<x*5000>`.
 const LONG: usize = 40;
 
-const EXPECTED: &str = "expected POST, ATOMIC, GET, REPEAT, FILL, OPEN, CLOSE, TICK, RESTORE, SESSION, PRINCIPAL, FENCE, TIME or OUTAGE";
+const EXPECTED: &str = "expected POST, ATOMIC, GET, REPEAT, FILL, OPEN, CLOSE, TICK, SNAPSHOT, RESTART, RESTORE, VERSION, FINALIZE, SESSION, SEQUENCE, PRINCIPAL, FENCE, TIME or OUTAGE";
 
 /// Runs golden scripts, in the format of the crate `goldenscript`.
 ///
@@ -25,9 +26,12 @@ const EXPECTED: &str = "expected POST, ATOMIC, GET, REPEAT, FILL, OPEN, CLOSE, T
 /// FILL register a 10 <x*200000>           sets the registers a0 to a9 to this text
 /// OPEN 60000 | CLOSE 1                    opens a session with this time to live, or closes one
 /// SESSION 1 | TIME 5000                   sets the session or the time of the following commands
+/// SEQUENCE 3                              numbers the next command; the same number again is a retry
 /// PRINCIPAL 7 | FENCE 5,9 | FENCE none    sets their principal (0 for nobody) or fencing tokens
 /// OUTAGE 60000                            adds this to the time, but not to the uptime
 /// TICK                                    runs the services' scheduled work
+/// SNAPSHOT | RESTART                      loads the replicas again from their rows
+/// VERSION tickets 1 | FINALIZE            begins at an older version of a service, or ends the upgrade
 /// RESTORE                                 restores the state as a new cluster, at the current time
 /// ```
 ///
@@ -37,6 +41,8 @@ pub struct Script {
     seen: Position,
     time: Millis,
     session: u64,
+    /// The sequence of the next command; 0 if it has none.
+    sequence: u64,
     author: Author,
     fences: Vec<u64>,
     /// All replies, oldest first.
@@ -62,6 +68,7 @@ impl Script {
             seen: (0, 0),
             time: 0,
             session: 0,
+            sequence: 0,
             author: Author::default(),
             fences: Vec::new(),
             replies: Vec::new(),
@@ -74,9 +81,8 @@ impl Script {
         let (service, command) = path.split_once('/').unwrap_or((path, ""));
         let body = self.replicas.encode(service, command, json)?;
         let service = self.replicas.registry().resolve(service).map_or(service, |found| found.name());
-        // Without a sequence, because these scripts do not test retries.
-        let Self { session, author, .. } = *self;
-        Ok(Command { session, author, ..Command::sessionless(service.to_owned(), body) })
+        let Self { session, sequence, author, .. } = *self;
+        Ok(Command { session, sequence, author, ..Command::sessionless(service.to_owned(), body) })
     }
 
     fn post(&mut self, request: &str) -> Result<String, Box<dyn Error>> {
@@ -138,6 +144,7 @@ impl Script {
     }
 
     fn apply(&mut self, command: Command) -> Result<Outcome, Box<dyn Error>> {
+        self.sequence = 0;
         let mut outcomes = self.replicas.apply(self.time, &[command]);
         outcomes.pop().filter(|_| outcomes.is_empty()).ok_or_else(|| "not one outcome".into())
     }
@@ -173,6 +180,8 @@ impl Script {
     fn set(&mut self, setting: &str, value: &str) -> Result<(), Box<dyn Error>> {
         match setting {
             "SESSION" => self.session = value.parse()?,
+            "SEQUENCE" => self.sequence = value.parse()?,
+            "VERSION" => self.begin_at_version(value)?,
             "PRINCIPAL" => self.author.principal = value.parse()?,
             "FENCE" if value == "none" => self.fences.clear(),
             "FENCE" => self.fences = value.split(',').map(str::parse::<u64>).collect::<Result<_, _>>()?,
@@ -184,6 +193,19 @@ impl Script {
             }
             _ => return Err(EXPECTED.into()),
         }
+        Ok(())
+    }
+
+    /// Lets a service behave as an older version, such as `tickets 1`.
+    fn begin_at_version(&mut self, request: &str) -> Result<(), Box<dyn Error>> {
+        if self.time != 0 || self.replicas.reader().revision() != 0 {
+            return Err("VERSION must be the first line of a script".into());
+        }
+        let (service, version) = request.split_once(' ').ok_or("VERSION SERVICE NUMBER")?;
+        let registry = self.replicas.registry().clone();
+        let service = registry.resolve(service).ok_or_else(|| format!("no service is called {service:?}"))?;
+        let versions = at_version(&registry, service.name(), version.parse()?);
+        self.replicas = Replicas::with_versions(registry, &versions);
         Ok(())
     }
 
@@ -225,6 +247,14 @@ impl goldenscript::Runner for Script {
                 self.built_in(SESSION_SERVICE, codec::encode(&close))
             }
             None if line == "TICK" => self.built_in(SYSTEM_SERVICE, codec::encode(&SystemCommand::Tick)),
+            None if line == "FINALIZE" => {
+                let finalize = SystemCommand::Finalize(self.replicas.registry().versions().clone());
+                self.built_in(SYSTEM_SERVICE, codec::encode(&finalize))
+            }
+            None if line == "SNAPSHOT" || line == "RESTART" => {
+                self.replicas.reopen();
+                Ok(String::new())
+            }
             None if line == "RESTORE" => Ok(self.restore()),
             Some((setting, value)) => self.set(setting, value).map(|()| String::new()),
             None => Err(EXPECTED.into()),

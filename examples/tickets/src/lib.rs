@@ -13,7 +13,7 @@ const WAITING: Table<(String, u64), String> = Table::new("waiting");
 const LAST: Table<String, u64> = Table::new("last");
 
 /// A request that changes the state.
-#[derive(Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Command {
     /// Takes a ticket.
@@ -23,7 +23,7 @@ pub enum Command {
 }
 
 /// A request that only reads.
-#[derive(Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Query {
     /// Shows who has a ticket.
