@@ -1,19 +1,4 @@
-//! Quorate's HTTP API as types: what servers, clients, detectors and managers send each other as
-//! JSON and in headers.
-//!
-//! Both sides of a connection use the same types, so a field has one name and one meaning. This
-//! crate only defines how the types are written and read. It contains no transport, no retries and
-//! no types of services.
-//!
-//! ```
-//! use quorate_api::problem::{Problem, code};
-//!
-//! let body = r#"{"code":"no_primary","detail":"retry soon","outcome":"not_applied"}"#;
-//! let problem: Problem = serde_json::from_str(body)?;
-//! assert_eq!(problem.code, code::NO_PRIMARY);
-//! assert_eq!(serde_json::to_string(&problem)?, body);
-//! # Ok::<(), serde_json::Error>(())
-//! ```
+#![doc = include_str!("../README.md")]
 //!
 //! **Versions.** Servers of different versions run side by side, and clients may be older or newer.
 //! So responses are parsed leniently: unknown fields are ignored, and a field that another version

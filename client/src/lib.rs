@@ -1,16 +1,6 @@
-//! The Rust client for Quorate.
+#![doc = include_str!("../README.md")]
 //!
-//! ```no_run
-//! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-//! use quorate_client::Client;
-//!
-//! let client = Client::builder().servers(["http://127.0.0.1:8001", "http://127.0.0.1:8002"]).build()?;
-//! let reply = client.counter("hits").add(5).await?;
-//! println!("{} at revision {}", reply.value, reply.revision);
-//! client.close().await?;
-//! # Ok(())
-//! # }
-//! ```
+//! # How the client works
 //!
 //! A [`Client`] is cheap to clone, and can have any number of requests in flight. It retries each
 //! request on all servers until the deadline, with the same session and sequence, so that a command

@@ -1,26 +1,8 @@
-//! A Quorate server that a program can embed: a replica, its HTTP API and, if enabled, its text
-//! port and its Redis port.
+#![doc = include_str!("../README.md")]
 //!
-//! ```no_run
-//! use std::time::Duration;
+//! # In this crate
 //!
-//! use quorate_server::{Server, ServerError};
-//! use quorate_services::counter::Counter;
-//!
-//! async fn serve() -> Result<(), ServerError> {
-//!     let bound = Server::builder("S1", "data/S1").service(Counter).bind().await?;
-//!     if bound.is_new()? {
-//!         bound.init_cluster().await?;
-//!     }
-//!     let server = bound.start().await?;
-//!     println!("counters are at {}/v1/counter", server.url());
-//!     server.shutdown(Duration::from_secs(10)).await
-//! }
-//! ```
-//!
-//! The server needs a tokio runtime with IO and time enabled. This library parses no arguments,
-//! handles no signals, and never ends the process. The program does that. It creates further runtimes
-//! only if [`Builder::threads`] allows it.
+//! Start with [`Server::builder`]. The server creates further runtimes only if [`Builder::threads`] allows it.
 
 #[doc(hidden)]
 pub mod access;

@@ -1,55 +1,8 @@
-//! Write services for Quorate: deterministic state machines that Quorate replicates.
+#![doc = include_str!("../README.md")]
 //!
-//! A [`Service`] has commands, which change its [`Tables`], and queries, which read them. Quorate
-//! makes the commands durable, and applies each of them exactly once and in the same order on every
-//! server. This crate itself uses no disk, network, clock or random numbers.
+//! # In this crate
 //!
-//! ```
-//! use quorate_service::{Context, QueryContext, Refusal, Service, Table, Tables, View};
-//! use serde::{Deserialize, Serialize};
-//!
-//! /// Counts votes for names.
-//! struct Votes;
-//!
-//! const VOTES: Table<String, u64> = Table::new("votes");
-//!
-//! #[derive(Serialize, Deserialize)]
-//! #[serde(rename_all = "snake_case")]
-//! enum Command {
-//!     Vote { name: String },
-//! }
-//!
-//! #[derive(Serialize, Deserialize)]
-//! #[serde(rename_all = "snake_case")]
-//! enum Query {
-//!     Count { name: String },
-//! }
-//!
-//! #[derive(Serialize, Deserialize)]
-//! struct Count {
-//!     votes: u64,
-//! }
-//!
-//! impl Service for Votes {
-//!     const NAME: &'static str = "votes";
-//!     type Command = Command;
-//!     type Reply = Count;
-//!     type Query = Query;
-//!     type Answer = Count;
-//!
-//!     fn apply(&self, tables: &mut Tables, _: &mut Context, command: Command) -> Result<Count, Refusal> {
-//!         let Command::Vote { name } = command;
-//!         let votes = tables.get(&VOTES, &name).unwrap_or(0) + 1;
-//!         tables.put(&VOTES, &name, &votes);
-//!         Ok(Count { votes })
-//!     }
-//!
-//!     fn query(&self, view: &View, _: &QueryContext, query: Query) -> Result<Count, Refusal> {
-//!         let Query::Count { name } = query;
-//!         Ok(Count { votes: view.get(&VOTES, &name).unwrap_or(0) })
-//!     }
-//! }
-//! ```
+//! Start with the trait [`Service`], and with [`Tables`].
 
 pub mod codec;
 mod context;

@@ -1,15 +1,4 @@
-//! The services that come with Quorate: types of their commands, replies, queries and answers, and
-//! the logic that applies them.
-//!
-//! The services depend on nothing that could differ between replicas: no disk, network, clock or
-//! randomness.
-//!
-//! ```
-//! use quorate_services::counter::Command;
-//!
-//! let add = Command::Add { name: "hits".to_owned(), amount: 5 };
-//! assert_eq!(serde_json::to_string(&add).unwrap(), r#"{"add":{"name":"hits","amount":5}}"#);
-//! ```
+#![doc = include_str!("../README.md")]
 
 pub mod chat;
 pub mod counter;
