@@ -8,6 +8,7 @@ use quorate_machine::Registry;
 #[doc(hidden)]
 pub use quorate_program::cli::server_args;
 use quorate_program::server::{Hooks, Services};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 const COMMIT: &str = env!("QUORATE_COMMIT");
 
@@ -19,7 +20,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
 
 /// Runs the command line. `quorate server` runs the services of `registry`.
 pub fn run_with(arguments: impl IntoIterator<Item = OsString>, registry: Registry) -> ExitCode {
-    quorate_program::cli::run(Vec::from_iter(arguments), Services { registry, hooks: None }, COMMIT)
+    start(Vec::from_iter(arguments), Services { registry, hooks: None })
 }
 
 /// Runs the command line. `quorate server` calls `hooks` before and after each command.
@@ -28,5 +29,17 @@ pub fn run_with_hooks(
     registry: Registry,
     hooks: Arc<dyn Hooks>,
 ) -> ExitCode {
-    quorate_program::cli::run(Vec::from_iter(arguments), Services { registry, hooks: Some(hooks) }, COMMIT)
+    start(Vec::from_iter(arguments), Services { registry, hooks: Some(hooks) })
+}
+
+fn start(arguments: Vec<OsString>, services: Services) -> ExitCode {
+    raise_open_files_limit();
+    quorate_program::cli::run(arguments, services, COMMIT)
+}
+
+/// Raises the limit of open files as far as the system allows.
+fn raise_open_files_limit() {
+    let most = getrlimit(Resource::Nofile).maximum;
+    // If this fails, a server accepts fewer connections.
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: most, maximum: most });
 }

@@ -2,8 +2,6 @@
 
 use std::process::ExitCode;
 
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-
 /// Under load, jemalloc halved the 99th percentile of latency compared with mimalloc.
 #[cfg(feature = "jemalloc")]
 #[global_allocator]
@@ -15,13 +13,5 @@ fn main() -> ExitCode {
     unsafe {
         quorate::search_path::hide()
     };
-    raise_open_files_limit();
     quorate::cli::run(std::env::args_os())
-}
-
-/// Raises the limit of open files as far as the system allows.
-fn raise_open_files_limit() {
-    let most = getrlimit(Resource::Nofile).maximum;
-    // If this fails, a server accepts fewer connections.
-    let _ = setrlimit(Resource::Nofile, Rlimit { current: most, maximum: most });
 }
