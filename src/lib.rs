@@ -1,31 +1,9 @@
-//! Quorate runs deterministic services on several machines, so that they survive the failure of a
-//! minority.
+#![doc = include_str!("README.md")]
 //!
-//! A program implements [`Service`] and adds it to a [`Registry`]. A [`Server`] replicates the
-//! commands of these services to the other servers, and [`client`] sends them.
+//! # In this crate
 //!
-//! This crate builds the program `quorate`: the command line, the server process, the node and
-//! the local cluster. It also re-exports the main types of the library crates.
-//! It is the top layer, so no library crate may depend on it.
-//!
-//! This example starts a cluster of one server, and sends it a command:
-//!
-//! ```no_run
-//! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-//! use quorate::client::Client;
-//! use quorate::{Server, services};
-//!
-//! let bound = Server::builder("S1", "data/S1").services(services::registry()).bind().await?;
-//! if bound.is_new()? {
-//!     bound.init_cluster().await?;
-//! }
-//! let server = bound.start().await?;
-//! let client = Client::builder().servers([server.url()]).build()?;
-//! println!("{}", client.counter("hits").add(1).await?.value);
-//! server.shutdown(std::time::Duration::from_secs(10)).await?;
-//! # Ok(())
-//! # }
-//! ```
+//! A program implements [`Service`], adds it to a [`Registry`], and passes that to [`cli::run_with`]. Or it
+//! embeds a [`Server`]. The module [`client`] calls a cluster.
 
 pub mod cli;
 pub mod services;
@@ -73,8 +51,6 @@ pub mod transcript {
 mod book {
     #[doc = include_str!("../docs/book/src/guides/chat.md")]
     struct Chat;
-    #[doc = include_str!("../docs/book/src/guides/embedding.md")]
-    struct Embedding;
     #[doc = include_str!("../docs/book/src/guides/exchange.md")]
     struct Exchange;
     #[doc = include_str!("../docs/book/src/guides/jobs.md")]

@@ -5,6 +5,7 @@ mod call;
 mod directory;
 mod disk;
 mod example;
+mod panics;
 mod peers;
 mod recover;
 mod restore;

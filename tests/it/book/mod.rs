@@ -51,3 +51,12 @@ fn check_page(name: &str, expected: &str) {
         path.display()
     );
 }
+
+#[test]
+fn the_first_program_of_the_guide_is_the_example_and_stays_short() {
+    let program = read(&root().join("examples/hello/src/main.rs"));
+    assert!(program.lines().count() <= 50);
+    for page in [&format!("{SOURCES}/guides/writing-a-service.md"), "src/README.md"] {
+        assert!(read(&root().join(page)).contains(&format!("\n{program}```")), "{page} has another program");
+    }
+}
