@@ -57,6 +57,8 @@ pub struct Limit {
     #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = super::MAX_NAME_BYTES)))]
     pub queue: String,
     /// The limit. Null removes it.
+    // With a function, serde does not read a missing field as null.
+    #[serde(deserialize_with = "Option::deserialize")]
     pub limit: Option<Rate>,
     /// With true, it is the limit for the jobs of each key. The queue's own limit stays as it is.
     #[serde(default)]

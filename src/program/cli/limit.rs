@@ -70,9 +70,16 @@ pub(super) struct Rate {
 
 pub(super) fn rate(text: &str) -> Result<Rate, String> {
     let (tokens, per) = text.split_once('/').ok_or("expected tokens and a time, such as 100/m or 1/10s")?;
+    let per = match per.trim() {
+        "sec" | "second" => "s",
+        "minute" => "m",
+        "hour" => "h",
+        "day" => "d",
+        per => per,
+    };
     let one = if per.starts_with(char::is_alphabetic) { "1" } else { "" };
     Ok(Rate {
-        tokens: number::parse(tokens, &(1..=MAX_TOKENS))?,
+        tokens: number::parse(tokens.trim(), &(1..=MAX_TOKENS))?,
         per: span::parse_in(&format!("{one}{per}"), &(Duration::from_millis(1)..=span::MAX))?,
     })
 }
@@ -129,9 +136,13 @@ mod tests {
 
     #[test]
     fn a_rate_is_tokens_per_time() {
-        for (text, tokens, ms) in
-            [("100/m", 100, 60_000), ("5/s", 5, 1_000), ("1/10s", 1, 10_000), ("2/1.5s", 2, 1_500)]
-        {
+        for (text, tokens, ms) in [
+            ("100/m", 100, 60_000),
+            ("5/s", 5, 1_000),
+            ("1/10s", 1, 10_000),
+            ("2/1.5s", 2, 1_500),
+            (" 3 / minute ", 3, 60_000),
+        ] {
             assert_eq!(rate(text), Ok(Rate { tokens, per: Duration::from_millis(ms) }));
         }
         for bad in ["", "100", "100/", "/m", "0/m", "-1/m", "1.5/m", "1/0s", "1/us", "1/5", "1/week", "1/m/s"]
