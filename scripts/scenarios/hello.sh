@@ -8,7 +8,7 @@
 #   crates  it comes from the files that `cargo package` writes
 #
 # The default is `both`. It prints the time of each build. The first one starts from an empty target directory.
-# Needs python3, and the default ports on 127.0.0.1 to 127.0.0.3. Exit codes: 0 passed, 1 failed, 2 usage.
+# Needs python3 with venv, and the default ports on 127.0.0.1 to 127.0.0.3. Exit codes: 0 passed, 1 failed, 2 usage.
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/../lib/process.sh"
 source "$ROOT/scripts/lib/packages.sh"
@@ -17,7 +17,7 @@ source "$ROOT/scripts/lib/packages.sh"
 way=${1:-both}
 dir=$(mktemp -d)
 nodes=()
-unset "${!QUORATE_@}"
+unset "${!QUORATE_@}" PYTHONPATH
 export CARGO_TARGET_DIR=$dir/target XDG_CONFIG_HOME=$dir/config XDG_STATE_HOME=$dir/state PATH=$dir/target/debug:$PATH
 
 stop_nodes() {
@@ -73,7 +73,7 @@ follow_guide() {
     expect 'value: 1' hello call hello greet name=ada
     hello dev kill S1 >/dev/null
     expect 'value: 2' hello call hello greet name=ada
-    expect 3 env PYTHONPATH="$dir/clone/sdk/python/src" python3 -B -c "$(block python)"
+    expect 3 "$dir/venv/bin/python" -c "$(block python)"
     hello dev down --clean >/dev/null
     ok "a local cluster answers the command line and Python, also after a kill"
 
@@ -96,6 +96,8 @@ follow_guide() {
 
 git -c init.defaultBranch=installed clone --quiet --no-checkout "$ROOT" "$dir/clone"
 git -C "$dir/clone" checkout --quiet -B installed "$(git -C "$ROOT" rev-parse HEAD)"
+python3 -m venv "$dir/venv"
+"$dir/venv/bin/pip" install --quiet --disable-pip-version-check "$dir/clone/sdk/python"
 
 if [[ $way != crates ]]; then
     say "From a git URL"
