@@ -5,6 +5,7 @@ use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use quorate_machine::delta::Command;
+use quorate_machine::versions::VERSION_6;
 use quorate_service::{Millis, Refusal, codec};
 use quorate_services::schedules::{self, MAX_CRON_BYTES, Timing};
 
@@ -48,8 +49,13 @@ pub(crate) fn first_after(timing: &Timing, time: Millis) -> Result<Millis, Timin
 }
 
 fn parse(expression: &str) -> Result<Cron, croner::CronError> {
+    parse_as(expression, true)
+}
+
+/// Releases before 0.6.0 read no step that begins at a number, such as `0/15`.
+fn parse_as(expression: &str, has_open_steps: bool) -> Result<Cron, croner::CronError> {
     let parser = CronParser::builder().seconds(Seconds::Disallowed).year(Year::Disallowed);
-    parser.fixed_time_rule(FixedTimeRule::NoWildcard).sloppy_ranges(true).build().parse(expression)
+    parser.fixed_time_rule(FixedTimeRule::NoWildcard).sloppy_ranges(has_open_steps).build().parse(expression)
 }
 
 /// Shows the first `count` slots after `time` as local times, with their weekdays and their zone.
@@ -72,17 +78,27 @@ pub fn differs_from_vixie_cron(expression: &str) -> bool {
     let fields = [day, weekday];
     !fields.iter().any(|field| matches!(*field, "*" | "?"))
         && fields.iter().any(|field| field.starts_with('*'))
+        // With a plus, both must match here too.
+        && !weekday.starts_with('+')
 }
 
 /// Checks a command of the service `schedules`. Refuses a new schedule whose slots cannot be computed.
-/// `apply` cannot check that.
-pub(crate) fn check(command: &Command, now: Millis) -> Result<(), Refusal> {
+/// `apply` cannot check that. Until cluster version 6, an older release may have to compute them.
+pub(crate) fn check(command: &Command, now: Millis, cluster_version: u32) -> Result<(), Refusal> {
     match codec::decode(&command.body) {
         Ok(schedules::Command::Add(schedule))
             if schedule.timing.cron.as_ref().is_some_and(|cron| cron.len() <= MAX_CRON_BYTES) =>
         {
-            let refusal = |error: TimingError| Refusal::new("bad_timing", error.to_string()).with_status(400);
-            first_after(&schedule.timing, now).map(drop).map_err(refusal)
+            let refusal = |text: String| Refusal::new("bad_timing", text).with_status(400);
+            first_after(&schedule.timing, now).map_err(|error| refusal(error.to_string()))?;
+            if cluster_version < VERSION_6
+                && schedule.timing.cron.is_some_and(|cron| parse_as(&cron, false).is_err())
+            {
+                let text =
+                    "a step such as 0/15 needs cluster version 6; write 0-59/15, or finalize the upgrade";
+                return Err(refusal(text.to_owned()));
+            }
+            Ok(())
         }
         _ => Ok(()),
     }
@@ -142,9 +158,9 @@ mod tests {
             preview(&timing, millis("2027-01-04T12:00Z"), 1),
             ["Tue 2027-01-05 03:00:00 Europe/Berlin"]
         );
-        let differs =
-            ["0 3 */2 * 5", "0 3 1 * */2", "0 3 */2 * *", "0 3 1 * 5", "@daily"].map(differs_from_vixie_cron);
-        assert_eq!(differs, [true, true, false, false, false]);
+        let differs = ["0 3 */2 * 5", "0 3 1 * */2", "0 3 */2 * *", "0 3 1 * 5", "0 3 */2 * +5", "@daily"]
+            .map(differs_from_vixie_cron);
+        assert_eq!(differs, [true, true, false, false, false, false]);
     }
 
     #[test]

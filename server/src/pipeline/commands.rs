@@ -173,7 +173,8 @@ impl Pipeline {
             if !is_checked || rejected.contains_key(&n) {
                 continue;
             }
-            if let Err(refusal) = slots::check(&envelope::unwrapped(command), self.node.wall()) {
+            let version = self.look(|reader| Ok(reader.versions().cluster))?;
+            if let Err(refusal) = slots::check(&envelope::unwrapped(command), self.node.wall(), version) {
                 rejected.insert(n, reject(n, RequestError::from(refusal).not_applied())?);
             }
             // The search for a rare date takes milliseconds, and a batch can have thousands.
