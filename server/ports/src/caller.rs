@@ -67,8 +67,8 @@ impl fmt::Display for Missing {
         let Self { principal, grant } = self;
         write!(
             f,
-            "the token {principal} lacks the permission {grant}: nothing was done. An administrator can create \
-             a token with it: `quorate token create`"
+            "the token {principal} lacks the permission {grant}: nothing was done. An administrator can grant \
+             it with `quorate token update`, or `quorate token create`"
         )
     }
 }

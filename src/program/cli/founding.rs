@@ -66,7 +66,7 @@ pub(super) struct RestoreFlags {
     /// Restore to this point in time, using the preceding backup and the archived log
     #[arg(long, value_name = "T")]
     at: Option<Moment>,
-    /// Keep the access tokens, except those that later backups or the archive show as revoked
+    /// Keep the access tokens, except those that later backups or the archive show as revoked or restricted
     #[arg(long)]
     keep_security: bool,
     #[command(flatten)]
