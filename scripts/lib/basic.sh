@@ -40,9 +40,11 @@ readonly FEATURE_TESTS=(
 # These search through many random or all possible histories, which takes long. They are in `rest`.
 readonly MODEL_TESTS=('quorate_services::tests::.*_model::' quorate_policy::{policy,epochs}::model:: golden::the_rows_of_replies)
 
-# each_basic_test FUNCTION OTHER: calls FUNCTION LANE PATTERN… for all these tests, and OTHER for the models.
+# each_basic_test FUNCTION OTHER: calls FUNCTION LANE PATTERN… for all these tests, and OTHER for the models, and
+# for the pin that needs a second program.
 each_basic_test() {
     "$2" units "${MODEL_TESTS[@]}"
+    "$2" processes it::pins::golden::panics
     "$1" processes "${FEATURE_TESTS[@]}" it::pins::golden:: quorate_storage::
     "$1" units seeds::a_second_cluster golden:: \
         quorate_{agent,api,backup,lua,machine,policy,ports,redis,resolver,service,services,standby,text,tls}::

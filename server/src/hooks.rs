@@ -14,8 +14,7 @@ use quorate_services::keyspace::Store;
 use quorate_services::redis::Redis;
 use serde_json::Value;
 
-use crate::panics::contain;
-use crate::pipeline::RequestError;
+use crate::panics::{Panicked, contain};
 
 /// A command that a client sent to this server.
 #[derive(Debug, Clone, PartialEq)]
@@ -89,20 +88,25 @@ pub trait Hooks: Debug + Send + Sync {
     fn after_reply(&self, _: &Call, _: &Result<Value, Refusal>) {}
 }
 
+/// Why a command has not passed [`Hooks::before_call`].
+#[derive(Debug)]
+pub(crate) enum Veto {
+    Refused(Refusal),
+    Panicked(Panicked),
+}
+
 /// The hooks of a server, if it has any.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Hooked(pub(crate) Option<Arc<dyn Hooks>>);
 
 impl Hooked {
     /// Runs [`Hooks::before_call`] for a command. Returns the call, for [`Hooked::after`].
-    pub(crate) fn before(
-        &self,
-        registry: &Registry,
-        command: &Command,
-    ) -> Result<Option<Call>, RequestError> {
+    pub(crate) fn before(&self, registry: &Registry, command: &Command) -> Result<Option<Call>, Veto> {
         let Some(hooks) = &self.0 else { return Ok(None) };
         let run = || Self::run_before(&**hooks, registry, command);
-        contain("the hook before a command", &command.service, run)?.map_err(RequestError::of_hook)
+        contain("the hook before a command", &command.service, run)
+            .map_err(Veto::Panicked)?
+            .map_err(Veto::Refused)
     }
 
     /// Runs [`Hooks::after_reply`] for a command.

@@ -304,7 +304,8 @@ impl TextPort {
         // So pass the command as JSON, and let the service encode it.
         let tagged = serde_json::to_string(&parsed).map_err(|error| Failed::refused(error.to_string()))?;
         let mut encoded = Vec::new();
-        let checked = decoding(service.name(), || service.command_from_tagged_json(&tagged, &mut encoded))?;
+        let checked = decoding(service.name(), || service.command_from_tagged_json(&tagged, &mut encoded));
+        let checked = checked.map_err(RequestError::from)?;
         checked.map_err(|error| Failed::refused(error.to_string()))?;
         // If this fails, the client's command was not proposed, so it was certainly not applied.
         let session = self.session(client).await.map_err(RequestError::not_applied)?;

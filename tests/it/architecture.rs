@@ -28,7 +28,7 @@ const PURE: &[&str] = &["tokio", "sled", "openraft", "rand"];
 const FOLDERS: &str = "lib api service tls machine services testing client backup storage cluster server agent src examples tests";
 
 /// The crates from the bottom up.
-const LAYERS: [Layer; 26] = [
+const LAYERS: [Layer; 27] = [
     Layer { name: "text", below: &[], without: PURE },
     Layer { name: "resolver", below: &["text"], without: &["sled", "openraft"] },
     Layer { name: "standby", below: &[], without: &["sled", "openraft"] },
@@ -65,6 +65,7 @@ const LAYERS: [Layer; 26] = [
     Layer { name: "stub", below: &[], without: &[] },
     Layer { name: "tickets", below: &["server"], without: &[] },
     Layer { name: "quorate", below: &["program"], without: &[] },
+    Layer { name: "hello", below: &["quorate"], without: &[] },
 ];
 
 fn layer(name: &str) -> &'static Layer {

@@ -220,7 +220,7 @@ fn encode_item(
     };
     let service = find_service(node, &item.service).map_err(in_place)?;
     let encode = || service.command_from_tagged_json(item.command.get(), out);
-    let encoded = decoding(service.name(), encode).map_err(in_place)?;
+    let encoded = decoding(service.name(), encode).map_err(|panicked| in_place(panicked.into()))?;
     encoded.map_err(|error| item.misplaced_field().unwrap_or(error)).map_err(|error| match place {
         Some(n) => gateway::bad(&format!("item {n}: {}", item.service), error),
         None => gateway::bad(service.name(), error),

@@ -138,7 +138,7 @@ async fn execute(
     release_head(request);
     let encoded = {
         let fields = app.bodies.read(take(request.body_mut())).await?;
-        decoding(service.name(), || service.command_from_json(name, &fields))?
+        decoding(service.name(), || service.command_from_json(name, &fields)).map_err(RequestError::from)?
     };
     let encoded = encoded.map_err(|e| match e {
         BadRequest::UnknownName(_) => as_query(service, name).unwrap_or_else(|| bad(service.name(), e)),

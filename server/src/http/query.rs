@@ -17,7 +17,7 @@ use serde::Deserialize;
 
 use super::gateway::{bad, push_fields};
 use super::{Answer, App, Shared, json_for, release_head};
-use crate::panics::{contain, decoding};
+use crate::panics::{Panicked, contain, decoding};
 use crate::pipeline::lookups::may_query;
 use crate::pipeline::{RequestError, failed, find_service};
 
@@ -104,7 +104,7 @@ impl Query<'_> {
             };
             let (revision, (answer, waits)) = match contain("a query", service, look) {
                 Ok(looked) => looked??,
-                Err(panicked) => return Ok((Err(as_refusal(panicked)), None)),
+                Err(panicked) => return Ok((Err(as_refusal(&panicked)), None)),
             };
             if waits.uptime.is_none() || matches!(answer, Err(QueryError::Damage(_))) {
                 let answer = answer.map_err(|error| self.problem(error)).map(|mut answer| {
@@ -135,8 +135,8 @@ impl Query<'_> {
 }
 
 /// Marks the panic of a query as a refusal, so that clients before 0.6.0 do not retry it either.
-fn as_refusal(panicked: RequestError) -> ErrorResponse {
-    Refusal::new(code::PANICKED, panicked.detail()).with_status(500).into()
+fn as_refusal(panicked: &Panicked) -> ErrorResponse {
+    Refusal::new(code::PANICKED, panicked.to_string()).with_status(500).into()
 }
 
 /// Returns the error text for an unknown query. It has a hint if a command has the same name.

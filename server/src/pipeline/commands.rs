@@ -187,7 +187,7 @@ impl Pipeline {
                 }
                 match self.hooked.before(self.node.state().registry(), &envelope::unwrapped(command)) {
                     Ok(call) => calls.push(call),
-                    Err(error) => drop(rejected.insert(n, reject(n, error)?)),
+                    Err(veto) => drop(rejected.insert(n, reject(n, veto.into())?)),
                 }
             }
         }

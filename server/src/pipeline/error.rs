@@ -9,6 +9,8 @@ use quorate_ports::{Missing, UNAUTHENTICATED};
 use quorate_service::Refusal;
 
 use super::service_names;
+use crate::hooks::Veto;
+use crate::panics::Panicked;
 
 const UNSENT: &str = "quorate_unsent";
 
@@ -74,15 +76,6 @@ impl RequestError {
         Self::new(ErrorKind::Internal, detail).unknown()
     }
 
-    /// See [`contain`](crate::panics::contain).
-    pub(crate) fn panicked(what: &str, service: &str) -> Self {
-        let text = format!(
-            "{what} of the service {service} panicked: nothing was done. This is a bug in that code, and the \
-             server's log has the cause"
-        );
-        Self::new(ErrorKind::Panicked, text)
-    }
-
     pub(crate) fn unauthenticated() -> Self {
         Self::new(ErrorKind::Unauthenticated, UNAUTHENTICATED)
     }
@@ -91,12 +84,6 @@ impl RequestError {
         let text =
             format!("no service is called {name:?}; there are: {}", service_names(registry).join(", "));
         Self::new(ErrorKind::UnknownService, text)
-    }
-
-    /// The error for a command that a hook refused.
-    pub(crate) fn of_hook(refusal: Refusal) -> Self {
-        let detail = refusal.detail.clone();
-        Self::new(ErrorKind::Hook(refusal), detail)
     }
 
     /// The error for the client whose command had this result. `None` if the result is a reply.
@@ -236,6 +223,24 @@ impl RequestError {
 impl From<Missing> for RequestError {
     fn from(missing: Missing) -> Self {
         Self::new(ErrorKind::Forbidden, missing.to_string())
+    }
+}
+
+impl From<Panicked> for RequestError {
+    fn from(panicked: Panicked) -> Self {
+        Self::new(ErrorKind::Panicked, panicked.to_string())
+    }
+}
+
+impl From<Veto> for RequestError {
+    fn from(veto: Veto) -> Self {
+        match veto {
+            Veto::Refused(refusal) => {
+                let detail = refusal.detail.clone();
+                Self::new(ErrorKind::Hook(refusal), detail)
+            }
+            Veto::Panicked(panicked) => panicked.into(),
+        }
     }
 }
 

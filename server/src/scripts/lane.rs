@@ -208,7 +208,9 @@ impl Task {
     fn submit(&self, command: Command, turn: Option<&Turn>) -> Result<Proposed, NodeError> {
         let node = self.pipeline.node();
         let call = self.pipeline.hooked().before(node.state().registry(), &command);
-        let call = call.map_err(|error| NodeError::not_applied(Code::Refused, error.detail()))?;
+        let call = call.map_err(|veto| {
+            NodeError::not_applied(Code::Refused, crate::pipeline::RequestError::from(veto).detail())
+        })?;
         let submitted = match turn {
             Some(turn) => turn.submit(command)?,
             None => node.submit(command)?,

@@ -14,6 +14,7 @@
 //! terminate POST /PATH JSON                    sends S1 SIGTERM between a request's head and body
 //! servers N [FLAG …]                           replaces the cluster by N servers with these flags
 //! secured                                      replaces it by S1 in a secured cluster
+//! program NAME                                 replaces it by S1 of this example program
 //! detectors                                    replaces it by S1 under LFD1, GFD and RM
 //! front                                        starts the exchange's front end, FRONT
 //! kill NAME, pause NAME                        sends a server SIGKILL or SIGSTOP
@@ -38,7 +39,7 @@ use std::time::Instant;
 use quorate_harness::cli::quorate;
 use quorate_harness::http::{Answer, Request};
 use quorate_harness::wire::Connection;
-use quorate_harness::{Cluster, PATIENCE, POLL, Setup, Signal, until};
+use quorate_harness::{Cluster, PATIENCE, POLL, Setup, Signal, example, until};
 use regex::Regex;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -96,6 +97,11 @@ impl goldenscript::Runner for Runner {
             }
             "secured" => {
                 let setup = Setup { secured: true, ..Setup::bare(1) };
+                self.cluster = self.runtime.block_on(Cluster::with(setup));
+                String::new()
+            }
+            "program" => {
+                let setup = Setup { program: Some(example(rest)), ..Setup::bare(1) };
                 self.cluster = self.runtime.block_on(Cluster::with(setup));
                 String::new()
             }
