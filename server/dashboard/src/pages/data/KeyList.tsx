@@ -104,7 +104,7 @@ export function KeyList({ kind }: { kind: Kind }) {
     return (
         <Card title={TITLES[kind]} aside={aside}>
             <Listing of={listing} nouns={`${kind}s`} isEmpty={keys?.length === 0} hint={hint}>
-                <div class={`keys ${kind}`}>
+                <div class={kind === "counter" ? "keys counter" : "keys"}>
                     <Table
                         label={TITLES[kind]}
                         columns={columns}
