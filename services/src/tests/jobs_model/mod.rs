@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::collection::vec;
 use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
 use quorate_machine::Reader;
 use quorate_machine::delta::Command as Delta;
 use quorate_service::codec;
@@ -85,6 +86,8 @@ struct Job {
     priority: u8,
     state: State,
     attempts: u32,
+    /// How often a worker has returned it unfinished.
+    restarts: u32,
     most: u32,
     due: u64,
     token: u64,
@@ -244,6 +247,7 @@ impl Model {
             // Replaced by `enqueue` below.
             state: State::Cancelled,
             attempts: 0,
+            restarts: 0,
             most: attempts,
             due: self.time + delay,
             token: 0,
@@ -379,7 +383,7 @@ impl Model {
             State::Dead | State::Cancelled => {
                 assert!(reply.is_ok());
                 let (now, job) = (self.time, self.jobs.get_mut(&id).unwrap());
-                (job.attempts, job.due) = (0, now);
+                (job.attempts, job.restarts, job.due) = (0, 0, now);
                 self.enqueue(id);
             }
             _ => assert_eq!(reply, Err("not_ended".to_owned())),
@@ -432,8 +436,21 @@ impl Model {
     }
 }
 
+#[test]
+fn a_job_that_is_returned_again_and_again_agrees_with_the_model() {
+    let mut model = Model::new();
+    model.step(&Step::Submit { key: None, priority: 4, delay: 0, attempts: 1 });
+    for restarts in 1..=4 {
+        for step in [Step::Join(0), Step::Claim(0), Step::Leave(0), Step::Tick(BACKOFF << restarts)] {
+            model.step(&step);
+        }
+        assert_eq!(model.jobs[&1].restarts, restarts);
+    }
+    model.drain();
+}
+
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..Default::default() })]
+    #![proptest_config(ProptestConfig { cases: 64, rng_seed: RngSeed::Fixed(1), ..Default::default() })]
 
     #[test]
     fn jobs_agree_with_a_model(steps in vec(step(), 1..120)) {

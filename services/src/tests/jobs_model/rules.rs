@@ -1,6 +1,6 @@
 //! The expected state transitions, in a list of jobs.
 
-use super::{Job, Model, State};
+use super::{BACKOFF, Job, Model, State};
 
 impl Model {
     /// Sets the state of a job that enters the queue: waiting behind another job of its key,
@@ -63,7 +63,12 @@ impl Model {
         if let Some(id) = self.held(worker) {
             let job = self.jobs.get_mut(&id).unwrap();
             job.attempts -= 1;
-            job.due = job.due.min(self.time);
+            job.restarts += 1;
+            // Only the first restart is free. Later ones wait like failed attempts.
+            job.due = match job.restarts {
+                1 => job.due.min(self.time),
+                restarts => self.time + (BACKOFF << (restarts - 2)),
+            };
             self.enqueue(id);
         }
     }
