@@ -208,6 +208,25 @@ fn sibling_modules_form_no_cycles() {
     assert!(found.is_empty(), "sibling modules form cycles: {found:?}\n{reasons}");
 }
 
+/// A property that draws new cases in each run fails on a day when nobody has changed it.
+#[test]
+fn every_property_test_has_a_seed() {
+    let mut paths =
+        Vec::from_iter(packages().iter().map(|package| {
+            Path::new(package["manifest_path"].as_str().expect("a path")).with_file_name("src")
+        }));
+    let mut seeded = 0;
+    while let Some(path) = paths.pop() {
+        paths.extend(path.read_dir().into_iter().flatten().map(|entry| entry.expect("an entry").path()));
+        let text = fs::read_to_string(&path).unwrap_or_default();
+        if text.contains("proptest! {") {
+            assert!(text.contains("RngSeed::Fixed"), "{} sets no rng_seed", path.display());
+            seeded += 1;
+        }
+    }
+    assert!(seeded > 0, "no property test was found");
+}
+
 /// The path of a module within its crate.
 type Place = Vec<String>;
 /// Pairs of sibling modules of which the first uses the second, each with an example of a path.

@@ -7,6 +7,7 @@
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::Index;
+use proptest::test_runner::RngSeed;
 use quorate_machine::delta::DeltaResult;
 use quorate_machine::versions::{ServiceVersion, Versions};
 use quorate_policy::health::{Disk, Flush, Report, Wait};
@@ -447,7 +448,7 @@ fn the_boot_id_is_an_extension_of_the_status() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(20_000))]
+    #![proptest_config(ProptestConfig { cases: 20_000, rng_seed: RngSeed::Fixed(1), ..Default::default() })]
 
     /// A server decodes the requests of unknown peers. Bytes from 251 on announce long numbers and lengths.
     #[test]

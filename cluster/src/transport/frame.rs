@@ -343,6 +343,7 @@ mod tests {
     use proptest::collection::vec;
     use proptest::prelude::*;
     use proptest::sample::Index;
+    use proptest::test_runner::RngSeed;
 
     use super::*;
 
@@ -382,7 +383,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(20_000))]
+        #![proptest_config(ProptestConfig { cases: 20_000, rng_seed: RngSeed::Fixed(1), ..Default::default() })]
 
         #[test]
         fn a_reader_survives_any_damage_and_any_end(damage in vec(any::<(Index, u8)>(), 0..6), end: Index) {

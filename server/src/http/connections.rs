@@ -203,6 +203,7 @@ mod tests {
     use proptest::collection::vec;
     use proptest::prelude::*;
     use proptest::sample::select;
+    use proptest::test_runner::RngSeed;
     use quorate_ports::origin::Allowed;
     use quorate_ports::{ClusterHeader, input};
 
@@ -223,7 +224,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(10_000))]
+        #![proptest_config(ProptestConfig { cases: 10_000, rng_seed: RngSeed::Fixed(1), ..Default::default() })]
 
         #[test]
         fn no_head_causes_a_panic_before_its_token_is_checked(

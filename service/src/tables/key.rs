@@ -109,6 +109,7 @@ impl<K: Key> Key for (String, K) {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
 
     use super::*;
 
@@ -119,6 +120,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..Default::default() })]
+
         #[test]
         fn the_encoding_preserves_order_and_value(
             a in ("[a-c\0]{0,4}", any::<u64>()),

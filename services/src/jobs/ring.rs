@@ -118,6 +118,7 @@ pub(super) fn hash(bytes: impl Iterator<Item = u8>) -> u64 {
 mod tests {
     use proptest::collection::btree_set;
     use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
 
     use super::*;
 
@@ -162,6 +163,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..Default::default() })]
+
         #[test]
         fn removing_a_worker_moves_only_its_slots(names in btree_set("[a-z]{1,6}", 1..12), gone in any::<prop::sample::Index>()) {
             let all: Vec<String> = names.into_iter().collect();

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use proptest::collection::vec;
 use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
 use quorate_machine::delta::Command as Delta;
 use quorate_service::codec;
 use quorate_testing::Replicas;
@@ -269,7 +270,7 @@ fn device_name(phone: bool) -> &'static str {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 48, failure_persistence: None, ..Default::default() })]
+    #![proptest_config(ProptestConfig { cases: 48, rng_seed: RngSeed::Fixed(1), ..Default::default() })]
 
     #[test]
     fn chat_agrees_with_a_model(steps in vec(step(), 1..120)) {

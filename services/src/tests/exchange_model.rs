@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use proptest::collection::vec;
 use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
 use quorate_machine::delta::Command as Delta;
 use quorate_service::codec;
 use quorate_testing::Replicas;
@@ -144,7 +145,7 @@ impl Model {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 48, failure_persistence: None, ..Default::default() })]
+    #![proptest_config(ProptestConfig { cases: 48, rng_seed: RngSeed::Fixed(1), ..Default::default() })]
 
     #[test]
     fn the_exchange_agrees_with_a_model(entries in vec(vec(command(), 1..6), 1..25)) {

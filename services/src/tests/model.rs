@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use proptest::collection::vec;
 use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
 use quorate_machine::delta::{Command, DeltaResult, Outcome};
 use quorate_service::codec;
 use quorate_testing::Replicas;
@@ -217,7 +218,7 @@ fn command((key, acked, request): &Sent) -> Command {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 32, failure_persistence: None, ..Default::default() })]
+    #![proptest_config(ProptestConfig { cases: 32, rng_seed: RngSeed::Fixed(1), ..Default::default() })]
 
     #[test]
     fn services_agree_with_a_model(entries in vec((vec(step(), 1..9), prop::bool::weighted(0.15)), 1..40)) {

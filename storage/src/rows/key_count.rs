@@ -110,11 +110,14 @@ impl KeyCount {
 mod tests {
     use proptest::collection::vec;
     use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
     use quorate_service::tables::MemRows;
 
     use super::*;
 
     proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..Default::default() })]
+
         /// The third table is not counted. The rows are so large that a count takes several steps.
         #[test]
         fn the_count_is_exact_although_rows_change_between_its_steps(

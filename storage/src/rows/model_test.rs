@@ -5,6 +5,7 @@ use std::ops::{ControlFlow, RangeBounds as _};
 use std::path::Path;
 
 use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
 use quorate_service::codec;
 use quorate_service::tables::{Key as _, Scratch, Table, Tables, View, row_hash};
 
@@ -235,7 +236,7 @@ impl<'a> Run<'a> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 40, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 40, rng_seed: RngSeed::Fixed(1), ..Default::default() })]
 
     #[test]
     fn tables_behave_like_a_map_through_flushes_and_restarts(steps in steps()) {
@@ -254,7 +255,7 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 200, rng_seed: RngSeed::Fixed(1), ..Default::default() })]
 
     /// Many more cases than above, without the time that sled takes to open.
     #[test]

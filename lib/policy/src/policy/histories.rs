@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
 
 use super::observe::Look;
 use super::{Change, Down, Member, Observer, Other, Seen, Settings, majority, plan};
@@ -255,7 +256,7 @@ fn event() -> impl Strategy<Value = Event> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(1_000))]
+    #![proptest_config(ProptestConfig { cases: 1_000, rng_seed: RngSeed::Fixed(1), ..Default::default() })]
 
     #[test]
     fn all_changes_are_safe_and_the_cluster_is_repaired_in_the_end(
