@@ -8,7 +8,7 @@ use std::io;
 use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -22,11 +22,14 @@ use crate::fs::{FileSystem, Part};
 use crate::log::group_commit::SyncCallback;
 
 /// Number of files that are kept for later use although their entries are purged. It is cheaper to
-/// overwrite a file than to create one.
-const SPARE_FILES: usize = 2;
+/// overwrite a file than to create one, and to delete one can take 30 ms. A purge of a full log frees this many.
+const SPARE_FILES: usize = 5;
 /// Pause between the writes that fill the next file. Without it, they queue up in the disk, and the
 /// syncs of the log wait for them.
 const FILL_PAUSE: Duration = Duration::from_millis(2);
+/// If the batches have this many bytes on average, the next file gets no zeros. They would double the bytes that
+/// the disk writes, and save only a small write for each sync.
+const LARGE_BATCH: u64 = 128 << 10;
 
 /// A batch to write, or an empty one if nothing has changed since the last sync.
 pub(super) struct Job {
@@ -104,19 +107,19 @@ impl Writer {
         max_size: u64,
         lock: Lock,
     ) -> io::Result<(Self, Jobs)> {
-        let file = disk::prepare(&fs, &dir, at.segment, at.size, None, || ())?;
+        let file = disk::prepare(&fs, &dir, at.segment, at.size, None, || true)?;
         let work = Work {
             fs,
             dir,
             segment: at.segment,
             file,
             next: None,
-            leisure: None,
             oldest,
             spare: VecDeque::new(),
             max_size,
             size_limit: max_size,
             used: at.offset,
+            mean_batch: 0,
             buffer: Buffer::default(),
         };
         let (running, jobs) = if work.fs.is_simulated() {
@@ -149,16 +152,21 @@ impl Drop for Writer {
 
 /// The file after the current one.
 enum NextFile {
-    Preparing(JoinHandle<io::Result<SegmentFile>>),
+    /// A message ends the pauses between its zeros. Without the sender, it writes no more of them.
+    Preparing(JoinHandle<io::Result<SegmentFile>>, Sender<()>),
     /// A simulated disk prepares it at once.
     Prepared(io::Result<SegmentFile>),
 }
 
 impl NextFile {
-    /// Waits until the file is ready. `None` if its thread panicked.
-    fn wait(self) -> Option<io::Result<SegmentFile>> {
+    /// Returns the file with the zeros that it has by now, because all writes wait meanwhile. `None` if its thread
+    /// panicked.
+    fn take(self) -> Option<io::Result<SegmentFile>> {
         match self {
-            Self::Preparing(thread) => thread.join().ok(),
+            Self::Preparing(thread, hurry) => {
+                drop(hurry);
+                thread.join().ok()
+            }
             Self::Prepared(file) => Some(file),
         }
     }
@@ -171,8 +179,6 @@ struct Work {
     segment: u64,
     file: SegmentFile,
     next: Option<NextFile>,
-    /// While this exists, the next file is filled with pauses.
-    leisure: Option<Sender<()>>,
     /// The number of the first file that is needed.
     oldest: u64,
     /// The numbers of older files, oldest first.
@@ -182,15 +188,16 @@ struct Work {
     size_limit: u64,
     /// The end of the last batch in `file`.
     used: u64,
+    /// A moving average of the batches' bytes.
+    mean_batch: u64,
     buffer: Buffer,
 }
 
 impl Work {
     fn run(mut self, queue: Receiver<Option<Job>>) {
         let _ = queue.iter().map_while(|job| job).try_for_each(|job| self.perform(job));
-        self.leisure = None;
         // Nobody else may use the directory before this thread has ended.
-        let _ = self.next.take().map(NextFile::wait);
+        let _ = self.next.take().map(NextFile::take);
     }
 
     async fn run_as_task(mut self, mut queue: UnboundedReceiver<Job>) {
@@ -218,8 +225,12 @@ impl Work {
         if self.next.is_none() && used > at.size / 4 {
             self.prepare_next(at);
         }
-        if used > at.size / 4 * 3 {
-            self.leisure = None;
+        if used > at.size / 4 * 3
+            && let Some(NextFile::Preparing(thread, hurry)) = &self.next
+            && !thread.is_finished()
+        {
+            // The thread may end just now.
+            let _ = hurry.send(());
         }
         ControlFlow::Continue(())
     }
@@ -229,8 +240,7 @@ impl Work {
         if limit >= std::mem::replace(&mut self.size_limit, limit) {
             return Ok(());
         }
-        self.leisure = None;
-        self.next = self.next.take().and_then(NextFile::wait).map(NextFile::Prepared);
+        self.next = self.next.take().and_then(NextFile::take).map(NextFile::Prepared);
         if let Some(NextFile::Prepared(Ok(next))) = &self.next {
             next.shorten(limit)?;
         }
@@ -245,37 +255,44 @@ impl Work {
             self.file = self.next_file(at)?;
             self.segment = at.segment;
         }
+        self.mean_batch = (7 * self.mean_batch + bytes.len() as u64) / 8;
         self.used = at.offset + padded(bytes.len() as u64);
         self.file.write(bytes, at.offset, &mut self.buffer)
     }
 
-    /// Returns the next file. Waits until it is ready.
     fn next_file(&mut self, at: Position) -> io::Result<SegmentFile> {
-        self.leisure = None;
-        match self.next.take().and_then(NextFile::wait) {
+        match self.next.take().and_then(NextFile::take) {
             Some(Ok(file)) => return Ok(file),
             Some(Err(error)) => {
                 tracing::warn!(%error, "cannot prepare a file for the log, so writes are slower");
             }
             None => {}
         }
-        disk::prepare(&self.fs, &self.dir, at.segment, 0, None, || ())
+        disk::prepare(&self.fs, &self.dir, at.segment, 0, None, || true)
     }
 
     fn prepare_next(&mut self, at: Position) {
         let Position { segment, size, .. } = at.next_file(self.size_limit);
+        let size = if self.mean_batch >= LARGE_BATCH { 0 } else { size };
         let (fs, dir, old) = (Arc::clone(&self.fs), self.dir.clone(), self.spare.pop_front());
         if fs.is_simulated() {
-            self.next = Some(NextFile::Prepared(disk::prepare(&fs, &dir, segment, size, old, || ())));
+            self.next = Some(NextFile::Prepared(disk::prepare(&fs, &dir, segment, size, old, || true)));
             return;
         }
-        let (leisure, hurry) = channel();
-        self.leisure = Some(leisure);
-        let pause = move || hurry.recv_timeout(FILL_PAUSE).unwrap_or(());
-        let prepare = move || disk::prepare(&fs, &dir, segment, size, old, pause);
+        let (hurry, hurries) = channel();
+        let mut pause = FILL_PAUSE;
+        let goes_on = move || {
+            loop {
+                match hurries.recv_timeout(pause) {
+                    Ok(()) => pause = Duration::ZERO,
+                    Err(end) => break end == RecvTimeoutError::Timeout,
+                }
+            }
+        };
+        let prepare = move || disk::prepare(&fs, &dir, segment, size, old, goes_on);
         // Without a thread, the file is created when it is needed.
         let thread = std::thread::Builder::new().name("delta-log-next".to_owned()).spawn(prepare);
-        self.next = thread.ok().map(NextFile::Preparing);
+        self.next = thread.ok().map(|thread| NextFile::Preparing(thread, hurry));
     }
 
     /// Deletes the files before `keep`, except for some that can be used again. The purge of their

@@ -199,6 +199,34 @@ async fn entries_that_replace_a_higher_term_can_be_read() {
 }
 
 #[tokio::test]
+async fn the_next_file_gets_zeros_only_for_small_batches() {
+    // Both loads end in the third file, of 4 MiB, after its first quarter.
+    for (bytes, count, zeros) in [(60 << 10, 80, 8 << 20), (500 << 10, 10, 0)] {
+        let (dir, medium) = (tempfile::tempdir().unwrap(), crate::simulated::SimDisk::new(1).boot());
+        let (mut log, _) = medium.open_log(dir.path(), &LogOptions::default(), &LogMark::default()).unwrap();
+        append_singly(&mut log, count, bytes).await;
+        let next = dir.path().join(DIR).join(format!("{:020}.wal", 4));
+        assert_eq!(medium.fs.metadata(&next).unwrap().len, zeros, "with batches of {bytes} bytes");
+    }
+}
+
+#[tokio::test]
+async fn a_burst_that_overtakes_the_zeros_loses_no_entry() {
+    let dir = tempfile::tempdir().unwrap();
+    let open = |dir: &TempDir| DeltaLog::open(dir.path(), &LogOptions::default()).unwrap().0;
+    let mut log = open(&dir);
+    // The small entries begin the zeros of the next file, and the large one needs that file at once.
+    append_singly(&mut log, 5, 60 << 10).await;
+    for (index, bytes) in (5..).zip([900 << 10, 900 << 10, 40, 40]) {
+        append(&mut log, vec![entry_of(1, index, bytes)]).await;
+    }
+    drop(log);
+    let mut log = open(&dir);
+    append(&mut log, entries(1, 9..10)).await;
+    assert_eq!(ids(&log), expected(1, 0..10));
+}
+
+#[tokio::test]
 async fn a_lower_limit_gives_space_back_and_loses_no_entry() {
     const MIB: u64 = 1 << 20;
     // The current file has 8 MiB, of which less, or more, than the new limit is used.
