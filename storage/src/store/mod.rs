@@ -2,9 +2,11 @@
 
 mod compaction;
 mod demand;
+mod filter;
 mod flat;
 mod frames;
 mod journal;
+mod pacing;
 mod packing;
 mod reads;
 mod slabs;

@@ -31,6 +31,8 @@ pub(super) const MAX_SHORT: usize = quorate_machine::bounds::MAX_SHORT_VALUE;
 pub(super) const UNIT: u64 = 64;
 /// Free ranges of at least this size are returned to the file system.
 const MIN_HOLE: u64 = 1 << 20;
+/// The file is synced after this many bytes, because one large sync would delay the writes to the log.
+const SYNC_BYTES: usize = 2 << 20;
 /// The first bytes of a pointer. The value of a row begins with the version of its record instead.
 const MAGIC: [u8; 4] = *b"\xffQV\x01";
 
@@ -161,8 +163,8 @@ pub(super) struct ValueWriter {
     keys: Keys,
     /// The values that the rows no longer point to, but the last flush may.
     replaced: Vec<Pointer>,
-    has_unsynced: bool,
-    /// The bytes of new values since the last sync.
+    unsynced: usize,
+    /// The bytes of new values since the last call of [`Self::sync`].
     written: u64,
     last_written: u64,
 }
@@ -177,7 +179,7 @@ impl ValueWriter {
             space,
             keys,
             replaced: Vec::new(),
-            has_unsynced: false,
+            unsynced: 0,
             written: 0,
             last_written: 0,
         })
@@ -197,17 +199,16 @@ impl ValueWriter {
         self.keys.0.contains(&self.keys.hash(key))
     }
 
-    /// Writes a value to free space, without syncing it.
+    /// Writes a value to free space. It is durable after [`Self::sync`].
     pub(super) fn write(&mut self, value: &[u8]) -> io::Result<Pointer> {
         let length = u32::try_from(value.len()).map_err(|_| io::Error::other("a value is too large"))?;
         let offset = self.space.take(u64::from(length).next_multiple_of(UNIT));
-        self.has_unsynced = true;
         self.written += u64::from(length);
-        self.file.write_all_at(value, offset)?;
+        self.write_at(value, offset)?;
         Ok(Pointer { offset, length, checksum: crc32fast::hash(value) })
     }
 
-    /// Copies a value to a gap before it, if possible before `goal`, without syncing it. `None` if
+    /// Copies a value to a gap before it, if possible before `goal`, as [`Self::write`] does. `None` if
     /// no such gap is large enough.
     pub(super) fn copy_down(
         &mut self,
@@ -216,9 +217,18 @@ impl ValueWriter {
         goal: u64,
     ) -> io::Result<Option<Pointer>> {
         let Some(offset) = self.space.take_before(from.size(), goal, from.offset) else { return Ok(None) };
-        self.has_unsynced = true;
-        self.file.write_all_at(&file.read(from)?, offset)?;
+        self.write_at(&file.read(from)?, offset)?;
         Ok(Some(Pointer { offset, ..from }))
+    }
+
+    fn write_at(&mut self, value: &[u8], offset: u64) -> io::Result<()> {
+        self.unsynced += value.len();
+        self.file.write_all_at(value, offset)?;
+        if self.unsynced >= SYNC_BYTES { self.sync_file() } else { Ok(()) }
+    }
+
+    fn sync_file(&mut self) -> io::Result<()> {
+        if std::mem::take(&mut self.unsynced) > 0 { self.file.sync_data() } else { Ok(()) }
     }
 
     /// Records that the pointer of the row `key` has changed from `old` to `new`.
@@ -234,7 +244,7 @@ impl ValueWriter {
     /// Syncs the values. Call it before the rows are synced.
     pub(super) fn sync(&mut self) -> io::Result<()> {
         self.last_written = std::mem::take(&mut self.written);
-        if std::mem::take(&mut self.has_unsynced) { self.file.sync_data() } else { Ok(()) }
+        self.sync_file()
     }
 
     /// Releases the space of the replaced values. Call it after the rows are synced.

@@ -11,10 +11,13 @@ use std::io;
 use std::mem::ManuallyDrop;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use quorate_service::codec;
 
 use super::compaction::{Compaction, MIN_WASTE};
+use super::filter::{FilterWriter, KeyFilter};
+use super::pacing::Pacing;
 use super::packing::Packing;
 use super::reads::Reads;
 use super::slabs::{self, Slab};
@@ -37,8 +40,12 @@ pub(super) struct Writer {
     file: Arc<OnceLock<ValueFile>>,
     /// Created by the first write, because that takes a scan.
     values: Option<ValueWriter>,
+    filter: FilterWriter,
     compaction: Compaction,
     packing: Packing,
+    pacing: Pacing,
+    /// How long sled's journal took to sync in the last flush that wrote pages.
+    sync_time: Duration,
     /// The length of the file of values when the store was opened.
     first_length: u64,
     has_unsynced: bool,
@@ -48,7 +55,12 @@ pub(super) struct Writer {
 
 impl Writer {
     /// Takes over the database that sled has just opened in `dir`, and opens its `file` of values.
-    pub(super) fn open(dir: &Path, db: Db, file: Arc<OnceLock<ValueFile>>) -> io::Result<Self> {
+    pub(super) fn open(
+        dir: &Path,
+        db: Db,
+        file: Arc<OnceLock<ValueFile>>,
+        filter: KeyFilter,
+    ) -> io::Result<Self> {
         let db = ManuallyDrop::new(db);
         let first_length =
             ValueFile::open(dir)?.map_or(Ok(0), |found| file.get_or_init(|| found).length())?;
@@ -62,8 +74,11 @@ impl Writer {
             db,
             file,
             values: None,
+            filter: FilterWriter::new(filter),
             compaction,
             packing: Packing::default(),
+            pacing: Pacing::default(),
+            sync_time: Duration::MAX,
             first_length,
             has_unsynced: false,
             slabs_checked: false,
@@ -90,14 +105,18 @@ impl Writer {
     /// Writes `changes`. No page reaches the disk before [`Self::sync`].
     pub(super) fn write(mut self, changes: &mut dyn Iterator<Item = Change<'_>>) -> io::Result<Self> {
         self = self.begin()?;
-        writes::write(&self.db, self.values.as_mut(), changes)?;
+        let mut changes = changes.inspect(|(key, value)| self.filter.note(key, value.is_none()));
+        writes::write(&self.db, self.values.as_mut(), &mut changes)?;
         Ok(self)
     }
 
     /// Makes all earlier writes durable, in one atomic batch with their position `meta`.
-    pub(super) fn commit(self, meta: &FlushMeta) -> io::Result<Self> {
+    pub(super) fn commit(mut self, meta: &FlushMeta) -> io::Result<Self> {
         self.db.insert(META_ROW, codec::encode(meta))?;
-        self.sync()
+        self = self.sync()?;
+        self.pacing.note_sync(&self.dir, self.sync_time);
+        self.filter.renew(&self.db)?;
+        Ok(self)
     }
 
     /// Makes all earlier writes durable, in one atomic batch.
@@ -113,10 +132,14 @@ impl Writer {
 
     /// Flushes sled until it has freed the replaced pages. Otherwise its files would grow with each
     /// flush. Also returns the number of pages that it wrote.
-    fn flush_pages(self) -> io::Result<(Self, u64)> {
+    fn flush_pages(mut self) -> io::Result<(Self, u64)> {
         // The handle that writes must live on: it frees the memory of emptied pages only after 128 of its
         // own splits and merges.
-        let mut pages = Db::clone(&self.db).flush()?.objects_flushed;
+        let flushed = Db::clone(&self.db).flush()?;
+        let mut pages = flushed.objects_flushed;
+        if pages > 0 {
+            self.sync_time = flushed.write_batch.metadata_write_latency;
+        }
         let flusher = Db::clone(&self.db);
         for _ in 0..FLUSHES_TO_FREE {
             pages += flusher.flush()?.objects_flushed;
