@@ -19,10 +19,11 @@
 //! no clock and sets no timers.
 
 mod acceptor;
+mod pool;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -35,6 +36,7 @@ use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
 pub use self::acceptor::{Acceptor, bind_hint};
+use self::pool::Pool;
 use crate::shares::{self, Claimant, Exhausted, Permit, Quota, TokenHash};
 use crate::stalls::{Stall, Unsent};
 
@@ -95,6 +97,8 @@ pub enum Kind {
     Reserved,
 }
 
+const KINDS: usize = 3;
+
 /// The connections of a port.
 pub struct Slots {
     limits: Limits,
@@ -103,8 +107,10 @@ pub struct Slots {
     /// The connections of each token.
     holders: Arc<Quota>,
     permits: Arc<Semaphore>,
-    /// The open connections by number, so the oldest comes first.
-    open: Mutex<BTreeMap<u64, Open>>,
+    /// The open connections of each [`Kind`].
+    pools: Mutex<[Pool; KINDS]>,
+    /// How many of them have a request in progress.
+    busy: [AtomicUsize; KINDS],
     /// The number of requests in progress besides one for each connection.
     additional: AtomicUsize,
     /// Their limit.
@@ -120,7 +126,6 @@ pub struct Slots {
 
 struct Open {
     activity: Arc<Activity>,
-    kind: Kind,
     /// Aborts the connection's task. Without it, the task is asked to end through
     /// [`Activity::end`].
     task: Option<AbortHandle>,
@@ -195,7 +200,8 @@ impl Slots {
             reserved,
             holders: Quota::new(limits.slots),
             permits: Arc::new(Semaphore::new(limits.slots + limits.spare + reserved)),
-            open: Mutex::default(),
+            pools: Mutex::default(),
+            busy: Default::default(),
             additional: AtomicUsize::new(0),
             max_additional: MAX_ADDITIONAL.min(fit) as usize,
             parked: AtomicUsize::new(0),
@@ -209,7 +215,7 @@ impl Slots {
 
     /// Returns the number of open connections, and the number of those refused since the start.
     pub fn counts(&self) -> (usize, u64) {
-        (self.all().len(), self.refused.load(Ordering::Relaxed))
+        (self.pools().iter().map(|pool| pool.open().len()).sum(), self.refused.load(Ordering::Relaxed))
     }
 
     /// Exempts one HTTP/2 request from the limit on requests in progress, because it only waits. The
@@ -230,9 +236,9 @@ impl Slots {
     async fn acquire(&self) -> Option<FreeSlot> {
         let Limits { slots, spare, .. } = self.limits;
         let has_room = |&(kind, most): &(Kind, usize)| {
-            // This runs for every connection, so the second, slower count runs only if it can matter.
-            let open = self.all().len();
-            open < most || self.live(kind) < most || self.end_idlest(|open| open.kind == kind)
+            let pool = &mut self.pools()[kind as usize];
+            let has_idle = self.busy[kind as usize].load(Ordering::Relaxed) < pool.live();
+            pool.live() < most || has_idle && pool.make_room(self.now())
         };
         let kinds = [(Kind::Normal, slots), (Kind::Spare, spare), (Kind::Reserved, self.reserved)];
         let kind = kinds.into_iter().find(has_room).map(|(kind, _)| kind);
@@ -276,11 +282,11 @@ impl Slots {
     fn take(self: &Arc<Self>, free: FreeSlot, spawn: impl FnOnce(ConnectionSlot) -> Option<AbortHandle>) {
         let FreeSlot { kind, permit } = free;
         let activity = Arc::new(Activity::default());
-        activity.idle_since.store(self.ticks.load(Ordering::Relaxed), Ordering::Relaxed);
+        activity.idle_since.store(self.now(), Ordering::Relaxed);
         let number = self.opened.fetch_add(1, Ordering::Relaxed);
         // Locked until the insertion: a slot that is dropped at once must find its entry to remove
         // it.
-        let mut all = self.all();
+        let mut pools = self.pools();
         let slot = ConnectionSlot {
             number,
             kind,
@@ -289,11 +295,7 @@ impl Slots {
             _permit: permit,
         };
         let task = spawn(slot);
-        all.insert(number, Open { activity, kind, task });
-    }
-
-    fn live(&self, kind: Kind) -> usize {
-        self.all().values().filter(|open| open.kind == kind && !open.has_ended()).count()
+        pools[kind as usize].insert(number, Open { activity, task });
     }
 
     /// The tokens that hold connections.
@@ -304,34 +306,12 @@ impl Slots {
     /// Closes the connections that these tokens hold.
     pub fn end_held_by(&self, tokens: &HashSet<TokenHash>) {
         let is_held = |open: &&Open| open.activity.token().is_some_and(|token| tokens.contains(&token));
-        self.all().values().filter(is_held).for_each(Open::end);
+        self.pools().iter().flat_map(|pool| pool.open().values()).filter(is_held).for_each(Open::end);
     }
 
     /// Closes the least useful connection that `among` accepts. Returns whether it closed one.
     fn end_idlest(&self, among: impl Fn(&Open) -> bool) -> bool {
-        let all = self.all();
-        let now = self.ticks.load(Ordering::Relaxed);
-        let use_of = |open: &&Open| {
-            let Activity { spoken, idle_since, .. } = &*open.activity;
-            let (spoken, since) = (spoken.load(Ordering::Relaxed), idle_since.load(Ordering::Relaxed));
-            let rank = match (spoken, since + 1 < now) {
-                (false, true) => 0,
-                (true, _) => 1,
-                // Its first request may be on its way.
-                (false, false) => 2,
-            };
-            (rank, since)
-        };
-        loop {
-            let idle = |open: &&Open| open.activity.requests.load(Ordering::SeqCst) == 0 && among(open);
-            // Among equals, `min_by_key` returns the first, which is the oldest.
-            let Some(idlest) = all.values().filter(idle).min_by_key(use_of) else { return false };
-            // This fails if a request has just begun on the connection. Then the loop finds another
-            // one.
-            if idlest.end_idle() {
-                return true;
-            }
-        }
+        self.pools().iter_mut().any(|pool| pool.end_idlest(self.now(), &among))
     }
 
     /// Closes all connections. Requests in progress are finished first, within a time limit. The
@@ -355,10 +335,8 @@ impl Slots {
     /// this tick.
     fn end_idle(&self) {
         let now = self.ticks.fetch_add(1, Ordering::Relaxed);
-        for open in self.all().values() {
-            if open.activity.idle_since.load(Ordering::Relaxed) < now {
-                open.end_idle();
-            }
+        for pool in self.pools().iter_mut() {
+            pool.end_idle(|open| open.activity.idle_since.load(Ordering::Relaxed) < now);
         }
     }
 
@@ -366,19 +344,17 @@ impl Slots {
     /// of a response, for too long.
     fn end_silent(&self) {
         let now = self.ticks.fetch_add(1, Ordering::Relaxed) + 1;
-        for open in self.all().values() {
-            let Activity { stall, unsent, idle_since, .. } = &*open.activity;
-            if stall.tick(self.limits.stall) || unsent.tick(self.limits.stall) {
-                open.end();
-            } else if idle_since.load(Ordering::Relaxed) + self.limits.silence < now {
-                open.end_idle();
-            }
+        let Limits { stall, silence, .. } = self.limits;
+        let is_stalled = |open: &&Open| open.activity.stall.tick(stall) || open.activity.unsent.tick(stall);
+        for pool in self.pools().iter_mut() {
+            pool.open().values().filter(is_stalled).for_each(Open::end);
+            pool.end_idle(|open| open.activity.idle_since.load(Ordering::Relaxed) + silence < now);
         }
     }
 
     /// Aborts the tasks of all connections, also those with a request in progress.
     fn end_all(&self) {
-        for open in self.all().values() {
+        for open in self.pools().iter().flat_map(|pool| pool.open().values()) {
             open.task.iter().for_each(AbortHandle::abort);
         }
     }
@@ -390,8 +366,12 @@ impl Slots {
         let _ = self.permits.acquire_many(all as u32).await;
     }
 
-    fn all(&self) -> MutexGuard<'_, BTreeMap<u64, Open>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    fn now(&self) -> u64 {
+        self.ticks.load(Ordering::Relaxed)
+    }
+
+    fn pools(&self) -> MutexGuard<'_, [Pool; KINDS]> {
+        self.pools.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -455,7 +435,7 @@ impl ConnectionSlot {
 
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        self.slots.all().remove(&self.number);
+        self.slots.pools()[self.kind as usize].remove(self.number);
     }
 }
 
@@ -485,6 +465,9 @@ impl InFlight {
         if !slot.activity.spoken.load(Ordering::Relaxed) {
             slot.activity.spoken.store(true, Ordering::Relaxed);
         }
+        if before == 0 {
+            slot.slots.busy[slot.kind as usize].fetch_add(1, Ordering::Relaxed);
+        }
         let is_excess = before > 0 && slot.slots.add_request();
         Some(Self { slot: Arc::clone(slot), is_excess })
     }
@@ -497,10 +480,12 @@ impl InFlight {
 
 impl Drop for InFlight {
     fn drop(&mut self) {
-        let ConnectionSlot { activity, slots, .. } = &*self.slot;
-        activity.idle_since.store(slots.ticks.load(Ordering::Relaxed), Ordering::Relaxed);
+        let ConnectionSlot { activity, slots, kind, .. } = &*self.slot;
+        activity.idle_since.store(slots.now(), Ordering::Relaxed);
         if activity.requests.fetch_sub(1, Ordering::SeqCst) > 1 {
             slots.additional.fetch_sub(1, Ordering::Relaxed);
+        } else {
+            slots.busy[*kind as usize].fetch_sub(1, Ordering::Relaxed);
         }
     }
 }

@@ -33,14 +33,18 @@ async fn open(slots: &Arc<Slots>) -> Option<Arc<ConnectionSlot>> {
 }
 
 fn is_open(slots: &Slots, slot: &ConnectionSlot) -> bool {
-    !slots.all()[&slot.number].has_ended()
+    !slots.pools()[slot.kind as usize].open()[&slot.number].has_ended()
+}
+
+fn has(slots: &Slots, number: u64) -> bool {
+    slots.pools().iter().any(|pool| pool.open().contains_key(&number))
 }
 
 /// Opens a connection, and waits until the one that it replaced is gone. Returns its number,
 /// and whether its slot is a spare one.
 async fn number(slots: &Arc<Slots>) -> Option<(u64, bool)> {
     let opened = open(slots).await.map(|slot| (slot.number, slot.kind == Kind::Spare));
-    while slots.all().values().any(Open::has_ended) {
+    while slots.pools().iter().any(|pool| pool.live() < pool.open().len()) {
         tokio::task::yield_now().await;
     }
     opened
@@ -60,13 +64,35 @@ async fn the_least_useful_connection_makes_room() {
     slots.ticks.fetch_add(2, Ordering::Relaxed);
     // The second connection never sent a request, so it is replaced before the first one.
     assert_eq!(number(&slots).await, Some((2, false)));
-    assert!(!slots.all().contains_key(&1) && slots.all().contains_key(&first));
+    assert!(!has(&slots, 1) && has(&slots, first));
     // The third connection is new, and its first request may be on its way.
     assert_eq!(number(&slots).await, Some((3, false)));
-    assert!(!slots.all().contains_key(&first) && slots.all().contains_key(&2));
+    assert!(!has(&slots, first) && has(&slots, 2));
     // Both are new, so the older one is replaced.
     assert_eq!(number(&slots).await, Some((4, false)));
-    assert!(!slots.all().contains_key(&2) && slots.all().contains_key(&3));
+    assert!(!has(&slots, 2) && has(&slots, 3));
+}
+
+#[tokio::test]
+async fn a_large_port_replaces_its_oldest_idle_connections_but_none_that_was_used_since_the_search() {
+    let slots = Slots::new(Limits { slots: 320, ..LIMITS });
+    let mut first = Vec::new();
+    for _ in 0..320 {
+        let slot = open(&slots).await.expect("a slot");
+        drop(InFlight::begin(&slot));
+        first.push(Arc::downgrade(&slot));
+    }
+    slots.ticks.fetch_add(1, Ordering::Relaxed);
+    number(&slots).await.expect("a slot");
+    let begin = |number: usize| InFlight::begin(&first[number].upgrade().expect("it is open"));
+    drop(begin(1));
+    let _busy = begin(2);
+    for _ in 0..8 {
+        assert!(matches!(number(&slots).await, Some((_, false))));
+    }
+    let replaced = Vec::from_iter((0..320).filter(|number| !has(&slots, *number)));
+    assert_eq!(replaced, [0, 3, 4, 5, 6, 7, 8, 9, 10]);
+    assert_eq!(slots.counts(), (320, 0));
 }
 
 #[tokio::test]
