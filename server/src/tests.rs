@@ -15,6 +15,7 @@ mod metrics;
 mod needs;
 mod nodes;
 mod outages;
+mod overload;
 mod panics;
 mod redis;
 mod schedules;

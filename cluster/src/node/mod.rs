@@ -240,12 +240,18 @@ impl Node {
         self.parts.proposer.propose_all(commands.into(), deadline.into())
     }
 
-    /// Checks that this server is not shedding load. So a large request can be refused before it is parsed.
+    /// Checks that this server is not shedding load. So a batch can be refused before it is parsed.
     ///
     /// # Errors
     /// `Overloaded`.
     pub fn check_wait(&self) -> Result<()> {
         self.parts.proposer.check_wait()
+    }
+
+    /// Reports that a port had no room for a request. If waiting commands may have taken that room, this server
+    /// begins to shed load. Otherwise it would close connections only to accept them again.
+    pub fn note_full_port(&self) {
+        self.parts.proposer.shed_if_slow();
     }
 
     /// Has the primary's [`ScriptRunner`] answer a request, with the errors of [`Self::propose`].

@@ -18,7 +18,7 @@ use quorate_cluster::node::Node;
 use quorate_cluster::stages;
 use quorate_machine::delta::{Command, DeltaResult, MAX_DELTAS_PER_ENTRY, Outcome};
 use quorate_machine::registry::EncodedCommands;
-use quorate_machine::{ErasedService, envelope};
+use quorate_machine::{ErasedService, envelope, passes_overload};
 use quorate_ports::{Caller, ErrorResponse, input};
 
 use super::body::Bodies;
@@ -131,6 +131,9 @@ async fn run(app: &App, caller: &Caller, user: &User, request: Request, series: 
     let rejects = if numbers.listed.is_some() { Rejects::Command } else { Rejects::Batch };
     let copies = copies::read(request.headers())?;
     let body = app.bodies.read(request.into_body()).await?;
+    if body.len() <= LARGE && app.node.check_wait().is_err() && would_be_shed(&app.node, &body) {
+        app.pipeline.check_wait()?;
+    }
     let (node, large, session) = (app.node.clone(), body.len() > LARGE, numbers.headers.session);
     let (items, commands) = gateway::aside(app, large, move || parse(&node, &numbers, &body)).await?;
     let shown = (app.options.transcript.on && rejects == Rejects::Command).then(|| commands.clone());
@@ -151,6 +154,15 @@ async fn run(app: &App, caller: &Caller, user: &User, request: Request, series: 
     let answers = gateway::aside(app, large, move || to_json(&node, items, results, rejects)).await;
     let answers = answers.and_then(|json| app.responses.admit(json)).map_err(ErrorResponse::unknown)?;
     awaited.respond(|| json(answers)).await
+}
+
+/// Whether the first item already shows that a server which sheds load refuses this batch. A single command may
+/// pass, and so do renewals.
+fn would_be_shed(node: &Node, body: &[u8]) -> bool {
+    let mut command = Vec::new();
+    let service =
+        items::first_of_several(body).and_then(|item| encode_item(node, &item, None, &mut command).ok());
+    service.is_some_and(|service| !passes_overload(node.state().registry(), service, &command))
 }
 
 /// Returns the items of a batch, and the commands of those that are well-formed.

@@ -104,6 +104,9 @@ impl Connection {
         } else {
             standby::leave().await;
         }
+        if full.is_some() {
+            app.node.note_full_port();
+        }
         let (may_stay, _spare) = match self.admit(&caller, full) {
             Ok(may_stay) => (may_stay, None),
             // Boxed, so that it takes no memory in requests for which there is room.

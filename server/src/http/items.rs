@@ -70,6 +70,14 @@ pub(super) fn parse(text: &str) -> Result<Vec<Item<'_>>, ErrorResponse> {
     })
 }
 
+/// Returns the first item of a batch, if others follow it. Reads nothing of them.
+pub(super) fn first_of_several(body: &[u8]) -> Option<Item<'_>> {
+    let items = body.trim_ascii_start().strip_prefix(b"[")?;
+    let mut stream = serde_json::Deserializer::from_slice(items).into_iter();
+    let first = stream.next()?.ok()?;
+    items[stream.byte_offset()..].trim_ascii_start().starts_with(b",").then_some(first)
+}
+
 /// The items of a batch, or `None` if there are too many. Items beyond the limit are skipped and not
 /// stored, because an item needs more memory than bytes on the wire.
 struct Items<'a>(Option<Vec<Item<'a>>>);
@@ -147,6 +155,15 @@ struct Key<'a>(#[serde(borrow)] Cow<'a, str>);
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_first_item_is_found_only_if_another_follows() {
+        let first = |body: &str| first_of_several(body.as_bytes()).map(|item| item.command.get().to_owned());
+        assert_eq!(first(" [ {\"a\":{\"b\":[1,2]}}\n, nonsense").as_deref(), Some(r#"{"b":[1,2]}"#));
+        for body in ["", "[", "[]", "[7,8]", r#"[{"a":{}}]"#, r#"[{"a":{}}"#, r#"{"a":{}},"#] {
+            assert_eq!(first(body), None, "{body}");
+        }
+    }
 
     #[test]
     fn an_error_names_a_misplaced_field() {

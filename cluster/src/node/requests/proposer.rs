@@ -129,6 +129,11 @@ impl Proposer {
         self.queue.check_wait()
     }
 
+    /// See [`Queue::shed_if_slow`].
+    pub(crate) fn shed_if_slow(&self) {
+        self.queue.shed_if_slow();
+    }
+
     /// Repeats `attempt` until it reaches a primary that is ready.
     pub(super) async fn retry<T, F>(&self, deadline: Instant, attempt: impl Fn() -> F) -> Result<T>
     where

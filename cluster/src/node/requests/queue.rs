@@ -6,8 +6,8 @@
 //! The queue is limited by waiting time. It takes any burst until it has to refuse a request that could no
 //! longer be answered in time. It then refuses the backlog too, and keeps only the newest requests that fit
 //! into one entry. From then on it *sheds*: it refuses new requests at once while the oldest one has waited
-//! for [`SHORT_WAIT`], or for two entries if those take longer. A few short commands still pass, so that a flood of
-//! batches does not starve them.
+//! for [`SHORT_WAIT`], or for two entries if those take longer. It also sheds if a port has no room for more
+//! requests. A few short commands still pass, so that a flood of batches does not starve them.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -447,6 +447,14 @@ impl Queue {
     /// Fails if [`Self::submit`] would refuse a batch now, because of the waiting time.
     pub(super) fn check_wait(&self) -> Result<()> {
         if self.lock().sheds() { Err(overloaded()) } else { Ok(()) }
+    }
+
+    /// Begins to shed, if the queue is slow. The backlog stays, because it can still be answered in time.
+    pub(super) fn shed_if_slow(&self) {
+        let mut contents = self.lock();
+        if contents.waiting.is_slow() {
+            contents.begin_shedding();
+        }
     }
 
     /// Queues a request. `admit` decides for its whole group, so only the first request calls it.

@@ -360,6 +360,18 @@ async fn a_wait_for_one_slow_entry_is_no_overload() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_full_port_makes_only_a_slow_queue_shed_and_its_backlog_stays() {
+    let (queue, mut inbox) = Queue::new(Memory::default());
+    let _waiting = send(&queue, &request(&commands(&[1])));
+    queue.shed_if_slow();
+    sleep(SHORT_WAIT).await;
+    assert!(queue.check_wait().is_ok(), "long polls may have filled the port");
+    queue.shed_if_slow();
+    assert!(queue.check_wait().is_err());
+    assert_eq!(bodies(&inbox.gather(true).await), [1]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_flood_of_batches_does_not_starve_single_commands() {
     let (queue, mut inbox) = Queue::new(Memory::default());
     let batch = commands(&[1; MAX_DELTAS_PER_ENTRY]);
