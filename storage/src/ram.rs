@@ -59,11 +59,6 @@ impl Memory {
         self.is_real.then(|| kib(Path::new("/proc/self/status"), "RssAnon:"))?
     }
 
-    /// Whether caches and buffers have their full size.
-    pub fn is_ample(self) -> bool {
-        self.limit.is_none_or(|limit| limit >= AMPLE_BYTES)
-    }
-
     /// The size for a cache or a buffer that has `full` bytes on a large machine.
     pub fn scale(self, full: usize) -> usize {
         let limit = self.limit.map_or(AMPLE_BYTES, |limit| limit.clamp(LEAST_BYTES, AMPLE_BYTES));

@@ -41,13 +41,9 @@ fn current(program: PathBuf) -> PathBuf {
 }
 
 /// Returns the allocator's options for a server, unless the operator has `given` some.
-///
-/// The exit of a process shows only after the kernel has freed its memory, which is several times faster with
-/// huge pages. They take more memory, which a small machine cannot spare.
 fn allocator_options(given: Option<OsString>, memory: Memory) -> Option<OsString> {
     let is_tight = memory.limit().is_some_and(|bytes| bytes < TIGHT_MEMORY);
-    let own = if is_tight { Some("dirty_decay_ms:0") } else { memory.is_ample().then_some("thp:always") };
-    given.or_else(|| own.map(OsString::from))
+    given.or_else(|| is_tight.then(|| "dirty_decay_ms:0".into()))
 }
 
 /// How the detector learns that the process has exited.
@@ -138,10 +134,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_gets_huge_pages_unless_its_memory_is_small_or_the_operator_has_chosen() {
-        assert_eq!(allocator_options(None, Memory::of(2 << 30)), Some("thp:always".into()));
-        assert_eq!(allocator_options(None, Memory::of(1 << 30)), None);
-        assert_eq!(allocator_options(Some("".into()), Memory::of(2 << 30)), Some("".into()));
+    fn a_server_has_the_default_allocator_or_the_one_that_the_operator_has_chosen() {
+        assert_eq!(allocator_options(None, Memory::of(2 << 30)), None);
+        assert_eq!(allocator_options(Some("".into()), Memory::of(256 << 20)), Some("".into()));
     }
 
     #[test]

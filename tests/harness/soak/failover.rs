@@ -58,7 +58,7 @@ async fn fill(cluster: &Cluster, keys: u64) {
     }
 }
 
-/// Overwrites keys for a while. That splits the huge pages of a server, whose exit then takes longer.
+/// Overwrites keys for a while, so that the server's memory is that of one in use.
 async fn wear(cluster: &Cluster, keys: u64) {
     let secs = if story::quick() { 1 } else { 20 };
     cluster

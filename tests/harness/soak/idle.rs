@@ -1,4 +1,4 @@
-//! The CPU time of idle nodes, beside idle members of etcd.
+//! The CPU time and the memory of idle nodes, beside idle members of etcd.
 
 use std::path::Path;
 use std::time::Duration;
@@ -24,10 +24,13 @@ pub(crate) async fn run(seconds: u32) {
     sleep(Duration::from_secs(seconds.into())).await;
     let after = ticks();
     let [node, member] = [0, 1].map(|system| (after[system] - before[system]) / 3.0 / f64::from(seconds));
-    ok!("a node with its server: {node:.2} % of a core");
+    let [node_mib, member_mib] =
+        [&ours, &theirs].map(|pids| pids.iter().copied().map(anonymous_mib).sum::<f64>() / 3.0);
+    ok!("a node with its server: {node:.2} % of a core, and {node_mib:.1} MiB of anonymous memory");
     if has_etcd {
         assert!(members.iter().all(Process::runs), "etcd has stopped");
-        ok!("that is {:.2}x of a member of etcd ({member:.2} %)", node / member);
+        ok!("the CPU time is {:.2}x of a member of etcd ({member:.2} %)", node / member);
+        ok!("the memory is {:.2}x of a member of etcd ({member_mib:.1} MiB)", node_mib / member_mib);
     }
 }
 
@@ -45,6 +48,14 @@ fn start_etcd(dir: &Path, ports: &[[Port; 2]]) -> Vec<Process> {
         member
     };
     ports.iter().map(start).collect()
+}
+
+fn anonymous_mib(pid: u32) -> f64 {
+    let status = read_proc(pid, "status");
+    let kib = status
+        .lines()
+        .find_map(|line| line.strip_prefix("RssAnon:")?.trim_end_matches("kB").trim().parse().ok());
+    kib.map(|kib: f64| kib / 1024.0).expect("the process runs")
 }
 
 /// The user and system time, in hundredths of a second.

@@ -59,7 +59,7 @@ enum Soak {
         #[command(subcommand)]
         part: history::Part,
     },
-    /// Measures the CPU time of three idle secured nodes, beside three members of the `etcd` in the PATH, if any
+    /// Measures the CPU time and the memory of three idle secured nodes, beside the `etcd` in the PATH, if any
     Idle {
         #[arg(default_value = "60")]
         seconds: NonZeroU32,
