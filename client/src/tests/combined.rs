@@ -84,6 +84,35 @@ async fn if_many_commands_are_in_flight_further_ones_share_a_request() {
 }
 
 #[tokio::test]
+async fn a_full_window_travels_in_two_batches_at_a_time() {
+    let held = Arc::new(Mutex::new(Vec::new()));
+    let holding = Arc::clone(&held);
+    let server = Stub::start(move |seen| {
+        if seen.path != "/v1/batch" {
+            return usual(seen);
+        }
+        let (sender, released) = oneshot::channel();
+        holding.lock().unwrap().push(sender);
+        Act::Later(released, answers(seen, |_, amount| counter_reply(amount)))
+    })
+    .await;
+    let client = client(&[server.url()]).build().unwrap();
+    add(&client, 0).await.unwrap();
+    let calls = Vec::from_iter((0..1_000).map(|amount| tokio::spawn(add(&client, amount))));
+    server.wait_for("/v1/batch", 2).await;
+    let mut sequences = Vec::from_iter(server.seen("/v1/batch").into_iter().map(|batch| batch.sequences));
+    sequences.sort();
+    assert_eq!(sequences, ["10-509", "510-1001"]);
+    while held.lock().unwrap().len() < 2 {
+        tokio::task::yield_now().await;
+    }
+    held.lock().unwrap().clear();
+    for (amount, call) in (0..).zip(calls).skip(ALONE as usize) {
+        assert_eq!(call.await.unwrap().unwrap(), amount);
+    }
+}
+
+#[tokio::test]
 async fn each_combined_command_has_its_own_error_and_retry() {
     let calls = AtomicUsize::new(0);
     let error =

@@ -2,7 +2,9 @@
 //!
 //! Each server has a [`Lane`]. Up to [`ALONE_MAX`] commands in flight are requests of their own. If
 //! there are more, the others wait, and a task sends all that wait as one batch. When the answer
-//! arrives, it sends the next batch. So the batches grow with the load, and no timer delays them.
+//! arrives, it sends the next batch. So the batches grow with the load, and no timer delays them. If
+//! [`MANY`] commands wait, a second task sends them, so that the callers work on one batch while the cluster
+//! works on the other.
 //!
 //! Only an attempt is combined: each command keeps its own sequence, fences, time limit, retries and
 //! error.
@@ -29,13 +31,19 @@ use super::{Attempt, Transport};
 use crate::error::AttemptEnd;
 use crate::problem::{Verdict, judge};
 use crate::request::{Numbers, Path, Repeat, Request};
-use crate::ticket::Session;
+use crate::ticket::{Session, WINDOW};
 
 /// The number of commands that are sent to a server as requests of their own.
 const ALONE_MAX: usize = 8;
 /// The maximum size of the commands in one request, in bytes. It is that of a log entry. A larger
 /// command is sent alone.
 const BATCH_BYTES_MAX: usize = 1 << 20;
+/// The maximum number of batches in flight to one server.
+const SENDERS_MAX: usize = 2;
+/// The maximum number of commands in a batch: its share of the session's window.
+const BATCH_MAX: usize = WINDOW / SENDERS_MAX;
+/// This many commands are worth a request and a log entry of their own.
+const MANY: usize = 128;
 /// Callers that have just got their replies often send again at once. Before a batch is sent, the
 /// task yields to them, until there are as many commands as in the previous batch, or until this
 /// number of rounds in a row brought no more.
@@ -59,8 +67,8 @@ pub(super) struct Lane(Mutex<State>);
 struct State {
     /// The number of commands in flight as requests of their own.
     alone: usize,
-    /// Whether a task sends batches.
-    sending: bool,
+    /// The number of tasks that send batches.
+    senders: usize,
     waiting: Vec<Waiting>,
     /// Until when the server gets no batches.
     refused: Option<Instant>,
@@ -156,7 +164,7 @@ impl Combiner {
         if state.refused.is_some_and(|until| Instant::now() < until) {
             return Turn::Alone(None);
         }
-        if !state.sending && state.alone < ALONE_MAX {
+        if state.senders == 0 && state.alone < ALONE_MAX {
             state.alone += 1;
             drop(state);
             return Turn::Alone(Some(Alone(lane)));
@@ -172,10 +180,10 @@ impl Combiner {
             until,
             result: sender,
         });
-        if !state.sending
+        if (state.senders == 0 || state.senders < SENDERS_MAX && state.waiting.len() >= MANY)
             && let Some(transport) = transport.me.upgrade()
         {
-            state.sending = true;
+            state.senders += 1;
             tokio::spawn(send(transport, server.clone(), Sending(Some(Arc::clone(&lane)))));
         }
         drop(state);
@@ -219,19 +227,25 @@ impl Lane {
             tokio::task::yield_now().await;
             let now = self.state().waiting.len();
             empty = if now == before { empty + 1 } else { 0 };
-            if empty > 0 && now >= expected {
+            // In a further round, the callers of the other batch would go first, and both would travel together.
+            if now >= BATCH_MAX || empty > 0 && now >= expected {
                 return;
             }
             before = now;
         }
     }
 
-    /// Takes the commands for the next batch. Returns `None` if there are fewer than two. Then the
-    /// task that sends batches has to end.
+    /// Takes the commands for the next batch. Returns `None` if there are too few. Then the
+    /// calling task has to end.
     fn take(&self) -> Option<Batch> {
         let mut state = self.state();
+        if state.senders > 1 && state.waiting.len() < MANY {
+            // The other task takes them.
+            state.senders -= 1;
+            return None;
+        }
         if state.waiting.len() < 2 {
-            state.sending = false;
+            state.senders -= 1;
             state.waiting.drain(..).for_each(Waiting::send_alone);
             return None;
         }
@@ -242,7 +256,7 @@ impl Lane {
             bytes += next.fields.len();
             bytes <= BATCH_BYTES_MAX && Arc::ptr_eq(&next.session, &session)
         };
-        let mut commands: Vec<Waiting> = state.waiting.extract_if(.., fits).collect();
+        let mut commands: Vec<Waiting> = state.waiting.extract_if(.., fits).take(BATCH_MAX).collect();
         // Ascending sequences are stored as one run in the log.
         commands.sort_unstable_by_key(|command| command.sequence);
         Some(Batch { session: session.id(), acked, commands })
@@ -323,14 +337,14 @@ fn results_in(answer: &Bytes) -> Option<Vec<Attempt>> {
     items.into_iter().map(result).collect()
 }
 
-/// Marks a lane as one with a task that sends batches, until the task ends. The task may also be
+/// Counts a task among the senders of a lane, until the task ends. The task may also be
 /// dropped, with its runtime.
 struct Sending(Option<Arc<Lane>>);
 
 impl Drop for Sending {
     fn drop(&mut self) {
         if let Some(lane) = &self.0 {
-            lane.state().sending = false;
+            lane.state().senders -= 1;
         }
     }
 }
@@ -342,7 +356,7 @@ async fn send(transport: Arc<Transport>, server: Url, mut sending: Sending) {
     loop {
         lane.gather(expected).await;
         let Some(batch) = lane.take() else {
-            // `take` has unmarked the lane, and another task may have marked it since.
+            // `take` has already taken this task out of the count.
             sending.0 = None;
             return;
         };
