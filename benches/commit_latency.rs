@@ -7,6 +7,8 @@
 //! the same machine as the servers. In the end, the counters must add up to the number of replies.
 //! For percentiles, use `quorate bench`.
 
+#[path = "support/summary.rs"]
+mod summary;
 mod support;
 
 use std::io::{Error, ErrorKind, Result};
@@ -22,6 +24,8 @@ use tokio::net::TcpStream;
 use tokio::runtime::Builder;
 use tokio_rustls::TlsConnector;
 
+use crate::summary::Summary;
+
 const CASES: [Case; 5] = [
     Case { name: "1 node", servers: 1, is_passive: false, is_secured: false },
     Case { name: "3 nodes", servers: 3, is_passive: false, is_secured: false },
@@ -31,13 +35,19 @@ const CASES: [Case; 5] = [
 ];
 const CLIENTS: [usize; 3] = [1, 16, 64];
 const COUNTERS: usize = 1_000;
+/// Criterion reports no change below this share. Two runs of the same cluster differ far more than two runs of a
+/// function, for which its default of 1 % is meant.
+const NOISE: f64 = 0.25;
 /// The session must not expire between two measurements.
 const OPEN_SESSION: &str = r#"{"ttl_ms":3600000}"#;
 
 fn main() {
     // The clusters are on the same file system, so this checks that they are on a disk.
     support::disk_dir("commit-latency");
-    let mut criterion = Criterion::default().sample_size(15).configure_from_args();
+    let results = summary::results_dir();
+    let criterion = Criterion::default().output_directory(&results).sample_size(15).noise_threshold(NOISE);
+    let mut criterion = criterion.configure_from_args();
+    let mut summary = Summary::default();
     let mut group = criterion.benchmark_group("commit_latency");
     group.warm_up_time(Duration::from_secs(1)).measurement_time(Duration::from_secs(4));
     let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
@@ -58,7 +68,9 @@ fn main() {
                     let begun = Instant::now();
                     let all = clients.iter_mut().map(|client| client.add(adds));
                     runtime.block_on(try_join_all(all)).expect("every add acknowledged");
-                    begun.elapsed()
+                    let time = begun.elapsed();
+                    summary.add(case.name, clients.len(), time.div_f64(adds as f64));
+                    time
                 });
             });
         }
@@ -68,6 +80,8 @@ fn main() {
     }
     group.finish();
     criterion.final_summary();
+    let names = CASES.map(|case| case.name);
+    summary.report(&names, &CLIENTS, &results.join("commit_latency")).expect("the report is written");
 }
 
 /// A kind of cluster.
