@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Compares the performance of Quorate, etcd and Redis. `scripts/compare.sh --help` describes it. The
-# program is in scripts/compare/.
+# Compares the performance of Quorate, etcd, NATS and Redis. `scripts/compare.sh --help` describes it.
+# The program is in scripts/compare/.
 set -euo pipefail
 
 command -v python3 >/dev/null || {

@@ -1,8 +1,9 @@
-"""Measures Quorate, etcd and Redis. `scripts/compare.sh` runs this program; --help describes it."""
+"""Measures Quorate, etcd, NATS and Redis. `scripts/compare.sh` runs this program; --help describes it."""
 
 import argparse
 import os
 import re
+import resource
 import shutil
 import signal
 import subprocess
@@ -20,7 +21,7 @@ ROOT = Path(__file__).resolve().parents[2]
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))
 
 DESCRIPTION = """\
-Measures the performance of Quorate, compared with etcd and Redis, on this machine.
+Measures the performance of Quorate, compared with etcd, NATS and Redis, on this machine.
 
 Each write is on disk before its reply, in all systems. Only one system has load at a time. Each
 round starts all servers with empty disks, and every second round measures in reverse order. In the
@@ -29,11 +30,13 @@ the median of the ratios of all turns or rounds, followed by their quartiles.
 """
 EPILOG = """\
 parts:
-  overview      the main loads beside etcd, one Redis, and a Redis with two replicas; a million counters
-                beside a thousand; and the CPU time of the serial thread. A round takes about 3 minutes
-  paced         writes at a fixed rate beside etcd: with distant servers, and with a million keys. A round
-                takes about 4 minutes
-  offered       the latency of both at rising rates, up to overload
+  overview      the main loads beside etcd, NATS, one Redis, and a Redis with two replicas; a user's own
+                service beside pipelined INCR; a million counters beside a thousand; and the CPU time of the
+                serial thread. A round takes about 4 minutes
+  paced         writes at a fixed rate: with distant servers beside etcd, and with a million keys beside etcd
+                and NATS. A round takes about 6 minutes
+  offered       the latency of Quorate and etcd at rising rates, up to overload
+  overload      batches at three times the capacity, from 10,000 connections
   clients       writes and linearizable reads of three Quorate servers and three etcd members
   tls           writes of both with TLS and authenticated clients, and of Quorate without
   services      batches of 1,000 adds, orders of the exchange, and chat messages
@@ -49,7 +52,7 @@ parts:
   servers       the same with 3, 5 and 7 servers
   flight        adds of one Rust client with more and more requests in flight
 
-All requests go to the leader or primary. The clients of etcd share 1 or 8 HTTP/2 connections,
+All requests go to the leader or primary. The clients of etcd and NATS share 1 or 8 connections,
 whichever is faster. In the overview, each client of Quorate has its own HTTP/1.1 connection; the
 parts clients, locks and transactions also try shared ones, and show the better result.
 
@@ -58,16 +61,19 @@ have read them, --publish puts those that docs/book/src/performance.md shows int
 
 Needs Linux and Python 3.9, and for the peers:
   - etcd, preferably 3.5 or later; the results say so if it is older
+  - nats-server, preferably 2.15 or later. Without it, the rows beside NATS are left out
   - redis-server, redis-cli and redis-benchmark
   - optionally valkey-server, which replaces redis-server where that has replicas
   - cargo and protoc, to build the load generators in benches/peer-load
-Without QUORATE_BIN, the path of a binary, the script builds one with cargo.
+Without QUORATE_BIN, the path of a binary, the script builds one with cargo. The row service needs a
+second one, which it builds too, unless OWN_SERVICE_BIN names it.
 
 Exit codes: 0 done, 1 failed, 2 wrong arguments.
 Example: scripts/compare.sh --quick --parts overview --rows add,incr
 """
 
-PARTS = ("overview", "paced", "offered", "clients", "tls", "locks", "transactions", "services", "scripts", *POINTS)
+PARTS = ("overview", "paced", "offered", "overload", "clients", "tls", "locks", "transactions", "services", "scripts",
+         *POINTS)
 # The peer that a part needs. Those of the overview depend on its rows.
 PEER_OF_PART = {**dict.fromkeys(("paced", "offered", "clients", "tls", *report.COORDINATION), "etcd"),
                 "redis": "redis", "scripts": "redis"}
@@ -111,7 +117,7 @@ def read_flags():
     parser.add_argument("--tls", action="store_true",
                         help="measure only the part tls, which needs openssl 3")
     parser.add_argument("--baseline", metavar="PATH",
-                        help="measure this older Quorate binary in the overview, too; --parts is then overview by default")
+                        help="measure this older Quorate binary in the parts overview and overload, too; --parts is then overview by default")
     parser.add_argument("--quick", action="store_true",
                         help="rough results: one round, fewer points")
     parser.add_argument("--etcd", metavar="PATH", help="etcd binary [default: the newest in the PATH]")
@@ -123,8 +129,8 @@ def read_flags():
     flags = parser.parse_args()
     if flags.tls and flags.parts:
         parser.error("--tls is short for --parts tls: give only one of them")
-    if flags.baseline and (flags.tls or "overview" not in (flags.parts or PARTS)):
-        parser.error("--baseline needs the part overview")
+    if flags.baseline and (flags.tls or not {"overview", "overload"} & set(flags.parts or PARTS)):
+        parser.error("--baseline needs the part overview or overload")
     flags.parts = flags.parts or (["overview"] if flags.baseline else ["tls"] if flags.tls else list(PARTS))
     flags.secs = flags.secs or 2
     flags.rounds = flags.rounds or (1 if flags.quick else 3)
@@ -152,7 +158,7 @@ def build_quorate():
 def build_peer_load():
     """Returns the paths of the load generators, by name."""
     target, manifest = TARGET / "peer-load", ROOT / "benches/peer-load/Cargo.toml"
-    binaries = {name: target / "release" / name for name in ("etcd-load", "redis-load")}
+    binaries = {name: target / "release" / name for name in ("etcd-load", "nats-load", "overload", "redis-load")}
     find("cargo", "it builds the load generators for the peers; install Rust (https://rustup.rs)")
     if not binaries["etcd-load"].exists() and "PROTOC" not in os.environ:
         find("protoc", "benches/peer-load needs it; install it (Debian: apt-get install protobuf-compiler libprotobuf-dev)")
@@ -161,6 +167,15 @@ def build_peer_load():
     if subprocess.run(command, env={**os.environ, "CARGO_TARGET_DIR": str(target)}, check=False).returncode:
         raise Failed(f"cargo failed to build {manifest.parent}; see its message above")
     return binaries
+
+
+def build_own_service() -> Path:
+    say("Building benches/own-service")
+    # With both packages, the libraries have the features of the program, and are not built again.
+    command = ["cargo", "build", "--release", "--locked", "--quiet", "-p", "quorate", "-p", "own-service", "--bin", "own-service"]
+    if subprocess.run(command, cwd=ROOT, check=False).returncode:
+        raise Failed("cargo failed to build benches/own-service; see its message above")
+    return TARGET / "release/own-service"
 
 
 def find_programs(flags):
@@ -174,7 +189,13 @@ def find_programs(flags):
         programs["etcd"] = find(flags.etcd or environment.newest_etcd() or "etcd", remedy)
         if environment.etcd_version(programs["etcd"]) < environment.FAIR_ETCD:
             say(f"compare.sh: {environment.OLD_ETCD}")
-    if peers & {"redis", "replicated"}:
+    if "nats" in peers or "paced" in flags.parts:
+        if nats := shutil.which("nats-server"):
+            programs["nats"] = nats
+        else:
+            say("compare.sh: nats-server is not in the PATH, so the rows beside NATS are left out")
+            flags.rows = [group for group in flags.rows if group != "nats"]
+    if peers & {"redis", "replicated", "pipelined"}:
         remedy = "install it (Debian: apt-get install redis)"
         programs["redis"] = find("redis-server", remedy)
         programs["replicated"] = shutil.which("valkey-server") or programs["redis"]
@@ -185,7 +206,9 @@ def find_programs(flags):
         if not programs["baseline"]:
             raise Failed(f"--baseline {flags.baseline} is not a program: give the path of a Quorate binary")
     programs["quorate"] = build_quorate()
-    if peers & {"etcd", "redis", "replicated"}:
+    if "pipelined" in peers:
+        programs["own-service"] = os.environ.get("OWN_SERVICE_BIN") or build_own_service()
+    if peers & {"etcd", "nats", "redis", "replicated"} or "overload" in flags.parts:
         programs.update(build_peer_load())
     return programs
 
@@ -218,6 +241,9 @@ def main():
     flags = read_flags()
     # The default action would leave the servers running.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
+    # The part overload has more connections than the usual limit of open files allows.
+    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
     try:
         if flags.publish:
             report.publish(flags.dir, ROOT / "docs/book/src")

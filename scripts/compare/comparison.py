@@ -16,6 +16,7 @@ from typing import Any, NamedTuple, TypeVar
 
 import report
 from links import Links
+from nats import Nats
 from rows import Row
 from systems import (
     BASELINE_PORT,
@@ -28,6 +29,7 @@ from systems import (
     System,
     clean_environment,
     cpu_rate,
+    cpu_secs,
 )
 from systems import run as run_program
 
@@ -41,7 +43,7 @@ COUNTER = f"counter:{RANDOM}"
 # From this number of clients on, both systems are also measured with shared connections: Quorate with
 # this number of them to each server.
 MANY, SHARED = 8, 4
-# The numbers of connections that the clients of etcd may share.
+# The numbers of connections that the clients of etcd or NATS may share.
 CONNECTIONS = (1, 8)
 # How often a measurement is tried if the machine is suspended meanwhile.
 ATTEMPTS = 3
@@ -93,8 +95,8 @@ class Comparison:
         self.runs: list[dict[str, object]] = []
         self.window = Window(WARMUP, flags.secs)
         self.links = Links()
-        # What earlier runs have shown: the best number of connections to etcd, and the rate of redis-benchmark.
-        self.etcd_connections: dict[Row, int] = {}
+        # What earlier runs have shown: the best number of connections to a peer, and the rate of redis-benchmark.
+        self.connections: dict[Row, int] = {}
         self.rates: dict[tuple[object, ...], float] = {}
 
     def in_turn(self, items: Iterable[T]) -> list[T]:
@@ -114,6 +116,9 @@ class Comparison:
 
     def etcd(self, tls: bool = False) -> Etcd:
         return Etcd(self.flags.dir / "etcd", self.programs["etcd"], tls)
+
+    def nats(self) -> Nats:
+        return Nats(self.flags.dir / "nats", self.programs["nats"])
 
     def redis(self, name: str = "redis") -> Redis:
         """One Redis server, or with the name "replicated", a primary and two replicas."""
@@ -143,7 +148,8 @@ class Comparison:
                               stdout=subprocess.PIPE, stderr=subprocess.PIPE) as load:
             try:
                 while load.poll() is None:
-                    samples.append((time.monotonic(), system.cpu_secs(), *system.main_thread_secs()))
+                    samples.append((time.monotonic(), system.cpu_secs(), cpu_secs(load.pid),
+                                    *system.main_thread_secs()))
                     time.sleep(0.02)
             except BaseException:
                 load.kill()
@@ -154,11 +160,12 @@ class Comparison:
             raise Failed(f"the load generator failed: {' '.join(map(str, command))}\n{errors or output}")
         after, result = resource.getrusage(resource.RUSAGE_CHILDREN), read(output)
         times, *clocks = zip(*samples)
-        rate, *main_threads = (cpu_rate(list(zip(times, clock)), result["secs"]) for clock in clocks)
+        rate, load_rate, *main_threads = (cpu_rate(list(zip(times, clock)), result["secs"]) for clock in clocks)
         if rate is None:
             return None
         used = after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
         result["cpu_us"] = round(rate / result["ops_per_sec"] * 1e6, 3)
+        result["load_us"] = round(load_rate / result["ops_per_sec"] * 1e6, 3)
         # The primary's is the busiest.
         result["serial_us"] = round(max(main_threads) / result["ops_per_sec"] * 1e6, 3)
         result["load_cores"] = round(used / (time.monotonic() - begun), 2)
@@ -180,7 +187,9 @@ class Comparison:
         command = words("bench", json=True, **{"servers": cluster.urls, **window._asdict(), **flags})
         return [str(word) for word in (self.programs["quorate"], *command, *cluster.client_flags)]
 
-    def etcd_command(self, cluster: Etcd, window: Window, **flags: object) -> list[str]:
+    def peer_command(self, cluster: Etcd | Nats, window: Window, **flags: object) -> list[str]:
+        if isinstance(cluster, Nats):
+            return words(self.programs["nats-load"], servers=cluster.addresses, **window._asdict(), **flags)
         command = words(self.programs["etcd-load"], endpoints=cluster.urls, **window._asdict(), **flags)
         return [*command, *map(str, cluster.client_flags)]
 
@@ -212,7 +221,7 @@ class Comparison:
                   window: Window | None = None) -> None:
         """Measures etcd, once for each number of connections."""
         for connections in CONNECTIONS if clients >= MANY else (1,):
-            command = self.etcd_command(cluster, window or self.window, conns=connections, clients=clients, op=op,
+            command = self.peer_command(cluster, window or self.window, conns=connections, clients=clients, op=op,
                                         keys=keys)
             self.measure(cluster, ("etcd", part, op, clients, f"{connections}-conn"), command)
 

@@ -100,6 +100,8 @@ def describe_systems(programs):
         version = etcd_version(programs["etcd"])
         remark = " (**older than 3.5, which flatters Quorate**)" if version < FAIR_ETCD else ""
         versions["etcd"] = f"etcd {'.'.join(map(str, version))}{remark}"
+    if "nats" in programs:
+        versions["nats"] = "NATS " + lines_of(programs["nats"], "--version")[0].rpartition("v")[2]
     if "redis" in programs:
         versions["redis"] = redis_version(programs["redis"])
     if "replicated" in programs:

@@ -9,10 +9,14 @@ stop before the next ones start.
 from __future__ import annotations
 
 from contextlib import ExitStack
+from typing import Union
 
-from comparison import CONNECTIONS, COUNTER, FLUSH_CYCLE, KEYS, MANY, RANDOM, TURN, Comparison, Window
+from comparison import CONNECTIONS, COUNTER, FLUSH_CYCLE, KEYS, MANY, RANDOM, TURN, Comparison, Window, words
+from nats import Nats
 from rows import MILLION, MOMENTS, OURS, PEERS, ROWS, SERIAL_THREADS, Row
 from systems import Etcd, Quorate, Redis
+
+AnySystem = Union[Etcd, Nats, Quorate, Redis]
 
 # For large values: long enough for several flushes.
 VALUES = Window(warmup=0.5, secs=3)
@@ -31,19 +35,22 @@ class Overview:
     def rows(self, *groups: str) -> list[Row]:
         return [row for row in ROWS if row.group in groups and row.group in self.comparison.flags.rows]
 
-    def system(self, name: str) -> Etcd | Quorate | Redis:
+    def system(self, name: str) -> AnySystem:
         if name in OURS:
             return self.comparison.quorate(name=name)
+        if name == "nats":
+            return self.comparison.nats()
         return self.comparison.etcd() if name == "etcd" else self.comparison.redis(name)
 
     def measure(self) -> None:
         self.measure_beside_peers()
         self.measure_values()
+        self.measure_service()
         self.measure_million()
         self.measure_serial_thread()
 
     def measure_beside_peers(self) -> None:
-        for groups in (("add", "get"), ("distant",), ("incr", "ttl"), ("wait",)):
+        for groups in (("add", "get"), ("nats",), ("distant",), ("incr", "ttl"), ("wait",)):
             if rows := self.rows(*groups):
                 systems = {name: self.system(name) for name in (PEERS[groups[0]], *self.ours)}
                 for system in systems.values():
@@ -55,7 +62,7 @@ class Overview:
             self.alternate(rows, {name: self.comparison.quorate(name=name, threads=SERIAL_THREADS)
                                   for name in self.ours})
 
-    def alternate(self, rows: list[Row], systems: dict[str, Etcd | Quorate | Redis]) -> None:
+    def alternate(self, rows: list[Row], systems: dict[str, AnySystem]) -> None:
         """Starts all systems, and gives them each load in turns."""
         with ExitStack() as running:
             for system in systems.values():
@@ -71,6 +78,19 @@ class Overview:
                 with self.system(name) as system:
                     for row in rows:
                         self.load(row, name, system, VALUES)
+
+    def measure_service(self) -> None:
+        """Each load gets fresh servers, because the tickets leave rows to flush."""
+        comparison, peer = self.comparison, PEERS["service"]
+        for row in self.rows("service"):
+            for name in comparison.in_turn((peer, "quorate")):
+                with comparison.quorate(name="own-service") as cluster:
+                    if name == peer:
+                        comparison.redis_benchmark(cluster, row.key(name), REDIS_COMMANDS["incr"], clients=64,
+                                                   pipeline=16, secs=VALUES.secs)
+                    else:
+                        flags = words("load", servers=cluster.urls, clients=row.clients, **VALUES._asdict())
+                        comparison.measure(cluster, row.key(name), [cluster.binary, *flags])
 
     def measure_million(self) -> None:
         """The reference is measured before and after, because one turn has to cover a whole flush cycle."""
@@ -89,16 +109,17 @@ class Overview:
             command = self.comparison.bench_command(cluster, window, clients=row.clients, batch=row.size, keys=keys)
             self.comparison.measure(cluster, row.key(name, moment), command)
 
-    def load(self, row: Row, name: str, system: Etcd | Quorate | Redis, window: Window) -> None:
+    def load(self, row: Row, name: str, system: AnySystem, window: Window) -> None:
         """Measures one system with the load generator that suits it."""
         comparison, key = self.comparison, row.key(name)
         flags: dict[str, object] = {"op": row.op, "clients": row.clients}
         if row.op == "set":
             flags["size"] = row.size
-        if isinstance(system, Etcd):
-            flags["op"] = "get" if row.op == "get" else "put"
-            connections = self.etcd_connections(row, system, flags)
-            comparison.measure(system, key, comparison.etcd_command(system, window, conns=connections, **flags))
+        if isinstance(system, (Etcd, Nats)):
+            # NATS gets only puts, so its generator has no such flag.
+            flags["op"] = isinstance(system, Etcd) and ("get" if row.op == "get" else "put")
+            connections = self.connections(row, system, flags)
+            comparison.measure(system, key, comparison.peer_command(system, window, conns=connections, **flags))
         elif row.group in REDIS_COMMANDS and row.size > 1:
             # Without pipelines, redis-benchmark is slower than Redis.
             comparison.redis_benchmark(system, key, REDIS_COMMANDS[row.group], row.clients, row.size, secs=window.secs)
@@ -107,13 +128,13 @@ class Overview:
         else:
             comparison.measure(system, key, comparison.bench_command(system, window, **flags))
 
-    def etcd_connections(self, row: Row, cluster: Etcd, flags: dict[str, object]) -> int:
-        """The number of connections with which etcd is fastest in a trial."""
+    def connections(self, row: Row, cluster: Etcd | Nats, flags: dict[str, object]) -> int:
+        """The number of connections with which the peer is fastest in a trial."""
         def rate(connections: int) -> float:
-            command = self.comparison.etcd_command(cluster, TURN, conns=connections, **flags)
+            command = self.comparison.peer_command(cluster, TURN, conns=connections, **flags)
             return self.comparison.sample(cluster, command)["ops_per_sec"]
 
-        chosen = self.comparison.etcd_connections
+        chosen = self.comparison.connections
         if row not in chosen:
             chosen[row] = max(CONNECTIONS, key=rate) if row.clients >= MANY else 1
         return chosen[row]

@@ -6,24 +6,27 @@ import base64
 import random
 
 from comparison import CONNECTIONS, TURN, WARMUP, Comparison, Window
+from nats import Nats
 from rows import DISTANT, LARGE, MILLION, OFFERED_CLIENTS, OFFERED_RATES, Paced
 from systems import Etcd, Quorate
 
-# Long enough for a checkpoint of Quorate, and for several flushes.
-LARGE_WINDOW = Window(WARMUP, 60)
+# The warm-up covers the work that the fill has left. The time is long enough for a checkpoint of Quorate, and for
+# several flushes.
+LARGE_WINDOW = Window(warmup=10, secs=60)
 # The keys and the window of that row with --quick.
 QUICK_KEYS, QUICK_WINDOW = 10_000, Window(WARMUP, 2)
 VALUE_BYTES = 100
 
 
-def command(comparison: Comparison, system: Etcd | Quorate, window: Window, **flags: object) -> list[str]:
-    """Writes of both systems. With a size, those of Quorate are sets, and otherwise adds."""
-    if isinstance(system, Etcd):
-        return comparison.etcd_command(system, window, conns=max(CONNECTIONS), **flags)
+def command(comparison: Comparison, system: Etcd | Nats | Quorate, window: Window, **flags: object) -> list[str]:
+    """Writes of any system. With a size, those of Quorate are sets, and otherwise adds."""
+    if not isinstance(system, Quorate):
+        connections = max(CONNECTIONS) if isinstance(system, Etcd) else min(CONNECTIONS)
+        return comparison.peer_command(system, window, conns=connections, **flags)
     return comparison.bench_command(system, window, op="set" if "size" in flags else "add", **flags)
 
 
-def measure_row(comparison: Comparison, row: Paced, name: str, system: Etcd | Quorate, window: Window,
+def measure_row(comparison: Comparison, row: Paced, name: str, system: Etcd | Nats | Quorate, window: Window,
                 **flags: object) -> None:
     load = command(comparison, system, window, clients=row.clients, rate=row.rate, **flags)
     comparison.measure(system, row.key(name), load)
@@ -51,10 +54,10 @@ def fill(cluster: Quorate, keys: int) -> None:
 
 def measure_large(comparison: Comparison) -> None:
     keys, window = (QUICK_KEYS, QUICK_WINDOW) if comparison.flags.quick else (MILLION, LARGE_WINDOW)
-    for name in comparison.in_turn(("etcd", "quorate")):
-        if name == "etcd":
-            with comparison.etcd() as etcd:
-                measure_row(comparison, LARGE, name, etcd, window, keys=keys, size=VALUE_BYTES, fill=True)
+    for name in comparison.in_turn(name for name in (*LARGE.peers, "quorate") if name in comparison.programs):
+        if name in LARGE.peers:
+            with comparison.etcd() if name == "etcd" else comparison.nats() as peer:
+                measure_row(comparison, LARGE, name, peer, window, keys=keys, size=VALUE_BYTES, fill=True)
         else:
             with comparison.quorate() as cluster:
                 fill(cluster, keys)

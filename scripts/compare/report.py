@@ -10,12 +10,13 @@ from functools import partial
 from html import escape
 from pathlib import Path
 
-from rows import DISTANT, LARGE, MOMENTS, OFFERED_CLIENTS, PEERS, ROWS, SERIAL_THREADS
+from rows import (DISTANT, LARGE, MOMENTS, OFFERED_CLIENTS, OURS, OVERLOAD_BATCH, OVERLOAD_CONNECTIONS, OVERLOAD_FACTOR,
+                  PEERS, ROWS, SERIAL_THREADS, overload_key)
 from systems import Failed
 
 KEY = ("system", "part", "op", "point", "variant")
 COLUMNS = ("round", *KEY, "ops_per_sec", "p50_us", "p99_us", "p999_us", "errors", "cpu_us", "serial_us",
-           "load_cores", "work_secs")
+           "load_cores", "work_secs", "load_us")
 # The key of the time that a sync takes, which each round measures.
 SYNC = ("disk", "disk", "sync", 1, "")
 # The lines around the results of a part, in results.md and in the book.
@@ -44,7 +45,8 @@ COORDINATION = {
 }
 # For each of these operations, those of etcd-load that do the same, and what the table adds to their titles.
 ETCD_OPS = {"lock": {"lock": " (etcd's service)", "recipe": " (tuned recipe)"}, "transaction": {"transaction": ""}}
-PEER_TITLES = {"etcd": "etcd", "redis": "one Redis", "replicated": "two replicas, `WAIT 1`"}
+PEER_TITLES = {"etcd": "etcd", "redis": "one Redis", "replicated": "two replicas, `WAIT 1`", "nats": "NATS",
+               "pipelined": "our pipelined `INCR`"}
 # The parts that are curves: title, name of the points, and an introduction.
 CURVES = {
     "watches": ("Idle watches", "watches",
@@ -137,6 +139,12 @@ def reference(results, row, system):
     return [statistics.mean(pair) for pair in zip(*moments)]
 
 
+def beside(results: Results, theirs: tuple, ours: tuple, column: str, unit: float = 1) -> str:
+    """The peer's median, and then Quorate's."""
+    medians = (results.median(key, column) for key in (theirs, ours))
+    return " / ".join(rounded(median and median / unit) for median in medians)
+
+
 def overview_section(results):
     rows, serial = [], []
     for row in measured_rows(results):
@@ -146,13 +154,16 @@ def overview_section(results):
             serial.append([row.title, f"{figure(ours, row.column)} ({rounded(min(ours))}–{rounded(max(ours))})",
                            f"{rounded(1e6 / statistics.median(ours))} adds/s"])
         else:
-            theirs = reference(results, row, "quorate")
+            theirs, peer = reference(results, row, "quorate"), row.key(PEERS.get(row.group))
             rows.append([row.title, PEER_TITLES.get(PEERS.get(row.group), "1,000 counters"), figure(theirs, row.column),
-                         figure(ours, row.column), spread(ours, theirs), *cells(results, key, ("p99_us", "cpu_us"))])
-    tables = [table(["load", "compared with", "its result", "Quorate", "ratio", "p99 µs", "CPU µs"], rows, 2)] if rows else []
+                         figure(ours, row.column), spread(ours, theirs), beside(results, peer, key, "p99_us", 1e3),
+                         *cells(results, key, ("cpu_us",)), beside(results, peer, key, "load_us")])
+    head = ["load", "compared with", "its result", "Quorate", "ratio", "p99 ms", "CPU µs", "generator µs"]
+    tables = [table(head, rows, 2)] if rows else []
     if serial:
         tables.append(table([f"with `--threads {SERIAL_THREADS}`", "CPU per add (range)", "ceiling"], serial))
-    text = "A ratio of rates is better if it is higher, and a ratio of times if it is lower."
+    text = ("A ratio of rates is better if it is higher, and a ratio of times if it is lower. Of two values, the first "
+            "is the peer's, and the second is Quorate's.")
     return "Overview", text, "\n\n".join(tables), {}
 
 
@@ -174,12 +185,26 @@ def milliseconds(results, key, column):
 
 
 def paced_section(results):
-    rows = [[row.title, *(milliseconds(results, row.key(name), row.column) for name in ("etcd", "quorate")),
-             ratio(results, row.key("quorate"), row.key("etcd"), row.column)]
-            for row in (DISTANT, LARGE) if row.key("quorate") in results.groups]
+    rows = [[row.title, PEER_TITLES[peer], *(milliseconds(results, key, row.column) for key in keys),
+             ratio(results, *keys[::-1], row.column), beside(results, *keys, "p99_us", 1e3), beside(results, *keys, "load_us")]
+            for row in (DISTANT, LARGE) for peer in row.peers
+            for keys in [(row.key(peer), row.key("quorate"))] if set(keys) <= set(results.groups)]
     text = ("The requests arrive at a fixed rate, and each latency counts from the time at which its request was due. "
             "A lower ratio is better. The million keys have values of 100 bytes, and their load runs for 60 s.")
-    return "Writes at a fixed rate", text, table(["load", "etcd, ms", "Quorate, ms", "ratio"], rows), {}
+    head = ["load", "compared with", "its result, ms", "Quorate, ms", "ratio", "p99 ms", "generator µs"]
+    return "Writes at a fixed rate", text, table(head, rows, 2), {}
+
+
+def overload_section(results: Results) -> tuple:
+    loads = {name: [overload_key(name, load) for load in ("capacity", "beyond")] for name in OURS}
+    rows = [["Quorate" if name == "quorate" else name, *(rounded(results.median(key, "ops_per_sec")) for key in keys),
+             ratio(results, *keys[::-1]), milliseconds(results, keys[1], "p50_us")]
+            for name, keys in loads.items() if keys[1] in results.groups]
+    text = (f"64 clients first show the capacity for batches of {OVERLOAD_BATCH} adds. Then the batches arrive at "
+            f"{OVERLOAD_FACTOR} times that rate, on up to {OVERLOAD_CONNECTIONS:,} connections. A batch is in time if it "
+            "is applied and answered within 5 s.")
+    head = ["servers", "capacity, batches/s", "in time, batches/s", "share", "their p50, ms"]
+    return "Beyond the capacity", text, table(head, rows), {}
 
 
 def offered_section(results):
@@ -304,7 +329,7 @@ def curve_section(results, part):
 
 
 SECTIONS = {"overview": overview_section, "baseline": baseline_section, "clients": clients_section, "tls": tls_section,
-            "paced": paced_section, "offered": offered_section,
+            "paced": paced_section, "offered": offered_section, "overload": overload_section,
             **{part: partial(coordination_section, part=part) for part in COORDINATION},
             "services": services_section, "redis": redis_section, "scripts": scripts_section,
             "expiry": expiry_section, "waiters": waiters_section,

@@ -46,6 +46,12 @@ def run(*command, **options):
     return done.stdout
 
 
+def cpu_secs(pid: int) -> float:
+    """The user and system time of a process since its start."""
+    # The clock that clock_getcpuclockid(3) returns for a process. /proc has only steps of 10 ms.
+    return time.clock_gettime(~pid << 3 | 2)
+
+
 def cpu_rate(samples, secs):
     """The CPU time of the servers per second of a measurement that took `secs`. The samples (time, CPU
     time) also cover the time before it, in which the load generator connects and warms up, and the
@@ -146,8 +152,7 @@ class System:
 
     def cpu_secs(self):
         """The user and system time of all servers since their start."""
-        # The clock that clock_getcpuclockid(3) returns for a process. /proc has only steps of 10 ms.
-        return sum(time.clock_gettime(~process.pid << 3 | 2) for process in self.processes.values())
+        return sum(cpu_secs(process.pid) for process in self.processes.values())
 
     def settle(self):
         """Waits until the servers have done the work that a load has left them, such as closing connections."""

@@ -84,10 +84,18 @@ class Tables(unittest.TestCase):
         runs = [sync(), run("etcd", "paced", "write", 500, 500, p50_us=24_000),
                 run("quorate", "paced", "write", 500, 500, p50_us=26_400),
                 run("etcd", "paced", "write", 5_000, 5_000, p99_us=184_000),
-                run("quorate", "paced", "write", 5_000, 5_000, p99_us=9_200)]
+                run("quorate", "paced", "write", 5_000, 5_000, p99_us=9_200),
+                run("nats", "paced", "write", 5_000, 5_000, p99_us=4_600, load_us=7)]
         text, _ = report.page(report.Results(runs), HERE)
-        self.assertIn("p50 | 24 | 26 | **1.1x** |", text)
-        self.assertIn("p99 | 180 | 9.2 | **0.05x** |", text)
+        self.assertIn("p50 | etcd | 24 | 26 | **1.1x** |", text)
+        self.assertIn("p99 | etcd | 180 | 9.2 | **0.05x** |", text)
+        self.assertIn("p99 | NATS | 4.6 | 9.2 | **2.0x** | 4.6 / 9.2 | 7.0 / – |", text)
+
+    def test_shows_the_share_of_the_capacity_that_is_answered_in_time(self):
+        runs = [sync(), run("quorate", "overload", "batch", 100, 4_000, "capacity"),
+                run("quorate", "overload", "batch", 100, 3_000, "beyond", p50_us=250_000)]
+        text, _ = report.page(report.Results(runs), HERE)
+        self.assertIn("| Quorate | 4,000 | 3,000 | **0.75x** | 250 |", text)
 
     def test_compares_a_script_with_incr_on_as_many_keys(self):
         rates = {("INCR", 1): 2_000, ("limiter", 1): 1_000, ("INCR", 1_000): 4_000, ("limiter", 1_000): 3_000}
@@ -117,6 +125,12 @@ class Overview(unittest.TestCase):
         text = self.page("add, 64 clients", {"etcd": (100, 200, 400), "quorate": (500, 600, 2_400)})
         self.assertIn("| add, 64 clients | etcd | 200/s | 600/s | **5.0x** (3.0–6.0) |", text)
         self.assertNotIn("baseline", text)
+
+    def test_shows_the_tail_and_the_cost_of_the_generator_of_both_systems(self):
+        runs = [sync(), run("nats", "overview", "add", 64, 2_000, "nats-1", p99_us=3_000, load_us=4),
+                run("quorate", "overview", "add", 64, 4_000, "nats-1", p99_us=5_000, load_us=9)]
+        text, _ = report.page(report.Results(runs), HERE)
+        self.assertIn("| add, 64 clients | NATS | 2,000/s | 4,000/s | **2.0x** | 3.0 / 5.0 | 20 | 4.0 / 9.0 |", text)
 
     def test_an_outlier_does_not_widen_the_quartiles(self):
         self.assertEqual(report.spread([1, 4, 4, 5, 6, 6, 90], [1] * 7), "**5.0x** (4.0–6.0)")

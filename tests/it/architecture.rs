@@ -25,10 +25,10 @@ struct Layer {
 const PURE: &[&str] = &["tokio", "sled", "openraft", "rand"];
 
 /// The top-level folders from the bottom up. The root crate counts as `src`.
-const FOLDERS: &str = "lib api service tls machine services testing client backup storage cluster server agent src examples tests";
+const FOLDERS: &str = "lib api service tls machine services testing client backup storage cluster server agent src examples benches tests";
 
 /// The crates from the bottom up.
-const LAYERS: [Layer; 27] = [
+const LAYERS: [Layer; 28] = [
     Layer { name: "text", below: &[], without: PURE },
     Layer { name: "resolver", below: &["text"], without: &["sled", "openraft"] },
     Layer { name: "standby", below: &[], without: &["sled", "openraft"] },
@@ -66,6 +66,7 @@ const LAYERS: [Layer; 27] = [
     Layer { name: "tickets", below: &["server"], without: &[] },
     Layer { name: "quorate", below: &["program"], without: &[] },
     Layer { name: "hello", below: &["quorate"], without: &[] },
+    Layer { name: "own-service", below: &["quorate", "tickets"], without: &[] },
 ];
 
 fn layer(name: &str) -> &'static Layer {

@@ -49,11 +49,22 @@ pub struct Load {
     warmup: Duration,
 }
 
-fn seconds(text: &str) -> Result<Duration, String> {
+/// Parses a flag with a number of seconds.
+pub fn seconds(text: &str) -> Result<Duration, String> {
     match text.parse() {
         Ok(secs @ 0.01..=86_400.0) => Ok(Duration::from_secs_f64(secs)),
         _ => Err(format!("`{text}` is not a number of seconds from 0.01 to 86400")),
     }
+}
+
+/// The name of a key.
+pub fn name(key: u32) -> String {
+    format!("k{key:06}")
+}
+
+/// Random letters and digits, like the texts of `quorate bench --op set`.
+pub fn value(size: u32) -> String {
+    (0..size).map(|_| fastrand::alphanumeric()).collect()
 }
 
 /// A connected client.
@@ -67,7 +78,7 @@ pub trait Actor: 'static {
 
 /// The object on stdout. Its fields are those of `quorate bench --json`.
 #[derive(Debug, Serialize)]
-struct Report {
+pub struct Report {
     secs: f64,
     ops_per_sec: f64,
     p50_us: u64,
@@ -77,12 +88,45 @@ struct Report {
 }
 
 /// What the clients have measured so far.
-struct Tally {
+pub struct Tally {
     /// With a rate, this includes the operations that have no reply at the end.
     latencies: Histogram<u64>,
     succeeded: u64,
     errors: u64,
     first_error: Option<String>,
+}
+
+impl Tally {
+    /// Nothing is measured yet.
+    pub fn new() -> Result<Self, String> {
+        let latencies = Histogram::new_with_bounds(1, LONGEST_US, 3).map_err(|error| error.to_string())?;
+        Ok(Self { latencies, succeeded: 0, errors: 0, first_error: None })
+    }
+
+    /// Counts an operation that has succeeded.
+    pub fn succeed(&mut self, latency: Duration) {
+        self.succeeded += 1;
+        self.latencies.saturating_record(latency.as_micros() as u64);
+    }
+
+    /// The result of a measurement that took `secs`. Fails if no operation has succeeded.
+    pub fn report(&self, secs: Duration) -> Result<Report, String> {
+        let Self { latencies, succeeded, errors, first_error } = self;
+        if *succeeded == 0 {
+            return Err(format!("no operation succeeded: {}", first_error.as_deref().unwrap_or("no reply")));
+        }
+        if let Some(error) = first_error {
+            eprintln!("{errors} operations failed, the first with: {error}");
+        }
+        Ok(Report {
+            secs: secs.as_secs_f64(),
+            ops_per_sec: (*succeeded as f64 / secs.as_secs_f64()).round(),
+            p50_us: latencies.value_at_quantile(0.5),
+            p99_us: latencies.value_at_quantile(0.99),
+            p999_us: latencies.value_at_quantile(0.999),
+            errors: *errors,
+        })
+    }
 }
 
 /// When the operations of one client are due.
@@ -152,8 +196,7 @@ impl Load {
         let late = |what, limit: Duration| format!("{what} took more than {} s", limit.as_secs());
         let limit = self.connect_limit();
         let actors = tokio::time::timeout(limit, connect).await.map_err(|_| late("connecting", limit))??;
-        let latencies = Histogram::new_with_bounds(1, LONGEST_US, 3).map_err(|error| error.to_string())?;
-        let tally = Rc::new(RefCell::new(Tally { latencies, succeeded: 0, errors: 0, first_error: None }));
+        let tally = Rc::new(RefCell::new(Tally::new()?));
         let begin = Instant::now();
         let start = begin + self.warmup;
         let end = start + self.secs;
@@ -167,21 +210,7 @@ impl Load {
             let ended = tokio::time::timeout_at((end + PATIENCE).into(), task).await;
             ended.map_err(|_| late("the last reply", PATIENCE))?.map_err(|error| error.to_string())?;
         }
-        let Tally { latencies, succeeded, errors, first_error } = &*tally.borrow();
-        if *succeeded == 0 {
-            return Err(format!("no operation succeeded: {}", first_error.as_deref().unwrap_or("no reply")));
-        }
-        if let Some(error) = first_error {
-            eprintln!("{errors} operations failed, the first with: {error}");
-        }
-        Ok(Report {
-            secs: self.secs.as_secs_f64(),
-            ops_per_sec: (*succeeded as f64 / self.secs.as_secs_f64()).round(),
-            p50_us: latencies.value_at_quantile(0.5),
-            p99_us: latencies.value_at_quantile(0.99),
-            p999_us: latencies.value_at_quantile(0.999),
-            errors: *errors,
-        })
+        tally.borrow().report(self.secs)
     }
 }
 
@@ -209,10 +238,7 @@ async fn repeat(
         if now >= start {
             let mut tally = tally.borrow_mut();
             match &result {
-                Ok(()) => {
-                    tally.succeeded += 1;
-                    tally.latencies.saturating_record((now - begun).as_micros() as u64);
-                }
+                Ok(()) => tally.succeed(now - begun),
                 Err(error) => {
                     tally.errors += 1;
                     tally.first_error.get_or_insert_with(|| error.to_string());

@@ -1,24 +1,15 @@
-//! The operations of one client.
+//! Locks and transactions, through etcd's client library.
 
-use clap::ValueEnum;
 use etcd_client::{Client, Compare, CompareOp, Error, LockOptions, Txn, TxnOp};
-use peer_load::{Actor, Load};
+use peer_load::{Actor, Load, name};
 
 use crate::recipe;
 
-/// The operation that each client repeats.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+/// An operation that needs the library.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Op {
-    /// Overwrite a key
-    Put,
-    /// Read a key linearizably
-    Get,
-    /// Acquire a lock of etcd's lock service, and release it. Clients share a lock if there are
-    /// fewer keys than clients
     Lock,
-    /// The same with a lock that the client makes of keys and watches
     Recipe,
-    /// Check a key, and overwrite it and another one
     Transaction,
 }
 
@@ -48,7 +39,7 @@ impl EtcdActor {
             Op::Lock | Op::Recipe => {
                 client.lease_grant(load.lifetime().as_secs().cast_signed(), None).await?.id()
             }
-            Op::Put | Op::Get | Op::Transaction => 0,
+            Op::Transaction => 0,
         };
         Ok(Self { client, op, keys: load.keys, index, lease, value })
     }
@@ -67,10 +58,7 @@ impl Actor for EtcdActor {
     type Error = Error;
 
     async fn operate(&mut self) -> Result<(), Error> {
-        let key = fastrand::u32(0..self.keys);
         match self.op {
-            Op::Put => self.client.put(name(key), self.value.clone(), None).await.map(drop),
-            Op::Get => self.client.get(name(key), None).await.map(drop),
             Op::Lock => {
                 let options = LockOptions::new().with_lease(self.lease);
                 let held = self.client.lock(name(self.index % self.keys), Some(options)).await?;
@@ -81,13 +69,9 @@ impl Actor for EtcdActor {
                 self.client.delete(held, None).await.map(drop)
             }
             Op::Transaction => {
-                let transaction = self.transaction(key);
+                let transaction = self.transaction(fastrand::u32(0..self.keys));
                 self.client.txn(transaction).await.map(drop)
             }
         }
     }
-}
-
-pub(crate) fn name(key: u32) -> String {
-    format!("k{key:06}")
 }

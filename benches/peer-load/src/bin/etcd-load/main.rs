@@ -3,18 +3,36 @@
 
 mod actor;
 mod recipe;
+mod unary;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use clap::Parser;
+use clap::{Parser, ValueEnum};
 use etcd_client::{Certificate, Client, ConnectOptions, Identity, TlsOptions, Txn, TxnOp};
-use peer_load::Load;
+use peer_load::{Load, name, value};
 
-use crate::actor::{EtcdActor, Op, name};
+use crate::actor::EtcdActor;
+use crate::unary::{Call, Channel, UnaryActor};
 
 /// The default of etcd's `--max-txn-ops`.
 const PUTS_AT_ONCE: usize = 128;
+
+/// The operation that each client repeats.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Op {
+    /// Overwrite a key
+    Put,
+    /// Read a key linearizably
+    Get,
+    /// Acquire a lock of etcd's lock service, and release it. Clients share a lock if there are
+    /// fewer keys than clients
+    Lock,
+    /// The same with a lock that the client makes of keys and watches
+    Recipe,
+    /// Check a key, and overwrite it and another one
+    Transaction,
+}
 
 /// Put load on etcd, and print one JSON object
 #[derive(Debug, Parser)]
@@ -44,36 +62,55 @@ struct Args {
 
 fn main() -> ExitCode {
     let args = Args::parse();
-    args.load.run(prepare(&args))
+    match args.op {
+        Op::Put => args.load.run(unary_actors(&args, Call::Put)),
+        Op::Get => args.load.run(unary_actors(&args, Call::Range)),
+        Op::Lock => args.load.run(library_actors(&args, actor::Op::Lock)),
+        Op::Recipe => args.load.run(library_actors(&args, actor::Op::Recipe)),
+        Op::Transaction => args.load.run(library_actors(&args, actor::Op::Transaction)),
+    }
 }
 
-/// Connects the clients. With `--fill`, or before a run of reads, it also writes the keys.
-async fn prepare(args: &Args) -> Result<Vec<EtcdActor>, String> {
+/// Returns the URL of the leader. With `--fill`, or before a run of reads, it also writes the keys.
+async fn prepare<'a>(args: &'a Args, options: Option<&ConnectOptions>) -> Result<&'a str, String> {
+    let leader = find_leader(&args.endpoints, options).await?;
+    if args.fill || args.op == Op::Get {
+        let mut client = connect(leader, options).await?;
+        let keys = Vec::from_iter(0..args.load.keys);
+        for keys in keys.chunks(PUTS_AT_ONCE) {
+            let puts = Vec::from_iter(keys.iter().map(|key| TxnOp::put(name(*key), value(args.size), None)));
+            let written = client.txn(Txn::new().and_then(puts)).await;
+            written.map_err(|error| format!("writing the initial keys: {error}"))?;
+        }
+    }
+    Ok(leader)
+}
+
+async fn unary_actors(args: &Args, call: Call) -> Result<Vec<UnaryActor>, String> {
     let options = args.tls.as_deref().map(tls_options).transpose()?;
-    let leader = find_leader(&args.endpoints, options.as_ref()).await?;
+    let leader = prepare(args, options.as_ref()).await?;
+    let mut channels = Vec::new();
+    for _ in 0..args.conns {
+        let channel = Channel::open(leader, call, args.tls.as_deref()).await;
+        channels.push(channel.map_err(|error| format!("connecting to {leader}: {error}"))?);
+    }
+    let channels = channels.into_iter().cycle().take(args.load.clients as usize);
+    Ok(channels.map(|channel| UnaryActor::new(channel, args.load.keys, value(args.size))).collect())
+}
+
+async fn library_actors(args: &Args, op: actor::Op) -> Result<Vec<EtcdActor>, String> {
+    let options = args.tls.as_deref().map(tls_options).transpose()?;
+    let leader = prepare(args, options.as_ref()).await?;
     let mut connections = Vec::new();
     for _ in 0..args.conns {
         connections.push(connect(leader, options.as_ref()).await?);
     }
-    if args.fill || args.op == Op::Get {
-        let keys = Vec::from_iter(0..args.load.keys);
-        for keys in keys.chunks(PUTS_AT_ONCE) {
-            let puts = Vec::from_iter(keys.iter().map(|key| TxnOp::put(name(*key), value(args.size), None)));
-            let written = connections[0].txn(Txn::new().and_then(puts)).await;
-            written.map_err(|error| format!("writing the initial keys: {error}"))?;
-        }
-    }
     let mut actors = Vec::new();
     for (index, client) in (0..args.load.clients).zip(connections.into_iter().cycle()) {
-        let actor = EtcdActor::new(client, args.op, &args.load, index, value(args.size)).await;
+        let actor = EtcdActor::new(client, op, &args.load, index, value(args.size)).await;
         actors.push(actor.map_err(|error| format!("creating a lease: {error}"))?);
     }
     Ok(actors)
-}
-
-/// Random letters and digits, like the texts of `quorate bench --op set`.
-fn value(size: u32) -> String {
-    (0..size).map(|_| fastrand::alphanumeric()).collect()
 }
 
 async fn find_leader<'a>(all: &'a [String], options: Option<&ConnectOptions>) -> Result<&'a str, String> {
