@@ -89,7 +89,8 @@ class Overview:
                         comparison.redis_benchmark(cluster, row.key(name), REDIS_COMMANDS["incr"], clients=64,
                                                    pipeline=16, secs=VALUES.secs)
                     else:
-                        flags = words("load", servers=cluster.urls, clients=row.clients, **VALUES._asdict())
+                        flags = words("load", servers=cluster.urls, clients=row.clients, desks=row.size,
+                                      **VALUES._asdict())
                         comparison.measure(cluster, row.key(name), [cluster.binary, *flags])
 
     def measure_million(self) -> None:

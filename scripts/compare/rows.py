@@ -18,7 +18,7 @@ class Row(NamedTuple):
     title: str
     op: str
     clients: int
-    # The bytes of a value, or the commands in a pipeline or batch.
+    # The bytes of a value, the commands in a pipeline or batch, or the desks of the service tickets.
     size: int = 1
     # The column of runs.tsv that is compared.
     column: str = "ops_per_sec"
@@ -44,7 +44,8 @@ ROWS = (
     Row("ttl", "`SET … EX`, 64 clients, 16 pipelined", "SET", 64, 16),
     Row("wait", "`INCR`, 1 client", "INCR", 1),
     Row("wait", "`INCR`, 64 clients", "INCR", 64),
-    Row("service", "your own service, 1,000 calls in flight", "take", 1_000),
+    Row("service", "`tickets`, 1,000 calls in flight, one desk", "take", 1_000),
+    Row("service", "the same at 1,000 desks", "take", 1_000, 1_000),
     Row("million", "a million counters, CPU per add", "add", 64, column="cpu_us"),
     Row("million", "the same in batches", "add", 16, 1_000, "cpu_us"),
     Row("serial", "serial thread, 64 clients", "add", 64, column="serial_us"),

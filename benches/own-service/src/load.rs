@@ -1,5 +1,5 @@
-//! Tasks that share one client, and take tickets. Each has its own desk, so the numbers show whether each call
-//! was applied exactly once.
+//! Tasks that share one client, and take tickets. The numbers of each desk show whether each call was applied
+//! exactly once.
 
 use std::error::Error;
 use std::time::{Duration, Instant};
@@ -18,6 +18,9 @@ pub(crate) struct Load {
     /// Number of calls in flight
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     clients: u32,
+    /// Number of desks, which the clients share
+    #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    desks: u32,
     /// Measured time in seconds
     #[arg(long, default_value = "5", value_parser = seconds)]
     secs: Duration,
@@ -39,12 +42,21 @@ impl Load {
         let client = Client::builder().servers(&self.servers).build()?;
         let start = Instant::now() + self.warmup;
         let mut tasks = JoinSet::new();
-        for desk in 0..self.clients {
-            tasks.spawn(take_tickets(client.clone(), format!("desk-{desk}"), start, start + self.secs));
+        for number in 0..self.clients {
+            tasks.spawn(take_tickets(client.clone(), number % self.desks, start, start + self.secs));
         }
         let mut latencies = Vec::new();
-        for measured in tasks.join_all().await {
-            latencies.extend(measured.map_err(|error| error.to_string())?);
+        let mut desks = vec![Vec::new(); self.desks as usize];
+        for taken in tasks.join_all().await {
+            let taken = taken?;
+            latencies.extend(taken.latencies);
+            desks[taken.desk as usize].extend(taken.numbers);
+        }
+        desks.iter_mut().for_each(|numbers| numbers.sort_unstable());
+        if let Some(pair) =
+            desks.iter().flat_map(|numbers| numbers.windows(2)).find(|pair| pair[0] + 1 != pair[1])
+        {
+            return Err(format!("ticket {} follows ticket {}", pair[1], pair[0]).into());
         }
         client.close().await?;
         latencies.sort_unstable();
@@ -57,27 +69,31 @@ impl Load {
     }
 }
 
-/// Returns the latencies of the calls that ended between `start` and `end`, in microseconds.
+/// The tickets of one task.
+struct Taken {
+    desk: u32,
+    numbers: Vec<u64>,
+    /// Of the calls that ended within the measured time, in microseconds.
+    latencies: Vec<u32>,
+}
+
 async fn take_tickets(
     client: Client,
-    desk: String,
+    desk: u32,
     start: Instant,
     end: Instant,
-) -> Result<Vec<u32>, Box<dyn Error + Send + Sync>> {
+) -> quorate::client::Result<Taken> {
     let tickets = client.service::<Tickets>();
-    let take = Command::Take { desk, who: "ada".to_owned() };
-    let mut latencies = Vec::new();
-    let mut last = None;
+    let take = Command::Take { desk: format!("desk-{desk}"), who: "ada".to_owned() };
+    let mut taken = Taken { desk, numbers: Vec::new(), latencies: Vec::new() };
     let mut now = Instant::now();
     while now < end {
-        let Reply { data: Ticket { number, .. }, .. } = tickets.call(&take).await?;
-        if let Some(last) = last.replace(number).filter(|last| last + 1 != number) {
-            return Err(format!("ticket {number} came after ticket {last}").into());
-        }
+        let reply: Reply<Ticket> = tickets.call(&take).await?;
+        taken.numbers.push(reply.data.number);
         let begun = std::mem::replace(&mut now, Instant::now());
         if (start..end).contains(&now) {
-            latencies.push((now - begun).as_micros() as u32);
+            taken.latencies.push((now - begun).as_micros() as u32);
         }
     }
-    Ok(latencies)
+    Ok(taken)
 }

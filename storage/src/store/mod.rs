@@ -2,7 +2,6 @@
 
 mod compaction;
 mod demand;
-mod filter;
 mod flat;
 mod frames;
 mod journal;

@@ -15,7 +15,6 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use quorate_service::codec;
 use sled::{InlineArray, Tree};
 
-use super::filter::KeyFilter;
 use super::reads::Reads;
 use super::values::{self, Pointer, ValueFile};
 use super::writer::Writer;
@@ -48,7 +47,6 @@ struct Shared {
     /// The writer, or the error that consumed it. Reads never take this lock.
     writer: Mutex<io::Result<Writer>>,
     reads: Reads,
-    filter: KeyFilter,
 }
 
 impl Shared {
@@ -93,15 +91,9 @@ impl SledStore {
         // sled panics on some kinds of damage instead of returning an error.
         let db: Db = catching(dir, "open", || config.open())?;
         let (tree, values) = (Tree::clone(&db), Arc::default());
-        let filter = KeyFilter::default();
-        let writer = catching(dir, "open", || Writer::open(dir, db, Arc::clone(&values), filter.clone()))?;
-        let shared = Shared {
-            dir: dir.to_owned(),
-            values,
-            writer: Mutex::new(Ok(writer)),
-            reads: Reads::default(),
-            filter,
-        };
+        let writer = catching(dir, "open", || Writer::open(dir, db, Arc::clone(&values)))?;
+        let shared =
+            Shared { dir: dir.to_owned(), values, writer: Mutex::new(Ok(writer)), reads: Reads::default() };
         Ok(Self { tree, shared: Arc::new(shared) })
     }
 
@@ -141,9 +133,6 @@ impl Store for SledStore {
     }
 
     fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        if !self.shared.filter.may_have(key) {
-            return Ok(None);
-        }
         loop {
             let Some(stored) = self.stored(key)? else { return Ok(None) };
             let Some(pointer) = Pointer::decode(&stored) else { return Ok(Some(stored.to_vec())) };

@@ -16,7 +16,6 @@ use std::time::Duration;
 use quorate_service::codec;
 
 use super::compaction::{Compaction, MIN_WASTE};
-use super::filter::{FilterWriter, KeyFilter};
 use super::pacing::Pacing;
 use super::packing::Packing;
 use super::reads::Reads;
@@ -40,7 +39,6 @@ pub(super) struct Writer {
     file: Arc<OnceLock<ValueFile>>,
     /// Created by the first write, because that takes a scan.
     values: Option<ValueWriter>,
-    filter: FilterWriter,
     compaction: Compaction,
     packing: Packing,
     pacing: Pacing,
@@ -55,12 +53,7 @@ pub(super) struct Writer {
 
 impl Writer {
     /// Takes over the database that sled has just opened in `dir`, and opens its `file` of values.
-    pub(super) fn open(
-        dir: &Path,
-        db: Db,
-        file: Arc<OnceLock<ValueFile>>,
-        filter: KeyFilter,
-    ) -> io::Result<Self> {
+    pub(super) fn open(dir: &Path, db: Db, file: Arc<OnceLock<ValueFile>>) -> io::Result<Self> {
         let db = ManuallyDrop::new(db);
         let first_length =
             ValueFile::open(dir)?.map_or(Ok(0), |found| file.get_or_init(|| found).length())?;
@@ -74,7 +67,6 @@ impl Writer {
             db,
             file,
             values: None,
-            filter: FilterWriter::new(filter),
             compaction,
             packing: Packing::default(),
             pacing: Pacing::default(),
@@ -105,8 +97,7 @@ impl Writer {
     /// Writes `changes`. No page reaches the disk before [`Self::sync`].
     pub(super) fn write(mut self, changes: &mut dyn Iterator<Item = Change<'_>>) -> io::Result<Self> {
         self = self.begin()?;
-        let mut changes = changes.inspect(|(key, value)| self.filter.note(key, value.is_none()));
-        writes::write(&self.db, self.values.as_mut(), &mut changes)?;
+        writes::write(&self.db, self.values.as_mut(), changes)?;
         Ok(self)
     }
 
@@ -115,7 +106,6 @@ impl Writer {
         self.db.insert(META_ROW, codec::encode(meta))?;
         self = self.sync()?;
         self.pacing.note_sync(&self.dir, self.sync_time);
-        self.filter.renew(&self.db)?;
         Ok(self)
     }
 
