@@ -179,10 +179,10 @@ async fn every_acknowledged_append_survives_a_kill(mut fixture: Fixture) {
 
 async fn purge_then_reopen(fixture: Fixture) {
     let mut log = fixture.open();
-    append_singly(&mut log, 100, 300).await;
+    append_singly(&mut log, 200, 300).await;
     let before = fixture.files();
-    log.purge(log_id(1, 79)).await.unwrap();
-    assert_eq!(log.range(), Some((80, 99)));
+    log.purge(log_id(1, 179)).await.unwrap();
+    assert_eq!(log.range(), Some((180, 199)));
     log.sync().await.unwrap();
     // Some files are kept, to be used again.
     let deadline = Instant::now() + Duration::from_secs(10);
@@ -194,10 +194,10 @@ async fn purge_then_reopen(fixture: Fixture) {
     log.purge(log_id(1, 10)).await.unwrap();
     drop(log);
     let mut log = fixture.open();
-    assert_eq!(log.purged(), Some(log_id(1, 79)));
-    assert_eq!(ids(&log), expected(1, 80..100));
+    assert_eq!(log.purged(), Some(log_id(1, 179)));
+    assert_eq!(ids(&log), expected(1, 180..200));
     let state = log.get_log_state().await.unwrap();
-    assert_eq!((state.last_purged_log_id, state.last_log_id), (Some(log_id(1, 79)), Some(log_id(1, 99))));
+    assert_eq!((state.last_purged_log_id, state.last_log_id), (Some(log_id(1, 179)), Some(log_id(1, 199))));
     // Purges beyond the end, as after an installed snapshot.
     log.purge(log_id(2, 500)).await.unwrap();
     assert_eq!(log.range(), None);
