@@ -19,37 +19,57 @@ use super::slabs;
 /// A slab is paced only if a sync for each page leaves at least this many bytes a second. So small pages and slow
 /// disks keep their speed.
 const MIN_RATE: f64 = 32e6;
+/// A flush may take this much longer than [`MIN_RATE`] allows. Beyond that, the disk has become slower.
+const MARGIN: Duration = Duration::from_secs(1);
+
+/// What the disk has shown in one flush of sled.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Timing {
+    /// The size of the pages, and how long it took to write and sync them.
+    pub(super) bytes: u64,
+    pub(super) write_time: Duration,
+    /// How long a small write to the journal took to sync.
+    pub(super) sync_time: Duration,
+}
 
 /// Decides which slabs have the attribute.
 #[derive(Default)]
 pub(super) struct Pacing {
-    /// The fastest sync so far. The slower ones have waited for other writes.
+    /// The fastest sync since the last slow flush. The others have waited for other writes.
     sync_time: Option<Duration>,
 }
 
 impl Pacing {
-    /// Adjusts the slabs of the store in `dir` to a disk that has just synced a small write in this `time`.
-    pub(super) fn note_sync(&mut self, dir: &Path, time: Duration) {
-        if self.sync_time.is_some_and(|fastest| fastest <= time) {
-            return;
+    /// Adjusts the slabs of the store in `dir` after a flush.
+    pub(super) fn adjust(&mut self, dir: &Path, Timing { bytes, write_time, sync_time }: Timing) {
+        let is_slow = write_time > MARGIN + Duration::from_secs_f64(bytes as f64 / MIN_RATE);
+        if is_slow || self.sync_time.is_none_or(|fastest| sync_time < fastest) {
+            self.sync_time = Some(sync_time);
+            pace_from(dir, (sync_time.as_secs_f64() * MIN_RATE) as u64);
         }
-        self.sync_time = Some(time);
-        if let Err(error) = pace_from(dir, (time.as_secs_f64() * MIN_RATE) as u64) {
-            tracing::debug!(%error, "flushes are not paced");
+    }
+
+    /// Removes the attribute. The next start may have another disk, or a release that does not know it.
+    pub(super) fn end(&mut self, dir: &Path) {
+        if self.sync_time.take().is_some() {
+            pace_from(dir, u64::MAX);
         }
     }
 }
 
 /// Gives the attribute to exactly the slabs whose slots have at least `min_bytes`.
-fn pace_from(dir: &Path, min_bytes: u64) -> io::Result<()> {
-    for slot_bytes in slabs::slot_sizes(dir)? {
+fn pace_from(dir: &Path, min_bytes: u64) {
+    let adjust = |slot_bytes: u64| -> io::Result<()> {
         let slab = File::open(dir.join("slabs").join(slot_bytes.to_string()))?;
         let flags = ioctl_getflags(&slab)?;
         if flags.contains(IFlags::SYNC) != (slot_bytes >= min_bytes) {
             ioctl_setflags(&slab, flags ^ IFlags::SYNC)?;
         }
+        Ok(())
+    };
+    if let Err(error) = slabs::slot_sizes(dir).and_then(|sizes| sizes.into_iter().try_for_each(adjust)) {
+        tracing::debug!(%error, "cannot set the pace of flushes");
     }
-    Ok(())
 }
 
 #[cfg(test)]
@@ -78,28 +98,29 @@ mod tests {
     }
 
     #[test]
-    fn a_flush_paces_the_later_ones_but_the_build_of_new_tables_runs_at_full_speed() {
+    fn only_the_tables_of_a_running_server_are_paced() {
         let (dir, store) = store();
         store.fill(&[(b"key", b"value")]).unwrap();
         store.sync().unwrap();
         assert_eq!(smallest_paced(dir.path()), None);
         store.flush(&mut std::iter::empty(), &FlushMeta::default()).unwrap();
         assert!(smallest_paced(dir.path()).is_some());
+        store.settle().unwrap();
+        assert_eq!(smallest_paced(dir.path()), None);
     }
 
     #[test]
-    fn the_fastest_sync_since_the_start_decides() {
+    fn the_fastest_sync_since_the_last_slow_flush_decides() {
         let (dir, _store) = store();
-        let after = |pacing: &mut Pacing, micros| {
-            pacing.note_sync(dir.path(), Duration::from_micros(micros));
-            smallest_paced(dir.path())
-        };
         let mut pacing = Pacing::default();
-        assert_eq!(
-            [1_000, 250, 30_000].map(|micros| after(&mut pacing, micros)),
-            [32_768, 8_192, 8_192].map(Some)
-        );
-        // The directory has moved to a slow disk.
-        assert_eq!(after(&mut Pacing::default(), 30_000), Some(1 << 20));
+        let mut after = |sync_us, write_secs| {
+            let sync_time = Duration::from_micros(sync_us);
+            let timing = Timing { bytes: 100 << 20, write_time: Duration::from_secs(write_secs), sync_time };
+            pacing.adjust(dir.path(), timing);
+            smallest_paced(dir.path()).unwrap()
+        };
+        assert_eq!([after(1_000, 1), after(250, 1), after(30_000, 4)], [32_768, 8_192, 8_192]);
+        // The disk becomes slow, and recovers.
+        assert_eq!([after(30_000, 40), after(40_000, 2), after(250, 1)], [1 << 20, 1 << 20, 8_192]);
     }
 }

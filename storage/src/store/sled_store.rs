@@ -231,7 +231,7 @@ impl Store for SledStore {
     }
 
     fn settle(&self) -> io::Result<()> {
-        self.write("close", Writer::settle)
+        self.write("close", Writer::finish)
     }
 
     fn abandon(self: Box<Self>) {

@@ -11,12 +11,11 @@ use std::io;
 use std::mem::ManuallyDrop;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use quorate_service::codec;
 
 use super::compaction::{Compaction, MIN_WASTE};
-use super::pacing::Pacing;
+use super::pacing::{Pacing, Timing};
 use super::packing::Packing;
 use super::reads::Reads;
 use super::slabs::{self, Slab};
@@ -42,8 +41,8 @@ pub(super) struct Writer {
     compaction: Compaction,
     packing: Packing,
     pacing: Pacing,
-    /// How long sled's journal took to sync in the last flush that wrote pages.
-    sync_time: Duration,
+    /// Of the last sync, if it wrote pages.
+    timing: Option<Timing>,
     /// The length of the file of values when the store was opened.
     first_length: u64,
     has_unsynced: bool,
@@ -70,7 +69,7 @@ impl Writer {
             compaction,
             packing: Packing::default(),
             pacing: Pacing::default(),
-            sync_time: Duration::MAX,
+            timing: None,
             first_length,
             has_unsynced: false,
             slabs_checked: false,
@@ -105,7 +104,9 @@ impl Writer {
     pub(super) fn commit(mut self, meta: &FlushMeta) -> io::Result<Self> {
         self.db.insert(META_ROW, codec::encode(meta))?;
         self = self.sync()?;
-        self.pacing.note_sync(&self.dir, self.sync_time);
+        if let Some(timing) = self.timing {
+            self.pacing.adjust(&self.dir, timing);
+        }
         Ok(self)
     }
 
@@ -127,9 +128,11 @@ impl Writer {
         // own splits and merges.
         let flushed = Db::clone(&self.db).flush()?;
         let mut pages = flushed.objects_flushed;
-        if pages > 0 {
-            self.sync_time = flushed.write_batch.metadata_write_latency;
-        }
+        self.timing = (pages > 0).then_some(Timing {
+            bytes: flushed.write_batch.heap_bytes_written,
+            write_time: flushed.write_batch.heap_write_latency,
+            sync_time: flushed.write_batch.metadata_write_latency,
+        });
         let flusher = Db::clone(&self.db);
         for _ in 0..FLUSHES_TO_FREE {
             pages += flusher.flush()?.objects_flushed;
@@ -213,9 +216,15 @@ impl Writer {
         Ok(self)
     }
 
+    /// Like [`Self::settle`], before the store is closed.
+    pub(super) fn finish(mut self) -> io::Result<Self> {
+        self.pacing.end(&self.dir);
+        self.settle()
+    }
+
     /// Lets sled shut down when the readers have dropped their handles.
     pub(super) fn close(self) -> io::Result<()> {
-        drop(ManuallyDrop::into_inner(self.settle()?.db));
+        drop(ManuallyDrop::into_inner(self.finish()?.db));
         Ok(())
     }
 }
