@@ -104,15 +104,18 @@ impl Connection {
         } else {
             standby::leave().await;
         }
-        if full.is_some() {
-            app.node.note_full_port();
-        }
         let (may_stay, _spare) = match self.admit(&caller, full) {
             Ok(may_stay) => (may_stay, None),
             // Boxed, so that it takes no memory in requests for which there is room.
             Err(refusal) => match Box::pin(self.admit_renewal(&caller, &mut request)).await {
                 Some(permit) => (matches!(full, Some(Full::Requests)), Some(permit)),
-                None => return *refusal,
+                None => {
+                    // Only now: an administrator may keep a spare slot long after the port was full.
+                    if full.is_some() {
+                        app.node.note_full_port();
+                    }
+                    return *refusal;
+                }
             },
         };
         app.requests.fetch_add(1, Ordering::Relaxed);

@@ -119,6 +119,12 @@ pub trait File: Read + Write + Seek + Debug + Send + Sync {
     /// Cuts the file, or extends it with zeros.
     fn set_len(&self, length: u64) -> io::Result<()>;
 
+    /// Extends the file by `length` bytes that read as zeros, and reserves their disk space without writing them.
+    /// Not all file systems can do that.
+    fn allocate(&self, _offset: u64, _length: u64) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     /// Frees the disk space of `length` bytes, which then read as zeros. Not all file systems can do that.
     fn punch_hole(&self, _offset: u64, _length: u64) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())

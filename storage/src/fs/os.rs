@@ -157,6 +157,10 @@ impl File for fs::File {
         fs::File::set_len(self, length)
     }
 
+    fn allocate(&self, offset: u64, length: u64) -> io::Result<()> {
+        Ok(rustix::fs::fallocate(self, FallocateFlags::empty(), offset, length)?)
+    }
+
     fn punch_hole(&self, offset: u64, length: u64) -> io::Result<()> {
         Ok(rustix::fs::fallocate(
             self,

@@ -2,7 +2,8 @@
 //!
 //! The files are numbered. Each is filled with zeros and synced before it is used, or was used
 //! before. So a write only replaces bytes, and its sync does not also have to write metadata, such
-//! as the length of the file. A file that lacks some zeros grows with the writes instead.
+//! as the length of the file. If there is no time for the zeros, their space is only reserved: the log
+//! must also be able to write when another program has filled the disk.
 
 use std::ffi::OsStr;
 use std::io::{self, ErrorKind};
@@ -61,14 +62,14 @@ pub(super) fn erase_header(fs: &Arc<dyn FileSystem>, dir: &Path, number: u64, of
 
 /// Opens the file `number` for writes. Creates it if necessary, and fills it with zeros up to
 /// `size`. If the file does not exist, it can replace the file `old`, which is no longer needed.
-/// Everything is on disk afterwards. Calls `goes_on` after each write, and writes no more zeros if that is false.
+/// Everything is on disk afterwards. Asks `has_time` before each write, and otherwise only reserves the rest.
 pub(super) fn prepare(
     fs: &Arc<dyn FileSystem>,
     dir: &Path,
     number: u64,
     size: u64,
     old: Option<u64>,
-    goes_on: impl FnMut() -> bool,
+    has_time: impl FnMut() -> bool,
 ) -> io::Result<SegmentFile> {
     let path = dir.join(name(number));
     if let Some(old) = old {
@@ -79,7 +80,7 @@ pub(super) fn prepare(
     let mut segment = SegmentFile::open(fs, path.clone(), OFlags::empty())?;
     // If the free space is unknown, the writes show whether the zeros fit.
     let room = fs.free_bytes(dir).map_or(u64::MAX, |free| free / ZEROS_FRACTION);
-    segment.extend(size, room, goes_on)?;
+    segment.extend(size, room, has_time)?;
     segment.file.sync_all()?;
     files::sync_dir(&**fs, dir)?;
     SegmentFile::open(fs, path, OFlags::DSYNC)
@@ -111,11 +112,11 @@ impl SegmentFile {
 
     /// Fills the file with zeros up to `size`. If they need more than `room` bytes, or the disk
     /// fills up, the file keeps its length, and grows with the writes.
-    fn extend(&mut self, size: u64, room: u64, goes_on: impl FnMut() -> bool) -> io::Result<()> {
+    fn extend(&mut self, size: u64, room: u64, has_time: impl FnMut() -> bool) -> io::Result<()> {
         // An incomplete last block can contain the end of a batch.
         let length = padded(self.file.size()?);
         let fits = size.saturating_sub(length) <= room;
-        match if fits { self.fill(length, size, goes_on) } else { Err(ErrorKind::StorageFull.into()) } {
+        match if fits { self.fill(length, size, has_time) } else { Err(ErrorKind::StorageFull.into()) } {
             Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
                 tracing::warn!(%error, file = %self.path.display(), "no room to prepare a file for the log");
                 self.file.set_len(length)
@@ -133,16 +134,20 @@ impl SegmentFile {
         self.file.sync_all()
     }
 
-    fn fill(&mut self, mut length: u64, size: u64, mut goes_on: impl FnMut() -> bool) -> io::Result<()> {
+    fn fill(&mut self, mut length: u64, size: u64, mut has_time: impl FnMut() -> bool) -> io::Result<()> {
         let mut buffer = Buffer::default();
         let zeros = buffer.fill(&[0; 64 << 10]);
+        let mut can_reserve = true;
         while length < size {
+            if can_reserve && !has_time() {
+                match self.file.allocate(length, size - length) {
+                    Err(error) if error.kind() == ErrorKind::Unsupported => can_reserve = false,
+                    reserved => return reserved,
+                }
+            }
             let bytes = zeros.len().min((size - length) as usize);
             self.write_piece(&zeros[..bytes.next_multiple_of(BLOCK)], length)?;
             length += bytes as u64;
-            if !goes_on() {
-                break;
-            }
         }
         Ok(())
     }

@@ -27,7 +27,7 @@ const SPARE_FILES: usize = 5;
 /// Pause between the writes that fill the next file. Without it, they queue up in the disk, and the
 /// syncs of the log wait for them.
 const FILL_PAUSE: Duration = Duration::from_millis(2);
-/// If the batches have this many bytes on average, the next file gets no zeros. They would double the bytes that
+/// If the batches have this many bytes on average, the next file is only reserved. Zeros would double the bytes that
 /// the disk writes, and save only a small write for each sync.
 const LARGE_BATCH: u64 = 128 << 10;
 
@@ -152,7 +152,7 @@ impl Drop for Writer {
 
 /// The file after the current one.
 enum NextFile {
-    /// A message ends the pauses between its zeros. Without the sender, it writes no more of them.
+    /// A message ends the pauses between its zeros. Without the sender, it only reserves the rest.
     Preparing(JoinHandle<io::Result<SegmentFile>>, Sender<()>),
     /// A simulated disk prepares it at once.
     Prepared(io::Result<SegmentFile>),
@@ -273,23 +273,22 @@ impl Work {
 
     fn prepare_next(&mut self, at: Position) {
         let Position { segment, size, .. } = at.next_file(self.size_limit);
-        let size = if self.mean_batch >= LARGE_BATCH { 0 } else { size };
+        let wants_zeros = self.mean_batch < LARGE_BATCH;
         let (fs, dir, old) = (Arc::clone(&self.fs), self.dir.clone(), self.spare.pop_front());
         if fs.is_simulated() {
-            self.next = Some(NextFile::Prepared(disk::prepare(&fs, &dir, segment, size, old, || true)));
+            self.next =
+                Some(NextFile::Prepared(disk::prepare(&fs, &dir, segment, size, old, || wants_zeros)));
             return;
         }
         let (hurry, hurries) = channel();
         let mut pause = FILL_PAUSE;
-        let goes_on = move || {
-            loop {
-                match hurries.recv_timeout(pause) {
-                    Ok(()) => pause = Duration::ZERO,
-                    Err(end) => break end == RecvTimeoutError::Timeout,
-                }
+        let has_time = move || {
+            if hurries.try_iter().count() > 0 {
+                pause = Duration::ZERO;
             }
+            wants_zeros && hurries.recv_timeout(pause) != Err(RecvTimeoutError::Disconnected)
         };
-        let prepare = move || disk::prepare(&fs, &dir, segment, size, old, goes_on);
+        let prepare = move || disk::prepare(&fs, &dir, segment, size, old, has_time);
         // Without a thread, the file is created when it is needed.
         let thread = std::thread::Builder::new().name("delta-log-next".to_owned()).spawn(prepare);
         self.next = thread.ok().map(|thread| NextFile::Preparing(thread, hurry));

@@ -199,15 +199,17 @@ async fn entries_that_replace_a_higher_term_can_be_read() {
 }
 
 #[tokio::test]
-async fn the_next_file_gets_zeros_only_for_small_batches() {
-    // Both loads end in the third file, of 4 MiB, after its first quarter.
-    for (bytes, count, zeros) in [(60 << 10, 80, 8 << 20), (500 << 10, 10, 0)] {
-        let (dir, medium) = (tempfile::tempdir().unwrap(), crate::simulated::SimDisk::new(1).boot());
-        let (mut log, _) = medium.open_log(dir.path(), &LogOptions::default(), &LogMark::default()).unwrap();
-        append_singly(&mut log, count, bytes).await;
-        let next = dir.path().join(DIR).join(format!("{:020}.wal", 4));
-        assert_eq!(medium.fs.metadata(&next).unwrap().len, zeros, "with batches of {bytes} bytes");
-    }
+async fn the_next_file_has_its_space_although_large_batches_give_it_no_zeros() {
+    use std::os::unix::fs::MetadataExt as _;
+
+    let dir = tempfile::tempdir().unwrap();
+    let (mut log, _) = DeltaLog::open(dir.path(), &LogOptions::default()).unwrap();
+    // They end in the third file, of 4 MiB, after its first quarter.
+    append_singly(&mut log, 10, 500 << 10).await;
+    drop(log);
+    let next = files(&dir)[3].metadata().unwrap();
+    assert_eq!(next.len(), 8 << 20);
+    assert!(next.blocks() * 512 >= next.len(), "only {} blocks are reserved", next.blocks());
 }
 
 #[tokio::test]
