@@ -10,117 +10,110 @@
 use std::fs::File;
 use std::io;
 use std::path::Path;
+use std::sync::mpsc;
+use std::thread;
 use std::time::Duration;
 
 use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 
-use super::slabs;
+/// After this time, the rest of a flush is a burst. On a slow disk, a sync for each page could take minutes.
+pub(super) const LIMIT: Duration = Duration::from_secs(2);
+/// Smaller pages are not worth a sync each.
+const MIN_PAGE_BYTES: u64 = 32 << 10;
+/// The burst of a smaller slab delays nobody.
+const MIN_SLAB_BYTES: u64 = 2 << 20;
 
-/// A slab is paced only if a sync for each page leaves at least this many bytes a second. So small pages and slow
-/// disks keep their speed.
-const MIN_RATE: f64 = 32e6;
-/// A flush may take this much longer than [`MIN_RATE`] allows. Beyond that, the disk has become slower.
-const MARGIN: Duration = Duration::from_secs(1);
-
-/// What the disk has shown in one flush of sled.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Timing {
-    /// The size of the pages, and how long it took to write and sync them.
-    pub(super) bytes: u64,
-    pub(super) write_time: Duration,
-    /// How long a small write to the journal took to sync.
-    pub(super) sync_time: Duration,
-}
-
-/// Decides which slabs have the attribute.
-#[derive(Default)]
-pub(super) struct Pacing {
-    /// The fastest sync since the last slow flush. The others have waited for other writes.
-    sync_time: Option<Duration>,
-}
-
-impl Pacing {
-    /// Adjusts the slabs of the store in `dir` after a flush.
-    pub(super) fn adjust(&mut self, dir: &Path, Timing { bytes, write_time, sync_time }: Timing) {
-        let is_slow = write_time > MARGIN + Duration::from_secs_f64(bytes as f64 / MIN_RATE);
-        if is_slow || self.sync_time.is_none_or(|fastest| sync_time < fastest) {
-            self.sync_time = Some(sync_time);
-            pace_from(dir, (sync_time.as_secs_f64() * MIN_RATE) as u64);
-        }
+/// Runs a `flush` of the store in `dir`, and paces it for at most `limit`.
+pub(super) fn paced<R>(dir: &Path, limit: Duration, flush: impl FnOnce() -> R) -> R {
+    let slabs = large_slabs(dir).unwrap_or_default();
+    if slabs.is_empty() {
+        return flush();
     }
-
-    /// Removes the attribute. The next start may have another disk, or a release that does not know it.
-    pub(super) fn end(&mut self, dir: &Path) {
-        if self.sync_time.take().is_some() {
-            pace_from(dir, u64::MAX);
+    let set_all = |is_paced| {
+        for slab in &slabs {
+            if let Err(error) = set_paced(slab, is_paced) {
+                tracing::debug!(%error, is_paced, "cannot set the pace of a flush");
+            }
         }
-    }
-}
-
-/// Gives the attribute to exactly the slabs whose slots have at least `min_bytes`.
-fn pace_from(dir: &Path, min_bytes: u64) {
-    let adjust = |slot_bytes: u64| -> io::Result<()> {
-        let slab = File::open(dir.join("slabs").join(slot_bytes.to_string()))?;
-        let flags = ioctl_getflags(&slab)?;
-        if flags.contains(IFlags::SYNC) != (slot_bytes >= min_bytes) {
-            ioctl_setflags(&slab, flags ^ IFlags::SYNC)?;
-        }
-        Ok(())
     };
-    if let Err(error) = slabs::slot_sizes(dir).and_then(|sizes| sizes.into_iter().try_for_each(adjust)) {
-        tracing::debug!(%error, "cannot set the pace of flushes");
+    set_all(true);
+    thread::scope(|scope| {
+        let (_running, ended) = mpsc::channel::<()>();
+        let end_pacing = move || {
+            // Both the limit and the end of the flush are errors here.
+            let _ = ended.recv_timeout(limit);
+            set_all(false);
+        };
+        if thread::Builder::new().name("flush-pace".to_owned()).spawn_scoped(scope, end_pacing).is_err() {
+            set_all(false);
+        }
+        flush()
+    })
+}
+
+/// Opens the slabs that are worth pacing. The name of each is the size of its slots.
+fn large_slabs(dir: &Path) -> io::Result<Vec<File>> {
+    let mut slabs = Vec::new();
+    for entry in std::fs::read_dir(dir.join("slabs"))? {
+        let entry = entry?;
+        let page_bytes = entry.file_name().to_str().and_then(|name| name.parse().ok());
+        if page_bytes >= Some(MIN_PAGE_BYTES) && entry.metadata()?.len() >= MIN_SLAB_BYTES {
+            slabs.push(File::open(entry.path())?);
+        }
     }
+    Ok(slabs)
+}
+
+fn set_paced(slab: &File, is_paced: bool) -> io::Result<()> {
+    let mut flags = ioctl_getflags(slab)?;
+    flags.set(IFlags::SYNC, is_paced);
+    Ok(ioctl_setflags(slab, flags)?)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::store::{FlushMeta, SledStore, Store as _};
+    use std::time::Instant;
 
-    /// The slot size of the smallest paced slab. Panics if a larger one is not paced.
-    fn smallest_paced(dir: &Path) -> Option<u64> {
-        let is_paced = |size: &u64| {
-            let slab = File::open(dir.join(format!("slabs/{size}"))).unwrap();
-            ioctl_getflags(slab).unwrap().contains(IFlags::SYNC)
-        };
-        let (paced, others): (Vec<u64>, Vec<u64>) =
-            slabs::slot_sizes(dir).unwrap().into_iter().partition(is_paced);
-        let smallest = paced.into_iter().min()?;
-        assert!(others.iter().all(|size| *size < smallest));
-        Some(smallest)
-    }
+    use tempfile::TempDir;
+
+    use super::*;
+
+    const PATIENCE: Duration = Duration::from_secs(60);
+    /// The names and the lengths of three slabs. Only the first is worth pacing.
+    const SLABS: [(&str, u64); 3] = [("32768", 2 << 20), ("28672", 64 << 20), ("65536", 1 << 20)];
 
     /// On a disk, because a file system in memory lacks the attribute.
-    fn store() -> (tempfile::TempDir, SledStore) {
+    fn store() -> TempDir {
         let dir = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
-        let store = SledStore::open(dir.path()).unwrap();
-        (dir, store)
+        std::fs::create_dir(dir.path().join("slabs")).unwrap();
+        for (name, length) in SLABS {
+            File::create(dir.path().join("slabs").join(name)).unwrap().set_len(length).unwrap();
+        }
+        dir
+    }
+
+    fn are_paced(dir: &TempDir) -> [bool; 3] {
+        let flags = |name| ioctl_getflags(File::open(dir.path().join("slabs").join(name)).unwrap()).unwrap();
+        SLABS.map(|(name, _)| flags(name).contains(IFlags::SYNC))
     }
 
     #[test]
-    fn only_the_tables_of_a_running_server_are_paced() {
-        let (dir, store) = store();
-        store.fill(&[(b"key", b"value")]).unwrap();
-        store.sync().unwrap();
-        assert_eq!(smallest_paced(dir.path()), None);
-        store.flush(&mut std::iter::empty(), &FlushMeta::default()).unwrap();
-        assert!(smallest_paced(dir.path()).is_some());
-        store.settle().unwrap();
-        assert_eq!(smallest_paced(dir.path()), None);
+    fn large_slabs_of_large_pages_are_paced_only_during_a_flush() {
+        let dir = store();
+        assert_eq!(paced(dir.path(), PATIENCE, || are_paced(&dir)), [true, false, false]);
+        assert_eq!(are_paced(&dir), [false; 3]);
+        assert!(std::panic::catch_unwind(|| paced(dir.path(), PATIENCE, || panic!("a damaged page"))).is_err());
+        assert_eq!(are_paced(&dir), [false; 3]);
     }
 
     #[test]
-    fn the_fastest_sync_since_the_last_slow_flush_decides() {
-        let (dir, _store) = store();
-        let mut pacing = Pacing::default();
-        let mut after = |sync_us, write_secs| {
-            let sync_time = Duration::from_micros(sync_us);
-            let timing = Timing { bytes: 100 << 20, write_time: Duration::from_secs(write_secs), sync_time };
-            pacing.adjust(dir.path(), timing);
-            smallest_paced(dir.path()).unwrap()
-        };
-        assert_eq!([after(1_000, 1), after(250, 1), after(30_000, 4)], [32_768, 8_192, 8_192]);
-        // The disk becomes slow, and recovers.
-        assert_eq!([after(30_000, 40), after(40_000, 2), after(250, 1)], [1 << 20, 1 << 20, 8_192]);
+    fn a_slow_flush_goes_on_at_full_speed() {
+        let (dir, begun) = (store(), Instant::now());
+        paced(dir.path(), Duration::from_millis(1), || {
+            while are_paced(&dir)[0] {
+                assert!(begun.elapsed() < PATIENCE, "the flush is still paced");
+                thread::yield_now();
+            }
+        });
     }
 }

@@ -231,7 +231,7 @@ impl Store for SledStore {
     }
 
     fn settle(&self) -> io::Result<()> {
-        self.write("close", Writer::finish)
+        self.write("close", Writer::settle)
     }
 
     fn abandon(self: Box<Self>) {

@@ -15,12 +15,11 @@ use std::sync::{Arc, OnceLock};
 use quorate_service::codec;
 
 use super::compaction::{Compaction, MIN_WASTE};
-use super::pacing::{Pacing, Timing};
 use super::packing::Packing;
 use super::reads::Reads;
 use super::slabs::{self, Slab};
 use super::values::{ValueFile, ValueWriter};
-use super::{Change, Db, FlushMeta, META_ROW, journal, writes};
+use super::{Change, Db, FlushMeta, META_ROW, journal, pacing, writes};
 use crate::files;
 use crate::fs::free_bytes;
 
@@ -40,9 +39,6 @@ pub(super) struct Writer {
     values: Option<ValueWriter>,
     compaction: Compaction,
     packing: Packing,
-    pacing: Pacing,
-    /// Of the last sync, if it wrote pages.
-    timing: Option<Timing>,
     /// The length of the file of values when the store was opened.
     first_length: u64,
     has_unsynced: bool,
@@ -68,8 +64,6 @@ impl Writer {
             values: None,
             compaction,
             packing: Packing::default(),
-            pacing: Pacing::default(),
-            timing: None,
             first_length,
             has_unsynced: false,
             slabs_checked: false,
@@ -101,13 +95,9 @@ impl Writer {
     }
 
     /// Makes all earlier writes durable, in one atomic batch with their position `meta`.
-    pub(super) fn commit(mut self, meta: &FlushMeta) -> io::Result<Self> {
+    pub(super) fn commit(self, meta: &FlushMeta) -> io::Result<Self> {
         self.db.insert(META_ROW, codec::encode(meta))?;
-        self = self.sync()?;
-        if let Some(timing) = self.timing {
-            self.pacing.adjust(&self.dir, timing);
-        }
-        Ok(self)
+        pacing::paced(&self.dir.clone(), pacing::LIMIT, || self.sync())
     }
 
     /// Makes all earlier writes durable, in one atomic batch.
@@ -123,16 +113,10 @@ impl Writer {
 
     /// Flushes sled until it has freed the replaced pages. Otherwise its files would grow with each
     /// flush. Also returns the number of pages that it wrote.
-    fn flush_pages(mut self) -> io::Result<(Self, u64)> {
+    fn flush_pages(self) -> io::Result<(Self, u64)> {
         // The handle that writes must live on: it frees the memory of emptied pages only after 128 of its
         // own splits and merges.
-        let flushed = Db::clone(&self.db).flush()?;
-        let mut pages = flushed.objects_flushed;
-        self.timing = (pages > 0).then_some(Timing {
-            bytes: flushed.write_batch.heap_bytes_written,
-            write_time: flushed.write_batch.heap_write_latency,
-            sync_time: flushed.write_batch.metadata_write_latency,
-        });
+        let mut pages = Db::clone(&self.db).flush()?.objects_flushed;
         let flusher = Db::clone(&self.db);
         for _ in 0..FLUSHES_TO_FREE {
             pages += flusher.flush()?.objects_flushed;
@@ -216,15 +200,9 @@ impl Writer {
         Ok(self)
     }
 
-    /// Like [`Self::settle`], before the store is closed.
-    pub(super) fn finish(mut self) -> io::Result<Self> {
-        self.pacing.end(&self.dir);
-        self.settle()
-    }
-
     /// Lets sled shut down when the readers have dropped their handles.
     pub(super) fn close(self) -> io::Result<()> {
-        drop(ManuallyDrop::into_inner(self.finish()?.db));
+        drop(ManuallyDrop::into_inner(self.settle()?.db));
         Ok(())
     }
 }
