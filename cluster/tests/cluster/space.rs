@@ -17,9 +17,9 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// Returns the cluster, and the names of its servers with the primary first.
 async fn start(servers: usize) -> (Cluster, Vec<String>) {
-    let cluster =
-        Cluster::start_with(Options { servers, disk_reserve: RESERVE, log_keep: 50, ..Options::plain() })
-            .await;
+    // A log gives up its spare files when a low disk makes its files smaller. They have at least 1 MiB.
+    let options = Options { log_keep: 50, log_file_bytes: 1_100 << 10, ..Options::plain() };
+    let cluster = Cluster::start_with(Options { servers, disk_reserve: RESERVE, ..options }).await;
     cluster.finalize().await;
     let primary = cluster.primary().await;
     let names = [vec![primary.clone()], cluster.others(&primary)].concat();
@@ -325,7 +325,7 @@ async fn writes_resume_when_the_log_and_snapshot_files_hold_the_space() {
     }
     let (file, _) = node.state().snapshot_file().await.unwrap();
     disk.write(&file.with_file_name("incoming-1.tmp"), &vec![0; 8 << 20]);
-    disk.sim().set_free(Some(RESERVE - 16 * MIB));
+    disk.sim().set_free(Some(RESERVE - 18 * MIB));
     eventually("the disk is low", async || cluster.status("S1").disk_low).await;
     sleep(60 * SECOND).await;
     tally::await_commit(&node, tally::add("hits")).await;

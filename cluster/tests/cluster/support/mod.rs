@@ -54,6 +54,7 @@ pub(crate) struct Options {
     pub(crate) servers: usize,
     pub(crate) timing: Timing,
     pub(crate) log_keep: u64,
+    pub(crate) log_file_bytes: usize,
     pub(crate) disk_reserve: u64,
     /// Whether the servers use TLS, and need tokens to join.
     pub(crate) secured: bool,
@@ -68,7 +69,15 @@ impl Default for Options {
         let timing = Timing { heartbeat: ms(100), election: (ms(1000), ms(1500)) };
         // To run all tests with TLS: QUORATE_TEST_TLS=1 cargo test …
         let secured = std::env::var_os("QUORATE_TEST_TLS").is_some();
-        Self { servers: 3, timing, log_keep: LOG_KEEP, disk_reserve: 0, secured, real_disks: false }
+        Self {
+            servers: 3,
+            timing,
+            log_keep: LOG_KEEP,
+            log_file_bytes: 1 << 20,
+            disk_reserve: 0,
+            secured,
+            real_disks: false,
+        }
     }
 }
 
@@ -416,7 +425,7 @@ impl Cluster {
             timing: self.options.timing,
             disk_reserve: self.options.disk_reserve,
             medium: server.disk.boot(),
-            log: LogOptions { chunk_bytes: 1 << 20, cache_bytes: 16 << 20 },
+            log: LogOptions { chunk_bytes: self.options.log_file_bytes, cache_bytes: 16 << 20 },
             log_keep: self.options.log_keep,
         }
     }
