@@ -29,7 +29,9 @@ impl Summary {
             let cells = String::from_iter(clients.iter().map(|clients| format!(" {:>10} |", cell(*clients))));
             format!("| {first:16} |{cells}\n")
         };
-        let mut table = "The latency of an add in milliseconds, as the median of the samples:\n\n".to_owned();
+        let mut table =
+            "The latency of an add in milliseconds, as the median of the warm-up and the samples:\n\n"
+                .to_owned();
         table +=
             &line("cluster", &|clients| format!("{clients} client{}", if clients == 1 { "" } else { "s" }));
         table += &line("---", &|_| "---:".to_owned());

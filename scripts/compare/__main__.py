@@ -53,7 +53,8 @@ parts:
   flight        adds of one Rust client with more and more requests in flight
 
 All requests go to the leader or primary. The clients of etcd and NATS share 1 or 8 connections,
-whichever is faster. In the overview, each client of Quorate has its own HTTP/1.1 connection; the
+whichever is faster. At a fixed rate, those of etcd share 8, and those of NATS 1, as its libraries do.
+In the overview, each client of Quorate has its own HTTP/1.1 connection; the
 parts clients, locks and transactions also try shared ones, and show the better result.
 
 DIR contains the results: runs.tsv with each run, results.md with the tables, and plots/. After you

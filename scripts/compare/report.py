@@ -201,8 +201,8 @@ def overload_section(results: Results) -> tuple:
              ratio(results, *keys[::-1]), milliseconds(results, keys[1], "p50_us")]
             for name, keys in loads.items() if keys[1] in results.groups]
     text = (f"64 clients first show the capacity for batches of {OVERLOAD_BATCH} adds. Then the batches arrive at "
-            f"{OVERLOAD_FACTOR} times that rate, on up to {OVERLOAD_CONNECTIONS:,} connections. A batch is in time if it "
-            "is applied and answered within 5 s.")
+            f"{OVERLOAD_FACTOR} times that rate, on up to {OVERLOAD_CONNECTIONS:,} connections. One that finds them all "
+            "busy is lost. A batch is in time if it is applied and answered within 5 s.")
     head = ["servers", "capacity, batches/s", "in time, batches/s", "share", "their p50, ms"]
     return "Beyond the capacity", text, table(head, rows), {}
 

@@ -109,6 +109,12 @@ impl Tally {
         self.latencies.saturating_record(latency.as_micros() as u64);
     }
 
+    /// Counts an operation that has failed.
+    pub fn fail(&mut self, error: &dyn Display) {
+        self.errors += 1;
+        self.first_error.get_or_insert_with(|| error.to_string());
+    }
+
     /// The result of a measurement that took `secs`. Fails if no operation has succeeded.
     pub fn report(&self, secs: Duration) -> Result<Report, String> {
         let Self { latencies, succeeded, errors, first_error } = self;
@@ -239,10 +245,7 @@ async fn repeat(
             let mut tally = tally.borrow_mut();
             match &result {
                 Ok(()) => tally.succeed(now - begun),
-                Err(error) => {
-                    tally.errors += 1;
-                    tally.first_error.get_or_insert_with(|| error.to_string());
-                }
+                Err(error) => tally.fail(error),
             }
         }
         if result.is_err() {

@@ -102,7 +102,9 @@ mod tests {
         let dir = store();
         assert_eq!(paced(dir.path(), PATIENCE, || are_paced(&dir)), [true, false, false]);
         assert_eq!(are_paced(&dir), [false; 3]);
-        assert!(std::panic::catch_unwind(|| paced(dir.path(), PATIENCE, || panic!("a damaged page"))).is_err());
+        assert!(
+            std::panic::catch_unwind(|| paced(dir.path(), PATIENCE, || panic!("a damaged page"))).is_err()
+        );
         assert_eq!(are_paced(&dir), [false; 3]);
     }
 

@@ -63,11 +63,13 @@ impl Sender {
         })
     }
 
-    /// Sends the batch that is `due`. Refusals and timeouts are expected here, so they are no errors.
+    /// Sends the batch that is `due`. Refusals, timeouts and closed connections are expected, and are no errors.
     async fn send(self: Rc<Self>, due: Instant) {
         let limit = self.end.min(due + PATIENCE);
-        if matches!(timeout_at(limit, self.exchange()).await, Ok(Ok(200))) && Instant::now() < limit {
-            self.tally.borrow_mut().succeed(due.elapsed());
+        match timeout_at(limit, self.exchange()).await {
+            Ok(Ok(200)) if Instant::now() < limit => self.tally.borrow_mut().succeed(due.elapsed()),
+            Ok(Ok(200 | 429 | 503 | 504) | Err(_)) | Err(_) => {}
+            Ok(Ok(status)) => self.tally.borrow_mut().fail(&format!("status {status}")),
         }
     }
 
