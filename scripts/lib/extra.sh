@@ -49,6 +49,7 @@ clippy() { nice -n 19 cargo clippy --locked "$@" -- -D warnings; }
 
 queue_builds() {
     check cargo '' clippy --workspace --all-targets
+    check cargo protoc clippy --manifest-path benches/peer-load/Cargo.toml --target-dir "${CARGO_TARGET_DIR:-target}/peer-load"
     LIMIT=900 check cargo python3 scripts/promises.sh api
 }
 
