@@ -72,9 +72,8 @@ fn set_paced(slab: &File, is_paced: bool) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Instant;
-
     use tempfile::TempDir;
+    use tokio::time::Instant;
 
     use super::*;
 
