@@ -90,7 +90,7 @@ impl Pipeline {
         Ok(self.merge(screening, results.inspect_err(note(count))?))
     }
 
-    /// Fails if this server is shedding load. Renewals would pass, so ask only for a request that is none, or is large.
+    /// Fails if this server is shedding load. Do not ask for a small request that may hold only renewals.
     pub(crate) fn check_wait(&self) -> Result<(), RequestError> {
         self.node.check_wait().map_err(RequestError::from).inspect_err(|error| self.refusals.note(error, 1))
     }

@@ -62,7 +62,7 @@ pub(super) fn erase_header(fs: &Arc<dyn FileSystem>, dir: &Path, number: u64, of
 
 /// Opens the file `number` for writes. Creates it if necessary, and fills it with zeros up to
 /// `size`. If the file does not exist, it can replace the file `old`, which is no longer needed.
-/// Everything is on disk afterwards. Asks `has_time` before each write, and otherwise only reserves the rest.
+/// Everything is on disk afterwards. Once `has_time` returns false, it only reserves the rest.
 pub(super) fn prepare(
     fs: &Arc<dyn FileSystem>,
     dir: &Path,

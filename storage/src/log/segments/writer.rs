@@ -152,7 +152,7 @@ impl Drop for Writer {
 
 /// The file after the current one.
 enum NextFile {
-    /// A message ends the pauses between its zeros. Without the sender, it only reserves the rest.
+    /// A message ends at least one pause between its zeros. Once the sender is dropped, it only reserves the rest.
     Preparing(JoinHandle<io::Result<SegmentFile>>, Sender<()>),
     /// A simulated disk prepares it at once.
     Prepared(io::Result<SegmentFile>),
