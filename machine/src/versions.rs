@@ -23,7 +23,7 @@ use crate::delta::{BATCH_SERVICE, Command, RESERVED_PREFIX};
 use crate::envelope;
 
 /// The highest cluster version that this build supports.
-pub const CLUSTER_VERSION: u32 = VERSION_6;
+pub const CLUSTER_VERSION: u32 = VERSION_7;
 /// The cluster version of the first release. Lower ones keep the texts of refusals in the state, and
 /// their servers stop at commands that they do not know.
 pub const FIRST_RELEASE: u32 = 2;
@@ -36,9 +36,12 @@ pub const VERSION_4: u32 = 4;
 /// The cluster version of release 0.5.0. Until it is finalized, servers of 0.2.0 to 0.4.0 may be
 /// members, or may return.
 pub const VERSION_5: u32 = 5;
-/// The cluster version after release 0.5.0. Until it is finalized, servers of all releases may be
+/// The cluster version of release 0.6.0. Until it is finalized, servers of 0.2.0 to 0.5.0 may be
 /// members, or may return.
 pub const VERSION_6: u32 = 6;
+/// The cluster version after release 0.6.0. Until it is finalized, servers of 0.6.0 may be members,
+/// or may return.
+pub const VERSION_7: u32 = 7;
 
 const FINALIZED: Table<(), Versions> = Table::new("versions");
 

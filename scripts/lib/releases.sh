@@ -3,6 +3,7 @@
 
 # shellcheck disable=SC2034 # for the scripts that source this file
 readonly RELEASES=(
+    d3c3aa11674a827ae97ec8c2cef43f255d0e9fbf # 0.6.0
     1332fbf0d187f524acdb97e2f524c39d4fd0d395 # 0.5.0
     2589312ebd4ef25a426c63d7d79b5153ee4c31bc # 0.4.0 with later fixes
     d064383a15ea343f9a8ee3ba795d90ad6f597637 # 0.4.0
@@ -11,7 +12,7 @@ readonly RELEASES=(
 )
 # The newest release with a lower cluster version than this tree, so that an upgrade has one to finalize.
 # shellcheck disable=SC2034 # for the scripts that source this file
-readonly UPGRADE_FROM=1332fbf0d187f524acdb97e2f524c39d4fd0d395
+readonly UPGRADE_FROM=d3c3aa11674a827ae97ec8c2cef43f255d0e9fbf
 
 # release_program COMMIT [debug | release]: prints the path of its program, which it builds once.
 release_program() (
