@@ -1,4 +1,4 @@
-//! The token of running workers is rotated.
+//! The logins and tokens of workers and their commands.
 
 use quorate_harness::cli::{quorate_command, run};
 use quorate_harness::{Cluster, Process, Setup};
@@ -25,12 +25,30 @@ async fn workers_read_a_rotated_token_from_its_file_or_from_the_login() {
         worker.until_says("joined").await;
     }
 
-    let elsewhere = format!("jobs work --until-empty --servers {} -- true", cluster.url("S1"));
-    run(as_user(&elsewhere)).await.expect(0).complains(&["uses your saved login"]);
-
     log_in_after("token rotate web").await;
     for (worker, queue) in workers.iter().zip(["file", "login"]) {
         cluster.cli(&format!("jobs submit x --queue {queue}")).await.expect(0);
         worker.until_says(": done").await;
     }
+}
+
+#[tokio::test]
+async fn the_command_of_a_worker_uses_the_cluster_of_the_worker_and_not_that_of_the_login() {
+    let saved = Cluster::with(Setup { servers: 1, secured: true, ..Setup::default() }).await;
+    let named = Cluster::start(1).await;
+    let as_user = |line: &str| {
+        let mut command = quorate_command();
+        command.current_dir(saved.dir()).env("XDG_CONFIG_HOME", saved.dir()).args(line.split(' '));
+        command
+    };
+    let token = saved.cli("token create web --allow counter=write").await.expect(0).stdout;
+    std::fs::write(saved.dir().join("web.token"), token).unwrap();
+    run(as_user(&format!("login {} --ca ca.pem --token-file web.token", saved.url("S1")))).await.expect(0);
+
+    named.cli("jobs submit --attempts 1 x").await.expect(0);
+    let mut worker = as_user(&format!("jobs work --until-empty --servers {} --", named.url("S1")));
+    worker.arg(quorate_harness::program()).args(["client", "add", "runs", "1"]);
+    run(worker).await.expect(0);
+    assert_eq!(named.cli("client get runs").await.expect(0).stdout, "1\n");
+    assert_eq!(saved.cli("client get runs").await.expect(0).stdout, "0\n");
 }

@@ -49,6 +49,8 @@ pub(super) struct Program {
     pub(super) scratch: Mutex<Scratch>,
     /// The worker's client, which knows the cluster that grants the jobs' fences.
     pub(super) client: Client,
+    /// The connection settings that lead the command to the same cluster.
+    pub(super) variables: Vec<(&'static str, OsString)>,
     /// The fences that the worker has inherited.
     pub(super) fences: Fences,
     /// Stops the worker.
@@ -128,6 +130,7 @@ impl Program {
             ("QUORATE_SLOT", task.slot().map(slot_text).unwrap_or_default().into()),
             ("QUORATE_POSTPONED", task.postponements().to_string().into()),
         ];
+        variables.extend_from_slice(&self.variables);
         let fences = self.fences.under_job(self.client.cluster_id(), task.fence());
         variables.extend(fences.into_iter().map(|(name, value)| (name, value.into())));
 

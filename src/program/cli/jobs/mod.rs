@@ -44,27 +44,6 @@ Examples:
   quorate jobs result 17 --wait 30s
 
 Exit code 1: the job is a dead letter or was cancelled. Exit code 3: it has not finished.";
-const WORK_EXAMPLE: &str = "\
-Example:
-  quorate jobs work --queue mails --concurrency 8 -- ./send-mail
-
-The worker runs the command once for each attempt. The command gets the job's payload on stdin, and
-its stdout is the result, which is stored as UTF-8 and truncated at 64 KiB. An exit code other than
-0 means that the attempt failed. The command gets these environment variables:
-  QUORATE_JOB          number of the job
-  QUORATE_KEY          key of the job, or empty
-  QUORATE_ATTEMPT      number of the attempt, from 1
-  QUORATE_SLOT         slot of a scheduled job in UTC, such as 2030-01-31T03:00:00Z, or empty
-  QUORATE_POSTPONED    how often the job has postponed itself
-  QUORATE_TOKEN        fencing token, larger for each attempt
-  QUORATE_FENCES       fences of the job and of enclosing locks, which `quorate` sends with writes
-  QUORATE_PROGRESS     path of a file; `status` and `ring` show the last line that you write to it.
-                       It initially holds the last line from earlier attempts, if any
-  QUORATE_ON_COMPLETE  path of a file; append batch items to it, one JSON line each. They are
-                       applied exactly once, when the job completes
-
-After SIGTERM or Ctrl-C, the worker finishes its jobs and exits. After a second one, it stops the
-commands and returns the jobs to the queue.";
 const CANCEL_EXAMPLE: &str = "\
 Examples:
   quorate jobs cancel 17
@@ -103,7 +82,6 @@ enum Action {
     #[command(flatten)]
     Request(Request),
     /// Run a command for each job of a queue
-    #[command(after_help = WORK_EXAMPLE)]
     Work(work::WorkArgs),
     /// Show the workers of a queue, and each one's share of the keys
     #[command(after_help = RING_EXAMPLE)]
@@ -265,14 +243,7 @@ pub(crate) fn run(arguments: JobsArgs, config: &Config) -> Result<Exit, CliError
         Action::Ring(_) => arguments.delivery.check(false)?,
         Action::Request(request) => arguments.delivery.check(request.changes())?,
     }
-    let has_servers = arguments.connect.variables().any(|(name, _)| name == "QUORATE_SERVERS");
-    let has_login = config::profile_file().is_some_and(|file| file.exists());
-    if matches!(arguments.action, Action::Work(_)) && has_servers && has_login {
-        Output::note(
-            "warning: if the command calls `quorate`, it uses your saved login, and not --servers. To give both the \
-             same cluster, set QUORATE_SERVERS instead",
-        );
-    }
+    let variables = arguments.connect.variables().collect();
     let connection = arguments.connect.resolve(config)?;
     let set = config.pick("queue", None, config::parsed)?;
     // The queue of commands that name none.
@@ -284,7 +255,13 @@ pub(crate) fn run(arguments: JobsArgs, config: &Config) -> Result<Exit, CliError
         Action::Work(arguments) => {
             let name = config.pick("name", arguments.name.clone(), config::parsed)?;
             let name: String = name.unwrap_or_else(work::default_name);
-            background_runtime()?.block_on(work::run(&client, (&queue, &name), arguments, &connection))
+            background_runtime()?.block_on(work::run(
+                &client,
+                (&queue, &name),
+                arguments,
+                &connection,
+                variables,
+            ))
         }
         Action::Ring(arguments) => runtime()?.block_on(ring::show(&client, &queue, &arguments, output)),
         Action::Request(request) => runtime()?.block_on(async {

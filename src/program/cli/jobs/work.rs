@@ -27,6 +27,30 @@ use quorate_agent::process::signals::{Received, Signals};
 use quorate_services::jobs::{MAX_DELAY_MS, MAX_LEASE_MS, MIN_LEASE_MS, SLOTS};
 use quorate_services::queues::MAX_CONCURRENCY;
 
+const EXAMPLE: &str = "\
+Example:
+  quorate jobs work --queue mails --concurrency 8 -- ./send-mail
+
+The worker runs the command once for each attempt. The command gets the job's payload on stdin, and
+its stdout is the result, which is stored as UTF-8 and truncated at 64 KiB. An exit code other than
+0 means that the attempt failed. The command gets these environment variables:
+  QUORATE_JOB          number of the job
+  QUORATE_KEY          key of the job, or empty
+  QUORATE_ATTEMPT      number of the attempt, from 1
+  QUORATE_SLOT         slot of a scheduled job in UTC, such as 2030-01-31T03:00:00Z, or empty
+  QUORATE_POSTPONED    how often the job has postponed itself
+  QUORATE_TOKEN        fencing token, larger for each attempt
+  QUORATE_FENCES       fences of the job and of enclosing locks, which `quorate` sends with writes
+  QUORATE_PROGRESS     path of a file; `status` and `ring` show the last line that you write to it.
+                       It initially holds the last line from earlier attempts, if any
+  QUORATE_ON_COMPLETE  path of a file; append batch items to it, one JSON line each. They are
+                       applied exactly once, when the job completes
+
+The command also gets --servers, --no-discover, --ca and --token-file as QUORATE_SERVERS and so on.
+
+After SIGTERM or Ctrl-C, the worker finishes its jobs and exits. After a second one, it stops the
+commands and returns the jobs to the queue.";
+
 /// Open files for the connections, and for each command's pipes, channel and process.
 const OWN_FILES: u64 = 64;
 const FILES_PER_JOB: u64 = 8;
@@ -35,7 +59,7 @@ const FILES_PER_JOB: u64 = 8;
 const ECHO: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Args)]
-#[command(after_help = super::WORK_EXAMPLE)]
+#[command(after_help = EXAMPLE)]
 pub(super) struct WorkArgs {
     /// Name of the queue [default: default]
     #[arg(long, value_parser = config::name)]
@@ -107,6 +131,7 @@ pub(super) async fn run(
     (queue, name): (&str, &str),
     arguments: WorkArgs,
     connection: &Connection,
+    variables: Vec<(&'static str, OsString)>,
 ) -> Result<Exit, CliError> {
     crate::cli::executable::check_with_interpreter(&arguments.command)?;
     check_open_files(arguments.concurrency)?;
@@ -135,6 +160,7 @@ pub(super) async fn run(
         postpone_for: arguments.postpone_for,
         scratch: Mutex::new(scratch),
         client: client.clone(),
+        variables,
         fences: connection.fences.clone(),
         stop: stop.clone(),
         defect: OnceLock::new(),
