@@ -7,10 +7,10 @@ source "$ROOT/scripts/lib/releases.sh"
 drill=$(example drill) && faults=$("$drill" --list "$@") || exit
 [[ ! " $* " =~ \ (-h|--help|--list)\  ]] || exec "$drill" "$@"
 [[ -z ${QUORATE_BIN:-} || -x $QUORATE_BIN ]] || usage "QUORATE_BIN=$QUORATE_BIN is not an executable file"
-if [[ $faults == upgrade* && ! -v QUORATE_OLD_BIN ]] && git -C "$ROOT" cat-file -e "$UPGRADE_FROM" 2>/dev/null; then
+if [[ $faults == upgrade* && ! -v QUORATE_OLD_BIN ]] && git -C "$ROOT" cat-file -e "$RELEASE" 2>/dev/null; then
     build=debug
     [[ " $* " != *" --hard "* ]] || build=release
-    QUORATE_OLD_BIN=$(release_program "$UPGRADE_FROM" "$build")
+    QUORATE_OLD_BIN=$(release_program "$RELEASE" "$build")
     export QUORATE_OLD_BIN=${QUORATE_OLD_BIN:?the older release has failed to build}
 fi
 (cd "$ROOT" && source scripts/lib/tools.sh && install_clients)

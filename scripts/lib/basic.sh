@@ -10,7 +10,7 @@ readonly BASIC_TARGETS=(--lib --test={golden,it,seeds,tickets} --exclude=quorate
 readonly BASIC_LEAVES_OUT='This command leaves out:
   the other tests that need only Rust                               scripts/test.sh rest (or: all)
   linters, clients, the browser, compatibility and the drill        scripts/test.sh extra
-  packages, containers, Kubernetes, old releases and soak tests     scripts/test.sh release'
+  packages, containers, Kubernetes, the upgrade and soak tests      scripts/test.sh release'
 
 # A test on a real cluster for each feature of the README. The slow ones come first.
 readonly FEATURE_TESTS=(

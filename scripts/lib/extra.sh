@@ -47,10 +47,23 @@ queue_linters() {
 # The compiler gets the time in which the tests wait.
 clippy() { nice -n 19 cargo clippy --locked "$@" -- -D warnings; }
 
+# For documentation tests, cargo gives rustdoc the libraries that are built already, whereas `cargo doc` would
+# check them all again. So this wrapper turns those tests into a check for broken links.
+check_doc_comments() {
+    install -D /dev/stdin "$scratch/doc/rustdoc" <<'END'
+#!/usr/bin/env bash
+for word; do [[ $word == --test ]] || words+=("$word"); done
+RUSTC_BOOTSTRAP=1 exec rustdoc "${words[@]}" -Z unstable-options --output-format json \
+    --document-hidden-items -D warnings -o "${0%/*}"
+END
+    RUSTDOC=$scratch/doc/rustdoc nice -n 19 cargo test "${SHARED_BUILD[@]}" --locked --doc --quiet
+}
+
 queue_builds() {
     check cargo '' clippy --workspace --all-targets
     check cargo protoc clippy --manifest-path benches/peer-load/Cargo.toml --target-dir "${CARGO_TARGET_DIR:-target}/peer-load"
-    LIMIT=900 check cargo python3 scripts/promises.sh api
+    LIMIT=900 check cargo '' check_doc_comments
+    LIMIT=900 check cargo git-history scripts/promises.sh rust
 }
 
 # Beside the clusters of other checks, the browser would get too little of the CPU.

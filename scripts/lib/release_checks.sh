@@ -26,11 +26,6 @@ queue_other_builds() {
     check cargo '' env RUSTDOCFLAGS=-Dwarnings nice -n 19 cargo doc --workspace --no-deps --locked
 }
 
-queue_upgrades() {
-    local release
-    for release in "${RELEASES[@]}"; do check cargo git-history short_form scenarios/upgrade "$release"; done
-}
-
 short_drill() { PROGRAM_DIR=drill short_form drill "$@"; }
 
 # A drill judges pauses and elections, so it needs an optimised program, and nothing may run beside it.

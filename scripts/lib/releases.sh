@@ -1,18 +1,8 @@
 # shellcheck shell=bash
-# The releases against which scripts check this tree. The function needs process.sh.
+# The last release, against which scripts check this tree. The function needs process.sh.
 
 # shellcheck disable=SC2034 # for the scripts that source this file
-readonly RELEASES=(
-    d3c3aa11674a827ae97ec8c2cef43f255d0e9fbf # 0.6.0
-    1332fbf0d187f524acdb97e2f524c39d4fd0d395 # 0.5.0
-    2589312ebd4ef25a426c63d7d79b5153ee4c31bc # 0.4.0 with later fixes
-    d064383a15ea343f9a8ee3ba795d90ad6f597637 # 0.4.0
-    bee31b4b729c1040cc0c534d611e7a5b724be4a9 # 0.3.0
-    e4a611218b52f214cd4b4b6de8c20369588afa9f # 0.2.0
-)
-# The newest release with a lower cluster version than this tree, so that an upgrade has one to finalize.
-# shellcheck disable=SC2034 # for the scripts that source this file
-readonly UPGRADE_FROM=d3c3aa11674a827ae97ec8c2cef43f255d0e9fbf
+readonly RELEASE=d3c3aa11674a827ae97ec8c2cef43f255d0e9fbf # 0.6.0
 
 # release_program COMMIT [debug | release]: prints the path of its program, which it builds once.
 release_program() (

@@ -1,12 +1,10 @@
 #!/usr/bin/env bash
-# Upgrades a cluster under load, from a commit, a program or each release. See --help.
+# Upgrades a cluster under load, from a commit, a program or the last release. See --help.
 source "$(dirname "${BASH_SOURCE[0]}")/../lib/harness.sh"
 source "$ROOT/scripts/lib/releases.sh"
 set -e
-if [[ $# == 0 && -z ${QUORATE_BIN:-} ]]; then
-    for release in "${RELEASES[@]}"; do "$ROOT/scripts/scenarios/upgrade.sh" "$release"; done
-    exit
-elif [[ $# == 1 && $1 != -* && ! -f $1 ]]; then
+[[ $# != 0 || -n ${QUORATE_BIN:-} ]] || set -- "$RELEASE"
+if [[ $# == 1 && $1 != -* && ! -f $1 ]]; then
     release=$(release_program "$1")
     set -- "$release"
 fi

@@ -26,7 +26,7 @@ PATH=$PATH:$dir/tools/bin
 release=$dir/release
 rm -rf "$release"
 mkdir "$release"
-git archive "$UPGRADE_FROM" | tar -x -C "$release"
-install "${QUORATE_RELEASE_BIN:-$(release_program "$UPGRADE_FROM")}" "$release/quorate"
+git archive "$RELEASE" | tar -x -C "$release"
+install "${QUORATE_RELEASE_BIN:-$(release_program "$RELEASE")}" "$release/quorate"
 
 harness release scenario "vm-$1" "$dir/guest" "$release"

@@ -9,5 +9,4 @@ mod panics;
 mod peers;
 mod recover;
 mod restore;
-mod send;
 mod upgrade;

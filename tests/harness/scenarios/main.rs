@@ -66,7 +66,7 @@ enum Scenario {
     /// build with higher versions. Otherwise, if RELEASE has --restore-from, both programs first restore
     /// each other's backups, and share a backup location during an upgrade and a rollback.
     Upgrade {
-        /// A program, or for the script a commit. By default QUORATE_BIN, or else each release in turn.
+        /// A program, or for the script a commit. By default QUORATE_BIN, or else the last release.
         #[arg(value_parser = existing)]
         release: Option<PathBuf>,
     },

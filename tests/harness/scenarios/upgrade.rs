@@ -19,7 +19,7 @@ const KEEP_ADDING: &str = r#"until [ -e stop ]; do "$0" client add 1; sleep 0.05
 pub(crate) async fn run(old: PathBuf) {
     let to_test_build = cluster_version(&old) >= cluster_version(&program());
     let new = if to_test_build { next_version() } else { program() };
-    if !to_test_build && locations::can_restore(&old).await {
+    if !to_test_build {
         locations::run(&old).await;
     }
 

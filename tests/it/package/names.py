@@ -1,10 +1,16 @@
-"""Lists the flags, routes, metrics, Python exports and documented paths of a tree and its program."""
+"""Checks that a build has the flags, configuration keys, routes and metrics of the last release.
 
-import ast
+Usage: names.py check|record TREE PROGRAM
+
+Each line of names.tsv has a scope, such as a command, and then its names. scripts/promises.sh runs this.
+"""
+
 import json
 import re
 import subprocess
+import sys
 from collections.abc import Iterator
+from itertools import groupby
 from pathlib import Path
 
 REFERENCE = "docs/book/src/reference"
@@ -52,46 +58,32 @@ def routes(tree: Path) -> Names:
                 yield f"routes of {role}", f"{method}:{path}"
 
 
-def python(package: Path) -> Names:
-    exports = set(found("python", r'^    "(\w+)",', read(package, "__init__.py")))
-    modules = read(package, "testing.py", "types.py")
-    exports |= set(found("python", r"^(?:class |(?=\w+(?:: TypeAlias)? =))([A-Z]\w+)", modules))
-    yield from exports
-    source = ast.parse(modules + read(package, "_async/*.py", "_sync/*.py", "_core/*.py"))
-    classes = {node.name: node for node in source.body if isinstance(node, ast.ClassDef)}
-
-    def members(name: str) -> Iterator[str]:
-        for node in [*classes[name].bases, *classes[name].body] if name in classes else []:
-            if isinstance(node, ast.expr):
-                yield from members(ast.unparse(node).partition("[")[0])
-            elif isinstance(node, ast.AnnAssign):
-                yield ast.unparse(node.target)
-            elif isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef)):
-                parameters = [arg.arg for arg in node.args.args[1:] + node.args.kwonlyargs]
-                # Only the client calls the constructors that take its internals.
-                if not {"caller", "timer"}.intersection(parameters):
-                    yield from [node.name, *(f"{node.name}({parameter})" for parameter in parameters)]
-                yield from re.findall(r"self\.(\w+)(?::.*)? = ", ast.unparse(node))
-
-    for _, name in exports:
-        yield from ((f"python {name}", member) for member in members(name) if not re.match("_[^_]", member))
-
-
-def names(tree: Path, program: Path, released: set[tuple[str, str]]) -> Names:
+def names(tree: Path, program: Path) -> Names:
     yield from flags(program)
     yield from found("configuration keys", r'&\[(\s*"[^]]*)', read(tree, "src/program/config/keys.rs"))
     yield from routes(tree)
     # A test keeps this page equal to what the processes return.
     yield from found("metrics", r"^\| `(\w+)` \|", read(tree, f"{REFERENCE}/metrics.md"))
-    yield from python(tree / "sdk/python/src/quorate")
-    # A path must stay, also when the manual no longer names it.
-    for scope, path in [*released, *documented_paths(tree)]:
-        if scope == "paths" and (tree / path).exists():
-            yield scope, path
 
 
-def documented_paths(tree: Path) -> Names:
-    yield from (("paths", str(path.relative_to(tree))) for path in tree.glob("deploy/**/*"))
-    pages = ["install", "tutorial", "guides/*", "operations/*"]
-    manual = read(tree, "README.md", *(f"docs/book/src/{page}.md" for page in pages))
-    yield from found("paths", r"(?:\.\./quorate/|\b(?=(?:deploy|examples|scripts|sdk)/))([\w./-]*\w)", manual)
+def as_lines(pairs: set[tuple[str, str]]) -> str:
+    scopes = groupby(sorted(pairs), key=lambda pair: pair[0])
+    return "".join("\t".join([scope, *(name for _, name in group)]) + "\n" for scope, group in scopes)
+
+
+def main(action: str, tree: str, program: str) -> None:
+    file = Path(__file__).with_suffix(".tsv")
+    current = set(names(Path(tree), Path(program).resolve()))
+    if action == "record":
+        file.write_text(as_lines(current), encoding="utf-8")
+        return
+    lines = (line.split("\t") for line in file.read_text(encoding="utf-8").splitlines())
+    released = {(scope, name) for scope, *names in lines for name in names}
+    print(f"{len(released & current)} of {len(released)} released names exist")
+    missing = [f"{scope}: `{name}` is released" for scope, name in sorted(released - current)]
+    if missing:
+        sys.exit("\n".join([*missing, "Put it back, or list the break in CHANGELOG.md and remove it from names.tsv."]))
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

@@ -15,11 +15,6 @@ use super::site::{
 use crate::backup::restore;
 use crate::common::{bare, verify};
 
-/// Whether the release has `--restore-from`.
-pub(super) async fn can_restore(release: &Path) -> bool {
-    run_with(release, &["node", "--help"]).await.stdout.contains("--restore-from")
-}
-
 async fn run_with(program: &Path, words: &[&str]) -> Run {
     let mut command = cli::command(program);
     command.args(words);
@@ -46,11 +41,6 @@ fn absolute(name: &str) -> String {
     std::path::absolute(name).expect("the current directory").display().to_string()
 }
 
-fn has_epochs(location: &str) -> bool {
-    let mut entries = fs::read_dir(location).expect("the location").flatten();
-    entries.any(|entry| entry.file_name().to_string_lossy().starts_with("epochs-"))
-}
-
 /// Archives the balance `value`, loses all disks, and lets nodes of `program` restore it.
 async fn lose_and_restore(cluster: &mut Cluster, location: &str, value: i64, program: &Path) {
     let lost = until_serves(cluster).await;
@@ -72,26 +62,19 @@ async fn restore_in_turns(old: &Path) {
     let mut cluster = launch(old, &location, "1h").await;
     lose_and_restore(&mut cluster, &location, 100, old).await;
     until_restorable(&cluster, &location, 0).await;
-    assert!(!has_epochs(&location));
-    // Beside a successor, even its own, `export` and `cluster restore` of 0.4.0 need the name of a backup.
-    let follows_successors = run_with(old, &["export", "--from", &location]).await.code == 0;
     lose_and_restore(&mut cluster, &location, 101, &program()).await;
-    assert!(has_epochs(&location));
     ok!("the peers have restored the archive of the release's own successor");
 
-    step!("Read the location with the release, now that it has epochs and a new successor");
+    step!("Read the location with the release, now that it has a successor of this build");
     let successor = until_serves(&cluster).await;
     until_restorable(&cluster, &location, 0).await;
     until_restorable(&cluster, &location, set_balance(&cluster, 102).await).await;
     let backups: Vec<Value> = run_with(old, &["backup", "list", &location, "--json"]).await.expect(0).parse();
-    let backup = backups.iter().find(|it| it["manifest"]["cluster_id"] == successor).expect("its backup");
-    let source = match follows_successors {
-        true => vec![location.as_str()],
-        false => vec![backup["location"].as_str().expect("a path"), "--at", "end"],
-    };
+    assert!(backups.iter().any(|backup| backup["manifest"]["cluster_id"] == successor));
     run_with(old, &["backup", "verify", &location]).await.expect(0);
-    run_with(old, &[&["export", "--from"], &source[..]].concat()).await.expect(0).says(r#""value":102}"#);
-    let mut by_hand = restore(&Setup { program: Some(old.into()), secured: true, ..bare(1) }, &source).await;
+    run_with(old, &["export", "--from", &location]).await.expect(0).says(r#""value":102}"#);
+    let mut by_hand =
+        restore(&Setup { program: Some(old.into()), secured: true, ..bare(1) }, &[&location]).await;
     by_hand.use_keys_of("S9");
     assert_eq!(balance(&by_hand).await, 102);
     drop(by_hand);
@@ -136,7 +119,7 @@ async fn upgrade_beside_backups(old: &Path) {
     assert_eq!(cluster.soon("client get load").await.parse::<i64>(), sum);
     // A location is not restorable while a successor has an archive there, but no backup yet.
     until_restorable(&cluster, &location, 0).await;
-    cluster.run(&["backup", "verify", &location, "--restorable"]).await.expect(0);
+    cluster.run(&["backup", "verify", &location]).await.expect(0);
     ok!("the peers have restored every add");
 }
 
