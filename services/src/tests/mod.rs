@@ -3,6 +3,7 @@
 mod batches;
 mod chat_model;
 mod exchange_model;
+mod fence_lists;
 mod idempotency;
 mod job_fences;
 mod jobs_model;
