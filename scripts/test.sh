@@ -7,7 +7,7 @@
 #   scripts/test.sh rest          the tests of `all` that the first command leaves out
 #   scripts/test.sh extra         linters, the clients, the promises, and the tests that need other
 #                                 programs or root, which `cargo test` ignores
-#   scripts/test.sh release       packages, containers, Kubernetes, upgrades from the releases, the long
+#   scripts/test.sh release       packages, containers, Kubernetes, the upgrade from the last release, the long
 #                                 scenarios and searches, and the short forms of the drills and soak tests
 #   scripts/test.sh quick         the format, and the unit and simulated tests
 #   scripts/test.sh [extra] NAME  the tests, or the ignored ones, whose names begin with NAME, such as
@@ -29,7 +29,7 @@ source scripts/lib/release_checks.sh
 cores=$(nproc)
 WIDTH=([processes]=$((cores * 2)) [units]=$cores [others]=$cores)
 # The examples are programs that some tests start.
-readonly ALL_TESTS=(build --tests --example={fragile,guard,next_version})
+readonly ALL_TESTS=(build --tests --example={fragile,guard,next_version,turnstile})
 
 queue_rest() {
     # These mostly wait for the end of a challenge.
@@ -82,7 +82,7 @@ case $* in
         ;;
     release)
         prepare_extra
-        queue_upgrades
+        check cargo git-history short_form scenarios/upgrade "$RELEASE"
         queue_other_builds
         queue_packages
         queue_long_runs

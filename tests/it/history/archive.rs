@@ -1,8 +1,9 @@
 //! The archive through failovers and outages, and the moments that it can and cannot restore.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
-use quorate_harness::{Cluster, Load, Setup, cli, ensure};
+use quorate_harness::{Cluster, Load, Setup, cli, ensure, example};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
@@ -22,7 +23,9 @@ async fn hits(cluster: &Cluster, flags: &str) -> i64 {
 }
 
 pub(super) async fn restore(cluster: &Cluster, words: &[&str]) -> (Cluster, cli::Run) {
-    let mut restored = Cluster::new(Setup { secured: cluster.setup.secured, ..Setup::bare(1) }).await;
+    let setup =
+        Setup { secured: cluster.setup.secured, program: cluster.setup.program.clone(), ..Setup::bare(1) };
+    let mut restored = Cluster::new(setup).await;
     let mut command = restored.server("S1").command(&["cluster", "restore"]);
     command.arg(cluster.dir().join("backups")).args(words).args(restored.server("S1").identity());
     let run = cli::run(command).await.expect(0);
@@ -242,18 +245,28 @@ async fn a_mistake_is_found_and_undone_and_its_token_stays_revoked() {
     }
 }
 
-/// `archive.tar.gz` has a backup and its archive, with checkpoints. Never record it again.
-#[tokio::test]
-async fn a_recorded_archive_replays_to_the_same_hashes() {
-    let cluster = Cluster::new(Setup { secured: true, ..Setup::bare(1) }).await;
-    let recording = concat!(env!("CARGO_MANIFEST_DIR"), "/pins/archive.tar.gz");
-    sh(&cluster, &format!("tar -xzf '{recording}'; quorate backup verify backups"))
-        .await
-        .expect(0)
-        .says("verified the archive");
+/// A recording has a backup and its archive, whose checkpoints have the hashes of the release.
+async fn replays_to_the_same_hashes(recording: &str, program: Option<PathBuf>) -> Cluster {
+    let cluster = Cluster::new(Setup { secured: true, program, ..Setup::bare(1) }).await;
+    sh(&cluster, &format!("tar -xzf '{}/pins/{recording}'", env!("CARGO_MANIFEST_DIR"))).await.expect(0);
+    sh(&cluster, "quorate backup verify backups").await.expect(0).says("verified the archive");
     sh(&cluster, "quorate export --from backups | cmp - keys.jsonl").await.expect(0);
-    let (_, run) = restore(&cluster, &[]).await;
+    let (restored, run) = restore(&cluster, &[]).await;
     run.says(std::fs::read_to_string(cluster.dir().join("state")).expect("a recorded state").trim());
+    restored
+}
+
+#[tokio::test]
+async fn the_archive_of_version_4_replays_to_the_same_hashes() {
+    replays_to_the_same_hashes("archives/v0.4.0.tar.gz", None).await;
+}
+
+/// `record-archive.sh` says what it has.
+#[tokio::test]
+async fn the_archive_of_version_6_replays_to_the_same_hashes() {
+    let restored = replays_to_the_same_hashes("archives/v0.6.0.tar.gz", Some(example("turnstile"))).await;
+    let attempts = restored.soon("query turnstile attempts name=ada --json").await.json();
+    assert_eq!(attempts["value"], 2, "version 6 keeps what a refused command has written");
 }
 
 #[tokio::test]

@@ -17,7 +17,8 @@ use serde_json::Value;
 pub(crate) async fn sh(cluster: &Cluster, script: &str) -> Run {
     let mut command = cluster.tool("bash");
     let script = format!("set -eo pipefail; quorate() {{ \"$0\" \"$@\"; }}; {script}");
-    command.current_dir(cluster.dir()).arg("-c").arg(script).arg(quorate_harness::program());
+    let program = cluster.setup.program.clone().unwrap_or_else(quorate_harness::program);
+    command.current_dir(cluster.dir()).arg("-c").arg(script).arg(program);
     cli::run(command).await
 }
 
@@ -46,7 +47,7 @@ async fn write(cluster: &Cluster, words: &str) -> u64 {
 }
 
 pub(crate) async fn at_version_4() -> Cluster {
-    restore_recording("archive.tar.gz").await
+    restore_recording("archives/v0.4.0.tar.gz").await
 }
 
 async fn at_version_5() -> Cluster {
