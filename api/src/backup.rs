@@ -11,6 +11,10 @@ use serde::{Deserialize, Serialize};
 pub struct CreateBackup {
     /// An absolute path on the server's machine, a `file://` URL or an `s3://` URL.
     pub to: String,
+    /// Also write the backup if the server cannot catch up with a majority. It may then lack acknowledged
+    /// writes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stale: bool,
 }
 
 /// The answer to `POST /v1/cluster/backups`.

@@ -39,6 +39,7 @@ mod lineage;
 mod listing;
 mod location;
 mod misplaced;
+mod private_tmp;
 mod s3;
 mod settings;
 #[cfg(test)]

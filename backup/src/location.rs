@@ -11,11 +11,11 @@ use bytes::Bytes;
 use object_store::path::Path as Key;
 use reqwest::Url;
 
-use crate::directory;
 use crate::error::{BackupError, StoreErrorKind};
 use crate::s3::Bucket;
 use crate::settings::{Credentials, is_label};
 use crate::threads::Threads;
+use crate::{directory, private_tmp};
 
 /// The longest location.
 const MAX_BYTES: usize = 4096;
@@ -74,6 +74,13 @@ impl Location {
     /// The longest beginning of the directory that exists, without symbolic links, and its device.
     pub async fn existing_part(&self) -> Option<(PathBuf, u64)> {
         self.blocking(self.dir()?, |dir| directory::existing_part(&dir)).await.ok()
+    }
+
+    /// Whether the directory is in a `/tmp` that systemd deletes when this process's unit stops.
+    pub async fn is_private_tmp(&self) -> bool {
+        let Some((dir, _)) = self.existing_part().await else { return false };
+        let mounts = self.blocking(Path::new("/proc/self/mountinfo"), fs::read).await.unwrap_or_default();
+        private_tmp::contains(&String::from_utf8_lossy(&mounts), &dir)
     }
 
     /// A value that changes when a mount, a link or a rename puts another directory here; `None` in S3.

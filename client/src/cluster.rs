@@ -204,7 +204,13 @@ impl Client {
     /// Makes a server write a backup to `to`: an absolute path on its machine, or a `file://` or `s3://`
     /// URL. This can take minutes, so use [`Client::with_timeout`].
     pub async fn create_backup(&self, to: &str) -> Result<Reply<Created>> {
-        self.change(paths::cluster::BACKUPS, &CreateBackup { to: to.to_owned() }).await
+        self.change(paths::cluster::BACKUPS, &CreateBackup { to: to.to_owned(), stale: false }).await
+    }
+
+    /// Like [`Client::create_backup`], also on a server that cannot catch up with a majority. The backup may
+    /// then lack acknowledged writes.
+    pub async fn create_stale_backup(&self, to: &str) -> Result<Reply<Created>> {
+        self.change(paths::cluster::BACKUPS, &CreateBackup { to: to.to_owned(), stale: true }).await
     }
 
     /// The schedule of backups, and the age of the newest one.

@@ -133,6 +133,12 @@ impl Backups {
                 "{to} is a directory on the server's machine, but looks like a mistyped URL. Write s3://BUCKET/PATH"
             )));
         }
+        if limited(PROBE_LIMIT, &location, location.is_private_tmp()).await? {
+            return Err(ErrorResponse::bad_request(format!(
+                "{to} is in the private temporary directory of the server's unit, which systemd deletes when \
+                 the unit stops. Choose another location, such as /var/backups/quorate"
+            )));
+        }
         limited(PROBE_LIMIT, &location, self.check_not_originals(&location)).await??;
         Ok(location)
     }
@@ -172,19 +178,24 @@ impl Backups {
         limited(PROBE_LIMIT, &destination, destination.probe(rand::random())).await?.map_err(failed)
     }
 
-    /// Writes a backup now. This also works without a majority, when a backup is needed most.
-    pub(crate) async fn create(&self, to: &str) -> Result<Created, ErrorResponse> {
+    /// Writes a backup now. With `stale`, this also works without a majority, when a backup is needed most.
+    pub(crate) async fn create(&self, to: &str, stale: bool) -> Result<Created, ErrorResponse> {
         let destination = self.destination(to).await?;
         let report = |problem: &ErrorResponse| {
             tracing::warn!(error = problem.detail(), "backup failed");
             self.record_failure("requested");
         };
+        let current = self.node.read_point(ReadLevel::Linearizable, deadline()).await.is_ok();
+        if !current && !stale {
+            let text = "this server cannot catch up with a majority, so its backup could lack acknowledged \
+                        writes. To save what it has, run `quorate backup create --stale`";
+            return Err(refused(text)).inspect_err(report);
+        }
         limited(STEP_LIMIT, &destination, self.claim_for_request(&destination))
             .await
             .flatten()
             .inspect_err(report)?;
         tracing::info!(to, "requested backup started");
-        let current = self.node.read_point(ReadLevel::Linearizable, deadline()).await.is_ok();
         let backup = self.write(&destination, None).await.inspect_err(report)?;
         // Servers of earlier versions would stop at the record.
         let can_record = self.pipeline.look(|reader| Ok(reader.versions().cluster >= FIRST_RELEASE))?;

@@ -415,6 +415,11 @@ export interface components {
         CreateBackup: {
             /** @description An absolute path on the server's machine, a `file://` URL or an `s3://` URL. */
             to: string;
+            /**
+             * @description Also write the backup if the server cannot catch up with a majority. It may then lack acknowledged
+             *     writes.
+             */
+            stale?: boolean;
         };
         /** @description States that the process of a primary has ended. If it has not, lease reads can be stale. */
         DeathNotice: {

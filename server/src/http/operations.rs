@@ -40,18 +40,18 @@ pub(super) async fn create_backup(
     Extension(caller): Extension<Caller>,
     body: Body,
 ) -> Answer {
-    let CreateBackup { to } = parse(&app, body).await?;
+    let CreateBackup { to, stale } = parse(&app, body).await?;
     // Before the audit, which must not show a password in the URL.
     app.backups.destination(&to).await?;
     if let Err(problem) = app.pipeline.note(&caller, "backup", &to).await {
-        // A survivor may have the last copy of the data. So the backup goes on if the token is valid
-        // in this server's state, however old that is.
+        // A survivor may have the last copy of the data. So a stale backup goes on if the token is
+        // valid in this server's state, however old that is.
         app.pipeline.identify(&caller).await?;
         tracing::warn!(to, error = problem.detail(), "backup not recorded in the audit");
     }
     // A task finishes the backup even if the caller stops waiting.
     let backups = Arc::clone(&app.backups);
-    let created = tokio::spawn(async move { backups.create(&to).await }).await;
+    let created = tokio::spawn(async move { backups.create(&to, stale).await }).await;
     to_json(&created.map_err(|error| ErrorResponse::new(500, code::FAILED, error.to_string()).unknown())??)
 }
 

@@ -88,9 +88,18 @@ impl Catalog {
         let mut state = history.state(position.revision, registry).await?;
         state.notes.extend(self.warning());
         if let Moment::Time(time_ms) = moment {
-            state.notes.extend(history.check_time(&state, time_ms, registry).await?);
+            history.check_time(&state, time_ms, registry).await?;
         }
         Ok(state)
+    }
+
+    /// Fails if a restore could not tell which state is the newest, or could not reach it.
+    pub async fn check_restorable(mut self) -> Result<Self, RestoreError> {
+        if let Some(error) = self.listing.unread_epoch.take() {
+            return Err(error.into());
+        }
+        self.position(Moment::End).await?;
+        Ok(self)
     }
 
     fn warning(&self) -> Option<String> {

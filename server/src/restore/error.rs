@@ -22,6 +22,14 @@ pub enum RestoreError {
         /// The moments before and after it that can be restored.
         nearest: [Option<Point>; 2],
     },
+    /// A time would select an older state than the clocks showed then.
+    #[error(
+        "the logged time was {ahead_secs} s ahead of the clocks then, so the state at that time would lack earlier writes. Find the revision with `quorate backup log`, and give that to --at"
+    )]
+    WrongTime {
+        /// How far the logged time was ahead.
+        ahead_secs: u64,
+    },
     /// The state has this service.
     #[error(
         "this program lacks the service {0}. Restore the backup with the program that the servers run, or with one from `quorate::cli::run_with` and the same services"

@@ -156,14 +156,14 @@ impl<'a> History<'a> {
         source.replaced_by(replay)
     }
 
-    /// Checks that `state`, which was found for a time, has no later changes. Returns a warning if the logged
-    /// time was wrong then.
+    /// Checks that `state`, which was found for a time, has no later changes, and that the logged time was
+    /// right then.
     pub(super) async fn check_time(
         &self,
         state: &Source,
         time_ms: u64,
         registry: &Registry,
-    ) -> Result<Option<String>, RestoreError> {
+    ) -> Result<(), RestoreError> {
         let revision = state.backup.manifest.revision;
         if state.logged_ms > time_ms {
             let cause = format!("cannot reach {}: the backup has later changes", Moment::Time(time_ms));
@@ -181,14 +181,11 @@ impl<'a> History<'a> {
                 slews.push(slew);
             }
         }
-        let slew = slews.iter().find(|slew| slew.since <= time_ms + SLEW_DELAY_MS && time_ms < slew.until);
-        Ok(slew.map(|slew| {
-            format!(
-                "warning: the logged time was {} s ahead of the clocks then, so this state may lack earlier writes. \
-                 Find the revision with `quorate backup log`, and give that to --at",
-                (slew.until - time_ms).div_ceil(2_000)
-            )
-        }))
+        match slews.iter().find(|slew| slew.since <= time_ms + SLEW_DELAY_MS && time_ms < slew.until) {
+            // The logged time runs at half speed until the clocks have caught up.
+            Some(slew) => Err(RestoreError::WrongTime { ahead_secs: (slew.until - time_ms).div_ceil(2_000) }),
+            None => Ok(()),
+        }
     }
 
     /// Applies the entries after the state of `replay`, up to the revision `until`.

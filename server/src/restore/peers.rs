@@ -295,9 +295,7 @@ impl Backups for PeerBackups {
             if let Some(Moment::Time(time_ms)) = at {
                 let state = builder.state(catalog, &target.origin).await?;
                 let history = catalog.history(&target.origin.cluster_id)?;
-                if let Some(note) = history.check_time(&state, time_ms, &builder.registry).await? {
-                    tracing::warn!(note, "--at is in a span with a wrong logged time");
-                }
+                history.check_time(&state, time_ms, &builder.registry).await?;
             }
             Ok(last)
         })

@@ -4,16 +4,17 @@ mod list;
 mod log;
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::{ArgAction, Args, Subcommand};
 use quorate_api::backup::Created;
 use quorate_api::settings::SettingsChange;
 use quorate_backup::Depth;
 use quorate_client::{Client, DEFAULT_TIMEOUT};
 use quorate_machine::backups::{NEVER, Retention, Schedule};
 use quorate_machine::{BACKUP_CONTINUOUS, BACKUP_KEEP, BACKUP_SCHEDULE, Registry};
-use quorate_server::restore::{Catalog, Moment, Source, moment};
+use quorate_server::restore::{Catalog, Source, moment};
 
 use super::admin::AdminFlags;
 use super::connect::runtime;
@@ -31,7 +32,6 @@ A backup location (DEST) is a path, file:///PATH or s3://BUCKET/PATH. The server
 so they use their own AWS_* variables and their own file systems. `list`, `verify` and `quorate
 cluster restore` read the location directly.";
 
-/// The value of the setting without a schedule.
 /// The default of `--keep` for the first schedule.
 const KEEP: &str = "24h,7d,4w";
 
@@ -57,6 +57,9 @@ enum Action {
         /// Backup location to write to
         #[arg(value_name = "DEST")]
         to: String,
+        /// Also without a majority: save what the server has, which may lack acknowledged writes
+        #[arg(long)]
+        stale: bool,
     },
     /// Verify a backup: rebuild its tables in TMPDIR, replay the archive, compare hashes
     #[command(after_help = "Example:\n  quorate backup verify /var/backups/quorate")]
@@ -67,8 +70,10 @@ enum Action {
         /// Check all checksums, but do not rebuild the tables
         #[arg(long)]
         quick: bool,
-        /// Fail unless this program could restore the newest state of SRC
-        #[arg(long, conflicts_with = "quick")]
+        /// Fail unless this program could restore the newest state of SRC. With false, only check
+        /// that the newest backup and its archive are intact
+        #[arg(long, value_name = "BOOL", default_value_t = true, action = ArgAction::Set)]
+        #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
         restorable: bool,
     },
     /// List a location's backups, newest last, and the ranges that its archive can restore
@@ -124,9 +129,10 @@ pub(crate) fn run(arguments: BackupArgs, config: &Config, registry: &Registry) -
     let mut exit = Exit::Done;
     let printed = runtime()?.block_on(async {
         let printed = match arguments.action {
-            Action::Create { to } => create(&client, &to, connection.node_name()).await,
-            Action::Verify { source, restorable: true, .. } => verify_restore(&source, registry).await,
-            Action::Verify { source, quick, .. } => verify(&source, quick, registry).await,
+            Action::Create { to, stale } => create(&client, &to, stale, connection.node_name()).await,
+            Action::Verify { source, quick, restorable } => {
+                verify(&source, quick, restorable, registry).await
+            }
             Action::Log(flags) => return log::run(&flags, registry, connection.json).await.map(|()| None),
             Action::List { from } => {
                 let location = list::location(&client, from).await?;
@@ -147,48 +153,44 @@ pub(crate) fn run(arguments: BackupArgs, config: &Config, registry: &Registry) -
 }
 
 /// `own` is the node on this machine. The client asks it first.
-async fn create(client: &Client, to: &str, own: Option<String>) -> Result<Printed, CliError> {
-    let reply = client.create_backup(&source::absolute(to)?).await?;
+async fn create(client: &Client, to: &str, stale: bool, own: Option<String>) -> Result<Printed, CliError> {
+    let to = source::absolute(to)?;
+    let reply =
+        if stale { client.create_stale_backup(&to).await? } else { client.create_backup(&to).await? };
     let Created { backup, server, current } = reply.data;
+    let path = Path::new(&backup.location);
+    // On a node, a path means that machine. Another server may have answered, or may see other files.
+    if own.is_some() && path.is_absolute() && path.try_exists().is_ok_and(|exists| !exists) {
+        return Err(CliError::failed(format!(
+            "{server} has written {} on its own file system, so the backup is not here. Copy it from there, \
+             or choose a location that the machines share",
+            line(&backup.location)
+        )));
+    }
     let mut note = format!(
         "written and verified by {server}: revision {}, {} bytes",
         backup.manifest.revision, backup.bytes
     );
-    if let Some(own) = own.filter(|own| *own != server && !backup.location.starts_with("s3://")) {
-        note += &format!("\nwarning: this path is on the machine of {server}, not on that of {own}");
-    }
     if !current {
-        note +=
-            "\nwarning: that server could not catch up with a majority, so the backup may lack recent writes";
+        note += ", without the confirmation of a majority";
     }
     Ok(Printed { note: Some(note), ..Printed::new(line(&backup.location), reply.body) })
 }
 
-async fn verify(text: &str, quick: bool, registry: &Registry) -> Result<Printed, CliError> {
+async fn verify(text: &str, quick: bool, restorable: bool, registry: &Registry) -> Result<Printed, CliError> {
     let location = source::location(text)?;
     let state = match source::single(&location, text).await? {
         Some(state) if quick => state,
         Some(state) => state.rebuild().map(|()| state)?,
+        None if restorable => {
+            let catalog = Catalog::open(&location, Depth::All).await?;
+            catalog.check_restorable().await?.verify(quick, registry).await?
+        }
         None => Catalog::open(&location, Depth::Recent).await?.verify(quick, registry).await?,
     };
-    Ok(verified(&state))
-}
-
-/// Builds the state as a restore does, so it fails where a plain check only warns.
-async fn verify_restore(text: &str, registry: &Registry) -> Result<Printed, CliError> {
-    let location = source::location(text)?;
-    let state = match source::single(&location, text).await? {
-        Some(state) => state,
-        None => {
-            let catalog = Catalog::open(&location, Depth::All).await?;
-            if let Some(error) = catalog.listing.unread_epoch {
-                return Err(error.into());
-            }
-            catalog.state_at(Moment::End, registry).await?
-        }
-    };
-    state.check_services(registry)?;
-    state.rebuild()?;
+    if restorable && !quick {
+        state.check_services(registry)?;
+    }
     Ok(verified(&state))
 }
 

@@ -56,7 +56,8 @@ async fn back_up_during_failover(cluster: &Cluster, name: &str) {
     let create = format!("backup create backups --json --servers {}", cluster.url(name));
     let back_up = cluster.until("a backup is current", async || {
         let created: Created = cluster.cli(&create).await.ok()?.parse();
-        ensure(created.current, &created).map(|()| created.backup)
+        assert!(created.current, "{created:?}");
+        Ok(created.backup)
     });
     let (backup, ()) = tokio::join!(back_up, async {
         tokio::time::sleep(Duration::from_millis(rand::random_range(0..60))).await;

@@ -162,10 +162,16 @@ async fn a_gap_is_recorded_and_a_full_backup_follows() {
     link_destination(&cluster, "store").await;
     // Otherwise the failed backup would be repeated only after a minute.
     cluster.soon("cluster transfer S1").await;
-    let list = until_archived(&cluster, write(&cluster, "add hits 1").await).await;
+    until_archived(&cluster, write(&cluster, "add hits 0").await).await;
+    let last = write(&cluster, "add hits 1").await;
+    let list = until_archived(&cluster, last).await;
     assert_eq!(list.stderr.matches("can be restored").count(), 2, "{list:?}");
     sh(&cluster, &format!("quorate export --from backups --at {lost}")).await.fails(1, "has a gap");
-    sh(&cluster, "quorate backup log backups").await.expect(0).complains(&["cannot show revisions"]);
+    sh(&cluster, "quorate backup log backups").await.fails(1, "cannot show revisions");
+    sh(&cluster, &format!("quorate backup log backups --since {last} --until {last}"))
+        .await
+        .expect(0)
+        .says("hits");
     assert_eq!(hits(&cluster, "--from backups").await, 4);
 }
 
@@ -243,6 +249,18 @@ async fn a_mistake_is_found_and_undone_and_its_token_stays_revoked() {
         let token = cluster.dir().join(format!("{name}.token"));
         restored.cli(&format!("client get app/limit --token-file {}", token.display())).await.expect(code);
     }
+}
+
+#[tokio::test]
+async fn the_log_is_complete_although_backups_precede_and_follow_the_archive() {
+    let cluster = Cluster::start(1).await;
+    sh(&cluster, "quorate backup create store; quorate client add 1; ln -s store backups").await.expect(0);
+    sh(&cluster, "quorate backup schedule --every 1h --to backups --continuous").await.expect(0);
+    until_archived(&cluster, 1).await;
+    until_archived(&cluster, write(&cluster, "add hits 1").await).await;
+    let script = "quorate backup schedule --off; quorate client add 1; quorate backup create backups";
+    sh(&cluster, script).await.expect(0);
+    sh(&cluster, "quorate backup log backups").await.expect(0).says("hits");
 }
 
 /// A recording has a backup and its archive, whose checkpoints have the hashes of the release.

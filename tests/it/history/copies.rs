@@ -112,13 +112,14 @@ async fn a_recovery_needs_a_confirmation_if_its_original_has_written_since() {
 }
 
 #[tokio::test]
-async fn verify_takes_the_newest_backup_among_unrelated_clusters() {
+async fn verify_fails_among_unrelated_clusters_unless_it_only_checks_the_newest_backup() {
     let (first, second) = tokio::join!(Cluster::start(1), Cluster::start(1));
     let shared = first.dir().join("backups").display().to_string();
     first.run(&["backup", "create", &shared]).await.expect(0);
     let newest = second.run(&["backup", "create", &shared]).await.expect(0).stdout;
+    first.run(&["backup", "verify", &shared]).await.fails(1, "several clusters");
     first
-        .run(&["backup", "verify", &shared])
+        .run(&["backup", "verify", &shared, "--restorable=false"])
         .await
         .expect(0)
         .says(newest.trim())

@@ -260,7 +260,7 @@ async fn a_conflict_from_before_the_newest_backup_is_a_finding_because_it_blocks
 }
 
 #[tokio::test]
-async fn a_time_at_which_the_logged_time_was_ahead_gets_a_warning() {
+async fn a_time_at_which_the_logged_time_was_ahead_is_refused() {
     let mut cluster = Cluster::start(1).await;
     begin_archive(&cluster).await;
     let before = sh(&cluster, "date -u +%FT%T.%3NZ").await.expect(0).text();
@@ -277,9 +277,9 @@ async fn a_time_at_which_the_logged_time_was_ahead_gets_a_warning() {
     cluster.until_logged("S1", "slowing it down").await;
     let within = sh(&cluster, "date -u +%FT%TZ -d '1 minute'").await.expect(0).text();
     until_archived(&cluster, write(&cluster, "add hits 1").await).await;
-    let export = async |at| sh(&cluster, &format!("quorate export --from backups --at {at}")).await.expect(0);
-    export(within).await.complains(&["ahead of the clocks"]);
-    assert!(!export(before).await.stderr.contains("ahead of the clocks"));
+    let export = async |at| sh(&cluster, &format!("quorate export --from backups --at {at}")).await;
+    export(within).await.fails(1, "ahead of the clocks");
+    export(before).await.expect(0);
 }
 
 #[tokio::test]

@@ -35,11 +35,11 @@ async fn the_log_shows_what_two_histories_have_in_common() {
         sh(&cluster, "cp -aT store both; rm -r S1 store; cp -a fork/* .").await.expect(0);
     }
     sh(&cluster, "quorate export --from both").await.fails(1, "two histories");
-    sh(&cluster, "quorate backup log both").await.expect(0).says("common").complains(&["two histories"]);
+    sh(&cluster, "quorate backup log both").await.expect(1).says("common").complains(&["two histories"]);
 
     // Here only the times contradict each other.
     let [first, second] = [(1, 9_000), (2, 1_000)].map(|(at, time)| format!("{at:020}-{at:020}-{time}.zst"));
     let script = format!("cd backups/archive-*; mkdir 19700101; touch 19700101/{{{first},{second}}}");
     sh(&cluster, &script).await.expect(0);
-    sh(&cluster, "quorate backup log backups").await.expect(0).says("common").complains(&["two histories"]);
+    sh(&cluster, "quorate backup log backups").await.expect(1).says("common").complains(&["two histories"]);
 }

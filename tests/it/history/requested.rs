@@ -259,3 +259,17 @@ async fn a_cluster_continues_the_backups_of_its_grandparent_unless_they_have_gro
     }
     sh(&first, "quorate export --from grown").await.fails(1, "several clusters");
 }
+
+#[tokio::test]
+async fn a_server_without_a_majority_writes_a_backup_only_if_it_may_be_stale() {
+    let cluster = Cluster::start(3).await;
+    sh(&cluster, "quorate client add 5 --copies all; quorate client add 0 --copies all").await.expect(0);
+    cluster.kill9("S2");
+    cluster.kill9("S3");
+    let create = format!("quorate backup create backups --servers {}", cluster.url("S1"));
+    sh(&cluster, &create).await.fails(1, "--stale");
+    assert!(!cluster.dir().join("backups").exists());
+    let created = sh(&cluster, &format!("{create} --stale --json")).await.expect(0).json();
+    assert_eq!(created["current"], false);
+    sh(&cluster, "quorate export --from backups").await.expect(0).says(r#""value":5"#);
+}

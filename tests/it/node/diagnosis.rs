@@ -42,9 +42,9 @@ async fn each_stage_of_an_outage_has_one_finding_and_the_survivor_has_a_login() 
     cluster.crash("S3");
     until_finding(b, "unreachable", &[c]).await;
     let backups = b.data.with_file_name("backups").display().to_string();
-    for (on, is_elsewhere) in [(b, false), (c, true)] {
-        let note = on.admin(&format!("backup create {backups}")).await.expect(0).stderr;
-        assert_eq!(note.contains("warning: this path"), is_elsewhere, "{note}");
+    // Another server writes the backup of the dead one, into a directory that they share.
+    for on in [b, c] {
+        on.admin(&format!("backup create {backups}")).await.expect(0);
     }
     cluster.kill9("S1");
     until_finding(b, "no_primary", &[a, c]).await;

@@ -7,5 +7,6 @@ mod init;
 mod memory;
 mod names;
 mod partitions;
+mod private_tmp;
 mod tables;
 mod volumes;

@@ -77,6 +77,8 @@ struct Printer<'a> {
     json: bool,
     printed: u64,
     is_done: bool,
+    /// Why commands that were asked for are missing.
+    omissions: Vec<String>,
 }
 
 pub(crate) async fn run(flags: &LogFlags, registry: &Registry, json: bool) -> Result<(), CliError> {
@@ -103,27 +105,36 @@ pub(crate) async fn run(flags: &LogFlags, registry: &Registry, json: bool) -> Re
     if lines.iter().all(|line| line.parts.is_empty()) {
         return Err(no_archive());
     }
-    let mut printer = Printer { flags, registry, service, json, printed: 0, is_done: false };
+    let mut printer =
+        Printer { flags, registry, service, json, printed: 0, is_done: false, omissions: Vec::new() };
     for line in lines.iter().rev().filter(|line| !line.parts.is_empty()) {
+        if printer.is_done {
+            break;
+        }
         if line.backups.is_empty() && lines.len() > 1 {
-            Output::note(&format!(
-                "warning: the archive of cluster {} has no backup, and is left out",
-                line.id
-            ));
-        } else if !printer.is_done {
+            if flags.overlaps(line.start(), line.end()) {
+                printer.omissions.push(format!("the archive of cluster {} has no backup", line.id));
+            }
+        } else {
             let history = match line.check_one_history() {
                 Err(cause) if !line.backups.is_empty() => {
                     let extent = line.end_of_agreement().map_or_else(
                         || "The log may show commands of either".to_owned(),
                         |end| format!("The log of that cluster ends with revision {end}"),
                     );
-                    Output::note(&format!("warning: {}. {extent}", catalog.location.explain(cause)));
+                    printer.omissions.push(format!("{}. {extent}", catalog.location.explain(cause)));
                     catalog.history_to_inspect(&line.id)?
                 }
                 _ => catalog.history(&line.id)?,
             };
             print_history(&history, &mut printer).await?;
         }
+    }
+    if !printer.omissions.is_empty() {
+        return Err(CliError::failed(format!(
+            "the log is incomplete: {}. To leave that part out, use --since or --until",
+            printer.omissions.join("; ")
+        )));
     }
     let spans = Vec::from_iter(lines.iter().rev().flat_map(|line| line.spans()));
     if let (0, Some(first), Some(last)) = (printer.printed, spans.first(), spans.last()) {
@@ -136,16 +147,25 @@ pub(crate) async fn run(flags: &LogFlags, registry: &Registry, json: bool) -> Re
     Ok(())
 }
 
+impl LogFlags {
+    /// Whether `--since` and `--until` select anything from `first` to `last`.
+    fn overlaps(&self, first: Point, last: Point) -> bool {
+        self.since.is_none_or(|since| since.place_of(last).is_ge())
+            && self.until.is_none_or(|until| until.place_of(first).is_le())
+    }
+
+    /// The same for what follows `before`, up to `last`.
+    fn overlaps_gap(&self, before: Point, last: Point) -> bool {
+        self.overlaps(before, last) && self.until.is_none_or(|until| until.place_of(before).is_lt())
+    }
+}
+
 async fn print_history(history: &History<'_>, printer: &mut Printer<'_>) -> Result<(), CliError> {
     let Printer { flags, registry, .. } = *printer;
     let spans = history.line.spans();
     let agreed = history.line.end_of_agreement().unwrap_or(u64::MAX);
     for (n, span) in spans.iter().enumerate().filter(|(_, span)| span.from.revision < agreed) {
-        let is_wanted = flags.since.is_none_or(|since| since.place_of(span.to).is_ge());
-        if is_wanted
-            && span.from != span.to
-            && flags.until.is_none_or(|until| until.place_of(span.from).is_le())
-        {
+        if span.from != span.to && flags.overlaps(span.from, span.to) {
             let is_early = |backup: &Point| flags.since.is_some_and(|since| since.place_of(*backup).is_lt());
             let earlier =
                 history.line.backups.iter().map(Point::of).filter(is_early).map(|backup| backup.revision);
@@ -162,14 +182,14 @@ async fn print_history(history: &History<'_>, printer: &mut Printer<'_>) -> Resu
         if printer.is_done {
             break;
         }
-        let next = spans.get(n + 1).map(|next| next.from.revision);
-        let last =
-            history.line.parts.iter().map(|part| part.last).max().filter(|last| *last > span.to.revision);
-        if let Some(through) = next.or(last) {
-            Output::note(&format!(
-                "warning: the archive cannot show revisions {} to {through}",
-                span.to.revision + 1
-            ));
+        // Before the first part and after the last one, the archive promises nothing.
+        let parts = &history.line.parts;
+        let is_inside = parts.iter().any(|part| part.last <= span.to.revision)
+            && parts.iter().any(|part| part.last > span.to.revision);
+        let resumed = spans.get(n + 1).map_or(history.line.end(), |next| next.from);
+        if is_inside && flags.overlaps_gap(span.to, resumed) {
+            let (first, last) = (span.to.revision + 1, resumed.revision);
+            printer.omissions.push(format!("the archive cannot show revisions {first} to {last}"));
         }
     }
     Ok(())

@@ -127,7 +127,7 @@ async fn replace_twice(s3: &Port, store: Store) {
         }
     }
     ok!("no node of either replaced cluster starts");
-    quorate(&near, &format!("backup verify {LOCATION} --restorable")).await.expect(0);
+    quorate(&near, &format!("backup verify {LOCATION}")).await.expect(0);
     quorate(&near, &format!("export --from {LOCATION}")).await.expect(0).says(r#""value":103}"#);
     ok!("the location has the last write of its owner");
 }

@@ -250,8 +250,8 @@ async fn backups_of_other_clusters_do_not_keep_production_from_starting(mode: &s
     unrelated.soon(&format!("backup schedule --every 1h --to {}", site.backups)).await;
     unrelated.until_logged("S1", "backup written").await;
     site.boot(&[]).await;
-    site.run("backup verify backups").await.expect(0);
-    site.run("backup verify backups --restorable").await.expect(1);
+    site.run("backup verify backups --restorable=false").await.expect(0);
+    site.run("backup verify backups").await.expect(1);
 }
 
 #[tokio::test]
@@ -287,8 +287,8 @@ async fn a_damaged_epoch_fails_the_checks_of_a_restore_because_the_peers_would_w
     fs::write(&epoch, "damaged").unwrap();
     assert!(site.finds("no_restore").await);
     site.lose_disk().await;
-    site.run("backup verify backups").await.expect(0);
-    site.run("backup verify backups --restorable").await.fails(1, "is damaged");
+    site.run("backup verify backups --restorable=false").await.expect(0);
+    site.run("backup verify backups").await.fails(1, "is damaged");
     site.start(&["--restore-from", &site.backups]);
     until_waits(site.node(), "is damaged").await;
     fs::remove_dir_all(epoch.parent().unwrap()).unwrap();
