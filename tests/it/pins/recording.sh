@@ -9,7 +9,7 @@ source "$(dirname "${BASH_SOURCE[0]}")/../../../scripts/lib/process.sh"
 BUILD_PROFILE=quick build_quorate
 BIN=$(realpath "$BIN") HOST=127.0.0.77 dir=$(mktemp -d)
 trap 'jobs -p | xargs -r kill -KILL; rm -rf "$dir"' EXIT
-cd "$dir"
+cd "$dir" || exit
 
 quorate() { QUORATE_SERVERS=$HOST:8001 QUORATE_CA=d1/ca.pem QUORATE_TOKEN_FILE=d1/admin.token "$BIN" "$@"; }
 request() { curl -sS --noproxy '*' --cacert d1/ca.pem --oauth2-bearer "$(<d1/admin.token)" "${@:2}" "https://$HOST:8001/$1"; }
