@@ -282,7 +282,7 @@ impl Node {
     /// # Errors
     /// When this server accepts no commands now. Nothing was applied.
     pub fn submit(&self, command: Command) -> Result<Submitted> {
-        self.parts.proposer.submit(command, false)
+        self.parts.proposer.submit(command, None)
     }
 
     /// Waits for a turn at the proposer. Callers get their turns in order.

@@ -51,7 +51,7 @@ pub(super) struct Attempt<T> {
 pub(super) enum Verdict<T> {
     /// The job needs the slow lane.
     TooLarge,
-    /// It lists keys. That is possible only during a turn, when nobody else can add or remove any.
+    /// It lists keys. That is possible only during a turn, when no command can add or remove any.
     NeedsTurn,
     /// It continues a scan whose cursor this server does not know.
     NeedsCursor(u64),
@@ -100,6 +100,7 @@ impl Stage {
         };
         let mut overlay = Overlay::new(&self.replica, pending, self.held.as_deref(), rules);
         let result = steps::run(&job.work, &job.owner, &mut overlay, &mut self.sources, sandbox, limits);
+        let result = result.and_then(|reply| overlay.guard_listings().map(|()| reply));
         let trace = overlay.into_trace();
         match result {
             Ok(reply) if trace.is_sweep => {

@@ -94,6 +94,7 @@ fn list(
     let (mut found, mut bytes) = (Vec::<Bytes>::new(), 0);
     for _ in 0..MAX_PAGES {
         let page = scan_page(keys, database, scan, after.as_deref())?;
+        keys.note_listed(database, &page.keys);
         for key in page.keys {
             bytes += key.len();
             if found.len() == most.keys || bytes > most.bytes {

@@ -4,8 +4,11 @@
 //! Invariant: whatever a job has read from the two lower layers is one of its conditions. So a
 //! transaction is right wherever it lands in the log, even if the pending effects never get there.
 //!
-//! The exception is a job that only lists and deletes. Its turn protects the listed keys, and if it
-//! exceeds the limits of a transaction, it becomes a [sweep](crate::sweep).
+//! A listing has too many keys for that. The job's turn keeps commands from adding or removing any, and
+//! [a few conditions](Overlay::guard_listings) fail if one has expired.
+//!
+//! A job that only lists and deletes needs no condition for the keys that it deletes. If it exceeds the
+//! limits of a transaction, it becomes a [sweep](crate::sweep).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -14,7 +17,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_lua::Aborted;
-use quorate_redis::{DATABASES, Database, Entry, Expiry, Key, KeyName, Keyspace, Lookup, Now, Page, Value};
+use quorate_redis::{
+    DATABASES, Database, Deadline, Entry, Expiry, Key, KeyName, Keyspace, Lookup, Now, Page, Value,
+};
 use quorate_services::keyspace::{Condition, Effect, Ends, MAX_OPERATIONS};
 
 use super::keys::Keys;
@@ -103,7 +108,7 @@ pub(super) struct Trace {
     pub(super) conditions: Vec<Condition>,
     /// The prefixes that it has listed.
     pub(super) listed: BTreeSet<Bytes>,
-    /// Whether it was stopped at a listing. No condition covers one, so a turn must hold its prefix.
+    /// Whether it must run again in a turn: it was stopped at a listing, or a listed key has expired.
     pub(super) needs_turn: bool,
     /// The cursor at which it was stopped, because only another server can know it.
     pub(super) needs_cursor: Option<u64>,
@@ -146,6 +151,8 @@ pub(super) struct Overlay<'a> {
     held: Option<&'a Keys>,
     rules: Rules,
     used: BTreeMap<Name, Used>,
+    /// The committed keys that the job has seen in listings, before it used them.
+    listed_keys: BTreeSet<Name>,
     bytes: usize,
     name_bytes: usize,
     /// Whether the job has neither read nor written a value.
@@ -169,6 +176,7 @@ impl<'a> Overlay<'a> {
             held,
             rules,
             used,
+            listed_keys: BTreeSet::new(),
             bytes: 0,
             name_bytes: 0,
             only_deletes: true,
@@ -183,12 +191,48 @@ impl<'a> Overlay<'a> {
         Aborted::Other("ERR the script must wait for its cursor".to_owned())
     }
 
-    pub(super) fn into_trace(mut self) -> Trace {
+    /// Records that the job has seen these keys in a listing.
+    pub(super) fn note_listed(&mut self, database: Database, keys: &[Bytes]) {
+        let names = keys.iter().map(|key| (database, key.clone()));
+        self.listed_keys.extend(names.filter(|name| !self.used.contains_key(name)));
+    }
+
+    /// Adds the conditions under which all listed keys still exist: one for the key whose TTL ends first, and
+    /// one for a key of each lease. Call it after the job's last step.
+    pub(super) fn guard_listings(&mut self) -> Result<(), Aborted> {
+        let mut listed_keys = std::mem::take(&mut self.listed_keys);
         if self.only_deletes && !self.trace.saw_pending {
-            // Among thousands of keys, one expires during every run, and would fail its condition.
+            // Among thousands of keys, one expires during every run. It is gone either way.
             let Trace { conditions, listed, .. } = &mut self.trace;
             conditions.retain(|seen| !listed.iter().any(|prefix| seen.key.starts_with(prefix)));
+            listed_keys.retain(|name| self.used.get(name).is_none_or(|used| used.written.is_none()));
         }
+        if self.trace.is_sweep {
+            return Ok(());
+        }
+        let mut first_to_end: BTreeMap<Option<u64>, (u64, Condition)> = BTreeMap::new();
+        for (database, name) in &listed_keys {
+            let key = Key { database: *database, name };
+            let Some(entry) = self.replica.get(key)? else {
+                self.trace.needs_turn = true;
+                return Err(Aborted::Other("ERR a key has expired since the script listed it".to_owned()));
+            };
+            let Some(Deadline { uptime, .. }) = entry.deadline else { continue };
+            let lease = self.replica.lease(key)?;
+            if first_to_end.get(&lease).is_none_or(|(first, _)| uptime < *first) {
+                // This accepts a later deadline too, so the renewal of a lease is no conflict.
+                let ends = Ends::After { millis: uptime, since: 0 };
+                first_to_end.insert(lease, (uptime, Condition { ends, ..Condition::of(key, Some(&entry)) }));
+            }
+        }
+        self.trace.conditions.extend(first_to_end.into_values().map(|(_, condition)| condition));
+        if self.trace.conditions.len() > MAX_OPERATIONS {
+            return Err(exceeded(format_args!("{MAX_OPERATIONS} keys and leases")));
+        }
+        Ok(())
+    }
+
+    pub(super) fn into_trace(self) -> Trace {
         let writes =
             self.used.into_iter().filter_map(|(name, used)| Some((name, used.version, used.written?)));
         Trace { writes: Writes(writes.collect()), ..self.trace }

@@ -32,6 +32,11 @@ impl Replica {
         self.read(|keys| keys.get(key))
     }
 
+    /// Returns the lease of a key, if it has one.
+    pub(super) fn lease(&self, key: Key<'_>) -> Result<Option<u64>, Aborted> {
+        self.read(|keys| keys.lease(key))
+    }
+
     pub(super) fn scan(
         &self,
         database: Database,

@@ -141,6 +141,13 @@ fn execute_for(owner: &Owner, keys: &mut Overlay<'_>, call: &Call) -> Result<Rep
             listing::all(keys, database, b"*", |all| Reply::Integer(all.len() as i64))
         }
         Action::Read(Read::Scan(scan)) => listing::scan(keys, &owner.caller, &owner.cursors, database, scan),
+        Action::Read(Read::RandomKey) => {
+            let reply = execute(keys, call)?;
+            if let Reply::Bulk(key) = &reply {
+                keys.note_listed(database, std::slice::from_ref(key));
+            }
+            Ok(reply)
+        }
         _ => execute(keys, call),
     }
 }

@@ -6,6 +6,8 @@ use quorate_service::{Millis, Refusal, View};
 use super::condition::Condition;
 use super::meter::Meter;
 use super::transaction;
+use crate::expiry::End;
+use crate::strings::Name;
 
 /// The keys of a view, for one command. Its refusals have no text yet.
 pub struct Reading<'a> {
@@ -18,6 +20,14 @@ impl<'a> Reading<'a> {
     /// `unix` is the current time, in milliseconds since the Unix epoch. The view knows the uptime.
     pub fn new(view: &'a View<'a>, unix: Millis) -> Self {
         Self { view, now: Now { uptime: view.current_uptime(), unix }, meter: Meter::default() }
+    }
+
+    /// Returns the lease of a key, if it has one.
+    pub fn lease(&mut self, key: Key<'_>) -> Result<Option<u64>, Refusal> {
+        Ok(match self.meter.row(self.view, &Name::of(key))?.end() {
+            Some(End::Lease(lease)) => Some(lease),
+            _ => None,
+        })
     }
 }
 

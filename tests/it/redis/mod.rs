@@ -4,6 +4,7 @@ mod clients;
 mod differential;
 mod failover;
 mod libraries;
+mod listings;
 mod sentinel;
 mod shapes;
 mod transactions;

@@ -237,7 +237,7 @@ impl Proposer {
         forwarded: bool,
     ) -> Result<Vec<Outcome>> {
         self.check_room(commands.iter())?;
-        let request = Submission { commands, deadline, forwarded, passes_hold: false };
+        let request = Submission { commands, deadline, forwarded, turn: None };
         let passes = || self.pass_overload(commands.iter());
         if !(self.queue.is_long() && passes()) {
             let pending = self.queue.submit(&request, || self.check_accepts())?;
@@ -321,6 +321,7 @@ impl Proposer {
         // commands then go to the new primary.
         let writing = self.admission.enter().await;
         match self.core.leader() {
+            Some(_) if batch.has_turn_before(self.core.term()) => Err(self.core.not_primary()),
             Some(id) if id == self.core.id => self.write(batch.commands()).await,
             Some(id) if !forwarded && self.core.working_leader() == Some(id) => {
                 drop(writing);

@@ -77,8 +77,8 @@ pub(super) struct Submission<'a> {
     /// Whether the commands came from a follower. They are not forwarded again, so that they cannot
     /// go round in circles.
     pub(super) forwarded: bool,
-    /// Whether the commands go ahead of those that a hold blocks.
-    pub(super) passes_hold: bool,
+    /// For the commands of a turn, its term. They go ahead of those that its hold blocks.
+    pub(super) turn: Option<u64>,
 }
 
 /// A request in the queue.
@@ -151,8 +151,9 @@ struct Waiting {
     requests: Vec<Arc<Vec<Command>>>,
     size: Size,
     forwarded: bool,
-    /// Keeps this group behind all earlier ones. A script needs that order while it blocks other commands.
-    is_barrier: bool,
+    /// The term of the first turn that has a command here. Such a group is a *barrier*: it stays behind all
+    /// earlier ones. A script needs that order while it blocks other commands.
+    turn: Option<u64>,
     opened: Instant,
     group: Group<Done>,
     reply: oneshot::Sender<Done>,
@@ -176,7 +177,7 @@ impl Waiting {
             requests: Vec::new(),
             size: Size::default(),
             forwarded,
-            is_barrier: false,
+            turn: None,
             opened: Instant::now(),
             group,
             reply,
@@ -222,6 +223,12 @@ impl Batch {
         self.groups.iter().any(|group| group.forwarded)
     }
 
+    /// Whether some commands come from a turn that began before `term`. Another primary may have changed the
+    /// keys that it held.
+    pub(super) fn has_turn_before(&self, term: u64) -> bool {
+        self.groups.iter().any(|group| group.turn.is_some_and(|began| began < term))
+    }
+
     /// Passes the outcomes, or the error, to the waiting requests.
     pub(super) fn answer(self, outcomes: Result<Vec<Outcome>>, times: Stages) {
         let mut outcomes = outcomes.and_then(|outcomes| {
@@ -264,7 +271,7 @@ impl Batch {
         }
         let last = self.groups.back_mut().expect("a group takes the request");
         let range = last.size.commands..last.size.commands + size.commands;
-        last.is_barrier |= request.passes_hold;
+        last.turn = last.turn.or(request.turn);
         last.requests.push(Arc::clone(request.commands));
         (last.size, self.size) = (last.size.plus(size), self.size.plus(size));
         Ok(Pending { done: last.group.join(), range })
@@ -313,7 +320,7 @@ impl Batch {
 
     /// Returns the index of the first forwarded group, unless that group is a barrier.
     fn first_that_overtakes(&self) -> Option<usize> {
-        self.groups.iter().position(|group| group.forwarded).filter(|at| !self.groups[*at].is_barrier)
+        self.groups.iter().position(|group| group.forwarded).filter(|at| self.groups[*at].turn.is_none())
     }
 
     /// Takes the first groups, up to the limits of an entry. A single group may exceed them.
@@ -346,7 +353,7 @@ impl Batch {
     fn add_small_groups(&mut self, entry: &mut Self) {
         let (mut added, mut is_behind_barrier) = (Size::default(), false);
         for group in std::mem::take(&mut self.groups) {
-            is_behind_barrier |= group.is_barrier;
+            is_behind_barrier |= group.turn.is_some();
             let fits = !added.plus(group.size).is_large() && entry.size.plus(group.size).fits_entry();
             // Forwarded groups keep their order among each other.
             if fits && !group.forwarded && !is_behind_barrier {
@@ -486,7 +493,8 @@ impl Queue {
         if is_full || contents.sheds() && !contents.spares(size) {
             return Err(overloaded());
         }
-        if !request.passes_hold && contents.blocks.as_ref().is_some_and(|blocks| commands.iter().any(blocks))
+        if request.turn.is_none()
+            && contents.blocks.as_ref().is_some_and(|blocks| commands.iter().any(blocks))
         {
             return contents.held.add(request, size, contents.max_work, &contents.epoch, admit);
         }

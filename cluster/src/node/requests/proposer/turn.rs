@@ -76,12 +76,13 @@ impl Turn {
         if core.is_leader() && core.term() == self.term { Ok(()) } else { Err(core.not_primary()) }
     }
 
-    /// Like [`Node::submit`](crate::node::Node::submit), ahead of the commands that are held back.
+    /// Like [`Node::submit`](crate::node::Node::submit), ahead of the commands that are held back. The command
+    /// is logged only in the term in which the turn began.
     ///
     /// # Errors
     /// If this server accepts no commands now. Nothing was applied.
     pub fn submit(&self, command: Command) -> Result<Submitted> {
-        self.proposer.submit(command, true)
+        self.proposer.submit(command, Some(self.term))
     }
 }
 
@@ -92,10 +93,10 @@ impl Drop for Turn {
 }
 
 impl Proposer {
-    pub(crate) fn submit(&self, command: Command, passes_hold: bool) -> Result<Submitted> {
+    pub(crate) fn submit(&self, command: Command, turn: Option<u64>) -> Result<Submitted> {
         self.check_room([&command])?;
         let (commands, deadline) = (&Arc::new(vec![command]), Instant::now() + FORWARD_TIMEOUT);
-        let request = Submission { commands, deadline, forwarded: true, passes_hold };
+        let request = Submission { commands, deadline, forwarded: true, turn };
         self.queue.submit(&request, || self.check_accepts()).map(Submitted)
     }
 

@@ -17,7 +17,7 @@ fn commands(bodies: &[u8]) -> Arc<Vec<Command>> {
 }
 
 fn request(commands: &Arc<Vec<Command>>) -> Submission<'_> {
-    Submission { commands, deadline: Instant::now() + LIMIT, forwarded: false, passes_hold: false }
+    Submission { commands, deadline: Instant::now() + LIMIT, forwarded: false, turn: None }
 }
 
 fn send(queue: &Queue, request: &Submission<'_>) -> Pending {
@@ -133,7 +133,7 @@ async fn held_requests_follow_the_others_in_their_order() {
     let (queue, mut inbox) = Queue::new(Memory::default());
     queue.hold(Box::new(|command| command.body[0] % 2 == 1));
     (1..=4).for_each(|body| drop(send(&queue, &request(&commands(&[body])))));
-    send(&queue, &Submission { passes_hold: true, ..request(&commands(&[5])) });
+    send(&queue, &Submission { turn: Some(1), ..request(&commands(&[5])) });
     assert_eq!(bodies(&inbox.gather(true).await), [2, 4, 5]);
     queue.release();
     send(&queue, &request(&commands(&[7])));
@@ -301,7 +301,7 @@ async fn forwarded_commands_overtake_in_a_slow_queue_but_those_of_a_turn_do_not(
     let _waiting = [(1, false), (2, true), (3, false), (4, true)]
         .map(|(body, forwarded)| send(&queue, &Submission { forwarded, ..request(&commands(&[body])) }));
     let _direct = send(&queue, &request(&commands(&[5])));
-    send(&queue, &Submission { forwarded: true, passes_hold: true, ..request(&commands(&[6])) });
+    send(&queue, &Submission { forwarded: true, turn: Some(1), ..request(&commands(&[6])) });
     sleep(SHORT_WAIT).await;
     assert_eq!(bodies(&inbox.gather(true).await), [2, 4, 1, 3, 5, 6]);
 }
@@ -314,8 +314,9 @@ async fn next_entry_of_a_slow_queue(requests: &[(u8, usize, Origin)]) -> Vec<u8>
     let mut waiting = Vec::new();
     for &(body, count, origin) in requests {
         let commands = commands(&vec![body; count]);
-        let (forwarded, passes_hold) = (origin != Origin::Client, origin == Origin::Turn);
-        waiting.push(send(&queue, &Submission { forwarded, passes_hold, ..request(&commands) }));
+        let forwarded = origin != Origin::Client;
+        let turn = (origin == Origin::Turn).then_some(1);
+        waiting.push(send(&queue, &Submission { forwarded, turn, ..request(&commands) }));
         sleep(SHORT_WAIT / 10).await;
     }
     sleep(SHORT_WAIT).await;
