@@ -15,8 +15,10 @@ use quorate_machine::delta::{Author, Command, Delta};
 use quorate_machine::{Reader, Registry, Share, envelope};
 use quorate_ports::shares::Claimant;
 pub use quorate_ports::{Caller, Missing};
+use quorate_redis::Reply;
 use quorate_service::tables::Damage;
-use quorate_service::{Names, Need};
+use quorate_service::{Names, Need, Service as _};
+use quorate_services::redis::Redis;
 
 /// Maximum number of tokens in the cache [`Known`]. When the cache is full, it is cleared.
 const MAX_KNOWN: usize = 4096;
@@ -160,6 +162,19 @@ impl User {
         let names = contain("the permission check of a topic", service, names).unwrap_or(Names::All);
         self.check(service, names, Level::Read)
     }
+}
+
+/// The error for a Redis command that lacks a permission. Only a flush needs one of another service.
+pub(crate) fn denial(missing: &Missing) -> Reply {
+    if missing.grant.service.as_deref() == Some(Redis::NAME) {
+        return Reply::Error(format!("NOPERM {missing}"));
+    }
+    Reply::Error(format!(
+        "NOPERM a flush of database 0 deletes all counters and registers, so the token {} would also need \
+         counter=write and register=write: nothing was done. Give a cache another database, such as database 1 \
+         (redis://HOST:PORT/1), and use FLUSHDB there",
+        missing.principal
+    ))
 }
 
 /// A cache of tokens that were used recently, with their users.

@@ -254,12 +254,7 @@ impl Call {
         matches!(self.action, Action::Write(_))
     }
 
-    /// Whether only an administrator may make the call.
-    pub fn needs_admin(&self) -> bool {
-        matches!(self.action, Action::Write(Write::Flush { .. }))
-    }
-
-    /// Calls `visit` for all keys that the call uses. See also [`Self::needs_admin`].
+    /// Calls `visit` for all keys that the call uses.
     pub fn visit_accesses<'a>(&'a self, mut visit: impl FnMut(Access<'a>)) {
         let here = self.database;
         let mut access = |database, target, writes| visit(Access { database, target, writes });

@@ -19,6 +19,7 @@ use quorate_services::keyspace::{self, Applied, Flush, Store};
 use quorate_services::redis::Redis;
 
 use super::errors::is_refusal;
+use crate::access::denial;
 use crate::hooks::legacy;
 use crate::pipeline::{Pipeline, RequestError, later_step};
 use crate::scripts::Stamp;
@@ -157,8 +158,13 @@ impl Writes {
         database: Option<Database>,
     ) -> Result<Reply, RequestError> {
         self.pipeline.read_point_in_time(caller).await?;
+        let first = keyspace::Command::Flush(Flush::of(database));
+        let user = self.pipeline.identify(caller).await?;
+        if let Err(missing) = user.check_needs(|check| Store.command_needs(&first, check)) {
+            return Ok(denial(&missing));
+        }
         let before = self.pipeline.look(|reader| Ok(reader.revision()))?;
-        let mut step = Write { stamp, command: keyspace::Command::Flush(Flush::of(database)) };
+        let mut step = Write { stamp, command: first };
         let mut done = self.propose_one(caller, &step).await?;
         while let Applied::Flushed { rest: Some(rest) } = done.applied()? {
             if done.1.revision <= before {

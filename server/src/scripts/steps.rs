@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::listing::{self, ForeignCursors};
 use super::overlay::{Overlay, exceeded};
 use super::request::{Eval, Step, Work};
-use crate::access::User;
+use crate::access::{User, denial};
 
 /// The client for which a job runs.
 pub(super) struct Owner {
@@ -125,14 +125,8 @@ fn parse(words: &[Bytes], database: Database, is_read_only: bool) -> Result<Pars
 
 /// Runs a call if `owner` has the permissions for it.
 fn execute_for(owner: &Owner, keys: &mut Overlay<'_>, call: &Call) -> Result<Reply, Aborted> {
-    let mut checked = Ok(());
-    call_needs(call, &mut |need| {
-        if checked.is_ok() {
-            checked = owner.user.check(need.service, need.names, need.level);
-        }
-    });
-    if let Err(missing) = checked {
-        return Ok(Reply::Error(format!("NOPERM {missing}")));
+    if let Err(missing) = owner.user.check_needs(|check| call_needs(call, check)) {
+        return Ok(denial(&missing));
     }
     let database = call.database;
     match &call.action {

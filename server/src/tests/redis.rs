@@ -146,6 +146,32 @@ async fn every_redis_command_for_keys_needs_its_permission() {
 }
 
 #[tokio::test]
+async fn a_flush_of_database_0_needs_the_permissions_for_counters_and_registers() {
+    let (secured, address) = secured().await;
+    secured.create("cache", &["redis=admin"], None).await;
+    secured.create("half", &["redis=admin", "counter=write", "register:a*=write"], None).await;
+    secured.create("whole", &["redis=admin", "counter=write", "register=write"], None).await;
+    assert_eq!(codes(&address, "admin", "SET config x").await, "+OK");
+    for caller in ["cache", "half"] {
+        for (requests, wanted) in [
+            ("FLUSHDB", "-NOPERM"),
+            ("SELECT 1; FLUSHALL", "+OK -NOPERM"),
+            ("SELECT 1; MULTI; SELECT 0; FLUSHDB; EXEC", "+OK +OK +QUEUED -NOPERM -EXECABORT"),
+            ("SELECT 1; MULTI; FLUSHALL; EXEC", "+OK +OK -NOPERM -EXECABORT"),
+            #[cfg(feature = "scripts")]
+            ("EVAL \"return redis.pcall('FLUSHDB')\" 0", "-NOPERM"),
+            #[cfg(feature = "scripts")]
+            ("SELECT 1; EVAL \"return redis.pcall('FLUSHALL')\" 0", "+OK -NOPERM"),
+            ("SELECT 1; SET a x; FLUSHDB; EXISTS a", "+OK +OK +OK :0"),
+        ] {
+            assert_eq!(codes(&address, caller, requests).await, wanted, "{requests} by {caller}");
+        }
+    }
+    assert!(talk(&address, "cache", "FLUSHDB").await[0].contains("database 1"));
+    assert_eq!(codes(&address, "whole", "EXISTS config; FLUSHDB; EXISTS config").await, ":1 +OK :0");
+}
+
+#[tokio::test]
 async fn a_token_lists_watches_and_queues_only_the_keys_of_its_prefix() {
     let (secured, address) = secured().await;
     secured.create("ada", &["redis:a:*=write"], None).await;

@@ -25,6 +25,11 @@ impl Flush {
         Self { database: database.unwrap_or(0), all: database.is_none(), after: None }
     }
 
+    /// The database with which this step begins.
+    pub(super) fn database(&self) -> Database {
+        self.database
+    }
+
     /// Removes one page of keys. Returns what is left.
     pub(super) fn page<K: Keyspace>(self, keys: &mut K) -> Result<Option<Self>, K::Error> {
         let Self { database, all, after } = self;

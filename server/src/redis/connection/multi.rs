@@ -15,6 +15,7 @@ use quorate_services::keyspace::{self, Condition};
 use super::Connection;
 use super::batch::Job;
 use crate::access::User;
+use crate::access::denial;
 use crate::pipeline::RequestError;
 use crate::redis::command::{Command, Meaning};
 use crate::redis::errors::NOT_ONCE;
@@ -124,7 +125,7 @@ impl Connection<'_> {
         let Some(Queue { has_failed: false, database, .. }) = self.transaction.queue else { return Ok(()) };
         let meaning = command.meaning(database);
         if let Meaning::Keys(Item::Call(call)) | Meaning::Bulk(call) = &meaning {
-            check_call(user, call).map_err(RequestError::from)?;
+            check_call(user, call).map_err(|missing| denial(&missing))?;
         }
         self.transaction.announce(command);
         self.reserve(command.words)?;

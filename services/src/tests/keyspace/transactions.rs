@@ -110,8 +110,8 @@ fn a_command_needs_the_permissions_of_redis_for_each_key() {
     let needs = |command: Command| {
         let mut all = Vec::new();
         Store.command_needs(&command, &mut |need| {
-            assert_eq!(need.service, "redis");
             all.push(match need.names {
+                names if need.service != "redis" => format!("{}:{names:?}={}", need.service, need.level),
                 Names::Prefix(prefix) => format!("{prefix}={}", need.level),
                 other => format!("{other:?}={}", need.level),
             });
@@ -126,9 +126,11 @@ fn a_command_needs_the_permissions_of_redis_for_each_key() {
     );
     assert_eq!(needs(Command::Pipeline { calls: vec![call("INCR a"), call("DEL b")] }), "a=write b=write");
     assert_eq!(needs(multi(&[], &["TIME"])), "Any=read");
+    let shared = "All=admin counter:All=write register:All=write";
     let effects =
         [put("a", "", Expiry::Keep), Effect::Remove { database: 1, key: "b".into() }, Effect::Flush(None)];
-    assert_eq!(needs(script(1, &watched, &effects, 0)), "w=read a=write b=write All=admin");
+    assert_eq!(needs(script(1, &watched, &effects, 0)), format!("w=read a=write b=write {shared}"));
     assert_eq!(needs(Command::Flush(Flush::of(Some(1)))), "All=admin");
-    assert!(needs(multi(&[], &["FLUSHDB"])).contains("All=admin"));
+    assert!(needs(multi(&[], &["FLUSHDB"])).contains(shared));
+    assert_eq!(needs(Command::Flush(Flush::of(None))), shared);
 }
