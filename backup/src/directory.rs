@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 pub(crate) fn create(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     let missing = dir.ancestors().take_while(|part| !part.exists()).count();
     fs::create_dir_all(dir)?;
-    // The umask decides who may read a backup.
+    // A backup has all data. The umask or a default ACL may give it to a group, but never to everybody.
     let mut file =
-        tempfile::Builder::new().permissions(fs::Permissions::from_mode(0o666)).tempfile_in(dir)?;
+        tempfile::Builder::new().permissions(fs::Permissions::from_mode(0o660)).tempfile_in(dir)?;
     file.write_all(bytes)?;
     file.as_file().sync_all()?;
     let (written, path) = (file.into_temp_path(), dir.join(name));
@@ -80,4 +80,16 @@ pub(crate) fn existing_part(dir: &Path) -> io::Result<(PathBuf, u64)> {
 pub(crate) fn identity(dir: &Path) -> io::Result<(u64, u64)> {
     let found = dir.ancestors().find_map(|part| part.metadata().ok()).ok_or(ErrorKind::NotFound)?;
     Ok((found.dev(), found.ino()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn other_users_cannot_read_a_file() {
+        let dir = tempfile::tempdir().unwrap();
+        create(dir.path(), "block", b"data").unwrap();
+        assert_eq!(fs::metadata(dir.path().join("block")).unwrap().mode() & 0o007, 0);
+    }
 }

@@ -45,6 +45,7 @@ pub(super) fn run(Flags { data, ttl }: Flags, file: Option<&Path>) -> Result<(),
         Output::note(&format!("this cluster is not secured, so http://{page} needs no login"));
         return Ok(());
     };
+    Output::make_private()?;
     let expires_ms = (UNIX_EPOCH.elapsed().map_err(CliError::failed)? + ttl).as_millis() as u64;
     Output::line(&keyring.diagnosis_token(expires_ms).to_token())?;
     Output::note(&format!(

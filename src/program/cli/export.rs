@@ -44,6 +44,7 @@ pub(crate) fn run(arguments: ExportArgs, config: &Config, registry: &Registry) -
     let ExportArgs { connect, prefix, from, at } = arguments;
     let (prefix, runtime) = (prefix.unwrap_or_default(), runtime()?);
     super::log_to_stderr("warn")?;
+    Output::make_private()?;
     let bar = ProgressBar::no_length();
     let mut out = BufWriter::with_capacity(64 << 10, bar.wrap_write(io::stdout()));
     if let Ok(style) = ProgressStyle::with_template("{spinner} exporting: {bytes}") {

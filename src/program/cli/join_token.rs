@@ -45,6 +45,7 @@ pub(super) fn run(Flags { data, uses, ttl }: Flags, file: Option<&Path>) -> Resu
     let config = Config::load(file, "cluster")?;
     let dir = data.map_or_else(|| admin::local_node(&config), Ok)?;
     let connection = admin::of_node(&dir, &config)?;
+    Output::make_private()?;
     let (token, peers) = runtime()?.block_on(create(&connection, uses, ttl.unwrap_or(SERVER_TTL)))?;
     Output::line(&join_command(&token.to_token(), &peers)).map_err(|error| CliError::unseen(&error))?;
     Output::note(&format!(

@@ -9,6 +9,8 @@ use quorate_client::{BuildError, Error};
 use quorate_machine::secrets;
 use quorate_ports::outlet;
 use quorate_server::restore::RestoreError;
+use rustix::fs::{FileType, Mode, fchmod, fstat};
+use rustix::process::getegid;
 
 use super::terminal;
 use crate::config::ConfigError;
@@ -157,6 +159,26 @@ pub(crate) struct Output {
 impl Output {
     pub(crate) fn new(json: bool) -> Self {
         Self { json }
+    }
+
+    /// If stdout is a file, takes it away from other users. Call this before a secret is made, so that a
+    /// failure loses nothing.
+    pub(crate) fn make_private() -> Result<(), CliError> {
+        let file = fstat(io::stdout()).map_err(io::Error::from)?;
+        let mode = Mode::from_raw_mode(file.st_mode);
+        let is_public = mode.intersects(Mode::RWXO);
+        // An operator has given such a file to the group of the program that reads it.
+        let has_chosen_group = file.st_gid != getegid().as_raw();
+        let is_shared = is_public || (mode.intersects(Mode::RWXG) && !has_chosen_group);
+        if !FileType::from_raw_mode(file.st_mode).is_file() || !is_shared {
+            return Ok(());
+        }
+        fchmod(io::stdout(), mode & Mode::RWXU).map_err(|error| {
+            CliError::failed(format!(
+                "other users can read the file on stdout, and its mode cannot be changed: {error}. Nothing was \
+                 done. Run `chmod 600` on the file as its owner, and repeat the command. Or write to a pipe"
+            ))
+        })
     }
 
     /// Prints a reply. Returns false if the reader of stdout has closed the pipe.

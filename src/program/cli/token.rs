@@ -120,6 +120,9 @@ pub(crate) fn run(arguments: TokenArgs, config: &Config) -> Result<Exit, CliErro
     let connection = arguments.connect.resolve(config)?;
     let client = connection.builder().build()?;
     super::log_to_stderr("warn")?;
+    if matches!(arguments.action, Action::Create(_) | Action::Rotate { .. }) {
+        Output::make_private()?;
+    }
     let changes = !matches!(arguments.action, Action::List);
     let printed = match runtime()?.block_on(perform(&client, arguments.action)) {
         Ok(printed) => printed,

@@ -44,6 +44,7 @@ pub(super) fn run(
     addresses.check_free(&addresses.ports.all()).map_err(CliError::failed)?;
     crate::cli::log_to_stderr("warn")?;
     crate::server::keep_private();
+    Output::make_private()?;
 
     let (clients, peers) = (addresses.ports.clients, addresses.ports.peers);
     let founding = InitArgs {

@@ -12,7 +12,7 @@ use crate::config::{self, Config};
 
 const SECRET_EXAMPLE: &str = "\
 Example:
-  (umask 077; quorate node secret > cluster.secret)
+  quorate node secret > cluster.secret
 
 The secret contains the private key of the cluster's CA. Anyone who has it can join the cluster, and
 read and change everything. Give it only to the nodes, and keep a copy somewhere else.";
@@ -41,6 +41,7 @@ pub(super) struct CaFlags {
 
 /// Only the flag selects a directory. A container has one in its environment before there is a cluster.
 pub(super) fn print_secret(SecretFlags { data }: SecretFlags) -> Result<(), CliError> {
+    Output::make_private()?;
     let secret = match data {
         Some(data) => ClusterSecret::of(&open_keys(&data)?),
         None => ClusterSecret::new().map_err(CliError::failed)?,

@@ -48,6 +48,7 @@ pub(super) fn run(Flags { data, servers }: Flags, file: Option<&Path>) -> Result
     Resolver::system().wait_for_any(&Vec::from_iter(servers.iter().map(|server| host_of(server))));
     let client = Client::builder().servers(servers).tls_config(tls).build()?;
 
+    Output::make_private()?;
     let secret = Secret::new().map_err(CliError::failed)?;
     let name = format!("recovered-{:06x}", rand::random_range(0..1 << 24));
     let (hash, allow) = (Hash(secret.hash()), vec![Grant::everything().to_string()]);
