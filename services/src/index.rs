@@ -67,6 +67,18 @@ impl Index {
         found
     }
 
+    /// The first name under a number that is within `names`.
+    pub(super) fn first(&self, tables: &impl Readable, number: u64, names: Range<String>) -> Option<String> {
+        let from = (number, names.start);
+        let to = (number, names.end);
+        let mut first = None;
+        tables.range(&self.entries, (Bound::Included(&from), Bound::Excluded(&to)), |(_, name), ()| {
+            first = Some(name);
+            ControlFlow::Break(())
+        });
+        first
+    }
+
     /// Calls `remove` for the entries within `numbers`, until `budget` is spent. `remove` must remove
     /// its entry, and returns how many bytes it has read. Returns whether no entry is left.
     pub(super) fn sweep(

@@ -2,11 +2,12 @@
 
 use std::ops::{Bound, ControlFlow};
 
+use quorate_service::principals::Writable;
 use quorate_service::{Context, Readable, Refusal, Tables};
 
 use super::stored::{ACCOUNTS, Account, DEVICES, Device, LOGINS, MESSAGES, STATE, State, Stored, TAKEN_OVER};
 use super::{
-    AccountRow, MAX_ACCOUNTS, MAX_DEVICES, MAX_TEXT_BYTES, Message, Reply, TAKEOVER, check_name,
+    AccountRow, MAX_ACCOUNTS, MAX_DEVICES, MAX_TEXT_BYTES, Message, Reply, SERVICE, TAKEOVER, check_name,
     unknown_account,
 };
 
@@ -98,6 +99,16 @@ pub(super) fn logged_in(view: &impl Readable, context: &Context<'_>) -> Result<(
     })
 }
 
+/// Like [`logged_in`], but refuses a token that has lost the permission for the account since the login.
+fn acting(tables: &Tables<'_>, context: &Context<'_>) -> Result<(String, String), Refusal> {
+    let (name, device) = logged_in(tables, context)?;
+    let writable = context.principal().and_then(|id| Writable::of(tables, context, id));
+    if writable.is_some_and(|writable| !writable.has(SERVICE, &name)) {
+        return Err(Refusal::of("account_forbidden").with("account", name).with_status(403));
+    }
+    Ok((name, device))
+}
+
 /// Removes the record that a session has lost its login by a takeover, if there is one.
 pub(super) fn forget_takeover(tables: &mut Tables<'_>, session: u64) {
     if tables.get(&TAKEN_OVER, &session).is_some() {
@@ -141,7 +152,7 @@ pub(super) fn say(
     to: Option<String>,
     text: String,
 ) -> Result<Reply, Refusal> {
-    let (from, _) = logged_in(tables, context)?;
+    let (from, _) = acting(tables, context)?;
     if text.is_empty() || text.len() > MAX_TEXT_BYTES {
         return Err(Refusal::of("bad_text")
             .with("bytes", text.len())
@@ -189,7 +200,7 @@ pub(super) fn mark(
     delivered: u64,
     read: u64,
 ) -> Result<Reply, Refusal> {
-    let key = logged_in(tables, context)?;
+    let key = acting(tables, context)?;
     let newest = State::of(tables).newest;
     let Some(before) = device_of_login(tables, &key) else { return Ok(Reply::Done) };
     let is_in_order = before.read <= before.delivered && before.delivered <= newest;
@@ -209,7 +220,7 @@ pub(super) fn forget(
     context: &mut Context<'_>,
     device: &str,
 ) -> Result<Reply, Refusal> {
-    let (name, _) = logged_in(tables, context)?;
+    let (name, _) = acting(tables, context)?;
     let key = (name, device.to_owned());
     let Some(row) = tables.get(&DEVICES, &key) else {
         return Err(Refusal::of("unknown_device")
@@ -234,7 +245,7 @@ pub(super) fn delete(
     name: &String,
     admin: bool,
 ) -> Result<Reply, Refusal> {
-    if !admin && logged_in(tables, context)?.0 != *name {
+    if !admin && acting(tables, context)?.0 != *name {
         return Err(Refusal::of("not_yours").with("account", name).with_status(403));
     }
     if tables.get(&ACCOUNTS, name).is_none() {

@@ -24,6 +24,8 @@ use self::stored::{ACCOUNTS, Account, LOGINS, STATE, State};
 pub use self::types::{AccountRow, Answer, Command, MarkedMessage, Message, Query, Reply};
 use super::names::{self, Listing};
 
+const SERVICE: &str = "chat";
+
 /// Maximum size of a message's text, in bytes.
 pub const MAX_TEXT_BYTES: usize = 4_096;
 /// Maximum length of the name of an account or a device, in bytes.
@@ -45,7 +47,7 @@ pub const TAKEOVER: char = '!';
 pub struct Chat;
 
 impl Service for Chat {
-    const NAME: &'static str = "chat";
+    const NAME: &'static str = SERVICE;
     const HAS_ALL_API_SCHEMAS: bool = cfg!(feature = "schemas");
     type Command = Command;
     type Reply = Reply;

@@ -4,6 +4,10 @@ use crate::names;
 
 pub(super) fn text(key: &str) -> Option<&'static str> {
     Some(match key {
+        "account_forbidden" => {
+            "this token has lost the permission chat:{account}*=write, so nothing was done. Log out, or ask an \
+             administrator for it"
+        }
         "active" => "{account} is logged in on {device}; log out there first",
         "active_elsewhere" => {
             "{account} is already logged in on device {device}. Log out there, wait until that session \

@@ -4,6 +4,7 @@ use quorate_service::{Context, Extended, Millis, Refusal, Tables, Timed, princip
 
 use super::command::{Acquire, COLLECT_MS, DEFAULT_TTL_MS, Reply, SHARED};
 use super::events::{Cause, Event, claim_topic};
+use super::forbidden::is_forbidden;
 use super::leases;
 use super::stored::{
     self, CLAIMS, Claim, GRANTS, Grant, LEASE_CLAIMS, LEASES, LOCKS, Lease, Lock, State, UNSERVED,
@@ -58,7 +59,7 @@ impl Change<'_, '_, '_> {
         let Acquire { name, lease, ttl_ms, request, permits, value, wait_ms } = acquire;
         let has_lease = lease.is_some();
         let (lease, row) = match lease {
-            Some(lease) => (lease, leases::own(self.tables, self.context, lease)?),
+            Some(lease) => (lease, leases::renewable(self.tables, self.context, lease)?),
             None => leases::new(self.tables, self.context, ttl_ms.unwrap_or(DEFAULT_TTL_MS))?,
         };
         match stored::find_claim(&*self.tables, &name, lease, request) {
@@ -109,7 +110,7 @@ impl Change<'_, '_, '_> {
     }
 
     pub(super) fn collect(&mut self, name: String, lease: u64, request: u64) -> Result<Reply, Refusal> {
-        let row = leases::own(self.tables, self.context, lease)?;
+        let row = leases::renewable(self.tables, self.context, lease)?;
         leases::renew(self.tables, lease, row);
         let found = stored::find_claim(&*self.tables, &name, lease, request);
         Ok(Reply::Claim { lease, token: found.and_then(|(id, claim)| self.deliver(name, id, claim)) })
@@ -185,7 +186,8 @@ impl Change<'_, '_, '_> {
                 return self.tables.check(false, "the waiters of a lock follow its holders");
             };
             lock.served = id - 1;
-            let is_live = is_live(&*self.tables, &claim);
+            let is_live =
+                is_live(&*self.tables, &claim) && !is_forbidden(self.tables, self.context, claim.owner, name);
             if is_live && !lock.admits(claim.permits) {
                 break;
             }

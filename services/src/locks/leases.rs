@@ -2,6 +2,7 @@
 
 use quorate_service::{Context, Millis, Readable, Refusal, Tables, Timed};
 
+use super::forbidden;
 use super::stored::{self, ENDED_WITH_KEYS, LEASE_CHECKS, LEASES, Lease, Owner, USAGE, Usage};
 
 /// Maximum number of leases of one owner. There is no limit that owners share.
@@ -38,6 +39,13 @@ pub(super) fn own_if_live(
 /// Like [`own_if_live`], but also refuses a lease that has ended.
 pub(super) fn own(tables: &Tables<'_>, context: &Context<'_>, id: u64) -> Result<Lease, Refusal> {
     own_if_live(tables, context, id)?.ok_or_else(|| ended(id))
+}
+
+/// Like [`own`], but also refuses a lease with a lock or a key that its owner may no longer write.
+pub(super) fn renewable(tables: &Tables<'_>, context: &Context<'_>, id: u64) -> Result<Lease, Refusal> {
+    let lease = own(tables, context, id)?;
+    forbidden::check(tables, context, id, lease.owner)?;
+    Ok(lease)
 }
 
 fn caller(context: &Context<'_>) -> Owner {

@@ -22,6 +22,7 @@ mod claims;
 mod command;
 mod events;
 mod expiry;
+mod forbidden;
 mod leases;
 mod lists;
 mod orphans;
@@ -77,7 +78,7 @@ impl Service for Locks {
                 Ok(Reply::Lease { lease, ttl_ms })
             }
             Command::RenewLease { lease } => {
-                let row = leases::own(change.tables, change.context, lease)?;
+                let row = leases::renewable(change.tables, change.context, lease)?;
                 leases::renew(change.tables, lease, row);
                 Ok(Reply::Lease { lease, ttl_ms: row.ttl })
             }
@@ -146,7 +147,7 @@ impl Service for Locks {
     }
 
     fn command_names<'a>(&self, command: &'a Command) -> Names<'a> {
-        // Only its owner can use a lease.
+        // Only its owner can use a lease, and `forbidden` checks what a renewal keeps.
         command.name().map_or(Names::Any, Names::Prefix)
     }
 

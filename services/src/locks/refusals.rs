@@ -21,6 +21,10 @@ pub(crate) fn refusal_text(key: &str) -> Option<&'static str> {
             "lease {lease} has expired, was revoked, or never existed. Its locks and keys are gone; create a \
              new lease"
         }
+        "lease_forbidden" => {
+            "lease {lease} was not renewed, because its token has lost the permission {service}:{name}*=write. \
+             It expires with all its locks and keys; create a new lease"
+        }
         "locked" => "the lock {name:?} is not free (held: {held}, waiting: {waiting}); retry, or wait for it",
         "not_owner" => {
             "lease {lease} belongs to another access token: nothing was done. Use your own lease; an \
