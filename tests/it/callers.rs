@@ -195,6 +195,16 @@ async fn detectors_and_managers_of_a_secured_cluster_use_its_certificates() {
     assert_eq!(heartbeat.send().await.unwrap().status(), 403);
     // The administrator's token is accepted.
     assert_eq!(watched.post_lfd(0, "hold", json!({})).await.status, 200);
+    // A revoked one is not, although the LFD has just accepted it.
+    let former = watched.cluster.cli("token create former --allow *=admin").await.expect(0).stdout;
+    let hold = async || {
+        let request = stranger.post(format!("{}/v1/hold", watched.lfds[0].url())).json(&json!({}));
+        let status = request.bearer_auth(former.trim()).send().await.unwrap().status();
+        if status == 503 { Err(status.to_string()) } else { Ok(status) }
+    };
+    assert_eq!(until("a server checks the token", hold).await, 200);
+    watched.cluster.cli("token revoke former").await.expect(0);
+    assert_eq!(until("a server checks the token", hold).await, 401);
     watched.manager().await.unwrap();
 }
 

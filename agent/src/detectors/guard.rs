@@ -19,7 +19,7 @@ use quorate_tls::{Keyring, client_config};
 
 use super::{detail, over_tls};
 
-/// How long the answer of a server is valid.
+/// How long the answer of a server is valid for reads.
 const FRESH: Duration = Duration::from_secs(10);
 /// How long a refusal is valid. It is short, because the token may just have been created.
 const REFUSED: Duration = Duration::from_secs(1);
@@ -106,7 +106,10 @@ impl Guard {
                 status if status.is_success() => Ok(()),
                 _ => continue,
             };
-            self.remember((hash, path), result.clone());
+            // A revoked administrator must not stop one more server.
+            if result.is_err() || request.method == Method::GET {
+                self.remember((hash, path), result.clone());
+            }
             return result;
         }
         let text = "no server answers that could check the token: nothing was done. Retry later";
