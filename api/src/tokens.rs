@@ -171,6 +171,9 @@ pub struct Token {
     /// When it expires, in milliseconds since 1970; absent if it does not.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expires_ms: Option<u64>,
+    /// The job schedules that would pause if it were revoked. Absent if the server is too old to say.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub schedules: Option<Vec<String>>,
 }
 
 /// The answer to `GET /v1/cluster/join-tokens`.

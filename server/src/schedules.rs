@@ -80,6 +80,17 @@ pub(crate) fn stopped_by(
     Ok(all.into_iter().filter(|(_, state)| stops(state)).map(|(name, _)| name).collect())
 }
 
+/// The schedules that are not paused, by the id of their author.
+pub(crate) fn by_author(reader: &Reader<'_>) -> Result<BTreeMap<u64, Vec<String>>, Damage> {
+    let mut names = BTreeMap::<u64, Vec<String>>::new();
+    for (name, state) in reader.view(Schedules::NAME, schedules::states)? {
+        if let State { author: Some(author), is_paused: false, .. } = state {
+            names.entry(author).or_default().push(name);
+        }
+    }
+    Ok(names)
+}
+
 impl Scheduler {
     async fn run(mut self) {
         loop {

@@ -1571,6 +1571,8 @@ export interface components {
              * @description When it expires, in milliseconds since 1970; absent if it does not.
              */
             expires_ms?: number | null;
+            /** @description The job schedules that would pause if it were revoked. Absent if the server is too old to say. */
+            schedules?: string[] | null;
         };
         /**
          * @description The body of `POST /v1/cluster/tokens`, such as `{"revoke":{"name":"ada"}}`.

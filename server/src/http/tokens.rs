@@ -46,12 +46,15 @@ pub(super) struct TokenChangedWithEffects {
 /// `GET /v1/cluster/tokens`
 pub(super) async fn list(State(app): Shared, Extension(caller): Extension<Caller>) -> Answer {
     app.pipeline.read_point(&caller, ReadLevel::Linearizable).await?;
-    let principals = app.pipeline.look_as(&caller, |reader, _| reader.principals())?;
+    let (principals, mut schedules) = app
+        .pipeline
+        .look_as(&caller, |reader, _| Ok((reader.principals()?, schedules::by_author(reader)?)))?;
     let tokens = principals.into_iter().map(|principal| Token {
         name: redacted(&principal.name),
         allow: principal.allow.iter().map(|grant| redacted(&grant.to_string())).collect(),
         created_ms: principal.created,
         expires_ms: principal.expires,
+        schedules: Some(schedules.remove(&principal.id).unwrap_or_default()),
     });
     to_json(&Tokens { tokens: tokens.collect() })
 }

@@ -135,29 +135,45 @@ async fn count_logins(cluster: &Cluster) -> usize {
 }
 
 #[tokio::test]
-async fn the_second_step_names_the_tokens_of_the_secret() {
+async fn the_second_step_revokes_the_tokens_of_the_secret_even_if_the_caller_has_one() {
     let cluster = with_logins().await;
     cluster.server("S1").soon("token create login-service --allow *=admin").await;
-    let finished = cluster.server("S1").soon("cluster ca rotate --finish").await;
-    assert_eq!(finished.stderr.matches("login-").count(), 2, "{}", finished.stderr);
-    assert_eq!(count_logins(&cluster).await, 3);
+    as_user(&cluster, "cluster ca rotate --revoke-logins").await.fails(2, "--finish");
+    let finish = async || as_user(&cluster, "cluster ca rotate --finish").await.ok();
+    cluster.until("the rotation is finished", finish).await;
+    assert_eq!(count_logins(&cluster).await, 1);
+    as_user(&cluster, "token list").await.expect(1);
 }
 
 #[tokio::test]
-async fn the_second_step_can_revoke_them_even_if_the_caller_has_one() {
+async fn the_second_step_refuses_to_pause_the_schedules_of_a_login() {
     let cluster = with_logins().await;
-    as_user(&cluster, "cluster ca rotate --revoke-logins").await.fails(2, "--finish");
-    let finish = async || as_user(&cluster, "cluster ca rotate --finish --revoke-logins").await.ok();
-    cluster.until("the rotation is finished", finish).await;
-    assert!(count_logins(&cluster).await <= 1, "only the last administrator may be listed");
+    let first = cluster.server("S1");
+    for name in ["nightly", "weekly"] {
+        as_user(&cluster, &format!("jobs schedule add {name} --every 24h x")).await.expect(0);
+    }
+    let rotating = keys(first);
+    first.admin("cluster ca rotate --finish").await.fails(1, "nightly, weekly");
+    assert_eq!(keys(first), rotating);
+
+    let token = first.soon("token create scheduler --allow jobs=write").await.stdout;
+    fs::write(cluster.dir().join("scheduler.token"), token).expect("a file");
+    as_user(&cluster, "jobs schedule resume nightly --token-file scheduler.token").await.expect(0);
+    let refusal = first.admin("cluster ca rotate --finish").await.expect(1).stderr;
+    assert!(refusal.contains("weekly") && !refusal.contains("nightly"), "{refusal}");
+
+    first.soon("cluster ca rotate --finish --revoke-logins").await;
     as_user(&cluster, "token list").await.expect(1);
 }
 
 #[tokio::test]
 async fn they_can_also_be_revoked_after_the_second_step() {
     let cluster = with_logins().await;
-    cluster.server("S1").soon("cluster ca rotate --finish").await;
+    cluster.server("S1").soon("cluster ca rotate --finish --revoke-logins=false").await;
+    cluster.server("S1").admin("cluster ca rotate --finish").await.fails(1, "login-");
+    assert_eq!(count_logins(&cluster).await, 2);
     cluster.server("S1").soon("cluster ca rotate --finish --revoke-logins").await;
+    assert!(count_logins(&cluster).await <= 1, "only the last administrator may be listed");
     as_user(&cluster, "token list").await.expect(1);
 }
 

@@ -231,9 +231,11 @@ enum CaAction {
         /// Stop trusting the old CA. Allowed from two minutes after the first step
         #[arg(long)]
         finish: bool,
-        /// Also revoke the admin tokens that `quorate login --secret-file` has created
-        #[arg(long, requires = "finish")]
-        revoke_logins: bool,
+        /// Revoke the admin tokens from `quorate login --secret-file`, even if their job schedules then
+        /// pause; false keeps them [default: revoke them, but fail if a schedule would pause]
+        #[arg(long, requires = "finish", value_name = "BOOL")]
+        #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+        revoke_logins: Option<bool>,
     },
 }
 
@@ -296,6 +298,9 @@ pub(crate) fn run(
         }
         ClusterAction::Resize(flags) => {
             resize::run(&flags, arguments.connect.resolve_with(&config()?, CHANGE_TIMEOUT))?;
+        }
+        ClusterAction::Ca(CaAction::Rotate { finish: true, revoke_logins }) => {
+            authority::finish(&arguments.connect.resolve_with(&config()?, CHANGE_TIMEOUT)?, revoke_logins)?;
         }
         ClusterAction::Status { watch: true } => {
             live::run(&arguments.connect.resolve(&config()?)?, watch::run)?
@@ -371,11 +376,10 @@ async fn perform(client: &Client, action: &ClusterAction, node: Option<&Path>) -
         | ClusterAction::Restore(_)
         | ClusterAction::SafeToStop(_)
         | ClusterAction::Resize(_)
-        | ClusterAction::Ca(CaAction::Show { .. }) => Ok(Printed::new(String::new(), String::new())),
-        ClusterAction::Ca(CaAction::Rotate { finish: false, .. }) => authority::begin(client).await,
-        ClusterAction::Ca(CaAction::Rotate { revoke_logins, .. }) => {
-            authority::finish(client, *revoke_logins).await
+        | ClusterAction::Ca(CaAction::Show { .. } | CaAction::Rotate { finish: true, .. }) => {
+            Ok(Printed::new(String::new(), String::new()))
         }
+        ClusterAction::Ca(CaAction::Rotate { finish: false, .. }) => authority::begin(client).await,
         ClusterAction::Status { .. } => {
             let reply = client.detailed_cluster().await?;
             Ok(Printed::new(status::render(&reply, node), reply.body))
