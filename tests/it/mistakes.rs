@@ -318,15 +318,56 @@ async fn a_bench_reports_why_it_waits_and_rejects_wrong_flags() {
     says(&run, &["--read requires --op get"]);
 }
 
-/// Otherwise a misspelt variable would have no effect, and nobody would notice.
+/// Otherwise the command would use the default, such as the cluster of the saved login.
 #[tokio::test]
-async fn a_misspelt_variable_causes_a_warning_with_the_nearest_name() {
-    let variables =
-        ["QUORATE_LISTEM", "QUORATE_JOB", "QUORATE_SEED", "QUORATE_COLOUR"].map(|name| (name, "7"));
-    let run = with_environment("cluster init --name S1 --data /proc/none".split(' '), &variables).await;
-    let hint = "QUORATE_LISTEM has no effect; did you mean QUORATE_LISTEN?";
-    let run = run.expect(USAGE).complains(&[hint, "QUORATE_COLOUR has no effect"]);
-    assert!(!run.stderr.contains("QUORATE_JOB") && !run.stderr.contains("QUORATE_SEED"), "{run:?}");
+async fn a_misspelt_variable_is_rejected_with_the_nearest_name() {
+    for (name, meant) in [
+        ("QUORATE_SERVER", "SERVERS"),
+        ("QUORATE_SERVRES", "SERVERS"),
+        ("QUORATE_URL", "SERVERS"),
+        ("quorate_servers", "SERVERS"),
+        ("QUORATE_TOKN", "TOKEN_FILE"),
+        ("QUORATE_DATA_DIR", "DATA"),
+        ("QUORATE_LISTEM", "LISTEN"),
+    ] {
+        let run = with_environment(["completions", "bash"], &[(name, "7")]).await;
+        run.expect(USAGE).complains(&[name, &format!("QUORATE_{meant}?")]);
+    }
+}
+
+#[tokio::test]
+async fn the_variables_of_kubernetes_and_of_scripts_pass() {
+    let variables = [
+        ("QUORATE_SERVICE_HOST", "127.0.0.1"),
+        ("QUORATE_SERVICE_PORT_HTTP", "8001"),
+        ("QUORATE_PORT", "tcp://127.0.0.1:8001"),
+        ("QUORATE_PORT_8001_TCP_ADDR", "127.0.0.1"),
+        ("QUORATE_PEERS_SERVICE_PORT", "9001"),
+        ("QUORATE_PEERS_PORT", "tcp://127.0.0.1:9001"),
+        ("QUORATE_JOB", "7"),
+        ("QUORATE_SLOT", "2030-01-31T03:00:00Z"),
+        ("QUORATE_VERSION", "0.7.0"),
+        ("QUORATE_SERVER", ""),
+        ("QUORATE_COLOUR", "7"),
+    ];
+    let run = with_environment(["completions", "bash"], &variables).await.expect(DONE);
+    assert!(run.stderr.lines().count() == 1 && run.stderr.contains("QUORATE_COLOUR"), "{}", run.stderr);
+}
+
+#[tokio::test]
+async fn a_flag_with_two_values_is_rejected() {
+    let cluster = Cluster::start(1).await;
+    let url = cluster.url("S1");
+    let other = format!("{url}/");
+    for (line, flag) in [
+        (format!("client --counter a add 5 --counter b --servers {url}"), "--counter"),
+        (format!("client --servers={other} add b 5 --servers {url}"), "--servers"),
+    ] {
+        quorate(line.split(' ')).await.fails(USAGE, flag);
+    }
+    let line =
+        format!("client --counter b --servers {url} add 5 --counter=b --servers {url} --servers {other}");
+    assert_eq!(quorate(line.split(' ')).await.expect(DONE).stdout, "5\n");
 }
 
 #[tokio::test]

@@ -229,15 +229,6 @@ async fn a_short_command_warns_of_servers_of_two_clusters() {
 }
 
 #[tokio::test]
-async fn a_repeated_flag_and_a_misplaced_setting_get_a_warning() {
-    let (server, user) = (Stub::start(usual).await, User::new());
-    user.save("q.toml", format!("[client]\nservers = '{}'\ntimeout = '30s'\ndata = 'x'", server.url()));
-    let said = user.run("client --counter a add +5 --counter b --config ~/q.toml").await.expect(0).stderr;
-    assert!(said.contains("--counter is given twice") && said.contains("`client.data`"), "{said}");
-    assert_eq!(server.seen("/counter/add")[0].body, json!({"name": "b", "amount": 5}));
-}
-
-#[tokio::test]
 async fn no_command_follows_a_redirect() {
     let (elsewhere, user) = (Stub::start(usual).await, User::new());
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");

@@ -8,10 +8,10 @@ use std::any::TypeId;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use clap::builder::{ArgAction, PathBufValueParser, TypedValueParser as _};
-use clap::{Arg, Command};
+use clap::builder::{PathBufValueParser, TypedValueParser as _};
+use clap::error::ErrorKind;
+use clap::{Arg, ArgMatches, Command};
 
-use super::output::Output;
 use crate::config;
 
 const CONNECTION: [&str; 7] = ["servers", "ca", "token_file", "secret_file", "timeout", "cluster_id", "json"];
@@ -77,23 +77,40 @@ fn hide_known(command: Command, path: &[&str], flags: &[&str], above: &BTreeMap<
     command.mut_subcommand(name, |inner| hide_known(inner, rest, flags, &known))
 }
 
-/// Warns if a flag is given both before and after a command's name. clap silently uses the second
-/// value. Words after `--` do not count.
-pub(super) fn warn_of_repeated_flag(grammar: &Command, words: &[String]) {
-    let once = |flag: &Arg| flag.is_global_set() && !matches!(flag.get_action(), ArgAction::Append);
-    let mut flags = Vec::new();
-    collect(grammar, &mut |flag| flags.extend(flag.get_long().filter(|_| once(flag)).map(str::to_owned)));
-    let given = |flag: &str| {
-        let is_it =
-            |word: &&String| word.strip_prefix("--").is_some_and(|word| word.split('=').next() == Some(flag));
-        words.iter().take_while(|word| *word != "--").filter(is_it).count()
-    };
-    if let Some(twice) = flags.iter().find(|flag| given(flag) > 1) {
-        Output::note(&format!("quorate: warning: --{twice} is given twice; the last one counts"));
+/// Rejects a flag that has different values before and after a command's name. clap would drop the first
+/// one, which may be a cluster or a fence.
+pub(super) fn check_repeated(
+    grammar: &Command,
+    matches: &ArgMatches,
+    words: &[String],
+) -> Result<(), clap::Error> {
+    let Some((name, inner)) = matches.subcommand() else { return Ok(()) };
+    for flag in
+        grammar.get_arguments().filter(|flag| flag.is_global_set() && flag.get_action().takes_values())
+    {
+        let Some(long) = flag.get_long() else { continue };
+        let Ok(Some(kept)) = inner.try_get_raw(flag.get_id().as_str()) else { continue };
+        let kept = Vec::from_iter(kept.map(|value| value.to_string_lossy()));
+        let is_kept = |part: &str| kept.iter().any(|value| value.split(',').any(|own| own == part));
+        let given = values_of(long, words);
+        if given.len() > 1 && !given.iter().flat_map(|value| value.split(',')).all(is_kept) {
+            let text = format!("--{long} is given twice, with different values; leave out one of them\n");
+            return Err(clap::Error::raw(ErrorKind::ArgumentConflict, text));
+        }
     }
+    grammar.find_subcommand(name).map_or(Ok(()), |command| check_repeated(command, inner, words))
 }
 
-fn collect(command: &Command, take: &mut impl FnMut(&Arg)) {
-    command.get_arguments().for_each(&mut *take);
-    command.get_subcommands().for_each(|inner| collect(inner, take));
+/// The values of `--long VALUE` and `--long=VALUE`. Words after `--` do not count.
+fn values_of<'a>(long: &str, words: &'a [String]) -> Vec<&'a str> {
+    let mut words = words.iter().map(String::as_str).take_while(|word| *word != "--");
+    let mut values = Vec::new();
+    while let Some(word) = words.next() {
+        match word.strip_prefix("--").and_then(|flag| flag.strip_prefix(long)) {
+            Some("") => values.extend(words.next()),
+            Some(rest) => values.extend(rest.strip_prefix('=')),
+            None => {}
+        }
+    }
+    values
 }

@@ -310,7 +310,7 @@ fn parse(arguments: impl IntoIterator<Item = impl Into<OsString>>) -> Result<Cli
     let matches = client::flag_texts::parse(&grammar, &arguments)
         .map_or_else(|| grammar.try_get_matches_from_mut(arguments), Ok)
         .map_err(|error| tips::improve_unknown(tips::with_group_tip(error, &grammar), &words))?;
-    flags::warn_of_repeated_flag(&grammar, &words);
+    flags::check_repeated(&grammar, &matches, &words)?;
     Ok(Cli { data: hints::data_flag(&matches), ..Cli::from_arg_matches(&matches)? })
 }
 
@@ -318,7 +318,7 @@ fn dispatch(cli: Cli, services: Services) -> Result<Exit, CliError> {
     children::reap_as_init();
     // A role does this when it knows the format of its log.
     if !cli.command.is_role() {
-        config::note_unknown_variables();
+        config::check_variables()?;
     }
     let file = cli.config.as_deref();
     match cli.command {

@@ -14,6 +14,7 @@
 //! ```
 
 mod keys;
+mod unknown;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -31,37 +32,11 @@ use quorate_ports::outlet::{self, LogFormat};
 use quorate_ports::transcript::Transcript;
 
 use self::keys::{KEYS, SECTIONS, of_section, other_section};
+pub(crate) use self::unknown::check_variables;
 use crate::nearest::nearest;
 
 /// The prefix of all environment variables of Quorate.
 const PREFIX: &str = "QUORATE_";
-
-/// Variables that are not settings. Scripts, tests and the commands of job workers use them.
-const OTHER_VARIABLES: &[&str] = &[
-    "QUORATE_ATTEMPT",
-    "QUORATE_BIN",
-    "QUORATE_COMMIT",
-    "QUORATE_CONFIG",
-    "QUORATE_CROWD",
-    "QUORATE_CUTS",
-    "QUORATE_DAMAGE",
-    "QUORATE_DIR",
-    "QUORATE_FENCES",
-    "QUORATE_HELD_DIR",
-    "QUORATE_JOB",
-    "QUORATE_KEY",
-    "QUORATE_MISHAPS",
-    "QUORATE_ON_COMPLETE",
-    "QUORATE_PROGRESS",
-    "QUORATE_ROUNDS",
-    "QUORATE_SEED",
-    "QUORATE_SEEDS",
-    "QUORATE_TOKEN",
-    "QUORATE_URLS",
-];
-
-/// Prefixes of other variables that only tests use.
-const OF_TESTS: [&str; 2] = ["QUORATE_TEST_", "QUORATE_WRITER_"];
 
 /// An invalid or missing setting.
 #[derive(Debug, thiserror::Error)]
@@ -139,7 +114,7 @@ impl Config {
         let mut config = Self { environment: variables(), section, ..Self::default() };
         let read = config.read(file);
         config.pick("log-format", format, str::parse)?.unwrap_or_default().select();
-        note_unknown_variables();
+        check_variables()?;
         read.and_then(|()| config.check_keys()).map(|()| config)
     }
 
@@ -336,40 +311,6 @@ fn variables() -> BTreeMap<String, OsString> {
         .map(|(key, value)| (key, value.to_str().map(quorate_text::trim).map_or(value.clone(), Into::into)))
         .filter(|(_, value)| !value.is_empty())
         .collect()
-}
-
-/// Prints the warnings of [`warn_of_unknown_variables`].
-pub(crate) fn note_unknown_variables() {
-    for warning in warn_of_unknown_variables() {
-        outlet::note(format!("quorate: warning: {warning}\n"));
-    }
-}
-
-/// Returns a warning for each environment variable that begins with `QUORATE_` but is unknown. It
-/// is probably a misspelled setting, which has no effect.
-pub fn warn_of_unknown_variables() -> Vec<String> {
-    let names = std::env::vars_os().filter(|(_, value)| !value.is_empty());
-    unknown_variables(names.filter_map(|(name, _)| name.into_string().ok()))
-}
-
-fn unknown_variables(names: impl Iterator<Item = String>) -> Vec<String> {
-    let settings: Vec<String> = KEYS.iter().map(|key| format!("{PREFIX}{}", variable(key))).collect();
-    let known = || settings.iter().map(String::as_str).chain(OTHER_VARIABLES.iter().copied());
-    let is_known =
-        |name: &str| known().any(|known| known == name) || OF_TESTS.iter().any(|of| name.starts_with(of));
-    // A variable in lower case is a mistake, too.
-    let ours = names.filter(|name| name.to_uppercase().starts_with(PREFIX) && !is_known(name));
-    let mut unknown: Vec<String> = ours.collect();
-    unknown.sort();
-    // The common prefix would make all names similar.
-    let short = || known().filter_map(|name| name.strip_prefix(PREFIX));
-    let warning = |name: &String| match nearest(&name.to_uppercase()[PREFIX.len()..], short()) {
-        Some(meant) => {
-            format!("the environment variable {name} has no effect; did you mean {PREFIX}{meant}?")
-        }
-        None => format!("the environment variable {name} has no effect: there is no such setting"),
-    };
-    unknown.iter().map(warning).collect()
 }
 
 /// Returns the variable by which a node passes this flag to its server. A node sets its own addresses.
@@ -597,26 +538,6 @@ mod tests {
         let config = Config::from_parts(environment(&[("QUORATE_TIMEOUT", "soon")]), None, "client").unwrap();
         let error = config.pick("timeout", None, timeout).unwrap_err().to_string();
         assert!(error.contains("QUORATE_TIMEOUT") && error.contains("`soon`"), "{error}");
-    }
-
-    #[test]
-    fn unknown_variables_cause_a_warning() {
-        let warnings = |names: &[&str]| unknown_variables(names.iter().map(ToString::to_string));
-        for key in &*KEYS {
-            assert!(warnings(&[&format!("QUORATE_{}", variable(key))]).is_empty(), "{key}");
-        }
-        assert!(warnings(OTHER_VARIABLES).is_empty());
-        assert!(
-            warnings(&["QUORATE_WRITER_SEED", "QUORATE_TEST_NAMESPACE", "HOME", "XQUORATE_X"]).is_empty()
-        );
-        let all = warnings(&["QUORATE_LISTEM", "QUORATE_COLOUR", "quorate_listen"]);
-        assert_eq!(all.len(), 3, "{all:?}");
-        assert!(all[0].contains("QUORATE_COLOUR") && !all[0].contains("mean"), "{all:?}");
-        assert!(
-            all[1].contains("QUORATE_LISTEM") && all[1].contains("did you mean QUORATE_LISTEN?"),
-            "{all:?}"
-        );
-        assert!(all[2].contains("did you mean QUORATE_LISTEN?"), "{all:?}");
     }
 
     #[test]

@@ -64,7 +64,7 @@ async fn the_file_selects_the_format_even_for_warnings_about_itself() {
 
 #[tokio::test]
 async fn a_wrong_setting_is_reported_as_json() {
-    let variables = [("QUORATE_LOG_FORMAT", "json"), ("QUORATE_LOG_LEVL", "debug")];
+    let variables = [("QUORATE_LOG_FORMAT", "json"), ("QUORATE_COLOUR", "blue")];
     for role in [&["server"][..], &["gfd"], &["rm"], &["node"], &["lfd", "--", "server"]] {
         let words = [&role[..1], &["--config", "no\n\"file\""], &role[1..]].concat();
         let log = objects(with_environment(words, &variables).await.expect(2).stderr.lines());

@@ -186,7 +186,7 @@ fn parse(words: Vec<String>) -> Result<Line, clap::Error> {
     let matches = flag_texts::parse(&grammar, &words)
         .map_or_else(|| grammar.try_get_matches_from_mut(&words), Ok)
         .map_err(|error| tips::improve_unknown(error, &words))?;
-    crate::cli::flags::warn_of_repeated_flag(&grammar, &words);
+    crate::cli::flags::check_repeated(&grammar, &matches, &words)?;
     Line::from_arg_matches(&matches)
 }
 
