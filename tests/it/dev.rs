@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 use quorate_harness::family::Family;
 use quorate_harness::http::trusting;
 use quorate_harness::port::dev::{HTTP, REDIS, RM, TEXT};
-use quorate_harness::{PATIENCE, Port, cli, example, root, temp_dir, until};
+use quorate_harness::{Cluster, PATIENCE, Port, Setup, cli, example, root, temp_dir, until};
 use serde_json::{Value, json};
 
 /// Sends a line to a port, and returns the first line of the reply.
@@ -77,6 +77,63 @@ fn says(text: &str, parts: &[&str]) {
     for part in parts {
         assert!(text.contains(part), "`{part}` is not in\n{text}");
     }
+}
+
+#[tokio::test]
+async fn a_command_does_not_choose_between_a_trial_cluster_and_the_login_of_another() {
+    let production = Cluster::with(Setup { secured: true, ..Setup::bare(1) }).await;
+    let url = production.url("S1");
+    let data = &production.server("S1").data;
+    let user = User::new();
+    let run = |line: &str, code| text_of(user.command(&user.program).args(line.split(' ')), code);
+    let mut login = user.command(&user.program);
+    login.args(["login", &url, "--ca"]).arg(data.join("ca.pem"));
+    text_of(login.arg("--token-file").arg(data.join("admin.token")), 0);
+    run("kv set greeting production", 0);
+    let token = production.cli("token create app --allow *=read").await.expect(0).stdout;
+    let mut narrow = user.command(&user.program);
+    narrow.env("QUORATE_TOKEN", token).args(["kv", "set", "greeting", "hello"]);
+    says(&text_of(&mut narrow, 2), &["QUORATE_TOKEN_FILE"]);
+
+    for flags in ["--bare", "--bare --tls"] {
+        let base = Port::reserve_base();
+        // The commands do not know this directory.
+        let dev = |line: &str| {
+            let mut dev = user.command(&user.program);
+            text_of(
+                dev.env("QUORATE_DIR", user.home.path().join("trial")).arg("dev").args(line.split(' ')),
+                0,
+            )
+        };
+        says(&dev(&format!("up 1 {flags} --base-port {}", base.number)), &["login", &url]);
+        run("cluster set target-size 1", 2);
+        let refusal = run("kv set greeting hello", 2);
+        says(&refusal, &[&format!("--servers {url}")]);
+        let select = refusal.lines().find_map(|line| Some(&line[line.find("export ")?..])).expect("a way on");
+        let mut shell = user.command("/bin/sh");
+        shell.args(["-c", &format!("{select}; \"$0\" kv set greeting hello")]).arg(&user.program);
+        text_of(&mut shell, 0);
+        assert_eq!(run(&format!("kv get greeting --servers {url}"), 0), "production");
+        // This one connects to no cluster, so it gets as far as the missing backup.
+        run("backup verify /nonexistent", 1);
+        dev("down --clean");
+        assert_eq!(run("kv get greeting", 0), "production");
+    }
+}
+
+#[tokio::test]
+async fn a_command_does_not_choose_between_a_trial_cluster_and_a_local_node() {
+    let production = Cluster::with(Setup::nodes(1)).await;
+    let data = &production.server("S1").data;
+    let user = User::new();
+    let base = Port::reserve_base();
+    let status = |code| {
+        text_of(user.command(&user.program).env("QUORATE_DATA", data).args(["cluster", "status"]), code)
+    };
+    user.dev(&format!("up 1 --bare --base-port {}", base.number), 0);
+    says(&status(2), &["--data", "export QUORATE_SERVERS="]);
+    user.dev("down --clean", 0);
+    status(0);
 }
 
 #[test]

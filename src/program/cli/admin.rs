@@ -12,7 +12,7 @@ use std::time::Duration;
 use clap::Args;
 use quorate_api::problem::code;
 use quorate_client::internals::parse_server;
-use quorate_client::{DEFAULT_TIMEOUT, Error};
+use quorate_client::{DEFAULT_SERVERS, DEFAULT_TIMEOUT, Error};
 use quorate_resolver::Resolver;
 use quorate_tls::rustls::ClientConfig;
 use quorate_tls::rustls::time_provider::DefaultTimeProvider;
@@ -22,6 +22,7 @@ use reqwest::Url;
 use super::connect::{CONNECTION, ConnectFlags, Connection, runtime};
 use super::output::CliError;
 use crate::config::{self, Config, ConfigError};
+use crate::dev::Trial;
 use crate::node::addresses::machine_name;
 use crate::node::{default_data, known_servers};
 
@@ -45,9 +46,9 @@ impl AdminFlags {
         self.connect.given().or(self.secret_file.as_ref().map(|_| "--secret-file"))
     }
 
-    /// Completes the flags of a command that connects to no server this time. Looks for no node.
+    /// Completes the flags of a command that connects to no server this time. Looks for no node or login.
     pub(crate) fn resolve_offline(self, config: &Config) -> Result<Connection, CliError> {
-        Ok(self.connect.resolve(config)?)
+        Ok(self.connect.at(Vec::from(DEFAULT_SERVERS.map(String::from)), config, DEFAULT_TIMEOUT)?)
     }
 
     pub(crate) fn resolve(self, config: &Config) -> Result<Connection, CliError> {
@@ -73,7 +74,13 @@ impl AdminFlags {
         // The setting may also name the directory of a separate server, which is no reason to fail.
         let dir = local_node(config)?;
         match known_servers(&dir) {
-            Ok(Some(servers)) => with_keys(&dir, self.connect.at(servers, config, timeout)?),
+            Ok(Some(servers)) => {
+                if let Some(trial) = Trial::running().next() {
+                    let flag = format!("--data {}", quorate_text::shell::path(&dir));
+                    return Err(trial.conflict("the node on this machine", &flag).into());
+                }
+                with_keys(&dir, self.connect.at(servers, config, timeout)?)
+            }
             Ok(None) => Ok(connection),
             // It may not be a node's directory, so the default servers may be meant.
             Err(error) if error.kind() == ErrorKind::PermissionDenied && answers(&connection) => {

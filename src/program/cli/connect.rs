@@ -140,8 +140,15 @@ impl TargetFlags {
             }
         }
         let is_tls = |server: &String| parse_server(server).is_ok_and(|url| url.scheme() == "https");
-        Ok(match access.login(!servers.iter().all(is_tls))? {
+        let login = access.login(!servers.iter().all(is_tls))?;
+        if let Some(login) = &login
+            && access.token.is_none()
+        {
+            login.require_no_other_token(config)?;
+        }
+        Ok(match login {
             Some(login) if servers.is_empty() => {
+                login.require_no_trial()?;
                 Target { access: access.with_login(&login), servers: login.servers, is_saved: true }
             }
             Some(login) if servers.iter().all(|server| login.covers(server)) => {

@@ -9,7 +9,8 @@ use std::path::{Path, PathBuf};
 use quorate_client::internals::{CredentialSource, parse_server};
 use serde::{Deserialize, Serialize};
 
-use crate::config::{ConfigError, profile_file};
+use crate::config::{Config, ConfigError, profile_file};
+use crate::dev::Trial;
 
 /// A saved login.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,6 +51,30 @@ impl Profile {
             origin: path.display().to_string(),
             cause: "this is not a profile; run `quorate login` again, or delete the file".to_owned(),
         })
+    }
+
+    /// Fails if a command that names no servers could also mean a trial cluster.
+    pub(crate) fn require_no_trial(&self) -> Result<(), ConfigError> {
+        let Some(trial) = Trial::running().find(|trial| !trial.has_authority(&self.ca)) else {
+            return Ok(());
+        };
+        Err(trial.conflict("your saved login", &format!("--servers {}", self.servers.join(","))))
+    }
+
+    /// Fails if the user expects `QUORATE_TOKEN` to replace this login, which may permit much more.
+    pub(crate) fn require_no_other_token(&self, config: &Config) -> Result<(), ConfigError> {
+        match config.environment("QUORATE_TOKEN").and_then(|value| value.to_str()) {
+            Some(token) if quorate_machine::secrets::contains(token) && token != self.token => {
+                Err(ConfigError::Value {
+                    origin: "environment variable QUORATE_TOKEN".to_owned(),
+                    cause:
+                        "it is no setting, so the command would use your saved login. Put the token into a \
+                            file and set QUORATE_TOKEN_FILE, or unset the variable"
+                            .to_owned(),
+                })
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Reads the token or the CA of a later login.

@@ -15,6 +15,7 @@ use super::invocation::Invocation;
 use super::name::Name;
 use super::options::{Options, Protocol};
 use super::process::{self, Process};
+use super::trial::Trial;
 use super::{Error, PATIENCE, Result, cannot, fail, note, ports, within};
 use quorate_agent::process::children::{self, Own};
 
@@ -98,6 +99,13 @@ impl Cluster {
         let mut servers = self.running(Name::serves_clients);
         servers.sort_by_cached_key(|server| (server.is_paused(), server.name.to_string()));
         servers.iter().map(|server| self.url(server.name)).collect()
+    }
+
+    /// Describes this cluster to the commands that could mistake the cluster of a login for it.
+    pub(super) fn as_trial(&self) -> Option<Trial> {
+        let urls = Vec::from_iter(self.dir.servers().into_iter().map(|server| self.url(server)));
+        let keys = self.dir.is_secured().then(|| (self.dir.ca(), self.dir.admin_token()));
+        Trial::new(&urls, keys, format!("{} down", self.invocation.dev_in(&self.dir.path)))
     }
 
     /// Checks the ports of `names`. Other clusters do not take them while the claim exists.
@@ -222,6 +230,7 @@ impl Cluster {
         let path = self.dir.log(name);
         let open = || File::options().create(true).append(true).open(&path).map_err(cannot("open", &path));
         let mut command = self.command_for(name);
+        command.envs(self.as_trial().and_then(|trial| trial.to_variable()));
         // In a process group of its own, it does not get Ctrl-C from the terminal.
         command.stdin(Stdio::null()).stdout(open()?).stderr(open()?).process_group(0);
         let (child, own) = spawn(&mut command)?;

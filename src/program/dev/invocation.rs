@@ -141,13 +141,26 @@ pub(super) fn clients_are_configured() -> bool {
         || config::profile_file().is_some_and(|file| file.exists())
 }
 
+/// What `quorate login` has saved, without the token.
+#[derive(Deserialize)]
+pub(super) struct SavedLogin {
+    #[serde(skip)]
+    pub(super) file: PathBuf,
+    pub(super) servers: Vec<String>,
+    pub(super) ca: String,
+}
+
+pub(super) fn saved_login() -> Option<SavedLogin> {
+    let file = config::profile_file()?;
+    let login = toml::from_str(&quorate_text::read_tidy(&file).ok()?).ok()?;
+    Some(SavedLogin { file, ..login })
+}
+
 /// Returns the file of `quorate login`, if that login trusts the CA in the file `ca`.
 pub(super) fn saved_login_for(ca: &Path) -> Option<PathBuf> {
     let ca = quorate_text::read_tidy(ca).ok()?;
-    let file = config::profile_file()?;
-    let profile: toml::Table = quorate_text::read_tidy(&file).ok()?.parse().ok()?;
-    let trusted = profile.get("ca")?.as_str()?;
-    (trusted.trim() == ca.trim()).then_some(file)
+    let login = saved_login()?;
+    (login.ca.trim() == ca.trim()).then_some(login.file)
 }
 
 fn variable(name: &str) -> Option<PathBuf> {

@@ -17,6 +17,7 @@ mod probe;
 mod process;
 mod remote;
 mod report;
+mod trial;
 mod up;
 mod watch;
 
@@ -30,6 +31,7 @@ pub(crate) use self::invocation::Invocation;
 pub(crate) use self::name::{MAX_SERVERS, Name};
 pub(crate) use self::options::BASE_PORTS;
 pub(crate) use self::remote::Remote;
+pub(crate) use self::trial::Trial;
 pub(crate) use self::up::Up;
 pub(crate) use self::watch::Watch;
 use quorate_agent::process::signals::Signals;

@@ -7,7 +7,7 @@ use quorate_api::paths;
 use quorate_text::shell;
 
 use super::cluster::{Cluster, spawn};
-use super::invocation::clients_are_configured;
+use super::invocation::{clients_are_configured, saved_login};
 use super::name::{Name, listed};
 use super::options::Protocol;
 use super::{POLL, Result, cannot, fail};
@@ -38,6 +38,7 @@ impl Cluster {
                 lines.push(format!("  Accept the browser's warning, and log in with the token in {token}"));
             }
         }
+        lines.extend(self.other_login());
         lines.push("\nNext, for example:".to_owned());
         let has_counters =
             self.status_of(primary).await.is_some_and(|own| own.services.contains_key("counter"));
@@ -53,6 +54,22 @@ impl Cluster {
         ]);
         lines.extend(own.map(|words| format!("  {} {words}", self.invocation.dev())));
         lines.join("\n")
+    }
+
+    /// Names the saved login, if it is for another cluster.
+    fn other_login(&self) -> Option<String> {
+        let login = saved_login()?;
+        let trial = self.as_trial()?;
+        if trial.has_authority(&login.ca) {
+            return None;
+        }
+        Some(format!(
+            "\nYour saved login is for another cluster, {} ({}).\nWhile this one runs, commands must name \
+             their servers. To use this one in your shell:\n  {}",
+            login.servers.join(","),
+            shell::path(&login.file),
+            trial.select
+        ))
     }
 
     /// Returns the command lines with which the user runs `commands` on this cluster.

@@ -193,7 +193,8 @@ fn other_checkout() -> Option<PathBuf> {
     std::env::var_os("QUORATE_TEST_CHECKOUT").map(|dir| std::fs::canonicalize(dir).expect("a checkout"))
 }
 
-fn command(client: &str) -> Command {
+/// The command for a client's driver, without its settings.
+pub fn command(client: &str) -> Command {
     let (interpreter, file) = match client {
         "rust" => {
             let other = other_checkout().map(|dir| dir.join("target/debug/examples/driver"));

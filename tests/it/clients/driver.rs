@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::state::read;
 
 /// The clients to test.
-fn clients() -> Vec<String> {
+pub(super) fn clients() -> Vec<String> {
     let clients = std::env::var("QUORATE_TEST_CLIENTS").unwrap_or_else(|_| CLIENTS.to_owned());
     clients.split(',').map(str::to_owned).collect()
 }

@@ -15,6 +15,7 @@ mod driver;
 mod features;
 mod hung;
 mod keys;
+mod logins;
 mod network;
 mod ongoing;
 mod refusals;

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 from ._core.errors import redacted
 from ._core.servers import is_tls, keeps_secret, parse
 from ._runtime.forks import between_forks
+from ._trial import trials_beside
 
 if sys.version_info >= (3, 11):
     import tomllib
@@ -25,6 +26,9 @@ Authority = File | ssl.SSLContext
 
 _DEFAULT_SERVERS = [f"http://127.0.0.1:{port}" for port in (8001, 8002, 8003)]
 _FILE_BYTES = 1 << 20
+# Variables that are meant as these settings. A number in QUORATE_TOKEN is the fencing token of a job.
+_FOR_SERVERS = re.compile(r"QUORATE_(S[ERV]{3,6}S?(_URLS?)?|URLS?|ADDR[A-Z]*|ENDPOINTS?|HOSTS)=\s*\S", re.IGNORECASE)
+_FOR_TOKEN_FILE = re.compile(r"QUORATE_T[OKEN]{3,5}(_?(FILE|PATH))?=\s*[^\s\d]", re.IGNORECASE)
 
 
 @dataclass(frozen=True)
@@ -83,8 +87,12 @@ def find_access(
         # A cluster's own CA vouches only for its servers, but a proxy's CA also for strangers.
         is_own = login.tls is not None and not login.tls.check_hostname
         if all(parse(url) in login.servers or (is_own and url in texts) for url in saved):
+            if not texts:
+                _require_no_variable_for("QUORATE_SERVERS", _FOR_SERVERS)
+                _require_no_trial(login)
             urls, tls, reread_ca = [parse(url) for url in saved] or login.servers, login.tls, login.reread_ca
             if token is None:
+                _require_no_variable_for("QUORATE_TOKEN_FILE", _FOR_TOKEN_FILE)
                 token, reread = login.token, login.reread
     urls = urls or _DEFAULT_SERVERS
     if tls is None and any(map(is_tls, urls)):
@@ -167,9 +175,42 @@ class _Login(NamedTuple):
         return set(self.servers) if self.tls.check_hostname else _clusters(*self.tls.get_ca_certs())
 
 
+def _login_file() -> Path:
+    return Path(_variable("XDG_CONFIG_HOME") or "~/.config", "quorate", "profile.toml")
+
+
+def _require_no_variable_for(setting: str, resembles: re.Pattern[str]) -> None:
+    """Fails if the user expects a misspelled variable to replace a part of the saved login."""
+    for name, value in os.environ.items():
+        if name != setting and resembles.match(f"{name}={value}"):
+            raise ValueError(
+                f"the variable {name} is no setting, so the client would use your saved login; "
+                f"set {setting} instead, or unset it"
+            )
+
+
+def _require_no_trial(login: Access) -> None:
+    """Fails if a program that names no servers could also mean a trial cluster."""
+    clusters = _clusters(*login.tls.get_ca_certs()) if login.tls else set()
+    for trial in trials_beside(os.path.expanduser(_login_file())):
+        if not clusters & _clusters_in(trial.ca):
+            raise ValueError(
+                "a trial cluster is running, but your saved login is for another cluster. Choose one:\n"
+                f"  the trial cluster:  {trial.select}\n"
+                f"  the other cluster:  export QUORATE_SERVERS={','.join(login.servers)}, or run `{trial.stop}`"
+            )
+
+
+def _clusters_in(ca: str | None) -> set[str]:
+    try:
+        return _clusters(*_trust(_read(ca, "the CA's certificate")).get_ca_certs()) if ca else set()
+    except ValueError:
+        return set()
+
+
 def _login() -> Access | None:
     """Reads what `quorate login` has saved."""
-    path = Path(_variable("XDG_CONFIG_HOME") or "~/.config", "quorate", "profile.toml")
+    path = _login_file()
     if not os.path.exists(os.path.expanduser(path)):
         return None
     first = _login_in(path)

@@ -8,8 +8,14 @@ import type { Settings } from "../platform.js";
 import { isTls, parseServer } from "../servers.js";
 import type { Reread } from "../token.js";
 import { clusterName } from "./authority.js";
+import { type Trial, trialsBeside } from "./trial.js";
 
 const FILE_MAX_BYTES = 1 << 20;
+/** Variables that are meant as these settings. A number in `QUORATE_TOKEN` is the fencing token of a job. */
+const RESEMBLES = {
+    QUORATE_SERVERS: /^QUORATE_(S[ERV]{3,6}S?(_URLS?)?|URLS?|ADDR[A-Z]*|ENDPOINTS?|HOSTS)=\s*\S/i,
+    QUORATE_TOKEN_FILE: /^QUORATE_T[OKEN]{3,5}(_?(FILE|PATH))?=\s*[^\s\d]/i,
+};
 
 type Environment = Record<string, string | undefined>;
 
@@ -44,7 +50,7 @@ export function completeSettings(given: Settings, environment: Environment): Set
     const config = [variable("XDG_CONFIG_HOME"), home && join(home, ".config")].find(
         (path) => path && isAbsolute(path),
     );
-    return config ? withLogin(settings, join(config, "quorate/profile.toml")) : settings;
+    return config ? withLogin(settings, join(config, "quorate/profile.toml"), environment) : settings;
 }
 
 function parseSwitch(name: string, text: string | undefined): boolean | undefined {
@@ -55,7 +61,7 @@ function parseSwitch(name: string, text: string | undefined): boolean | undefine
 }
 
 /** Adds the saved login, if its token is safe at all servers. */
-function withLogin(settings: Settings, path: string): Settings {
+function withLogin(settings: Settings, path: string, environment: Environment): Settings {
     const servers = settings.servers.map((address) => parseServer(address, "https"));
     if (settings.ca !== undefined || !servers.every(isTls) || !existsSync(path)) return settings;
     const login = readLogin(path);
@@ -64,6 +70,11 @@ function withLogin(settings: Settings, path: string): Settings {
     const isCovered = (address: string) =>
         isListed(address) || (address.includes("://") && clusterName(login.ca));
     if (!settings.servers.every(isCovered)) return settings;
+    if (servers.length === 0) {
+        requireNoVariableFor("QUORATE_SERVERS", environment);
+        requireNoTrial(login, path);
+    }
+    if (settings.token === undefined) requireNoVariableFor("QUORATE_TOKEN_FILE", environment);
     const reread = () => {
         const current = readLogin(path);
         const name = clusterName(login.ca);
@@ -81,6 +92,34 @@ function withLogin(settings: Settings, path: string): Settings {
         ca: login.ca,
         rereadCa: rereader(path, () => reread()?.ca),
     };
+}
+
+/** Fails if the user expects a misspelled variable to replace a part of the saved login. */
+function requireNoVariableFor(setting: keyof typeof RESEMBLES, environment: Environment): void {
+    for (const [name, value = ""] of Object.entries(environment)) {
+        if (name === setting || !RESEMBLES[setting].test(`${name}=${value}`)) continue;
+        throw new Error(
+            `the variable ${name} is no setting, so the client would use your saved login; ` +
+                `set ${setting} instead, or unset it`,
+        );
+    }
+}
+
+/** Fails if a program that names no servers could also mean a trial cluster. */
+function requireNoTrial(login: Login, path: string): void {
+    const trial = trialsBeside(path).find((each) => !isLoginTo(each, login));
+    if (trial === undefined) return;
+    throw new Error(
+        "a trial cluster is running, but your saved login is for another cluster. Choose one:\n" +
+            `  the trial cluster:  ${trial.select}\n` +
+            `  the other cluster:  export QUORATE_SERVERS=${login.servers.join()}, or run \`${trial.stop}\``,
+    );
+}
+
+function isLoginTo(trial: Trial, login: Login): boolean {
+    if (trial.ca === null || !existsSync(trial.ca)) return false;
+    const name = clusterName(login.ca);
+    return name !== undefined && name === clusterName(readText("the CA", trial.ca));
 }
 
 /** Returns `undefined` for a pipe, because a second read would block. */

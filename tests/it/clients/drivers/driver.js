@@ -36,7 +36,7 @@ function blockUntil(path) {
 
 function operations(quorate, settings) {
   const connect = () =>
-    new quorate.Client(settings.servers, {
+    new quorate.Client(settings.servers.length > 0 ? settings.servers : undefined, {
       ca: settings.ca ?? undefined,
       token: settings.token ?? undefined,
       tokenFile: settings.token_file ?? undefined,

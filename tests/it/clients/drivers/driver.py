@@ -25,7 +25,7 @@ def connect(client_type):
     """Returns a client with the settings of the command line, and the name of its counter and lock."""
     settings = json.loads(sys.argv[1])
     client = client_type(
-        settings["servers"],
+        settings["servers"] or None,
         ca=settings.get("ca"),
         token=settings.get("token"),
         token_file=settings.get("token_file"),
