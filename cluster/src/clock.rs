@@ -46,12 +46,36 @@ impl Clock for SystemClock {
     }
 }
 
+/// A moment whose age must never be underestimated, because a read relies on it.
+///
+/// The monotonic clock stops while the machine is suspended. The kernel counts a suspend that it knows of, and
+/// only the wall clock shows the pause of a virtual machine. So the age is the most that any clock has measured.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Moment {
+    at: Instant,
+    suspended: Duration,
+    wall: Millis,
+}
+
+impl Moment {
+    pub(crate) fn now(clock: &dyn Clock) -> Self {
+        Self { at: Instant::now(), suspended: clock.suspended(), wall: clock.wall() }
+    }
+
+    pub(crate) fn age(&self, clock: &dyn Clock) -> Duration {
+        let since_boot = self.at.elapsed() + clock.suspended().saturating_sub(self.suspended);
+        // The wall clock counts whole milliseconds, so the difference can be almost one too high.
+        since_boot.max(Duration::from_millis(clock.wall().saturating_sub(self.wall + 1)))
+    }
+}
+
 /// The time that a primary writes into the log.
 ///
-/// A new primary starts at the later of the last logged time and its wall clock, and then follows
-/// its monotonic clock. So one wall clock that jumps has no effect until the next election. A wall
-/// clock that is more than an hour ahead is ignored until a majority of the servers shows the same
-/// time. A logged time that is ahead of a majority's clocks slows down: see [`Slew`]. One that stays
+/// A new primary starts at its wall clock, but not before the last logged time, and not after the time that a
+/// quorum's wall clocks have reached. It then follows its monotonic clock. So a minority of wrong wall clocks
+/// cannot move the logged time ahead.
+///
+/// A logged time that is ahead of a majority's clocks slows down: see [`Slew`]. One that stays
 /// behind them jumps forward, and so does one that a suspend has stopped.
 #[derive(Debug, Default)]
 pub struct LoggedClock {

@@ -13,7 +13,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use quorate_policy::quorum::Quorum;
 use quorate_storage::raft_types::NodeId;
 use tokio::sync::watch;
-use tokio::time::Instant;
+
+use crate::clock::{Clock, Moment};
 
 /// When a request was sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -21,7 +22,7 @@ pub(crate) struct SendStamp {
     /// The last round of reads that had begun. Unlike `at`, it orders events within one tick of the
     /// clock.
     pub(crate) round: u64,
-    pub(crate) at: Instant,
+    pub(crate) at: Moment,
 }
 
 /// For each member, the latest request of `term` whose sender it accepted as the primary.
@@ -47,13 +48,18 @@ impl Answered {
 }
 
 /// The record is shared by all links of one node.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(crate) struct Confirmations {
+    clock: Arc<dyn Clock>,
     round: Arc<AtomicU64>,
     answered: Arc<watch::Sender<Answered>>,
 }
 
 impl Confirmations {
+    pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
+        Self { clock, round: Arc::default(), answered: Arc::default() }
+    }
+
     /// Begins a round of reads. Only requests that are stamped afterwards have at least this number.
     pub(crate) fn begin_round(&self) -> u64 {
         self.round.fetch_add(1, Ordering::SeqCst) + 1
@@ -61,7 +67,7 @@ impl Confirmations {
 
     /// Stamps a request. Call it before the request is sent.
     pub(crate) fn stamp(&self) -> SendStamp {
-        SendStamp { round: self.round.load(Ordering::SeqCst), at: Instant::now() }
+        SendStamp { round: self.round.load(Ordering::SeqCst), at: Moment::now(&*self.clock) }
     }
 
     /// Records that `id` accepted this server as the primary of `term`, in its reply to the request
@@ -93,10 +99,11 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
+    use crate::clock::SystemClock;
 
     #[test]
     fn a_round_needs_later_requests_of_its_term_from_a_majority_of_each_set() {
-        let confirmations = Confirmations::default();
+        let confirmations = Confirmations::new(Arc::new(SystemClock));
         let before = confirmations.stamp();
         let round = confirmations.begin_round();
         let after = confirmations.stamp();

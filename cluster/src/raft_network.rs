@@ -31,6 +31,7 @@ use self::addresses::{Addresses, DialMember};
 use self::replication::Replication;
 pub(crate) use self::snapshots::snapshot_limit;
 use crate::acknowledged::Acknowledged;
+use crate::clock::Clock;
 use crate::confirmations::{Confirmations, SendStamp};
 use crate::message::raft::HeartbeatReply;
 use crate::message::{Reply, Request};
@@ -82,14 +83,19 @@ impl RaftNetworkFactory<TypeConfig> for PeerNetwork {
 }
 
 impl PeerNetwork {
-    pub(crate) fn new(dial: Arc<dyn Dial>, cluster: ClusterId, node: NodeId, standby: Standby) -> Self {
-        let (addresses, acknowledged, confirmations, control, quorum_lost, silent, votes_due) =
-            Default::default();
+    pub(crate) fn new(
+        dial: Arc<dyn Dial>,
+        cluster: ClusterId,
+        node: NodeId,
+        standby: Standby,
+        clock: Arc<dyn Clock>,
+    ) -> Self {
+        let (addresses, acknowledged, control, quorum_lost, silent, votes_due) = Default::default();
         Self {
             dial,
             addresses,
             acknowledged,
-            confirmations,
+            confirmations: Confirmations::new(clock),
             control,
             quorum_lost,
             silent,

@@ -106,7 +106,7 @@ impl Node {
                 .await
                 .map_err(|e| StartError::Raft(format!("cannot start its standby thread: {e}")))?,
         };
-        let network = PeerNetwork::new(dial, cluster, id, standby.clone());
+        let network = PeerNetwork::new(dial, cluster, id, standby.clone(), options.clock.clone());
         let config = options.raft_config(&disk.identity.cluster_id);
         let config = config.map_err(|e| StartError::Raft(e.to_string()))?;
         let state = disk.state;

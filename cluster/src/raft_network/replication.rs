@@ -155,11 +155,14 @@ mod tests {
     }
 
     fn link() -> Link {
-        PeerNetwork::new(Arc::new(Panics), [7; 16], 1, Default::default()).link(
-            2,
-            &NodeInfo::default(),
-            false,
+        PeerNetwork::new(
+            Arc::new(Panics),
+            [7; 16],
+            1,
+            Default::default(),
+            Arc::new(crate::clock::SystemClock),
         )
+        .link(2, &NodeInfo::default(), false)
     }
 
     #[tokio::test]

@@ -138,3 +138,39 @@ async fn reads_never_share_a_round_in_flight_and_only_a_crowd_overlaps_with_a_cr
     }
     cluster.finish().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_age_of_a_stale_read_includes_a_suspend() {
+    let pause = Duration::from_secs(600);
+    for kernel_knows in [true, false] {
+        let (cluster, [_, name, _]) = Cluster::three_by_role().await;
+        let node = cluster.node(&name);
+        node.read_point(ReadLevel::Linearizable, within(5000)).await.unwrap();
+        cluster.net.isolate(&name);
+        if kernel_knows {
+            cluster.clock(&name).wake_after(pause.as_millis() as i64);
+            cluster.clock(&name).set_offset(0);
+        } else {
+            cluster.clock(&name).set_offset(pause.as_millis() as i64 + 1);
+        }
+        assert!(age(&node, STALE).await.unwrap() >= pause);
+        let recent = ReadLevel::Stale { max_age: Some(pause / 2) };
+        assert!(node.read_point(recent, within(400)).await.is_err());
+        cluster.net.heal();
+        assert!(age(&node, recent).await.unwrap() < pause / 2);
+        cluster.finish().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_suspend_ends_the_lease_of_the_primary() {
+    let (cluster, [primary, ..]) = Cluster::three_by_role().await;
+    let node = cluster.node(&primary);
+    cluster.net.isolate(&primary);
+    node.read_point(ReadLevel::Lease, within(100)).await.unwrap();
+    cluster.clock(&primary).wake_after(10_000);
+    assert!(node.read_point(ReadLevel::Lease, within(100)).await.is_err());
+    cluster.net.heal();
+    node.read_point(ReadLevel::Lease, within(5000)).await.unwrap();
+    cluster.finish().await;
+}

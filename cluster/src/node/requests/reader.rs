@@ -24,6 +24,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::group::Group;
 use super::leader_clock::LeaderClock;
+use crate::clock::Moment;
 use crate::confirmations::{Answered, SendStamp};
 use crate::error::{Attempt, Code, NodeError};
 use crate::message::{Reply, Request};
@@ -103,7 +104,7 @@ struct Kind {
 #[derive(Clone, Copy)]
 struct Round {
     index: ReadIndex,
-    begun: Instant,
+    begun: Moment,
 }
 
 /// What the reads of a group get.
@@ -143,7 +144,7 @@ pub(crate) struct Reader {
     /// Wakes [`run`] when the queue has the reads that it waits for.
     arrived: Notify,
     /// The start of the last confirmed round whose index has been applied here.
-    confirmed: Mutex<Option<Instant>>,
+    confirmed: Mutex<Option<Moment>>,
 }
 
 /// The side of the queue that [`run`] uses. Dropping it ends all waiting reads.
@@ -194,7 +195,7 @@ impl Reader {
             ReadLevel::Linearizable => false,
             ReadLevel::Lease => true,
             ReadLevel::Stale { max_age } => {
-                let age = self.confirmed().map(|at| at.elapsed());
+                let age = self.confirmed().map(|at| self.age(at));
                 if let Some(age) = age
                     && max_age.is_none_or(|max| age <= max)
                 {
@@ -210,7 +211,7 @@ impl Reader {
             match self.wait(Kind { lease, catches_up: true }, deadline).await {
                 Ok(Round { index, begun }) => {
                     let stale = matches!(level, ReadLevel::Stale { .. });
-                    return Ok(ReadPoint { age: stale.then(|| begun.elapsed()), uptime: index.uptime });
+                    return Ok(ReadPoint { age: stale.then(|| self.age(begun)), uptime: index.uptime });
                 }
                 Err(e) if Instant::now() + RETRY_PAUSE >= deadline => return Err(e),
                 Err(e) if matches!(e.code, Code::NoPrimary | Code::NotPrimary) => {
@@ -295,18 +296,26 @@ impl Reader {
         self.queue.lock()
     }
 
-    fn confirmed(&self) -> Option<Instant> {
+    fn now(&self) -> Moment {
+        Moment::now(&*self.clock.clock)
+    }
+
+    fn age(&self, moment: Moment) -> Duration {
+        moment.age(&*self.clock.clock)
+    }
+
+    fn confirmed(&self) -> Option<Moment> {
         *self.confirmed.lock()
     }
 
-    fn confirm(&self, sent: Instant) {
+    fn confirm(&self, sent: Moment) {
         let mut confirmed = self.confirmed.lock();
         *confirmed = (*confirmed).max(Some(sent));
     }
 
     /// Does a round for `groups`, and passes its result to them.
     async fn serve(&self, lease: bool, groups: Vec<Waiting>) {
-        let begun = Instant::now();
+        let begun = self.now();
         let round = self.round(lease).await.map(|index| Round { index, begun });
         for waiting in groups {
             let _ = waiting.reply.send(round.clone());
@@ -364,7 +373,7 @@ impl Reader {
         let core = &self.core;
         let lease_time = core.timing.election.1;
         let is_recent =
-            |sent: &SendStamp| if lease { sent.at.elapsed() < lease_time } else { sent.round >= round };
+            |sent: &SendStamp| if lease { self.age(sent.at) < lease_time } else { sent.round >= round };
         let has_quorum = |answered: &Answered| {
             let sets =
                 core.metrics.borrow_watched().membership_config.membership().get_joint_config().clone();
