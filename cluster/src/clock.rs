@@ -11,9 +11,6 @@ use tokio::time::Instant;
 
 use crate::sometimes;
 
-/// A wall clock that is this far ahead of the logged time is not trusted until a majority of the
-/// servers shows the same time.
-const MAX_AHEAD: Millis = 3_600_000;
 /// How long entries wait for the clocks of a majority, after the wall clock has jumped ahead.
 const VERDICT_WAIT: Duration = Duration::from_secs(3);
 
@@ -87,7 +84,9 @@ struct Anchor {
     term: u64,
     logged: Millis,
     at: Instant,
-    /// How far the wall clock was ahead of the logged time, if it was too far ahead to be trusted.
+    /// Whether `logged` may be too early, because the voters have yet to confirm the wall clock.
+    is_provisional: bool,
+    /// How far the wall clock is ahead of a quorum's and of the logged time, if that exceeds [`SAME_TIME`].
     ahead: Option<Millis>,
     /// How far the wall clock was ahead of the logged time when a majority last showed its clocks.
     compared_lead: Millis,
@@ -99,29 +98,21 @@ struct Anchor {
 }
 
 impl LoggedClock {
-    /// Returns the time to log now, as the primary of `term`. `last` is the last logged time.
-    pub fn now(&self, clock: &dyn Clock, term: u64, last: Millis) -> Millis {
+    /// Returns the time to log now, as the primary of `term`. `last` is the last logged time. `reached` estimates
+    /// the time that a quorum's wall clocks have reached, and is called once in a term.
+    pub fn now(
+        &self,
+        clock: &dyn Clock,
+        term: u64,
+        last: Millis,
+        reached: impl FnOnce() -> Option<Millis>,
+    ) -> Millis {
         let now = Instant::now();
         let mut anchor = self.anchor.lock();
-        let mut doubted = None;
         let anchored = match *anchor {
             Some(anchored) if anchored.term == term => anchored,
-            _ => {
-                let new = *anchor.insert(Anchor::new(term, clock, now, last));
-                doubted = new.ahead;
-                new
-            }
+            _ => *anchor.insert(Anchor::new(term, clock, now, last, reached())),
         };
-        drop(anchor);
-        if let Some(ahead) = doubted {
-            sometimes::CLOCK_IGNORED.reach();
-            tracing::warn!(
-                ahead_ms = ahead,
-                hint = "it is used once a majority of servers agrees; if the cluster was not stopped for \
-                        that long, check NTP",
-                "wall clock ignored: it is more than an hour ahead of the logged time"
-            );
-        }
         last.max(anchored.time(now))
     }
 
@@ -165,16 +156,31 @@ impl LoggedClock {
         }
     }
 
-    /// Trusts the wall clock from now on, if this is still the primary of `term`. Call it when a
-    /// majority of the servers shows the same time.
-    pub fn trust_wall_clock(&self, clock: &dyn Clock, term: u64) {
-        let now = Instant::now();
+    /// Compares the `wall` clock of the primary of `term` with the time that a quorum's have just `reached`. This
+    /// settles a provisional start.
+    pub(crate) fn verify(&self, term: u64, wall: Millis, reached: Millis) {
+        let at = Instant::now();
         let mut lock = self.anchor.lock();
-        if let Some(anchor) = lock.as_mut().filter(|anchor| anchor.term == term && anchor.ahead.is_some()) {
-            let logged = clock.wall().max(anchor.time(now));
-            *anchor = Anchor { logged, at: now, ahead: None, ..*anchor };
-            drop(lock);
-            tracing::info!("wall clock used again: a majority of servers agrees with it");
+        let Some(anchor) = lock.as_mut().filter(|anchor| anchor.term == term) else { return };
+        if anchor.is_provisional {
+            let logged = anchor.time(at).max(wall.min(reached));
+            *anchor = Anchor { logged, at, is_provisional: false, ..*anchor };
+        }
+        let lead = wall.saturating_sub(reached.max(anchor.time(at)));
+        let ahead = (lead > SAME_TIME).then_some(lead);
+        let before = std::mem::replace(&mut anchor.ahead, ahead);
+        drop(lock);
+        match (before, ahead) {
+            (None, Some(ahead_ms)) => {
+                sometimes::CLOCK_IGNORED.reach();
+                tracing::warn!(
+                    ahead_ms,
+                    hint = "check NTP",
+                    "wall clock ignored: it is ahead of a majority's"
+                );
+            }
+            (Some(_), None) => tracing::info!("wall clock no longer ahead of a majority's"),
+            _ => {}
         }
     }
 
@@ -199,7 +205,8 @@ impl LoggedClock {
         let now = Instant::now();
         let mut lock = self.anchor.lock();
         let Some(anchor) = lock.as_mut() else { return false };
-        let has_jumped = wall.saturating_sub(anchor.time(now)) >= anchor.compared_lead + SAME_TIME;
+        let lead = wall.saturating_sub(anchor.time(now));
+        let has_jumped = anchor.is_provisional || lead >= anchor.compared_lead + SAME_TIME;
         anchor.doubted = has_jumped.then(|| anchor.doubted.unwrap_or(now));
         anchor.doubted.is_some_and(|since| now - since < VERDICT_WAIT)
     }
@@ -218,24 +225,28 @@ impl LoggedClock {
         }
     }
 
-    /// Returns how far ahead the wall clock was when it was ignored, in milliseconds; `None` if it
-    /// is in use.
+    /// Returns how far the wall clock is ahead of a quorum's, in milliseconds; `None` if they agree.
     pub fn ahead(&self) -> Option<Millis> {
         self.anchor.lock().and_then(|anchor| anchor.ahead)
     }
 }
 
 impl Anchor {
-    fn new(term: u64, clock: &dyn Clock, at: Instant, last: Millis) -> Self {
+    fn new(term: u64, clock: &dyn Clock, at: Instant, last: Millis, reached: Option<Millis>) -> Self {
         let wall = clock.wall();
-        // Before the first entry there is no logged time to compare with.
-        let ahead = wall.checked_sub(last).filter(|ahead| last > 0 && *ahead > MAX_AHEAD);
-        let logged = if ahead.is_some() { last } else { wall.max(last) };
+        let proven = reached.map_or(last, |reached| reached.max(last));
+        let lead = wall.saturating_sub(proven);
+        // Before the first entry, nothing can expire early.
+        let is_proven = lead < MIN_LEAD || proven == 0;
+        let logged = if is_proven { wall.max(last) } else { proven };
+        // A small lead is this clock's own. A large one may come from a suspend, which the estimate has missed.
+        let is_provisional = !is_proven && (reached.is_none() || lead >= SAME_TIME);
         Self {
             term,
             logged,
             at,
-            ahead,
+            is_provisional,
+            ahead: None,
             compared_lead: 0,
             doubted: None,
             suspended: clock.suspended(),
@@ -279,42 +290,48 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn logged_time_ignores_jumps_of_the_wall_clock() {
         let (clock, logged) = (Manual::at(5_000), LoggedClock::default());
-        assert_eq!(logged.now(&clock, 1, 1_000), 5_000);
+        assert_eq!(logged.now(&clock, 1, 1_000, || Some(5_000)), 5_000);
         pass(10).await;
         clock.jump(99_000_000);
-        assert_eq!(logged.now(&clock, 1, 5_000), 5_010);
+        assert_eq!(logged.now(&clock, 1, 5_000, || Some(5_000)), 5_010);
         clock.jump(0);
-        assert_eq!(logged.now(&clock, 1, 5_010), 5_010);
+        assert_eq!(logged.now(&clock, 1, 5_010, || Some(5_000)), 5_010);
     }
 
     #[tokio::test(start_paused = true)]
     async fn logged_time_does_not_go_back_on_a_new_primary_with_a_slow_clock() {
         let (clock, logged) = (Manual::at(5_000), LoggedClock::default());
-        assert_eq!(logged.now(&clock, 2, 8_000), 8_000);
+        assert_eq!(logged.now(&clock, 2, 8_000, || Some(5_000)), 8_000);
         pass(7).await;
-        assert_eq!(logged.now(&clock, 2, 8_000), 8_007);
+        assert_eq!(logged.now(&clock, 2, 8_000, || Some(5_000)), 8_007);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_wall_clock_that_is_an_hour_ahead_is_ignored_and_reported() {
-        let (clock, logged) = (Manual::at(10_000 + MAX_AHEAD + 1), LoggedClock::default());
-        assert_eq!(logged.now(&clock, 3, 10_000), 10_000);
-        assert_eq!(logged.ahead(), Some(MAX_AHEAD + 1));
-        assert_eq!(LoggedClock::default().now(&clock, 1, 0), 10_000 + MAX_AHEAD + 1);
+    async fn a_new_primary_starts_no_later_than_a_quorum_of_the_clocks() {
+        for (wall, reached, start, waits) in [
+            (20_500, Some(20_000), 20_500, false),
+            (50_000, Some(20_000), 20_000, false),
+            (900_000, Some(20_000), 20_000, true),
+            (50_000, None, 10_000, true),
+            (10_500, None, 10_500, false),
+        ] {
+            let logged = LoggedClock::default();
+            assert_eq!(logged.now(&Manual::at(wall), 3, 10_000, || reached), start, "{wall}");
+            assert_eq!(logged.may_jump_soon(wall), waits, "{wall}");
+        }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_wall_clock_that_is_an_hour_ahead_is_used_if_a_majority_agrees() {
-        let (clock, logged) = (Manual::at(10_000 + 2 * MAX_AHEAD), LoggedClock::default());
-        assert_eq!(logged.now(&clock, 3, 10_000), 10_000);
-        pass(50).await;
-        logged.trust_wall_clock(&clock, 2);
-        assert_eq!(logged.now(&clock, 3, 10_000), 10_050, "the call was for another term");
-        logged.trust_wall_clock(&clock, 3);
-        assert_eq!((logged.now(&clock, 3, 10_050), logged.ahead()), (10_000 + 2 * MAX_AHEAD, None));
-        // A second call changes nothing, and the logged time never goes back.
-        clock.jump(0);
-        logged.trust_wall_clock(&clock, 3);
-        assert_eq!(logged.now(&clock, 3, 10_050), 10_000 + 2 * MAX_AHEAD);
+    async fn the_first_comparison_in_its_term_settles_a_provisional_start() {
+        let clock = Manual::at(900_000);
+        let logged = LoggedClock::default();
+        let now = || logged.now(&clock, 3, 10_000, || None);
+        assert_eq!(now(), 10_000);
+        logged.verify(2, 900_000, 900_000);
+        assert_eq!(now(), 10_000, "the call was for another term");
+        logged.verify(3, 900_000, 20_000);
+        assert_eq!((now(), logged.ahead()), (20_000, Some(880_000)));
+        logged.verify(3, 900_000, 900_000);
+        assert_eq!((now(), logged.ahead()), (20_000, None));
     }
 }

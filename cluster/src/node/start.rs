@@ -141,7 +141,7 @@ impl Node {
             });
         }
         let reports = Arc::new(Reports::new(core.clone(), lanes.clone(), wall_clock.clone()));
-        let clock = Arc::new(LeaderClock::new(core.timing, options.clock));
+        let clock = Arc::new(LeaderClock::new(core.timing, options.clock, reports.clone()));
         let space = DiskSpace::new(core.info.name.clone(), state.clone(), options.disk_reserve);
         let admission = Arc::new(Admission::new(core.clone(), lifecycle.clone(), state.clone(), space));
         let capacity = Arc::new(Capacity::new(state.clone()));

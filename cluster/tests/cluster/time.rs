@@ -72,6 +72,38 @@ async fn a_clock_that_is_more_than_an_hour_ahead_is_ignored_and_reported() {
     cluster.finish().await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn one_clock_that_is_ahead_never_moves_the_logged_time() {
+    for offset in [5_000, 45_000, HOUR / 2] {
+        let cluster = Cluster::start_with(Options::plain()).await;
+        cluster.finalize().await;
+        cluster.change(MemberOp::Transfer, "S1").await;
+        cluster.clock("S2").set_offset(offset);
+        let check = async |after: &str| {
+            cluster.change(MemberOp::Transfer, "S2").await;
+            for pause in [0, 15] {
+                tokio::time::sleep(Duration::from_secs(pause)).await;
+                let time = logged(&cluster.node("S2")).await;
+                let error = time.abs_diff(cluster.node("S3").wall());
+                assert!(error < 1_000, "{error} ms off after {after}, with a clock {offset} ms ahead");
+            }
+        };
+        check("a transfer").await;
+
+        cluster.change(MemberOp::Transfer, "S1").await;
+        cluster.kill("S1").await;
+        cluster.primary().await;
+        check("a failover").await;
+
+        cluster.kill_each(["S2", "S3"]).await;
+        tokio::time::sleep(Duration::from_secs(20)).await;
+        cluster.start_each(["S2", "S3"]).await;
+        cluster.primary().await;
+        check("an outage").await;
+        cluster.finish().await;
+    }
+}
+
 /// All servers were stopped for a weekend. Their clocks are right, and the logged time is old.
 #[tokio::test(start_paused = true)]
 async fn clocks_that_are_ahead_are_used_if_a_majority_agrees() {
@@ -132,16 +164,21 @@ async fn before_version_3_the_first_session_after_a_long_stop_survives_the_jump(
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_clocks_catch_up_with_a_logged_time_that_one_primary_has_moved_ahead() {
+async fn the_clocks_catch_up_with_a_logged_time_that_a_majority_has_moved_ahead() {
     for (offset_afterwards, next_primary) in [(0, "S2"), (0, "S3"), (20_000, "S2")] {
         let cluster = Cluster::start_three().await;
         cluster.finalize().await;
         cluster.change(MemberOp::Transfer, "S1").await;
-        cluster.clock("S2").set_offset(20_000);
+        for name in ["S2", "S3"] {
+            cluster.clock(name).set_offset(20_000);
+        }
+        // The servers exchange their clocks once a second.
+        tokio::time::sleep(Duration::from_secs(2)).await;
         cluster.change(MemberOp::Transfer, "S2").await;
         let wall = || cluster.node("S1").wall();
         assert!(logged(&cluster.node("S2")).await > wall() + 19_000);
         cluster.clock("S2").set_offset(offset_afterwards);
+        cluster.clock("S3").set_offset(0);
         cluster.change(MemberOp::Transfer, next_primary).await;
         let primary = cluster.node(next_primary);
         logged(&primary).await;

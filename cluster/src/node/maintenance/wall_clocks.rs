@@ -54,8 +54,8 @@ impl WallClocks {
     /// Returns whether all answers agree with the logged time, which was `logged` before the questions.
     async fn compare(&self, term: u64, logged: Millis, behind_since: &mut Option<Instant>) -> bool {
         let clocks = self.ask_voters().await;
-        if clocks.confirm(self.clock.wall()) {
-            self.clock.logged.trust_wall_clock(&*self.clock.clock, term);
+        if let Some(reached) = clocks.lower_bound() {
+            self.clock.logged.verify(term, self.clock.wall(), reached);
         }
         let Some((now, _)) = self.clock.logged.current(term) else { return false };
         *behind_since = clocks.ahead_of(now).map(|_| behind_since.unwrap_or_else(Instant::now));

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-use quorate_policy::health::{Disk, Flush, Report, Wait};
+use quorate_policy::health::{Clocks, Disk, Flush, Report, Wait};
+use quorate_service::Millis;
 use quorate_standby as standby;
 use quorate_storage::raft_types::{NodeId, NodeInfo};
 use tokio::time::Instant;
@@ -28,6 +29,7 @@ pub(crate) const PATIENCE: Duration = Duration::from_millis(1_500);
 pub(crate) struct Contact {
     pub(crate) report: Report,
     pub(crate) asked: Instant,
+    answered: Instant,
     /// `None` if a later request has failed.
     pub(crate) round_trip: Option<Duration>,
 }
@@ -58,6 +60,18 @@ impl Reports {
 
     pub(crate) fn contacts(&self) -> BTreeMap<NodeId, Contact> {
         lock(&self.contacts).clone()
+    }
+
+    /// Estimates the voters' wall clocks from their last reports. That includes a primary that has just died,
+    /// whose clock decides between the other two.
+    pub(crate) fn clocks(&self) -> Clocks {
+        let estimate = |(id, contact): (&NodeId, &Contact)| {
+            let since_answer = contact.answered.elapsed().as_millis() as Millis;
+            Some((*id, contact.report.wall_ms?.saturating_add(since_answer)))
+        };
+        let mut walls = BTreeMap::from_iter(lock(&self.contacts).iter().filter_map(estimate));
+        walls.insert(self.core.id, self.clock.wall());
+        Clocks { quorum: self.core.quorum(), walls }
     }
 
     pub(crate) fn retain(&self, is_kept: impl Fn(&NodeId) -> bool) {
@@ -103,7 +117,7 @@ impl Reports {
             }
             _ => return None,
         };
-        Some(Contact { report, asked, round_trip })
+        Some(Contact { report, asked, answered: Instant::now(), round_trip })
     }
 
     /// Release 0.5.0 and earlier make no report. Their other answers give the facts that matter most.

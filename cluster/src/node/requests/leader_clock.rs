@@ -9,6 +9,7 @@ use quorate_service::Millis;
 
 use crate::clock::{Clock, LoggedClock};
 use crate::node::options::Timing;
+use crate::node::peers::reports::Reports;
 use crate::uptime::UptimeClock;
 
 /// The clocks that an entry carries.
@@ -24,12 +25,13 @@ pub(crate) struct LeaderClock {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) logged: LoggedClock,
     pub(crate) uptime: UptimeClock,
+    reports: Arc<Reports>,
 }
 
 impl LeaderClock {
-    pub(crate) fn new(timing: Timing, clock: Arc<dyn Clock>) -> Self {
+    pub(crate) fn new(timing: Timing, clock: Arc<dyn Clock>, reports: Arc<Reports>) -> Self {
         let uptime = UptimeClock::new(timing.election.1);
-        Self { clock, logged: LoggedClock::default(), uptime }
+        Self { clock, logged: LoggedClock::default(), uptime, reports }
     }
 
     /// Reads this server's wall clock.
@@ -39,7 +41,7 @@ impl LeaderClock {
 
     /// Returns the time to log now, as the primary of `term`. `last` is the last logged time.
     pub(crate) fn now(&self, term: u64, last: Millis) -> Millis {
-        self.logged.now(&*self.clock, term, last)
+        self.logged.now(&*self.clock, term, last, || self.reports.clocks().lower_bound())
     }
 
     /// Returns the clocks to log now, as the primary of `term`. `machine` must have applied an entry of
@@ -74,8 +76,7 @@ impl LeaderClock {
         }
     }
 
-    /// Returns how far ahead the wall clock was when it was ignored, in milliseconds; `None` if it
-    /// is in use.
+    /// See [`LoggedClock::ahead`].
     pub(crate) fn ahead(&self) -> Option<Millis> {
         self.logged.ahead()
     }

@@ -27,9 +27,9 @@ pub struct Clocks {
 }
 
 impl Clocks {
-    /// Whether a quorum shows the same time as `wall`.
-    pub fn confirm(&self, wall: Millis) -> bool {
-        self.quorum.is_met(|id| self.walls.get(id).is_some_and(|it| it.abs_diff(wall) <= SAME_TIME))
+    /// The latest time that the clocks of a quorum have reached.
+    pub fn lower_bound(&self) -> Option<Millis> {
+        self.quorum.reached(|id| self.walls.get(id).copied())
     }
 
     /// The earliest time that the clocks of a quorum have not passed.
