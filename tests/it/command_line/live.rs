@@ -87,21 +87,21 @@ fn keeping(seen: &Seen, oldest: u64, newest: u64) -> Act {
 }
 
 #[tokio::test]
-async fn follow_repeats_nothing_after_a_lagging_server_and_names_what_it_missed() {
+async fn follow_repeats_nothing_after_a_lagging_server_and_fails_at_a_gap() {
     let pages = AtomicUsize::new(0);
     let server = Stub::start(move |seen| {
         match pages.fetch_add(usize::from(seen.path == "/v1/log"), Ordering::SeqCst) {
             0 => keeping(seen, 1, 5),
             1 => keeping(seen, 1, 2),
+            2 => keeping(seen, 1, 6),
             _ => keeping(seen, 9, 10),
         }
     })
     .await;
     let follow = start("cluster log --follow --limit 2 --json --timeout 30s", &server.url());
-    follow.until_says(":10}").await;
-    let run = follow.stop(Signal::INT).await.expect(0);
-    assert_eq!(revisions(&run.stdout), [4, 5, 9, 10]);
-    assert_eq!(run.stderr.matches("missed revisions 6 to 8,").count(), 1, "{run:?}");
+    let run = follow.finish().await.expect(1);
+    assert_eq!(revisions(&run.stdout), [4, 5, 6]);
+    assert!(run.stderr.contains("--from 9"), "{run:?}");
 }
 
 #[tokio::test]

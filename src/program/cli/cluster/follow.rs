@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use super::live::{self, IDLE_PAUSE, Live, QUIET, RETRY_PAUSE};
 use super::log;
-use crate::cli::output::{CliError, Output};
+use crate::cli::output::CliError;
 use crate::cli::status::{LOG_COLUMNS, log_row};
 
 /// Number of commands to ask for, which is the servers' limit.
@@ -43,10 +43,11 @@ pub(super) async fn run(mut live: Live<'_>, from: Option<u64>, limit: u32) -> Re
         let first = page.deltas.first().map(|delta| delta.revision).or(page.oldest).unwrap_or(next);
         // Without --from, the user has asked for no particular first command.
         if first > next && (secured.is_some() || from.is_some()) {
-            Output::note(&format!(
-                "warning: missed revisions {next} to {}, which the server has deleted from its log",
+            return Err(CliError::failed(format!(
+                "missed revisions {next} to {}, which the server has deleted from its log. To continue \
+                 without them, pass --from {first}",
                 first - 1
-            ));
+            )));
         }
         let mut text = String::new();
         if secured.is_none() && !live.connection.json {
