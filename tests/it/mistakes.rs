@@ -371,6 +371,16 @@ async fn a_flag_with_two_values_is_rejected() {
 }
 
 #[tokio::test]
+async fn a_setting_in_the_wrong_table_is_an_error() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("quorate.toml");
+    std::fs::write(&file, "[server]\nservers = ['127.0.0.1:1']\n").expect("a file");
+    let variables = [("QUORATE_CONFIG", file.to_str().expect("a path"))];
+    let run = with_environment("client get --servers 127.0.0.1:1".split(' '), &variables).await;
+    run.expect(USAGE).complains(&["server.servers"]);
+}
+
+#[tokio::test]
 async fn the_transcript_can_be_enabled_by_a_variable() {
     let cluster = Cluster::start(1).await;
     let url = cluster.url("S1");

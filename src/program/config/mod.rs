@@ -149,7 +149,7 @@ impl Config {
         Ok(())
     }
 
-    /// Rejects unknown settings. Otherwise, a typing error would silently select the default.
+    /// Rejects unknown and misplaced settings. Otherwise, a mistake would silently select the default.
     fn check_keys(&self) -> Result<(), ConfigError> {
         let unknown = |what: &'static str, table: Option<&str>, key: &str, known: &[&str]| {
             let remedy = match nearest(key, known.iter().copied()) {
@@ -167,11 +167,15 @@ impl Config {
                             return unknown("setting", Some(key.as_str()), inner, &KEYS);
                         }
                         if let Some(known) = other_section(key, inner) {
-                            outlet::note(format!(
-                                "quorate: warning: `{key}.{inner}` in {} has no effect; the settings of [{key}] are: {}\n",
-                                self.path.display(),
-                                known.join(", ")
-                            ));
+                            return Err(ConfigError::UnknownKey {
+                                path: self.path.clone(),
+                                what: "setting",
+                                key: format!("{key}.{inner}"),
+                                remedy: format!(
+                                    "move it to another table. [{key}] has: {}",
+                                    known.join(", ")
+                                ),
+                            });
                         }
                         self.check_value(&format!("{key}.{inner}"), value)?;
                     }

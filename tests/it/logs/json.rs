@@ -50,16 +50,15 @@ async fn a_server_takes_the_format_of_its_detector() {
 }
 
 #[tokio::test]
-async fn the_file_selects_the_format_even_for_warnings_about_itself() {
+async fn the_file_selects_the_format_even_for_errors_about_itself() {
     let dir = tempfile::tempdir().expect("a directory");
     let (file, port) = (dir.path().join("quorate.toml"), Port::reserve());
     fs::write(&file, "[gfd]\nlog-keep = 1\nlog-format = 'json'\n").expect("a file");
     let gfd =
         Process::quorate("GFD", &["gfd", "--listen", &port.address(), "--config", &file.to_string_lossy()]);
-    gfd.until_says("started").await;
-    let log = objects(gfd.stop(Signal::INT).await.expect(0).stderr.lines());
-    assert_eq!(log[0]["level"], "WARN");
-    assert!(log[0]["message"].as_str().is_some_and(|text| text.starts_with("`gfd.log-keep` in")), "{log:?}");
+    let log = objects(gfd.finish().await.expect(2).stderr.lines());
+    assert_eq!(log[0]["level"], "ERROR");
+    assert!(log[0]["message"].as_str().is_some_and(|text| text.contains("`gfd.log-keep`")), "{log:?}");
 }
 
 #[tokio::test]
