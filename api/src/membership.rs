@@ -11,14 +11,16 @@ words! {
         Promote = "promote",
         /// Makes a voter a learner.
         Demote = "demote",
-        /// Removes a server from the cluster.
+        /// Removes a server from the cluster. Without `node_id`, that is final for its data directory.
         Remove = "remove",
         /// Replaces a voter by a learner, in one change.
         Replace = "replace",
         /// Finishes a change that a dead primary has left half done. It names no server.
         Finish = "finish",
-        /// Admits a server again that was removed but still runs.
+        /// Admits a server again that still runs, unless its removal was final.
         TakeBack = "take_back",
+        /// Removes a server, which may later return with its data.
+        Retire = "retire",
     }
 }
 

@@ -1,5 +1,6 @@
-//! Requests of administrators about what others hold: sessions and tokens.
+//! Requests of administrators that end what others hold: sessions, tokens and memberships.
 
+use quorate_api::membership::{MemberOp, Members, MembersChange};
 use quorate_api::paths;
 use quorate_api::session::{CloseSessions, SessionPage, SessionsClosed};
 use quorate_api::tokens::{JoinTokens, Rotation, TokenChanged, TokenUpdate};
@@ -12,6 +13,18 @@ impl Client {
     /// The name and the permissions of this client's token.
     pub async fn whoami(&self) -> Result<Reply<Whoami>> {
         self.get(paths::cluster::WHOAMI, Vec::new()).await
+    }
+
+    /// Removes the server `name`, which may later return with its data. A manager takes it back whenever it
+    /// runs. With `if_membership`, this is only done if the membership still has this log id.
+    pub async fn retire_server(&self, name: &str, if_membership: Option<&str>) -> Result<Reply<Members>> {
+        let change = MembersChange {
+            name: Some(name.to_owned()),
+            if_membership: if_membership.map(str::to_owned),
+            ..MembersChange::new(MemberOp::Retire)
+        };
+        let request = Request::post(paths::cluster::MEMBERS, body(&change), Repeat::Harmful);
+        decode(self.call(&request, self.deadline()).await?, true)
     }
 
     /// The tokens with which servers can join, without their secrets. To revoke one, pass its name to

@@ -15,8 +15,8 @@ pub enum FailureKind {
     DirectoryLost,
     /// The node lost data that it may have acknowledged. It must rejoin as a new replica.
     MustRejoin,
-    /// The other nodes lost committed entries, and this node may have the only copy. A person must
-    /// decide how to go on.
+    /// The other nodes lost committed entries, and this node may have the only copy. Or its cluster was
+    /// replaced, or has removed it for good. A person must decide how to go on.
     OnlyCopy,
 }
 

@@ -55,7 +55,7 @@ groups:
         annotations:
           summary: The cluster {{ or $labels.quorate $labels.job }} has all its voters, but misses a machine.
           description: >-
-            `quorate cluster status` names it. Start it, or retire it with `quorate cluster remove`.
+            `quorate cluster status` names it. Start it, or remove it with `quorate cluster remove`.
 
       - alert: QuorateTargetDown
         expr: (up{job=~"quorate.*"} or up{quorate!=""}) == 0

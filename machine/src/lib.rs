@@ -50,6 +50,7 @@ pub mod panics;
 pub mod provenance;
 mod reader;
 pub mod registry;
+mod removals;
 mod replies;
 mod reply_index;
 mod reply_rows;

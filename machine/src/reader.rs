@@ -14,7 +14,8 @@ use super::session_row::Session;
 use super::versions::{VERSION_5, Versions};
 use super::{
     ApplyError, Checkpoint, Compacted, ErasedService, EventFilter, Machine, Predecessor, SessionInfo,
-    Settings, Slew, absences, archive, backups, checkpoints, detectors, events, sessions, settings, system,
+    Settings, Slew, absences, archive, backups, checkpoints, detectors, events, removals, sessions, settings,
+    system,
 };
 
 /// The service that removes expired counters and registers.
@@ -212,6 +213,14 @@ impl<'a> Reader<'a> {
     /// [`Damage`] if a row cannot be read.
     pub fn absences(&self) -> Result<BTreeMap<String, absences::Absence>, Damage> {
         self.view(system::NAMESPACE, |view| absences::all(view))
+    }
+
+    /// Whether a person has removed the replica `node_id` of the server `name` for good.
+    ///
+    /// # Errors
+    /// [`Damage`] if a row cannot be read.
+    pub fn is_removed_for_good(&self, name: &str, node_id: u64) -> Result<bool, Damage> {
+        self.view(system::NAMESPACE, |view| removals::contains(view, &name.to_owned(), node_id))
     }
 
     /// The cluster's settings.

@@ -1,5 +1,5 @@
 //! The built-in service "system": ticks, node ids, settings, checkpoints, versions, backups, the archive,
-//! the addresses of detectors, and absent servers.
+//! the addresses of detectors, and absent and removed servers.
 
 use std::ops::Range;
 
@@ -8,7 +8,7 @@ use quorate_service::{Millis, Refusal};
 use serde::{Deserialize, Serialize};
 
 use super::versions::Versions;
-use super::{absences, archive, backups, checkpoints, detectors, settings, slew};
+use super::{absences, archive, backups, checkpoints, detectors, removals, settings, slew};
 
 /// The namespace of the system's tables.
 pub(super) const NAMESPACE: &str = crate::delta::SYSTEM_SERVICE;
@@ -74,6 +74,13 @@ pub enum SystemCommand {
     BeginTenure {
         /// A random number, which no copy of these disks would choose.
         token: u64,
+    },
+    /// Records that replicas never become members again. Needs cluster version 7.
+    RemoveForGood {
+        /// The name of their server.
+        name: String,
+        /// The highest of their node ids. `None` means all that have been allocated.
+        up_to: Option<u64>,
     },
 }
 
@@ -192,6 +199,11 @@ pub(super) fn apply(tables: &mut Tables<'_>, command: SystemCommand, at: At) -> 
         }
         SystemCommand::BeginTenure { token } => {
             backups::begin_tenure(tables, token, at.revision);
+            Ok(SystemReply::Done)
+        }
+        SystemCommand::RemoveForGood { name, up_to } => {
+            let allocated = tables.get(&NODE_IDS, &()).unwrap_or(FIRST_NODE_ID);
+            removals::record(tables, &name, up_to.unwrap_or(allocated));
             Ok(SystemReply::Done)
         }
         SystemCommand::Checkpoint => {

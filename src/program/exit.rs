@@ -29,7 +29,7 @@ pub(crate) enum Exit {
     /// The server's directory was deleted, replaced or unmounted while the server ran.
     DirectoryLost,
     /// The other servers lost committed entries. This server's directory may have the only copy, so
-    /// an operator must decide.
+    /// an operator must decide. Or its cluster was replaced, or has removed it for good.
     OnlyCopy,
     /// `lock run` did not get its lock, or lost it.
     NoLock,

@@ -101,6 +101,19 @@ pub enum ServerError {
         /// The server's data directory.
         data: String,
     },
+    /// A person has removed the server from its cluster for good.
+    #[error(
+        "{cause}, so it does not run with this directory again. To add the server again, run `mv {dir} \
+         {dir}.old`, and let it join with an empty directory. If it needs a join token, `quorate node token` or \
+         `quorate token create --server` creates one",
+        dir = shell::path(.data)
+    )]
+    Removed {
+        /// Names the replica.
+        cause: String,
+        /// The server's data directory.
+        data: String,
+    },
     /// A system call failed.
     #[error("{what}: {error}")]
     System {
@@ -116,7 +129,7 @@ impl ServerError {
     pub(crate) fn exit(&self) -> Exit {
         let kind = match self {
             Self::MustRejoin { .. } => FailureKind::MustRejoin,
-            Self::OnlyCopy { .. } | Self::Superseded { .. } => FailureKind::OnlyCopy,
+            Self::OnlyCopy { .. } | Self::Superseded { .. } | Self::Removed { .. } => FailureKind::OnlyCopy,
             Self::Failed(failure) => failure.kind,
             Self::Server(error) => error.failure_kind(),
             Self::TooFewFiles(_) | Self::Token { .. } | Self::Certificate(_) | Self::System { .. } => {
@@ -162,6 +175,7 @@ impl Remedy {
     fn only_copy(self, cause: String) -> ServerError {
         match Fence::read(Path::new(&self.data)) {
             Ok(Some(Fence { superseded: true, .. })) => ServerError::Superseded { cause, data: self.data },
+            Ok(Some(Fence { removed: true, .. })) => ServerError::Removed { cause, data: self.data },
             _ => ServerError::OnlyCopy { cause, data: self.data },
         }
     }

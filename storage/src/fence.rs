@@ -6,6 +6,7 @@
 //!
 //! A fence also stops a server that still has entries which all other servers lost
 //! ([`Fence::only_copy`]). Such a directory is never set aside automatically: a person must decide.
+//! The same holds after a recovery of its cluster, and after `quorate cluster remove`.
 
 use std::ffi::OsStr;
 use std::io;
@@ -61,6 +62,9 @@ pub struct Fence {
     /// A recovery has replaced this server's cluster. `only_copy` is then set, too.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub superseded: bool,
+    /// A person has removed this replica from its cluster for good. `only_copy` is then set, too.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub removed: bool,
 }
 
 impl Fence {
@@ -100,11 +104,9 @@ impl Fence {
     /// As [`Self::read`].
     pub fn read_on(fs: &dyn FileSystem, dir: &Path) -> io::Result<Option<Self>> {
         let unreadable = |e: &dyn std::error::Error| Self {
-            node_id: 0,
             cause: format!("{FILE} is damaged: {e}"),
-            peers: Vec::new(),
             only_copy: true,
-            superseded: false,
+            ..Self::default()
         };
         match fs.read_text(&dir.join(FILE)) {
             Ok(text) => Ok(Some(serde_json::from_str(&text).unwrap_or_else(|e| unreadable(&e)))),

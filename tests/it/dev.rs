@@ -265,6 +265,23 @@ fn a_held_server_of_a_secured_cluster_starts_without_a_quorum() {
 }
 
 #[test]
+fn a_removed_server_starts_again_only_after_a_wipe() {
+    let (user, base) = (User::new(), Port::reserve_base());
+    user.dev(&format!("up 3 --bare --base-port {}", base.number), 0);
+    user.dev("kill S3", 0);
+    let mut remove = user.command(&user.program);
+    remove.args(["cluster", "remove", "S3", "--servers", &base.plus(HTTP + 1).address()]);
+    text_of(&mut remove, 0);
+    // The server learns of its removal at this start.
+    says(&user.dev("start S3", 1), &["for good"]);
+    for line in ["start S3", "up --bare"] {
+        says(&user.dev(line, 1), &["wipe S3"]);
+    }
+    user.dev("wipe S3", 0);
+    user.dev("start S3", 0);
+}
+
+#[test]
 fn a_wipe_keeps_the_quorum_of_a_stopped_cluster() {
     let (user, base) = (User::new(), Port::reserve_base());
     user.dev(&format!("up 3 --bare --base-port {}", base.number), 0);

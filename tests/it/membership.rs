@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use quorate_harness::cli::{self, Run, quorate};
 use quorate_harness::http::Reply;
 use quorate_harness::{Cluster, Port, Server, ensure};
+use quorate_stub::{Act, Stub, usual};
 use serde_json::{Value, json};
 
 use crate::support::until_json;
@@ -71,7 +72,7 @@ fn check_problem(reply: &Reply, status: u16, code: &str, text: &str) {
 }
 
 #[tokio::test]
-async fn a_server_joins_is_promoted_removed_and_taken_back() {
+async fn a_server_joins_is_promoted_retired_taken_back_and_removed() {
     let mut cluster = Cluster::start(3).await;
     cluster.add("S4");
     join(&cluster, "S4", "S2").await;
@@ -102,9 +103,8 @@ async fn a_server_joins_is_promoted_removed_and_taken_back() {
     cluster.until_writable("S4").await;
     cluster_command(&cluster, "S2", &["promote", "S4"]).await.expect(0);
     cluster_command(&cluster, "S2", &["transfer", "S4"]).await.expect(0);
-    let removed = cluster_command(&cluster, "S2", &["remove", "S4"]).await.expect(0);
-    assert_eq!(removed.stdout, "S4 is removed\n");
-    assert_eq!(removed.stderr, "", "no warning while three voters remain");
+    let retired = change(&cluster, "S2", json!({"op": "retire", "name": "S4"})).await;
+    assert_eq!(retired.status, 200, "{retired:?}");
     until_members(&cluster, "S1", &["S1", "S2", "S3"], &[]).await;
     cluster.until_writable("S1").await;
 
@@ -128,6 +128,33 @@ async fn a_server_joins_is_promoted_removed_and_taken_back() {
     cluster.until_own("S4", "votes again", |it| it["ready"] == true && it["role"] == "backup").await;
     assert_eq!(cluster.status("S4").await.expect("its status")["node_id"], node_id);
     cluster.until_writable("S4").await;
+
+    // A removal is final, even if it goes through the server itself.
+    let removed = cluster_command(&cluster, "S4", &["remove", "S4"]).await.expect(0);
+    assert_eq!(removed.stdout, "S4 is removed\n");
+    assert_eq!(removed.stderr, "", "no warning while three voters remain");
+    assert_eq!(cluster.ended("S4").await.code(), Some(8));
+    cluster.server("S4").serve(&cluster.server("S1").peer.address(), &["--rejoin".to_owned()]);
+    assert_eq!(cluster.ended("S4").await.code(), Some(8));
+}
+
+#[tokio::test]
+async fn before_finalize_only_a_server_that_is_down_can_be_removed() {
+    let server = Stub::start(|seen| match seen.path.as_str() {
+        "/v1/cluster/version" => Act::Reply(200, json!({"version": 6})),
+        "/v1/cluster" => {
+            let servers = json!([{"name": "S2", "heard": true}, {"name": "S3", "heard": false}]);
+            Act::Reply(200, json!({"servers": servers, "strays": ["S4"]}))
+        }
+        "/v1/cluster/members" => Act::Reply(200, json!({"voters": ["S1", "S2"]})),
+        _ => usual(seen),
+    })
+    .await;
+    for (name, code, changes) in [("S2", 1, 0), ("S4", 1, 0), ("S3", 0, 1)] {
+        let run = quorate(["cluster", "remove", name, "--servers", &server.url()]).await;
+        run.expect(code).complains(&["upgrade finalize"]);
+        assert_eq!(server.seen("/v1/cluster/members").len(), changes, "{name}");
+    }
 }
 
 /// Waits until a removed server reports its removal, and checks that it serves no requests.

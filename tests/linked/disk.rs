@@ -343,6 +343,14 @@ fn the_bytes_of_a_tenure_never_change() {
 }
 
 #[test]
+fn the_bytes_of_final_removals_never_change() {
+    let remove = |name: &str, up_to| system(SystemCommand::RemoveForGood { name: name.to_owned(), up_to });
+    let finalize = finalize(7, &[(SYSTEM_SERVICE, 15)]);
+    let commands = vec![finalize, remove("a", Some(3)), remove("a", Some(2)), remove("b", None)];
+    check("removals", &applied_and_restored(commands));
+}
+
+#[test]
 fn the_bytes_of_a_slew_never_change() {
     let slew = SystemCommand::Slew(quorate_machine::Slew { since: 1, until: 2 });
     check("slew", &applied_and_restored(vec![finalize(5, &[(SYSTEM_SERVICE, 13)]), system(slew)]));

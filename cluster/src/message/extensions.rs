@@ -4,7 +4,7 @@ use quorate_service::codec::{self, CodecError};
 use serde::de::DeserializeOwned;
 
 use super::bootstrap::Standing;
-use super::{Found, OptionalPorts, Reply, Request};
+use super::{Found, JoinWithToken, OptionalPorts, Reply, Request};
 use crate::error::NodeError;
 
 type Answer = Result<Reply, NodeError>;
@@ -23,6 +23,10 @@ const BOOT_ID: u32 = 5;
 const FIRST_NODE_ID: u32 = 6;
 /// The tag of [`super::bootstrap::Candidate::question`].
 const QUESTION: u32 = 7;
+/// The tag of [`super::Removal::is_final`].
+const IS_FINAL: u32 = 8;
+/// The tag of [`super::JoinRequest::former`].
+const FORMER: u32 = 9;
 
 pub(crate) fn encode_request(request: &Request) -> Vec<u8> {
     let mut record = codec::encode(request);
@@ -31,6 +35,11 @@ pub(crate) fn encode_request(request: &Request) -> Vec<u8> {
     }
     if let Request::StillMember { boot_id: boot_id @ Some(_), .. } = request {
         codec::extend(&mut record, BOOT_ID, boot_id);
+    }
+    if let Request::Join(join) | Request::JoinWithToken(JoinWithToken { join, .. }) = request
+        && join.former.is_some()
+    {
+        codec::extend(&mut record, FORMER, &join.former);
     }
     record
 }
@@ -42,6 +51,9 @@ pub(crate) fn decode_request(record: &[u8]) -> Result<Request, CodecError> {
     }
     if let Request::StillMember { boot_id, .. } = &mut request {
         *boot_id = extension::<Request, _>(record, BOOT_ID)?;
+    }
+    if let Request::Join(join) | Request::JoinWithToken(JoinWithToken { join, .. }) = &mut request {
+        join.former = extension::<Request, _>(record, FORMER)?;
     }
     Ok(request)
 }
@@ -56,6 +68,9 @@ pub(crate) fn encode_answer(answer: &Answer) -> Vec<u8> {
             if status.boot_id.is_some() {
                 codec::extend(&mut record, BOOT_ID, &status.boot_id);
             }
+        }
+        Ok(Reply::StillMember(Some(removal))) if removal.is_final => {
+            codec::extend(&mut record, IS_FINAL, &removal.is_final);
         }
         Ok(Reply::Met { here, .. }) => codec::extend(&mut record, LISTED_IN, &here.listed_in),
         Ok(Reply::Standing(Standing::Empty(peer))) => {
@@ -80,6 +95,7 @@ pub(crate) fn decode_answer(record: &[u8]) -> Result<Answer, CodecError> {
             status.ports = extension::<Answer, _>(record, PORTS)?;
             status.boot_id = extension::<Answer, _>(record, BOOT_ID)?;
         }
+        Ok(Reply::StillMember(Some(removal))) => removal.is_final = extension::<Answer, _>(record, IS_FINAL)?,
         Ok(Reply::Met { here, .. }) => here.listed_in = extension::<Answer, _>(record, LISTED_IN)?,
         Ok(Reply::Standing(Standing::Empty(peer))) => {
             peer.clones = extension::<Answer, _>(record, CLONES)?;

@@ -425,6 +425,10 @@ pub struct JoinRequest {
     pub info: NodeInfo,
     /// The names of the services that its program has.
     pub services: Vec<String>,
+    /// The node id of the fenced replica in its directory, if it has one. An extension: release 0.6.0 does not
+    /// send it.
+    #[serde(skip)]
+    pub former: Option<NodeId>,
 }
 
 /// What a server with an empty disk sends to join a secured cluster.
@@ -456,6 +460,9 @@ pub struct Removal {
     pub membership: String,
     /// The HTTP URLs of the members, the primary's first.
     pub urls: Vec<String>,
+    /// Whether the replica can never be added again. An extension: release 0.6.0 ignores it.
+    #[serde(skip)]
+    pub is_final: bool,
 }
 
 /// A server and its current addresses.
@@ -479,7 +486,7 @@ pub enum MemberOp {
     Promote,
     /// Makes a voter a learner.
     Demote,
-    /// Removes a server from the membership.
+    /// Removes a server from the membership. Without a node id, that is final for its directory.
     Remove,
     /// Transfers leadership.
     Transfer,
@@ -490,6 +497,8 @@ pub enum MemberOp {
     Finish,
     /// Adds a removed server that is still running as a learner again.
     TakeBack,
+    /// Like `Remove` without a node id, but the server may return. An older build rejects this as malformed.
+    Retire,
 }
 
 /// A membership operation with its compare-and-set.

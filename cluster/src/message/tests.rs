@@ -93,7 +93,7 @@ fn requests() -> Vec<Request> {
         Request::ReadIndex { lease: true },
         Request::Status,
         Request::Members(members),
-        Request::Join(JoinRequest { info: info(), services: vec!["counter".to_owned()] }),
+        Request::Join(JoinRequest { info: info(), services: vec!["counter".to_owned()], former: None }),
         Request::Announce { node_id: 2, info: info() },
         Request::StillMember {
             node_id: 2,
@@ -119,7 +119,7 @@ fn requests() -> Vec<Request> {
             Command::sessionless("counter", vec![1, 2]),
         )]),
         Request::JoinWithToken(JoinWithToken {
-            join: JoinRequest { info: info(), services: vec!["counter".to_owned()] },
+            join: JoinRequest { info: info(), services: vec!["counter".to_owned()], former: None },
             secret: Secret::from([1; 32]),
             public_key: Bytes::from_static(b"key"),
         }),
@@ -205,6 +205,7 @@ fn replies() -> Vec<Reply> {
         Reply::StillMember(Some(Removal {
             membership: "1-2".to_owned(),
             urls: vec!["http://a:1".to_owned()],
+            is_final: false,
         })),
         Reply::Clock(1),
         Reply::Removed,
@@ -350,7 +351,7 @@ fn parts() -> String {
     ];
     let error = NodeError::unknown(Timeout, "why").with_primary(Some("http://a:1".to_owned())).retry_after(7);
     [
-        lines("MemberOp", &[Promote, Demote, Remove, Transfer, Replace, Finish, TakeBack]),
+        lines("MemberOp", &[Promote, Demote, Remove, Transfer, Replace, Finish, TakeBack, Retire]),
         lines("DeltaResult", &results),
         lines("Code", &codes),
         lines("Attempt", &[Attempt::NotApplied, Attempt::Unknown]),

@@ -302,6 +302,7 @@ impl Node {
             lanes.clone(),
             search.clone(),
             joins.clone(),
+            fencing.clone(),
             state.clone(),
         );
         let local = Local { cluster: lanes.cluster(), node: core.id };

@@ -125,7 +125,7 @@ mod tests {
 
     #[test]
     fn only_members_pass_on_the_requests_of_others() {
-        let join = Request::Join(JoinRequest { info: info("S3"), services: Vec::new() });
+        let join = Request::Join(JoinRequest { info: info("S3"), services: Vec::new(), former: None });
         for request in [Request::Announce { node_id: 3, info: info("S3") }, join] {
             server(2, "S2").check(2, true, &request).unwrap();
             refused(server(2, "S2").check(2, false, &request), "belongs to S2");

@@ -141,7 +141,8 @@ async fn a_quick_request_overtakes_a_slow_one() {
 async fn cluster_and_target_are_checked_on_every_request() {
     let server = Server::start().await;
     let (other, nobody) = ([8; 16], [0; 16]);
-    let join = || Request::Join(JoinRequest { info: NodeInfo::default(), services: Vec::new() });
+    let join =
+        || Request::Join(JoinRequest { info: NodeInfo::default(), services: Vec::new(), former: None });
     let mixed_up = Some("two clusters' addresses are mixed up");
     let cases = [
         (ROUTE, QUICK, None),

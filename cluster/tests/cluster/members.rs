@@ -227,8 +227,11 @@ async fn a_server_with_a_used_name_or_address_or_without_a_service_cannot_join()
         // The request may go to any server.
         for asked in cluster.names() {
             let lane = Lane::new(cluster.dial_as(&asked, 0), cluster.address(&asked), route);
-            let request =
-                Request::Join(JoinRequest { info: info.clone(), services: vec![service.to_owned()] });
+            let request = Request::Join(JoinRequest {
+                info: info.clone(),
+                services: vec![service.to_owned()],
+                former: None,
+            });
             match lane.call(&request, Duration::from_secs(5)).await {
                 Err(CallError::Peer(e)) if e.code == Code::Refused => {
                     assert!(e.detail.contains(cause), "{e}");

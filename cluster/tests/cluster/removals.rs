@@ -1,10 +1,13 @@
-//! Removed servers learn of their removal, serve no requests, and rejoin only on request.
+//! Removed servers learn of their removal, and serve no requests. They rejoin only on request, and never after a
+//! final removal. These clusters record one only after `finalize`.
 
 use std::time::Duration;
 
 use quorate_cluster::error::{Attempt, Code, NodeError};
+use quorate_cluster::failure::FailureKind;
 use quorate_cluster::message::{MemberOp, MembersRequest};
-use quorate_cluster::node::{ReadLevel, Timing};
+use quorate_cluster::node::{JoinError, ReadLevel, StartError, Timing};
+use quorate_storage::node_disk::DiskError;
 use tokio::time::{Instant, timeout};
 
 use crate::support::client::Client;
@@ -189,5 +192,88 @@ async fn a_started_server_without_a_primary_fails_requests_at_once() {
     drop(node);
     assert_eq!((error.code, error.attempt), (Code::NotReady, Attempt::NotApplied), "{error:?}");
     assert!(error.detail.contains("hears no primary"), "{error}");
+    cluster.finish().await;
+}
+
+/// The server stops, the cluster does not take it back, and its directory does not start again.
+async fn check_stops_for_good(cluster: &Cluster, name: &str) {
+    let failure = timeout(PATIENCE, cluster.node(name).failed()).await.expect("the server stops");
+    assert_eq!(failure.kind, FailureKind::OnlyCopy, "{failure}");
+    cluster.kill(name).await;
+    let primary = cluster.primary_node().await;
+    for op in [MemberOp::Promote, MemberOp::TakeBack] {
+        let error = primary.change_members(MembersRequest::new(op, name), within(5_000)).await.unwrap_err();
+        assert_eq!((error.code, error.attempt), (Code::NotFound, Attempt::NotApplied), "{error:?}");
+    }
+    let started = cluster.try_start_as(name, true).await;
+    assert!(matches!(started, Err(StartError::Disk(DiskError::OnlyCopy { .. }))), "{started:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_removal_by_name_is_final_for_the_directory_but_not_for_the_name() {
+    for role in 0..2 {
+        let mut cluster = Cluster::start_three().await;
+        cluster.finalize().await;
+        let name = cluster.roles().await[role].clone();
+        cluster.change(MemberOp::Remove, &name).await;
+        check_stops_for_good(&cluster, &name).await;
+
+        cluster.wipe(&name).await;
+        cluster.start_ready(&name).await;
+        let primary = cluster.primary_node().await;
+        let change = async |op| primary.change_members(MembersRequest::new(op, &name), within(20_000)).await;
+        change(MemberOp::Retire).await.unwrap();
+        let reply = change(MemberOp::Promote).await.unwrap();
+        assert_eq!(reply.voters.len(), 3, "the earlier removal does not apply to the new replica");
+        cluster.finish().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_server_that_was_down_learns_of_its_final_removal_from_a_later_primary() {
+    for is_removed_by_manager in [false, true] {
+        let cluster = Cluster::start_three().await;
+        cluster.finalize().await;
+        cluster.change(MemberOp::Transfer, "S1").await;
+        let node = Some(cluster.status("S3").node_id);
+        cluster.kill("S3").await;
+        tokio::time::sleep(Options::default().timing.recent() * 2).await;
+        if is_removed_by_manager {
+            let request = MembersRequest { node, ..MembersRequest::new(MemberOp::Remove, "S3") };
+            cluster.node("S1").change_members(request, within(5_000)).await.unwrap();
+        }
+        cluster.change(MemberOp::Remove, "S3").await;
+        cluster.change(MemberOp::Transfer, "S2").await;
+        cluster.start("S3").await;
+        check_stops_for_good(&cluster, "S3").await;
+        cluster.finish().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_retired_server_runs_until_it_is_removed_for_good() {
+    let (cluster, [.., name]) = Cluster::three_by_role().await;
+    cluster.finalize().await;
+    cluster.change(MemberOp::Retire, &name).await;
+    learns_of_removal(&cluster, &name).await;
+    check_serves_nothing(&cluster, &name).await;
+    let primary = cluster.primary_node().await;
+    primary.change_members(MembersRequest::new(MemberOp::Remove, &name), within(5_000)).await.unwrap();
+    check_stops_for_good(&cluster, &name).await;
+    cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_damaged_directory_does_not_rejoin_after_its_final_removal() {
+    let mut cluster = Cluster::start_three().await;
+    cluster.finalize().await;
+    cluster.change(MemberOp::Transfer, "S1").await;
+    cluster.kill("S3").await;
+    cluster.change(MemberOp::Remove, "S3").await;
+    cluster.disk("S3").fs().remove_dir_all(&cluster.dir("S3").join("log")).unwrap();
+    let token = cluster.token().await;
+    cluster.give_token("S3", token);
+    let started = cluster.try_start_as("S3", true).await;
+    assert!(matches!(started, Err(StartError::Join(JoinError::Refused { .. }))), "{started:?}");
     cluster.finish().await;
 }

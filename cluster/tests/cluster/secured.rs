@@ -167,7 +167,8 @@ async fn a_secret_admits_servers_until_its_authority_is_replaced() {
         for name in ["S1", "S2", "S3"] {
             let lane =
                 Lane::new(dial.clone(), cluster.address(name), Route { cluster: [0; 16], from: 0, to: 0 });
-            let join = JoinRequest { info: cluster.info("S4"), services: vec!["tally".to_owned()] };
+            let join =
+                JoinRequest { info: cluster.info("S4"), services: vec!["tally".to_owned()], former: None };
             let error = lane.call(&Request::Join(join), PATIENCE).await.unwrap_err();
             assert!(error.to_string().contains("authority"), "{name}: {error}");
         }
@@ -228,7 +229,11 @@ async fn a_removed_server_may_only_ask_whether_it_is_a_member_and_needs_a_token_
         )
         .await
         .unwrap();
-        let join = Request::Join(JoinRequest { info: info.clone(), services: vec!["tally".to_owned()] });
+        let join = Request::Join(JoinRequest {
+            info: info.clone(),
+            services: vec!["tally".to_owned()],
+            former: None,
+        });
         for request in [
             Request::Announce { node_id, info: info.clone() },
             join,

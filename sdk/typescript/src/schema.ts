@@ -820,13 +820,14 @@ export interface components {
          *
          *     - `promote`: Makes a learner a voter.
          *     - `demote`: Makes a voter a learner.
-         *     - `remove`: Removes a server from the cluster.
+         *     - `remove`: Removes a server from the cluster. Without `node_id`, that is final for its data directory.
          *     - `replace`: Replaces a voter by a learner, in one change.
          *     - `finish`: Finishes a change that a dead primary has left half done. It names no server.
-         *     - `take_back`: Admits a server again that was removed but still runs.
+         *     - `take_back`: Admits a server again that still runs, unless its removal was final.
+         *     - `retire`: Removes a server, which may later return with its data.
          * @enum {string}
          */
-        MemberOp: "promote" | "demote" | "remove" | "replace" | "finish" | "take_back";
+        MemberOp: "promote" | "demote" | "remove" | "replace" | "finish" | "take_back" | "retire";
         /** @description The status of one member of the cluster. */
         MemberStatus: {
             /** @description The server's name, such as `S1`. It never changes. */

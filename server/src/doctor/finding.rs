@@ -225,13 +225,13 @@ pub(super) const REMOVED: Kind = Kind {
     severity: Severity::Warning,
     title: "{names} is not a member of the cluster",
     cause: "A person or the manager has removed it, so it serves no clients.",
-    fix: "To bring {names} back with its data, let it run, and add it with `quorate cluster promote NAME`. To \
-          retire it, keep it stopped.",
+    fix: "To bring {names} back with its data, let it run, and add it with `quorate cluster promote NAME`. If \
+          it was removed for good, it needs an empty data directory.",
 };
 
 pub(super) const REMOVED_NODE: Kind = Kind {
-    fix: "To bring {names} back with its data, let its node run: the manager then adds it. To retire it, keep \
-          its node stopped.",
+    fix: "To bring {names} back with its data, let its node run: the manager then adds it. If it was removed \
+          for good, it needs an empty data directory.",
     ..REMOVED
 };
 
@@ -398,7 +398,7 @@ pub(super) const UNLISTED_MEMBER: Kind = Kind {
     severity: Severity::Warning,
     title: "--peers lacks a member on {names}",
     cause: "If all listed peers lose their data, they found a second cluster beside that member.",
-    fix: "Restart {names} with all members in --peers, or retire the member: `quorate cluster remove NAME`",
+    fix: "Restart {names} with all members in --peers, or remove the member: `quorate cluster remove NAME`",
 };
 
 pub(super) const WRONG_SECRET: Kind = Kind {

@@ -164,7 +164,7 @@ impl<'a> Outage<'a> {
                 ""
             };
             let remove = format!("quorate cluster remove {}", shell::last(name));
-            finding.fix += &format!(" If the machine is gone for good, {replace}retire it with `{remove}`.");
+            finding.fix += &format!(" If the machine is gone for good, {replace}remove it with `{remove}`.");
         }
         Some(finding)
     }

@@ -263,12 +263,13 @@ fn member_op(asked: &membership::MemberOp) -> Result<MemberOp, ErrorResponse> {
         Asked::Replace => Ok(MemberOp::Replace),
         Asked::Finish => Ok(MemberOp::Finish),
         Asked::TakeBack => Ok(MemberOp::TakeBack),
+        Asked::Retire => Ok(MemberOp::Retire),
         Asked::Other(word) if word == "transfer" => Err(ErrorResponse::bad_request(
             "a leadership transfer does not change the membership; use POST /v1/cluster/transfer \
              {\"to\":NAME}",
         )),
         Asked::Other(word) => Err(ErrorResponse::bad_request(format!(
-            "unknown op {word:?}; use promote, demote, remove, replace, finish or take_back"
+            "unknown op {word:?}; use promote, demote, remove, retire, replace, finish or take_back"
         ))),
     }
 }
@@ -285,7 +286,7 @@ fn members_request(change: MembersChange) -> Result<MembersRequest, ErrorRespons
     let MembersChange { op: asked, name, if_membership, node_id: node, by, if_settings } = change;
     let (op, word) = (member_op(&asked)?, asked.as_str());
     let names_one = op != MemberOp::Finish;
-    let names_node = names_one && op != MemberOp::TakeBack;
+    let names_node = names_one && !matches!(op, MemberOp::TakeBack | MemberOp::Retire);
     let names_other = op == MemberOp::Replace;
     for (field, given, taken) in [
         ("name", name.is_some(), names_one),

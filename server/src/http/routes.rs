@@ -229,8 +229,9 @@ fn admin_routes() -> Vec<Route> {
         route(POST, paths::cluster::MEMBERS, ADMIN, Refuses::Params, cluster::members)
             .about(
                 "changeMembers",
-                "Changes the membership. `op` is `promote`, `demote` or `remove`. The manager also uses `replace`, \
-                 `finish` and `take_back`.",
+                "Changes the membership. `op` is `promote`, `demote`, `remove` or `retire`. Without `node_id`, \
+                 `remove` is final for the server's data directory. The manager also uses `replace`, `finish` and \
+                 `take_back`.",
             )
             .guide("operations/membership.md")
             .body::<MembersChange>()

@@ -22,7 +22,8 @@ use quorate_agent::node::{NodeError, Stage};
 use quorate_agent::process::signals::Signals;
 use quorate_machine::Registry;
 use quorate_resolver::Resolver;
-use quorate_storage::{fence, identity, node_disk};
+use quorate_storage::fence::{self, Fence};
+use quorate_storage::{identity, node_disk};
 use quorate_text::shell;
 use tokio::sync::watch;
 
@@ -36,6 +37,7 @@ use crate::node::owner::switch_to_owner;
 use crate::node::roaming;
 use crate::node::store::{Settings, Store};
 use crate::node::systemd::Systemd;
+use crate::server::ServerError;
 
 const EXAMPLE: &str = "\
 Examples:
@@ -54,8 +56,8 @@ empty.
 The settings of `quorate server` in the environment and in the --config file apply to the node's
 server, except the addresses of its HTTP and peer ports.
 
-Exit codes: 0 stopped; 1 failed; 2 invalid flags, or DIR holds no node or a copy of one; 7 DIR was
-deleted or unmounted.";
+Exit codes: 0 stopped; 1 failed; 2 invalid flags, or DIR holds no node, a removed node or a copy of
+one; 7 DIR was deleted or unmounted.";
 
 /// The arguments of `quorate node`.
 #[derive(Debug, Args)]
@@ -111,6 +113,10 @@ fn start(flags: RunFlags, file: Option<&Path>, registry: &Registry) -> Result<()
     crate::server::keep_private();
     Resolver::system().load(&data);
 
+    // The server names any damage of this file when it starts.
+    if let Ok(Some(Fence { removed: true, cause, .. })) = Fence::read(&data) {
+        return Err(explain(NodeError::Removed(cause), &data));
+    }
     let recover = flags.peers.recover(&config)?;
     recovery::finish_interrupted(&data)?;
     let (store, has_joined) = (Store::of(&data), has_joined(&data)?);
@@ -294,6 +300,10 @@ fn explain(error: NodeError, data: &Path) -> CliError {
                 data.display()
             ),
         ),
+        // systemd does not restart the node after this exit code.
+        NodeError::Removed(cause) => {
+            CliError::usage(ServerError::Removed { cause, data: data.display().to_string() }.to_string())
+        }
         error => CliError::failed(error),
     }
 }

@@ -137,7 +137,7 @@ fn absent(server: &AbsentServer, status: &ClusterStatus) -> String {
     let (name, former) = (cell(&server.name), if server.member { "" } else { ", no longer a member" });
     let fact = format!("{name} since {:.19} UTC{former}. Start it", utc(server.since_ms));
     match status.primary {
-        Some(_) => format!("{fact}, or retire it: `quorate cluster remove {}`", shell::last(&name)),
+        Some(_) => format!("{fact}, or remove it for good: `quorate cluster remove {}`", shell::last(&name)),
         None => fact,
     }
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use quorate_api::cluster::ClusterStatus;
 use quorate_api::paths;
+use quorate_storage::fence::Fence;
 use quorate_storage::identity::Identity;
 use rustix::process::Signal;
 use serde::Deserialize;
@@ -104,6 +105,7 @@ impl Cluster {
 
     pub(crate) async fn start(&self, name: Name) -> Result<String> {
         self.require_known(name)?;
+        self.refuse_removed(name)?;
         let (is_managed, server, lfd) = (self.dir.is_managed(), name.server(), name.lfd());
         if let Some(Process { pid, .. }) = self.process(name) {
             let detector = match is_managed && self.process(lfd).is_none() {
@@ -257,6 +259,19 @@ impl Cluster {
         self.refuse_paused(lfd)?;
         let what = format!("{lfd} agrees to keep {server} down");
         self.until(&what, async || self.tell_lfd(server, paths::lfd::HOLD).await).await
+    }
+
+    /// A server that was removed for good would exit at once.
+    pub(super) fn refuse_removed(&self, name: Name) -> Result {
+        if name.is_server()
+            && matches!(Fence::read(&self.dir.data(name)), Ok(Some(Fence { removed: true, .. })))
+        {
+            let wipe = self.hint(&format!("wipe {name}"));
+            return fail(format!(
+                "{name} was removed from the cluster for good. To add it again, run {wipe} first"
+            ));
+        }
+        Ok(())
     }
 
     /// A paused detector would carry out a request at some later time.

@@ -65,6 +65,7 @@ impl Cluster {
         self.invocation.require_program()?;
         self.dir.require_unused()?;
         names.iter().try_for_each(|name| self.dir.require_own_data(*name))?;
+        names.iter().try_for_each(|name| self.refuse_removed(*name))?;
         if let Some(process) = self.running(|name| up.bare && !name.is_server()).first() {
             return fail(format!(
                 "this cluster has detectors, and {} is running; run {} first",

@@ -95,7 +95,7 @@ impl Exchange {
         let cause = Fence::read(&self.dir)?
             .map_or("a recovery has replaced its cluster".to_owned(), |fence| fence.cause);
         let kept =
-            Fence { node_id: old.node_id, cause, peers: Vec::new(), only_copy: true, superseded: true };
+            Fence { node_id: old.node_id, cause, only_copy: true, superseded: true, ..Fence::default() };
         kept.write(&self.leaving)?;
         files::sync_parent(&Os, &self.leaving)?;
         let fence = Fence { cause: INTERRUPTED.to_owned(), superseded: false, ..kept };

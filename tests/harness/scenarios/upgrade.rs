@@ -31,10 +31,7 @@ pub(crate) async fn run(old: PathBuf) {
     rollout.switch("S1", &new).await;
     rollout.crash("S1").await;
     rollout.crash("S2").await;
-    // Cluster version 6 adds no command that a client can send.
-    if to_test_build || cluster_version(&old) < 5 {
-        rollout.holds_back_novelty().await;
-    }
+    rollout.holds_back_novelty().await;
 
     step!("Send snapshots both ways");
     rollout.replace("S3", &old, "S1").await;
@@ -126,14 +123,15 @@ impl Rollout {
         until_prints(&self.cluster, "cluster upgrade finalize", 1, &["cannot be finalized yet"]).await;
     }
 
-    /// Sends S1 a command that needs the new cluster version.
+    /// Sends S1 a command that needs the new cluster version. For version 7, that is the final removal of the
+    /// running witness.
     async fn novelty(&self) -> Result<(), String> {
         let url = self.cluster.url("S1");
         if self.to_test_build {
             let reply = self.cluster.http.post(&format!("{url}/v1/novelty/touch"), &json!({})).await?;
             return ensure(reply.status == 200, reply);
         }
-        self.cluster.cli(&format!("cluster set cluster-name new --servers {url}")).await.ok().map(drop)
+        self.cluster.cli(&format!("cluster remove S4 --servers {url}")).await.ok().map(drop)
     }
 
     async fn holds_back_novelty(&self) {
@@ -168,6 +166,12 @@ impl Rollout {
         let finalized = format!("the cluster version is {version}");
         until_prints(&self.cluster, "cluster upgrade status", 0, &[&finalized]).await;
         self.cluster.until("the new command works", async || self.novelty().await).await;
+        if !self.to_test_build {
+            assert_eq!(self.cluster.ended("S4").await.code(), Some(8));
+            self.cluster.wipe("S4");
+            self.cluster.restart("S4").await;
+            ok!("the removed witness has exited, and has joined again with an empty directory");
+        }
         self.clients_continue().await;
         let Self { cluster, load, old_client, .. } = self;
         std::fs::write(cluster.dir().join("stop"), "").expect("a file");

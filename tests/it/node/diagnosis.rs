@@ -119,7 +119,8 @@ async fn on_a_removed_machine_the_doctor_says_so_and_gives_commands_for_a_member
 async fn the_doctor_finds_a_removed_server_that_still_runs() {
     let cluster = Cluster::start(3).await;
     let removed = cluster.backup().await;
-    cluster.soon(&format!("cluster remove {removed}")).await;
+    let admin = cluster.client().build().expect("a client");
+    admin.retire_server(&removed, None).await.expect("a removal");
     let finds = async || {
         let report = cluster.cli("doctor").await.stdout;
         ensure(report.contains(&format!("{removed} is not a member")), report)

@@ -111,3 +111,40 @@ async fn any_two_of_three_machines_write_and_the_third_is_missed_until_it_is_ret
     b.until_status("S1 is retired", |status| status.absent.is_empty() && viewed(status, "S1").is_none())
         .await;
 }
+
+#[tokio::test]
+async fn a_removed_node_exits_and_only_an_empty_directory_joins_under_its_name() {
+    let cluster = Cluster::with(Setup { has_secret: true, ..Setup::nodes(3) }).await;
+    let [first, _, last] = ALL.map(|name| cluster.server(name));
+    first.soon("cluster set stabilization 1s").await;
+    for is_running in [true, false] {
+        until_settled(first).await;
+        first.soon("cluster transfer S1").await;
+        if !is_running {
+            last.stop(Signal::TERM).await.expect(0);
+        }
+        first.soon("cluster remove S3").await;
+        if !is_running {
+            cluster.start_server("S3");
+        }
+        assert_eq!(cluster.ended("S3").await.code(), Some(2), "{}", last.tail());
+        cluster.start_server("S3");
+        assert_eq!(cluster.ended("S3").await.code(), Some(2), "{}", last.tail());
+        let status = first.until_status("S3 is forgotten", |status| viewed(status, "S3").is_none()).await;
+        assert!(member(&status, "S3").is_none() && status.absent.is_empty(), "{status:?}");
+
+        fs::remove_dir_all(&last.data).expect("the node's directory");
+        cluster.join("S3", "S1").await;
+    }
+    until_settled(first).await;
+}
+
+#[tokio::test]
+async fn a_demotion_that_the_manager_would_undo_is_refused() {
+    let cluster = Cluster::with(Setup::nodes(3)).await;
+    let first = cluster.server("S1");
+    until_settled(first).await;
+    first.admin("cluster demote S3").await.fails(1, "--drain=S3");
+    first.soon("cluster resize 2 --drain S3").await;
+    first.soon("cluster demote S3").await;
+}

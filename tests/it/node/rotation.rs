@@ -187,7 +187,8 @@ async fn a_removed_machine_that_has_missed_a_rotation_returns_with_the_new_secre
     until_settled(first).await;
     first.soon("cluster transfer S1").await;
     cluster.kill9("S3");
-    first.soon("cluster remove S3").await;
+    first.soon("cluster resize 2 --retire S3").await;
+    first.soon("cluster set target-size 3").await;
     first.soon("cluster ca rotate").await;
     finish(&cluster, "S1").await;
     let secret_of =

@@ -151,14 +151,16 @@ async fn every_server_is_a_sentinel_and_announces_the_new_primary() {
 async fn a_server_that_no_longer_serves_closes_the_connection_after_its_error() {
     let cluster = Cluster::with(setup()).await;
     cluster.soon("cluster transfer S1").await;
-    for (mode, name, change, code) in [
-        ("passive", "S1", "cluster transfer S2", "-READONLY"),
-        ("active", "S2", "cluster remove S2", "-LOADING"),
-    ] {
+    let admin = cluster.client().build().expect("a client");
+    for (mode, name, code) in [("passive", "S1", "-READONLY"), ("active", "S2", "-LOADING")] {
         cluster.set("mode", mode).await;
         let mut redis = connect(&cluster, name).await;
         assert_eq!(redis.say("SET a 1").await, "+OK");
-        cluster.soon(change).await;
+        if mode == "passive" {
+            cluster.soon("cluster transfer S2").await;
+        } else {
+            admin.retire_server(name, None).await.expect("a removal");
+        }
         let is_refused = async || {
             let reply = connect(&cluster, name).await.say("GET a").await;
             ensure(reply.starts_with(code), reply)

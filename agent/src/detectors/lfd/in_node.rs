@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use quorate_storage::fence::NODE;
+use quorate_storage::fence::{Fence, NODE};
 use quorate_storage::fs::FileSystem;
 use tokio::sync::watch;
 
@@ -47,6 +47,9 @@ pub enum NodeError {
     /// The data directory was deleted, replaced or unmounted.
     #[error("the data directory was deleted, replaced or unmounted")]
     DirectoryLost,
+    /// A person has removed the server from its cluster for good. The text is the cause in its fence.
+    #[error("{0}")]
+    Removed(String),
 }
 
 pub(crate) struct InNode {
@@ -113,6 +116,9 @@ impl InNode {
     ) -> Option<NodeError> {
         if code == Some(DIRECTORY_LOST) || matches!(fs.exists(&data.join(NODE)), Ok(false)) {
             return Some(NodeError::DirectoryLost);
+        }
+        if let Ok(Some(Fence { removed: true, cause, .. })) = Fence::read_on(fs, data) {
+            return Some(NodeError::Removed(cause));
         }
         let is_starting = !self.has_run || Instant::now() < self.starting_until;
         let is_lasting = match code? {

@@ -175,6 +175,12 @@ impl<L: Launcher> Lfd<L> {
         }
         tracing::warn!(server = self.args.server, how, "server exited");
         match fence {
+            Ok(Some(Fence { cause, removed: true, .. })) => tracing::error!(
+                server = self.args.server,
+                cause,
+                hint = "to add it again, empty its data directory, then POST /v1/launch",
+                "server removed and held down"
+            ),
             Ok(Some(Fence { cause, only_copy: true, .. })) => tracing::error!(
                 server = self.args.server,
                 cause,

@@ -341,7 +341,7 @@ impl Bootstrap {
         }
         let proofs = Proof::all(&self.options).await?;
         for peer in members {
-            match join::attempt(&self.options, &proofs, peer).await? {
+            match join::attempt(&self.options, &proofs, peer, None).await? {
                 Ok(admission) => return Ok(Ok(join::create(&self.options, admission).await?)),
                 Err(failure) => {
                     causes.push(format!("the cluster of {peer} does not admit this node: {}", failure.cause))

@@ -187,13 +187,26 @@ impl Fencing {
         let fence = Fence {
             node_id: self.core.id,
             cause: cause.clone(),
-            peers: Vec::new(),
             only_copy: true,
             superseded: true,
+            ..Fence::default()
         };
         self.write(fence).await;
         self.lifecycle.fail_as(Failure::new(FailureKind::OnlyCopy, cause));
         Ok(Reply::Fenced)
+    }
+
+    /// Stops this server for good, because a person has removed it from its cluster.
+    pub(crate) async fn removed_for_good(&self) {
+        let node_id = self.core.id;
+        let cause = format!("{} (node {node_id}) was removed from the cluster for good", self.core.info.name);
+        let fence =
+            Fence { node_id, cause: cause.clone(), only_copy: true, removed: true, ..Fence::default() };
+        // The time limit ensures that the server exits even if its disk hangs.
+        let _ = tokio::time::timeout(FENCE_TIMEOUT, self.write(fence)).await;
+        // The request to remove this server may have come through it.
+        tokio::time::sleep(REPLY_GRACE).await;
+        self.lifecycle.fail_as(Failure::new(FailureKind::OnlyCopy, cause));
     }
 
     /// Writes the fence file and syncs it. Returns its content even if it cannot be written.
@@ -205,7 +218,7 @@ impl Fencing {
         peers.retain(|peer| *peer != self.core.info.peer);
         peers.sort();
         peers.dedup();
-        self.write(Fence { node_id: self.core.id, cause, peers, only_copy, superseded: false }).await
+        self.write(Fence { node_id: self.core.id, cause, peers, only_copy, ..Fence::default() }).await
     }
 
     async fn write(&self, fence: Fence) -> Fence {

@@ -12,6 +12,7 @@ use std::time::Duration;
 use quorate_storage::FORMAT_VERSION;
 use quorate_storage::identity::{Identity, valid_name};
 use quorate_storage::node_disk::{self, DiskError};
+use quorate_storage::raft_types::NodeId;
 use quorate_text::shell;
 use quorate_tls::{JoinToken, Joining, KeyError, Keyring, Secrets, joining_config};
 use tokio::time::Instant;
@@ -171,13 +172,13 @@ impl Proof {
 
 /// Joins the cluster and creates the data directory. The identity is written last.
 pub(crate) async fn join(options: &NodeOptions) -> Result<(), JoinError> {
-    let admitted = admission(options).await?;
+    let admitted = admission(options, None).await?;
     create(options, admitted).await
 }
 
 /// Asks the peers one after the other until the cluster assigns a node id to this server. A
-/// majority has then committed the assignment.
-pub(crate) async fn admission(options: &NodeOptions) -> Result<Admission, JoinError> {
+/// majority has then committed the assignment. `former` is the replica that the new one replaces.
+pub(crate) async fn admission(options: &NodeOptions, former: Option<NodeId>) -> Result<Admission, JoinError> {
     let name = options.info.name.clone();
     if options.join.is_empty() {
         return Err(JoinError::NoPeers { dir: options.dir.display().to_string(), name });
@@ -196,7 +197,7 @@ pub(crate) async fn admission(options: &NodeOptions) -> Result<Admission, JoinEr
     let patience = REFUSED_PATIENCE + options.timing.recent();
     loop {
         for &peer in &peers {
-            let Failure { cause, is_refused } = match attempt(options, &proofs, peer).await? {
+            let Failure { cause, is_refused } = match attempt(options, &proofs, peer, former).await? {
                 Ok(admission) => return Ok(admission),
                 Err(failure) => failure,
             };
@@ -232,13 +233,14 @@ pub(crate) async fn attempt(
     options: &NodeOptions,
     proofs: &[Proof],
     peer: &str,
+    former: Option<NodeId>,
 ) -> Result<Attempt, KeyError> {
     let (mut causes, mut is_refused) = (Vec::new(), false);
     // One name may stand for all servers, those that are joining included.
     for address in options.dial.resolve(peer).await.iter().filter(|at| **at != options.info.peer) {
         let mut failures = Vec::new();
         for proof in proofs {
-            match ask(options, &proof.dial(options)?, proof, address).await {
+            match ask(options, &proof.dial(options)?, proof, address, former).await {
                 Ok(admission) => return Ok(Ok(admission)),
                 Err(CallError::Peer(e)) if e.code == Code::Refused => {
                     is_refused = true;
@@ -261,10 +263,11 @@ async fn ask(
     dial: &Arc<dyn Dial>,
     proof: &Proof,
     peer: &str,
+    former: Option<NodeId>,
 ) -> Result<Admission, CallError> {
     let route = Route { cluster: [0; 16], from: 0, to: 0 };
     let lane = Lane::new(Arc::clone(dial), peer.to_owned(), route);
-    let join = JoinRequest { info: options.info.clone(), services: options.registry.names() };
+    let join = JoinRequest { info: options.info.clone(), services: options.registry.names(), former };
     let reply = lane.call(&proof.request(join), ATTEMPT).await?;
     Ok(proof.accept(reply)?)
 }

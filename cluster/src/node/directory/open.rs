@@ -111,7 +111,7 @@ async fn rejoin(options: &mut NodeOptions, fence: &Fence) -> Result<(), StartErr
     if options.join.iter().all(|peer| *peer == options.info.peer) {
         return Err(JoinError::Alone { dir, cause: fence.cause.clone() }.into());
     }
-    let admitted = join::admission(options).await?;
+    let admitted = join::admission(options, Some(fence.node_id)).await?;
     let io = |error| DiskError::Io { path: options.dir.join(fence::FILE), error };
     fence.write_on(&*options.medium.fs, &options.dir).map_err(io)?;
     let kept = fence.set_aside(&*options.medium.fs, &options.dir).map_err(io)?;

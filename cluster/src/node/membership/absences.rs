@@ -127,14 +127,18 @@ impl Absences {
         self.log(&records.begin(info, silence)).await
     }
 
-    /// Stops missing the server `name`. Returns whether it was absent.
-    pub(crate) async fn retire(&self, name: &str) -> Result<bool> {
+    /// Returns whether the cluster misses the server `name`.
+    pub(crate) async fn contains(&self, name: &str) -> Result<bool> {
+        Ok(self.records().await?.is_some_and(|records| records.absent.contains_key(name)))
+    }
+
+    /// Stops missing the server `name`.
+    pub(crate) async fn retire(&self, name: &str) -> Result<()> {
         let _deciding = self.silent.lock().await;
-        let is_absent = self.records().await?.is_some_and(|records| records.absent.contains_key(name));
-        if is_absent {
+        if self.contains(name).await? {
             self.log(&SystemCommand::SetAbsence { name: name.to_owned(), absence: None }).await?;
         }
-        Ok(is_absent)
+        Ok(())
     }
 
     /// Returns `None` before cluster version 4.

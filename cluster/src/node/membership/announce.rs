@@ -12,6 +12,7 @@ use quorate_storage::state_machine::State;
 use super::joins::Joins;
 use crate::error::{Code, NodeError};
 use crate::message::{Found, Reply, Request};
+use crate::node::consensus::fencing::Fencing;
 use crate::node::directory::copy_mark::CopyMark;
 use crate::node::directory::move_mark;
 use crate::node::peers::member_search::MemberSearch;
@@ -45,6 +46,7 @@ pub(crate) struct Announcer {
     search: Arc<MemberSearch>,
     /// Handles the report if this server itself is the primary.
     joins: Arc<Joins>,
+    fencing: Arc<Fencing>,
     state: State,
     /// The last error that was logged for each address.
     logged: BTreeMap<String, String>,
@@ -57,9 +59,10 @@ impl Announcer {
         lanes: Arc<Lanes>,
         search: Arc<MemberSearch>,
         joins: Arc<Joins>,
+        fencing: Arc<Fencing>,
         state: State,
     ) -> Self {
-        Self { core, lifecycle, lanes, search, joins, state, logged: BTreeMap::new() }
+        Self { core, lifecycle, lanes, search, joins, fencing, state, logged: BTreeMap::new() }
     }
 
     /// Runs until the node stops or the cluster refuses this server.
@@ -155,7 +158,13 @@ impl Announcer {
         let request =
             Request::StillMember { node_id, info, membership, listed_in, boot_id: Some(self.core.boot_id) };
         match self.ask_anybody(&request).await? {
-            Reply::StillMember(removal) => self.core.note_removal(removal),
+            Reply::StillMember(removal) => {
+                let is_final = removal.as_ref().is_some_and(|removal| removal.is_final);
+                self.core.note_removal(removal);
+                if is_final {
+                    self.fencing.removed_for_good().await;
+                }
+            }
             Reply::OriginalRuns(original) => self.stop_as_copy(original).await,
             _ => return Err(another_question()),
         }

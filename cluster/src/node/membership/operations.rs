@@ -215,7 +215,7 @@ impl Membership {
         match request.op {
             MemberOp::Promote => self.promote(request, seen).await,
             MemberOp::Demote => self.demote(request, seen).await,
-            MemberOp::Remove => self.remove(request, seen).await,
+            MemberOp::Remove | MemberOp::Retire => self.remove(request, seen).await,
             MemberOp::Replace => self.replace(request, seen).await,
             MemberOp::TakeBack => self.joins.take_back(name, seen).await.map(drop),
             MemberOp::Finish | MemberOp::Transfer => Ok(()),
@@ -291,20 +291,24 @@ impl Membership {
         self.set_voters(voters, &named, true, seen).await.map(drop)
     }
 
-    /// A request with only a name retires that server. One with a node id, as the manager sends it,
-    /// removes that replica, and the cluster still misses the server.
+    /// | request | the replica may return | the cluster still misses the server |
+    /// |---|---|---|
+    /// | `Remove` with only a name | no | no |
+    /// | `Remove` with a node id, as the manager sends it | yes | yes |
+    /// | `Retire` | yes | no |
     async fn remove(&self, request: &MembersRequest, mut seen: LogId) -> Result<()> {
         let name = &request.name;
+        let is_final = request.op == MemberOp::Remove && request.node.is_none();
+        let _paused = if is_final { Some(self.joins.pause_additions().await) } else { None };
         let mut named = self.meant(request);
         let retires = request.node.is_none() && named.len() <= 1;
         if named.len() > 1 {
             // A wiped server has joined again. Remove its old node id, which never comes back.
             named.pop_last();
         }
-        if named.is_empty() {
-            let was_absent = retires && self.absences.retire(name).await?;
-            return if was_absent { Ok(()) } else { Err(self.core.not_found(name)) };
-        }
+        let Some(&newest) = named.last() else {
+            return self.remove_former_member(request, is_final).await;
+        };
         let away = request.node.and_then(|id| self.away(id));
         let members_before = self.core.members();
         let mut voters = self.core.voters();
@@ -321,12 +325,28 @@ impl Membership {
             let removed = self.changes.submit(Change::RemoveNodes(learners), false, Some(seen)).await;
             removed.map_err(|e| if voted { e.after_a_part() } else { e })?;
         }
+        let recorded = if is_final { self.joins.remove_for_good(name, Some(newest)).await } else { Ok(()) };
         self.dismiss_removed(members_before);
+        recorded.map_err(NodeError::after_a_part)?;
         if retires {
             self.absences.retire(name).await.map_err(NodeError::after_a_part)?;
         }
         self.remember(away).await;
         Ok(())
+    }
+
+    /// Handles the removal of a server that has left the membership already, and is absent or still runs.
+    async fn remove_former_member(&self, request: &MembersRequest, is_final: bool) -> Result<()> {
+        let name = &request.name;
+        let is_known = self.absences.contains(name).await? || self.joins.removed_names().contains(name);
+        if !is_known || request.node.is_some() {
+            return Err(self.core.not_found(name));
+        }
+        // First, because a repeated request would not find a server that is no longer absent.
+        if is_final {
+            self.joins.remove_for_good(name, None).await?;
+        }
+        self.absences.retire(name).await.map_err(NodeError::after_a_part)
     }
 
     /// Returns the member `id` if the primary has no contact with it.

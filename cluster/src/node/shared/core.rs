@@ -356,15 +356,20 @@ impl Core {
     /// The error that a removed server returns to all requests.
     pub(crate) fn removed_error(&self) -> Option<NodeError> {
         let removed = self.removed.borrow();
-        let Removal { membership, urls } = removed.as_ref()?;
+        let Removal { membership, urls, is_final } = removed.as_ref()?;
         let name = &self.info.name;
-        let text = format!(
+        let mut text = format!(
             "this server, {name}, was removed from the cluster (as of membership {membership}) and serves no \
-             requests. Use {}. To add it again with its data, run: quorate cluster promote {}. To add it \
-             as a new server, stop it, delete its data directory and start it with --join",
+             requests. Use {}",
             urls.join(" or "),
-            shell::last(name),
         );
+        if !is_final {
+            text += &format!(
+                ". To add it again with its data, run: quorate cluster promote {}. To add it as a new server, \
+                 stop it, delete its data directory and start it with --join",
+                shell::last(name),
+            );
+        }
         let error = NodeError::not_applied(Code::NotReady, text);
         Some(error.with_primary(urls.first().cloned()).retry_after(1000))
     }

@@ -43,7 +43,7 @@ async fn a_removed_server_that_still_runs_can_be_added_again() {
     let joins = &node.parts.joins;
     // Nothing listens at that address.
     let second = info("S2", "127.0.0.1:1");
-    let request = JoinRequest { info: second.clone(), services: Vec::new() };
+    let request = JoinRequest { info: second.clone(), services: Vec::new(), former: None };
     let id = joins.admit(request).await.unwrap().node_id;
     joins.announced(id, second.clone()).await.unwrap();
     assert_eq!(node.member_names(), ["S1", "S2"]);
@@ -71,7 +71,7 @@ async fn request_with_token(node: &Node) -> JoinWithToken {
     let create = Command::sessionless(ACCESS_SERVICE, codec::encode(&create));
     node.propose(create, within(30_000)).await.unwrap();
     // Nothing listens at that address.
-    let join = JoinRequest { info: info("S2", "127.0.0.1:1"), services: Vec::new() };
+    let join = JoinRequest { info: info("S2", "127.0.0.1:1"), services: Vec::new(), former: None };
     JoinWithToken { join, secret, public_key: joining.public_key().to_vec().into() }
 }
 

@@ -479,7 +479,7 @@ fn replace_or_keep(turn: &mut Turn<'_>, dead: &Member) -> Decision {
     }
     turn.wait_for_learners(false);
     turn.notes.push(format!(
-        "{dead} is dead, and keeps its vote until another server takes it{}. To retire it, run `quorate \
+        "{dead} is dead, and keeps its vote until another server takes it{}. If it is lost, run `quorate \
          cluster remove {}`",
         if may_shrink { " or remove-after has passed" } else { "" },
         dead.name

@@ -1,5 +1,6 @@
 //! `quorate cluster`: creates, inspects and changes a cluster.
 
+mod change;
 mod events;
 mod follow;
 pub(super) mod live;
@@ -21,6 +22,7 @@ use quorate_machine::Registry;
 use quorate_machine::Settings;
 use serde_json::Value;
 
+use self::change::Change;
 use super::admin::{self, AdminFlags};
 use super::authority;
 use super::connect::{Connection, runtime};
@@ -140,10 +142,13 @@ enum ClusterAction {
     #[command(after_help = "Example:\n  quorate cluster promote S4")]
     Promote(Change),
     /// Demote a voter to learner
-    #[command(after_help = "Example:\n  quorate cluster demote S2")]
+    #[command(after_help = "Example:\n  quorate cluster demote S2\n\n\
+                      It fails if the manager would promote the server again. Use `quorate cluster resize` then.")]
     Demote(Change),
-    /// Remove a server from the cluster, or retire one that is absent
-    #[command(after_help = "Example:\n  quorate cluster remove S2")]
+    /// Remove a server from the cluster for good, whether it runs or is absent
+    #[command(after_help = "Example:\n  quorate cluster remove S2\n\n\
+                      The server exits, and its data directory never joins again. An empty directory may join\n\
+                      under that name. After `quorate cluster resize --retire`, a server can return with its data.")]
     Remove(Change),
     /// Change the number of voters, and choose the servers that leave
     #[command(after_help = resize::HELP)]
@@ -261,16 +266,6 @@ impl TypedValueParser for SettingName {
     }
 }
 
-#[derive(Debug, Args)]
-struct Change {
-    /// Name of the server
-    name: String,
-    /// Make the change only if the membership still has this log id; see `quorate cluster members`
-    /// [default: always]
-    #[arg(long, value_name = "LOG_ID")]
-    if_membership: Option<String>,
-}
-
 pub(crate) fn run(
     arguments: ClusterArgs,
     file: Option<&Path>,
@@ -353,7 +348,18 @@ fn request(arguments: ClusterArgs, file: Option<&Path>) -> Result<Exit, CliError
     };
     let client = connection.builder().build()?;
     super::log_to_stderr("warn")?;
-    match runtime()?.block_on(perform(&client, &arguments.action, connection.node.as_deref())) {
+    let runtime = runtime()?;
+    let refusal = match &arguments.action {
+        ClusterAction::Demote(change) => runtime.block_on(change.check_demotion(&client)),
+        ClusterAction::Remove(change) => runtime.block_on(change.check_removal(&client)),
+        _ => Ok(None),
+    };
+    match refusal {
+        Ok(None) => {}
+        Ok(Some(refusal)) => return Err(CliError::failed(refusal)),
+        Err(error) => return Err(report(&connection, error)?),
+    }
+    match runtime.block_on(perform(&client, &arguments.action, connection.node.as_deref())) {
         Ok(printed) => match connection.output().reply(&printed) {
             Ok(_) => {}
             Err(error) if changes => return Err(CliError::unseen(&error)),
@@ -419,59 +425,6 @@ async fn perform(client: &Client, action: &ClusterAction, node: Option<&Path>) -
             let reply = client.set_setting(name, &value).await?;
             Ok(Printed::new(format!("{name} = {}", plain(&value)), reply.body))
         }
-    }
-}
-
-impl Change {
-    async fn carry_out(&self, client: &Client, change: MembershipChange) -> Result<Printed, Error> {
-        let reply = client.change_membership(change, &self.name, self.if_membership.as_deref()).await?;
-        let done = match change {
-            MembershipChange::Promote => "is a voter",
-            MembershipChange::Demote => "is a learner",
-            MembershipChange::Remove
-                if reply.voters.contains(&self.name) || reply.learners.contains(&self.name) =>
-            {
-                "remains a member, because it has joined again; its old replica is removed"
-            }
-            MembershipChange::Remove => "is removed",
-        };
-        let takes_a_vote = change != MembershipChange::Promote;
-        let fragile = takes_a_vote.then(|| fragile(reply.voters.len())).flatten();
-        // A cluster with a view probably has a manager, too.
-        let undone = match change {
-            MembershipChange::Promote => None,
-            MembershipChange::Demote => Some(STAYS_DEMOTED),
-            MembershipChange::Remove => Some(STAYS_REMOVED),
-        };
-        let managed = undone.is_some() && client.cluster().await.is_ok_and(|status| status.view.is_some());
-        let again = undone.filter(|_| managed);
-        let notes: Vec<&str> = fragile.into_iter().chain(again).collect();
-        let note = (!notes.is_empty()).then(|| notes.join("\n"));
-        Ok(Printed { note, ..Printed::new(format!("{} {done}", self.name), reply.body) })
-    }
-}
-
-/// Note printed after a demotion.
-const STAYS_DEMOTED: &str = "the replication manager promotes the server again if there are fewer voters \
-                             than target-size. To prevent this, lower target-size, or stop the manager";
-/// Note printed after a removal.
-const STAYS_REMOVED: &str = "the replication manager takes the server back while it runs. To prevent this, \
-                             keep its node stopped. Keep a separate server down with `curl -X POST \
-                             http://LFD/v1/stop`, where LFD is the address of its local fault detector, or with \
-                             `systemctl stop quorate`";
-
-/// Returns a warning if a demotion or removal leaves too few voters.
-fn fragile(voters: usize) -> Option<&'static str> {
-    match voters {
-        1 => Some(
-            "warning: only one voter is left. If it fails, the service stops, and only its disk has the \
-             newest commands. `quorate doctor` says how to add a voter",
-        ),
-        2 => Some(
-            "warning: only two voters are left. If either fails, the service stops. `quorate doctor` says \
-             how to add a voter",
-        ),
-        _ => None,
     }
 }
 

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use quorate_api::cluster::{DetailedStatus, MemberStatus};
+use quorate_api::problem::code;
 use quorate_api::status::Role;
 use quorate_client::{Client, Error, MembershipChange};
 use quorate_machine::secrets::redact;
@@ -40,7 +41,7 @@ pub(super) struct Flags {
     /// Take the votes from these servers
     #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
     drain: Vec<String>,
-    /// Like --drain, and then remove these servers when they have stopped
+    /// Like --drain, and then remove these servers when they have stopped. They can return with their data
     #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
     retire: Vec<String>,
     /// Give up after this time [default: 60s]
@@ -60,7 +61,7 @@ enum Step {
     Promote(String),
     Demote(String),
     Replace { old: String, by: u64 },
-    Remove(String),
+    Retire(String),
     Done,
 }
 
@@ -132,7 +133,7 @@ fn retirement(status: &DetailedStatus, name: &String) -> Option<Step> {
     {
         return Some(Step::Wait(format!("{name} has not stopped")));
     }
-    is_known(status, name).then(|| Step::Remove(name.clone()))
+    is_known(status, name).then(|| Step::Retire(name.clone()))
 }
 
 fn is_known(status: &DetailedStatus, name: &str) -> bool {
@@ -207,7 +208,13 @@ async fn take(client: &Client, step: Step, status: &DetailedStatus) -> Result<()
         Step::Promote(name) => change(MembershipChange::Promote, name).await,
         Step::Demote(name) => change(MembershipChange::Demote, name).await,
         Step::Replace { old, by } => client.replace_voter(&old, by, seen).await.map(drop),
-        Step::Remove(name) => change(MembershipChange::Remove, name).await,
+        Step::Retire(name) => match client.retire_server(&name, seen).await {
+            // Release 0.6.0 does not know the operation. While it runs, no removal is final.
+            Err(error) if error.code() == Some(code::BAD_REQUEST) => {
+                change(MembershipChange::Remove, name).await
+            }
+            retired => retired.map(drop),
+        },
         Step::Wait(_) | Step::Refuse(_) | Step::Done => Ok(()),
     }
 }
@@ -237,7 +244,7 @@ mod tests {
         assert_eq!(step("vvvvv", 5), Step::SetTargetSize(3));
         assert_eq!(step("vvvvv", 3), Step::Demote("S4".to_owned()));
         assert_eq!(step("vlvlv", 3), Step::Replace { old: "S5".to_owned(), by: 2 });
-        assert_eq!(step("vvvLl", 3), Step::Remove("S4".to_owned()));
+        assert_eq!(step("vvvLl", 3), Step::Retire("S4".to_owned()));
         assert_eq!(step("vvv", 3), Step::Done);
     }
 

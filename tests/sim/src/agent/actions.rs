@@ -24,7 +24,8 @@ pub(crate) enum Action {
     /// Promotes a learner, or takes a removed server back.
     Promote,
     Demote(&'static str),
-    Remove(&'static str),
+    /// Removes a server so that it may return.
+    Retire(&'static str),
     /// Gives the vote of a server to a learner.
     Replace(&'static str),
     /// Sends SIGTERM to a server. Whatever runs it starts it again.
@@ -41,7 +42,7 @@ impl Action {
             2..4 => Self::Transfer(Some(name)),
             4..6 => Self::Promote,
             6 => Self::Demote(name),
-            7 => Self::Remove(name),
+            7 => Self::Retire(name),
             8 => Self::Replace(name),
             9 => Self::Snapshot,
             10 => Self::Set("mode", mode(rng.random())),
@@ -57,7 +58,7 @@ impl Action {
 
     /// Among faults, it may well fail.
     pub(crate) async fn run(self, cluster: &Cluster) {
-        if matches!(self, Self::Demote(_) | Self::Remove(_) | Self::Replace(_) | Self::Set("target-size", _))
+        if matches!(self, Self::Demote(_) | Self::Retire(_) | Self::Replace(_) | Self::Set("target-size", _))
         {
             cluster.release_votes();
         }
@@ -79,7 +80,7 @@ impl Action {
                 change(MembershipChange::Promote, name).await?;
             }
             Self::Demote(name) => change(MembershipChange::Demote, name).await?,
-            Self::Remove(name) => change(MembershipChange::Remove, name).await?,
+            Self::Retire(name) => drop(client.retire_server(name, None).await?),
             Self::Replace(name) => replace(name, &client.cluster().await?.data).await?,
             Self::Restart(name) => {
                 server::terminate(cluster.machine(name).and_then(Machine::server).ok_or("it is down")?);
@@ -114,7 +115,7 @@ impl fmt::Display for Action {
             Self::Transfer(Some(name)) => write!(f, "transfers the leadership to {name}"),
             Self::Promote => write!(f, "promotes a server"),
             Self::Demote(name) => write!(f, "demotes {name}"),
-            Self::Remove(name) => write!(f, "removes {name}"),
+            Self::Retire(name) => write!(f, "retires {name}"),
             Self::Replace(name) => write!(f, "replaces {name} by a learner"),
             Self::Restart(name) => write!(f, "restarts {name}"),
             Self::Snapshot => write!(f, "has a snapshot written"),

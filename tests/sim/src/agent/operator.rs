@@ -95,9 +95,12 @@ pub(crate) async fn repair(cluster: &Cluster) {
 async fn restore_members(cluster: &Cluster, client: &Client, status: &ClusterStatus) {
     for machine in &cluster.machines {
         let Some(change) = remedy(machine, status) else { continue };
-        // A second removal of a name would remove its new replica.
-        let condition = status.membership.log_id.as_deref().filter(|_| change == MembershipChange::Remove);
-        let changed = client.change_membership(change, machine.name(), condition).await;
+        let changed = if change == MembershipChange::Remove {
+            // A second removal of a name would remove its new replica. A fault may bring the old disk back.
+            client.retire_server(machine.name(), status.membership.log_id.as_deref()).await
+        } else {
+            client.change_membership(change, machine.name(), None).await
+        };
         trace!(
             "{} {}: {:?}",
             change.name(),

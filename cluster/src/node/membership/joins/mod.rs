@@ -7,8 +7,8 @@
 //!
 //! A removed server gets no more entries, so it may never see the entry that removed it. The
 //! primary notifies it once. In addition, the server asks as soon as it no longer hears a primary.
-//! When it knows that it was removed, it stops serving but keeps running, because it may be added
-//! again with its data.
+//! When it knows that it was removed, it stops serving. If a person has removed it for good, it exits.
+//! Otherwise it keeps running, because it may be added again with its data.
 
 mod conflicts;
 mod removed_servers;
@@ -22,12 +22,14 @@ use quorate_machine::Reader;
 use quorate_machine::access::{AccessCommand, AccessReply};
 use quorate_machine::delta::{ACCESS_SERVICE, Command, DeltaResult, SYSTEM_SERVICE};
 use quorate_machine::secrets;
+use quorate_machine::versions::VERSION_7;
 use quorate_machine::{SystemCommand, SystemReply};
 use quorate_service::codec;
 use quorate_service::tables::Damage;
 use quorate_storage::raft_types::{LogId, NodeId, NodeInfo};
 use quorate_storage::state_machine::State;
 use quorate_tls::{Issued, Keyring};
+use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use self::conflicts::Conflicts;
@@ -61,6 +63,9 @@ pub(crate) struct Joins {
     changes: Arc<Changes>,
     removed: RemovedServers,
     conflicts: Conflicts,
+    /// Held while a server is added, and from a final removal to its record. Otherwise the server could
+    /// return between the two.
+    additions: Mutex<()>,
     /// `None` if the cluster is not secured.
     keyring: Option<Keyring>,
 }
@@ -75,7 +80,17 @@ impl Joins {
         keyring: Option<Keyring>,
     ) -> Self {
         let (removed, conflicts) = (RemovedServers::default(), Conflicts::default());
-        Self { core, lanes, state, proposer, changes, removed, conflicts, keyring }
+        Self {
+            core,
+            lanes,
+            state,
+            proposer,
+            changes,
+            removed,
+            conflicts,
+            additions: Mutex::default(),
+            keyring,
+        }
     }
 
     /// Returns the names of removed servers that are still running.
@@ -83,18 +98,65 @@ impl Joins {
         self.removed.names()
     }
 
+    /// Keeps all servers from being added until the guard is dropped.
+    pub(crate) async fn pause_additions(&self) -> MutexGuard<'_, ()> {
+        self.additions.lock().await
+    }
+
+    /// Records that the replicas called `name` never return: those up to the node id `up_to`, or all. Before
+    /// cluster version 7, nothing is recorded.
+    pub(crate) async fn remove_for_good(&self, name: &str, up_to: Option<NodeId>) -> Result<()> {
+        self.proposer.caught_up_with(self.core.term()).await?;
+        if self.read(|reader| Ok(reader.versions().cluster))? < VERSION_7 {
+            return Ok(());
+        }
+        let command = SystemCommand::RemoveForGood { name: name.to_owned(), up_to };
+        self.run_system(&command).await?;
+        while let Some((id, _)) = self.removed.named(name) {
+            self.removed.forget(id);
+        }
+        Ok(())
+    }
+
+    /// Fails if a person has removed the replica `id` of the server `name` for good.
+    async fn check_may_return(&self, name: &str, id: NodeId) -> Result<()> {
+        // A new primary may not have applied the record yet.
+        self.proposer.caught_up_with(self.core.term()).await?;
+        if !self.read(|reader| reader.is_removed_for_good(name, id))? {
+            return Ok(());
+        }
+        let text = format!(
+            "{name} (node {id}) was removed from the cluster for good. To add the server again, start it with \
+             an empty data directory"
+        );
+        Err(NodeError::not_applied(Code::Refused, text))
+    }
+
+    /// Adds a learner. With `seen`, only if the membership still has that log id.
+    async fn add(&self, id: NodeId, info: &NodeInfo, seen: Option<LogId>) -> Result<LogId> {
+        let _adding = self.additions.lock().await;
+        self.check_may_return(&info.name, id).await?;
+        let added =
+            self.changes.submit(Change::AddNodes(BTreeMap::from([(id, info.clone())])), true, seen).await?;
+        tracing::info!(node_id = id, name = %info.name, peer = %info.peer, "learner added");
+        Ok(added)
+    }
+
     /// Assigns a node id to a joining server.
     pub(crate) async fn admit(&self, request: JoinRequest) -> Result<JoinReply> {
-        self.check_newcomer(&request)?;
+        self.check_newcomer(&request).await?;
         Ok(self.join_reply(self.allocate_node_id(&request.info.name).await?))
     }
 
-    fn check_newcomer(&self, request: &JoinRequest) -> Result<()> {
+    async fn check_newcomer(&self, request: &JoinRequest) -> Result<()> {
         // A token is a valid name, and the name goes into the log.
         secrets::refuse("the server's name", &request.info.name)
             .map_err(|text| NodeError::not_applied(Code::BadRequest, text))?;
         check_name(&request.info.name)?;
         self.check_services(&request.services)?;
+        if let Some(former) = request.former {
+            self.check_may_return(&request.info.name, former).await?;
+        }
         self.check_name_free(&request.info, 0)
     }
 
@@ -121,7 +183,7 @@ impl Joins {
             self.check_token(&hash)?;
         }
         // A wrong configuration must not use up the token.
-        self.check_newcomer(join)?;
+        self.check_newcomer(join).await?;
         let node_id = match earlier {
             Some(id) => id,
             None => self.allocate_node_id(&join.info.name).await?,
@@ -216,14 +278,17 @@ impl Joins {
     }
 
     async fn allocate_node_id(&self, name: &str) -> Result<NodeId> {
-        let command = SystemCommand::AllocateNodeId { name: name.to_owned() };
-        let command = Command::sessionless(SYSTEM_SERVICE, codec::encode(&command));
+        match self.run_system(&SystemCommand::AllocateNodeId { name: name.to_owned() }).await? {
+            SystemReply::NodeId(id) => Ok(id),
+            other => Err(unexpected(other)),
+        }
+    }
+
+    async fn run_system(&self, command: &SystemCommand) -> Result<SystemReply> {
+        let command = Command::sessionless(SYSTEM_SERVICE, codec::encode(command));
         let outcome = self.proposer.propose_here(command, Instant::now() + CHANGE_TIMEOUT).await?;
         match outcome.result {
-            DeltaResult::Reply(reply) => match codec::decode(&reply) {
-                Ok(SystemReply::NodeId(id)) => Ok(id),
-                other => Err(unexpected(other)),
-            },
+            DeltaResult::Reply(reply) => codec::decode(&reply).map_err(unexpected),
             other => Err(unexpected(other)),
         }
     }
@@ -242,9 +307,7 @@ impl Joins {
             None => {
                 self.check_not_removed(id)?;
                 self.check_may_enter(&info, id).await?;
-                let added = Change::AddNodes(BTreeMap::from([(id, info.clone())]));
-                self.changes.submit(added, true, None).await?;
-                tracing::info!(node_id = id, name = %info.name, peer = %info.peer, "learner added");
+                self.add(id, &info, None).await?;
                 self.record_members().await
             }
         }
@@ -355,6 +418,7 @@ impl Joins {
             self.announced(id, info).await?;
             return Ok(None);
         }
+        let is_final = self.read(|reader| reader.is_removed_for_good(&info.name, id))?;
         let removal = {
             let metrics = self.core.metrics.borrow_watched();
             let committed = &metrics.committed_membership_config;
@@ -365,9 +429,13 @@ impl Joins {
             let others = committed.membership().nodes().filter(|(other, _)| **other != self.core.id);
             let mut urls = vec![self.core.info.url.clone()];
             urls.extend(others.map(|(_, info)| info.url.clone()));
-            Removal { membership: show_log_id(committed.log_id().as_ref()), urls }
+            Removal { membership: show_log_id(committed.log_id().as_ref()), urls, is_final }
         };
-        self.removed.note(id, info);
+        if is_final {
+            self.removed.forget(id);
+        } else {
+            self.removed.note(id, info);
+        }
         Ok(Some(removal))
     }
 
@@ -388,9 +456,7 @@ impl Joins {
             return Ok(seen);
         }
         self.check_name_free(&info, id)?;
-        let back = Change::AddNodes(BTreeMap::from([(id, info.clone())]));
-        let taken = self.changes.submit(back, true, Some(seen)).await?;
-        tracing::info!(node_id = id, %name, peer = %info.peer, "learner added");
+        let taken = self.add(id, &info, Some(seen)).await?;
         sometimes::TAKEN_BACK.reach();
         self.removed.forget(id);
         Ok(taken)
