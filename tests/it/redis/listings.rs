@@ -13,10 +13,11 @@ const HEAD_START: Duration = Duration::from_millis(200);
 const COUNT: &str = "EVAL \"local n = #redis.call('KEYS', 'p*') while n == 2 and os.clock() < 1.5 do end \
                      redis.call('SET', 'count', n) return n\" 0";
 
-/// Starts the script through S3. If `change` ends before the script has written, the script must count `after`
-/// keys.
+/// Starts the script on S1. Another server would send it again to each new primary.
+///
+/// If `change` ends before the script has written, the script must count `after` keys.
 async fn check_count(cluster: &Cluster, change: impl Future<Output = ()>, after: &str) {
-    let mut script = Redis::to(cluster, "S3").await;
+    let mut script = Redis::to(cluster, "S1").await;
     let mut reader = Redis::to(cluster, "S3").await;
     script.send(format!("{COUNT}\r\n")).await;
     change.await;
