@@ -1,18 +1,18 @@
 //! Compares the members' programs with the cluster's versions, and finalizes an upgrade.
 
 use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::io;
 
 use quorate_api::problem::code;
 use quorate_api::version::{ClusterVersion, ServerVersion};
-use quorate_cluster::node::{Node, ReadLevel};
+use quorate_cluster::node::{MemoryUse, Node, ReadLevel};
 use quorate_machine::versions::{VERSION_3, Versions};
 use quorate_machine::{LIMIT_BY_MEMORY, SystemCommand};
 use quorate_ports::ErrorResponse;
 use quorate_storage::snapshot::FlushedRows;
 use quorate_storage::store::is_large;
 
-use crate::checkup::memory_use;
 use crate::pipeline::{Pipeline, deadline};
 use crate::room;
 
@@ -55,8 +55,7 @@ pub(crate) async fn finalize(
     let status = status(pipeline).await?;
     // Refuse even if nothing seems to be pending: a silent member may run a newer program.
     if !status.obstacles.is_empty() {
-        let text = format!("the upgrade cannot be finalized yet: {}", status.obstacles.join("; "));
-        return Err(ErrorResponse::new(409, code::REFUSED, text));
+        return Err(not_yet(status.obstacles.join("; ")));
     }
     if status.pending.is_empty() {
         if no_memory_limit {
@@ -66,7 +65,7 @@ pub(crate) async fn finalize(
     }
     check_room(node, status.version).await?;
     if !no_memory_limit {
-        check_memory(pipeline)?;
+        check_memory(node.surveyed_memory_use().await.map_err(not_yet)?)?;
     }
     let versions = node.build().supports;
     let version = versions.cluster;
@@ -82,8 +81,11 @@ pub(crate) async fn finalize(
     Ok(ClusterVersion { version, pending: Vec::new(), ..status })
 }
 
-fn check_memory(pipeline: &Pipeline) -> Result<(), ErrorResponse> {
-    let usage = memory_use(pipeline)?;
+fn not_yet(cause: impl Display) -> ErrorResponse {
+    ErrorResponse::new(409, code::REFUSED, format!("the upgrade cannot be finalized yet: {cause}"))
+}
+
+fn check_memory(usage: MemoryUse) -> Result<(), ErrorResponse> {
     let Some(limit) = usage.limit_that_finalize_reaches() else { return Ok(()) };
     let text = format!(
         "the upgrade would stop writes, so nothing was changed: the data takes {} MiB of memory, and the new version \
@@ -97,19 +99,16 @@ fn check_memory(pipeline: &Pipeline) -> Result<(), ErrorResponse> {
 
 /// Checks that every member has room to convert its tables from the cluster version `from`.
 async fn check_room(node: &Node, from: u32) -> Result<(), ErrorResponse> {
-    let refused = |cause: String| {
-        ErrorResponse::new(409, code::REFUSED, format!("the upgrade cannot be finalized yet: {cause}"))
-    };
     let mut bytes = 0;
     if from < VERSION_3 {
         // All members have the same rows.
         let measured = node.state().read_flushed(|rows, _| bytes_to_move(rows)).await;
-        bytes = measured.map_err(|error| refused(format!("cannot measure the tables: {error}")))?;
+        bytes = measured.map_err(|error| not_yet(format!("cannot measure the tables: {error}")))?;
     }
     let mut members = Vec::new();
     for (info, room) in node.rooms().await {
         let room =
-            room.map_err(|cause| refused(format!("{} does not report its disk space ({cause})", info.name)))?;
+            room.map_err(|cause| not_yet(format!("{} does not report its disk space ({cause})", info.name)))?;
         members.push((info.name, room));
     }
     room::check("finalize the upgrade", &members, bytes)

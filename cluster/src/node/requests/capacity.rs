@@ -3,13 +3,15 @@
 //! Every server has the voters' reports, so a new primary knows the limits at once, and each server reports the
 //! same ones.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use futures_util::future::join_all;
 use quorate_machine::Reader;
 use quorate_machine::bounds::{Bounds, is_nearly_full, memory_reserve};
 use quorate_machine::versions::{VERSION_5, VERSION_6};
-use quorate_policy::health::Verdict;
+use quorate_policy::health::{Report, Verdict};
 use quorate_storage::data_size::DataSize;
 use quorate_storage::state_machine::State;
 
@@ -141,6 +143,35 @@ impl Node {
     /// When the state cannot be read.
     pub fn memory_use(&self) -> io::Result<MemoryUse> {
         self.parts.capacity.usage()
+    }
+
+    /// Like [`Self::memory_use`], but asks all voters now. A server that has just started knows only its own memory.
+    ///
+    /// # Errors
+    /// When a voter does not answer, or the state cannot be read.
+    pub async fn surveyed_memory_use(&self) -> io::Result<MemoryUse> {
+        let quorum = self.parts.core.quorum();
+        let report_of = async |id| {
+            if id == self.node_id() {
+                return Ok((id, self.parts.reports.own()));
+            }
+            let contact = self.parts.reports.fetch(id).await;
+            let contact =
+                contact.ok_or_else(|| io::Error::other(format!("node {id} does not report its memory")));
+            contact.map(|contact| (id, contact.report))
+        };
+        let reports = join_all(quorum.voters().into_iter().copied().map(report_of)).await;
+        let reports: BTreeMap<_, _> = reports.into_iter().collect::<io::Result<_>>()?;
+        let reached = |limit_of: fn(&Report) -> Option<u64>| {
+            AtomicU64::new(quorum.reached(|id| limit_of(reports.get(id)?)).unwrap_or(0))
+        };
+        let capacity = Capacity {
+            state: self.state().clone(),
+            memory: reached(|report| report.memory_limit),
+            visible_memory: reached(|report| report.visible_memory_limit),
+            is_tight: quorum.is_met(|id| reports.get(id).is_some_and(Report::is_memory_tight)).into(),
+        };
+        capacity.usage()
     }
 }
 
