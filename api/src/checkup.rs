@@ -40,6 +40,9 @@ pub struct Report {
     /// The memory that they may take: the cluster's limit, or less if this server has less memory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub data_memory_limit_bytes: Option<u64>,
+    /// The fullest share of idempotency keys; absent if there are no keys, or if the data has no limit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub idempotency_keys: Option<IdempotencyShare>,
     /// The free bytes that the server needs for writes once the upgrade is finalized, if that is more than now.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub disk_reserve_after_finalize: Option<u64>,
@@ -72,6 +75,20 @@ pub struct Report {
     /// On the primary: why some job schedules do not fire, by their names.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub schedule_errors: BTreeMap<String, String>,
+}
+
+/// The room for the idempotency keys of one token.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(default)]
+#[non_exhaustive]
+pub struct IdempotencyShare {
+    /// Whose keys they are, as text for people.
+    pub owner: String,
+    /// What the keys and their replies count.
+    pub bytes: u64,
+    /// Beyond this, the cluster refuses new keys. It shrinks as other data grows.
+    pub limit_bytes: u64,
 }
 
 /// One server's measurements. A value is absent if it does not apply, or cannot be measured.

@@ -18,7 +18,7 @@ pub const ATOMIC: &str = "quorate-atomic";
 /// `Quorate-Idempotency-Key`: a repeat of the command or the atomic batch gets the first replies, and changes nothing.
 /// The key lasts for `idempotency-ttl`, by default 24 hours.
 pub const IDEMPOTENCY_KEY: &str = "quorate-idempotency-key";
-/// `Idempotency-Key`: the standard name of [`IDEMPOTENCY_KEY`]. It is ignored where it cannot apply.
+/// `Idempotency-Key`: the standard name of [`IDEMPOTENCY_KEY`]. A session's retry may have another one.
 pub const STANDARD_IDEMPOTENCY_KEY: &str = "idempotency-key";
 /// `Idempotent-Replayed`: `true` in a response that repeats the first replies of an idempotency key.
 pub const REPLAYED: &str = "idempotent-replayed";

@@ -26,7 +26,7 @@ use crate::delta::{
     ACCESS_SERVICE, BATCH_SERVICE, Delta, DeltaResult, EntryReader, Header, MAX_DELTAS_PER_ENTRY, Outcome,
     SESSION_SERVICE, SYSTEM_SERVICE,
 };
-use crate::envelope::{self, Part};
+use crate::envelope::{self, Envelope, Form, Part};
 
 /// What a delta's service stands for. Most deltas have the service of the one before them, so they
 /// share the look-up.
@@ -108,9 +108,9 @@ impl Machine {
         self.budget = Budget::default();
         let deltas = EntryReader::new(entry).map_err(ApplyError::Entry)?;
         let Header { time, uptime, bounds } = deltas.header();
-        let Bounds { entry_bytes, full_at, rations_replies, is_disk_overgrown, is_nearly_full } =
+        let Bounds { entry_bytes, full_at, rations_replies, is_disk_overgrown, is_nearly_full, room } =
             bounds.unwrap_or(Bounds::NONE);
-        self.meter = Meter::new(entry_bytes);
+        self.meter = Meter::new(entry_bytes).with_room(room);
         self.full_at = full_at;
         self.rations_replies = rations_replies;
         self.is_disk_overgrown = is_disk_overgrown;
@@ -190,11 +190,12 @@ impl Machine {
         if !uses_session || delta.sequence == 0 {
             return self.run_once(rows, delta, target, step);
         }
-        let identity = match target {
-            Target::Service { place, .. } => self.registry.at(place).identity(delta.body),
-            _ => delta.body,
+        // The session keeps the hash and the result of a marked request as if it had no key.
+        let form = if matches!(target, Target::Envelope) { Form::of(delta.body) } else { None };
+        let hash = match form {
+            Some(form) => self.hash_without_key(delta, form)?,
+            None => self.command_hash(target, seed, delta.body, delta.fence),
         };
-        let hash = replies::command_hash(identity, seed, delta.fence);
         let mut tables = Tables::new(rows, &self.scratch, sessions::NAMESPACE);
         let admission = self.sessions.admit(&mut tables, delta, hash, self.revision, self.clocks);
         intact(tables)?;
@@ -211,6 +212,10 @@ impl Machine {
                         });
                     }
                     self.meter.charge(sender, Usage { rows: 0, events: 0, reply });
+                }
+                if let Some(form) = form {
+                    outcome.result = form.wrap_result(outcome.result);
+                    self.store_key_of_retry(rows, delta, &outcome)?;
                 }
                 if let DeltaResult::Refused(refusal) = &mut outcome.result {
                     let service = self.refusing_service(delta, target, refusal);
@@ -234,11 +239,34 @@ impl Machine {
                     _ => false,
                 };
                 if !is_transient {
-                    self.sessions.remember(delta, hash, &outcome, self.versions.cluster < FIRST_RELEASE);
+                    let unwrapped = form.map(|form| Outcome {
+                        revision: outcome.revision,
+                        result: form.unwrap_result(&outcome.result),
+                    });
+                    let kept = unwrapped.as_ref().unwrap_or(&outcome);
+                    self.sessions.remember(delta, hash, kept, self.versions.cluster < FIRST_RELEASE);
                 }
                 Ok(outcome)
             }
         }
+    }
+
+    /// The hash by which a session recognises a retry.
+    #[inline]
+    fn command_hash(&self, target: Target, seed: u64, body: &[u8], fence: Option<u64>) -> u64 {
+        let identity = match target {
+            Target::Service { place, .. } => self.registry.at(place).identity(body),
+            _ => body,
+        };
+        replies::command_hash(identity, seed, fence)
+    }
+
+    #[inline(never)]
+    fn hash_without_key(&self, delta: &Delta<'_>, form: Form) -> Result<u64, ApplyError> {
+        let envelope = Envelope::open(delta.service, delta.body).ok_or_else(|| unsupported(delta))?;
+        let command = form.without_key(&envelope);
+        let Resolved { target, seed, .. } = self.resolve(&command.service);
+        Ok(self.command_hash(target, seed, &command.body, command.fence))
     }
 
     #[cold]

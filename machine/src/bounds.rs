@@ -26,6 +26,35 @@ pub struct Bounds {
     pub is_disk_overgrown: bool,
     /// Set while the rows [nearly fill](is_nearly_full) the memory that they may take.
     pub is_nearly_full: bool,
+    /// The room in the memory that the rows may take. `None` before cluster version 7, and without a limit.
+    pub room: Option<Room>,
+}
+
+/// A limit on the data, and what is left of it, in bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Room {
+    /// From this size on, the cluster refuses growth.
+    pub limit: u64,
+    /// 0 if the data has reached the limit.
+    pub free: u64,
+}
+
+impl Room {
+    /// The room beside data that takes `used` bytes.
+    pub fn new(limit: u64, used: u64) -> Self {
+        Self { limit, free: limit.saturating_sub(used) }
+    }
+}
+
+/// The part of the [`Room`] for the idempotency keys of one principal.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct KeyShare {
+    /// 0 in a cluster that is not secured.
+    pub principal: u64,
+    /// What its keys count, in bytes.
+    pub used: u64,
+    /// What they may count, in bytes. This shrinks as other data grows.
+    pub limit: u64,
 }
 
 impl Bounds {
@@ -36,6 +65,7 @@ impl Bounds {
         rations_replies: false,
         is_disk_overgrown: false,
         is_nearly_full: false,
+        room: None,
     };
 }
 

@@ -10,7 +10,7 @@ use quorate_service::codec::{self, CodecError, SmallBytes};
 use quorate_service::{Millis, POSTPONED, Refusal};
 use serde::{Deserialize, Serialize};
 
-use crate::bounds::Bounds;
+use crate::bounds::{Bounds, Room};
 
 /// Maximum number of deltas in a log entry.
 pub const MAX_DELTAS_PER_ENTRY: usize = 4096;
@@ -157,7 +157,7 @@ pub struct Header {
 /// | fence | each run with a fence |
 ///
 /// Release 0.2.0 knows only authors, and stops at the other marks. So they need cluster version 3, and
-/// the bounds need version 5.
+/// the bounds need version 5. Their room needs version 7.
 pub fn encode_entry_with<'a, I>(Header { time, uptime, bounds }: Header, commands: I) -> Bytes
 where
     I: IntoIterator<Item = &'a Command, IntoIter: Clone>,
@@ -169,7 +169,8 @@ where
     if let Some(uptime) = uptime {
         push_mark(UPTIME_MARK, (uptime, 0), &mut entry);
     }
-    if let Some(Bounds { entry_bytes, full_at, rations_replies, is_disk_overgrown, is_nearly_full }) = bounds
+    if let Some(Bounds { entry_bytes, full_at, rations_replies, is_disk_overgrown, is_nearly_full, room }) =
+        bounds
     {
         push_mark(BOUNDS_MARK, (entry_bytes, full_at.unwrap_or(0)), &mut entry);
         if rations_replies {
@@ -180,6 +181,9 @@ where
         }
         if is_nearly_full {
             push_mark(NEARLY_FULL_MARK, (0, 0), &mut entry);
+        }
+        if let Some(Room { limit, free }) = room {
+            push_mark(ROOM_MARK, (limit, free), &mut entry);
         }
     }
     while let Some(first) = commands.next() {
@@ -224,7 +228,7 @@ fn take_head<'a>(rest: &mut &'a [u8], known: &'a str) -> Result<Head<'a>, CodecE
 }
 
 /// Room for what precedes the first run of an entry.
-const HEADER_BYTES: usize = 56;
+const HEADER_BYTES: usize = 80;
 
 const AUTHOR_MARK: u64 = 0;
 const FENCE_MARK: u64 = 1;
@@ -233,6 +237,7 @@ const BOUNDS_MARK: u64 = 3;
 const RATION_MARK: u64 = 4;
 const DISK_MARK: u64 = 5;
 const NEARLY_FULL_MARK: u64 = 6;
+const ROOM_MARK: u64 = 7;
 
 fn push_mark(kind: u64, values: (u64, u64), entry: &mut Vec<u8>) {
     push_head((values.0, values.1, kind, "", 0), entry);
@@ -281,6 +286,7 @@ impl<'a> EntryReader<'a> {
             rations_replies: take_mark(RATION_MARK, &mut rest).is_some(),
             is_disk_overgrown: take_mark(DISK_MARK, &mut rest).is_some(),
             is_nearly_full: take_mark(NEARLY_FULL_MARK, &mut rest).is_some(),
+            room: take_mark(ROOM_MARK, &mut rest).map(|(limit, free)| Room { limit, free }),
         });
         let header = Header { time, uptime, bounds };
         let (head, author) = ((0, 0, 0, "", 0), Author::default());
@@ -477,6 +483,7 @@ mod tests {
                     rations_replies,
                     is_disk_overgrown,
                     is_nearly_full,
+                    room: None,
                 }),
             };
             let entry = encode_entry_with(header, &[command(3, 2, 1, 7), command(3, 3, 1, 8)]);

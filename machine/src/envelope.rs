@@ -9,7 +9,7 @@ use quorate_service::Refusal;
 use quorate_service::codec::{self, CodecError};
 use serde::{Deserialize, Serialize, Serializer};
 
-use crate::delta::{BATCH_SERVICE, Command, EncodedReply};
+use crate::delta::{BATCH_SERVICE, Command, DeltaResult, EncodedReply};
 
 /// The body of a command of [`BATCH_SERVICE`].
 #[derive(Debug, Serialize, Deserialize)]
@@ -37,7 +37,7 @@ pub enum Envelope<'a> {
         parts: Vec<Part<'a>>,
         /// The tokens that must be held before the first command, unless this is a repeat.
         fences: Vec<u64>,
-        /// The idempotency key, which belongs to the sender's principal. It may be marked as [`evictable`].
+        /// The idempotency key, which belongs to the sender's principal.
         key: &'a str,
     },
 }
@@ -110,13 +110,71 @@ pub fn idempotent(commands: &[Command], fences: &[u64], key: &str) -> Command {
     Envelope::Idempotent { parts: parts_of(commands), fences: fences.to_vec(), key }.seal(&commands[0])
 }
 
-/// Stands before an evictable key. No key of a client has this character.
+/// Release 0.6.0 has put this before the keys that newer ones could evict. No key of a client has it.
 pub(crate) const EVICTABLE: char = '\0';
 
-/// Marks an idempotency key that newer ones of its principal may evict before its time. It is still the same
-/// key. This needs cluster version 6.
-pub fn evictable(key: &str) -> String {
-    format!("{EVICTABLE}{key}")
+/// The tag of the extension of [`Envelope::Idempotent`] that contains a [`Form`].
+const FORM: u32 = 1;
+
+/// What a request is without its idempotency key. Stored by position: append new variants.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Form {
+    /// A single command.
+    Command,
+    /// An atomic batch.
+    Batch,
+}
+
+impl Form {
+    /// Marks an [`idempotent`] batch whose key a proxy may have added, a new one for each attempt. Its session
+    /// then sees the request without the key. This needs cluster version 7.
+    pub fn mark(self, batch: Command) -> Command {
+        let mut body = batch.body.to_vec();
+        codec::extend(&mut body, FORM, &self);
+        Command { body: body.into(), ..batch }
+    }
+
+    /// The form of a [marked](Self::mark) envelope.
+    pub(crate) fn of(body: &[u8]) -> Option<Self> {
+        if !has_key(body) {
+            return None;
+        }
+        codec::decode_extended::<Envelope<'_>, Self>(body, FORM).ok()?.1
+    }
+
+    /// The command that a server logs for the same request without a key.
+    pub(crate) fn without_key(self, envelope: &Envelope<'_>) -> Command {
+        let open = |part: &Part<'_>| Command::sessionless(part.service.to_owned(), part.body.to_vec());
+        match (self, envelope.parts()) {
+            (Self::Command, [part]) => fenced(open(part), envelope.fences()),
+            (_, parts) => atomic(&Vec::from_iter(parts.iter().map(open)), envelope.fences()),
+        }
+    }
+
+    /// Turns the result of the envelope into that of the request without a key.
+    pub(crate) fn unwrap_result(self, result: &DeltaResult) -> DeltaResult {
+        let unwrapped = match (self, result) {
+            (Self::Command, DeltaResult::Reply(reply)) => {
+                replies(reply).ok().and_then(|mut replies| replies.pop()).map(DeltaResult::Reply)
+            }
+            (Self::Command, DeltaResult::Refused(refusal)) => {
+                split_refusal(refusal).map(|(_, own)| DeltaResult::Refused(own.into()))
+            }
+            _ => None,
+        };
+        unwrapped.unwrap_or_else(|| result.clone())
+    }
+
+    /// The inverse of [`Self::unwrap_result`].
+    pub(crate) fn wrap_result(self, result: DeltaResult) -> DeltaResult {
+        match (self, result) {
+            (Self::Command, DeltaResult::Reply(reply)) => {
+                DeltaResult::Reply(codec::encode(&vec![reply])[..].into())
+            }
+            (Self::Command, DeltaResult::Refused(own)) => DeltaResult::Refused(refusal_at(0, *own).into()),
+            (_, result) => result,
+        }
+    }
 }
 
 fn parts_of(commands: &[Command]) -> Vec<Part<'_>> {

@@ -159,6 +159,12 @@ impl Machine {
         Ok(refusal)
     }
 
+    /// Writes `changes` that belong to no service, whatever the limits are.
+    pub(super) fn commit_unlimited(&mut self, rows: &mut dyn Rows, changes: &Changes) -> Result<(), Damage> {
+        let growth = Growth::of(rows, changes, self.state_size.as_ref())?;
+        self.commit_counted(rows, changes, &growth)
+    }
+
     fn commit_counted(
         &mut self,
         rows: &mut dyn Rows,

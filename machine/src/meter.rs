@@ -15,6 +15,8 @@ use std::ops::Bound;
 
 use quorate_service::tables::{EachRow, Rows};
 
+use crate::bounds::Room;
+
 /// What a changed row takes besides its key and its value, in a draft and in the cache.
 const ROW_BYTES: usize = 200;
 /// A reply is copied this often on its way to the client.
@@ -31,6 +33,8 @@ pub(super) type Sender = (u64, u64);
 /// What the current entry has taken.
 pub(super) struct Meter {
     limit: usize,
+    /// The room for the data when the entry was proposed.
+    room: Option<Room>,
     total: usize,
     heavy: BTreeSet<Sender>,
     replies: usize,
@@ -48,7 +52,15 @@ pub(super) struct Usage {
 impl Meter {
     pub(super) fn new(limit: u64) -> Self {
         let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-        Self { limit, total: 0, heavy: BTreeSet::new(), replies: 0, current: Sender::default() }
+        Self { limit, room: None, total: 0, heavy: BTreeSet::new(), replies: 0, current: Sender::default() }
+    }
+
+    pub(super) fn with_room(self, room: Option<Room>) -> Self {
+        Self { room, ..self }
+    }
+
+    pub(super) fn room(&self) -> Option<Room> {
+        self.room
     }
 
     pub(super) fn limit(&self) -> usize {

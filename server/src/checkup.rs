@@ -5,11 +5,13 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_api::checkup::{Checkup, Link, Report};
+use quorate_api::checkup::{Checkup, IdempotencyShare, Link, Report};
 use quorate_cluster::node::{MemoryUse, Node};
 use quorate_cluster::open_files::Budget;
+use quorate_machine::Reader;
 use quorate_ports::ErrorResponse;
 use quorate_resolver::{Resolver, host_of};
+use quorate_service::tables::Damage;
 use quorate_storage::fs::UNKNOWN_SPACE;
 use quorate_storage::node_disk::free_bytes;
 use quorate_storage::ram::Ram;
@@ -66,6 +68,7 @@ pub(crate) async fn report(
     let memory = memory_use(pipeline)?;
     report.data_memory_bytes = Some(memory.data);
     report.data_memory_limit_bytes = memory.limit.into_iter().chain(memory.own_limit).min();
+    report.idempotency_keys = pipeline.look(|reader| fullest_key_share(reader, memory))?;
     if let Some(damage) = &*node.state().damage().borrow() {
         report.checkup.disk_error = Some(damage.clone());
     }
@@ -74,6 +77,28 @@ pub(crate) async fn report(
 
 pub(crate) fn memory_use(pipeline: &Pipeline) -> Result<MemoryUse, RequestError> {
     pipeline.node().memory_use().map_err(|error| failed(pipeline.node(), error))
+}
+
+fn fullest_key_share(reader: &Reader<'_>, memory: MemoryUse) -> Result<Option<IdempotencyShare>, Damage> {
+    // The principal with the most keys has the least left.
+    let Some(fullest) = reader.key_shares(memory.room())?.into_iter().max_by_key(|share| share.used) else {
+        return Ok(None);
+    };
+    let mut share = IdempotencyShare::default();
+    share.owner = owner_of_keys(reader, fullest.principal)?;
+    share.bytes = fullest.used;
+    share.limit_bytes = fullest.limit;
+    Ok(Some(share))
+}
+
+/// Names a principal that has idempotency keys, for people.
+pub(crate) fn owner_of_keys(reader: &Reader<'_>, principal: u64) -> Result<String, Damage> {
+    if principal == 0 {
+        return Ok("the clients without a token".to_owned());
+    }
+    Ok(reader
+        .principal_name(principal)?
+        .map_or_else(|| "a former token".to_owned(), |name| format!("the token {name}")))
 }
 
 /// Returns the size of the state and its limit, if `max-state-size` is set.

@@ -1,18 +1,20 @@
 //! Compares the members' programs with the cluster's versions, and finalizes an upgrade.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::io;
 
 use quorate_api::problem::code;
 use quorate_api::version::{ClusterVersion, ServerVersion};
 use quorate_cluster::node::{MemoryUse, Node, ReadLevel};
-use quorate_machine::versions::{VERSION_3, Versions};
+use quorate_machine::bounds::Room;
+use quorate_machine::versions::{VERSION_3, VERSION_7, Versions};
 use quorate_machine::{LIMIT_BY_MEMORY, SystemCommand};
 use quorate_ports::ErrorResponse;
 use quorate_storage::snapshot::FlushedRows;
 use quorate_storage::store::is_large;
 
+use crate::checkup::owner_of_keys;
 use crate::pipeline::{Pipeline, deadline};
 use crate::room;
 
@@ -64,8 +66,14 @@ pub(crate) async fn finalize(
         return Ok(status);
     }
     check_room(node, status.version).await?;
+    let mut memory = None;
     if !no_memory_limit {
-        check_memory(node.surveyed_memory_use().await.map_err(not_yet)?)?;
+        let usage = node.surveyed_memory_use().await.map_err(not_yet)?;
+        check_memory(usage)?;
+        memory = usage.finalized_limit.map(|limit| Room::new(limit, usage.data));
+    }
+    if status.version < VERSION_7 {
+        check_idempotency_keys(pipeline, memory).await?;
     }
     let versions = node.build().supports;
     let version = versions.cluster;
@@ -95,6 +103,27 @@ fn check_memory(usage: MemoryUse) -> Result<(), ErrorResponse> {
         limit >> 20
     );
     Err(ErrorResponse::new(409, code::REFUSED, text))
+}
+
+/// Checks that the idempotency keys of each token fit the share that it gets.
+async fn check_idempotency_keys(pipeline: &Pipeline, memory: Option<Room>) -> Result<(), ErrorResponse> {
+    let mut bytes = BTreeMap::new();
+    let mut after = None;
+    while let Some(last) = pipeline.look(|reader| reader.count_former_keys(after.as_ref(), &mut bytes))? {
+        after = Some(last);
+        tokio::task::yield_now().await;
+    }
+    let Some(share) = pipeline.look(|reader| reader.exceeded_key_share(memory, &bytes))? else {
+        return Ok(());
+    };
+    Err(not_yet(format!(
+        "the idempotency keys of {} take {} KiB, and the new version gives them {} KiB, so it could refuse their \
+         writes. Let keys expire sooner with `quorate cluster set idempotency-ttl TIME`, or make more room in the \
+         memory, and in max-state-size if that is set",
+        pipeline.look(|reader| owner_of_keys(reader, share.principal))?,
+        share.used >> 10,
+        share.limit >> 10
+    )))
 }
 
 /// Checks that every member has room to convert its tables from the cluster version `from`.

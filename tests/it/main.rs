@@ -19,6 +19,7 @@ mod harness;
 mod histories;
 mod history;
 mod hostile;
+mod idempotency;
 mod jobs;
 mod keys;
 mod kills;

@@ -21,14 +21,16 @@ use quorate_machine::absences::Absence;
 use quorate_machine::access::{AccessCommand, Authority};
 use quorate_machine::archive::{Advance, End};
 use quorate_machine::backups::{Record, Run};
-use quorate_machine::bounds::Bounds;
+use quorate_machine::bounds::{Bounds, Room};
 use quorate_machine::delta::{
     ACCESS_SERVICE, Author, Command, DeltaResult, Header, SESSION_SERVICE, SYSTEM_SERVICE, encode_entry,
     encode_entry_with, encode_entry_with_uptime,
 };
 use quorate_machine::detectors::{Addresses, Update};
 use quorate_machine::provenance::{self, Fork};
-use quorate_machine::versions::{ServiceVersion, VERSION_3, VERSION_4, VERSION_5, VERSION_6, Versions};
+use quorate_machine::versions::{
+    ServiceVersion, VERSION_3, VERSION_4, VERSION_5, VERSION_6, VERSION_7, Versions,
+};
 use quorate_machine::{Machine, SessionCommand, Succession, SystemCommand, envelope};
 use quorate_service::codec;
 use quorate_service::tables::MemRows;
@@ -445,8 +447,26 @@ fn the_bytes_of_rates_details_silent_workers_and_replays_never_change() {
 #[test]
 fn the_bytes_of_evictable_idempotency_keys_never_change() {
     let add = parse(r#"1 counter/add {"amount":1}"#);
-    let entry = vec![envelope::idempotent(&add, &[], &envelope::evictable("k"))];
+    let entry = vec![envelope::idempotent(&add, &[], "\0k")];
     check("evictable", &applied_with_new_tables(VERSION_6, [entry].into_iter()));
+}
+
+#[test]
+fn the_bytes_of_idempotency_keys_with_shares_never_change() {
+    let add = parse(r#"1 counter/add {"amount":1}"#);
+    let keyed = envelope::Form::Command.mark(envelope::idempotent(&add, &[], "k"));
+    let applied = applied_with_new_tables(VERSION_7, [vec![keyed]].into_iter());
+    let bounds = Bounds {
+        entry_bytes: 9,
+        full_at: None,
+        rations_replies: false,
+        is_disk_overgrown: false,
+        is_nearly_full: false,
+        room: Some(Room { limit: 8, free: 5 }),
+    };
+    let entry = encode_entry_with(Header { bounds: Some(bounds), ..Header::default() }, &add);
+    let of_keys = applied.lines().filter(|line| line.trim_start().starts_with("batch"));
+    check("key-shares", &format!("{}\n{}\n", Vec::from_iter(of_keys).join("\n"), entry.escape_ascii()));
 }
 
 #[test]
@@ -518,6 +538,7 @@ fn the_bytes_of_growth_beyond_a_full_memory_never_change() {
         rations_replies: true,
         is_disk_overgrown: false,
         is_nearly_full: false,
+        room: None,
     });
     let expire = parse(r#"1 keys/expire {"counter":"hits","ttl_ms":1000}"#);
     let entry = encode_entry_with(Header { bounds, ..Header::default() }, &expire);

@@ -10,11 +10,10 @@ use quorate_service::{Refusal, codec};
 
 use super::{Target, call_for, too_new, unsupported};
 use crate::delta::{Delta, DeltaResult};
-use crate::envelope::{self, Envelope};
-use crate::idempotency::Identity;
+use crate::envelope::{self, Envelope, Form, Part};
+use crate::idempotency::{Identity, Urgency};
 use crate::limits::Call;
-use crate::versions::VERSION_6;
-use crate::{ApplyError, Machine, budget, fence, system};
+use crate::{ApplyError, Machine, Registry, budget, fence, system};
 
 /// Maximum number of rows that an atomic batch changes. A scan has to step over those in the draft.
 const MAX_ROWS: usize = 32_768;
@@ -36,6 +35,9 @@ impl Machine {
         step: &dyn Fn(),
     ) -> Result<DeltaResult, ApplyError> {
         let envelope = Envelope::open(delta.service, delta.body).ok_or_else(|| unsupported(delta))?;
+        // A single command behaves the same with a key that a proxy has added.
+        let is_atomic =
+            !matches!(envelope, Envelope::Fenced { .. }) && Form::of(delta.body) != Some(Form::Command);
         let mut calls = Vec::with_capacity(envelope.parts().len());
         for part in envelope.parts() {
             let part = Delta { service: part.service, body: part.body, ..*delta };
@@ -44,7 +46,7 @@ impl Machine {
                 return Ok(too_new(&part));
             }
             let Target::Service { place, version } = service.target else { return Err(unsupported(&part)) };
-            calls.push(call_for(&part, place, version));
+            calls.push(Call { is_atomic, ..call_for(&part, place, version) });
         }
         for &token in envelope.fences() {
             if !self.holds_fence(rows, token)? {
@@ -54,7 +56,8 @@ impl Machine {
         match envelope {
             Envelope::Atomic { .. } => self.run_atomic(rows, &calls, None, step),
             Envelope::Idempotent { parts, key, .. } => {
-                self.run_atomic(rows, &calls, Some(Identity::of(delta, &parts, key)), step)
+                let identity = Identity::new(delta.author.principal, &parts, key);
+                self.run_atomic(rows, &calls, Some((&identity, &parts)), step)
             }
             Envelope::Fenced { .. } => self.run_service(rows, calls[0]),
         }
@@ -64,7 +67,7 @@ impl Machine {
         &mut self,
         rows: &mut dyn Rows,
         calls: &[Call<'_>],
-        identity: Option<Identity>,
+        key: Option<(&Identity<'_>, &[Part<'_>])>,
         step: &dyn Fn(),
     ) -> Result<DeltaResult, ApplyError> {
         if calls.iter().any(|call| self.postpones(call)) {
@@ -74,11 +77,11 @@ impl Machine {
         let overdraft = self.overdraft;
         let mut draft = Draft { rows: &*rows, changes: Changes::new() };
         let mut result = self.run_on_draft(&mut draft, calls, step)?;
-        if let (Some(identity), DeltaResult::Reply(reply)) = (identity, &result)
-            && let Some(full) = self.store_key(&mut draft, identity, reply)?
-            && !self.passes_without_key(calls)
-        {
-            result = DeltaResult::Refused(full.into());
+        if let (Some((identity, parts)), DeltaResult::Reply(reply)) = (key, &result) {
+            let urgency = |registry: &Registry| Urgency::of(registry, parts);
+            if let Some(full) = self.store_key(&mut draft, identity, self.revision, reply, urgency)? {
+                result = DeltaResult::Refused(full.into());
+            }
         }
         let changes = draft.changes;
         if matches!(result, DeltaResult::Reply(_)) {
@@ -97,16 +100,6 @@ impl Machine {
         Ok(result)
     }
 
-    /// Whether a batch stands although its idempotency key does not fit. Otherwise a client that always sends
-    /// a key could not make room.
-    fn passes_without_key(&self, calls: &[Call<'_>]) -> bool {
-        let passes = |call: &Call<'_>| {
-            let service = self.registry.at(call.place);
-            call.command.is_some_and(|body| service.frees_space(body) || service.runs_when_full(body))
-        };
-        self.versions.cluster >= VERSION_6 && calls.iter().all(passes)
-    }
-
     /// Runs the commands of an atomic batch until one is refused.
     fn run_on_draft(
         &mut self,
@@ -120,7 +113,7 @@ impl Machine {
             step();
             self.extra_ids += u64::from(index > 0);
             let refused = |refusal| DeltaResult::Refused(envelope::refusal_at(index, refusal).into());
-            let reply = match self.run_command(draft, Call { is_atomic: true, ..*call })? {
+            let reply = match self.run_command(draft, *call)? {
                 DeltaResult::Reply(reply) => reply,
                 DeltaResult::Refused(refusal) => return Ok(refused(*refusal)),
                 other => return Ok(other),

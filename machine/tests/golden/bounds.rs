@@ -16,6 +16,7 @@ const ROOMY: Bounds = Bounds {
     rations_replies: false,
     is_disk_overgrown: false,
     is_nearly_full: false,
+    room: None,
 };
 const FULL: Bounds = Bounds { full_at: Some(1_000), ..ROOMY };
 

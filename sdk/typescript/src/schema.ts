@@ -277,6 +277,8 @@ export interface components {
              * @description The memory that they may take: the cluster's limit, or less if this server has less memory.
              */
             data_memory_limit_bytes?: number | null;
+            /** @description The fullest share of idempotency keys; absent if there are no keys, or if the data has no limit. */
+            idempotency_keys?: components["schemas"]["IdempotencyShare"] | null;
             /**
              * Format: uint64
              * @description The free bytes that the server needs for writes once the upgrade is finalized, if that is more than now.
@@ -621,6 +623,21 @@ export interface components {
          * @enum {string}
          */
         Health: "alive" | "suspect" | "dead";
+        /** @description The room for the idempotency keys of one token. */
+        IdempotencyShare: {
+            /** @description Whose keys they are, as text for people. */
+            owner: string;
+            /**
+             * Format: uint64
+             * @description What the keys and their replies count.
+             */
+            bytes: number;
+            /**
+             * Format: uint64
+             * @description Beyond this, the cluster refuses new keys. It shrinks as other data grows.
+             */
+            limit_bytes: number;
+        };
         /** @description A token with which servers can join. */
         JoinToken: {
             /** @description `join:` and the first 12 hexadecimal digits of the secret's hash. */

@@ -136,8 +136,8 @@ pub fn check_not_atomic(headers: &HeaderMap) -> Result<(), ErrorResponse> {
 /// Refuses an idempotency key, for requests to which it cannot apply. Their callers would rely on it.
 pub fn check_no_idempotency_key(headers: &HeaderMap) -> Result<(), ErrorResponse> {
     if headers.keys().any(|name| name.as_str() == headers::IDEMPOTENCY_KEY) {
-        let text = "the header Quorate-Idempotency-Key needs an atomic batch: nothing was done. Send the commands \
-                    to POST /v1/batch with `Quorate-Atomic: true`";
+        let text = "the header Quorate-Idempotency-Key needs a command or an atomic batch: nothing was done. Send \
+                    several commands to POST /v1/batch with `Quorate-Atomic: true`";
         return Err(ErrorResponse::bad_request(text));
     }
     Ok(())

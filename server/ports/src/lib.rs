@@ -20,6 +20,7 @@ mod close;
 mod cluster_header;
 mod deprecated;
 mod http2;
+pub mod idempotency;
 pub mod identity;
 pub mod input;
 pub mod line;

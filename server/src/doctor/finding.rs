@@ -320,6 +320,16 @@ pub(super) const STATE_SIZE: Kind = Kind {
 pub(super) const STATE_FULL: Kind =
     Kind { severity: Severity::Error, title: "the cluster refuses new data", ..STATE_SIZE };
 
+pub(super) const IDEMPOTENCY_KEYS: Kind = Kind {
+    code: "idempotency_keys",
+    severity: Severity::Warning,
+    title: "the idempotency keys of a token are near their share",
+    cause: "Keys get a share of the room that the data leaves. Beyond it, the cluster refuses that token's \
+            writes with a new key. A library or a proxy may add a key to every request.",
+    fix: "Let keys expire sooner with `quorate cluster set idempotency-ttl TIME`, but not before your clients' \
+          last retry. Or add memory, and raise max-state-size if it is set.",
+};
+
 pub(super) const NO_DETECTOR: Kind = Kind {
     code: "no_detector",
     severity: Severity::Warning,

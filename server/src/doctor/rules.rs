@@ -162,6 +162,7 @@ impl Facts {
             finding::LOW_MEMORY.on(&self.each_report(low_memory)),
             finding::DATA_MEMORY.on(&self.each_report(data_memory)).filter(|_| !is_full),
             finding::STATE_SIZE.given(nearly_full),
+            finding::IDEMPOTENCY_KEYS.given(self.reports.iter().find_map(idempotency_keys)),
             finding::MIXED_VERSIONS.given(self.mixed_versions()),
             not_finalized.given(self.not_finalized()),
             finding::NO_BACKUP.given(self.no_backup().filter(|_| can_back_up)),
@@ -466,6 +467,11 @@ fn data_memory(server: &Report) -> Option<String> {
 
 fn state_size(server: &Report) -> Option<String> {
     usage(server.state_bytes?, server.state_limit_bytes?, STATE_WARN_PERCENT)
+}
+
+fn idempotency_keys(server: &Report) -> Option<String> {
+    let share = server.idempotency_keys.as_ref()?;
+    Some(format!("{}: {}", share.owner, usage(share.bytes, share.limit_bytes.max(1), STATE_WARN_PERCENT)?))
 }
 
 /// Describes the use of a limit, if it is at least `warn` percent.

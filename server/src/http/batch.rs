@@ -26,7 +26,7 @@ use super::copies::{self, Awaited};
 use super::fences::Fences;
 use super::gateway::{self, CommandHeaders};
 use super::items::{self, Item};
-use super::{Answer, App, Shared, json, kv};
+use super::{Answer, App, Shared, idempotency, json, kv};
 use crate::access::User;
 use crate::metrics::SeriesId;
 use crate::panics::decoding;
@@ -127,6 +127,7 @@ async fn run(app: &App, caller: &Caller, user: &User, request: Request, series: 
         return Box::pin(atomic::run(app, caller, user, request, series)).await;
     }
     input::check_no_idempotency_key(request.headers())?;
+    let has_key = idempotency::is_present(request.headers());
     let numbers = Numbers::read(request.headers())?;
     let rejects = if numbers.listed.is_some() { Rejects::Command } else { Rejects::Batch };
     let copies = copies::read(request.headers())?;
@@ -136,6 +137,11 @@ async fn run(app: &App, caller: &Caller, user: &User, request: Request, series: 
     }
     let (node, large, session) = (app.node.clone(), body.len() > LARGE, numbers.headers.session);
     let (items, commands) = gateway::aside(app, large, move || parse(&node, &numbers, &body)).await?;
+    // A session already makes a repeat safe, and renewals are safe by themselves.
+    if has_key && session == 0 && !commands.iter().all(|it| app.node.state().registry().is_renewal(it)) {
+        let remedy = "Add `Quorate-Atomic: true`, send the batch in a session";
+        return Err(idempotency::unhonoured("a batch that is not atomic", remedy));
+    }
     let shown = (app.options.transcript.on && rejects == Rejects::Command).then(|| commands.clone());
     let services = items.iter().map(|item| item.as_ref().map_or("", |service| *service));
     *series = app.pipeline.metrics().requests.series_of_batch(services);

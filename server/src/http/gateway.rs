@@ -14,6 +14,7 @@ use quorate_api::service::FENCED_QUERY;
 use quorate_api::{headers, paths};
 use quorate_cluster::stages;
 use quorate_machine::delta::{Command, DeltaResult, Outcome};
+use quorate_machine::envelope::Form;
 use quorate_machine::number::whole;
 use quorate_machine::{BadRequest, ErasedService, envelope};
 use quorate_ports::{Caller, ErrorResponse, input};
@@ -131,10 +132,7 @@ async fn execute(
     let (session, fences) = CommandHeaders::read(request.headers())?;
     let copies = copies::read(request.headers())?;
     check_url(service, name, request.uri(), &fences)?;
-    let key = match idempotency::is_present(request.headers()) {
-        true => Box::pin(idempotency::of_command(app, request.headers())).await?,
-        false => None,
-    };
+    let key = idempotency::read(request.headers(), Form::Command)?;
     release_head(request);
     let encoded = {
         let fields = app.bodies.read(take(request.body_mut())).await?;

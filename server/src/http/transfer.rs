@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use axum::body::{Body, Bytes};
 use axum::extract::{Extension, State};
-use axum::http::Uri;
 use axum::http::header::CONTENT_TYPE;
+use axum::http::{HeaderMap, Uri};
 use axum::response::IntoResponse as _;
 use futures_util::stream;
 use quorate_api::headers::JSON_LINES;
@@ -25,7 +25,7 @@ use serde::Deserialize;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
-use super::{Answer, App, Shared, gateway, to_json};
+use super::{Answer, App, Shared, gateway, idempotency, to_json};
 use crate::access::User;
 use crate::export;
 use crate::pipeline::{Rejects, RequestError, find_service};
@@ -98,7 +98,12 @@ impl Write for Chunks {
 }
 
 /// `POST /v1/import`
-pub(super) async fn import(State(app): Shared, Extension(caller): Extension<Caller>, body: Body) -> Answer {
+pub(super) async fn import(
+    State(app): Shared,
+    Extension(caller): Extension<Caller>,
+    headers: HeaderMap,
+    body: Body,
+) -> Answer {
     let user = app.pipeline.identify(&caller).await?;
     if !user.may_write(app.node.state().registry()) {
         let text = "this token lacks the permission to write keys, which an import needs: nothing was done";
@@ -109,6 +114,9 @@ pub(super) async fn import(State(app): Shared, Extension(caller): Extension<Call
     if import.keys.len() > MAX_IMPORTED_KEYS {
         let text = format!("a request may have at most {MAX_IMPORTED_KEYS} keys; send several");
         return Err(ErrorResponse::bad_request(text));
+    }
+    if !import.dry_run && idempotency::is_present(&headers) {
+        return Err(idempotency::unhonoured("an import", "Set the keys with an atomic batch"));
     }
     let mut commands = Vec::new();
     for record in &import.keys {

@@ -8,7 +8,7 @@ use quorate_ports::Caller;
 use quorate_service::Refusal;
 
 use super::commands::{Rejects, Results, no_outcome, not_finalized};
-use super::{Pipeline, RequestError};
+use super::{IdempotencyKey, Pipeline, RequestError};
 use crate::access::User;
 
 /// What an atomic batch has returned.
@@ -31,7 +31,7 @@ impl Pipeline {
         user: &User,
         mut commands: Vec<Command>,
         fences: &[u64],
-        key: Option<&str>,
+        key: Option<&IdempotencyKey>,
     ) -> Result<Replies, RequestError> {
         let count = commands.len();
         let note = |error: &RequestError| self.refusals.note(error, count);
@@ -45,12 +45,16 @@ impl Pipeline {
             return Ok(Replies::default());
         }
         let screening = self.screen(caller, user, &mut commands, Rejects::Batch).await.inspect_err(note)?;
-        let batch = match key {
-            Some(key) => envelope::idempotent(&commands, fences, key),
-            None => envelope::atomic(&commands, fences),
+        let outcome = if let Some(key) = key {
+            let batch = envelope::idempotent(&commands, fences, &key.text);
+            drop(commands);
+            self.propose_with_key(caller, user, batch, key.added_to).await
+        } else {
+            let batch = envelope::atomic(&commands, fences);
+            drop(commands);
+            self.propose_one(caller, user, batch).await
         };
-        drop(commands);
-        let Outcome { revision, result } = self.propose_one(caller, user, batch).await.inspect_err(note)?;
+        let Outcome { revision, result } = outcome.inspect_err(note)?;
         let is_replay =
             key.is_some() && matches!(&result, DeltaResult::Reply(reply) if envelope::is_replay(reply));
         let (results, error) = split(result, count).inspect_err(note)?;

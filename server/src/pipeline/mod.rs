@@ -15,6 +15,7 @@
 //! | `lookups` | checks permissions for objects that a request names by id |
 //! | `commands` | checks and proposes the commands of services |
 //! | `atomic` | proposes several commands as one delta |
+//! | `idempotency` | proposes an atomic batch with an idempotency key |
 //! | `postponed` | proposes the commands again for which their entry had no room |
 //! | `copies` | waits until more servers than a majority have a command |
 //! | `sessions` | opens, extends and closes sessions |
@@ -31,6 +32,7 @@ mod commands;
 mod copies;
 mod error;
 mod failover;
+mod idempotency;
 pub(crate) mod lookups;
 mod postponed;
 mod reads;
@@ -54,6 +56,7 @@ pub(crate) use self::copies::PendingCopies;
 pub(crate) use self::error::{ErrorKind, RequestError};
 use self::failover::Failover;
 pub(crate) use self::failover::{later_step, unless_hung_up};
+pub(crate) use self::idempotency::IdempotencyKey;
 pub(crate) use self::postponed::reply_bytes;
 use self::refusals::Refusals;
 pub(crate) use self::sessions::{MAX_SEQUENCE, check_session_name};

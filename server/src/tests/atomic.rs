@@ -210,7 +210,7 @@ async fn an_idempotency_key_that_would_not_protect_is_refused() {
     let post = |path: &str, body: Value| old.request("", "POST", path).body(body.to_string());
     for (request, key, status) in [
         (post("/v1/batch", json!([add("a")])), "k", 400),
-        (post("/v1/counter/add", json!({ "name": "a", "amount": 1 })), "k", 400),
+        (post("/v1/counter/add", json!({ "name": "a", "amount": 1 })), "k", 409),
         (atomic(&old, "", &[add("a")]), "", 400),
         (atomic(&old, "", &[add("a")]), "é", 400),
         (atomic(&old, "", &[add("a")]), &"k".repeat(257), 400),

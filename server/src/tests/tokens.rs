@@ -101,8 +101,8 @@ async fn both_headers_name_the_same_idempotency_key_wherever_it_can_apply() {
     assert_eq!(plain.order("", "Idempotency-Key", 2).await, json!([422, null, false]));
 
     let items = json!([{ "counter": { "add": { "name": "batch", "amount": 1 } } }]);
-    for (is_atomic, values) in [("true", [1, 1]), ("false", [2, 3])] {
-        for value in values {
+    for (is_atomic, value) in [("true", json!(1)), ("false", Value::Null)] {
+        for _ in 0..2 {
             let request = plain.request("", "POST", "/v1/batch").header("Quorate-Atomic", is_atomic);
             let (_, replies) =
                 answer(request.header("Idempotency-Key", "\"b\"").body(items.to_string())).await;

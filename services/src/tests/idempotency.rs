@@ -1,7 +1,13 @@
 //! Atomic batches with idempotency keys.
 
-use quorate_machine::delta::{Author, Command, Outcome};
-use quorate_machine::{SystemCommand, envelope};
+use quorate_machine::bounds::{Bounds, Room, footprint};
+use quorate_machine::delta::{
+    Author, Command, DeltaResult, Header, Outcome, SESSION_SERVICE, encode_entry_with,
+};
+use quorate_machine::envelope::Form;
+use quorate_machine::versions::{VERSION_6, Versions};
+use quorate_machine::{SessionCommand, SystemCommand, envelope};
+use quorate_service::codec;
 use quorate_testing::Replicas;
 use serde_json::Value;
 
@@ -12,15 +18,58 @@ const DAY: u64 = 86_400_000;
 struct Shop {
     replicas: Replicas,
     time: u64,
+    /// The memory for the rows, if that is limited.
+    memory: Option<u64>,
 }
 
 impl Shop {
     fn new() -> Self {
-        Self { replicas: Replicas::new(registry()), time: 0 }
+        Self { replicas: Replicas::new(registry()), time: 0, memory: None }
+    }
+
+    fn at_version_6() -> Self {
+        let versions = Versions { cluster: VERSION_6, ..registry().versions().clone() };
+        Self { replicas: Replicas::with_versions(registry(), &versions), ..Self::new() }
+    }
+
+    fn with_memory(bytes: u64) -> Self {
+        Self { memory: Some(bytes), ..Self::new() }
+    }
+
+    /// The memory of the keys and the counters. The events have a limit of their own.
+    fn footprint(&self) -> u64 {
+        let is_data = |key: &[u8]| key.starts_with(b"batch\0") || key.starts_with(b"counter\0");
+        let rows = self.replicas.rows();
+        rows.iter().filter(|(key, _)| is_data(key)).map(|(key, value)| footprint(key, Some(value))).sum()
+    }
+
+    /// Stores keys of `principal` until one is refused, and returns their number.
+    fn fill_share(&mut self, principal: u64) -> usize {
+        let author = Author { principal, ..Author::default() };
+        let is_refused = |number: &usize| {
+            let sale = Command { author, ..self.sale(&number.to_string(), 1, &[]) };
+            reply_in(&self.apply(sale).result).is_err()
+        };
+        (0..10_000).find(is_refused).expect("a refusal")
+    }
+
+    fn keyed(&mut self, key: &str, service: &'static str, name: &str, fields: &str) -> Outcome {
+        self.apply(envelope::idempotent(&[self.command(service, name, fields)], &[], key))
     }
 
     fn apply(&mut self, command: Command) -> Outcome {
-        self.replicas.apply(self.time, &[command]).remove(0)
+        let Some(limit) = self.memory else { return self.replicas.apply(self.time, &[command]).remove(0) };
+        let room = Room::new(limit, self.footprint());
+        let bounds = Bounds {
+            entry_bytes: u64::MAX,
+            full_at: (room.free == 0).then_some(limit),
+            rations_replies: false,
+            is_disk_overgrown: false,
+            is_nearly_full: false,
+            room: Some(room),
+        };
+        let header = Header { time: self.time, uptime: Some(self.time), bounds: Some(bounds) };
+        self.replicas.apply_entry(&encode_entry_with(header, &[command])).unwrap().remove(0)
     }
 
     fn command(&self, service: &'static str, name: &str, fields: &str) -> Command {
@@ -49,7 +98,7 @@ impl Shop {
     }
 
     fn stored_rows(&self) -> usize {
-        self.replicas.rows().iter().filter(|(key, _)| key.starts_with(b"batch\0idempotency")).count()
+        self.replicas.rows().iter().filter(|(key, _)| key.starts_with(b"batch\0")).count()
     }
 }
 
@@ -101,8 +150,8 @@ fn each_principal_has_its_own_keys() {
 }
 
 #[test]
-fn evictable_keys_make_room_only_among_those_of_their_principal() {
-    let mut shop = Shop::new();
+fn in_version_6_evictable_keys_make_room_only_among_those_of_their_principal() {
+    let mut shop = Shop::at_version_6();
     shop.apply(shop.command("register", "set", &format!(r#"{{"text":"{}"}}"#, "x".repeat(25_000))));
     // Its replies have 200 KB.
     let large =
@@ -112,7 +161,7 @@ fn evictable_keys_make_room_only_among_those_of_their_principal() {
         let command = envelope::idempotent(&large, &[], key);
         opened(&shop.apply(Command { author, ..command })).1
     };
-    let numbered = |number: u32| envelope::evictable(&number.to_string());
+    let numbered = |number: u32| format!("\0{number}");
     send(&mut shop, 7, "kept");
     send(&mut shop, 8, &numbered(0));
     let mut rows_after = |numbers: std::ops::Range<u32>| {
@@ -166,13 +215,140 @@ fn a_full_state_answers_repeats_but_takes_no_new_key() {
     assert_replays(shop.sell("order", 1), &first);
     assert_eq!(shop.sold(), full);
     let delete = shop.command("counter", "delete", r#"{"name":"absent"}"#);
-    let deleted = shop.apply(envelope::idempotent(&[delete], &[], &"a long key".repeat(20)));
-    assert!(reply_in(&deleted.result).is_ok(), "{deleted:?}");
+    let delete = envelope::idempotent(&[delete], &[], "delete");
+    let deleted = shop.apply(delete.clone());
+    assert_replays(shop.apply(delete), &deleted);
 
     shop.apply(system(SystemCommand::Set { name: "idempotency-ttl".to_owned(), value: "1m".to_owned() }));
     shop.tick_at(60_000);
     shop.sell("one more", 1);
     assert_eq!(shop.sold(), full + 1);
+}
+
+#[test]
+fn a_share_is_a_quarter_of_the_memory_and_returns_when_its_keys_expire() {
+    for memory in [40_000, 160_000] {
+        let mut shop = Shop::with_memory(memory);
+        let first = shop.sell("order", 1);
+        let stored = shop.fill_share(0);
+        assert!((memory / 5..memory / 3).contains(&shop.footprint()), "{} bytes", shop.footprint());
+        assert_eq!(refusal(&shop.sell("one more", 1)), "state_full");
+        assert_replays(shop.sell("order", 1), &first);
+        assert_eq!(shop.sold(), stored + 1);
+
+        shop.tick_at(DAY);
+        assert_eq!(shop.stored_rows(), 0);
+        // Larger values would make longer replies.
+        shop.apply(shop.command("counter", "delete", "{}"));
+        assert!(shop.fill_share(0) >= stored);
+    }
+}
+
+#[test]
+fn the_keys_of_all_principals_leave_half_of_the_room() {
+    let mut shop = Shop::with_memory(100_000);
+    let stored = Vec::from_iter((1..=12).map(|principal| shop.fill_share(principal)));
+    assert!(stored[..4].iter().all(|keys| *keys > 10), "{stored:?}");
+    assert!(shop.footprint() <= 52_000, "{} bytes", shop.footprint());
+}
+
+#[test]
+fn keys_do_not_fill_what_other_data_has_left() {
+    let mut shop = Shop::with_memory(40_000);
+    let add = |shop: &mut Shop, name: u64| {
+        shop.apply(shop.command("counter", "add", &format!(r#"{{"name":"{name}","amount":1}}"#)))
+    };
+    while shop.footprint() < 36_000 {
+        let name = shop.footprint();
+        add(&mut shop, name);
+    }
+    assert!(shop.fill_share(0) > 0);
+    assert!(reply_in(&add(&mut shop, 0).result).is_ok());
+}
+
+#[test]
+fn beyond_the_share_only_renewals_and_releases_pass_without_their_keys() {
+    let mut shop = Shop::with_memory(100_000);
+    let lease = shop.apply(shop.command("quorate-locks", "create_lease", "{}")).revision;
+    let lease = format!(r#"{{"lease":{lease}}}"#);
+    shop.fill_share(0);
+    let renew = |shop: &mut Shop, key: &str| shop.keyed(key, "quorate-locks", "renew_lease", &lease);
+    let first = renew(&mut shop, "renewal");
+    assert_replays(renew(&mut shop, "renewal"), &first);
+    for number in 0..100 {
+        assert!(reply_in(&renew(&mut shop, &format!("renewal {number}")).result).is_ok());
+    }
+
+    let mut deletes = 0;
+    loop {
+        let key = format!("delete {deletes}");
+        let first = shop.keyed(&key, "counter", "delete", "{}");
+        if reply_in(&first.result).is_err() {
+            break;
+        }
+        assert_replays(shop.keyed(&key, "counter", "delete", "{}"), &first);
+        deletes += 1;
+    }
+    assert!(deletes > 30, "renewals have left room for only {deletes} deletes");
+    assert_eq!(refusal(&shop.keyed("force", "quorate-locks", "force_revoke", &lease)), "state_full");
+    assert!(reply_in(&shop.keyed("release", "quorate-locks", "revoke_lease", &lease).result).is_ok());
+
+    (0..2).for_each(|_| shop.tick_at(DAY));
+    assert_eq!(shop.stored_rows(), 0);
+}
+
+#[test]
+fn a_key_takes_about_200_bytes_however_long_it_is() {
+    for length in [36, 256] {
+        let mut shop = Shop::new();
+        shop.sell("first", 1);
+        let before = shop.footprint();
+        for number in 0..200 {
+            shop.sell(&format!("{number:0length$}"), 1);
+        }
+        let bytes = (shop.footprint() - before) / 200;
+        assert!(bytes <= 200, "{bytes} bytes");
+    }
+}
+
+#[test]
+fn the_keys_of_version_6_last_their_time_after_finalize() {
+    let mut shop = Shop::at_version_6();
+    let own = shop.sell("own", 1);
+    let standard = shop.sell("\0standard", 1);
+    shop.apply(system(SystemCommand::Finalize(registry().versions().clone())));
+    shop.tick_at(1_000);
+    let new = shop.sell("new", 1);
+
+    shop.tick_at(DAY - 1);
+    assert_replays(shop.sell("own", 1), &own);
+    assert_replays(shop.apply(Form::Command.mark(shop.sale("standard", 1, &[]))), &standard);
+    assert_eq!(refusal(&shop.sell("own", 2)), "idempotency_key_reused");
+    shop.tick_at(DAY);
+    assert_replays(shop.sell("new", 1), &new);
+    shop.tick_at(DAY + 1_000);
+    assert_eq!(shop.stored_rows(), 0);
+    assert_eq!(shop.sold(), 3);
+}
+
+#[test]
+fn a_session_ignores_only_the_keys_that_are_marked() {
+    let mut shop = Shop::new();
+    let open = SessionCommand::Open { name: None, ttl_ms: None };
+    let session = shop.apply(Command::sessionless(SESSION_SERVICE, codec::encode(&open))).revision;
+    let numbered = |command| Command { session, sequence: 1, ..command };
+    let first = shop.apply(numbered(Form::Command.mark(shop.sale("a", 1, &[]))));
+    assert_eq!(shop.apply(numbered(Form::Command.mark(shop.sale("b", 1, &[])))), first);
+    assert_replays(shop.sell("b", 1), &first);
+    for other in [
+        shop.sale("c", 1, &[]),
+        Form::Batch.mark(shop.sale("c", 1, &[])),
+        Form::Command.mark(shop.sale("c", 2, &[])),
+        Form::Command.mark(shop.sale("c", 1, &[9])),
+    ] {
+        assert_eq!(shop.apply(numbered(other)).result, DeltaResult::SequenceReused);
+    }
+    assert_eq!(shop.sold(), 1);
 }
 
 #[test]

@@ -54,6 +54,10 @@ async fn at_version_5() -> Cluster {
     restore_recording("releases/v0.5.0.tar.gz").await
 }
 
+pub(crate) async fn at_version_6() -> Cluster {
+    restore_recording("releases/v0.6.0.tar.gz").await
+}
+
 /// Restores the backup of an earlier release. That gives a secured cluster, which keeps its cluster version.
 async fn restore_recording(file: &str) -> Cluster {
     let recorded = Cluster::new(Setup { secured: true, ..Setup::bare(1) }).await;

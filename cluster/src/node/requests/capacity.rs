@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use futures_util::future::join_all;
 use quorate_machine::Reader;
-use quorate_machine::bounds::{Bounds, is_nearly_full, memory_reserve};
-use quorate_machine::versions::{VERSION_5, VERSION_6};
+use quorate_machine::bounds::{Bounds, Room, is_nearly_full, memory_reserve};
+use quorate_machine::versions::{VERSION_5, VERSION_6, VERSION_7};
 use quorate_policy::health::{Report, Verdict};
 use quorate_storage::data_size::DataSize;
 use quorate_storage::state_machine::State;
@@ -39,6 +39,11 @@ impl MemoryUse {
     /// Whether the cluster refuses growth.
     pub fn is_full(self) -> bool {
         self.limit.is_some_and(|limit| self.data >= limit)
+    }
+
+    /// What the data leaves of its limit.
+    pub fn room(self) -> Option<Room> {
+        self.limit.map(|limit| Room::new(limit, self.data))
     }
 
     /// Returns the limit that `finalize` would lower, if the data would then nearly fill it.
@@ -100,6 +105,7 @@ impl Capacity {
                 || planned.is_some_and(|limit| usage.data >= limit + memory_reserve(limit)),
             is_disk_overgrown,
             is_nearly_full: planned.is_some_and(|limit| is_nearly_full(usage.data, limit)),
+            room: if version >= VERSION_7 { usage.room() } else { None },
         })
     }
 

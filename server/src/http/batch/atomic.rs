@@ -7,6 +7,7 @@ use quorate_api::headers;
 use quorate_api::problem::code;
 use quorate_cluster::node::Node;
 use quorate_machine::delta::Command;
+use quorate_machine::envelope::Form;
 use quorate_ports::{Caller, ErrorResponse};
 
 use super::{LARGE, Numbers, encode_item, text_of, to_json};
@@ -52,7 +53,7 @@ pub(super) async fn run(
         let text = "an atomic batch has one sequence, so Quorate-Sequence must be a number, not a list";
         return Err(ErrorResponse::bad_request(text));
     };
-    let key = idempotency::of_batch(app, request.headers()).await?;
+    let key = idempotency::read(request.headers(), Form::Batch)?;
     let copies = copies::read(request.headers())?;
     let body = app.bodies.read(request.into_body()).await?;
     let node = app.node.clone();
@@ -60,7 +61,7 @@ pub(super) async fn run(
         gateway::aside(app, body.len() > LARGE, move || parse(&node, headers, fences, &body)).await?;
     *series = app.pipeline.metrics().requests.series_of_batch(services.iter().copied());
     let mut awaited = Awaited::begin(app, copies).await?;
-    let replies = app.pipeline.run_atomic(caller, user, commands, &fences, key.as_deref()).await;
+    let replies = app.pipeline.run_atomic(caller, user, commands, &fences, key.as_ref()).await;
     let Replies { results, is_replay } = replies.map_err(|error| with_cause(error, &names, &services))?;
     awaited.note(results.iter().flatten());
     let large = reply_bytes(results.iter().flatten()) > LARGE;

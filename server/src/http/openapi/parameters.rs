@@ -75,7 +75,7 @@ pub(super) fn shared() -> Value {
              The key lasts for `idempotency-ttl`, by default 24 hours."),
         "StandardIdempotencyKey": parameter("header", "Idempotency-Key", text("^[!-~]([ -~]{0,254}[!-~])?$"),
             "The standard name of `Quorate-Idempotency-Key`. The key may be in quotes. A batch that is not atomic \
-             ignores it, and so does a cluster before version 6. A token keeps up to 16 MiB of these keys."),
+             gets 400 with it, unless it is in a session. A session's retry may have another key, or none."),
         "Cluster": parameter("header", "Quorate-Cluster", text(CLUSTER_ID),
             "The id of the cluster. Every response has it. If a request has the id of another cluster, the server \
              refuses it."),

@@ -32,7 +32,7 @@ const CODES: &[(&str, &[u16], &str)] = &[
         &[409, 422, 507],
         "The service, or the cluster, refuses the command; see `refusal`. 422 has the refusal \
          `idempotency_key_reused`. 507 has `state_full`: the data would exceed `max-state-size`, or the \
-         servers' memory or disks. Reads and deletes still work.",
+         servers' memory or disks, or idempotency keys their share. Reads and deletes still work.",
     ),
     (code::SEQUENCE_REUSED, &[409], "The session used this number for another command."),
     (

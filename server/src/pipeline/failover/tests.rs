@@ -439,6 +439,7 @@ async fn a_withheld_reply_is_fetched_again_and_never_counts_as_not_applied() {
         rations_replies: false,
         is_disk_overgrown: false,
         is_nearly_full: false,
+        room: None,
     });
     cluster.apply_to_session(&SessionCommand::Open { name: None, ttl_ms: None });
     let own = |number, bytes| Command { session: 2, sequence: number as u64, ..record(0, number, bytes, 0) };

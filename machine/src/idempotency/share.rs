@@ -1,0 +1,206 @@
+//! Decides whether a new idempotency key fits.
+//!
+//! All keys together may take half of the room that the other data leaves, so they never fill the cluster.
+//! A principal's *share* is half of what the keys of others leave of that, so it never takes all from the
+//! next one. With room for 64 MiB, one token gets 16 MiB, and a second one then 8 MiB. If both keep
+//! writing, their shares meet at 10.7 MiB as the keys expire. Network switches divide their buffers in
+//! this way (Choudhury and Hahne's dynamic thresholds).
+//!
+//! A client that always sends a key must still be able to delete data and to keep its leases. Such
+//! commands can use a small *reserve*, which all principals have in common.
+
+use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use quorate_service::tables::{Damage, Rows};
+use quorate_service::{Level, Refusal};
+
+use super::store::{self, Account};
+use super::{NAMESPACE, SHARE_FULL, former, refusal_text};
+use crate::bounds::{KeyShare, Room};
+use crate::delta::Command;
+use crate::envelope::{Envelope, Part};
+use crate::{ErasedService, LOCKS_SERVICE, Machine, Reader, Registry, reader};
+
+/// What becomes of a batch whose key is beyond its share. A batch is as urgent as its least urgent command.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Urgency {
+    /// It is refused.
+    Ordinary,
+    /// It frees space, or runs in a full cluster. It can use the reserve, and is refused beyond that.
+    Remedy,
+    /// It keeps or releases what its client holds, so a repeat does no harm. It can use half of the
+    /// reserve, and passes without its key beyond that.
+    Renewal,
+}
+
+impl Urgency {
+    pub(crate) fn of(registry: &Registry, parts: &[Part<'_>]) -> Self {
+        let of_part = |part: &Part<'_>| match registry.get(part.service) {
+            Some(service) => Self::of_command(&**service, part.body),
+            None => Self::Ordinary,
+        };
+        parts.iter().map(of_part).min().unwrap_or(Self::Renewal)
+    }
+
+    fn of_command(service: &dyn ErasedService, body: &[u8]) -> Self {
+        let runs_when_full = service.runs_when_full(body);
+        if runs_when_full && service.passes_overload(body) && !is_forced_release(service, body) {
+            Self::Renewal
+        } else if runs_when_full || service.frees_space(body) {
+            Self::Remedy
+        } else {
+            Self::Ordinary
+        }
+    }
+}
+
+/// The repeat of such a command would end the grant of the next holder.
+fn is_forced_release(service: &dyn ErasedService, body: &[u8]) -> bool {
+    let mut is_forced = false;
+    if service.name() == LOCKS_SERVICE {
+        service.check_command(body, &mut |need| is_forced |= need.level == Level::Admin);
+    }
+    is_forced
+}
+
+/// The share of a principal whose keys take `used` bytes, if those of all principals take `total`.
+fn share(room: Room, used: u64, total: u64) -> u64 {
+    let pool = (room.free + total) / 2;
+    pool.saturating_sub(total - used) / 2
+}
+
+fn reserve(room: Room) -> u64 {
+    (room.limit / 32).max(16 << 10)
+}
+
+pub(super) fn refusal() -> Refusal {
+    Refusal::of(SHARE_FULL).with_status(507).rendered(refusal_text)
+}
+
+/// The room under the tighter of the two limits on the data; `None` if it has no limit.
+fn tighter(memory: Option<Room>, state_size: Option<u64>, max_state_size: Option<u64>) -> Option<Room> {
+    let state = max_state_size.zip(state_size).map(|(limit, used)| Room::new(limit, used));
+    memory.into_iter().chain(state).min_by_key(|room| room.free)
+}
+
+impl Machine {
+    /// Returns what a new key of `cost` bytes counts against; `None` if it does not fit.
+    pub(super) fn find_account(
+        &self,
+        rows: &dyn Rows,
+        principal: u64,
+        cost: u64,
+        urgency: impl Fn(&Registry) -> Urgency,
+    ) -> Result<Option<Account>, Damage> {
+        if self.is_disk_overgrown {
+            return Ok(None);
+        }
+        let counted = self.state_size.as_ref().map(|count| count.bytes);
+        let Some(room) = tighter(self.meter.room(), counted, self.max_state_size) else {
+            return Ok(Some(Account::Share));
+        };
+        let totals = reader::view(rows, &self.scratch, NAMESPACE, store::totals)?;
+        let used = reader::view(rows, &self.scratch, NAMESPACE, |view| store::used_by(view, principal))?;
+        if used + cost <= share(room, used, totals.in_shares) {
+            return Ok(Some(Account::Share));
+        }
+        let allowed = match urgency(&self.registry) {
+            Urgency::Ordinary => 0,
+            Urgency::Remedy => reserve(room),
+            Urgency::Renewal => reserve(room) / 2,
+        };
+        Ok((totals.in_reserve + cost <= allowed).then_some(Account::Reserve))
+    }
+}
+
+impl Registry {
+    /// Whether a command only keeps or releases what its client holds, so that a repeat does no harm.
+    pub fn is_renewal(&self, command: &Command) -> bool {
+        self.urgency(command) == Urgency::Renewal
+    }
+
+    fn urgency(&self, command: &Command) -> Urgency {
+        let urgency = || match Envelope::open(&command.service, &command.body) {
+            Some(envelope) => Urgency::of(self, envelope.parts()),
+            None => Urgency::of(self, &[command.into()]),
+        };
+        // This runs outside of `apply`, where a bug in a service must not stop the server.
+        catch_unwind(AssertUnwindSafe(urgency)).unwrap_or(Urgency::Ordinary)
+    }
+}
+
+/// In all of these, `memory` is the room in the memory; `None` if that does not limit the data.
+impl Reader<'_> {
+    fn room(&self, memory: Option<Room>) -> Result<Option<Room>, Damage> {
+        Ok(tighter(memory, self.state_size(), self.settings()?.max_state_size()))
+    }
+
+    /// The shares of the principals that have idempotency keys. Empty if the data has no limit.
+    ///
+    /// # Errors
+    /// [`Damage`] if a row cannot be read.
+    pub fn key_shares(&self, memory: Option<Room>) -> Result<Vec<KeyShare>, Damage> {
+        let used = self.view(NAMESPACE, store::used_by_each)?;
+        Ok(self.room(memory)?.map_or_else(Vec::new, |room| shares(room, &used)))
+    }
+
+    /// Adds a page of the keys from before cluster version 7 to the bytes of each principal. Returns the key
+    /// after which the next page begins, if there may be one.
+    ///
+    /// # Errors
+    /// [`Damage`] if a row cannot be read.
+    pub fn count_former_keys(
+        &self,
+        after: Option<&(u64, String)>,
+        bytes: &mut BTreeMap<u64, u64>,
+    ) -> Result<Option<(u64, String)>, Damage> {
+        self.view(NAMESPACE, |view| former::count(view, after, bytes))
+    }
+
+    /// The share that these `bytes` of [former keys](Self::count_former_keys) exceed, if any. A few keys
+    /// are not what fills a cluster, so they always fit.
+    ///
+    /// # Errors
+    /// [`Damage`] if a row cannot be read.
+    pub fn exceeded_key_share(
+        &self,
+        memory: Option<Room>,
+        bytes: &BTreeMap<u64, u64>,
+    ) -> Result<Option<KeyShare>, Damage> {
+        let Some(room) = self.room(memory)? else { return Ok(None) };
+        let used = Vec::from_iter(bytes.clone());
+        Ok(shares(room, &used).into_iter().find(|share| share.used > share.limit.max(reserve(room))))
+    }
+
+    /// Before cluster version 7, `apply` knows no shares. This returns the refusal for a `batch` whose new
+    /// key would take the last tenth of the room, or which `apply` might let pass without its key.
+    ///
+    /// # Errors
+    /// [`Damage`] if a row cannot be read.
+    pub fn refusal_of_former_key(
+        &self,
+        memory: Option<Room>,
+        registry: &Registry,
+        batch: &Command,
+    ) -> Result<Option<Refusal>, Damage> {
+        let Some(room) = self.room(memory)? else { return Ok(None) };
+        let needed = match registry.urgency(batch) {
+            Urgency::Ordinary => room.limit / 10,
+            Urgency::Remedy => room.limit / 100,
+            Urgency::Renewal => 0,
+        };
+        if room.free >= needed || self.outcome_of_repeat(batch)?.is_some() {
+            return Ok(None);
+        }
+        Ok(Some(refusal()))
+    }
+}
+
+/// The share of each principal in `used`, which has the bytes of all keys.
+fn shares(room: Room, used: &[(u64, u64)]) -> Vec<KeyShare> {
+    let total = used.iter().map(|(_, bytes)| bytes).sum();
+    used.iter()
+        .map(|&(principal, used)| KeyShare { principal, used, limit: share(room, used, total) })
+        .collect()
+}
