@@ -105,6 +105,24 @@ async fn the_front_end_caches_stocks_and_receives_their_changes() {
 }
 
 #[tokio::test]
+async fn front_ends_place_an_order_with_an_idempotency_key_once() {
+    let cluster = Cluster::start(1).await;
+    let fronts = [Front::start(&cluster, &[]).await, Front::start(&cluster, &[]).await];
+    let buy = async |front: &Front, quantity: u64| {
+        let order = json!({ "stock": "GameStart", "side": "buy", "quantity": quantity });
+        let request = http::Request::new("POST", &format!("{}/orders", front.url)).body(&order);
+        let answer = cluster.http.raw(&request.header("Idempotency-Key", "order-17")).await;
+        (answer.status, answer.body)
+    };
+    let first = buy(&fronts[0], 3).await;
+    assert_eq!(first.0, 200, "{first:?}");
+    assert_eq!(buy(&fronts[1], 3).await, first);
+    assert_eq!(buy(&fronts[0], 4).await.0, 422);
+    let stock = cluster.http.json(&format!("{}/stocks/GameStart", fronts[0].url)).await.unwrap();
+    assert_eq!(stock["quantity"], 97);
+}
+
+#[tokio::test]
 async fn the_command_line_can_change_the_catalog() {
     let cluster = Cluster::start(1).await;
     let file = cluster.dir().join("stocks.toml").display().to_string();

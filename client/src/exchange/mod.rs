@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use self::cache::Cache;
-use super::{Client, ReadLevel, Reply, Result};
+use super::{Client, Pipeline, ReadLevel, Reply, Result};
 
 /// A stock at a revision.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -190,6 +190,26 @@ impl Exchange {
         let reply: Reply<Ordered> = self.call(&Command::Order { stock: on, side, quantity, client }).await?;
         self.changed(Some(stock), reply.revision);
         Ok(reply)
+    }
+
+    /// Like [`Self::order`], with an [idempotency key](Pipeline::idempotency_key).
+    ///
+    /// # Errors
+    /// Also refused with `idempotency_key_reused`.
+    pub async fn order_once(
+        &self,
+        key: &str,
+        side: Side,
+        stock: &str,
+        quantity: u64,
+        client: &str,
+    ) -> Result<Ordered> {
+        let order = Command::Order { stock: stock.to_owned(), side, quantity, client: client.to_owned() };
+        let mut pipeline = Pipeline::new().idempotency_key(key);
+        let pending = pipeline.call::<service::Exchange, Ordered>(&order)?;
+        let ordered = self.client.execute(&pipeline).await?.get(&pending)?;
+        self.changed(Some(stock), ordered.revision);
+        Ok(ordered)
     }
 
     async fn call<T: DeserializeOwned>(&self, command: &Command) -> Result<Reply<T>> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
-use axum::http::{StatusCode, Uri, header};
+use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::middleware::from_fn;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
@@ -22,6 +22,7 @@ use quorate_policy::quorum::majority;
 use quorate_ports::ClusterHeader;
 use quorate_ports::Port;
 use quorate_ports::bind_hint;
+use quorate_ports::idempotency;
 use quorate_ports::identity::{Kind, alive};
 use quorate_ports::input;
 use quorate_ports::metrics::Scrape;
@@ -142,7 +143,11 @@ pub(super) struct NewOrder {
 }
 
 /// `POST /orders`
-async fn order(State(front): State<Front>, body: axum::body::Bytes) -> Response {
+async fn order(State(front): State<Front>, headers: HeaderMap, body: axum::body::Bytes) -> Response {
+    let key = match idempotency::standard(&headers) {
+        Ok(key) => key,
+        Err(problem) => return problem.into_response(),
+    };
     let new: NewOrder = match strict::from_json(&body) {
         Ok(new) => new,
         Err(error) => {
@@ -153,8 +158,13 @@ async fn order(State(front): State<Front>, body: axum::body::Bytes) -> Response 
             return problem(StatusCode::BAD_REQUEST, code::BAD_REQUEST, &text);
         }
     };
-    match front.exchange.order(new.side, &new.stock, new.quantity, &new.client).await {
-        Ok(reply) => Json(reply.data).into_response(),
+    let NewOrder { stock, side, quantity, client } = new;
+    let ordered = match key {
+        Some(key) => front.exchange.order_once(&key, side, &stock, quantity, &client).await,
+        None => front.exchange.order(side, &stock, quantity, &client).await.map(|reply| reply.data),
+    };
+    match ordered {
+        Ok(ordered) => Json(ordered).into_response(),
         Err(error) => front.problem(&error),
     }
 }

@@ -1,6 +1,6 @@
 //! Where a trader sends its requests: to the cluster, or to a front end.
 //!
-//! A front end cannot recognise an order that is sent again. So an order that may have reached it
+//! A trader sends no idempotency keys to a front end. So an order that may have reached it
 //! is never retried: its outcome is unknown until the comparison with the cluster's log.
 
 use std::ops::Range;
