@@ -21,6 +21,22 @@ def test_hangs(quorate_cluster):
     os._exit(0)
 """
 
+SHOP = """
+import os, quorate, quorate.testing
+
+def test_a_cluster_restores_the_environment():
+    before = dict(os.environ)
+    with quorate.testing.DevCluster():
+        assert quorate.Client(timeout=30).counter("sold").add(1) == 1
+    assert os.environ == before
+
+def test_the_program_reaches_the_fixture(quorate_client):
+    with quorate.testing.DevCluster():
+        pass
+    quorate.Client(timeout=30).counter("sold").add(1)
+    assert quorate_client.counter("sold").get() == 1
+"""
+
 
 def processes(directory):
     """The command lines of all that work on a cluster below this directory."""
@@ -45,3 +61,14 @@ def test_killing_pytest_leaves_no_server(tmp_path, moment):
         until(lambda: any(tmp_path.glob(moment)) and processes(tmp_path))
         os.killpg(child.pid, signal.SIGKILL)
         until(lambda: not processes(tmp_path) and not any(tmp_path.glob("quorate-*")))
+
+
+def test_a_cluster_sets_the_environment_while_it_runs(tmp_path: Path) -> None:
+    (tmp_path / "test_shop.py").write_text(SHOP)
+    production = {"QUORATE_SERVERS": "127.0.0.1:9", "QUORATE_TOKEN_FILE": str(tmp_path / "production.token")}
+    subprocess.run(
+        [sys.executable, "-m", "pytest", "-p", "quorate._pytest_plugin"],
+        cwd=tmp_path,
+        env={**os.environ, **IMPORTS, **production, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
+        check=True,
+    )

@@ -6,6 +6,7 @@ import { mkdtempSync, readdirSync } from "node:fs";
 import { readFile } from "node:fs/promises";
 import { join } from "node:path";
 import { afterEach, beforeEach, expect, test, vi } from "vitest";
+import { Client } from "../src/node/index.js";
 import { DevCluster } from "../src/node/testing.js";
 import { BINARY } from "./cluster.mjs";
 import { shared } from "./support.js";
@@ -42,6 +43,18 @@ test("a cluster ignores the user's credentials, and ends with its clients even i
     expect(await remains()).toEqual([]);
     await expect(counter.add()).rejects.toMatchObject({ code: "closed" });
     await expect(cluster.dev("up")).rejects.toThrow("has stopped");
+});
+
+test("a cluster sets the environment while it runs", async () => {
+    vi.stubEnv("QUORATE_SERVERS", "127.0.0.1:9").stubEnv("QUORATE_CA", undefined);
+    const before = { ...process.env };
+    const cluster = await DevCluster.start();
+    const client = new Client(undefined, { timeoutMs: 60_000 });
+    await client.counter("sold").add();
+    await client.close();
+    expect(await cluster.client().counter("sold").get()).toBe(1n);
+    await cluster.stop();
+    expect({ ...process.env }).toEqual(before);
 });
 
 test("a start that fails says why", async () => {

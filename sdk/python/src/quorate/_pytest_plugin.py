@@ -10,7 +10,7 @@ from .testing import DevCluster
 
 @pytest.fixture(scope="session")
 def quorate_cluster() -> Iterator[DevCluster]:
-    """A cluster of `quorate dev` with one server. All tests share it and its data."""
+    """A cluster of `quorate dev` with one server. All tests share it, and the environment names it."""
     with DevCluster() as cluster:
         yield cluster
 

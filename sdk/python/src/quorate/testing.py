@@ -5,6 +5,7 @@ import random
 import shutil
 import subprocess
 import tempfile
+from collections.abc import Mapping
 from importlib import metadata
 from io import FileIO
 from pathlib import Path
@@ -24,6 +25,16 @@ _STARTS = 5
 _GUARD = 'trap "" HUP INT TERM; read -r _; "$0" dev down --clean && rm -rf "$QUORATE_DIR"'
 # The writing ends of the guards' inputs.
 _LIFELINES: set[FileIO] = set()
+# The environments of the running clusters, oldest first, after the values that the first has replaced.
+_ENVIRONMENTS: list[Mapping[str, str | None]] = []
+
+
+def _use_newest_environment() -> None:
+    for name, value in _ENVIRONMENTS[-1].items():
+        if value is None:
+            os.environ.pop(name, None)
+        else:
+            os.environ[name] = value
 
 
 def _drop_lifelines() -> None:
@@ -50,7 +61,8 @@ def _packaged_program() -> str | None:
 class DevCluster:
     """A cluster of `quorate dev` on free ports. A `with` statement starts it, and deletes it at the end.
 
-    The cluster is also deleted if this process is killed.
+    While it runs, its `environment` is set in this process. So `Client()` and child processes reach it, and not
+    the cluster of your login. The cluster is also deleted if this process is killed.
 
     Args:
         size: The number of servers.
@@ -72,6 +84,7 @@ class DevCluster:
         self._size = size
         self._tls = tls
         self._bare = bare
+        self._exported: dict[str, str] | None = None
         self.servers: list[str] = []
 
     def __enter__(self) -> Self:
@@ -83,9 +96,20 @@ class DevCluster:
         except BaseException:
             self.__exit__()
             raise
+        if not _ENVIRONMENTS:
+            _ENVIRONMENTS.append({name: os.environ.get(name) for name in self.environment})
+        self._exported = self.environment
+        _ENVIRONMENTS.append(self._exported)
+        _use_newest_environment()
         return self
 
     def __exit__(self, *_: object) -> None:
+        if self._exported:
+            _ENVIRONMENTS[:] = [each for each in _ENVIRONMENTS if each is not self._exported]
+            self._exported = None
+            _use_newest_environment()
+            if len(_ENVIRONMENTS) == 1:
+                _ENVIRONMENTS.clear()
         if self._lifeline.closed:
             return
         try:
@@ -147,7 +171,7 @@ class DevCluster:
 
     @property
     def environment(self) -> dict[str, str]:
-        """The variables with which other processes find this cluster."""
+        """The variables with which `Client()` and other processes find this cluster."""
         keys = self._directory / "keys"
         return {
             "QUORATE_SERVERS": ",".join(self.servers),

@@ -27,6 +27,10 @@ const GUARD = `trap : HUP INT TERM PIPE
     trap "" HUP INT TERM
     "$0" dev down --clean && rm -rf "$QUORATE_DIR"`;
 
+/** The running clusters, oldest first, and the variables that the first has replaced. */
+const running = new Set<DevCluster>();
+let replaced: Record<string, string | undefined> = {};
+
 export interface DevClusterOptions {
     /** The number of servers, from 1 to 9. By default, 1. */
     size?: number | undefined;
@@ -39,6 +43,9 @@ export interface DevClusterOptions {
 /**
  * A cluster of `quorate dev` on free ports. It ends with `stop()`, or with this process. It needs Linux,
  * and the package `quorate-server`, or the program `quorate` in `PATH` or `QUORATE_BIN`.
+ *
+ * While it runs, its `environment` is set in this process. So `new Client()` and child processes reach it, and
+ * not the cluster of your login.
  */
 export class DevCluster {
     readonly #program = findProgram();
@@ -75,6 +82,11 @@ export class DevCluster {
             if (output === "up") {
                 const url = (port: number) => `${tls ? "https" : "http"}://127.0.0.1:${port}`;
                 cluster.#servers = Array.from({ length: size }, (_, n) => url(base + n + 1));
+                const names = Object.keys(cluster.environment);
+                if (running.size === 0)
+                    replaced = Object.fromEntries(names.map((name) => [name, process.env[name]]));
+                running.add(cluster);
+                useNewestEnvironment();
                 return cluster;
             }
             await cluster.stop();
@@ -119,6 +131,7 @@ export class DevCluster {
     }
 
     async #stop(): Promise<void> {
+        if (running.delete(this)) useNewestEnvironment();
         // `close` would wait for servers that a test has killed.
         await Promise.all(this.#clients.map((client) => client.abandon()));
         await this.#run(["down", "--clean"]);
@@ -128,6 +141,13 @@ export class DevCluster {
 
     async #run(args: string[]): Promise<string> {
         return (await promisify(execFile)(this.#program, ["dev", ...args], { env: this.#env })).stdout;
+    }
+}
+
+function useNewestEnvironment(): void {
+    for (const [name, value] of Object.entries([...running].at(-1)?.environment ?? replaced)) {
+        if (value === undefined) Reflect.deleteProperty(process.env, name);
+        else process.env[name] = value;
     }
 }
 
