@@ -9,7 +9,7 @@ import { isRefusal, OutcomeUnknownError, refused, RefusedError, withoutEffect } 
 import { Lease } from "./lease.js";
 import { checkOptions } from "./options.js";
 import type { Replies } from "./schema.js";
-import { checkUnits, duration, msUntil, Stopwatch } from "./time.js";
+import { duration, msUntil, Stopwatch } from "./time.js";
 
 const SHARED_PERMITS = 4_096;
 /** How long a caller who has set no wait waits for the client's very first answer. */
@@ -49,7 +49,6 @@ interface Wait extends LockOptions {
 
 /** Waits for a lock, through every temporary error. */
 export async function acquire(connection: Connection, name: string, options: LockOptions): Promise<Grant> {
-    checkUnits(options);
     checkOptions(options, ["ttlMs", "waitMs", "permits", "shared", "value", "signal"]);
     if (options.shared && options.permits !== undefined)
         throw new TypeError("set shared or permits, not both");

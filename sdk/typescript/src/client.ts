@@ -30,7 +30,7 @@ import { Queue } from "./queue.js";
 import type { components } from "./schema.js";
 import { parseServer, Servers } from "./servers.js";
 import { Sessions } from "./session.js";
-import { checkUnits, duration } from "./time.js";
+import { duration } from "./time.js";
 import { Token } from "./token.js";
 import { Transport } from "./transport.js";
 import { type TopicOptions, watch, type WatchEvent } from "./watch.js";
@@ -335,7 +335,6 @@ function parseFence(token: number | string): number {
 }
 
 function connect(servers: string | readonly string[] | undefined, options: ClientOptions): Connection {
-    checkUnits(options);
     checkOptions(options, [
         "token",
         "tokenFile",

@@ -12,7 +12,7 @@ import { Polls, WAIT_MAX_MS } from "./polls.js";
 import type { Call } from "./retry.js";
 import { Semaphore } from "./semaphore.js";
 import type { Numbered, Sessions } from "./session.js";
-import { checkUnits, duration, follow, msUntil, type Patience, sleep, within } from "./time.js";
+import { duration, follow, msUntil, type Patience, sleep, within } from "./time.js";
 import type { Transport } from "./transport.js";
 
 /** How long the default time limit waits for a name server. One that is down costs 5 s for each try. */
@@ -111,7 +111,6 @@ export class Connection {
     /** Runs `call` with its time limit. Throws if the call must not begin. */
     begin<T>(options: CallOptions = {}, call: (patience: Patience) => Promise<T>): Promise<T> {
         const { signal, timeoutMs = this.timeoutMs } = options;
-        checkUnits(options);
         signal?.throwIfAborted();
         if (this.transport.isClosed) this.closing.throwIfAborted();
         duration("timeoutMs", timeoutMs);

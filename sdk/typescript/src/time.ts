@@ -4,16 +4,6 @@
 const TIMER_MAX_MS = 2 ** 31 - 1;
 /** How often a countdown is read, because timers do not count a suspend. */
 const COUNTDOWN_CHECK_MS = 250;
-export const WITHOUT_UNIT = [
-    "ttl",
-    "wait",
-    "timeout",
-    "delay",
-    "backoff",
-    "maxAge",
-    "sessionTtl",
-    "uniqueFor",
-];
 
 /** When a caller stops waiting. */
 export interface Patience {
@@ -30,12 +20,6 @@ export function msUntil(deadline: number): number {
 export function duration(name: string, ms: number): number {
     if (typeof ms === "number" && ms >= 0) return ms;
     throw new RangeError(`${name} is ${String(ms)}; expected a number of milliseconds, at least 0`);
-}
-
-/** Throws for an option such as `ttl` in place of `ttlMs`, which plain JavaScript would ignore. */
-export function checkUnits(options: object): void {
-    const name = WITHOUT_UNIT.find((name) => name in options);
-    if (name) throw new TypeError(`there is no option ${name}; use ${name}Ms, in milliseconds`);
 }
 
 /** Measures time, also while the machine is suspended. A jump of the wall clock can only add time. */

@@ -1,5 +1,4 @@
-import { expect, test, vi } from "vitest";
-import { platform } from "../src/platform.js";
+import { expect, test } from "vitest";
 import { RefusedError } from "../src/node/index.js";
 import { connect, intercept } from "./support.js";
 
@@ -26,11 +25,9 @@ test("a number that may have been rounded is not sent", async () => {
 });
 
 test("a time without its unit is not ignored", async () => {
-    using warn = vi.spyOn(platform, "warn").mockReturnValue();
     const [client, options] = [connect(), { ttl: 5 } as object];
     await expect(client.register("unit").set("x", options)).rejects.toThrow("use ttlMs");
     await expect(client.lock("unit", options)).rejects.toThrow("use ttlMs");
-    expect(warn).toHaveBeenCalledOnce();
 });
 
 test("names and texts stay text", async () => {

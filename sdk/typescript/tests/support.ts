@@ -1,6 +1,5 @@
 import { afterEach, beforeEach, inject, onTestFinished, vi } from "vitest";
 import { type BatchCommand, Client, type ClientOptions } from "../src/node/index.js";
-import { platform } from "../src/platform.js";
 
 declare module "vitest" {
     interface ProvidedContext {
@@ -9,11 +8,6 @@ declare module "vitest" {
 }
 
 export const shared = inject("shared");
-
-// No test uses an unknown option by mistake, so such a warning would be false.
-platform.warn = (message) => {
-    throw new Error(message);
-};
 
 /** A client of the shared cluster, which is closed after the test. */
 export function connect(options: ClientOptions = {}, servers: string | string[] = shared.plain): Client {
