@@ -170,7 +170,7 @@ impl ClientBuilder {
 
     /// The id of the cluster to work with, as returned by [`Client::cluster_id`]. Set it if you
     /// have stored watch positions or fencing tokens, because they are not valid in another
-    /// cluster. By default, the client works with the cluster that answers first.
+    /// cluster. By default, the client refuses addresses that belong to several clusters.
     pub fn cluster(mut self, id: impl Into<String>) -> Self {
         self.cluster = Some(id.into());
         self

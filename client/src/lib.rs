@@ -20,9 +20,8 @@
 //!   outcome is unknown.
 //! - If the session has expired, the outcome of the command that finds this out is unknown, even if
 //!   it was only sent once. Later commands use a new session.
-//! - A client works with one cluster: the first one that answers, or that of
-//!   [`ClientBuilder::cluster`]. If another cluster replaces it, every request fails, and
-//!   [`Error::is_wrong_cluster`] returns true. Then create a new client.
+//! - A client works with one cluster. If its addresses belong to several, or another cluster
+//!   replaces its own, every request fails, and [`Error::is_wrong_cluster`] returns true.
 //! - Only one client at a time can use a named session, because two clients would use the same
 //!   sequences.
 
@@ -153,7 +152,7 @@ pub mod internals {
     pub use crate::problem::{Received, means_wrong_address};
     pub use crate::servers::{is_loopback, parse as parse_server};
     pub use crate::sse::events;
-    pub use crate::survey::mixed_clusters;
+    pub use crate::survey::check_servers;
     pub use crate::token::CredentialSource;
     pub use crate::transport::Execute;
 }
@@ -527,6 +526,7 @@ impl Client {
     /// Returns the servers that a request through this handle may use.
     async fn route(&self, deadline: Instant) -> Result<Route> {
         let transport = &self.inner.transport;
+        transport.check_servers(deadline).await?;
         match &self.node {
             // Boxed, so that it takes no memory in other requests.
             Some(name) => Ok(Route::named(Box::pin(transport.address_of(name, deadline)).await?)),

@@ -146,6 +146,7 @@ impl Client {
         deadline: Instant,
     ) -> Result<LocalReply> {
         let transport = &self.inner.transport;
+        transport.check_servers(deadline).await?;
         let target = request.target(server)?;
         let changes = !target.0.is_safe();
         let failed = match transport.send_once(target, request.body.clone(), server, deadline).await {

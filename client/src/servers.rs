@@ -259,6 +259,11 @@ impl Servers {
         known.given.iter().filter_map(at).collect()
     }
 
+    /// Returns the addresses that the caller has configured.
+    pub(crate) fn given(&self) -> Vec<Url> {
+        self.lock().given.clone()
+    }
+
     pub(crate) fn is_given(&self, url: &Url) -> bool {
         self.lock().given.contains(url)
     }

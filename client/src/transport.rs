@@ -16,13 +16,13 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_api::headers;
 use quorate_api::problem::code;
+use quorate_api::{headers, paths};
 use quorate_resolver::Resolver;
 use quorate_resolver::http::Pools;
 use reqwest::header::{AUTHORIZATION, CONTENT_TYPE};
 use reqwest::{Method, StatusCode, Url};
-use tokio::sync::{Notify, Semaphore, SemaphorePermit, watch};
+use tokio::sync::{Notify, OnceCell, Semaphore, SemaphorePermit, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 use tracing::warn;
@@ -39,7 +39,7 @@ use super::access::{self, Access};
 use super::background::Background;
 use super::error::{AttemptEnd, Error};
 use super::hooks::{Call, Hooks};
-use super::pin::Pin;
+use super::pin::{Pin, is_cluster_id};
 use super::problem::{Received, Verdict, means_wrong_address};
 use super::request::{Answer, Path, Request};
 use super::retry::{Retries, limit_of_wait};
@@ -76,6 +76,8 @@ pub(crate) struct Transport {
     pub(crate) moved: Arc<Notify>,
     hooks: Option<Arc<dyn Hooks>>,
     pin: Pin,
+    /// Whether the addresses belong to one cluster, once a server has answered. A refusal is permanent.
+    pub(super) survey: OnceCell<Result<(), Error>>,
     access: Access,
     /// For background tasks.
     pub(super) me: Weak<Self>,
@@ -104,6 +106,7 @@ impl Transport {
         let http = Pools::new(Resolver::system(), move || {
             trust.secure(http_client(attempt_timeout), access::HTTP1)
         })?;
+        let is_unambiguous = pin.id().is_some() || servers.given().len() == 1;
         Ok(Arc::new_cyclic(|me| Self {
             http: http.with_growing_limit(connect_timeout(attempt_timeout)),
             http2: Http2::default(),
@@ -116,6 +119,7 @@ impl Transport {
             moved: Arc::default(),
             hooks,
             pin,
+            survey: OnceCell::new_with(is_unambiguous.then_some(Ok(()))),
             access,
             me: me.clone(),
             follower: Mutex::default(),
@@ -173,6 +177,7 @@ impl Transport {
 
     /// Sends a request, and retries it until it is answered or refused, or its deadline has passed.
     pub(crate) async fn call(&self, request: &Request<'_>, deadline: Instant) -> Result<Answer, Error> {
+        self.check_servers(deadline).await?;
         self.call_along(request, deadline, self.servers.route()).await
     }
 
@@ -499,15 +504,30 @@ impl Transport {
             builder = builder.header(headers::CLUSTER, id);
         }
         let request = builder.build().map_err(|error| Attempt::broken(&error))?;
-        let response = match &self.simulated {
-            None => http.execute(request).await,
-            Some(Simulated(execute)) => execute(request).await,
-        };
-        let response = response.map_err(|error| Attempt::broken(&error))?;
+        let response = self.transmit(http, request).await.map_err(|error| Attempt::broken(&error))?;
         match self.pin.check(response.status(), response.headers()) {
             Ok(()) => Ok(response),
             Err(cluster) => Err(Attempt::WrongCluster { cluster, maybe_applied: id.is_none() }),
         }
+    }
+
+    async fn transmit(&self, http: &Pools, request: reqwest::Request) -> reqwest::Result<reqwest::Response> {
+        match &self.simulated {
+            None => http.execute(request).await,
+            Some(Simulated(execute)) => execute(request).await,
+        }
+    }
+
+    /// Returns the id of the cluster that serves at an address. This sends no token, and does not bind the client.
+    pub(super) async fn cluster_at(&self, server: &Url) -> Option<String> {
+        let url = Request::get(paths::HEALTH, Vec::new()).url(server);
+        let request = self.http.request(Method::GET, url).build().ok()?;
+        // An error may come from a peer port.
+        let response = self.transmit(&self.http, request).await.ok()?.error_for_status().ok()?;
+        let id = response.headers().get(headers::CLUSTER)?.to_str().ok()?.to_ascii_lowercase();
+        // The connection can be used again only after the body.
+        let _ = read_body(response).await;
+        is_cluster_id(&id).then_some(id)
     }
 
     /// Sends a request that is not part of the API. Returns the status and the body of any response,

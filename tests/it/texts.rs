@@ -5,9 +5,9 @@ use std::path::Path;
 use std::process::Command;
 
 use axum::response::Redirect;
-use quorate_harness::cli::{self, Run, quorate, quorate_command, run, run_with_stdin};
-use quorate_harness::{Cluster, Server, Setup, until};
-use quorate_stub::{Act, Stub, usual};
+use quorate_harness::cli::{self, Run, quorate_command, run, run_with_stdin};
+use quorate_harness::{Cluster, Server, Setup};
+use quorate_stub::{Stub, usual};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -208,24 +208,6 @@ async fn no_error_repeats_a_token() {
         let run = user.pipe(token.as_bytes(), &line.replace("TOKEN", &token)).await.expect(2);
         assert!(!run.stderr.contains(SECRET) && !run.stdout.contains(SECRET), "{line}: {run:?}");
     }
-}
-
-#[tokio::test]
-async fn a_short_command_warns_of_servers_of_two_clusters() {
-    let of = |id: &'static str| Stub::start(move |seen| Act::In(id, Box::new(usual(seen))));
-    let (a, b) = ("aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa", "bbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbb");
-    let servers = [of(a).await, of(a).await, of(b).await];
-    let get = async |other: &Stub| {
-        let list = format!("{},{}", servers[0].url(), other.url());
-        quorate(["client", "get", "--timeout", "30s", "--servers", &list]).await.expect(0).stderr
-    };
-    assert_eq!(get(&servers[1]).await, "");
-    // A server that answers late is not part of the warning.
-    until("the command warns", async || {
-        let said = get(&servers[2]).await;
-        if ["mixes clusters", a, b].iter().all(|part| said.contains(part)) { Ok(()) } else { Err(said) }
-    })
-    .await;
 }
 
 #[tokio::test]

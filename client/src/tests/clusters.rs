@@ -30,17 +30,27 @@ async fn mortal(script: impl Fn(&Seen) -> Act + Send + Sync + 'static) -> (Arc<A
 }
 
 #[tokio::test]
-async fn the_client_stays_with_the_first_cluster_that_answers() {
+async fn callers_who_always_cancel_early_get_past_the_check_of_a_hung_address() {
+    let (ours, hung) = (server_of(OURS).await, Stub::start(|_| Act::Hang).await);
+    let hits = client(&[ours.url(), hung.url()]).build().unwrap().counter("hits");
+    for _ in 0..300 {
+        let read = hits.get(ReadLevel::Linearizable);
+        if let Ok(reply) = tokio::time::timeout(Duration::from_millis(200), read).await {
+            return assert_eq!(reply.unwrap().server, ours.url());
+        }
+    }
+    panic!("no read was answered");
+}
+
+#[tokio::test]
+async fn servers_of_two_clusters_are_refused_unless_one_is_chosen() {
     let (ours, others) = (server_of(OURS).await, server_of(OTHERS).await);
     let client = client(&[ours.url(), others.url()]).build().unwrap();
-    assert_eq!(client.cluster_id(), None);
-    for _ in 0..3 {
-        assert_eq!(client.counter("hits").add(5).await.unwrap().server, ours.url());
+    for _ in 0..2 {
+        let error = client.counter("hits").add(5).await.unwrap_err();
+        assert!(matches!(error, Error::Refused(_)) && error.is_wrong_cluster(), "{error:?}");
     }
-    assert_eq!(client.cluster_id(), Some(OURS));
-    let asked = ours.seen("/counter/add");
-    assert!(asked.iter().all(|seen| seen.cluster.as_deref() == Some(OURS)), "{asked:?}");
-    assert!(others.seen("/counter").is_empty() && others.seen("/sessions").is_empty());
+    assert!(ours.seen("/v1/").is_empty() && others.seen("/v1/").is_empty());
     // This client is configured for the other cluster.
     let servers = [ours.url(), others.url()];
     let other = super::client(&servers).cluster(OTHERS).build().unwrap();
@@ -79,7 +89,7 @@ async fn a_replaced_cluster_is_reported_and_an_unknown_outcome_stays_unknown() {
 async fn the_client_waits_for_its_own_servers_and_names_those_of_another_cluster() {
     let (away, ours) = mortal(|seen| of(OURS, seen)).await;
     let others = server_of(OTHERS).await;
-    let client = client(&[ours.url(), others.url()]).timeout(SHORT_TIMEOUT).build().unwrap();
+    let client = client(&[ours.url(), others.url()]).cluster(OURS).timeout(SHORT_TIMEOUT).build().unwrap();
     client.counter("hits").add(5).await.unwrap();
     away.store(true, Ordering::SeqCst);
     let error = client.counter("hits").get(ReadLevel::Linearizable).await.unwrap_err();

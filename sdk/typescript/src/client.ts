@@ -56,7 +56,7 @@ export interface ClientOptions {
     timeoutMs?: number | undefined;
     /** How long the session outlives this client: 1 s to 24 h, by default 60 s. */
     sessionTtlMs?: number | undefined;
-    /** The id of the only cluster to use. By default, the first one that answers. */
+    /** The id of the only cluster to use. By default, addresses of several clusters are refused. */
     cluster?: string | undefined;
     /** With false, the client contacts only your addresses, and none that the cluster reports. */
     discover?: boolean | undefined;

@@ -17,6 +17,13 @@ const REPLY_MAX = 64 << 20;
 const PATIENCE_MS = 250;
 const PROBE = { method: "GET", path: "/healthz" };
 const CLUSTER_ID = /^[0-9a-f]{32}$/i;
+const FETCH = {
+    credentials: "omit",
+    // With "error", undici fails on a 421, because it cannot send the body a second time.
+    redirect: "manual",
+    // Otherwise, a browser makes a request wait for an earlier one with the same URL.
+    cache: "no-store",
+} as const;
 /** The preference for a sign of life each second. Servers up to 0.3.0 ignore it. */
 export const KEEP_ALIVE = "keep-alive=1";
 
@@ -102,6 +109,28 @@ export class Http {
         });
     }
 
+    /** Returns the id of the cluster that serves at an address. This sends no token, and does not bind the client. */
+    async clusterAt(server: string, ms: number): Promise<string | undefined> {
+        if (this.#isClosed) return undefined;
+        const controller = new AbortController();
+        const cancel = after(ms, () => controller.abort("timeout"));
+        this.#inFlight.add(controller);
+        try {
+            const init = { ...FETCH, method: "GET", headers: {}, body: null, signal: controller.signal };
+            const response = await this.#fetch(server + PROBE.path, init);
+            await readJson(response);
+            const id = response.headers.get("quorate-cluster")?.toLowerCase() ?? "";
+            // An error may come from a peer port.
+            return response.ok && CLUSTER_ID.test(id) ? id : undefined;
+        } catch {
+            // The requests report why an address does not answer.
+            return undefined;
+        } finally {
+            this.#inFlight.delete(controller);
+            cancel();
+        }
+    }
+
     /** Ends the attempts in flight, and refuses further ones. */
     close(): void {
         this.#isClosed = true;
@@ -156,11 +185,7 @@ export class Http {
                 headers,
                 body: body ?? null,
                 signal: controller.signal,
-                credentials: "omit",
-                // With "error", undici fails on a 421, because it cannot send the body a second time.
-                redirect: "manual",
-                // Otherwise, a browser makes a request wait for an earlier one with the same URL.
-                cache: "no-store",
+                ...FETCH,
             });
             const foreign = this.#checkCluster(
                 server,

@@ -54,7 +54,7 @@ interface Policy {
 
 /** The configured servers, which always stay in use, and the members that the cluster reports. */
 export class Servers {
-    readonly #configured: string[];
+    readonly configured: readonly string[];
     readonly #policy: Policy;
     readonly #probes: Probes;
     readonly #standings = new Map<string, Standing>();
@@ -67,7 +67,7 @@ export class Servers {
     #order: readonly string[] | undefined;
 
     constructor(configured: string[], policy: Policy, probes: Probes) {
-        this.#configured = configured;
+        this.configured = configured;
         this.#policy = policy;
         this.#probes = probes;
         configured.forEach((server) => this.check(server));
@@ -78,7 +78,7 @@ export class Servers {
         if (this.#order) return this.#order;
         const rank = (server: string) =>
             server === this.#preferred ? 0 : 2 * this.#of(server).failure + (this.isWitness(server) ? 2 : 1);
-        const all = [this.#preferred ?? [], this.#configured, this.#members, this.#witnesses, this.#hints];
+        const all = [this.#preferred ?? [], this.configured, this.#members, this.#witnesses, this.#hints];
         const sorted = [...new Set(all.flat())].sort(
             (a, b) => this.#tier(a) - this.#tier(b) || rank(a) - rank(b),
         );
@@ -111,9 +111,9 @@ export class Servers {
     admit(address: string | null | undefined): string | undefined {
         if (!address || !URL.canParse(address)) return undefined;
         const { origin, protocol } = new URL(address);
-        if (!this.#policy.discover) return this.#configured.find((server) => server === origin);
+        if (!this.#policy.discover) return this.configured.find((server) => server === origin);
         // The members behind a TLS proxy may advertise addresses without TLS.
-        const hasOurScheme = this.#configured.some((server) => server.startsWith(protocol));
+        const hasOurScheme = this.configured.some((server) => server.startsWith(protocol));
         return hasOurScheme && !this.#exposesToken(origin) ? origin : undefined;
     }
 
@@ -199,7 +199,7 @@ export class Servers {
         const { isProven, isSilent } = this.#of(server);
         this.#update(server, {
             // A proxy may not pass the path of a probe on.
-            isProven: isProven || (status > 0 && this.#configured.includes(server)),
+            isProven: isProven || (status > 0 && this.configured.includes(server)),
             isSilent: kind === "hung" || (isSilent && status === 0),
             isWrong: kind === "foreign" || kind === "untrusted",
         });
@@ -218,7 +218,7 @@ export class Servers {
     #tier(server: string): number {
         const { isProven, isSilent } = this.#of(server);
         if (isProven) return isSilent ? 1 : 0;
-        return this.#configured.includes(server) ? 2 : 3;
+        return this.configured.includes(server) ? 2 : 3;
     }
 
     #of(server: string): Standing {

@@ -9,6 +9,7 @@ import { OpenAttempts } from "./overlap.js";
 import { type Call, Retries } from "./retry.js";
 import type { components } from "./schema.js";
 import type { Servers } from "./servers.js";
+import { Survey } from "./survey.js";
 import { type Patience, within } from "./time.js";
 
 /** The time between two looks at the members; and the time if a request or the look has failed. */
@@ -25,6 +26,7 @@ export class Transport {
     seeksPrimary = true;
     isClosed = false;
     readonly #lookout: Lookout;
+    readonly #survey: Survey;
     #hasReply = false;
     #look: Promise<void> | undefined;
     #lookedAt = -Infinity;
@@ -38,6 +40,7 @@ export class Transport {
         readonly closeIdle: (server: string) => void = () => {},
     ) {
         this.#lookout = new Lookout(http, servers);
+        this.#survey = new Survey(http, servers);
         http.isReplaced = (server) => this.#lookout.isReplaced(server);
     }
 
@@ -52,6 +55,7 @@ export class Transport {
     }
 
     async send<T>(call: Call<T>): Promise<T> {
+        if (!this.#survey.hasPassed && !call.server) await this.#survey.check(call);
         const open = call.urgent ? new OpenAttempts<T>(call.signal, this.closeIdle) : undefined;
         const retries = new Retries(this.servers, open ? { ...call, signal: open.signal } : call, open);
         try {

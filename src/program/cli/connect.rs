@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use quorate_client::internals::{CredentialSource, mixed_clusters, parse_server};
+use quorate_client::internals::{CredentialSource, parse_server};
 use quorate_client::{Client, ClientBuilder, DEFAULT_SERVERS, DEFAULT_TIMEOUT};
 use quorate_resolver::Resolver;
 use quorate_tls::rustls::ClientConfig;
@@ -23,8 +23,6 @@ pub(crate) const CONNECTION: &str = "Connection";
 
 /// Maximum time to close the session at the end of a command.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
-/// Maximum time to ask the servers of a list for their cluster.
-const SURVEY_TIMEOUT: Duration = Duration::from_millis(500);
 /// A look-up that takes this long has probably waited for a dead name server.
 const SLOW_LOOKUP: Duration = Duration::from_secs(1);
 /// Then the default time limit grows by this much, because a request may need the name of another server.
@@ -56,8 +54,6 @@ pub(crate) struct AccessFlags {
 pub(crate) struct Target {
     pub(crate) servers: Vec<String>,
     pub(crate) access: Access,
-    /// Whether the servers are those of the saved login, or of a node's data directory.
-    pub(crate) is_saved: bool,
 }
 
 /// What a secured cluster requires.
@@ -149,13 +145,13 @@ impl TargetFlags {
         Ok(match login {
             Some(login) if servers.is_empty() => {
                 login.require_no_trial()?;
-                Target { access: access.with_login(&login), servers: login.servers, is_saved: true }
+                Target { access: access.with_login(&login), servers: login.servers }
             }
             Some(login) if servers.iter().all(|server| login.covers(server)) => {
-                Target { access: access.with_login(&login), servers, is_saved: false }
+                Target { access: access.with_login(&login), servers }
             }
-            _ if servers.is_empty() => Target { servers: default_servers(), access, is_saved: false },
-            _ => Target { servers, access, is_saved: false },
+            _ if servers.is_empty() => Target { servers: default_servers(), access },
+            _ => Target { servers, access },
         })
     }
 }
@@ -190,30 +186,9 @@ impl Target {
         if is_slow && has_address { LOOKUP_ALLOWANCE } else { Duration::ZERO }
     }
 
-    /// Warns if the servers belong to different clusters. The client notices that by itself, but only
-    /// after a short command has ended.
-    pub(crate) fn warn_if_mixed(&self) {
-        if self.servers.len() < 2 || self.is_saved {
-            return;
-        }
-        // The command itself reports what is wrong with its settings.
-        let survey = || {
-            let anonymous = Self { access: Access { token: None, ..self.access.clone() }, ..self.clone() };
-            let client = anonymous.builder().build().ok()?;
-            runtime().ok()?.block_on(mixed_clusters(client, SURVEY_TIMEOUT))
-        };
-        // On a thread, because the caller may be inside a runtime.
-        if let Ok(Some(servers)) = std::thread::scope(|scope| scope.spawn(survey).join()) {
-            Output::note(&format!(
-                "quorate: warning: --servers mixes clusters: {servers}. The command uses only one of them; \
-                 correct the list"
-            ));
-        }
-    }
-
-    /// Configures a client of this cluster.
+    /// Configures a client of this cluster, without the inherited fences.
     pub(crate) fn builder(&self) -> ClientBuilder {
-        let mut builder = Client::builder().servers(&self.servers);
+        let mut builder = Client::builder().servers(&self.servers).inherit(Vec::new());
         if let Some(ca) = &self.access.ca {
             builder = builder.ca_from(ca.clone(), self.access.ca_source.clone());
         }
@@ -231,8 +206,8 @@ pub(crate) struct ConnectFlags {
     /// Timeout for a request, including its retries [default: 5s; for membership changes 35s]
     #[arg(long, global = true, value_name = "TIME", value_parser = config::timeout, help_heading = CONNECTION)]
     timeout: Option<Duration>,
-    /// Use only the cluster with this id, which `quorate cluster status` shows [default: the first
-    /// cluster that answers]
+    /// Use only the cluster with this id, which `quorate cluster status` shows. Without it, servers
+    /// of several clusters are refused
     #[arg(long = "cluster", global = true, value_name = "ID", help_heading = CONNECTION)]
     cluster_id: Option<String>,
     /// Contact only --servers, not the addresses they advertise; for use behind a proxy
@@ -251,7 +226,7 @@ pub(crate) struct Connection {
     /// A limit that the user has set includes look-ups of names. The default does not.
     is_default_timeout: bool,
     discovers: bool,
-    /// The id of the cluster to use. `None`: the first one that answers.
+    /// The id of the cluster to use. `None`: that of all the servers.
     cluster: Option<String>,
     /// The client certificate that replaces a CA and a token.
     pub(super) tls: Option<Arc<ClientConfig>>,
@@ -318,7 +293,7 @@ impl ConnectFlags {
         config: &Config,
         timeout: Duration,
     ) -> Result<Connection, ConfigError> {
-        self.connect_to(Target { servers, access: Access::default(), is_saved: true }, config, timeout)
+        self.connect_to(Target { servers, access: Access::default() }, config, timeout)
     }
 
     fn connect_to(
@@ -350,10 +325,9 @@ impl Connection {
         Some(Store::of(self.node.as_ref()?).settings().ok()??.name)
     }
 
-    /// Configures the command's client, after [`Target::warn_if_mixed`].
+    /// Configures the command's client.
     pub(crate) fn builder(&self) -> ClientBuilder {
         let allowance = if self.is_default_timeout { self.target.wait_for_names() } else { Duration::ZERO };
-        self.target.warn_if_mixed();
         let mut builder = self
             .target
             .builder()
@@ -380,7 +354,7 @@ impl Connection {
             // The CA of a proxy may also vouch for strangers.
             access.token = None;
         }
-        Ok(Self { target: Target { servers: vec![server], access, is_saved: false }, ..self.clone() })
+        Ok(Self { target: Target { servers: vec![server], access }, ..self.clone() })
     }
 
     pub(crate) fn output(&self) -> Output {

@@ -8,7 +8,7 @@ use quorate_harness::{Cluster, Setup, ensure};
 use serde_json::json;
 use tokio::time::sleep;
 
-use super::driver::{ADD, BRIEF_MS, Drivers, GET, Outcome, Request, Settings, ok};
+use super::driver::{ADD, BRIEF_MS, Drivers, GET, Outcome, Request, Settings, ok, refused};
 use super::ongoing::{Holdings, TTL};
 use super::relayed;
 use super::timing::Delays;
@@ -132,4 +132,22 @@ async fn a_slow_name_server_delays_only_the_first_connection() {
             })
             .await;
     }
+}
+
+#[tokio::test]
+#[ignore = "needs the Python and TypeScript clients"]
+async fn servers_of_two_clusters_are_refused() {
+    let (a, b) = tokio::join!(Cluster::start(1), Cluster::start(1));
+    let list = |servers: &[String]| Settings { servers: servers.to_vec(), ..Settings::at(a.url("S1")) };
+    let down = "http://127.0.0.1:9".to_owned();
+    let mut mixed = Drivers::start(&list(&[a.url("S1"), down.clone(), b.url("S1")]));
+    // One after the other, because a server that answers late does not count.
+    for driver in &mut mixed.all {
+        for request in [ADD, GET, Request::Lock { ttl_ms: 600_000 }] {
+            assert_eq!(driver.call(request).await, refused("wrong_cluster"), "{}", driver.name);
+        }
+    }
+    mixed.assert_counters(&a, 0).await;
+    mixed.assert_counters(&b, 0).await;
+    Drivers::start(&list(&[down, a.url("S1")])).check(ADD, ok(1)).await;
 }

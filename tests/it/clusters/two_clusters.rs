@@ -8,23 +8,37 @@ use super::{counter, id_of};
 use crate::support::{BRIEF_TIMEOUT, bench, until_json};
 
 #[tokio::test]
-async fn a_client_with_servers_of_two_clusters_uses_only_the_first_cluster() {
+async fn a_client_with_servers_of_two_clusters_refuses_unless_one_is_chosen() {
     let (a, b) = tokio::join!(Cluster::start(1), Cluster::start(1));
     let (id_a, id_b) = (id_of(&a).await, id_of(&b).await);
     let list = format!("{},{}", a.url("S1"), b.url("S1"));
+    for line in ["client add 5", "client get", "kv set a 1", "lock run x -- true", "cluster status", "bench"]
+    {
+        let mut words = Vec::from_iter(line.split(' '));
+        words.splice(1..1, ["--servers", &list]);
+        quorate(words).await.fails(1, &id_a).fails(1, &id_b);
+    }
     for fanout in ["one", "all"] {
-        let words = ["client", "--servers", &list, "--fanout", fanout, "--timeout", "20s", "add", "5"];
-        let run = quorate(words).await.expect(0);
-        let named =
-            run.stderr.contains(&b.url("S1")) && run.stderr.contains(&id_b) && run.stderr.contains(&id_a);
-        assert!(named, "the warning must name both clusters: {run:?}");
+        let chosen = ["client", "--servers", &list, "--cluster", &id_a, "--timeout", "20s"];
+        quorate(chosen.into_iter().chain(["--fanout", fanout, "add", "5"])).await.expect(0);
     }
     assert_eq!(counter(&a.urls(), "default").await, 10);
     assert_eq!(counter(&b.urls(), "default").await, 0);
 
     // The only server of the first cluster dies. The client must stop, and explain why it does not
     // use the second cluster.
-    let words = ["client", "loop", "--servers", &list, "--every", "50ms", "--timeout", BRIEF_TIMEOUT];
+    let words = [
+        "client",
+        "loop",
+        "--servers",
+        &list,
+        "--cluster",
+        &id_a,
+        "--every",
+        "50ms",
+        "--timeout",
+        BRIEF_TIMEOUT,
+    ];
     let looping = Process::quorate("loop", &words);
     looping.until_says("hello_world3").await;
     a.kill9("S1");

@@ -32,6 +32,7 @@ use clap::{Args, ValueEnum};
 use indicatif::{ProgressBar, ProgressStyle};
 use load::{Plan, Shared, Worker};
 use pace::Pace;
+use quorate_client::internals::check_servers;
 use quorate_client::{Client, WINDOW};
 use quorate_machine::TTL_BOUNDS;
 use quorate_services::register::MAX_TEXT_BYTES;
@@ -229,7 +230,7 @@ pub(crate) fn run(arguments: BenchArgs, config: &Config) -> Result<Exit, CliErro
     }
     let target = arguments.target.clone().resolve(config)?;
     target.wait_for_names();
-    target.warn_if_mixed();
+    runtime()?.block_on(async { Ok::<_, CliError>(check_servers(&target.builder().build()?).await?) })?;
     let discovers = config.pick("discover", arguments.no_discover.then_some(false), config::truth)?;
     let shared = Arc::new(Shared::new(target, discovers.unwrap_or(true), arguments.connections)?);
     runtime()?.block_on(async {

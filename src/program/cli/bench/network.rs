@@ -62,7 +62,7 @@ impl Network {
 
     /// Configures a Rust client of these servers.
     pub(super) fn client(&self, servers: Vec<String>) -> ClientBuilder {
-        Target { servers, access: self.access.clone(), is_saved: false }.builder().discover(self.discovers)
+        Target { servers, access: self.access.clone() }.builder().discover(self.discovers)
     }
 
     pub(super) async fn connect(&self, address: &str, version: Version) -> io::Result<Box<dyn Stream>> {

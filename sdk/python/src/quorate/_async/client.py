@@ -60,7 +60,7 @@ class AsyncClient:
         timeout: The time for one call, with all its attempts. By default 5 s, after the first DNS lookup.
         attempt_timeout: The time after which the client leaves a server that hangs. It doubles each time.
         session_ttl: How long the cluster keeps the session of a client that it does not hear from.
-        cluster: The id of the only cluster to accept. By default, that of the first one that answers.
+        cluster: The id of the only cluster to accept. By default, `servers` of several clusters are refused.
         discover: With False, the client contacts only `servers`. By default `QUORATE_DISCOVER`, or True.
     """
 

@@ -15,7 +15,7 @@ from typing import Any
 from .._core.credential import Credential
 from .._core.request import Request
 from .._core.retry import Failure, Kind, foreign, judge
-from .._core.servers import is_tls, keeps_secret
+from .._core.servers import CLUSTER_ID, is_tls, keeps_secret
 from .._runtime.base import Runtime, SilenceError, WireError
 from .cluster import Cluster
 from .connection import Connection, Response
@@ -88,6 +88,26 @@ class Http:
                     continue
             break
         return answer
+
+    async def cluster_at(self, server: str, deadline: float) -> str | None:
+        """Returns the id of the cluster that serves at an address. It sends no token, and binds no client."""
+        pool = self.pool(server)
+        connection = pool.take() or await self._connect(pool, deadline)
+        if isinstance(connection, Failure):
+            return None
+        try:
+            await connection.send(f"GET /healthz HTTP/1.1\r\nHost: {_authority(server)}\r\n\r\n".encode(), deadline)
+            response = await connection.head(deadline)
+            await connection.finish(deadline)
+        except BaseException as error:
+            connection.socket.close()
+            if isinstance(error, WireError | ssl.SSLError):
+                return None
+            raise
+        # An error may come from a peer port.
+        cluster = response.header(b"quorate-cluster") if response.status < 300 else ""
+        pool.give_back(connection)
+        return cluster if CLUSTER_ID.fullmatch(cluster) else None
 
     async def late_reply(self, overdue: OpenAttempts) -> Any:
         """Returns the JSON of a reply that has arrived after its time limit, or None. It does not wait."""

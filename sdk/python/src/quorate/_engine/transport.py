@@ -16,6 +16,7 @@ from .connection import Connection
 from .http import Http, OpenAttempts
 from .lookout import Lookout
 from .probes import Probes
+from .survey import Survey
 
 STATUS = Request("GET", "/v1/cluster")
 # The number of queries in flight. Others wait, so that they delay no command or renewal.
@@ -39,6 +40,7 @@ class Transport:
         self._attempt_timeout = cluster.attempt_timeout
         self._probes = Probes(runtime, self.http, self.servers, cluster.attempt_timeout)
         self._lookout = Lookout(runtime, self.http, self.servers, cluster.attempt_timeout)
+        self._survey = Survey(runtime, self.http, self.servers)
         self._queries = Slots(runtime, _QUERIES_MAX)
         self._polls: set[Poll] = set()
         # The addresses at which a caller has given up since their last answer.
@@ -116,6 +118,10 @@ class Transport:
         self, request: Request, retries: Retries, deadline: float, overdue: OpenAttempts | None = None
     ) -> Any:
         """Makes the next attempt of a request. Returns what `Http.attempt` does."""
+        if self._survey.is_due:
+            await self._survey.run(deadline)
+        if self._survey.failure:
+            return self._survey.failure
         server = retries.choose()
         if server in self._suspects:
             # Callers who always cancel before an attempt's limit would never leave a server that hangs.
