@@ -50,6 +50,12 @@ pub enum BuildError {
          the cluster's authority"
     )]
     Unencrypted(String),
+    /// The inherited fences in the environment are malformed.
+    #[error(
+        "the environment variable QUORATE_FENCES or QUORATE_FENCE is malformed; leave both as `quorate lock run` \
+         and `quorate jobs work` set them, or unset them"
+    )]
+    Fences,
     /// The HTTP client cannot be created.
     #[error("cannot create the HTTP client: {0}")]
     Http(#[from] reqwest::Error),
@@ -92,7 +98,8 @@ pub struct ClientBuilder {
     token: Option<Secret>,
     token_source: Option<CredentialSource>,
     trust: Option<Trust>,
-    inherited: Vec<InheritedFence>,
+    /// `None`: those of the environment.
+    inherited: Option<Vec<InheritedFence>>,
 }
 
 impl Default for ClientBuilder {
@@ -109,7 +116,7 @@ impl Default for ClientBuilder {
             token: None,
             token_source: None,
             trust: None,
-            inherited: Vec::new(),
+            inherited: None,
         }
     }
 }
@@ -199,10 +206,10 @@ impl ClientBuilder {
         Self { token: Some(Secret(token)), token_source, ..self }
     }
 
-    /// Sets the fences under which this process runs, outermost first. This method is not stable.
+    /// Replaces the fences of the environment, outermost first. This method is not stable.
     #[doc(hidden)]
     pub fn inherit(self, inherited: Vec<InheritedFence>) -> Self {
-        Self { inherited, ..self }
+        Self { inherited: Some(inherited), ..self }
     }
 
     /// The certificate of the authority of a secured cluster, in PEM. The client then uses TLS for
@@ -251,6 +258,9 @@ impl ClientBuilder {
     }
 
     /// Creates the client. It connects to a server with the first request.
+    ///
+    /// Under `quorate lock run`, `elect` or `jobs work`, the client inherits the fencing tokens of those locks
+    /// and jobs from the environment, and sends them with its commands to the cluster that granted them.
     pub fn build(self) -> Result<Client, BuildError> {
         self.build_with(None)
     }
@@ -287,6 +297,7 @@ impl ClientBuilder {
         let token = self.token.map(|token| Token::new(&token.0, self.token_source).ok_or(BuildError::Token));
         let access =
             Access::new(token.transpose()?.map(Arc::new), self.trust).map_err(BuildError::Authority)?;
+        let inherited = self.inherited.map_or_else(InheritedFence::of_process, Ok)?;
         let pin = Pin::to(self.cluster);
         let servers = servers::Servers::new(urls, self.discovers);
         Ok(Client {
@@ -297,7 +308,7 @@ impl ClientBuilder {
                 leases: SharedLeases::default(),
                 renewals: crate::locks::Renewals::default(),
                 polls: Arc::default(),
-                inherited: self.inherited,
+                inherited,
                 completed_job: std::sync::OnceLock::new(),
             }),
             timeout: self.timeout.unwrap_or(DEFAULT_TIMEOUT),

@@ -37,7 +37,8 @@ impl Client {
         Self { fences, ..self.clone() }
     }
 
-    /// Returns a handle on the same client whose commands carry no fencing token.
+    /// Returns a handle on the same client whose commands carry no fencing token, except those that the
+    /// process has [inherited](crate::ClientBuilder::build).
     #[must_use]
     pub fn unfenced(&self) -> Self {
         self.fenced_by([])

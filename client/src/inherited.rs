@@ -2,6 +2,17 @@
 //!
 //! They belong to the client and not to a handle, so no command can miss them. A token means nothing in
 //! another cluster, so each goes only to the cluster that granted it.
+//!
+//! `quorate lock run`, `elect` and `jobs work` pass them on in the environment:
+//!
+//! - `QUORATE_FENCES` lists all fences, outermost first: `CLUSTER:TOKEN:lock` for a lock, and
+//!   `CLUSTER:TOKEN` for a job.
+//! - `QUORATE_FENCE` is the token of the innermost lock. A script leaves its fences by clearing this variable, so
+//!   a list with a lock counts only while it is set. If the list has no lock, the token's cluster is unknown, so
+//!   it goes to any cluster.
+//! - `QUORATE_JOB` is the number of the innermost job.
+
+use std::{env, fmt};
 
 use quorate_api::paths;
 use quorate_api::problem::code;
@@ -10,18 +21,84 @@ use quorate_services::jobs::{JobRow, State};
 use tokio::time::Instant;
 
 use crate::commands::Commands;
+use crate::pin::is_cluster_id;
 use crate::request::Request;
-use crate::{Client, Error, ReadLevel, Result, Sent};
+use crate::{BuildError, Client, Error, ReadLevel, Result, Sent, bad_request};
+
+/// The variable with the token of the innermost lock.
+pub const FENCE_VARIABLE: &str = "QUORATE_FENCE";
+/// The variable with all fences.
+pub const FENCES_VARIABLE: &str = "QUORATE_FENCES";
+const LOCK_SUFFIX: &str = ":lock";
 
 /// A fencing token, with the cluster that granted it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InheritedFence {
-    /// The cluster's id.
+    /// The cluster's id, or an empty text if it is unknown.
     pub cluster: String,
     /// The token of a lock or a job.
     pub token: u64,
     /// The number of that job, if it is known. The fence is dropped once this attempt has completed it.
     pub job: Option<u64>,
+    /// Whether the token is that of a lock.
+    pub is_lock: bool,
+}
+
+impl InheritedFence {
+    /// Reads the fences of a process, outermost first. `variable` returns a variable of its environment.
+    ///
+    /// # Errors
+    /// If the list is malformed.
+    pub fn read_all(variable: impl Fn(&str) -> Option<String>) -> Result<Vec<Self>, BuildError> {
+        let variable = |name| variable(name).filter(|text| !text.is_empty());
+        let Some(list) = variable(FENCES_VARIABLE) else { return Ok(Vec::new()) };
+        let mut fences: Vec<Self> =
+            list.split(',').map(Self::parse).collect::<Option<_>>().ok_or(BuildError::Fences)?;
+        if variable(FENCE_VARIABLE).is_none() && fences.iter().any(|fence| fence.is_lock) {
+            return Ok(Vec::new());
+        }
+        if let Some(innermost) = fences.iter_mut().rfind(|fence| !fence.is_lock) {
+            innermost.job = variable("QUORATE_JOB").and_then(|id| id.parse().ok());
+        }
+        Ok(fences)
+    }
+
+    /// Returns the fences of this process, also a `QUORATE_FENCE` that comes without a list.
+    pub(crate) fn of_process() -> Result<Vec<Self>, BuildError> {
+        let variable = |name: &str| Some(env::var_os(name)?.to_string_lossy().into_owned());
+        let mut fences = Self::read_all(variable)?;
+        if !fences.iter().any(|fence| fence.is_lock)
+            && let Some(text) = variable(FENCE_VARIABLE).filter(|text| !text.is_empty())
+        {
+            let token = parse_token(&text).ok_or(BuildError::Fences)?;
+            fences.push(Self { cluster: String::new(), token, job: None, is_lock: true });
+        }
+        Ok(fences)
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let lock = text.strip_suffix(LOCK_SUFFIX);
+        let (cluster, token) = lock.unwrap_or(text).split_once(':')?;
+        let token = parse_token(token)?;
+        is_cluster_id(cluster).then(|| Self {
+            cluster: cluster.to_owned(),
+            token,
+            job: None,
+            is_lock: lock.is_some(),
+        })
+    }
+}
+
+fn parse_token(text: &str) -> Option<u64> {
+    text.parse().ok().filter(|token| (1..1 << 53).contains(token))
+}
+
+/// Formats the fence as an entry of `QUORATE_FENCES`.
+impl fmt::Display for InheritedFence {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let suffix = if self.is_lock { LOCK_SUFFIX } else { "" };
+        write!(f, "{}:{}{suffix}", self.cluster, self.token)
+    }
 }
 
 impl Client {
@@ -62,7 +139,7 @@ impl Client {
 
     fn applies(&self, fence: &InheritedFence) -> bool {
         // A cluster that does not show its id may be the one that granted the token.
-        self.cluster_id().is_none_or(|id| id.eq_ignore_ascii_case(&fence.cluster))
+        self.cluster_id().is_none_or(|id| fence.cluster.is_empty() || id.eq_ignore_ascii_case(&fence.cluster))
             && self.inner.completed_job.get() != Some(&fence.token)
     }
 
@@ -70,9 +147,15 @@ impl Client {
         // The handle's own come first, and then the innermost.
         let mut fences = self.fences.clone();
         for fence in self.inner.inherited.iter().rev() {
-            if self.applies(fence) && !fences.contains(&fence.token) && fences.len() < MAX_FENCES {
+            if self.applies(fence) && !fences.contains(&fence.token) {
                 fences.push(fence.token);
             }
+        }
+        if fences.len() > MAX_FENCES {
+            return Err(bad_request(format!(
+                "the command would carry {} fencing tokens, but the limit is {MAX_FENCES}; nest fewer locks and jobs",
+                fences.len()
+            )));
         }
         let required = self.fences.len().max(1);
         match self.send_fenced(commands, &fences, deadline).await {

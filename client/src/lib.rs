@@ -147,7 +147,7 @@ use transport::Transport;
 #[doc(hidden)]
 pub mod internals {
     pub use crate::error::{PEER_PORT, finds_nobody};
-    pub use crate::inherited::InheritedFence;
+    pub use crate::inherited::{FENCE_VARIABLE, FENCES_VARIABLE, InheritedFence};
     pub use crate::pin::{Pin, is_cluster_id};
     pub use crate::problem::{Received, means_wrong_address};
     pub use crate::servers::{is_loopback, parse as parse_server};
@@ -577,6 +577,13 @@ fn encode(body: &(impl Serialize + ?Sized)) -> Result<Bytes> {
 fn bad_request(detail: String) -> Error {
     let problem = Problem { code: code::BAD_REQUEST.into(), detail, ..Problem::default() };
     Error::Refused(Box::new(Refused::new(400, Received { problem, body: Value::Null })))
+}
+
+/// A refusal that the client gives in a service's place.
+fn refusal(refusal: &str, detail: String) -> Error {
+    let refusal = Some(refusal.to_owned());
+    let problem = Problem { code: code::REFUSED.into(), detail, refusal, ..Problem::default() };
+    Error::Refused(Box::new(Refused::new(409, Received::of(problem))))
 }
 
 /// The error for a reply that cannot be parsed. `changes` says whether the request was a command.

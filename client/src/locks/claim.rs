@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use quorate_api::problem::{Problem, code};
 use quorate_service::Service as _;
 use quorate_services::locks::{Acquire, ClaimState, Command, Locks, MAX_WAIT_MS};
 use serde::Deserialize;
@@ -17,14 +16,12 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use super::clock::Moment;
-use super::lease::LeaseState;
+use super::lease::{LEASE_ENDED, LeaseState, lease_ended};
 use super::options::LockOptions;
 use super::requests::{insist, millis, urgent};
-use crate::problem::Received;
 use crate::waiting::{is_final, warn_and_pause};
-use crate::{Client, Error, Refused, Result};
+use crate::{Client, Error, Result};
 
-const LEASE_ENDED: &str = "lease_ended";
 /// How long a caller who has set no wait waits for the client's very first answer.
 const FIRST_ANSWER: Duration = Duration::from_secs(60);
 /// How long a release may wait among the client's other commands, with which it can be combined.
@@ -279,15 +276,4 @@ impl Claimant {
             insist(&self.client, command, &fields).await;
         }
     }
-}
-
-/// The lasting error that has ended a lease, or else the refusal that the cluster would give.
-fn lease_ended(lease: &LeaseState) -> Error {
-    if let Some(error) = lease.error().filter(Error::is_lasting) {
-        return error;
-    }
-    let detail = format!("lease {} has ended. Its locks and keys are gone; create a new lease", lease.id);
-    let refusal = Some(LEASE_ENDED.to_owned());
-    let problem = Problem { code: code::REFUSED.into(), detail, refusal, ..Problem::default() };
-    Error::Refused(Box::new(Refused::new(409, Received::of(problem))))
 }

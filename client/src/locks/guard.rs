@@ -14,7 +14,7 @@ use super::claim::{Claimant, Grant, Withdrawn};
 use super::options::LockOptions;
 use super::requests::{is_held, plain};
 use crate::error::History;
-use crate::{Client, Error, Result};
+use crate::{Client, Error, Result, refusal};
 
 /// How often a guard reads its timer, because a sleep does not count a suspend.
 const TIMER_CHECK: Duration = Duration::from_millis(250);
@@ -128,7 +128,8 @@ impl LockGuard {
         self.hold.grant.token
     }
 
-    /// A handle on the client whose commands are applied only while the lock is held.
+    /// A handle on the client whose commands are applied only while the lock is held. It also has the
+    /// fences of the handle that took the lock.
     pub fn client(&self) -> &Client {
         &self.fenced
     }
@@ -167,21 +168,30 @@ impl LockGuard {
     /// the next holder may have to wait for the TTL.
     ///
     /// # Errors
-    /// If the cluster does not answer in time. The client keeps trying in the background.
+    /// Refused with `lock_lost` if the lock was lost before, so that another holder may have run meanwhile.
+    /// Also fails if the cluster does not answer in time. The client then keeps trying in the background.
     pub async fn release(self) -> Result<()> {
-        self.finish().await.map(drop)
+        let name = self.name.clone();
+        if self.finish().await? {
+            return Ok(());
+        }
+        let detail = format!(
+            "the lock {name:?} was lost before its release, so another holder may have run meanwhile. Check \
+             the work that it protected"
+        );
+        Err(refusal("lock_lost", detail))
     }
 
     /// Like [`Self::release`], but returns false if the lock was lost before. The release's reply can
     /// show a forced release that [`Self::is_lost`] did not know of yet.
     ///
     /// # Errors
-    /// As [`Self::release`].
+    /// If the cluster does not answer in time, and the lock is not known to be lost.
     pub async fn finish(self) -> Result<bool> {
         let was_lost = self.is_lost();
         drop(self.keep);
-        let withdrawn = self.released.await.unwrap_or_else(|_| Err(task_ended()))?;
-        Ok(!was_lost && withdrawn == Withdrawn::Done)
+        let withdrawn = self.released.await.unwrap_or_else(|_| Err(task_ended()));
+        Ok(!was_lost && withdrawn? == Withdrawn::Done)
     }
 }
 
@@ -248,7 +258,8 @@ async fn serve(
     let (token, name) = (grant.token, claimant.name.clone());
     let hold = Arc::new(Hold { grant, is_lost: watch::Sender::new(false) });
     let ((keep, dropped), (report, released)) = (oneshot::channel(), oneshot::channel());
-    let guard = LockGuard { name, fenced: client.fenced(token), hold: Arc::clone(&hold), keep, released };
+    let fenced = client.fenced_by(client.fences().iter().copied().chain([token]));
+    let guard = LockGuard { name, fenced, hold: Arc::clone(&hold), keep, released };
     drop(reply.send(Ok(Some(guard))));
     tokio::select! {
         biased;

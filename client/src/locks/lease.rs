@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use quorate_service::Service as _;
 use quorate_services::locks::{Command, Locks};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -20,8 +21,9 @@ use super::renewals::{self, Combined};
 use super::requests::{insist, millis, plain, urgent};
 use crate::error::History;
 use crate::waiting::{is_final, pause};
-use crate::{Client, DEFAULT_TIMEOUT, Error, Result};
+use crate::{Client, DEFAULT_TIMEOUT, Error, Result, refusal};
 
+pub(super) const LEASE_ENDED: &str = "lease_ended";
 /// The timer is shorter than the TTL by a hundredth, in case the primary's clock runs faster.
 const DRIFT: u32 = 100;
 /// The longest sleep between renewals. Sleeps do not count a suspend.
@@ -101,10 +103,26 @@ impl Lease {
         self.state.error()
     }
 
-    /// Ends the lease, with its keys and locks. If this fails, the lease expires by itself.
+    /// Ends the lease, with its keys and locks.
+    ///
+    /// # Errors
+    /// Refused with `lease_ended` if the lease had ended before the first call, so that its keys were gone
+    /// early. If the cluster does not answer in time, the lease expires by itself.
     pub async fn revoke(&self) -> Result<()> {
+        #[derive(Deserialize)]
+        struct Revoked {
+            ended: bool,
+        }
+        let is_first = !self.state.is_revoked.swap(true, Ordering::Relaxed);
+        let was_over = self.state.has_ended();
         self.state.end();
-        urgent(&self.client, "revoke_lease", &self.state.fields()).await
+        let fields = self.state.fields();
+        let reply = self.client.urgent_command::<Revoked>(Locks::NAME, "revoke_lease", &fields).await?;
+        // After a retry, an earlier attempt may have ended the lease.
+        if is_first && !reply.ended && (was_over || reply.attempts == 1) {
+            return Err(lease_ended(&self.state));
+        }
+        Ok(())
     }
 }
 
@@ -115,6 +133,8 @@ pub(super) struct LeaseState {
     pub(super) ttl: Duration,
     renewed: Mutex<Renewed>,
     has_ended: watch::Sender<bool>,
+    /// The program has called [`Lease::revoke`].
+    is_revoked: AtomicBool,
     /// Held by the task that renews the lease.
     keeper: tokio::sync::Mutex<()>,
     next_request: AtomicU64,
@@ -156,6 +176,7 @@ impl LeaseState {
             ttl,
             renewed: Mutex::new(Renewed { at, lapses: 0, error: None }),
             has_ended: watch::Sender::new(false),
+            is_revoked: AtomicBool::new(false),
             keeper: tokio::sync::Mutex::new(()),
             next_request: AtomicU64::new(0),
             lacks_enqueue: AtomicBool::new(false),
@@ -297,6 +318,15 @@ impl SharedLeases {
         leases.insert(ttl, Arc::clone(&lease));
         Ok(lease)
     }
+}
+
+/// The lasting error that has ended a lease, or else the refusal that the cluster would give.
+pub(super) fn lease_ended(lease: &LeaseState) -> Error {
+    if let Some(error) = lease.error().filter(Error::is_lasting) {
+        return error;
+    }
+    let detail = format!("lease {} has ended. Its locks and keys are gone; create a new lease", lease.id);
+    refusal(LEASE_ENDED, detail)
 }
 
 #[cfg(test)]

@@ -57,7 +57,7 @@ const OURS: &str = "0123456789abcdef0123456789abcdef";
 /// A client that has inherited the fences 3 and 7 from its cluster, and 5 from another one.
 fn heir(server: &Stub) -> Client {
     let fences = [(OURS.to_owned(), 3), ("f".repeat(32), 5), (OURS.to_owned(), 7)];
-    let fences = fences.map(|(cluster, token)| InheritedFence { cluster, token, job: None });
+    let fences = fences.map(|(cluster, token)| InheritedFence { cluster, token, job: None, is_lock: true });
     client(&[server.url()]).session(SessionMode::Off).inherit(fences.into()).build().unwrap()
 }
 
@@ -104,4 +104,12 @@ async fn only_a_cluster_before_version_4_gets_the_innermost_fence_alone() {
         }
         assert_eq!(server.seen("/v1/counter/add").iter().map(fences_of).collect::<Vec<_>>(), sent);
     }
+}
+
+#[tokio::test]
+async fn no_inherited_fence_is_dropped_to_fit_the_limit() {
+    let server = Stub::start(|_| Act::In(OURS, Box::new(Act::Reply(200, counter_reply(1))))).await;
+    heir(&server).fenced_by(10..24).counter("hits").add(1).await.unwrap();
+    let error = heir(&server).fenced_by(10..25).counter("hits").add(1).await.unwrap_err();
+    assert_eq!((error.code(), server.seen("/v1/counter/add").len()), (Some("bad_request"), 1));
 }

@@ -347,14 +347,16 @@ async fn locks_end_with_the_lease_that_their_caller_chose() {
     let options = LockOptions::default().lease(&lease);
     let guard = client.lock_with("x", &options).await.unwrap().unwrap();
     assert_eq!(client.locks().show("x").await.unwrap().holders[0].lease, lease.id());
-    lease.revoke().await.unwrap();
+    for _ in 0..2 {
+        lease.revoke().await.unwrap();
+    }
     lease.ended().await;
     assert!(guard.is_lost() && world.claims() == [0, 0]);
     assert!(client.lock_with("x", &options).await.unwrap_err().is_refusal("lease_ended"));
 
     drop(client.lease(DEFAULT_TTL).await.unwrap());
     sleep(SECOND).await;
-    assert_eq!(world.applied("revoke_lease"), 2);
+    assert_eq!(world.applied("revoke_lease"), 3);
 }
 
 #[tokio::test(start_paused = true)]

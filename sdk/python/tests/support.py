@@ -6,15 +6,28 @@ import subprocess
 import sys
 import threading
 import time
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
+import pytest
+
+import quorate
+
 ROOT = Path(__file__).resolve().parents[1]
 PATIENCE = 60
 # For child processes, because the package need not be installed.
 IMPORTS = {"PYTHONPATH": os.pathsep.join(filter(None, [str(ROOT / "src"), os.environ.get("PYTHONPATH")]))}
+
+
+@contextmanager
+def refusal(code: str) -> Iterator[None]:
+    """Expects the block to raise this refusal."""
+    with pytest.raises(quorate.RefusedError) as raised:
+        yield
+    assert raised.value.refusal == code
 
 
 def until(condition):

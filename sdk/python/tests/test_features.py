@@ -6,7 +6,7 @@ import pytest
 
 import quorate
 from quorate._engine import outcome
-from support import PATIENCE, patient, problem, until
+from support import PATIENCE, patient, problem, refusal, until
 
 
 def test_keys_end_with_their_lease(quorate_cluster, client, name):
@@ -28,7 +28,7 @@ def test_a_lease_outlasts_an_outage_and_notices_its_end(proxy):
         proxy.intercept = lambda request: answer if "renew_lease" in request.path else None
 
     renewals(problem(503, "no_primary"))
-    with patient(quorate.Client, proxy) as client, client.lease(1) as lease:
+    with patient(quorate.Client, proxy) as client, refusal("lease_ended"), client.lease(1) as lease:
         until(lambda: lease.remaining == 0)
         assert not lease.ended
         renewals((200, {"ttl_ms": 1000, "revision": 1}))

@@ -11,7 +11,7 @@ from datetime import timedelta
 import pytest
 
 import quorate
-from support import PATIENCE, claims, until
+from support import PATIENCE, claims, refusal, until
 
 HOUR, MOMENT = timedelta(hours=1), timedelta(milliseconds=20)
 
@@ -85,7 +85,7 @@ def test_a_thread_that_lost_a_shared_lock_neither_uses_nor_releases_the_next_gra
             return lock.client.counter(name).add()
 
     lock, steps = client.lock(name, ttl=HOUR), threading.Barrier(2, timeout=PATIENCE)
-    with lock:
+    with refusal("lock_lost"), lock:
         client.call("locks", "force_release", {"name": name})
         successor = pool.submit(succeed)
         steps.wait()

@@ -6,7 +6,7 @@ import pytest
 import quorate
 from quorate._core import timer
 from quorate._engine import hold
-from support import claims, patient, problem, until
+from support import claims, patient, problem, refusal, until
 
 
 def test_a_lock_excludes_threads_of_the_same_client(client, name, pool):
@@ -53,7 +53,7 @@ def test_a_held_lock_is_renewed(client, name, monkeypatch):
 
 
 def test_a_suspend_loses_the_lock_and_passes_it_on(client, name, monkeypatch):
-    with client.lock(name, ttl=3600) as lock:
+    with refusal("lock_lost"), client.lock(name, ttl=3600) as lock:
         clock = timer.clock
         with monkeypatch.context() as patch:
             patch.setattr(timer, "clock", lambda: clock() + 3600)
@@ -63,7 +63,7 @@ def test_a_suspend_loses_the_lock_and_passes_it_on(client, name, monkeypatch):
 
 
 def test_a_forced_release_is_noticed(client, name):
-    with client.lock(name, ttl=3600) as lock:
+    with refusal("lock_lost"), client.lock(name, ttl=3600) as lock:
         client.call("locks", "force_release", {"name": name})
         assert lock.wait_lost(60)
 

@@ -5,7 +5,7 @@ import pytest
 import quorate
 from quorate._core import credential
 from quorate._engine import member
-from support import PATIENCE, patient, problem, until
+from support import PATIENCE, patient, problem, refusal, until
 
 WAITS = {
     "lock": lambda client, name: client.lock(name, ttl=60, wait=3600).acquire(),
@@ -99,7 +99,11 @@ def test_a_refusal_lasts_when_the_file_has_not_changed_for_10_seconds(monkeypatc
 def test_a_lasting_error_ends_a_leadership_before_its_next_renewal(proxy, name, monkeypatch):
     monkeypatch.setattr("quorate._engine.hold._WATCH_DELAY", 0)
     proxy.intercept = lambda request: problem(409, "wrong_cluster") if "/held?" in request.path else None
-    with patient(quorate.Client, proxy) as client, client.election(name).campaign("a", ttl=3600) as lock:
+    with (
+        patient(quorate.Client, proxy) as client,
+        refusal("lock_lost"),
+        client.election(name).campaign("a", ttl=3600) as lock,
+    ):
         assert lock.wait_lost(PATIENCE) and lock.error.code == "wrong_cluster"
 
 

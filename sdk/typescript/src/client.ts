@@ -16,6 +16,7 @@ import { Endings } from "./endings.js";
 import { redact } from "./errors.js";
 import { followKeys, type FollowOptions, type KeyChanges } from "./follow.js";
 import { Http, type Params, withParams } from "./http.js";
+import { FENCES_MAX } from "./inherited.js";
 import { type Fields, type Json, toJson } from "./json.js";
 import { Counter, counterValue, Register, type Transaction, type TransactionReply } from "./keys.js";
 import { Kv } from "./kv.js";
@@ -43,7 +44,6 @@ const DEFAULT_SERVERS = ["127.0.0.1:8001", "127.0.0.1:8002", "127.0.0.1:8003"];
 const PROBE_AFTER_MS = 500;
 /** For its overview, a server waits this long for members that hang. */
 const OVERVIEW_MS = 500;
-const FENCES_MAX = 16;
 
 export interface ClientOptions {
     /** The token for a secured cluster. It is sent only over TLS, or to this machine. */
@@ -88,7 +88,8 @@ export class Client {
 
     /**
      * Creates a client, which connects with its first call. One address that answers is enough. On Node,
-     * the environment and the saved login provide what the arguments leave out.
+     * the environment and the saved login provide what the arguments leave out. Under `quorate lock run`,
+     * `elect` or `jobs work`, its commands carry the fencing tokens of those locks and jobs.
      */
     constructor(servers?: string | readonly string[], options?: ClientOptions);
     /** @internal */
@@ -186,7 +187,7 @@ export class Client {
     /** Waits for a lock, also through an outage. Locks are not reentrant. */
     async lock(name: string, options: LockOptions = {}): Promise<Lock> {
         const grant = await acquire(this.#connection, name, options);
-        return new HeldLock<Client>(this.#connection, grant, this.fenced(grant.token));
+        return new HeldLock<Client>(this.#connection, grant, this.fenced(grant.token, ...this.#fences));
     }
 
     election(name: string): Election {
@@ -205,7 +206,7 @@ export class Client {
 
     /**
      * Returns a handle on this client whose commands are applied only while all these locks or jobs are held.
-     * They replace the fences of this handle. A token may be a text, such as that of `QUORATE_FENCE`.
+     * They replace the fences of this handle, but not the inherited ones. A token may be a text.
      */
     fenced(token: number | string, ...more: (number | string)[]): Client {
         const fences = [...new Set([token, ...more].map(parseFence))];
@@ -398,5 +399,6 @@ function connect(servers: string | readonly string[] | undefined, options: Clien
         lookUp: own || options.timeoutMs !== undefined ? undefined : () => platform.lookUp?.(origins),
         access: own ? () => undefined : access,
         closeSockets: settings.close,
+        inherited: settings.inherited ?? [],
     });
 }

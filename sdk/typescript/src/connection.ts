@@ -6,6 +6,7 @@ import { Lane, numbers, servicePath, single } from "./batch.js";
 import type { Access } from "./briefs.js";
 import { closed, notApplied, QuorateError, RefusedError } from "./errors.js";
 import { type HttpRequest, type Limit, type Params, withParams } from "./http.js";
+import { Inheritance, type InheritedFence, renewsOrReleases } from "./inherited.js";
 import { type Fields, toJson } from "./json.js";
 import { platform } from "./platform.js";
 import { Polls, WAIT_MAX_MS } from "./polls.js";
@@ -23,6 +24,8 @@ const CLOSE_GRACE_MS = 5_000;
 export const RETRY_PAUSE_MS = 50;
 /** The pause after a refusal that may pass, which comes at once. */
 export const REFUSAL_PAUSE_MS = 250;
+/** Every token may ask this, and the response names the cluster. */
+const STATUS = { method: "GET", path: "/v1/status" };
 
 export interface CallOptions {
     /** Ends the call. A command that may have been applied then fails with `OutcomeUnknownError`. */
@@ -72,6 +75,7 @@ interface Setup {
     /** Returns `undefined` if the client has its caller's `fetch`, which no other thread can use. */
     access: () => Access | undefined;
     closeSockets: () => void;
+    inherited: readonly InheritedFence[];
 }
 
 export class Connection {
@@ -79,6 +83,7 @@ export class Connection {
     readonly access: Setup["access"];
     readonly #sessions: Sessions;
     readonly #polls: Polls;
+    readonly #inheritance: Inheritance;
     readonly #closeSockets: () => void;
     readonly #lanes = new Map<string, Lane>();
     readonly #queries = new Semaphore(platform.maxQueries);
@@ -93,13 +98,14 @@ export class Connection {
     constructor(
         readonly transport: Transport,
         sessions: Sessions,
-        { timeoutMs, lookUp, access, closeSockets }: Setup,
+        { timeoutMs, lookUp, access, closeSockets, inherited }: Setup,
     ) {
         this.timeoutMs = timeoutMs;
         this.access = access;
         this.#lookUp = lookUp;
         this.#sessions = sessions;
         this.#polls = new Polls(transport);
+        this.#inheritance = new Inheritance(transport, inherited);
         this.#closeSockets = closeSockets;
     }
 
@@ -134,22 +140,43 @@ export class Connection {
         checkNames(service, name);
         const body = toJson(fields);
         if (!body.startsWith("{")) throw new TypeError("the fields of a command must be an object");
-        const { fences = [], urgent } = options;
-        return this.#track(options, ({ session, sequence }, server, limit) => {
-            const command = { session, sequence, service, name, body, fences };
-            return urgent
-                ? this.transport.http.json(server, single(command), limit)
-                : this.#lane(server).attempt(command, limit);
-        });
+        const sender = (fences: readonly number[]): Send => {
+            return ({ session, sequence }, server, limit) => {
+                const command = { session, sequence, service, name, body, fences };
+                return options.urgent
+                    ? this.transport.http.json(server, single(command), limit)
+                    : this.#lane(server).attempt(command, limit);
+            };
+        };
+        return this.#track({ ...options, inherits: !renewsOrReleases(service, name) }, sender);
     }
 
     /** Sends an atomic batch of commands in JSON. It has one number in the session, and its own request. */
     async atomic<T>(items: readonly string[], options: CommandOptions & AtomicOptions): Promise<T> {
-        const request = atomicRequest(items, options.fences ?? [], options.idempotencyKey);
-        return this.#track(options, ({ session, sequence }, server, limit) => {
-            const headers = { ...request.headers, ...numbers(session, String(sequence)) };
-            return this.transport.http.json(server, { ...request, headers }, limit);
+        return this.#track({ ...options, inherits: true }, (fences) => {
+            const request = atomicRequest(items, fences, options.idempotencyKey);
+            return ({ session, sequence }, server, limit) => {
+                const headers = { ...request.headers, ...numbers(session, String(sequence)) };
+                return this.transport.http.json(server, { ...request, headers }, limit);
+            };
         });
+    }
+
+    /** Sends `release` or `revoke_lease`. Returns false if the grant or the lease had certainly ended before. */
+    async end(name: string, fields: Fields, options?: CallOptions): Promise<boolean> {
+        const request = { method: "POST", path: servicePath("quorate-locks", name), body: toJson(fields) };
+        // An earlier attempt may have ended it.
+        let wasSent = false;
+        const attempt = async (server: string, limit: Limit) => {
+            const isRepeat = wasSent;
+            wasSent = true;
+            const result = await this.transport.http.json<{ ended: boolean }>(server, request, limit);
+            if (result.kind === "reply") return { ...result, value: result.value.ended || isRepeat };
+            return result;
+        };
+        const send = (patience: Patience) =>
+            this.transport.send<boolean>({ ...patience, effect: "once", urgent: true, attempt });
+        return track(this.#requests, this.begin(options, send));
     }
 
     /** Sends an idempotent command of `locks`, such as a renewal. It waits behind no other request. */
@@ -296,9 +323,18 @@ export class Connection {
         }
     }
 
-    /** Runs a command for which `close` waits. */
-    #track<T>(options: CallOptions & { urgent?: boolean }, send: Send): Promise<T> {
-        const reply = this.begin(options, (patience) => this.#inSession(patience, send, options.urgent));
+    /** Runs a command for which `close` waits. `sender` gets all its fences. */
+    #track<T>(
+        options: CommandOptions & { urgent?: boolean; inherits: boolean },
+        sender: (fences: readonly number[]) => Send,
+    ): Promise<T> {
+        const { fences: own = [], urgent, inherits } = options;
+        const reply = this.begin(options, async (patience) => {
+            const send = (fences: readonly number[]) => this.#inSession(patience, sender(fences), urgent);
+            if (!inherits || this.#inheritance.isEmpty) return send(own);
+            if (!this.transport.http.clusterId) await this.#read(STATUS, patience);
+            return this.#inheritance.send(own, patience, send);
+        });
         return track(this.#commands, reply) as Promise<T>;
     }
 

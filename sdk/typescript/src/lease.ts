@@ -6,7 +6,7 @@
 // the cluster may have applied any of its attempts. So it ends before the lease does.
 
 import { type CallOptions, type Connection, pauseAfter } from "./connection.js";
-import { OutcomeUnknownError, withoutEffect } from "./errors.js";
+import { OutcomeUnknownError, refused, withoutEffect } from "./errors.js";
 import { CALL, checkOptions } from "./options.js";
 import type { Replies } from "./schema.js";
 import { after, countDown, sleep, Stopwatch, unref, within } from "./time.js";
@@ -36,6 +36,8 @@ export class Lease {
     readonly #stopped = new AbortController();
     readonly #forget: () => void;
     #sinceRenewal: Stopwatch;
+    /** Whether the lease has ended early, and no revocation has thrown yet. */
+    #hasUnreportedLoss = false;
 
     /** @internal */
     static async create(connection: Connection, options: LeaseOptions): Promise<Lease> {
@@ -91,7 +93,7 @@ export class Lease {
         this.#sinceRenewal = began;
         this.#forget = connection.onClose(() => {
             this.#ended.abort(connection.closing.reason);
-            return this.revoke();
+            return this.#revoke();
         });
         void this.#keep();
     }
@@ -107,25 +109,44 @@ export class Lease {
         return Math.max(0, TRUSTED_PART * this.ttlMs - this.#sinceRenewal.elapsedMs);
     }
 
-    /** Ends the lease, with its keys. If this fails, the lease expires by itself. */
+    /**
+     * Ends the lease, with its keys. If the cluster does not answer, the lease expires by itself. Throws the
+     * refusal `lease_ended` if it had ended before.
+     */
     async revoke(options?: CallOptions): Promise<void> {
-        this.stop();
         checkOptions(options, CALL);
-        await this.#connection.urgent("revoke_lease", { lease: this.id }, options);
+        await this.#finish(() => this.#revoke(options));
     }
 
-    /** Like `revoke`, but does not fail. */
+    /** Like `revoke`, but fails only if the lease had ended before. */
     [Symbol.asyncDispose](): Promise<void> {
-        return this.abandon(this.#connection.timeoutMs);
+        return this.#finish(() => this.abandon(this.#connection.timeoutMs));
     }
 
     /** @internal Tries to revoke the lease. An outage ends no lease, so it goes on while the program runs. */
     async abandon(timeoutMs = ABANDON_MS): Promise<void> {
         try {
-            await this.revoke({ timeoutMs });
+            await this.#revoke({ timeoutMs });
         } catch (error) {
             if (this.#connection.isTemporary(error)) unref(setTimeout(() => void this.abandon(), ABANDON_MS));
         }
+    }
+
+    async #revoke(options?: CallOptions): Promise<void> {
+        const wasRenewed = !this.#stopped.signal.aborted;
+        this.stop();
+        const wasLive = await this.#connection.end("revoke_lease", { lease: this.id }, options);
+        if (wasRenewed && !wasLive) this.#hasUnreportedLoss = true;
+    }
+
+    async #finish(revoke: () => Promise<void>): Promise<void> {
+        await revoke();
+        if (!this.#hasUnreportedLoss) return;
+        this.#hasUnreportedLoss = false;
+        throw refused(
+            "lease_ended",
+            `lease ${this.id} has ended early, and its keys with it; create a new lease`,
+        );
     }
 
     /** @internal Ends the renewals. */
@@ -159,6 +180,7 @@ export class Lease {
                 this.failure = error;
                 if (!this.#connection.isTemporary(error)) {
                     this.stop();
+                    this.#hasUnreportedLoss = true;
                     this.#ended.abort(error);
                 }
                 await sleep(pauseAfter(error), signal);

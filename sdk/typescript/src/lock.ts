@@ -4,7 +4,7 @@
 
 import type { Grant } from "./acquire.js";
 import type { CallOptions, Connection } from "./connection.js";
-import { ignoreFailure, QuorateError } from "./errors.js";
+import { ignoreFailure, isRefusal, QuorateError, refused } from "./errors.js";
 import type { Lease } from "./lease.js";
 import { CALL, checkOptions } from "./options.js";
 import type { Replies } from "./schema.js";
@@ -12,6 +12,7 @@ import { countDown, onAbort, sleep } from "./time.js";
 
 /** How long a lock is held before the client begins to watch for a forced release. */
 const WATCH_DELAY_MS = 1_000;
+const GRANT_ENDED = "the cluster has ended its grant";
 
 /**
  * A lock that this client holds. A lock alone excludes nobody, because its holder can be paused until
@@ -31,6 +32,9 @@ export class HeldLock<Client> {
     /** Aborts when the lock is lost or released. */
     readonly #over = new AbortController();
     #released: Promise<void> | undefined;
+    #isReleaseCalled = false;
+    /** Why the lock was lost, unless the program has closed the client itself. */
+    #loss: string | undefined;
 
     /** @internal */
     constructor(connection: Connection, { name, token, lease }: Grant, client: Client) {
@@ -63,23 +67,40 @@ export class HeldLock<Client> {
         return this.#over.signal.aborted || this.#lease.lapses !== this.#lapses ? 0 : this.#lease.remainingMs;
     }
 
-    /** Passes the lock on. If this fails, the client keeps trying in the background. */
-    release(options?: CallOptions): Promise<void> {
+    /**
+     * Passes the lock on. If the cluster does not answer, the client keeps trying in the background. Throws the
+     * refusal `lock_lost` if the lock was lost before.
+     */
+    async release(options?: CallOptions): Promise<void> {
         this.#checkTimer();
         checkOptions(options, CALL);
-        return (this.#released ??= this.#release(options));
+        const isFirst = !this.#isReleaseCalled;
+        this.#isReleaseCalled = true;
+        await (this.#released ??= this.#release(options));
+        if (!isFirst || this.#loss === undefined) return;
+        const cause = `the lock ${JSON.stringify(this.name)} was lost (${this.#loss})`;
+        const detail = `${cause}, so another holder may have run meanwhile; check the work that it protected`;
+        throw refused("lock_lost", detail);
     }
 
-    /** Like `release`, but does not fail. */
+    /** Like `release`, but fails only if the lock was lost. */
     async [Symbol.asyncDispose](): Promise<void> {
-        await this.release().catch(ignoreFailure);
+        await this.release().catch((error: unknown) => {
+            if (isRefusal(error, "lock_lost")) throw error;
+            ignoreFailure(error);
+        });
     }
 
     async #release(options?: CallOptions): Promise<void> {
         this.#over.abort();
         this.#lease.stop();
         try {
-            await this.#connection.urgent("release", { name: this.name, token: this.token }, options);
+            const wasHeld = await this.#connection.end(
+                "release",
+                { name: this.name, token: this.token },
+                options,
+            );
+            if (!wasHeld) this.#loss = GRANT_ENDED;
         } finally {
             void this.#lease.abandon();
         }
@@ -95,6 +116,7 @@ export class HeldLock<Client> {
         // The cluster may still keep the lock, as after an outage.
         this.#released = this.#lease.abandon();
         const detail = cause instanceof QuorateError && cause.isLasting ? cause.message : why;
+        if (!this.#connection.closing.aborted) this.#loss = detail;
         this.#lost.abort(new Error(`the lock ${JSON.stringify(this.name)} is lost: ${detail}`, { cause }));
     }
 
@@ -108,7 +130,7 @@ export class HeldLock<Client> {
             const answer = await this.#connection
                 .pollLocks<Replies["locks_held"]>("held", { token: this.token }, poll)
                 .catch((error: unknown) => this.#checkAccess(error));
-            if (answer?.held === false) this.#lose("the cluster has ended its grant");
+            if (answer?.held === false) this.#lose(GRANT_ENDED);
         }
     }
 

@@ -1,6 +1,7 @@
 // What differs between browsers and Node. Only src/node/ imports Node's modules.
 
 import type { StandInChannel } from "./briefs.js";
+import type { InheritedFence } from "./inherited.js";
 import { Semaphore } from "./semaphore.js";
 import type { Reread } from "./token.js";
 
@@ -44,6 +45,8 @@ export interface Settings {
     /** Set if the CA is from a file that can change. */
     rereadCa?: Reread | undefined;
     discover?: boolean | undefined;
+    /** The fences of the locks and jobs under which the process runs. */
+    inherited?: InheritedFence[];
     /** Whether the caller's `fetch` replaces that of the platform. */
     hasOwnFetch?: boolean;
 }

@@ -57,7 +57,7 @@ test("a forced release aborts the signal", async () => {
     await client.call("locks", "force_release", { name: "forced" });
     await aborted(lock.signal);
     expect(lock.signal.reason.message).toContain("the cluster has ended its grant");
-    await lock.release();
+    await expect(lock.release()).rejects.toMatchObject({ refusal: "lock_lost" });
 });
 
 test("after a suspend, the lock is lost before any timer has run", async () => {

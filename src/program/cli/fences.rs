@@ -1,23 +1,11 @@
 //! The fences that a process inherits from the locks and jobs around it, and passes on to its command.
 //!
-//! - `QUORATE_FENCE` is the token of the innermost lock. It is the default of `--fence`.
-//! - `QUORATE_FENCES` lists all fences, outermost first: `CLUSTER:TOKEN:lock` for a lock, and
-//!   `CLUSTER:TOKEN` for a job.
-//!
-//! A script leaves its fences by clearing `QUORATE_FENCE`. So a list with a lock counts only while that
-//! variable is set.
+//! The client defines the variables. `QUORATE_FENCE` is also the default of `--fence`.
 
-use std::fmt;
+use quorate_client::BuildError;
+use quorate_client::internals::{FENCE_VARIABLE, FENCES_VARIABLE, InheritedFence};
 
-use quorate_api::service::MAX_FENCES;
-use quorate_client::internals::{InheritedFence, is_cluster_id};
-
-use super::output::Output;
 use crate::config::{self, Config, ConfigError};
-
-const INNERMOST_LOCK: &str = "QUORATE_FENCE";
-const ALL: &str = "QUORATE_FENCES";
-const LOCK_SUFFIX: &str = ":lock";
 
 /// Parses a fencing token.
 pub(super) fn token(text: &str) -> Result<u64, String> {
@@ -26,92 +14,49 @@ pub(super) fn token(text: &str) -> Result<u64, String> {
 
 /// The inherited fences, outermost first.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Fences(Vec<Entry>);
-
-#[derive(Debug, Clone)]
-struct Entry {
-    fence: InheritedFence,
-    is_lock: bool,
-}
+pub(crate) struct Fences(Vec<InheritedFence>);
 
 impl Fences {
     pub(super) fn inherit(config: &Config) -> Result<Self, ConfigError> {
-        let Some(list) = config.environment(ALL) else { return Ok(Self::default()) };
-        let fences = Self::parse(&list.to_string_lossy(), config.environment(INNERMOST_LOCK).is_some());
-        let job = config.environment("QUORATE_JOB").and_then(|id| id.to_str()?.parse().ok());
-        fences.map(|fences| fences.with_job(job)).ok_or_else(|| ConfigError::Value {
-            origin: format!("environment variable {ALL}"),
-            cause: "expected CLUSTER:TOKEN,… as `quorate lock run` and `quorate jobs work` set it; leave it \
-                        unchanged, or unset it"
-                .to_owned(),
+        Self::read(|name| Some(config.environment(name)?.to_string_lossy().into_owned())).map_err(|error| {
+            ConfigError::Value { origin: "inherited fences".to_owned(), cause: error.to_string() }
         })
     }
 
-    fn parse(list: &str, has_innermost_lock: bool) -> Option<Self> {
-        let entries: Vec<Entry> = list.split(',').map(Entry::parse).collect::<Option<_>>()?;
-        let is_cleared = !has_innermost_lock && entries.iter().any(|entry| entry.is_lock);
-        Some(if is_cleared { Self::default() } else { Self(entries) })
-    }
-
-    /// Sets the number of the innermost job.
-    fn with_job(mut self, job: Option<u64>) -> Self {
-        if let Some(innermost) = self.0.iter_mut().rfind(|entry| !entry.is_lock) {
-            innermost.fence.job = job;
-        }
-        self
+    fn read(variable: impl Fn(&str) -> Option<String>) -> Result<Self, BuildError> {
+        InheritedFence::read_all(variable).map(Self)
     }
 
     /// Leaves the innermost lock to `--fence`, for a command that has this flag.
     pub(super) fn yield_to_flag(&mut self) {
-        if let Some(innermost) = self.0.iter().rposition(|entry| entry.is_lock) {
+        if let Some(innermost) = self.0.iter().rposition(|fence| fence.is_lock) {
             self.0.remove(innermost);
         }
     }
 
     pub(super) fn for_client(&self) -> Vec<InheritedFence> {
-        self.0.iter().map(|entry| entry.fence.clone()).collect()
+        self.0.clone()
     }
 
     /// Returns the variables for a command under a lock of `cluster`.
     pub(super) fn under_lock(&self, cluster: Option<&str>, token: u64) -> Vec<(&'static str, String)> {
-        let lock = cluster.map(|cluster| Entry::new(cluster, token, true));
-        vec![(INNERMOST_LOCK, token.to_string()), (ALL, self.list_with(lock.as_ref()))]
+        let lock = cluster.map(|cluster| fence(cluster, token, true));
+        vec![(FENCE_VARIABLE, token.to_string()), (FENCES_VARIABLE, self.list_with(lock.as_ref()))]
     }
 
     /// Returns the variables for the command of a job. Before cluster version 4, a job has no fence.
     pub(super) fn under_job(&self, cluster: Option<&str>, token: Option<u64>) -> Vec<(&'static str, String)> {
-        let job = cluster.zip(token).map(|(cluster, token)| Entry::new(cluster, token, false));
-        vec![(ALL, self.list_with(job.as_ref()))]
+        let job = cluster.zip(token).map(|(cluster, token)| fence(cluster, token, false));
+        vec![(FENCES_VARIABLE, self.list_with(job.as_ref()))]
     }
 
-    fn list_with(&self, inner: Option<&Entry>) -> String {
-        if inner.is_some() && self.0.len() == MAX_FENCES {
-            Output::note(&format!(
-                "quorate: warning: more than {MAX_FENCES} locks and jobs are nested; a command carries only the \
-                 innermost {MAX_FENCES} fences of its cluster"
-            ));
-        }
-        self.0.iter().chain(inner).map(Entry::to_string).collect::<Vec<_>>().join(",")
+    fn list_with(&self, inner: Option<&InheritedFence>) -> String {
+        self.0.iter().chain(inner).map(ToString::to_string).collect::<Vec<_>>().join(",")
     }
 }
 
-impl Entry {
-    fn new(cluster: &str, token: u64, is_lock: bool) -> Self {
-        Self { fence: InheritedFence { cluster: cluster.to_owned(), token, job: None }, is_lock }
-    }
-
-    fn parse(text: &str) -> Option<Self> {
-        let lock = text.strip_suffix(LOCK_SUFFIX);
-        let (cluster, number) = lock.unwrap_or(text).split_once(':').filter(|(id, _)| is_cluster_id(id))?;
-        Some(Self::new(cluster, token(number).ok()?, lock.is_some()))
-    }
-}
-
-impl fmt::Display for Entry {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let suffix = if self.is_lock { LOCK_SUFFIX } else { "" };
-        write!(f, "{}:{}{suffix}", self.fence.cluster, self.fence.token)
-    }
+fn fence(cluster: &str, token: u64, is_lock: bool) -> InheritedFence {
+    InheritedFence { cluster: cluster.to_owned(), token, job: None, is_lock }
 }
 
 #[cfg(test)]
@@ -120,14 +65,22 @@ mod tests {
 
     const ID: &str = "0123456789abcdef0123456789abcdef";
 
+    fn parse(list: &str, has_innermost_lock: bool) -> Result<Fences, BuildError> {
+        Fences::read(|name| match name {
+            FENCES_VARIABLE => Some(list.to_owned()),
+            FENCE_VARIABLE if has_innermost_lock => Some("1".to_owned()),
+            _ => None,
+        })
+    }
+
     fn tokens(fences: &Fences) -> Vec<u64> {
         fences.for_client().iter().map(|fence| fence.token).collect()
     }
 
     #[test]
     fn the_flag_replaces_the_innermost_lock_and_no_job() {
-        let locks = Fences::parse(&format!("{ID}:5:lock,{ID}:7:lock"), true).unwrap();
-        let mut fences = Fences::parse(&locks.under_job(Some(ID), Some(9))[0].1, true).unwrap();
+        let locks = parse(&format!("{ID}:5:lock,{ID}:7:lock"), true).unwrap();
+        let mut fences = parse(&locks.under_job(Some(ID), Some(9))[0].1, true).unwrap();
         assert_eq!(tokens(&fences), [5, 7, 9]);
         fences.yield_to_flag();
         assert_eq!(tokens(&fences), [5, 9]);
@@ -135,16 +88,16 @@ mod tests {
 
     #[test]
     fn cleared_fences_are_not_passed_on() {
-        let cleared = Fences::parse(&format!("{ID}:5,{ID}:7:lock"), false).unwrap();
-        assert_eq!(cleared.under_job(Some(ID), None), [(ALL, String::new())]);
+        let cleared = parse(&format!("{ID}:5,{ID}:7:lock"), false).unwrap();
+        assert_eq!(cleared.under_job(Some(ID), None), [(FENCES_VARIABLE, String::new())]);
         assert_eq!(cleared.under_lock(Some(ID), 9)[1].1, format!("{ID}:9:lock"));
-        assert_eq!(tokens(&Fences::parse(&format!("{ID}:5"), false).unwrap()), [5]);
+        assert_eq!(tokens(&parse(&format!("{ID}:5"), false).unwrap()), [5]);
     }
 
     #[test]
     fn a_malformed_list_is_an_error() {
         for list in ["5", "x:5", "ID", "ID:", "ID:0", "ID:5,", "ID:5:job", "ID:lock"] {
-            assert!(Fences::parse(&list.replace("ID", ID), true).is_none(), "{list}");
+            assert!(parse(&list.replace("ID", ID), true).is_err(), "{list}");
         }
     }
 }

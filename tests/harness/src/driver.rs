@@ -45,6 +45,9 @@ pub struct Settings {
     /// A library for `LD_PRELOAD`.
     #[serde(skip)]
     pub preload: Option<String>,
+    /// Further variables of the environment.
+    #[serde(skip)]
+    pub variables: Vec<(String, String)>,
     /// The directory in which stderr becomes `NAME.log`.
     #[serde(skip)]
     pub logs: Option<PathBuf>,
@@ -63,6 +66,7 @@ impl Settings {
             token_file: None,
             discover: true,
             preload: None,
+            variables: Vec::new(),
             logs: None,
         }
     }
@@ -93,6 +97,10 @@ pub enum Request {
     UntilLost,
     /// Releases the lock.
     Release,
+    /// Takes the lock `NAME-inner` through the lock's client. Then like `Add`, through the inner lock's client.
+    NestedAdd,
+    /// Holds something for one block, as `with` does. With `lose`, the block first ends it by force.
+    Block { held: Held, lose: bool },
     /// Like `Add`, with a fence that the client gets as text, as from `QUORATE_FENCE`.
     AddWithFence { token: u64 },
     /// Keeps a lease alive, sets the counter `NAME-leased` to 1 with it, and returns its id.
@@ -149,6 +157,15 @@ pub enum Request {
     CancelReads { count: u64 },
     /// Waits for the lock, for a leader and for an event, and cancels each wait after this time.
     CancelWaits { after_ms: u64 },
+}
+
+/// What a block can hold.
+#[derive(Debug, Clone, Copy, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Held {
+    Lock,
+    Leadership,
+    Lease,
 }
 
 /// A wait at a server. Its counter, lock or queue is `NAME-awaited`, and leases last ten minutes.
@@ -253,6 +270,7 @@ impl Driver {
         let mut command = command(client);
         command.arg(serde_json::to_string(&settings).expect("JSON"));
         command.envs(settings.preload.iter().map(|library| ("LD_PRELOAD", library)));
+        command.envs(settings.variables);
         if let Some(dir) = &settings.logs {
             command.stderr(File::create(dir.join(format!("{}.log", settings.name))).expect("a log"));
         }

@@ -13,6 +13,7 @@ mod addresses;
 mod credentials;
 mod driver;
 mod features;
+mod fences;
 mod hung;
 mod keys;
 mod logins;

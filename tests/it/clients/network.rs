@@ -153,7 +153,7 @@ async fn a_holder_that_is_cut_off_knows_first_that_its_lock_is_lost_and_is_fence
     proxy.heal();
     drivers.check(Request::FencedAdd, refused("fenced")).await;
     drivers.check(Request::IsLost, ok(true)).await;
-    drivers.check(Request::Release, ok(Value::Null)).await;
+    drivers.check(Request::Release, refused("lock_lost")).await;
     drivers.assert_counters(&cluster, 1).await;
     for successor in successors {
         let released = until_applied(&cluster, "S1", "locks/release", successor).await;

@@ -1,5 +1,6 @@
 // The entry point on Node. It adds the environment, the saved login and private CAs.
 
+import { readFences } from "../inherited.js";
 import { type Network, type Platform, platform, type Settings } from "../platform.js";
 import { Semaphore } from "../semaphore.js";
 import { onCrash } from "./crashes.js";
@@ -15,7 +16,7 @@ Object.assign(platform, {
     connect(given) {
         const settings = completeSettings(given, process.env);
         const { fetch, closeIdle, currentCa, close } = createNetwork(settings);
-        return { ...settings, fetch, closeIdle, currentCa, close };
+        return { ...settings, inherited: readFences(process.env), fetch, closeIdle, currentCa, close };
     },
     lookUp,
     openStandIn,

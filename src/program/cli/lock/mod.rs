@@ -30,9 +30,9 @@ Examples:
   quorate lock run backup --try --ttl 1m -- ./backup
   quorate lock run downloads --permits 3 --wait 10m -- curl -O https://example.com/file
 
-The command gets its fencing token in QUORATE_FENCE, which `quorate client` uses as --fence. The
-lock is advisory: the resource must check the token. The command also gets --servers, --ca and
---token-file, as environment variables.
+The command gets its fencing token in QUORATE_FENCE. `quorate` and the client libraries send it with
+their writes to this cluster; any other resource must check the token itself. The command also gets
+the servers, the CA and the token file, as environment variables.
 
 The lock is held until all of the command's processes have exited, except for daemons. If the lock
 cannot be renewed, or `lock run` is killed or paused, all of them get SIGTERM and then SIGKILL

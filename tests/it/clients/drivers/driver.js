@@ -103,6 +103,22 @@ function operations(quorate, settings) {
     async release() {
       await lock.release();
     },
+    async nested_add() {
+      const inner = await lock.client.lock(`${name}-inner`, { ttlMs: LONG_MS });
+      return inner.client.counter(name).add(1).finally(() => inner.release());
+    },
+    async block({ held, lose }) {
+      const take = {
+        lock: () => client.lock(name),
+        leadership: () => client.election(name).campaign("me"),
+        lease: () => client.lease({ ttlMs: LONG_MS }),
+      };
+      const resource = await take[held]();
+      if (lose && held === "lease") await client.leases.revoke(resource.id);
+      else if (lose) await client.call("locks", "force_release", { name });
+      // Node 20 cannot parse `await using`.
+      await resource[Symbol.asyncDispose]();
+    },
     add_with_fence: ({ token }) => client.fenced(String(token)).counter(name).add(1),
     async lease({ ttl_ms }) {
       lease = await client.lease({ ttlMs: ttl_ms });

@@ -126,6 +126,20 @@ class Driver:
     def release(self):
         self.held.release()
 
+    def nested_add(self) -> int:
+        with self.held.client.lock(f"{self.name}-inner", ttl=LONG) as inner:
+            return inner.client.counter(self.name).add(1)
+
+    def block(self, held: str, lose: bool) -> None:
+        if held == "lease":
+            with self.client.lease(LONG) as lease:
+                if lose:
+                    self.client.leases.revoke(lease.id)
+            return
+        with self.client.lock(self.name) if held == "lock" else self.client.election(self.name).campaign("me"):
+            if lose:
+                self.client.call("locks", "force_release", {"name": self.name})
+
     def add_with_fence(self, token):
         return self.client.fenced(str(token)).counter(self.name).add(1)
 

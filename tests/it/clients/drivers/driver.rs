@@ -75,6 +75,8 @@ enum Request {
     IsLost,
     UntilLost,
     Release,
+    NestedAdd,
+    Block { held: String, lose: bool },
     AddWithFence { token: u64 },
     Lease { ttl_ms: u64 },
     Revoke,
@@ -210,6 +212,11 @@ impl Driver {
                 self.lock.take().expect("a lock").release().await?;
                 Value::Null
             }
+            Request::NestedAdd => {
+                let inner = self.lock().client().lock(&format!("{}-inner", self.name)).await?;
+                json!(inner.client().counter(&self.name).add(1).await?.value)
+            }
+            Request::Block { held, lose } => json!(self.block(&held, lose).await?),
             Request::AddWithFence { token } => {
                 json!(self.client.fenced(token).counter(&self.name).add(1).await?.value)
             }
@@ -291,6 +298,26 @@ impl Driver {
                 Value::Null
             }
         })
+    }
+
+    async fn block(&self, held: &str, lose: bool) -> client::Result<()> {
+        let force = async |command, fields: Value| {
+            if lose {
+                self.client.command::<Value>("locks", command, &fields).await?;
+            }
+            client::Result::Ok(())
+        };
+        if held == "lease" {
+            let lease = self.client.lease(LONG).await?;
+            force("force_revoke", json!({"lease": lease.id()})).await?;
+            return lease.revoke().await;
+        }
+        let guard = match held {
+            "lock" => self.client.lock(&self.name).await?,
+            _ => self.client.election(&self.name).campaign("me").await?,
+        };
+        force("force_release", json!({"name": self.name})).await?;
+        guard.release().await
     }
 
     async fn list(&self) -> client::Result<Value> {

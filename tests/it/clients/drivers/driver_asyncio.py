@@ -71,6 +71,20 @@ class Driver:
     async def release(self):
         await self.held.release()
 
+    async def nested_add(self) -> int:
+        async with self.held.client.lock(f"{self.name}-inner", ttl=LONG) as inner:
+            return await inner.client.counter(self.name).add(1)
+
+    async def block(self, held: str, lose: bool) -> None:
+        if held == "lease":
+            async with self.client.lease(LONG) as lease:
+                if lose:
+                    await self.client.leases.revoke(lease.id)
+            return
+        async with self.client.lock(self.name) if held == "lock" else self.client.election(self.name).campaign("me"):
+            if lose:
+                await self.client.call("locks", "force_release", {"name": self.name})
+
     async def add_with_fence(self, token):
         return await self.client.fenced(str(token)).counter(self.name).add(1)
 

@@ -1,6 +1,7 @@
 """The client."""
 
 import copy
+import os
 from collections.abc import AsyncIterator, Iterable, Mapping
 from dataclasses import replace
 from typing import Any
@@ -11,6 +12,7 @@ from .._bridge import AsyncBridge, Bridges
 from .._core.errors import redacted
 from .._core.events import Cursor, Event
 from .._core.health import Health
+from .._core.inherited import Inherited
 from .._core.request import Item, Read, Request, encode_item
 from .._core.servers import CLUSTER_ID, Servers
 from .._core.session import FENCES_MAX
@@ -50,6 +52,8 @@ class AsyncClient:
     A command that returns was applied exactly once. Otherwise it raises `RefusedError`, `NotAppliedError`
     or `OutcomeUnknownError`. A time is a number of seconds, or a `timedelta`.
 
+    Under `quorate lock run`, `elect` or `jobs work`, its commands carry the fencing tokens of those locks and jobs.
+
     Args:
         servers: One address, several with commas, or a list. One that answers is enough. By default
             `QUORATE_SERVERS`, the login that `quorate login` saved, or the cluster of `quorate dev up`.
@@ -85,6 +89,7 @@ class AsyncClient:
             Servers(access.servers, cluster, discovers=find_discovery(discover)),
             positive("attempt_timeout", attempt_timeout),
             millis("session_ttl", session_ttl),
+            Inherited(os.environ),
         )
         limit = _TIMEOUT if timeout is None else positive("timeout", timeout)
         self._caller = AsyncCaller(Bridges(AsyncBridge, shared), limit, is_timeout_default=timeout is None)
@@ -123,12 +128,15 @@ class AsyncClient:
     def fenced(self, token: int | str, *more: int | str) -> Self:
         """Returns a handle on the same client whose commands are applied only while these locks or jobs are held.
 
-        The tokens, up to 16, replace those of this handle. One may be a text, as in `QUORATE_FENCE`.
+        The tokens, up to 16, replace those of this handle, but not the inherited ones. One may be a text.
         """
         fences = tuple(dict.fromkeys(map(_fence, (token, *more))))
         if len(fences) > FENCES_MAX:
             raise ValueError(f"there are {len(fences)} fencing tokens, but the limit is {FENCES_MAX}")
         return self._with(replace(self._caller, fences=fences))
+
+    def _also_fenced(self, token: int) -> Self:
+        return self.fenced(token, *self._caller.fences)
 
     def _with(self, caller: AsyncCaller) -> Self:
         handle = copy.copy(self)
@@ -214,11 +222,11 @@ class AsyncClient:
         ttl = either(ttl=ttl, timeout=timeout)
         limit = either(wait=wait, blocking_timeout=blocking_timeout)
         claim = Claim(name, millis("ttl", 10 if ttl is None else ttl), limit, permits, value)
-        return AsyncLock(self._caller, claim, self.fenced, raises=blocking_timeout is None)
+        return AsyncLock(self._caller, claim, self._also_fenced, raises=blocking_timeout is None)
 
     def election(self, name: str) -> AsyncElection[Self]:
         """Returns a handle on an election."""
-        return AsyncElection(self._caller, name, self.fenced)
+        return AsyncElection(self._caller, name, self._also_fenced)
 
     def queue(self, name: str) -> AsyncQueue:
         """Returns a handle on a job queue."""

@@ -6,7 +6,7 @@ from typing import Any
 from typing_extensions import Self
 
 from .._bridge import AsyncBridge
-from .._core.block import Block, entered, watched
+from .._core.block import Block, entered, is_success, watched
 from .._core.errors import Error, RefusedError
 from .._core.lease import LeaseDetails
 from .._core.timer import Duration, time_left
@@ -19,11 +19,12 @@ from .caller import AsyncCaller
 _PAGE = 1000
 
 
-@dataclass(frozen=True)
+@dataclass
 class _Grant:
     bridge: AsyncBridge
     keeper: Keeper
     id: int
+    is_revoked: bool = False
 
 
 class AsyncLease:
@@ -41,8 +42,8 @@ class AsyncLease:
         return await self._grant_for(entered(self))
 
     @watched
-    async def __aexit__(self, *_: object, **__: object) -> None:
-        await self.revoke()
+    async def __aexit__(self, _: object, error: BaseException | None, __: object, **___: object) -> None:
+        await self._revoke(raises=is_success(error))
 
     async def grant(self) -> Self:
         """Creates the lease in the cluster. After its end, this creates one with another id."""
@@ -61,9 +62,19 @@ class AsyncLease:
         return self
 
     async def revoke(self) -> None:
-        """Ends the lease. If the cluster does not answer in time, this continues in the background."""
+        """Ends the lease. If the cluster does not answer in time, this continues in the background.
+
+        Like the end of a `with` block, it raises the refusal `lease_ended` if the lease had ended before.
+        """
+        await self._revoke(raises=True)
+
+    async def _revoke(self, *, raises: bool) -> None:
         grant = self._granted()
+        is_first, grant.is_revoked = not grant.is_revoked, True
         await grant.bridge.tidy(grant.keeper.release, self._caller.timeout)
+        if raises and is_first and grant.keeper.was_lost:
+            message = f"lease_ended: lease {grant.id} has ended early, and its keys with it; create a new lease"
+            raise RefusedError(message, code="refused", refusal="lease_ended") from grant.keeper.error
 
     @property
     def id(self) -> int:

@@ -44,6 +44,11 @@ def entered(instance: object) -> Block | None:
     return last if bound and bound.args[0] is instance else None
 
 
+def is_success(error: BaseException | None) -> bool:
+    """Whether a block that ends with this exception, or with none, reports a success."""
+    return error is None or (isinstance(error, SystemExit) and not error.code)
+
+
 def is_of(block: Block | None, statement: object) -> bool:
     """Whether `block` is the statement whose `__exit__` has got this keyword."""
     bound = block() if block else None

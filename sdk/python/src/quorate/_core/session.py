@@ -7,6 +7,7 @@
 - An atomic batch counts as one command, and has a request of its own.
 """
 
+import copy
 import itertools
 import json
 import re
@@ -49,7 +50,20 @@ def check_idempotency_key(key: str | None) -> str | None:
 class Command:
     """A command, from its call until its outcome."""
 
-    __slots__ = ("body", "deadline", "done", "in_flight", "maybe_applied", "outcome", "retries", "sequence", "wake")
+    __slots__ = (
+        "body",
+        "deadline",
+        "done",
+        "fences",
+        "in_flight",
+        "maybe_applied",
+        "name",
+        "outcome",
+        "retries",
+        "sequence",
+        "service",
+        "wake",
+    )
 
     is_atomic = False
     sequence: int
@@ -57,6 +71,9 @@ class Command:
     def __init__(
         self, service: str, name: str, fields: Mapping[str, object], timeout: float, fences: Fences = ()
     ) -> None:
+        self.service = service
+        self.name = name
+        self.fences = fences
         item: dict[str, object] = {service: {name: fields}}
         if fences:
             _add_fences(item, fences)
@@ -76,6 +93,18 @@ class Command:
         self.retries: Retries | None = None
         # Tells a caller who waits that the command is done.
         self.wake: Callable[[], None] | None = None
+
+    def fenced(self, fences: Fences) -> "Command":
+        """Returns a copy with other fences. This command must not have been sent."""
+        other = copy.copy(self)
+        if fences != self.fences:
+            # The first item of an atomic batch has the fences of all.
+            text = self.body.decode()
+            first, end = json.JSONDecoder().raw_decode(text)
+            _add_fences(first, fences)
+            other.fences = fences
+            other._begin(encode(first) + text[end:].encode(), self.deadline - time.monotonic())
+        return other
 
     @property
     def is_in_doubt(self) -> bool:
@@ -108,6 +137,8 @@ class AtomicBatch(Command):
 
     def __init__(self, items: Sequence[bytes], timeout: float, fences: Fences, key: str | None = None) -> None:
         self.key = check_idempotency_key(key)
+        self.service = self.name = ""
+        self.fences = fences
         self.count = len(items)
         if self.count > _ATOMIC_COMMANDS:
             raise ValueError(f"the atomic batch has {self.count} commands, but the limit is {_ATOMIC_COMMANDS}")

@@ -3,6 +3,7 @@
 import time
 from dataclasses import dataclass, field
 
+from .._core.inherited import Inherited
 from .._core.servers import Servers
 from .._runtime.base import Runtime
 from .._settings import Access
@@ -18,6 +19,7 @@ class Cluster:
     servers: Servers
     attempt_timeout: float
     session_ttl_ms: int
+    inherited: Inherited
     has_resolved: bool = False
     _names: dict[str, Name] = field(default_factory=dict)
 

@@ -10,6 +10,7 @@ from .._runtime.base import Runtime, Step, Stopped, Task, log, open_files_max
 from .._runtime.waits import Flag, Slots
 from .cluster import Cluster
 from .commands import Commands
+from .inheritance import Inheritance
 from .sessions import Sessions
 from .transport import Transport
 
@@ -28,7 +29,9 @@ class Engine:
         self.cluster = cluster
         self.transport = Transport(runtime, cluster)
         self._sessions = Sessions(runtime, self.transport, cluster.session_ttl_ms)
-        self.command = Commands(runtime, self.transport, self._sessions).run
+        commands = Commands(runtime, self.transport, self._sessions)
+        self.inheritance = Inheritance(cluster.inherited, self.transport, commands)
+        self.command = self.inheritance.run if cluster.inherited.fences else commands.run
         self.is_closing = False
         # What `close` calls first, because a worker needs the session and its fences for its last reports.
         self.workers: set[Release] = set()

@@ -28,6 +28,9 @@ from .renewals import CLOCK_CHECK, LOCKS, Renewals
 _TIMER_CHECK = 0.25
 # How long a lock is held before the client begins to watch for a forced release.
 _WATCH_DELAY = 1
+# How long a release waits to learn whether its grant has lasted.
+_LAST_CHECK = 2
+_GRANT_ENDED = "its grant has ended"
 # How often a waiter without a long poll asks. It has 3 s to collect an offer.
 _SHORT_POLL = 1
 # How long one poll of an observer waits.
@@ -71,6 +74,8 @@ class Hold:
         self._patience = Patience(engine.runtime, "lock", claim.name)
         # The lasting error that has ended the hold.
         self.error: Error | None = None
+        # Why the lock was lost, if it was.
+        self.loss: str | None = None
         # It runs from the grant.
         self.timer = Timer(-math.inf, 0)
 
@@ -91,6 +96,30 @@ class Hold:
         self._engine.claims.pop(self, None)
         if self._renewals:
             await self._renewals.release(timeout)
+
+    async def finish(self, token: int, timeout: float) -> None:
+        """Like `release`, for a grant. Afterwards, `loss` says whether it has lasted until now."""
+        deadline = time.monotonic() + timeout
+        try:
+            await self._watch_timer()
+            if not self._is_ending:
+                self._end()
+                # The watch may not have seen a forced release yet.
+                if await self._has_ended(token, min(timeout / 2, _LAST_CHECK)):
+                    self.loss = _GRANT_ENDED
+        except BaseException:
+            await self.release(0)
+            raise
+        await self.release(deadline - time.monotonic())
+
+    async def _has_ended(self, token: int, timeout: float) -> bool:
+        """Without an answer, the timer has decided."""
+        try:
+            answer = await self._engine.transport.call(query(LOCKS, "held", {"token": token, "read": "lease"}), timeout)
+        except Error as error:
+            log.debug("cannot check the lock %r: %s", self._claim.name, error)
+            return False
+        return not answer["held"]
 
     async def wait_ended(self, timeout: float | None) -> None:
         until = math.inf if timeout is None else time.monotonic() + timeout
@@ -221,7 +250,7 @@ class Hold:
             else:
                 answer = await self._engine.transport.query(replace(poll, wait=0), self.timeout)
             if not answer["held"]:
-                self._lose("its grant has ended")
+                self._lose(_GRANT_ENDED)
         except Error as error:
             # The client may be allowed to renew, although this query is forbidden.
             if error.is_lasting and error.code != "forbidden":
@@ -232,6 +261,7 @@ class Hold:
 
     def _lose(self, cause: str | Error) -> None:
         if self._renewals and not self._is_ending:
+            self.loss = str(cause)
             self.error = cause if isinstance(cause, Error) and cause.is_lasting else None
             self._end()
             self._renewals.end()

@@ -31,10 +31,16 @@ class Keeper:
         self._renewals: Renewals | None = None
         # The lasting error that has ended the renewals.
         self.error: Error | None = None
+        self._is_lost = False
 
     @property
     def has_ended(self) -> bool:
         return self._ended.is_set
+
+    @property
+    def was_lost(self) -> bool:
+        """Whether the lease is known to have ended before its release."""
+        return self._is_lost or (self._renewals is not None and self._renewals.had_ended)
 
     @property
     def remaining(self) -> float:
@@ -69,6 +75,7 @@ class Keeper:
 
     def note_end(self, error: Error | None) -> None:
         if error and self._renewals:
+            self._is_lost = True
             self.error = error if error.is_lasting else None
             log.warning("lease lost: %d: %s", self._renewals.lease, error)
             self._renewals.end()

@@ -51,7 +51,10 @@ class Link:
         """Sends an idempotent command of the service `queues`. Returns None if the cluster does not have it."""
         if self.is_single:
             return None
-        request = urgent(QUEUES, name, {"queue": self._queue, "member": self._member, **fields}, self._fences)
+        fences = self._fences
+        if name == "take":
+            fences = await self._engine.inheritance.fences(fences, timeout)
+        request = urgent(QUEUES, name, {"queue": self._queue, "member": self._member, **fields}, fences)
         try:
             reply = await self._engine.transport.call(request, timeout)
         except RefusedError as error:

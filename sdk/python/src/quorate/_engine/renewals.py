@@ -2,11 +2,12 @@
 
 import math
 import time
-from typing import Protocol
+from typing import Any, Protocol
 
 from .._core.block import Block
 from .._core.errors import Error
 from .._core.request import urgent
+from .._core.retry import Retries
 from .._core.timer import clock
 from .._runtime.base import log
 from .._runtime.waits import NoSlotError
@@ -45,6 +46,9 @@ class Renewals:
         self._owner = owner
         self._is_ending = False
         self._is_revoked = False
+        self._has_tried_revoke = False
+        # Whether the revocation has found the lease ended.
+        self.had_ended = False
         self._task = engine.renew(self._step, min(owner.renewal_due - clock(), CLOCK_CHECK))
         engine.releases.add(self.release)
 
@@ -77,7 +81,8 @@ class Renewals:
             return None if await self._revoke(owner.timeout) else _RETRY_PAUSE
         if owner.renewal_due <= started:
             # The short limit leaves time for another server, if one hangs.
-            error = await self._send("renew_lease", min(owner.timeout, owner.ttl / 3))
+            reply = await self._send("renew_lease", min(owner.timeout, owner.ttl / 3))
+            error = reply if isinstance(reply, Error) else None
             if self._is_ending or (error and error._may_pass):
                 return _RETRY_PAUSE
             if error:
@@ -88,22 +93,30 @@ class Renewals:
 
     async def _revoke(self, timeout: float) -> bool:
         """Returns False if another try is needed."""
-        if not self._is_revoked and (error := await self._send("revoke_lease", timeout)) and error._may_pass:
-            return False
+        if not self._is_revoked:
+            is_first, self._has_tried_revoke = not self._has_tried_revoke, True
+            retries = self._engine.transport.retries(is_urgent=True)
+            reply = await self._send("revoke_lease", timeout, retries)
+            if isinstance(reply, Error):
+                if reply._may_pass:
+                    return False
+            # After a retry, an earlier attempt may have ended the lease.
+            elif is_first and not retries.failed:
+                self.had_ended = not reply["ended"]
         self._is_revoked = True
         self._engine.releases.discard(self.release)
         return True
 
-    async def _send(self, command: str, timeout: float) -> Error | None:
+    async def _send(self, command: str, timeout: float, retries: Retries | None = None) -> Any:
+        """Returns the reply, or the `Error`."""
         request = urgent(LOCKS, command, {"lease": self.lease})
         deadline = time.monotonic() + timeout
         try:
-            await self._engine.renewals.run(
-                lambda: self._engine.transport.call(request, deadline - time.monotonic()), timeout=timeout
+            return await self._engine.renewals.run(
+                lambda: self._engine.transport.call(request, deadline - time.monotonic(), retries), timeout=timeout
             )
         except NoSlotError:
             return self._engine.transport.retries().late(maybe_applied=False)
         except Error as error:
             log.debug("%s failed: %d: %s", command, self.lease, error)
             return error
-        return None

@@ -2,6 +2,7 @@
 """The client."""
 
 import copy
+import os
 from collections.abc import Iterator, Iterable, Mapping
 from dataclasses import replace
 from typing import Any
@@ -12,6 +13,7 @@ from .._bridge import Bridge, Bridges
 from .._core.errors import redacted
 from .._core.events import Cursor, Event
 from .._core.health import Health
+from .._core.inherited import Inherited
 from .._core.request import Item, Read, Request, encode_item
 from .._core.servers import CLUSTER_ID, Servers
 from .._core.session import FENCES_MAX
@@ -51,6 +53,8 @@ class Client:
     A command that returns was applied exactly once. Otherwise it raises `RefusedError`, `NotAppliedError`
     or `OutcomeUnknownError`. A time is a number of seconds, or a `timedelta`.
 
+    Under `quorate lock run`, `elect` or `jobs work`, its commands carry the fencing tokens of those locks and jobs.
+
     Args:
         servers: One address, several with commas, or a list. One that answers is enough. By default
             `QUORATE_SERVERS`, the login that `quorate login` saved, or the cluster of `quorate dev up`.
@@ -86,6 +90,7 @@ class Client:
             Servers(access.servers, cluster, discovers=find_discovery(discover)),
             positive("attempt_timeout", attempt_timeout),
             millis("session_ttl", session_ttl),
+            Inherited(os.environ),
         )
         limit = _TIMEOUT if timeout is None else positive("timeout", timeout)
         self._caller = Caller(Bridges(Bridge, shared), limit, is_timeout_default=timeout is None)
@@ -124,12 +129,15 @@ class Client:
     def fenced(self, token: int | str, *more: int | str) -> Self:
         """Returns a handle on the same client whose commands are applied only while these locks or jobs are held.
 
-        The tokens, up to 16, replace those of this handle. One may be a text, as in `QUORATE_FENCE`.
+        The tokens, up to 16, replace those of this handle, but not the inherited ones. One may be a text.
         """
         fences = tuple(dict.fromkeys(map(_fence, (token, *more))))
         if len(fences) > FENCES_MAX:
             raise ValueError(f"there are {len(fences)} fencing tokens, but the limit is {FENCES_MAX}")
         return self._with(replace(self._caller, fences=fences))
+
+    def _also_fenced(self, token: int) -> Self:
+        return self.fenced(token, *self._caller.fences)
 
     def _with(self, caller: Caller) -> Self:
         handle = copy.copy(self)
@@ -215,11 +223,11 @@ class Client:
         ttl = either(ttl=ttl, timeout=timeout)
         limit = either(wait=wait, blocking_timeout=blocking_timeout)
         claim = Claim(name, millis("ttl", 10 if ttl is None else ttl), limit, permits, value)
-        return Lock(self._caller, claim, self.fenced, raises=blocking_timeout is None)
+        return Lock(self._caller, claim, self._also_fenced, raises=blocking_timeout is None)
 
     def election(self, name: str) -> Election[Self]:
         """Returns a handle on an election."""
-        return Election(self._caller, name, self.fenced)
+        return Election(self._caller, name, self._also_fenced)
 
     def queue(self, name: str) -> Queue:
         """Returns a handle on a job queue."""

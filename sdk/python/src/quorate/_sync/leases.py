@@ -7,7 +7,7 @@ from typing import Any
 from typing_extensions import Self
 
 from .._bridge import Bridge
-from .._core.block import Block, entered, watched
+from .._core.block import Block, entered, is_success, watched
 from .._core.errors import Error, RefusedError
 from .._core.lease import LeaseDetails
 from .._core.timer import Duration, time_left
@@ -20,11 +20,12 @@ from .caller import Caller
 _PAGE = 1000
 
 
-@dataclass(frozen=True)
+@dataclass
 class _Grant:
     bridge: Bridge
     keeper: Keeper
     id: int
+    is_revoked: bool = False
 
 
 class Lease:
@@ -42,8 +43,8 @@ class Lease:
         return self._grant_for(entered(self))
 
     @watched
-    def __exit__(self, *_: object, **__: object) -> None:
-        self.revoke()
+    def __exit__(self, _: object, error: BaseException | None, __: object, **___: object) -> None:
+        self._revoke(raises=is_success(error))
 
     def grant(self) -> Self:
         """Creates the lease in the cluster. After its end, this creates one with another id."""
@@ -62,9 +63,19 @@ class Lease:
         return self
 
     def revoke(self) -> None:
-        """Ends the lease. If the cluster does not answer in time, this continues in the background."""
+        """Ends the lease. If the cluster does not answer in time, this continues in the background.
+
+        Like the end of a `with` block, it raises the refusal `lease_ended` if the lease had ended before.
+        """
+        self._revoke(raises=True)
+
+    def _revoke(self, *, raises: bool) -> None:
         grant = self._granted()
+        is_first, grant.is_revoked = not grant.is_revoked, True
         grant.bridge.tidy(grant.keeper.release, self._caller.timeout)
+        if raises and is_first and grant.keeper.was_lost:
+            message = f"lease_ended: lease {grant.id} has ended early, and its keys with it; create a new lease"
+            raise RefusedError(message, code="refused", refusal="lease_ended") from grant.keeper.error
 
     @property
     def id(self) -> int:

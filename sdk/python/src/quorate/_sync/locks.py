@@ -13,8 +13,8 @@ from typing import Any, Generic
 from typing_extensions import Self, TypeVar
 
 from .._bridge import Bridge
-from .._core.block import Block, entered, is_of, watched
-from .._core.errors import Error
+from .._core.block import Block, entered, is_of, is_success, watched
+from .._core.errors import Error, RefusedError
 from .._core.timer import Duration, either, millis, time_left
 from .._engine.engine import FAREWELL
 from .._engine.hold import Claim, Hold, next_leader
@@ -66,7 +66,8 @@ class Lock(Generic[C]):
     """A lock, which the client renews in the background while it is held. It is not reentrant.
 
     A lock alone excludes nobody, because its holder can be paused until the lock has passed on. So write
-    through `client`, or let the resource check `token`.
+    through `client`, or let the resource check `token`. If the lock is lost, the end of its `with` block
+    raises the refusal `lock_lost`, unless the block has raised an error itself.
 
     Threads or tasks may share the object. From its acquire until its release, each sees its own grant, even
     if that is lost. Any other caller sees the oldest unreleased grant, and can release it.
@@ -90,10 +91,10 @@ class Lock(Generic[C]):
         return self
 
     @watched
-    def __exit__(self, *_: object, statement: object = None) -> None:
+    def __exit__(self, _: object, error: BaseException | None, __: object, *, statement: object = None) -> None:
         # A generator may leave its statement in another thread or task than that which entered it.
         entered_with = (grant for grant in self._open() if is_of(grant.hold.block, statement))
-        self._release(next(entered_with, None) or self._granted())
+        self._release(next(entered_with, None) or self._granted(), raises=is_success(error))
 
     def acquire(
         self, blocking: bool | None = None, timeout: Duration | None = None, *, blocking_timeout: Duration | None = None
@@ -123,7 +124,7 @@ class Lock(Generic[C]):
         for grant in self._own():
             # An exception has cut its release short.
             if grant.hold.block and not grant.hold.block():
-                self._release(grant)
+                self._release(grant, raises=False)
         if (raises or wait in (None, math.inf)) and (own := self._own()) and len(own) >= self._claim.permits:
             raise RuntimeError(f"{self} is in use by this thread or task, and is not reentrant; release it first")
         hold = Hold(bridge.engine, replace(self._claim, wait=wait), self._caller.timeout, block)
@@ -138,13 +139,21 @@ class Lock(Generic[C]):
         return True
 
     def release(self) -> None:
-        """Passes the lock on. If the cluster does not answer in time, this continues in the background."""
-        self._release(self._granted())
+        """Passes the lock on. If the cluster does not answer in time, this continues in the background.
 
-    def _release(self, grant: _Grant) -> None:
+        Raises the refusal `lock_lost` if the lock was lost before.
+        """
+        self._release(self._granted(), raises=True)
+
+    def _release(self, grant: _Grant, *, raises: bool) -> None:
+        is_first = grant in self._unreleased
         with suppress(ValueError):
             self._unreleased.remove(grant)
-        grant.bridge.tidy(grant.hold.release, self._caller.timeout)
+        grant.bridge.tidy(grant.hold.finish, grant.token, self._caller.timeout)
+        if raises and is_first and grant.hold.loss:
+            cause = f"{self._claim.name!r} was lost ({grant.hold.loss}), so another holder may have run meanwhile"
+            message = f"lock_lost: {cause}; check the work that it protected"
+            raise RefusedError(message, code="refused", refusal="lock_lost") from grant.hold.error
 
     def locked(self) -> bool:
         """Asks the cluster whether anybody holds the lock, or all permits of a semaphore."""
