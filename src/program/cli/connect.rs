@@ -262,18 +262,21 @@ impl ConnectFlags {
         self.connect_to(target, config, timeout)
     }
 
-    /// Returns the given flags for addresses and credentials as variables for another process.
-    pub(super) fn variables(&self) -> impl Iterator<Item = (&'static str, OsString)> {
-        let TargetFlags { servers, access } = &self.target;
+    /// Returns the settings for addresses and credentials as variables for another process. That process may
+    /// be a program with a client library, which reads no configuration file.
+    pub(super) fn variables(&self, config: &Config) -> Result<Vec<(&'static str, OsString)>, ConfigError> {
+        let servers = self.servers(config)?;
+        let discovers = config.pick("discover", self.no_discover.then_some(false), config::truth)?;
+        let AccessFlags { ca, token_file } = self.target.access.clone();
         // The process may change its directory.
-        let file = |file: &Option<PathBuf>| path::absolute(file.as_ref()?).ok().map(OsString::from);
+        let absolute = |file: PathBuf| path::absolute(&file).unwrap_or(file).into_os_string();
         let variables = [
             ("QUORATE_SERVERS", (!servers.is_empty()).then(|| servers.join(",").into())),
-            ("QUORATE_DISCOVER", self.no_discover.then(|| "false".into())),
-            ("QUORATE_CA", file(&access.ca)),
-            ("QUORATE_TOKEN_FILE", file(&access.token_file)),
+            ("QUORATE_DISCOVER", discovers.map(|discovers| discovers.to_string().into())),
+            ("QUORATE_CA", config.pick("ca", ca, config::path)?.map(absolute)),
+            ("QUORATE_TOKEN_FILE", config.pick("token-file", token_file, config::path)?.map(absolute)),
         ];
-        variables.into_iter().filter_map(|(name, value)| Some((name, value?)))
+        Ok(variables.into_iter().filter_map(|(name, value)| Some((name, value?))).collect())
     }
 
     /// Returns `--ca` or `--token-file`, if one of them was given.

@@ -52,3 +52,20 @@ async fn the_command_of_a_worker_uses_the_cluster_of_the_worker_and_not_that_of_
     assert_eq!(named.cli("client get runs").await.expect(0).stdout, "1\n");
     assert_eq!(saved.cli("client get runs").await.expect(0).stdout, "0\n");
 }
+
+#[tokio::test]
+async fn a_command_gets_the_servers_of_a_configuration_file() {
+    let cluster = Cluster::start(1).await;
+    let file = cluster.dir().join("client.toml");
+    std::fs::write(&file, format!("servers = [{:?}]", cluster.url("S1"))).unwrap();
+    let job = cluster.cli("jobs submit --attempts 1 x").await.expect(0).stdout;
+    let under = async |line: &str| {
+        let mut command = quorate_command();
+        command.args(line.split(' ')).arg("--config").arg(&file).args(["--", "printenv", "QUORATE_SERVERS"]);
+        run(command).await.expect(0).stdout
+    };
+    assert_eq!(under("lock run x").await.trim(), cluster.url("S1"));
+    under("jobs work --until-empty").await;
+    let result = cluster.cli(&format!("jobs result {}", job.trim())).await.expect(0).stdout;
+    assert_eq!(result.trim(), cluster.url("S1"));
+}

@@ -243,7 +243,7 @@ pub(crate) fn run(arguments: JobsArgs, config: &Config) -> Result<Exit, CliError
         Action::Ring(_) => arguments.delivery.check(false)?,
         Action::Request(request) => arguments.delivery.check(request.changes())?,
     }
-    let variables = arguments.connect.variables().collect();
+    let variables = arguments.connect.variables(config)?;
     let connection = arguments.connect.resolve(config)?;
     let set = config.pick("queue", None, config::parsed)?;
     // The queue of commands that name none.

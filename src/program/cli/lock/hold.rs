@@ -38,7 +38,7 @@ pub(super) fn ttl(text: &str) -> Result<Duration, String> {
 pub(super) fn run(connect: ConnectFlags, config: &Config, plan: &Plan) -> Result<Exit, CliError> {
     executable::check(&plan.work.words)?;
     // The fencing token is valid only in the cluster that grants it.
-    let variables = connect.variables().collect();
+    let variables = connect.variables(config)?;
     let connection = connect.resolve(config)?;
     let client = connection.builder().build()?;
     // A stderr that blocks must not delay a renewal or a signal.
