@@ -125,6 +125,13 @@ def test_a_cluster_without_enqueue_gets_acquire(proxy, name):
         assert not lock.lost
 
 
+def test_a_list_without_a_limit_has_all_leases(client: quorate.Client) -> None:
+    create = {"locks": {"create_lease": {"ttl_ms": 600_000}}}
+    leases = [reply["lease"] for reply in client.atomic([create] * 1001)]
+    assert set(leases) <= {row["lease"] for row in client.leases.list()["leases"]}
+    client.atomic([{"locks": {"revoke_lease": {"lease": lease}}} for lease in leases])
+
+
 def test_a_lease_is_listed_shown_and_revoked(client, name, monkeypatch):
     monkeypatch.setattr("quorate._sync.leases._PAGE", 1)
     lease = client.call("locks", "create_lease", {"ttl_ms": 600_000})["lease"]

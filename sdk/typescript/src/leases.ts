@@ -8,7 +8,7 @@ const PAGE_MAX = 1_000;
 export interface ListOptions extends ReadOptions {
     /** The `next` of the page before. */
     after?: number | undefined;
-    /** From 1 to 1,000, by default 100. */
+    /** Returns one page of 1 to 1,000 leases. By default, the call returns all. */
     limit?: number | undefined;
 }
 
@@ -36,8 +36,16 @@ export class Leases {
         this.#client = client;
     }
 
-    list({ after, limit, ...options }: ListOptions = {}): Promise<LeasePage> {
-        return this.#client.query("quorate-locks", "leases", { after, limit }, options);
+    async list({ after, limit, ...options }: ListOptions = {}): Promise<LeasePage> {
+        const read = (after: number | undefined): Promise<LeasePage> =>
+            this.#client.query("quorate-locks", "leases", { after, limit: limit ?? PAGE_MAX }, options);
+        const found = await read(after);
+        while (limit === undefined && found.next !== null) {
+            const page = await read(found.next);
+            found.leases.push(...page.leases);
+            found.next = page.next;
+        }
+        return found;
     }
 
     /** Takes several reads, so it is no snapshot. An unknown lease is refused with `lease_ended`. */

@@ -87,6 +87,15 @@ test("a key ends with its lease", async () => {
     await expect.poll(() => register.get()).toBeNull();
 });
 
+test("a list without a limit has all leases", async () => {
+    const client = connect();
+    const create = () => client.call<{ lease: number }>("locks", "create_lease", { ttl_ms: 600_000 });
+    const created = (await Promise.all(Array.from({ length: 1_001 }, create))).map(({ lease }) => lease);
+    const listed = new Set((await client.leases.list()).leases.map(({ lease }) => lease));
+    expect(created.filter((lease) => !listed.has(lease))).toEqual([]);
+    await Promise.all(created.map((lease) => client.call("locks", "revoke_lease", { lease })));
+});
+
 test("another client lists, shows and revokes a lease", async () => {
     const [client, { leases }] = [connect(), connect()];
     const { id: lease } = await client.lease(LONG);

@@ -139,10 +139,18 @@ class AsyncLeases:
             if (after := page["next"]) is None:
                 return rows
 
-    async def list(self, *, after: int | None = None, limit: int = 100) -> LocksLeases:
-        """Returns a page of up to 1,000 `leases`, ordered by id. Pass its `next` as `after` for the next one."""
-        page: LocksLeases = await self._caller.query(LOCKS, "leases", {"after": after, "limit": limit})
-        return page
+    async def list(self, *, after: int | None = None, limit: int | None = None) -> LocksLeases:
+        """Returns all `leases`, ordered by id.
+
+        With a `limit` of up to 1,000, it returns one page. Pass its `next` as `after` for the next one.
+        """
+        size = _PAGE if limit is None else limit
+        found: LocksLeases = await self._caller.query(LOCKS, "leases", {"after": after, "limit": size})
+        while limit is None and found["next"] is not None:
+            page = await self._caller.query(LOCKS, "leases", {"after": found["next"], "limit": size})
+            found["leases"] += page["leases"]
+            found["next"] = page["next"]
+        return found
 
     async def revoke(self, lease: int) -> bool:
         """Ends a lease of any client, which needs `locks=admin`. Returns False if it had ended before.
