@@ -5,14 +5,14 @@ use std::time::Duration;
 use quorate_api::problem::code;
 use quorate_services::jobs::{
     self as service, Command, DEFAULT_ATTEMPTS, DEFAULT_BACKOFF_MS, DEFAULT_PRIORITY, DEFAULT_QUEUE,
-    JobEvent, JobRow, MemberRow, Phase, QueueRow, QueueStatus, State,
+    JobEvent, JobRow, MemberRow, Phase, QueueRow, QueueStatus, State, TracedJob, why_not_stored,
 };
 use quorate_services::queues::{self, Paused};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::waiting::{is_final, pause};
-use super::{BatchResult, Client, Position, ReadLevel, Reply, Result, Typed};
+use super::{BatchResult, Client, Position, ReadLevel, Reply, Result, Typed, refusal};
 
 /// A job to submit. For the default queue, use
 /// `NewJob { payload: "…".into(), ..NewJob::default() }`.
@@ -128,6 +128,20 @@ impl JobResult {
 
 fn has_ended(state: State) -> bool {
     matches!(state, State::Done | State::Dead | State::Cancelled)
+}
+
+/// Fails if the job is done, but its result was not stored.
+fn require_result(found: Reply<JobResult>) -> Result<Reply<JobResult>> {
+    let reported = serde_json::from_str::<TracedJob>(&found.body).ok().and_then(|job| job.result_error);
+    // During an upgrade, an older server returns the placeholder itself.
+    let stored = found.result.as_deref().and_then(why_not_stored).map(str::to_owned);
+    let Some(cause) = reported.or(stored) else { return Ok(found) };
+    let detail = format!(
+        "job {} is done, but its result was not stored: {cause}. Let the worker store such a result elsewhere, \
+         and return its address",
+        found.job.id
+    );
+    Err(refusal("result_not_stored", detail))
 }
 
 /// A page of jobs.
@@ -278,25 +292,34 @@ impl Jobs {
     /// Reads a job with its payload and result.
     ///
     /// # Errors
-    /// Refused with `unknown_job`.
+    /// Refused with `unknown_job`. Refused with `result_not_stored` if the job is done, but its result was too
+    /// long or not text.
     pub async fn result(&self, id: u64) -> Result<Reply<JobResult>> {
+        require_result(self.status(id).await?)
+    }
+
+    /// Like [`Jobs::result`], for a caller who does not need the result. That is `None` if it was not stored.
+    ///
+    /// # Errors
+    /// Refused with `unknown_job`.
+    pub async fn status(&self, id: u64) -> Result<Reply<JobResult>> {
         self.client.query("jobs", "result", &[("id", &id.to_string())], ReadLevel::Linearizable).await
     }
 
     /// Waits until a job is done, cancelled or a dead letter, also through an outage.
     ///
     /// # Errors
-    /// Refused with `unknown_job`. Also fails if no server answers the first read in time, and after a
+    /// As [`Jobs::result`]. Also fails if no server answers the first read in time, and after a
     /// [lasting error](crate::Error::is_lasting).
     pub async fn wait(&self, id: u64) -> Result<Reply<JobResult>> {
-        let mut now = self.result(id).await?;
+        let mut now = self.status(id).await?;
         while !now.has_ended() {
             match self.read_after_end(id, &now).await {
                 Err(error) if !is_final(&self.client, &error) => pause(&error).await,
                 later => now = later?,
             }
         }
-        Ok(now)
+        require_result(now)
     }
 
     /// Reads a job again as soon as it may have ended.
@@ -313,7 +336,7 @@ impl Jobs {
                 break;
             }
         }
-        self.result(id).await
+        self.status(id).await
     }
 
     /// Reads a page of jobs, optionally only those of one queue or in one state.

@@ -110,14 +110,13 @@ where
 }
 
 #[tokio::test]
-async fn a_long_result_is_cut_at_a_character() {
+async fn a_long_result_is_replaced_by_a_placeholder() {
     let fits = "x".repeat(MAX_RESULT_BYTES);
-    for (result, stored) in
-        [(fits.clone(), fits), ("€".repeat(1 << 20), "€".repeat(21_841) + "\n[truncated]")]
-    {
+    for (result, is_stored) in [(fits, true), ("€".repeat(1 << 20), false)] {
         let stub = queue(|_| None).await;
         work_once(client(&[stub.url()]), |_| ready(Ok(result.clone()))).await.unwrap();
-        assert_eq!(stub.seen("/v1/jobs/complete")[0].body["result"], stored);
+        let sent = stub.seen("/v1/jobs/complete")[0].body["result"].as_str().unwrap().to_owned();
+        assert_eq!((sent == result, sent.starts_with('\0')), (is_stored, !is_stored));
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_api::problem::code;
-use quorate_services::jobs::{Command, Jobs, MAX_DELAY_MS, MAX_ERROR_BYTES, MAX_RESULT_BYTES, State};
+use quorate_services::jobs::{Command, Jobs, MAX_DELAY_MS, MAX_ERROR_BYTES, State, storable_result};
 use quorate_services::queues::{Fail, MAX_TRACEBACK_BYTES, Postpone};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::task::{JoinError, JoinHandle};
@@ -16,8 +16,6 @@ use super::task::{Loss, prefix};
 use super::{Attempt, Failed, LEAVE, PAUSE, Task, Worker, WorkerEvent};
 use crate::{BatchCommand, Error, Result};
 
-/// The end of a result that was cut.
-const TRUNCATED: &str = "\n[truncated]";
 /// Why a worker has lost its job by its own clock.
 const NOT_RENEWED: &str = "its lease could not be renewed";
 /// Time limit for a report after `Stop::Now`. It must end before [`LEAVE`] does.
@@ -159,7 +157,7 @@ impl Attendant {
                 return false;
             }
             (Some(_), Some(delay)) => Outcome::Postponed(delay),
-            (Some(Ok(result)), None) => Outcome::Done(fit(&result)),
+            (Some(Ok(result)), None) => Outcome::Done(storable_result(result.into_bytes())),
             (Some(Err(failed)), None) => Outcome::Failed { failed, still_running: false },
         };
         self.report(outcome).await
@@ -313,12 +311,4 @@ fn fails_the_attempt(error: &Error) -> bool {
     let is_of_worker = error.is_fenced() || error.is_wrong_cluster() || refused.code == code::UNAUTHENTICATED;
     // A proxy may have a size limit of its own.
     refused.status == 413 || !(is_of_worker || error.finds_no_server())
-}
-
-/// Cuts a text, so that the cluster never refuses an outcome for its size.
-fn fit(text: &str) -> String {
-    if text.len() <= MAX_RESULT_BYTES {
-        return text.to_owned();
-    }
-    [prefix(text, MAX_RESULT_BYTES - TRUNCATED.len()), TRUNCATED].concat()
 }

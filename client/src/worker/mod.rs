@@ -64,7 +64,7 @@ impl From<&str> for Failed {
 }
 
 /// The outcome of an attempt: the job's result, or the cause of the failure. A result of more than
-/// 64 KiB is cut, and then ends with the line `[truncated]`.
+/// 64 KiB is not stored: the job is done, but reading its result fails.
 pub type Attempt = std::result::Result<String, Failed>;
 
 /// An event that a worker reports about itself.

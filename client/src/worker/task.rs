@@ -11,6 +11,9 @@ use tokio::time::sleep;
 use crate::locks::Moment;
 use crate::{BatchCommand, Error, Pipeline};
 
+/// Ends a progress text that was too long. The Python and TypeScript workers write the same text.
+const CUT: &str = " [truncated]";
+
 /// The last renewal of a worker's lease.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Renewal {
@@ -95,7 +98,8 @@ pub struct Task {
 
 impl Task {
     /// The progress that the cluster had recorded when this attempt began, or `None` if no earlier
-    /// attempt has reported any. Before cluster version 3, new attempts always get `None`.
+    /// attempt has reported any, or if the text was too long. Before cluster version 3, new attempts always
+    /// get `None`.
     ///
     /// A worker that died may have done more than it could report, so some work may be repeated.
     ///
@@ -112,7 +116,7 @@ impl Task {
     /// }
     /// ```
     pub fn last_progress(&self) -> Option<&str> {
-        Some(self.last_progress.as_str()).filter(|text| !text.is_empty())
+        Some(self.last_progress.as_str()).filter(|text| !text.is_empty() && !text.ends_with(CUT))
     }
 
     /// The slot for which a schedule has submitted the job. It is the same in every attempt. `None` for other
@@ -126,11 +130,16 @@ impl Task {
         self.details.postponements
     }
 
-    /// Sets the progress of the job, a text that is truncated to 128 bytes. The cluster records it
-    /// with the worker's next heartbeat, and when the attempt fails or the worker returns the job.
-    /// An empty text does not replace the recorded one.
+    /// Sets the progress of the job, a text of up to 128 bytes. The cluster records it with the worker's
+    /// next heartbeat, and when the attempt fails or the worker returns the job. An empty text does not
+    /// replace the recorded one. The beginning of a longer text is shown, but no attempt resumes from it.
     pub fn progress(&self, text: &str) {
-        self.shared.send_modify(|shared| prefix(text, MAX_PROGRESS_BYTES).clone_into(&mut shared.progress));
+        let recorded = if text.len() <= MAX_PROGRESS_BYTES {
+            text.to_owned()
+        } else {
+            [prefix(text, MAX_PROGRESS_BYTES - CUT.len()), CUT].concat()
+        };
+        self.shared.send_modify(|shared| shared.progress = recorded);
     }
 
     /// Attaches a command to the job's completion. The cluster applies the attached commands in order,

@@ -20,20 +20,24 @@ def test_a_failed_attempt_is_continued_from_its_progress(client, name):
 
 
 def test_no_result_fails_its_job(client, name):
-    cases = [
-        ("x" * 65_536, "x" * 65_536),
-        ("x" * 65_537, "x" * 65_524 + "\n[truncated]"),
-        ("€" * 30_000, "€" * 21_841 + "\n[truncated]"),
-        (b"\xff" * 30_000, "\ufffd" * 21_841 + "\n[truncated]"),
-        ("a\udcff", "a\ufffd"),
-        (0, "0"),
-        ({"é": [1]}, '{"é":[1]}'),
-    ]
+    exact = [("x" * 65_536, "x" * 65_536), ("é".encode(), "é"), (0, "0"), ({"é": [1]}, '{"é":[1]}')]
+    unfit = ["x" * 65_537, "€" * 30_000, b"\xff", "a\udcff", ["\udcff"], object(), float("nan")]
     queue = client.queue(name)
-    results = {queue.submit("x", attempts=1): result for result in [*(result for result, _ in cases), object()]}
+    results = {queue.submit("x", attempts=1): result for result in [*(result for result, _ in exact), *unfit]}
     queue.worker(lambda job: results[job.id], lease=60, until_empty=True).run()
-    *stored, last = (queue.job(number)["result"] for number in results)
-    assert stored == [text for _, text in cases] and last.startswith("[not serializable")
+    numbers = list(results)
+    assert [queue.job(number)["result"] for number in numbers[: len(exact)]] == [text for _, text in exact]
+    for number in numbers[len(exact) :]:
+        assert_not_stored(queue, number)
+
+
+def assert_not_stored(queue: quorate.Queue, number: int) -> None:
+    job = queue.job(number)
+    assert job["state"] == queue.wait(number)["state"] == "done"
+    for read in (lambda: job["result"], lambda: job.get("result"), lambda: queue.wait_json(number)):
+        with pytest.raises(quorate.RefusedError) as caught:
+            read()
+        assert caught.value.refusal == "result_not_stored"
 
 
 def test_a_result_that_a_proxy_refuses_is_left_out(proxy, name):
@@ -42,7 +46,7 @@ def test_a_result_that_a_proxy_refuses_is_left_out(proxy, name):
         queue = client.queue(name)
         number = queue.submit("x", attempts=1)
         queue.worker(lambda job: "x" * 2000, lease=60, until_empty=True).run()
-        assert queue.job(number)["result"] == "\n[truncated]"
+        assert_not_stored(queue, number)
 
 
 def test_a_dead_letter_can_be_retried(client, name):

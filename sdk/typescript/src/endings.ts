@@ -4,7 +4,8 @@
 // So it sees the end in that read, or gets its event.
 
 import { type Connection, REFUSAL_PAUSE_MS } from "./connection.js";
-import { RefusedError } from "./errors.js";
+import { refused, RefusedError } from "./errors.js";
+import { PLACEHOLDER } from "./job.js";
 import type { Replies } from "./schema.js";
 import { Semaphore } from "./semaphore.js";
 import { after, duration, follow, onAbort, sleep } from "./time.js";
@@ -14,7 +15,10 @@ const ENDED = ["done", "dead", "cancelled"];
 /** Each read in flight needs a connection. Opening many at once would starve the client's other calls. */
 const READS_MAX = 8;
 
-/** A job with its payload and result. The fields are the HTTP API's. */
+/**
+ * A job with its payload and result. The fields are the HTTP API's. If the result was too long or not text,
+ * reading `result` throws the refusal `result_not_stored`.
+ */
 export type JobRecord = Replies["jobs_result"];
 
 export interface WaitOptions {
@@ -74,8 +78,8 @@ export class Endings {
         }
     }
 
-    #read(id: number, signal: AbortSignal): Promise<JobRecord> {
-        return this.#connection.query("jobs", "result", { id }, { signal });
+    async #read(id: number, signal: AbortSignal): Promise<JobRecord> {
+        return guardResult(await this.#connection.query("jobs", "result", { id }, { signal }));
     }
 
     async #readInTurn(id: number, signal: AbortSignal): Promise<JobRecord> {
@@ -119,6 +123,21 @@ export class Endings {
         for await (const { data } of watch<{ job: number; state: string }>(this.#connection, "jobs", options))
             if (hasEnded(data)) for (const { id, woken } of waiters) if (id === data.job) woken.abort();
     }
+}
+
+/** Makes reading `result` throw if it was not stored. A caller who only needs the state gets no error. */
+export function guardResult(job: JobRecord): JobRecord {
+    // During an upgrade, an older server returns the placeholder itself.
+    if (job.result?.startsWith(PLACEHOLDER)) job.result_error = job.result.slice(PLACEHOLDER.length);
+    if (job.result_error === undefined) return job;
+    const cause = `job ${job.id} is done, but its result was not stored: ${job.result_error}`;
+    const get = () => {
+        throw refused(
+            "result_not_stored",
+            `${cause}. Let the handler store it elsewhere, and return its address`,
+        );
+    };
+    return Object.defineProperty(job, "result", { get, enumerable: false });
 }
 
 function hasEnded({ state }: { state: string }): boolean {

@@ -8,12 +8,14 @@ import type { components } from "./schema.js";
 import { duration } from "./time.js";
 
 const PROGRESS_MAX_BYTES = 128;
+/** Ends a progress text that was too long. */
+const CUT = " [truncated]";
 const ERROR_MAX_BYTES = 1_024;
 const TRACEBACK_MAX_BYTES = 16 << 10;
 const CAUSES_MAX = 8;
 const RESULT_MAX_BYTES = 64 << 10;
-/** Ends a result that was cut. */
-export const TRUNCATED = "\n[truncated]";
+/** Begins the text that completes a job whose result cannot be stored. Servers answer a read with the rest. */
+export const PLACEHOLDER = "\0quorate: result not stored: ";
 
 /** A job that this worker has claimed. */
 export interface Job {
@@ -26,11 +28,11 @@ export interface Job {
     readonly token: number;
     /** The token, for `client.fenced`. It is `null` if the job was claimed before cluster version 4. */
     readonly fence: number | null;
-    /** What earlier attempts have reported as their progress. */
+    /** What earlier attempts have reported as their progress, unless it was too long. */
     readonly lastProgress: string | null;
     /** Aborts when the job is lost or has timed out. If the handler has read this, its result then does not count. */
     readonly signal: AbortSignal;
-    /** Reports progress with the next heartbeat. The text is cut to 128 bytes. */
+    /** Reports progress with the next heartbeat. No attempt resumes from a text of over 128 bytes. */
     progress(text: string): void;
     /**
      * Attaches commands to the completion. They are applied exactly once, when the job becomes done. If one
@@ -56,7 +58,7 @@ export interface RunningJob extends Job {
 /** Like `JobHandler`. A result that is no string is stored as JSON. */
 export type Handler = (job: RunningJob) => unknown;
 
-/** Executes a job. It returns the job's result, which is cut to 64 KiB, or throws to fail this attempt. */
+/** Executes a job. It returns the job's result, up to 64 KiB of text, or throws to fail this attempt. */
 export type JobHandler = (job: Job) => string | void | Promise<string | void>;
 
 /** A handler throws this if another attempt cannot succeed. The job becomes a dead letter at once. */
@@ -116,7 +118,7 @@ export class JobRun {
             attempt,
             token,
             fence: claim.fence === false ? null : token,
-            lastProgress: claim.progress || null,
+            lastProgress: claim.progress && !claim.progress.endsWith(CUT) ? claim.progress : null,
             slot: typeof details?.slot_ms === "number" ? new Date(details.slot_ms) : null,
             postponements: details?.postponements ?? 0,
             completion: this.completion,
@@ -124,7 +126,7 @@ export class JobRun {
                 return listen();
             },
             json: <T>() => parseJson(payload || "null") as T,
-            progress: (text) => void (this.progress = cut(text, PROGRESS_MAX_BYTES)),
+            progress: (text) => void (this.progress = fitProgress(text)),
             postpone: (delayMs) => {
                 this.completion.checkOpen();
                 // JSON has no infinity. The cluster refuses any delay that is too long.
@@ -176,7 +178,7 @@ export class JobRun {
         await Promise.resolve();
         let outcome: Outcome;
         try {
-            outcome = { result: fit(toText(await handler(this.#job))) };
+            outcome = { result: storable(await handler(this.#job)) };
         } catch (error) {
             outcome = this.fail(error);
         }
@@ -199,31 +201,48 @@ function traceback(error: unknown): string {
     return stacks.join("\nCaused by: ");
 }
 
-/** Plain JavaScript can return anything. The work has succeeded, so this never throws. */
-function toText(result: unknown): string {
-    if (result === undefined || result === null) return "";
-    if (typeof result === "string") return result;
-    if (result instanceof Uint8Array) return decoder().decode(result.subarray(0, RESULT_MAX_BYTES + 1));
+/** Plain JavaScript can throw anything. */
+function toText(thrown: unknown): string {
     try {
-        return toJson(result);
+        return exactText(thrown);
     } catch {
-        return `[not serializable: ${typeof result}]`;
+        return `[not serializable: ${typeof thrown}]`;
     }
 }
 
-function fit(result: string): string {
-    const kept = cut(result, RESULT_MAX_BYTES);
-    return kept.length === result.length ? kept : cut(kept, RESULT_MAX_BYTES - TRUNCATED.length) + TRUNCATED;
+/** Returns the exact text of a result, or else a placeholder. The work has succeeded, so this never throws. */
+function storable(result: unknown): string {
+    let text;
+    try {
+        text = exactText(result);
+    } catch {
+        return PLACEHOLDER + (isBinary(result) ? "it is not UTF-8" : "it cannot be written as JSON");
+    }
+    const kept = cut(text, RESULT_MAX_BYTES);
+    if (kept.length < text.length) return `${PLACEHOLDER}it is longer than ${RESULT_MAX_BYTES} bytes`;
+    return kept === text ? text : `${PLACEHOLDER}it is not UTF-8`;
+}
+
+function exactText(value: unknown): string {
+    if (value === undefined || value === null) return "";
+    if (typeof value === "string") return value;
+    if (isBinary(value)) return new TextDecoder("utf-8", { ignoreBOM: true, fatal: true }).decode(value);
+    return toJson(value);
+}
+
+/** JSON would turn these into `{}`, or into an object of numbers. */
+function isBinary(value: unknown): value is Uint8Array {
+    return ArrayBuffer.isView(value) || value instanceof ArrayBuffer;
+}
+
+function fitProgress(text: string): string {
+    const kept = cut(text, PROGRESS_MAX_BYTES);
+    return kept.length === text.length ? kept : cut(kept, PROGRESS_MAX_BYTES - CUT.length) + CUT;
 }
 
 /** Cuts a text between two characters. A lone surrogate becomes U+FFFD. */
 function cut(text: string, bytes: number): string {
     if (text === "") return text;
     const encoded = new TextEncoder().encode(text.slice(0, bytes));
-    return decoder().decode(encoded.subarray(0, bytes), { stream: true });
-}
-
-/** A decoder that keeps a byte order mark. */
-function decoder() {
-    return new TextDecoder("utf-8", { ignoreBOM: true });
+    return new TextDecoder("utf-8", { ignoreBOM: true }).decode(encoded.subarray(0, bytes), { stream: true });
 }

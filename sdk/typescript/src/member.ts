@@ -4,7 +4,7 @@
 // jobs that the member has, and the cluster takes all others back.
 
 import { ignoreFailure, type QuorateError, type RefusedError, isRefusal } from "./errors.js";
-import { type Claim, type Handler, JobRun, type OnFailure, type Outcome, TRUNCATED } from "./job.js";
+import { type Claim, type Handler, JobRun, type OnFailure, type Outcome, PLACEHOLDER } from "./job.js";
 import { isOfRequest, Link, type Post, type Standing } from "./link.js";
 import { platform } from "./platform.js";
 import type { Replies } from "./schema.js";
@@ -359,8 +359,8 @@ export class Member {
                 if (!isUnknown && error.refusal !== "bad_delay") throw error;
                 return job.fail(new Error("cannot postpone the job", { cause: error }));
             }
-            if (mayBeForResult(error) && !["", TRUNCATED].includes(outcome.result))
-                return { result: TRUNCATED };
+            if (mayBeForResult(error) && outcome.result && !outcome.result.startsWith(PLACEHOLDER))
+                return { result: `${PLACEHOLDER}it was refused (${error.refusal ?? error.code})` };
             const isStale = error.index === 0 && error.refusal !== undefined;
             if (job.completion.items.length > 0 && !isStale) return job.fail(error);
             throw error;

@@ -1,5 +1,5 @@
 import type { Caller, CallOptions, ReadOptions } from "./connection.js";
-import type { Endings, JobRecord, WaitOptions } from "./endings.js";
+import { type Endings, guardResult, type JobRecord, type WaitOptions } from "./endings.js";
 import type { Params } from "./http.js";
 import type { Handler } from "./job.js";
 import { checkOptions } from "./options.js";
@@ -133,8 +133,8 @@ export class Queue {
         return rows;
     }
 
-    job(id: number, options?: ReadOptions): Promise<JobRecord> {
-        return this.#client.query("jobs", "result", { id }, options);
+    async job(id: number, options?: ReadOptions): Promise<JobRecord> {
+        return guardResult(await this.#client.query("jobs", "result", { id }, options));
     }
 
     /** Waits until a job is done, cancelled or a dead letter, also through an outage. See its `state`. */

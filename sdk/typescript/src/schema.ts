@@ -3465,13 +3465,15 @@ export interface components {
                 progress: string;
                 /** @description The error of the last failed attempt. */
                 error: string | null;
+                /** @description Why the result of a job that is done was not stored, for example because it was too long. Otherwise absent. */
+                result_error?: string | null;
                 /** @description The traceback that belongs to `error`. Absent if the worker has sent none. */
                 traceback?: string;
                 /** @description Absent if the job has none. */
                 details?: components["schemas"]["jobs.JobDetails"] | null;
                 /** @description The text that was submitted. */
                 payload: string;
-                /** @description The result, if the job is done. */
+                /** @description The result, if the job is done and has no `result_error`. */
                 result: string | null;
                 /**
                  * Format: uint64

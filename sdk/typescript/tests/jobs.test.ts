@@ -1,5 +1,5 @@
 import { expect, test } from "vitest";
-import type { BatchCommand, Job } from "../src/index.js";
+import type { BatchCommand, Job, Queue } from "../src/index.js";
 import { aborted, add, connect, hang, intercept } from "./support.js";
 
 const LONG = { leaseMs: 60_000 };
@@ -26,7 +26,7 @@ test("a failed attempt leaves its progress to the next one", async () => {
     const id = await queue.submit("", { backoffMs: 1 });
     await queue.work(
         (job) => {
-            job.progress("€".repeat(50));
+            job.progress("€".repeat(42));
             if (job.attempt === 1) throw new Error("😀".repeat(1_000));
             return job.lastProgress ?? "none";
         },
@@ -35,34 +35,47 @@ test("a failed attempt leaves its progress to the next one", async () => {
     expect(await queue.job(id)).toMatchObject({ state: "done", attempts: 2, result: "€".repeat(42) });
 });
 
-test("every result fits", async () => {
+async function expectNotStored(queue: Queue, id: number): Promise<void> {
+    for (const job of [await queue.job(id), await queue.wait(id)]) {
+        expect(job.state).toBe("done");
+        expect(() => job.result).toThrow(expect.objectContaining({ refusal: "result_not_stored" }) as Error);
+    }
+}
+
+test("a result is read exactly or not at all, and never fails its job", async () => {
     const queue = connect().queue("unfit");
     const cycle: unknown[] = [];
     cycle.push(cycle);
-    const cases: [unknown, string][] = [
+    const cases: [unknown, string?][] = [
         ["\0".repeat(65_536), "\0".repeat(65_536)],
-        ["x".repeat(65_537), `${"x".repeat(65_524)}\n[truncated]`],
-        [`x${"😀".repeat(20_000)}`, `x${"😀".repeat(16_380)}\n[truncated]`],
-        ["\ufeff\ud800", "\ufeff\ufffd"],
-        [Uint8Array.of(97, 0xff), "a\ufffd"],
+        ["\ufeff\ufffd", "\ufeff\ufffd"],
+        [Uint8Array.of(97), "a"],
         [{ sent: 1n }, '{"sent":1}'],
-        [cycle, "[not serializable: object]"],
-        [Symbol(), "[not serializable: symbol]"],
+        ["x".repeat(65_537)],
+        [`x${"😀".repeat(20_000)}`],
+        ["\ud800"],
+        [Uint8Array.of(97, 0xff)],
+        [Uint8Array.of(0xff).buffer],
+        [cycle],
+        [Symbol()],
     ];
     const ids = await Promise.all(cases.map((_, at) => queue.submit(`${at}`, { attempts: 1 })));
     await queue.work((job) => cases[Number(job.payload)]?.[0] as string, { ...LONG, untilEmpty: true });
-    const jobs = await Promise.all(ids.map((id) => queue.job(id)));
-    expect(jobs).toMatchObject(cases.map(([, result]) => ({ state: "done", result })));
+    for (const [at, id] of ids.entries()) {
+        const result = cases[at]?.[1];
+        if (result === undefined) await expectNotStored(queue, id);
+        else expect(await queue.job(id)).toMatchObject({ state: "done", result });
+    }
 });
 
-test("a result that a proxy refuses leaves only its mark", async () => {
+test("a result that a proxy refuses is not stored", async () => {
     const proxy = intercept(({ body }) =>
         body?.length > 1_000 ? new Response("", { status: 413 }) : undefined,
     );
     const queue = connect({ fetch: proxy.fetch }).queue("proxied");
     const id = await queue.submit("", { attempts: 1 });
     await queue.work(() => "x".repeat(2_000), { ...LONG, untilEmpty: true });
-    expect(await queue.job(id)).toMatchObject({ state: "done", result: "\n[truncated]" });
+    await expectNotStored(queue, id);
 });
 
 test("a cancelled job aborts its handler, whose result does not count", async () => {

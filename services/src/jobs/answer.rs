@@ -150,6 +150,9 @@ pub struct TracedJob {
     /// The job.
     #[serde(flatten)]
     pub job: JobRow,
+    /// Why the result of a job that is done was not stored, for example because it was too long. Otherwise absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub result_error: Option<String>,
     /// The traceback that belongs to `error`. Absent if the worker has sent none.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub traceback: String,
@@ -231,7 +234,7 @@ pub enum Answer {
         job: JobRow,
         /// The text that was submitted.
         payload: String,
-        /// The result, if the job is done.
+        /// The result, if the job is done and has no `result_error`.
         result: Option<String>,
     },
     /// Answers [`super::Query::List`].

@@ -10,6 +10,7 @@ use super::desk::{JOBS, PAYLOADS, QUEUES, RESULTS};
 use super::members::time_at;
 use super::places::DEAD;
 use super::resize::is_asked;
+use super::results::why_not_stored;
 use super::ring::slot_of;
 use super::stored::{Job, MEMBERS, Member, Queue, RATES, is_paused, members};
 use super::{
@@ -31,6 +32,8 @@ pub(super) enum HttpAnswer {
         #[serde(flatten)]
         job: Answer,
         #[serde(skip_serializing_if = "Option::is_none")]
+        result_error: Option<String>,
+        #[serde(skip_serializing_if = "Option::is_none")]
         traceback: Option<String>,
         #[serde(skip_serializing_if = "Option::is_none")]
         details: Option<JobDetails>,
@@ -49,11 +52,17 @@ pub(super) fn for_http(view: &View<'_>, answer: Answer) -> HttpAnswer {
             details: details::of(view, job.id),
             job,
         }),
-        Answer::Result { job: JobRow { id, .. }, .. } => HttpAnswer::Traced {
-            job: answer,
-            traceback: view.get(&TRACEBACKS, &id),
-            details: details::of(view, id),
-        },
+        Answer::Result { job, payload, result } => {
+            let id = job.id;
+            let result_error = result.as_deref().and_then(why_not_stored).map(str::to_owned);
+            let result = if result_error.is_some() { None } else { result };
+            HttpAnswer::Traced {
+                job: Answer::Result { job, payload, result },
+                result_error,
+                traceback: view.get(&TRACEBACKS, &id),
+                details: details::of(view, id),
+            }
+        }
         Answer::Queues { queues, next } => {
             let status = |queue: QueueRow| QueueStatus {
                 paused: is_paused(view, &queue.name),

@@ -134,10 +134,14 @@ pub enum Request {
     /// With `fail` and `final`, it fails with "out of paper", for this attempt or for good. With `crash`, it
     /// does the worst that its language can. With `later`, it postpones its job once. With `count`, it adds 1
     /// to the counter with its completion. With a path, it blocks its thread until that file exists. With
-    /// `slot`, it postpones its job once, and then returns its slot in milliseconds and its postponements.
+    /// `slot`, it postpones its job once, and then returns its slot in milliseconds and its postponements. With
+    /// `long`, it returns 65,537 bytes. With `binary`, it returns bytes that are not UTF-8, if its language can.
+    /// With `resume …`, it records that text as its progress and fails, and then returns its last progress.
     Work { lease_ms: u64 },
     /// Like `Work`, with a long lease and several jobs at once.
     Pool { concurrency: u32, job_timeout_ms: u64 },
+    /// Runs a worker with several jobs at once, and stops it as SIGTERM does, this long after its first job began.
+    WorkBriefly { stop_after_ms: u64 },
     /// In a pipeline with the idempotency key `NAME`, adds `amount` to the counter, up to 10, and enqueues a
     /// unique job. Returns the new value, the job's id, and whether it was created.
     Checkout { amount: i64 },

@@ -205,3 +205,55 @@ async fn a_job_knows_its_slot_and_one_that_starts_at_most_once_becomes_a_dead_le
         until_json(&cluster, &queues, |page| page["queues"][0]["rates"]["key_limit"]["rate"] == 1_000).await;
     }
 }
+
+#[tokio::test]
+#[ignore = "needs the Python and TypeScript clients"]
+async fn a_long_or_binary_result_leaves_its_job_done_and_cannot_be_read() {
+    let (cluster, mut drivers) = start(1, HOUR_MS).await;
+    for driver in &mut drivers.all {
+        // A Rust handler returns a `String`.
+        let unfit: &[&str] = if driver.name == "rust" { &["long"] } else { &["long", "binary"] };
+        for payload in unfit {
+            let job = submit(&cluster, &driver.name, payload).await;
+            let outcome = driver.call(Request::WaitForJob { job }).await;
+            assert!(outcome == refused("result_not_stored"), "{}: {payload}", driver.name);
+            assert_eq!(until_job(&cluster, job, "done").await["attempts"], 1);
+            assert_eq!(result(&cluster, job).await["result"], Value::Null);
+        }
+        let exact = "\u{feff}\u{fffd}\n[truncated]";
+        let job = submit(&cluster, &driver.name, exact).await;
+        assert_eq!(driver.value(Request::WaitForJob { job }).await, json!(["done", 1, exact]));
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs the Python and TypeScript clients"]
+async fn a_busy_worker_that_stops_runs_the_jobs_that_it_has_taken() {
+    const ROUNDS: u64 = 10;
+    let cluster = Cluster::start(1).await;
+    let mut drivers = Drivers::start(&Settings::at(cluster.url("S1")));
+    let admin = cluster.client().build().expect("a client");
+    for driver in &mut drivers.all {
+        let job = BatchCommand::new("queues", "enqueue_once", json!({"queue": driver.name, "payload": ""}));
+        for stop_after_ms in 0..ROUNDS {
+            admin.atomic(&vec![job.clone(); 100]).await.expect("the jobs");
+            driver.value(Request::WorkBriefly { stop_after_ms }).await;
+        }
+        let jobs = admin.jobs().queue(&driver.name).await.expect("a reply").expect("the queue").jobs;
+        assert_eq!((jobs.dead, jobs.running), (0, 0), "{}", driver.name);
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs the Python and TypeScript clients"]
+async fn no_attempt_resumes_from_a_part_of_its_progress() {
+    let (cluster, drivers) = start(1, HOUR_MS).await;
+    let fits = format!("resume {}x", "€".repeat(40));
+    for name in drivers.names() {
+        for (progress, resumed) in [(fits.clone(), fits.as_str()), (format!("{fits}y"), "")] {
+            let job = submit(&cluster, &name, &progress).await;
+            until_job(&cluster, job, "done").await;
+            assert_eq!(result(&cluster, job).await["result"], resumed, "{name}");
+        }
+    }
+}

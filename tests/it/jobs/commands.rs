@@ -188,15 +188,18 @@ async fn the_output_and_errors_of_a_command_are_recorded() {
     jobs(&cluster, &["cancel", &id]).await.expect(0);
     drop(worker);
 
-    // Output that is too large or not text does not fail the job.
-    for (script, ending) in [
-        ("head -c 70000 /dev/zero", "\0\n[truncated]\n"),
-        ("yes é | tr -d '\\n' | head -c 70000", "é\n[truncated]\n"),
-        ("printf 'a\\377'", "a\u{fffd}\n"),
-    ] {
+    // Output that is too large or not text does not fail the job, but cannot be read.
+    for script in ["head -c 65537 /dev/zero", "yes é | tr -d '\\n' | head -c 70000", "printf 'a\\377'"] {
         let id = submit(&cluster, &["--attempts", "1"], "x").await;
         work(&cluster, &[], &["sh", "-c", script]).await.expect(0);
-        assert!(jobs(&cluster, &["result", &id]).await.expect(0).stdout.ends_with(ending), "{script}");
+        assert_eq!(
+            jobs(&cluster, &["result", &id]).await.fails(1, "result_not_stored").stdout,
+            "",
+            "{script}"
+        );
+        let status = jobs(&cluster, &["status", &id, "--json"]).await.expect(0).json();
+        assert!(status["state"] == "done" && status["result"].is_null(), "{status}");
+        assert!(status["result_error"].is_string(), "{status}");
     }
 
     // The command does not exist, or takes too long.

@@ -649,6 +649,8 @@ class JobsResult(TypedDict):
     """The last progress that any attempt reported. Before cluster version 3, each claim clears it."""
     error: str | None
     """The error of the last failed attempt."""
+    result_error: NotRequired[str | None]
+    """Why the result of a job that is done was not stored, for example because it was too long. Otherwise absent."""
     traceback: NotRequired[str]
     """The traceback that belongs to `error`. Absent if the worker has sent none."""
     details: NotRequired[JobsJobDetails | None]
@@ -656,7 +658,7 @@ class JobsResult(TypedDict):
     payload: str
     """The text that was submitted."""
     result: str | None
-    """The result, if the job is done."""
+    """The result, if the job is done and has no `result_error`."""
     revision: int
     """The revision of the state that was read."""
     age_ms: NotRequired[int]

@@ -12,7 +12,7 @@ use std::time::{Duration, SystemTime};
 use futures_util::future::maybe_done;
 use quorate_client::{Attempt, Client, Failed, Stop, Task};
 use quorate_ports::outlet;
-use quorate_services::jobs::MAX_RESULT_BYTES;
+use quorate_services::jobs::{MAX_RESULT_BYTES, storable_result};
 use quorate_services::queues::MAX_TRACEBACK_BYTES;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::{Mutex, watch};
@@ -145,7 +145,7 @@ impl Program {
         match ended {
             Ended::Exited(status) if status.success() => {
                 completion.commands()?.into_iter().for_each(|command| task.on_complete(command));
-                Ok(String::from_utf8_lossy(&stdout).into_owned())
+                Ok(storable_result(stdout))
             }
             Ended::Exited(status) if status.code().is_some_and(|code| self.postpone_on.contains(&code)) => {
                 task.postpone(self.postpone_for);
@@ -217,7 +217,7 @@ fn cause(status: &ExitStatus, stderr: &str) -> String {
     }
 }
 
-/// Reads the result, and one byte more if it is too long, so that the worker marks it as truncated.
+/// Reads the result, and one byte more if it is too long, so that it is not taken for a whole one.
 /// Discards the rest, so that the command does not block.
 async fn read_result(stdout: impl AsyncRead + Unpin, result: &mut Vec<u8>) -> io::Result<()> {
     let mut stdout = stdout.take(MAX_RESULT_BYTES as u64 + 1);

@@ -337,7 +337,7 @@ async fn perform(
         Request::Resume { queue: named } => {
             return paused(jobs.resume(named.as_deref().unwrap_or(queue)).await, output);
         }
-        Request::Status { id } => jobs.result(id).await.map(|job| describe(&job)),
+        Request::Status { id } => jobs.status(id).await.map(|job| describe(&job)),
         Request::Queues => jobs
             .queue_statuses()
             .await

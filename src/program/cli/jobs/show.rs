@@ -86,6 +86,7 @@ pub(super) fn queue_table(queues: &[QueueStatus]) -> String {
 pub(super) fn describe(found: &Reply<JobResult>) -> Printed {
     let traced = serde_json::from_str::<TracedJob>(&found.body).ok();
     let details = traced.as_ref().and_then(|job| job.details);
+    let result_error = traced.as_ref().and_then(|job| job.result_error.clone());
     let traceback = traced.map(|job| job.traceback).filter(|text| !text.is_empty());
     let job = &found.job;
     let mut lines = vec![
@@ -121,7 +122,11 @@ pub(super) fn describe(found: &Reply<JobResult>) -> Printed {
     add("ended", job.ended_ms.map(status::utc));
     add("payload", Some(cell(&found.payload)));
     add("result", found.result.as_deref().map(cell));
+    add("no result", result_error.as_deref().map(cell));
     let mut body = json!(found.data);
+    if let Some(cause) = result_error {
+        body["result_error"] = json!(cause);
+    }
     if let Some(details) = details {
         body["details"] = json!(details);
     }

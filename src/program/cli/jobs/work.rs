@@ -32,15 +32,15 @@ Example:
   quorate jobs work --queue mails --concurrency 8 -- ./send-mail
 
 The worker runs the command once for each attempt. The command gets the job's payload on stdin, and
-its stdout is the result, which is stored as UTF-8 and truncated at 64 KiB. An exit code other than
-0 means that the attempt failed. The command gets these environment variables:
+its stdout is the result. If that is over 64 KiB or not UTF-8, the job is done, but `jobs result`
+fails. An exit code other than 0 fails the attempt. The command gets these environment variables:
   QUORATE_JOB          number of the job
   QUORATE_KEY          key of the job, or empty
   QUORATE_ATTEMPT      number of the attempt, from 1
   QUORATE_SLOT         slot of a scheduled job in UTC, such as 2030-01-31T03:00:00Z, or empty
   QUORATE_POSTPONED    how often the job has postponed itself
   QUORATE_TOKEN        fencing token, larger for each attempt
-  QUORATE_FENCES       fences of the job and of enclosing locks, which `quorate` sends with writes
+  QUORATE_FENCES       fences of the job and of enclosing locks, which the clients send with writes
   QUORATE_PROGRESS     path of a file; `status` and `ring` show the last line that you write to it.
                        It initially holds the last line from earlier attempts, if any
   QUORATE_ON_COMPLETE  path of a file; append batch items to it, one JSON line each. They are

@@ -59,6 +59,13 @@ function operations(quorate, settings) {
     if (payload === "fail") throw new Error("out of paper");
     if (payload === "final") throw new quorate.FinalError("out of paper");
     if (payload === "crash") throw Object.create(null);
+    if (payload === "long") return "x".repeat(65_537);
+    if (payload === "binary") return Uint8Array.of(97, 0xff);
+    if (payload.startsWith("resume ")) {
+      if (job.attempt > 1) return job.lastProgress;
+      job.progress(payload);
+      throw new Error("interrupted");
+    }
     if (payload === "count") job.completion.counter(name).add(1);
     if (payload === "later" && !job.lastProgress) {
       job.progress("postponed");
@@ -170,6 +177,11 @@ function operations(quorate, settings) {
     },
     pool({ concurrency, job_timeout_ms }) {
       client.queue(name).work(handle, { leaseMs: LONG_MS, concurrency, jobTimeoutMs: job_timeout_ms });
+    },
+    async work_briefly({ stop_after_ms }) {
+      let timer;
+      const handle = () => void (timer ??= setTimeout(() => process.kill(process.pid, "SIGTERM"), stop_after_ms));
+      await client.queue(name).work(handle, { leaseMs: LONG_MS, concurrency: 4, stopOn: ["SIGTERM"] });
     },
     async checkout({ amount }) {
       const order = client.pipeline({ idempotencyKey: name });

@@ -47,6 +47,15 @@ def result_of(job, name):
         raise quorate.FinalError("out of paper")
     if job.payload == "crash":
         sys.exit(2)
+    if job.payload == "long":
+        return "x" * 65_537
+    if job.payload == "binary":
+        return b"a\xff"
+    if job.payload.startswith("resume "):
+        if job.attempt > 1:
+            return job.last_progress
+        job.progress(job.payload)
+        raise RuntimeError("interrupted")
     if job.payload == "count":
         job.completion.counter(name).add(1)
     if job.payload == "later" and not job.last_progress:
@@ -209,6 +218,13 @@ class Driver:
     def pool(self, concurrency, job_timeout_ms):
         options = {"lease": LONG, "concurrency": concurrency, "job_timeout": job_timeout_ms / 1000}
         spawn(self.client.queue(self.name).worker(self.handle, **options).run)
+
+    def work_briefly(self, stop_after_ms: int) -> None:
+        def handle(_: quorate.Job) -> None:
+            threading.Timer(stop_after_ms / 1000, worker.stop).start()
+
+        worker = self.client.queue(self.name).worker(handle, lease=LONG, concurrency=4)
+        worker.run()
 
     def checkout(self, amount):
         with self.client.pipeline(idempotency_key=self.name) as order:

@@ -93,6 +93,7 @@ enum Request {
     Take,
     Work { lease_ms: u64 },
     Pool { concurrency: u32, job_timeout_ms: u64 },
+    WorkBriefly { stop_after_ms: u64 },
     Checkout { amount: i64 },
     Schedule,
     Finish,
@@ -120,6 +121,7 @@ impl Handler {
                 task.traceback(file!());
                 return Err(Failed { cause: "out of paper".to_owned(), last: payload == "final" });
             }
+            "long" => return Ok("x".repeat(65_537)),
             "crash" => panic!("the job says so"),
             "count" => task.on_complete_with(|writes| writes.counter(counter).add(1)),
             "later" if task.last_progress().is_none() => {
@@ -132,6 +134,13 @@ impl Handler {
                 }
                 let slot = task.slot().expect("a slot").duration_since(UNIX_EPOCH).expect("after 1970");
                 return Ok(json!([slot.as_millis(), task.postponements()]).to_string());
+            }
+            text if text.starts_with("resume ") => {
+                if task.claim.attempt > 1 {
+                    return Ok(task.last_progress().unwrap_or_default().to_owned());
+                }
+                task.progress(text);
+                return Err("interrupted".into());
             }
             path if path.starts_with('/') => block_until(path),
             _ => {}
@@ -265,6 +274,24 @@ impl Driver {
             Request::Pool { concurrency, job_timeout_ms } => {
                 let limit = Duration::from_millis(job_timeout_ms);
                 json!(self.work(|worker| worker.lease(LONG).concurrency(concurrency).job_timeout(limit)))
+            }
+            Request::WorkBriefly { stop_after_ms } => {
+                let (begin, mut begun) = watch::channel(false);
+                let handle = move |_| {
+                    begin.send_replace(true);
+                    std::future::ready(Ok(String::new()))
+                };
+                let stop = async move {
+                    begun.changed().await.expect("the handler lives");
+                    tokio::time::sleep(Duration::from_millis(stop_after_ms)).await;
+                };
+                self.client
+                    .worker(&self.name, "W")
+                    .lease(LONG)
+                    .concurrency(4)
+                    .run_until(handle, stop)
+                    .await?;
+                Value::Null
             }
             Request::Checkout { amount } => self.checkout(amount).await?,
             Request::Schedule => {

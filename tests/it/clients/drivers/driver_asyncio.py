@@ -155,6 +155,13 @@ class Driver:
         options = {"lease": LONG, "concurrency": concurrency, "job_timeout": job_timeout_ms / 1000}
         spawn(self.client.queue(self.name).worker(self.handle, **options).run)
 
+    async def work_briefly(self, stop_after_ms: int) -> None:
+        async def handle(_: quorate.Job) -> None:
+            asyncio.get_running_loop().call_later(stop_after_ms / 1000, worker.stop)
+
+        worker = self.client.queue(self.name).worker(handle, lease=LONG, concurrency=4)
+        await worker.run()
+
     async def checkout(self, amount):
         async with self.client.pipeline(idempotency_key=self.name) as order:
             sold = order.counter(self.name).add(amount, max=10)

@@ -1,16 +1,16 @@
 """A job, as its handler sees it."""
 
 import json
-import re
 import signal
 import traceback
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from datetime import datetime, timezone
 from types import FrameType
-from typing import Any
+from typing import Any, cast
 
-from ..types import JobsClaim
+from ..types import JobsClaim, JobsResult
+from .errors import RefusedError
 from .pipeline import Writes
 from .request import Item, encode_item
 from .timer import Duration, Timer, clock, millis
@@ -19,10 +19,13 @@ _RESULT_BYTES = 1 << 16
 # Of a long traceback, the beginning has the cause, and the end has the error.
 _TRACEBACK_HEAD = 4 << 10
 _TRACEBACK_TAIL = 11 << 10
-TRUNCATED = "\n[truncated]"
+_PLACEHOLDER = "\0quorate: result not stored: "
+_CAUSE_LENGTH = 256
+_PROGRESS_BYTES = 128
+# Ends a progress text that was too long.
+_CUT = " [truncated]"
 # With these signals, a handler limits its own time.
 _TIMERS = {number for number in signal.Signals if number.name in ("SIGALRM", "SIGVTALRM", "SIGPROF", "SIGXCPU")}
-_SURROGATE = re.compile("[\ud800-\udfff]")
 
 
 class FinalError(Exception):
@@ -61,7 +64,7 @@ class Job:
         attempt: The number of this attempt, from 1.
         token: Grows with each claim, so that other systems can reject an older attempt.
         fence: The token, for `client.fenced`. None if the job was claimed before an upgrade was finalized.
-        last_progress: What earlier attempts last passed to `progress`; empty if nothing.
+        last_progress: What earlier attempts last passed to `progress`; empty if nothing, or if it was too long.
         slot: The time in UTC for which a schedule has submitted the job, the same in every attempt. Otherwise None.
         postponements: How often the job has postponed itself.
         completion: Has the methods of a pipeline. Its calls are applied exactly once, in the step in which the
@@ -84,7 +87,7 @@ class Job:
         self.attempt = claim["attempt"]
         self.token = claim["token"]
         self.fence = self.token if is_fence else None
-        self.last_progress = last_progress
+        self.last_progress = "" if last_progress.endswith(_CUT) else last_progress
         self._details = details = details or {}
         slot_ms = details.get("slot_ms")
         self.slot = None if slot_ms is None else datetime.fromtimestamp(slot_ms / 1000, timezone.utc)
@@ -157,8 +160,14 @@ class Job:
         return json.loads(self.payload or "null")
 
     def progress(self, text: str) -> None:
-        """Records how far the job is, with the next heartbeat. The cluster keeps 128 bytes."""
-        self._progress = text.encode(errors="replace")[:128].decode(errors="ignore")
+        """Records how far the job is, with the next heartbeat.
+
+        The cluster keeps 128 bytes. The beginning of a longer text is shown, but no attempt resumes from it.
+        """
+        data = text.encode(errors="replace")
+        if len(data) > _PROGRESS_BYTES:
+            data = data[: _PROGRESS_BYTES - len(_CUT)] + _CUT.encode()
+        self._progress = data.decode(errors="ignore")
 
     def postpone(self, delay: Duration) -> None:
         """When the handler ends, the job returns to its queue for `delay`, and this attempt does not count."""
@@ -218,21 +227,54 @@ def _is_handler_without_arguments(frame: FrameType) -> bool:
     return any(getattr(handler, "__code__", None) is code for handler in handlers)
 
 
-def fit_result(result: object) -> str:
-    """Turns whatever a handler has returned into a text that the cluster can store."""
-    text = _SURROGATE.sub("\ufffd", _text(result)[: _RESULT_BYTES + 1])
-    data = text.encode()
-    if len(data) <= _RESULT_BYTES:
-        return text
-    return data[: _RESULT_BYTES - len(TRUNCATED)].decode(errors="ignore") + TRUNCATED
+def placeholder(cause: str) -> str:
+    """The text that completes a job whose result cannot be stored. The servers answer a read with its cause."""
+    return _PLACEHOLDER + cause[:_CAUSE_LENGTH].encode(errors="replace").decode()
+
+
+def is_placeholder(result: str) -> bool:
+    return result.startswith(_PLACEHOLDER)
+
+
+def storable_result(result: object) -> str:
+    """Turns whatever a handler has returned into its exact text, or else into a placeholder."""
+    try:
+        text = _text(result)
+        size = len(text.encode())
+    except UnicodeError:
+        return placeholder("it is not UTF-8")
+    except Exception as error:  # noqa: BLE001 - the work is done, so nothing may fail the attempt
+        return placeholder(f"it cannot be written as JSON ({error})")
+    return text if size <= _RESULT_BYTES else placeholder(f"it is longer than {_RESULT_BYTES} bytes")
 
 
 def _text(result: object) -> str:
     if isinstance(result, str | None):
         return result or ""
     if isinstance(result, bytes | bytearray):
-        return result[: _RESULT_BYTES + 1].decode(errors="replace")
-    try:
-        return json.dumps(result, ensure_ascii=False, allow_nan=False, separators=(",", ":"))
-    except Exception as error:  # noqa: BLE001 - the work is done, so nothing may fail the attempt
-        return f"[not serializable: {error}]"
+        return result.decode()
+    return json.dumps(result, ensure_ascii=False, allow_nan=False, separators=(",", ":"))
+
+
+class _WithoutResult(dict[str, Any]):
+    """A job whose result was not stored. A caller who only needs its state gets no error."""
+
+    def __missing__(self, key: str) -> Any:
+        if key != "result":
+            raise KeyError(key)
+        cause = f"job {self['id']} is done, but its result was not stored: {self['result_error']}"
+        message = f"result_not_stored: {cause}. Let the handler store such a result elsewhere, and return its address"
+        raise RefusedError(message, code="refused", refusal="result_not_stored")
+
+    def get(self, key: str, default: Any = None) -> Any:
+        return self[key] if key == "result" else super().get(key, default)
+
+
+def guard_result(job: JobsResult) -> JobsResult:
+    """Makes reading `result` fail if it was not stored."""
+    # During an upgrade, an older server returns the placeholder itself.
+    if (stored := job["result"]) and is_placeholder(stored):
+        job["result_error"] = stored.removeprefix(_PLACEHOLDER)
+    if "result_error" not in job:
+        return job
+    return cast(JobsResult, _WithoutResult({key: value for key, value in job.items() if key != "result"}))

@@ -1,10 +1,9 @@
 """Completes a job, together with the commands that its handler has attached."""
 
 from .._core.errors import RefusedError
-from .._core.job import TRUNCATED, Job
+from .._core.job import Job, is_placeholder, placeholder
 from .._core.request import encode
 from .._core.session import AtomicBatch, Command, Fences
-from .._runtime.base import log
 from .engine import Engine
 
 # The refusals that say that the worker no longer has its job.
@@ -32,9 +31,9 @@ async def complete(engine: Engine, job: Job, result: str, timeout: float, fences
         if _concerns_worker(error) or (is_own and error.refusal in JOB_LOST):
             raise
         # A proxy, a hook or a full cluster may refuse a result that is within the limit.
-        if result not in ("", TRUNCATED) and (is_own or _lacks_room(error)):
-            log.warning("completion refused, retrying without the result: %d: %s", job.id, error)
-            return await complete(engine, job, TRUNCATED, timeout, fences)
+        if result and not is_placeholder(result) and (is_own or _lacks_room(error)):
+            without = placeholder(f"it was refused ({error.refusal or error.code})")
+            return await complete(engine, job, without, timeout, fences)
         if is_own:
             raise
         return f"the attached commands were refused: {error}"

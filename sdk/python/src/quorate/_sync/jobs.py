@@ -16,7 +16,7 @@ from typing_extensions import Unpack
 from .._bridge import Bridge, Handler
 from .._core import writes
 from .._core.errors import Error
-from .._core.job import Failure, Job, JobFailedError, failure, fit_result, is_from_signal
+from .._core.job import Failure, Job, JobFailedError, failure, guard_result, is_from_signal, storable_result
 from .._core.pipeline import JobOptions, Submitted, submitted
 from .._core.request import check_name, present
 from .._core.timer import Duration, millis, positive, time_left
@@ -118,7 +118,7 @@ class Worker:
             result = bridge.attend(self._handler, job)
             if inspect.iscoroutine(result) or _is_generator_function(self._handler):
                 raise TypeError(f"the handler has returned a {type(result).__name__}, and not done its work")
-            outcome = fit_result(result)
+            outcome = storable_result(result)
         except BaseException as error:
             if (self._is_inline or Bridge.AWAITS) and _asks_to_stop(error):
                 raise
@@ -248,9 +248,11 @@ class Queue:
         return rows
 
     def job(self, id: int) -> JobsResult:
-        """Returns a job with its `state`, `result`, `error` and `traceback`."""
-        job: JobsResult = self._caller.query("jobs", "result", {"id": id})
-        return job
+        """Returns a job with its `state`, `result`, `error` and `traceback`.
+
+        If the result was too long or not text, reading `result` raises the refusal `result_not_stored`.
+        """
+        return guard_result(self._caller.query("jobs", "result", {"id": id}))
 
     def wait(self, id: int, timeout: Duration | None = None) -> JobsResult:
         """Like `job`, but waits until the `state` is `done`, `dead` or `cancelled`, also through an outage.
@@ -258,7 +260,7 @@ class Queue:
         Raises `TimeoutError` after `timeout`. That does not cancel the job.
         """
         bridge = self._caller.bridge()
-        return bridge.run(wait_job, bridge.engine, id, time_left(timeout), self._caller.timeout)
+        return guard_result(bridge.run(wait_job, bridge.engine, id, time_left(timeout), self._caller.timeout))
 
     def wait_json(self, id: int, timeout: Duration | None = None) -> Any:
         """Like `wait`, but returns the result, parsed as JSON. Raises `JobFailedError` unless the job is done.
@@ -304,8 +306,8 @@ class Queue:
         """Returns a worker. Its method `run` calls `handler` for each job.
 
         Args:
-            handler: Returns the job's result: a text, bytes, or a value for JSON, of which the cluster keeps
-                64 KiB. If it raises an exception, the attempt has failed. After `FinalError`, no other follows.
+            handler: Returns the job's result: up to 64 KiB of text, UTF-8 bytes, or a value for JSON.
+                If it raises an exception, the attempt has failed. After `FinalError`, no other follows.
             name: Unique in the queue; by default, the host's name and a random suffix.
             lease: After this time without a heartbeat, the job passes to another worker. By default 5 s.
                 If the process's workers have over 10 threads, it is half a second for each, up to 2 minutes.
