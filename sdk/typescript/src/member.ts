@@ -52,8 +52,8 @@ export class Member {
     readonly #overdue = new Set<JobRun>();
     /** Lost jobs whose last progress the next heartbeat records, for their next attempt. */
     readonly #unsaved = new Set<JobRun>();
-    /** The token of the last job that has arrived, even if it has not begun. */
-    #received = 0;
+    /** How many jobs of the last reply have not begun. The next request returns them again. */
+    #unbegun = 0;
     #heartbeatDue = 0;
     #mayHaveJobs = true;
     #mayBeEmpty = false;
@@ -91,7 +91,7 @@ export class Member {
         ];
         let mayLeave = true;
         try {
-            while (this.#jobs.size > 0 ? !connection.closing.aborted : !(signal.aborted || this.#isDone)) {
+            while (this.#hasWork ? !connection.closing.aborted : !(signal.aborted || this.#isDone)) {
                 if (this.#failure) throw this.#failure.error;
                 try {
                     await this.#step();
@@ -130,6 +130,11 @@ export class Member {
         if (keyed.length === 0) await link.leave();
     }
 
+    /** A job that is taken must run even if the worker stops: one that starts at most once cannot return. */
+    get #hasWork(): boolean {
+        return this.#jobs.size > 0 || (this.#unbegun > 0 && this.#remainingMs > 0);
+    }
+
     get #capacity(): number {
         const { concurrency } = this.#worker;
         if (this.#link.isSingle) return 1;
@@ -149,6 +154,7 @@ export class Member {
         if (this.#standing.asked) return this.#acknowledge();
         if (msUntil(this.#heartbeatDue) === 0) return this.#heartbeat();
         if (free > 0 && this.#mayHaveJobs && !signal.aborted) return this.#take(free);
+        if (free > 0 && this.#unbegun > 0) return this.#take(Math.min(free, this.#unbegun));
         if (untilEmpty && this.#mayBeEmpty && this.#jobs.size === 0) return this.#checkEmpty();
         await within(new Promise<void>((resolve) => (this.#wake = resolve)), {
             deadline: this.#heartbeatDue,
@@ -183,8 +189,6 @@ export class Member {
                 !hasEnded && lostAt !== undefined && lostAt + GRACE_MS < performance.now(),
         );
         const takesJobs = hung.length < this.#capacity && !this.#worker.signal.aborted;
-        // A worker that stops returns the jobs that it has not begun.
-        if (this.#worker.signal.aborted) this.#link.after = this.#received;
         this.#scheduleHeartbeat();
         const listed = [...new Set([...jobs, ...this.#overdue])];
         if (!this.#link.isSingle) this.#standIn.brief(this.#link.heartbeat(listed, takesJobs));
@@ -253,15 +257,16 @@ export class Member {
         }
         this.#note(taken.standing, began);
         this.#mayHaveJobs ||= taken.has_more;
-        this.#received = taken.after;
-        if (this.#worker.signal.aborted) return this.#heartbeatSoon();
+        this.#unbegun = taken.jobs.length;
         for (const [at, claim] of taken.jobs.entries()) {
+            if (this.#worker.connection.closing.aborted) return;
             if (!this.#mayBegin(at)) {
                 // The next request returns the other jobs again, if the member still has them.
                 this.#mayHaveJobs = true;
                 return;
             }
             this.#begin({ ...claim, details: taken.details?.find(({ id }) => id === claim.id) });
+            this.#unbegun--;
             this.#link.after = claim.token;
             // Lets the handler begin.
             await Promise.resolve();
