@@ -9,6 +9,7 @@ use super::pools::SUSPECTS;
 use super::rates::THROTTLED;
 use super::ring::{Slots, slot_of};
 use super::stored::{DROPS, Front, Job, LEVELS, LINES, SERVICE, first};
+use super::submission::UNIQUE_CANCELLED;
 use super::{KEPT, MAX_PRIORITY, SLOTS, State, tokens};
 
 /// Replaces [`KEPT`] while the cluster is nearly full, so that history does not stop the work.
@@ -59,6 +60,9 @@ impl Desk<'_, '_, '_> {
                 self.queue.ended += 1;
                 self.queue.kept += 1;
                 self.tables.put(&ENDED, &(queue, job.place), &id);
+                if job.state == State::Cancelled {
+                    self.record_cancelled(id, true);
+                }
                 self.drop_old();
             }
             (State::Dead, _) => self.tables.put(&DEAD, &(queue, id), &()),
@@ -104,11 +108,21 @@ impl Desk<'_, '_, '_> {
             }
             (State::Done | State::Cancelled, _) => {
                 self.tables.remove(&ENDED, &(queue, job.place));
+                if job.state == State::Cancelled {
+                    self.record_cancelled(id, false);
+                }
                 self.tables.count_down("a queue's number of kept jobs", &mut self.queue.kept, 1);
             }
             (State::Dead, _) => self.tables.remove(&DEAD, &(queue, id)),
             (State::Running, _) => tokens::end_attempt(self.tables, job.token),
             (State::Waiting | State::Ready, None) => {}
+        }
+    }
+
+    /// Frees the job's unique key, or takes it back, if it has one.
+    fn record_cancelled(&mut self, id: u64, is_cancelled: bool) {
+        if self.tables.get(&UNIQUE_CANCELLED, &id).is_some() {
+            self.tables.put(&UNIQUE_CANCELLED, &id, &is_cancelled);
         }
     }
 

@@ -1,15 +1,23 @@
 //! Checks a new job, and puts it into its queue.
 
-use quorate_service::{Context, Millis, Refusal, Tables};
+use quorate_service::{Context, Millis, Readable, Refusal, Table, Tables};
 
 use super::attempts::MAX_BACKOFFS;
-use super::desk::{Desk, PAYLOADS, STATE, ensure_queue};
+use super::desk::{Desk, JOBS, PAYLOADS, STATE, ensure_queue};
 use super::enqueue::{Enqueue, LONGEST_BACKOFF_MS};
-use super::stored::{Job, UNIQUE_LINE};
+use super::stored::{Job, SERVICE, UNIQUE_LINE};
 use super::{
     MAX_ATTEMPTS, MAX_BACKOFF_MS, MAX_DELAY_MS, MAX_OPEN, MAX_PAYLOAD_BYTES, MAX_PRIORITY, State, VERSION_6,
     check_queue, names,
 };
+
+/// For each job that has a unique key: whether it is cancelled. The row comes and goes with the key, so it
+/// outlasts a purge of the job. Keys from before cluster version 7 have none.
+pub(crate) const UNIQUE_CANCELLED: Table<u64, bool> = Table::of(SERVICE, "unique_cancelled");
+
+pub(crate) fn is_cancelled(tables: &impl Readable, id: u64) -> bool {
+    tables.get(&JOBS, &id).is_some_and(|job| job.state == State::Cancelled)
+}
 
 pub(crate) fn check(job: &Enqueue, context: &Context<'_>) -> Result<(), Refusal> {
     check_queue(&job.queue)?;

@@ -5,7 +5,7 @@
 //! and the permissions of `jobs`: register the two together.
 //!
 //! - A unique key belongs to one queue. While it lasts, a further submission changes nothing, and
-//!   returns the first job's id, whatever has become of that job.
+//!   returns the first job's id. From cluster version 7, cancelling that job frees the key.
 //! - A paused queue accepts jobs and workers, and its running jobs continue, but no attempt begins.
 
 mod command;

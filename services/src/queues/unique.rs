@@ -1,13 +1,17 @@
-//! The unique keys of jobs. A key is free as soon as it has expired; ticks remove its row later.
+//! The unique keys of jobs. A key is free as soon as it has expired, and while its job is cancelled. Ticks
+//! remove its row after it has expired.
 //!
-//! Invariant: each row of [`KEYS`] has one entry in [`CHECKS`], at its `check_at`.
+//! Invariants:
+//! - Each row of [`KEYS`] has one entry in [`CHECKS`], at its `check_at`.
+//! - Each row of [`UNIQUE_CANCELLED`] belongs to the job of one row of [`KEYS`].
 
 use quorate_service::{Context, Millis, Refusal, Service as _, Table, Tables, Timed, View};
 use serde::{Deserialize, Serialize};
 
 use super::{DEFAULT_UNIQUE_MS, Enqueue, MAX_UNIQUE_MS, Queues, Submitted};
 use crate::index::Deadlines;
-use crate::jobs::{self, submission};
+use crate::jobs;
+use crate::jobs::submission::{self, UNIQUE_CANCELLED};
 use crate::names;
 
 /// The keys by [`row_name`].
@@ -15,6 +19,8 @@ const KEYS: Table<String, UniqueKey> = Table::of(Queues::NAME, "unique");
 const CHECKS: Deadlines = Deadlines::of(Queues::NAME);
 /// When a tick first looks at a key that lasts only while its job is pending.
 const PENDING_CHECK_MS: Millis = 600_000;
+/// From this cluster version on, cancelling a job frees its key.
+const CANCEL_FREES: u32 = 7;
 
 /// Stored by position: never change its fields.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
@@ -30,7 +36,16 @@ struct UniqueKey {
 
 impl UniqueKey {
     fn is_taken(&self, tables: &impl Timed) -> bool {
+        if tables.get(&UNIQUE_CANCELLED, &self.job) == Some(true) {
+            return false;
+        }
         !tables.has_passed(self.deadline) || self.awaits_job && jobs::is_unfinished(tables, self.job)
+    }
+
+    fn remove_job_row(&self, tables: &mut Tables<'_>) {
+        if tables.get(&UNIQUE_CANCELLED, &self.job).is_some() {
+            tables.remove(&UNIQUE_CANCELLED, &self.job);
+        }
     }
 
     fn store(&self, tables: &mut Tables<'_>, name: String) {
@@ -77,13 +92,22 @@ pub(crate) fn submit(
         return submission::submit(tables, context, job, from).map(|(id, _)| Submitted { id, created: true });
     };
     let earlier = tables.get(&KEYS, &name);
-    if let Some(earlier) = earlier.filter(|earlier| earlier.is_taken(&*tables)) {
+    let cancel_frees = context.cluster_version() >= CANCEL_FREES;
+    if let Some(earlier) = earlier
+        && earlier.is_taken(&*tables)
+        // For a key that is older than that version, only the job itself can tell.
+        && !(cancel_frees && submission::is_cancelled(&*tables, earlier.job))
+    {
         return Ok(Submitted { id: earlier.job, created: false });
     }
     let Enqueue { unique_for_ms, unique_while_pending, .. } = job;
     let (id, _) = submission::submit(tables, context, job, from)?;
-    if let Some(expired) = earlier {
-        CHECKS.remove(tables, expired.check_at, name.clone());
+    if let Some(free) = earlier {
+        CHECKS.remove(tables, free.check_at, name.clone());
+        free.remove_job_row(tables);
+    }
+    if cancel_frees {
+        tables.put_new(&UNIQUE_CANCELLED, &id, &false);
     }
     let end = context.uptime() + unique_for_ms.unwrap_or(DEFAULT_UNIQUE_MS);
     let key = match unique_while_pending {
@@ -112,7 +136,10 @@ pub(super) fn sweep(tables: &mut Tables<'_>) {
                 let check_at = tables.uptime() + DEFAULT_UNIQUE_MS;
                 UniqueKey { check_at, ..key }.store(tables, name.clone());
             }
-            Some(_) => tables.remove(&KEYS, name),
+            Some(key) => {
+                key.remove_job_row(tables);
+                tables.remove(&KEYS, name);
+            }
             None => tables.check(false, "every check belongs to a unique key"),
         }
         name.len()

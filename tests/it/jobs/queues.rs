@@ -66,3 +66,21 @@ async fn the_wait_of_a_submission_covers_an_outage_at_its_start() {
     assert_eq!(listed["jobs"].as_array().map(Vec::len), Some(1));
     assert!(submit.runs());
 }
+
+#[tokio::test]
+async fn cancelling_a_unique_job_frees_its_key() {
+    let cluster = Cluster::start(1).await;
+    let stdout = async |line: &str| cluster.cli(line).await.expect(0).stdout;
+    for flags in ["--unique a", "--unique b --unique-for 1h", "--unique c --key ada"] {
+        let submit = format!("jobs submit --queue q {flags} x");
+        let first = stdout(&submit).await;
+        stdout(&format!("jobs cancel {first}")).await;
+        let second = stdout(&submit).await;
+        assert_ne!(second, first, "{flags}");
+        assert_eq!(stdout(&submit).await, second, "{flags}");
+
+        stdout("jobs purge --queue q --all --yes").await;
+        stdout(&submit).await;
+        assert_eq!(stdout("jobs cancel --queue q --state ready --yes").await, "1\n", "{flags}");
+    }
+}

@@ -4,6 +4,7 @@ use quorate_machine::delta::Command as Delta;
 use quorate_service::{Service as _, codec};
 
 use super::{BACKOFF, Model};
+use crate::jobs::State;
 use crate::queues::{Command, Queues, Reply, Submit};
 use crate::tests::decoded;
 
@@ -26,7 +27,10 @@ impl Model {
         let Ok(Reply::Submitted(reply)) = self.send_to_queues(&Command::Submit(submit)) else {
             panic!("the submission failed")
         };
-        if let Some((first, _)) = self.unique.get(key).filter(|(_, until)| *until > self.time) {
+        if let Some((first, until)) = self.unique.get(key)
+            && *until > self.time
+            && self.jobs[first].state != State::Cancelled
+        {
             return assert_eq!((reply.id, reply.created), (*first, false));
         }
         assert!(reply.created);

@@ -34,7 +34,8 @@ pub(super) struct JobFlags {
     /// Longest delay between attempts, up to 30d. It also adds jitter [default: 5m, without jitter]
     #[arg(long, value_name = "TIME", value_parser = max_backoff)]
     max_backoff: Option<Duration>,
-    /// Deduplication key within the queue: a duplicate only prints the first job's number [default: none]
+    /// Deduplication key within the queue: a duplicate only prints the first job's number, unless that job
+    /// is cancelled [default: none]
     #[arg(long, value_name = "KEY", value_parser = unique_key)]
     pub(super) unique: Option<String>,
     /// With --unique: TTL of the key, 1ms to 3650d [default: 24h, or until the job finishes if that is later]

@@ -26,15 +26,19 @@ pub(super) async fn run(actor: &Actor) -> Verdict {
         let replies =
             try_join_all(submitters.iter().map(|(client, delay)| submit(actor, client, &key, *delay)))
                 .await?;
-        let queued = actor.insist(|| jobs.list(Some(&queue), Some(State::Ready), 0, 100)).await?.data.jobs;
+        let ready = actor.insist(|| jobs.list(Some(&queue), Some(State::Ready), 0, 100)).await?.data.jobs;
+        // Cancelling frees a key, so a delayed submission of an earlier round may have made another job.
+        let queued = Vec::from_iter(ready.iter().filter(|job| job.key.as_ref() == Some(&key)));
         // The reply to the submission that created the job may be lost.
         let creators = replies.iter().filter(|reply| reply.created).count();
         if queued.len() != 1 || creators > 1 || replies.iter().any(|reply| reply.id != queued[0].id) {
             return Err(format!("the key {key} has the replies {replies:?}, and the jobs {queued:?}"));
         }
         actor.shared.timeline.sample(actor.name, begin, true);
-        while jobs.cancel(queued[0].id).await.is_err_and(|error| error.refused().is_none()) {
-            pause(200).await;
+        for job in &ready {
+            while jobs.cancel(job.id).await.is_err_and(|error| error.refused().is_none()) {
+                pause(200).await;
+            }
         }
         // If this fails, the next purge deletes this job too.
         _ = jobs.purge(&queue).await;
@@ -44,6 +48,7 @@ pub(super) async fn run(actor: &Actor) -> Verdict {
 
 async fn submit(actor: &Actor, client: &Client, key: &str, delay: u64) -> Verdict<Submitted> {
     pause(delay).await;
-    let (jobs, job) = (client.jobs(), NewJob { queue: actor.key(), ..NewJob::default() });
+    let jobs = client.jobs();
+    let job = NewJob { queue: actor.key(), key: Some(key.to_owned()), ..NewJob::default() };
     Ok(actor.insist(|| jobs.submit_unique(&job, key, Some(UNIQUE_FOR))).await?.data)
 }

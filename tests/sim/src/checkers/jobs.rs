@@ -54,8 +54,8 @@ struct Queue<'a> {
     jobs: BTreeMap<u64, Job<'a>>,
     /// For each token that the cluster has accepted, the revision at which its attempt began.
     tokens: BTreeMap<u64, u64>,
-    /// The uptime at which each unique key expires.
-    unique: BTreeMap<&'a str, Millis>,
+    /// The job of each unique key, and the uptime at which the key expires.
+    unique: BTreeMap<&'a str, (u64, Millis)>,
     is_paused: bool,
 }
 
@@ -90,13 +90,14 @@ impl<'a> Queue<'a> {
     }
 
     fn submit(&mut self, key: Option<&'a str>, unique: Option<&'a str>, step: &Step<'a>) -> Verdict {
-        let is_taken =
-            unique.and_then(|unique| self.unique.get(unique)).is_some_and(|end| step.uptime < *end);
+        let is_taken = unique
+            .and_then(|unique| self.unique.get(unique))
+            .is_some_and(|(job, end)| step.uptime < *end && self.jobs[job].last.state != State::Cancelled);
         let Some(&last) = step.transitions.iter().find(|it| !self.jobs.contains_key(&it.job)) else {
             return require(is_taken, SUBMISSION);
         };
         require(!is_taken, UNIQUE)?;
-        self.unique.extend(unique.map(|unique| (unique, step.uptime + UNIQUE_FOR)));
+        self.unique.extend(unique.map(|unique| (unique, (last.job, step.uptime + UNIQUE_FOR))));
         self.jobs.insert(last.job, Job { key, last });
         Ok(())
     }
