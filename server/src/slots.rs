@@ -12,8 +12,10 @@ use quorate_services::schedules::{self, MAX_CRON_BYTES, Timing};
 /// The year 4970, in seconds. croner searches until the year 5000, and every kind of year occurs from here on.
 /// So a search from here finds out cheaply whether an expression ever matches.
 const LAST_YEARS: i64 = 3_000 * 31_556_952;
+/// The start of 2024, a leap year, in seconds.
+const LEAP_YEAR: i64 = 1_704_067_200;
 
-/// Why a schedule has no next slot.
+/// Why a schedule has no next slot, or is refused.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TimingError {
     #[error("{0:?} is not a cron expression with five fields, such as \"0 3 * * *\": {1}")]
@@ -22,6 +24,11 @@ pub(crate) enum TimingError {
     Zone(String),
     #[error("no future date matches the cron expression {0:?}")]
     Never(String),
+    #[error(
+        "cron programs disagree about the days of {given:?}. To fire when both the day and the weekday match, \
+         as Debian's cron does, write {both:?}. To fire when either matches, write {either:?}"
+    )]
+    Ambiguous { given: String, both: String, either: String },
     #[error("a schedule needs a cron expression or an interval")]
     Missing,
 }
@@ -71,19 +78,45 @@ pub fn preview(timing: &Timing, mut time: Millis, count: usize) -> Vec<String> {
     std::iter::from_fn(next).take(count).collect()
 }
 
-/// Whether Debian's cron fires this expression on fewer days. If the day or the weekday begins with `*`, it wants
-/// both to match. Here, either is enough unless one is a plain `*`.
-pub fn differs_from_vixie_cron(expression: &str) -> bool {
-    let [_, _, day, _, weekday] = Vec::from_iter(expression.split_whitespace())[..] else { return false };
-    let fields = [day, weekday];
-    !fields.iter().any(|field| matches!(*field, "*" | "?"))
-        && fields.iter().any(|field| field.starts_with('*'))
-        // With a plus, both must match here too.
-        && !weekday.starts_with('+')
+/// Refuses an expression that Debian's cron fires on other days. If the day or the weekday begins with `*`, it
+/// wants both to match. Here, either is enough, unless one is a plain `*` or the weekday begins with `+`.
+fn check_one_reading(expression: &str) -> Result<(), TimingError> {
+    let [minute, hour, day, month, weekday] = Vec::from_iter(expression.split_whitespace())[..] else {
+        return Ok(());
+    };
+    let has_star = day.starts_with('*') || weekday.starts_with('*');
+    let is_unrestricted = |field| matches!(field, "*" | "?");
+    if !has_star || is_unrestricted(day) || is_unrestricted(weekday) || weekday.starts_with('+') {
+        return Ok(());
+    }
+    // The readings still agree if both fields match every day, as `*/1` does.
+    if first_days(&format!("{day} {month} {weekday}")) == first_days(&format!("{day} {month} +{weekday}")) {
+        return Ok(());
+    }
+    let days = day.replace('*', "1-31");
+    let weekdays = weekday.replace('*', "0-6");
+    Err(TimingError::Ambiguous {
+        given: expression.to_owned(),
+        both: format!("{minute} {hour} {day} {month} +{weekday}"),
+        either: format!("{minute} {hour} {days} {month} {weekdays}"),
+    })
 }
 
-/// Checks a command of the service `schedules`. Refuses a new schedule whose slots cannot be computed.
-/// `apply` cannot check that. Until cluster version 6, an older release may have to compute them.
+/// The first 366 days that match the last three fields of an expression. They span at least a leap year.
+fn first_days(fields: &str) -> Option<Vec<Timestamp>> {
+    let start = Timestamp::from_second(LEAP_YEAR).ok()?.to_zoned_datetime(TimeZone::UTC);
+    Some(
+        parse(&format!("0 12 {fields}"))
+            .ok()?
+            .iter_after(start)
+            .take(366)
+            .map(|day| day.timestamp())
+            .collect(),
+    )
+}
+
+/// Checks a command of the service `schedules`. Refuses a new schedule whose slots cannot be computed, or
+/// are ambiguous. `apply` cannot check that. Until cluster version 6, an older release may have to compute them.
 pub(crate) fn check(command: &Command, now: Millis, cluster_version: u32) -> Result<(), Refusal> {
     match codec::decode(&command.body) {
         Ok(schedules::Command::Add(schedule))
@@ -91,6 +124,9 @@ pub(crate) fn check(command: &Command, now: Millis, cluster_version: u32) -> Res
         {
             let refusal = |text: String| Refusal::new("bad_timing", text).with_status(400);
             first_after(&schedule.timing, now).map_err(|error| refusal(error.to_string()))?;
+            if let Some(expression) = &schedule.timing.cron {
+                check_one_reading(expression).map_err(|error| refusal(error.to_string()))?;
+            }
             if cluster_version < VERSION_6
                 && schedule.timing.cron.is_some_and(|cron| parse_as(&cron, false).is_err())
             {
@@ -152,15 +188,28 @@ mod tests {
     }
 
     #[test]
-    fn a_step_in_the_day_and_a_weekday_match_either() {
+    fn in_a_stored_schedule_a_step_in_the_day_and_a_weekday_match_either() {
         let timing = Timing::cron("0 3 */2 * 5", Some("Europe/Berlin".to_owned()));
         assert_eq!(
             preview(&timing, millis("2027-01-04T12:00Z"), 1),
             ["Tue 2027-01-05 03:00:00 Europe/Berlin"]
         );
-        let differs = ["0 3 */2 * 5", "0 3 1 * */2", "0 3 */2 * *", "0 3 1 * 5", "0 3 */2 * +5", "@daily"]
-            .map(differs_from_vixie_cron);
-        assert_eq!(differs, [true, true, false, false, false, false]);
+    }
+
+    #[test]
+    fn only_an_expression_with_two_readings_is_refused() {
+        for cron in ["0 3 */2 * *", "0 3 1 * 5", "0 3 */2 * +5", "0 3 */1 * */1", "0 3 5,*/2 * 5", "@daily"] {
+            assert!(check_one_reading(cron).is_ok(), "{cron}");
+        }
+        for cron in ["0 3 */2 * 5", "0 3 1 * */2", "0 3 */1 * 5", "0 3 */2 * */2", "0 3 1-28 2 */1"] {
+            let Err(TimingError::Ambiguous { both, either, .. }) = check_one_reading(cron) else {
+                panic!("{cron} is accepted")
+            };
+            assert!(check_one_reading(&both).is_ok() && check_one_reading(&either).is_ok(), "{cron}");
+            let slots = |cron: &str| preview(&Timing::cron(cron, None), 0, 100);
+            assert_eq!(slots(&either), slots(cron));
+            assert_ne!(slots(&both), slots(cron));
+        }
     }
 
     #[test]

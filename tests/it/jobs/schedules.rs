@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use quorate_harness::http::Request;
 use quorate_harness::{Cluster, Setup, ensure};
 use quorate_services::jobs::JobRow;
+use serde_json::json;
 
 use super::{client, jobs};
 
@@ -40,15 +42,9 @@ async fn each_slot_fires_once_through_a_failover_and_an_outage_has_one_job() {
 #[tokio::test]
 async fn add_explains_its_expression_and_run_gives_the_job_a_slot() {
     let cluster = Cluster::start(1).await;
-    for (cron, differs) in [("0/15 3 1 1 *", false), ("0 3 */2 * 5", true), ("0 3 1,15 1 5", false)] {
-        let add = jobs(&cluster, &["schedule", "add", "report", "--cron", cron, "--tz", "Asia/Tokyo"])
-            .await
-            .expect(0);
-        assert_eq!(
-            (add.stderr.matches("Asia/Tokyo").count(), add.stderr.contains("warning")),
-            (3, differs),
-            "{cron}"
-        );
+    for cron in ["0/15 3 1 1 *", "0 3 1,15 1 5"] {
+        let add = jobs(&cluster, &["schedule", "add", "report", "--cron", cron, "--tz", "Asia/Tokyo"]).await;
+        assert_eq!(add.expect(0).stderr.matches("Asia/Tokyo").count(), 3, "{cron}");
     }
     cluster.cli("jobs schedule pause report").await.expect(0);
     let id = cluster.cli("jobs schedule run report").await.expect(0).stdout;
@@ -129,4 +125,26 @@ async fn a_schedule_fires_with_a_token_that_is_newer_than_the_other_schedules() 
         cluster.cli(&add).await.expect(0);
         cluster.until("the schedule fires", async || has_job(name).await).await;
     }
+}
+
+#[tokio::test]
+async fn an_expression_that_debian_reads_differently_is_refused_with_both_ways_to_write_it() {
+    let cluster = Cluster::start(1).await;
+    let add = async |cron| jobs(&cluster, &["schedule", "add", "report", "--cron", cron]).await;
+    let (both, either) = ("0 3 */2 * +5", "0 3 1-31/2 * 5");
+    add("0 3 */2 * 5").await.expect(1).complains(&["bad_timing", both, either]);
+    for cron in ["0 3 1 * */2", "0 3 */1 * 5", "0 3 1-28 2 */1"] {
+        add(cron).await.fails(1, "bad_timing");
+    }
+
+    let schedule = json!({"name": "report", "timing": {"cron": "0 3 */2 * 5"}, "job": {"payload": ""}});
+    let post = || Request::new("POST", &format!("{}/v1/schedules/add", cluster.url("S1"))).body(&schedule);
+    for request in [post(), post().header("Idempotency-Key", "deploy-1")] {
+        assert_eq!(cluster.http.raw(&request).await.status, 400);
+    }
+    assert_eq!(cluster.cli("jobs schedule list --json").await.expect(0).json()["schedules"], json!([]));
+
+    assert_eq!(add(both).await.expect(0).stderr.matches("Fri").count(), 3);
+    assert!(add(either).await.expect(0).stderr.matches("Fri").count() < 3);
+    add("0 3 */1 * */1").await.expect(0);
 }

@@ -150,11 +150,8 @@ pub(super) async fn run(
 
 /// Shows what a cron expression means, because it is easy to get wrong.
 fn explain(timing: &Timing) {
-    let Some(expression) = &timing.cron else { return };
-    if slots::differs_from_vixie_cron(expression) {
-        Output::note(
-            "warning: this fires whenever the day or the weekday matches. Debian's cron would want both to match",
-        );
+    if timing.cron.is_none() {
+        return;
     }
     Output::note(&format!("next slots: {}", slots::preview(timing, SystemClock.wall(), 3).join(", ")));
 }
