@@ -428,6 +428,20 @@ fn the_bytes_of_workers_schedules_and_idempotency_keys_never_change() {
 }
 
 #[test]
+fn the_bytes_of_cancelled_unique_jobs_and_conditional_changes_never_change() {
+    let lines = [
+        r#"1 queues/submit {"payload":"x","unique":"u"}"#,
+        r#"1 queues/cancel {"id":1,"state":"ready","token":0}"#,
+        r#"1 queues/submit {"payload":"x","unique":"v"}"#,
+        r#"1 jobs/cancel {"id":2}"#,
+        r#"1 queues/retry {"id":2,"state":"cancelled"}"#,
+        r#"1 schedules/add {"name":"s","timing":{"every_ms":1000},"job":{"payload":"y"}}"#,
+        r#"1 schedules/change {"name":"s","action":"pause","revision":6,"paused":false}"#,
+    ];
+    check("cancelled", &applied_with_new_tables(VERSION_7, lines.into_iter().map(parse)));
+}
+
+#[test]
 fn the_bytes_of_rates_details_silent_workers_and_replays_never_change() {
     let keyed = || vec![envelope::idempotent(&parse(r#"1 counter/add {"amount":1}"#), &[], "k")];
     let entries = [

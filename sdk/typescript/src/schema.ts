@@ -2609,6 +2609,8 @@ export interface components {
             /** @description The last progress that earlier attempts have reported. */
             progress: string;
         };
+        /** @description What `change` does to a schedule. */
+        "schedules.Action": "run" | "pause" | "resume";
         /** @description A new job. */
         "schedules.Enqueue": {
             /**

@@ -73,7 +73,13 @@ fn runs_at_most_once(tables: &Tables<'_>, id: u64) -> bool {
 
 /// The permission was checked for `queue`, so the job of another queue must count as unknown.
 pub(crate) fn check_queue_of(tables: &Tables<'_>, queue: &str, id: u64) -> Result<(), Refusal> {
-    tables.get(&JOBS, &id).filter(|job| job.queue == queue).map(drop).ok_or_else(|| unknown_job(id))
+    last(tables, queue, id).map(drop)
+}
+
+/// Returns the state of a job of `queue`, and the token of its last attempt.
+pub(crate) fn last(tables: &Tables<'_>, queue: &str, id: u64) -> Result<(Ended, u64), Refusal> {
+    let job = tables.get(&JOBS, &id).filter(|job| job.queue == queue).ok_or_else(|| unknown_job(id))?;
+    Ok((ended(id, &job), job.token))
 }
 
 /// The reply to a repeated report, unless the job was claimed again in the meantime.

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Ended, Enqueue, Fail, Limit, Postpone, Rates, Renew, Renewed, Take, Taken};
+use super::{Ended, Enqueue, Expected, Fail, Limit, Postpone, Rates, Renew, Renewed, Take, Taken};
 use crate::jobs;
 use crate::jobs::pause::Paused;
 
@@ -44,6 +44,11 @@ pub enum Command {
     EnqueueOnce(Enqueue),
     /// Limits how often the attempts of a queue begin, or those of each of its keys.
     Limit(Limit),
+    /// Cancels a job, unless it has changed. Then the refusal is `conflict`, and `current` has the job's state.
+    /// This and the following commands need cluster version 7.
+    Cancel(Expected),
+    /// Returns a dead letter or a cancelled job to its queue, unless it has changed, as for `cancel`.
+    Retry(Expected),
 }
 
 impl Command {
@@ -54,6 +59,8 @@ impl Command {
         | Self::Enqueue(Enqueue { queue, .. })
         | Self::EnqueueOnce(Enqueue { queue, .. })
         | Self::Limit(Limit { queue, .. })
+        | Self::Cancel(Expected { queue, .. })
+        | Self::Retry(Expected { queue, .. })
         | Self::Take(Take { queue, .. })
         | Self::Renew(Renew { queue, .. })
         | Self::Fail(Fail { queue, .. })
@@ -153,7 +160,7 @@ pub enum Reply {
     Taken(Taken),
     /// The reply to `renew`.
     Renewed(Renewed),
-    /// The reply to `fail` and `postpone`.
+    /// The reply to `fail`, `postpone`, `cancel` and `retry`.
     Ended(Ended),
     /// The reply to `limit`.
     Rates(Rates),

@@ -9,11 +9,13 @@
 //! - A paused queue accepts jobs and workers, and its running jobs continue, but no attempt begins.
 
 mod command;
+mod expected;
 pub(crate) mod unique;
 
 use quorate_service::{Context, Millis, Names, Need, QueryContext, Refusal, Service, Tables, View};
 
 pub use self::command::{Command, DEFAULT_UNIQUE_MS, Found, Query, Reply, Submit, Submitted};
+pub use self::expected::Expected;
 pub use crate::jobs::enqueue::{Enqueue, LONGEST_BACKOFF_MS, MAX_UNIQUE_MS};
 pub use crate::jobs::pause::Paused;
 pub use crate::jobs::rates::{Limit, Rate, Rates};
@@ -21,7 +23,7 @@ pub use crate::jobs::work::{
     Ended, Fail, MAX_CONCURRENCY, MAX_TRACEBACK_BYTES, Postpone, Progress, Renew, Renewed, Take, Taken,
     TakenJob,
 };
-use crate::jobs::{Jobs, attempts, details, holds, pause, rates};
+use crate::jobs::{self, Jobs, attempts, details, holds, pause, rates};
 use crate::limits::Limits;
 
 /// The service `queues`.
@@ -65,6 +67,12 @@ impl Service for Queues {
                 attempts::check_queue_of(tables, &postpone.queue, postpone.id)?;
                 attempts::postpone(tables, context, postpone).map(Reply::Ended)
             }
+            Command::Cancel(job) => {
+                expected::apply(tables, context, &job, jobs::Command::Cancel { id: job.id }).map(Reply::Ended)
+            }
+            Command::Retry(job) => {
+                expected::apply(tables, context, &job, jobs::Command::Retry { id: job.id }).map(Reply::Ended)
+            }
             Command::Pause { queue } => pause::pause(tables, context, &queue).map(Reply::Paused),
             Command::Resume { queue } => pause::resume(tables, context, &queue).map(Reply::Paused),
         }
@@ -84,7 +92,7 @@ impl Service for Queues {
         .reply_to(&["limit"], "Rates")
         .reply_to(&["take"], "Taken")
         .reply_to(&["renew"], "Renewed")
-        .reply_to(&["fail", "postpone"], "Ended")
+        .reply_to(&["fail", "postpone", "cancel", "retry"], "Ended")
         .reply_to(&["pause", "resume"], "Paused")
     }
 
@@ -94,6 +102,8 @@ impl Service for Queues {
             "bad_unique" => {
                 Some("unique_for_ms and unique_while_pending need a unique key, and exclude each other")
             }
+            "conflict.attempt" => Some("job {job} has started again since you read it; read it again"),
+            "conflict.state" => Some("job {job} is no longer in the expected state; read it again"),
             _ => Jobs.refusal_text(key).or_else(|| Limits.refusal_text(key)),
         }
     }

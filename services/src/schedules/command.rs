@@ -34,6 +34,44 @@ pub enum Command {
     Suspend(Suspend),
     /// Submits the job of a schedule now, even if that is paused. Its slots stay. Needs cluster version 6.
     Run(Named),
+    /// Like `run`, `pause` or `resume`, unless the schedule has changed since the caller listed it. Then the
+    /// refusal is `conflict`. Needs cluster version 7.
+    Change(Change),
+}
+
+/// An action on a schedule as the caller has listed it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Change {
+    /// Name of the schedule.
+    #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = jobs::MAX_NAME_BYTES)))]
+    pub name: String,
+    /// Its queue.
+    #[serde(default = "jobs::default_queue")]
+    #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = jobs::MAX_NAME_BYTES)))]
+    pub queue: String,
+    /// What to do.
+    pub action: Action,
+    /// The `revision` that the schedule must have.
+    pub revision: u64,
+    /// Whether it must be paused, or must not be.
+    pub paused: bool,
+}
+
+/// What `change` does to a schedule.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Action {
+    /// Submits its job now.
+    Run,
+    /// Keeps it from firing.
+    Pause,
+    /// Lets it fire again.
+    Resume,
 }
 
 /// A job that is submitted again and again.

@@ -12,8 +12,8 @@ mod state;
 use quorate_service::{Context, Names, Need, QueryContext, Refusal, Service, Tables, View};
 
 pub use self::command::{
-    Changed, Command, Fire, Listed, MAX_CRON_BYTES, MAX_EVERY_MS, MAX_SCHEDULES, MIN_EVERY_MS, Named, Query,
-    Schedule, ScheduleRow, Suspend, Timing,
+    Action, Change, Changed, Command, Fire, Listed, MAX_CRON_BYTES, MAX_EVERY_MS, MAX_SCHEDULES,
+    MIN_EVERY_MS, Named, Query, Schedule, ScheduleRow, Suspend, Timing,
 };
 #[doc(hidden)]
 pub use self::state::{State, states};
@@ -47,6 +47,15 @@ impl Service for Schedules {
                 let Submitted { id, created } = state::run(tables, context, &named)?;
                 return Ok(Changed { changed: created, job: Some(id) });
             }
+            Command::Change(change) => {
+                let named = state::expect_unchanged(tables, &change)?;
+                let command = match change.action {
+                    Action::Run => Command::Run(named),
+                    Action::Pause => Command::Pause(named),
+                    Action::Resume => Command::Resume(named),
+                };
+                return self.apply(tables, context, command);
+            }
             Command::Fire(_) | Command::Suspend(_) if context.principal().is_some() => {
                 return Err(Refusal::of("only_primary").with_status(403));
             }
@@ -74,6 +83,7 @@ impl Service for Schedules {
             }
             "bad_timing.long" => "the cron expression and the time zone may each have up to {max} bytes",
             "bad_unique.schedule" => "a unique key in a schedule needs unique_while_pending or unique_for_ms",
+            "conflict.schedule" => "the schedule {name} has changed since you listed it; list it again",
             "only_primary" => "only the primary sends this command",
             "schedule_exists" => {
                 "the schedule {name} belongs to another queue; remove it, or use another name"
@@ -90,6 +100,7 @@ impl Service for Schedules {
             Command::Remove(named) | Command::Pause(named) | Command::Resume(named) | Command::Run(named) => {
                 named.queue.as_deref()
             }
+            Command::Change(change) => Some(change.queue.as_str()),
             Command::Fire(_) | Command::Suspend(_) => None,
         };
         need(Need::write(Jobs::NAME, queue.map_or(Names::All, Names::Prefix)));
@@ -102,6 +113,12 @@ impl Service for Schedules {
 
     fn runs_when_full(&self, command: &Command) -> bool {
         // These stop a schedule that fills the state.
-        matches!(command, Command::Remove(_) | Command::Pause(_) | Command::Suspend(_))
+        matches!(
+            command,
+            Command::Remove(_)
+                | Command::Pause(_)
+                | Command::Suspend(_)
+                | Command::Change(Change { action: Action::Pause, .. })
+        )
     }
 }

@@ -10,8 +10,8 @@ use quorate_service::{Context, Millis, Refusal, Table, Tables, View};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Fire, Listed, MAX_CRON_BYTES, MAX_EVERY_MS, MAX_SCHEDULES, MIN_EVERY_MS, Named, Schedule, ScheduleRow,
-    Suspend, Timing,
+    Change, Fire, Listed, MAX_CRON_BYTES, MAX_EVERY_MS, MAX_SCHEDULES, MIN_EVERY_MS, Named, Schedule,
+    ScheduleRow, Suspend, Timing,
 };
 use crate::jobs::{self, MAX_ERROR_BYTES, MAX_NAME_BYTES, details};
 use crate::names::{self, MAX_PAGE_BYTES};
@@ -151,6 +151,16 @@ fn find(tables: &Tables<'_>, Named { name, queue }: &Named) -> Result<State, Ref
     check_name(name)?;
     let state = tables.get(&STATES, name).filter(|state| queue.as_ref().is_none_or(|it| *it == state.queue));
     state.ok_or_else(|| unknown(name))
+}
+
+/// Refuses a schedule that was replaced, paused or resumed since the caller listed it.
+pub(super) fn expect_unchanged(tables: &Tables<'_>, change: &Change) -> Result<Named, Refusal> {
+    let named = Named::new(&change.name, Some(change.queue.clone()));
+    let state = find(tables, &named)?;
+    if state.revision != change.revision || state.is_paused != change.paused {
+        return Err(Refusal::of("conflict.schedule").with("name", &change.name));
+    }
+    Ok(named)
 }
 
 pub(super) fn remove(tables: &mut Tables<'_>, named: &Named) -> Result<bool, Refusal> {

@@ -3,6 +3,7 @@
 mod archive;
 mod copies;
 mod defects;
+mod jobs;
 mod mounts;
 pub(crate) mod pairs;
 mod replays;

@@ -1,13 +1,15 @@
-//! Cancels all jobs of a queue.
+//! Cancels or retries all jobs of a queue.
 
-use quorate_client::{Client, Error, JobList, Reply, WINDOW};
+use quorate_api::problem::code;
+use quorate_client::{BatchResult, Client, Error, JobList, Reply, WINDOW};
 use serde_json::json;
 
 use super::show::{counted, word};
 use super::{QUEUES_HINT, StateName, refused};
 use crate::cli::confirm::confirm;
 use crate::cli::output::{CliError, Exit, Output, Printed};
-use quorate_services::jobs::{Command, Counts, Jobs, State};
+use quorate_services::jobs::{Command, Counts, JobRow, Jobs, State};
+use quorate_services::queues::{self, Expected, Queues};
 
 /// Number of jobs after which the command reports its progress.
 const REMARK_EVERY: u64 = 10_000;
@@ -54,10 +56,13 @@ async fn cancel_all(client: &Client, selection: &Selection, then: &str) -> Resul
     let mut after = Some(0);
     while let Some(from) = after {
         let page = page(client, selection, from).await.map_err(|error| broken_off(error, cancelled))?.data;
-        let ids: Vec<u64> =
-            page.jobs.iter().filter(|job| selection.wants(job.state)).map(|job| job.id).collect();
-        if !ids.is_empty() {
-            let done = cancel(client, &ids).await.map_err(|error| broken_off(error, cancelled))?;
+        let jobs = Vec::from_iter(page.jobs.into_iter().filter(|job| selection.wants(job.state)));
+        if !jobs.is_empty() {
+            let done = match selection.state {
+                Some(_) => change_if_unchanged(client, Verb::Cancel, &jobs).await,
+                None => change(client, Verb::Cancel, &jobs).await,
+            };
+            let done = done.map_err(|error| broken_off(error, cancelled))?;
             if (cancelled + done) / REMARK_EVERY > cancelled / REMARK_EVERY {
                 Output::note(&format!("cancelled {} of about {all} jobs", cancelled + done));
             }
@@ -78,20 +83,50 @@ async fn page(client: &Client, selection: &Selection, after: u64) -> Result<Repl
     client.jobs().list(Some(&selection.queue), state, after, WINDOW as u32).await
 }
 
-/// Cancels jobs, and returns the number of those that had not ended.
-async fn cancel(client: &Client, ids: &[u64]) -> Result<u64, Error> {
-    let commands: Vec<Command> = ids.iter().map(|&id| Command::Cancel { id }).collect();
-    let results = client.service::<Jobs>().batch(&commands).await?.data;
-    let mut cancelled = 0;
-    for result in results {
+#[derive(Clone, Copy)]
+enum Verb {
+    Cancel,
+    Retry,
+}
+
+/// Cancels or retries those jobs that are still in the state in which they were listed. Returns their number.
+async fn change_if_unchanged(client: &Client, verb: Verb, jobs: &[JobRow]) -> Result<u64, Error> {
+    let expected = jobs.iter().map(|job| Expected::new(&job.queue, job.id, job.state));
+    let commands = Vec::from_iter(expected.map(match verb {
+        Verb::Cancel => queues::Command::Cancel,
+        Verb::Retry => queues::Command::Retry,
+    }));
+    match client.service::<Queues>().batch(&commands).await.and_then(count_applied) {
+        // A server of release 0.6.0 lacks these commands, and a newer one refuses them until `finalize`.
+        Err(Error::Refused(refused))
+            if matches!(refused.status, 400 | 404) || refused.code == code::UNKNOWN_SERVICE =>
+        {
+            change(client, verb, jobs).await
+        }
+        counted => counted,
+    }
+}
+
+/// Cancels or retries jobs in any state that allows it. Returns their number.
+async fn change(client: &Client, verb: Verb, jobs: &[JobRow]) -> Result<u64, Error> {
+    let commands = Vec::from_iter(jobs.iter().map(|job| match verb {
+        Verb::Cancel => Command::Cancel { id: job.id },
+        Verb::Retry => Command::Retry { id: job.id },
+    }));
+    client.service::<Jobs>().batch(&commands).await.and_then(count_applied)
+}
+
+fn count_applied(results: Reply<Vec<BatchResult>>) -> Result<u64, Error> {
+    let mut applied = 0;
+    for result in results.data {
         match result {
-            Ok(_) => cancelled += 1,
-            // The job has ended, or another client has cancelled it.
+            Ok(_) => applied += 1,
+            // A worker or another client has changed the job.
             Err(refused) if refused.is_by_service() => {}
             Err(refused) => return Err(Error::Refused(refused)),
         }
     }
-    Ok(cancelled)
+    Ok(applied)
 }
 
 fn broken_off(error: Error, cancelled: u64) -> CliError {
@@ -138,4 +173,23 @@ pub(super) async fn purge_all(
         Ok(reply) => super::purged(Ok(reply), output),
         Err(error) => refused(error, output),
     }
+}
+
+/// `quorate jobs retry --dead`
+pub(super) async fn retry_dead(client: &Client, queue: &str, output: Output) -> Result<Exit, CliError> {
+    let dead = match client.jobs().dead(queue).await {
+        Ok(dead) => dead,
+        Err(error) => return refused(error, output),
+    };
+    let mut count = 0;
+    for jobs in dead.chunks(WINDOW) {
+        match change_if_unchanged(client, Verb::Retry, jobs).await {
+            Ok(retried) => count += retried,
+            Err(error) => {
+                Output::note(&format!("put {} back before this error", counted(count, "job")));
+                return refused(error, output);
+            }
+        }
+    }
+    super::done(&Printed::new(count.to_string(), json!({ "jobs": count }).to_string()), output)
 }

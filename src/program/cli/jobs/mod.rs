@@ -314,7 +314,7 @@ async fn perform(
                 Err(error) => refused(error, output),
             };
         }
-        Request::Retry { dead: Some(queue), .. } => return retry_dead(&jobs, &queue, output).await,
+        Request::Retry { dead: Some(queue), .. } => return clear::retry_dead(client, &queue, output).await,
         Request::Purge { queue, named, all, yes } => {
             let queue = queue.or(named).unwrap_or_default();
             return match all {
