@@ -124,7 +124,7 @@ async fn mistakes_in_the_command_line_are_usage_errors() {
         &["client", "get", "--servers", "not a url"],
         &["client", "get", "--servers", "http://127.0.0.1:1/foo"],
         &["bench", "--servers", "127.0.0.1:1/foo"],
-        &["client", "list", "--limit", "1001"],
+        &["client", "list", "--limit", "all"],
         &["client", "get", "--config", "/nonexistent/quorate.toml"],
         &["server", "--name", "S1"],
         &["bench", "--op", "get", "--batch", "5"],

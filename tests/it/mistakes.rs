@@ -409,7 +409,7 @@ async fn errors_for_numbers_times_and_addresses_name_the_accepted_range() {
         (words(&["client", "add", "five"]), [whole, "-9223372036854775808 to 9223372036854775807"]),
         (words(&["client", "add", "9223372036854775808"]), [whole, "9223372036854775807"]),
         (words(&["client", "add", "+-5"]), [whole, "`+-5`"]),
-        (words(&["client", "list", "--limit", "0"]), [whole, "1 to 1000"]),
+        (words(&["client", "list", "--limit", "0"]), [whole, "1 to 4294967295"]),
         (words(&["client", "get", "--timeout", "5"]), [span, "1us to 3650d"]),
         (words(&["client", "get", "--timeout", "0s"]), [span, "1us to 3650d"]),
         (words(&["client", "get", "--timeout", "99999999999999999999d"]), [span, "3650d"]),

@@ -313,14 +313,18 @@ pub(crate) fn render_members(status: &ClusterStatus) -> String {
 /// Formats the log, with one delta in each line.
 pub(crate) fn render_log(page: &DetailedPage) -> String {
     let mut table = plain_table();
-    // Clusters without an authority have no principals.
-    let is_secured = page.deltas.iter().any(|delta| delta.principal.is_some() || delta.hidden);
-    let shown = || (0..LOG_COLUMNS.len()).filter(|column| is_secured || LOG_COLUMNS[*column] != "principal");
-    table.set_header(shown().map(|column| LOG_COLUMNS[column]));
+    let columns = log_columns(page);
+    table.set_header(columns.iter().map(|column| LOG_COLUMNS[*column]));
     for row in page.deltas.iter().map(log_row) {
-        table.add_row(shown().map(|column| &row[column]));
+        table.add_row(columns.iter().map(|column| &row[*column]));
     }
     trimmed(&table)
+}
+
+/// Returns which of the [`LOG_COLUMNS`] to show. Clusters without an authority have no principals.
+pub(super) fn log_columns(page: &DetailedPage) -> Vec<usize> {
+    let is_secured = page.deltas.iter().any(|delta| delta.principal.is_some() || delta.hidden);
+    (0..LOG_COLUMNS.len()).filter(|column| is_secured || LOG_COLUMNS[*column] != "principal").collect()
 }
 
 /// Returns the cells of a delta, for [`LOG_COLUMNS`].

@@ -1,5 +1,5 @@
 //! Makes stored text safe for a terminal: escapes control characters, and truncates long text.
-//! Output to a pipe, and `--json`, stay unchanged.
+//! In a pipe, only the line breaks within a row are escaped. `--json` stays unchanged.
 
 use std::fmt::Write as _;
 use std::io::{self, IsTerminal as _};
@@ -24,9 +24,13 @@ pub(crate) fn size() -> Option<Size> {
     Some(Size { columns: known(size.ws_col), rows: known(size.ws_row) })
 }
 
-/// Formats one of several values in a line of stdout.
+/// Formats one of several values in a line of stdout. A line break in it would pass for another row.
 pub(crate) fn cell(text: &str) -> String {
-    if io::stdout().is_terminal() { printable(text, CELL_MAX, &[]) } else { text.to_owned() }
+    if io::stdout().is_terminal() {
+        printable(text, CELL_MAX, &[])
+    } else {
+        text.replace('\n', "\\n").replace('\r', "\\r")
+    }
 }
 
 /// Formats a text that takes a whole line of stdout.

@@ -91,7 +91,7 @@ fn rejects_invalid_commands() {
         "quorate client add 9223372036854775808",
         "quorate client get --timeout 5",
         "quorate client get --timeout 0s",
-        "quorate client list --limit 1001",
+        "quorate client list --limit all",
         "quorate client add 5 --copies 0",
         "quorate client add 5 --copies most",
         "quorate client watch hits --members",

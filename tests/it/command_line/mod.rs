@@ -5,6 +5,7 @@ mod call;
 mod completions;
 mod events;
 mod kv;
+mod lists;
 mod live;
 
 use std::io::{Seek as _, Write as _};

@@ -246,7 +246,7 @@ async fn perform(console: &mut Console<'_>, mut line: Line) -> Result<Exit, CliE
                 _ => {}
             }
             line.common.name_counter(single.counter())?;
-            print_single(client, &single, &defaults.with(line.common)?, connection.output()).await
+            print_single(client, &single, &defaults.with(line.common)?, connection.json).await
         }
         LineAction::Status => {
             let reply = client.detailed_cluster().await?;

@@ -9,13 +9,12 @@ use quorate_services::keys::{Expiry, Key, Kind, Operation};
 
 use super::keys::{self, AmountArgs, ExpiryFlags};
 use super::operands::Operands;
-use super::other_kind;
 use super::register::RegisterArgs;
 use super::transaction::{self, TransactionArgs};
+use super::{list, other_kind};
 use crate::cli::common::{Defaults, Uses};
 use crate::cli::list::KeyListArgs;
 use crate::cli::output::{CliError, Exit, Output, Printed};
-use crate::cli::terminal::cell;
 use crate::config;
 
 const ADD_HELP: &str = "\
@@ -117,6 +116,14 @@ impl Single {
         }
     }
 
+    fn as_list(&self) -> Option<(Kind, &KeyListArgs)> {
+        match self {
+            Self::List(list) => Some((Kind::Counter, list)),
+            Self::Register(register) => Some((Kind::Register, register.as_list()?)),
+            _ => None,
+        }
+    }
+
     /// Returns a hint that names the command to use after an error. It may be empty.
     fn hint_after(&self, error: &Error) -> &'static str {
         match self {
@@ -134,8 +141,12 @@ pub(crate) async fn print_single(
     client: &Client,
     single: &Single,
     defaults: &Defaults,
-    output: Output,
+    json: bool,
 ) -> Result<Exit, CliError> {
+    if let Some((kind, arguments)) = single.as_list() {
+        return list::print(client, kind, arguments, defaults.level, json).await;
+    }
+    let output = Output::new(json);
     match perform(&defaults.fenced(client), single, defaults).await {
         Ok(printed) => {
             let shown = output.reply(&printed);
@@ -187,16 +198,7 @@ async fn perform(client: &Client, single: &Single, defaults: &Defaults) -> Resul
             let note = if reply.value == 0 { hint("get").await } else { None };
             return Ok(Printed { note, ..Printed::new(reply.value.to_string(), reply.body) });
         }
-        Single::List(list) => {
-            let reply = client.counters(&list.page.query(), defaults.level).await?;
-            let rows = reply.counters.iter().map(|row| format!("{}\t{}", cell(&row.name), row.value));
-            let mut printed = list.printed(rows, reply.revision, reply.next.as_deref(), &reply.body);
-            if reply.counters.is_empty() && reply.next.is_none() {
-                printed.note =
-                    other_kind::of_list(client, Kind::Register, list.page.query(), defaults.level).await;
-            }
-            return Ok(printed);
-        }
+        Single::List(_) => unreachable!("`print_single` prints lists"),
         Single::Register(register) => return register.perform(client, defaults).await,
     };
     Ok(Printed::new(reply.value.to_string(), reply.body))

@@ -4,6 +4,7 @@ mod console;
 mod counter;
 pub(super) mod flag_texts;
 pub(super) mod keys;
+mod list;
 mod operands;
 mod other_kind;
 mod register;
@@ -187,7 +188,7 @@ pub(crate) fn run(mut arguments: ClientArgs, config: &Config) -> Result<Exit, Cl
     }
     runtime()?.block_on(async {
         let result = match arguments.action {
-            Action::Single(single) => print_single(&client, &single, &defaults, connection.output()).await,
+            Action::Single(single) => print_single(&client, &single, &defaults, connection.json).await,
             Action::Watch(events) => watch::run(&client, &events, topic.as_deref(), &connection).await,
             Action::Loop(every) => {
                 repeat::run(&defaults.fenced(&client), &every, &defaults, connection.output()).await

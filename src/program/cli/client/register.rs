@@ -1,14 +1,12 @@
 //! `quorate client register`: reads and changes registers.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use quorate_client::{Client, Error, RegisterReply, Reply};
-use quorate_services::keys::{Expiry, Key, Kind, Operation};
+use quorate_services::keys::{Expiry, Key, Operation};
 use quorate_services::register::{MAX_REPEATED_BYTES, MAX_TEXT_BYTES};
 use quorate_text::Reader;
-use serde::Deserialize;
 use serde_json::Value;
 
 use super::keys::{self, ExpiryFlags};
@@ -17,7 +15,7 @@ use crate::cli::common::Defaults;
 use crate::cli::lines::announce_stdin;
 use crate::cli::list::KeyListArgs;
 use crate::cli::output::{CliError, Printed};
-use crate::cli::terminal::{cell, whole};
+use crate::cli::terminal::whole;
 use crate::config;
 
 const STDIN: &str = "Read the new text from stdin: up to 256 KiB, kept as it is, with its last line break";
@@ -141,6 +139,11 @@ impl RegisterArgs {
         Ok(())
     }
 
+    /// Returns the flags of `register list`.
+    pub(super) fn as_list(&self) -> Option<&KeyListArgs> {
+        if let RegisterAction::List(list) = &self.action { Some(list) } else { None }
+    }
+
     pub(super) fn changes(&self) -> bool {
         !matches!(self.action, RegisterAction::Get | RegisterAction::Ttl | RegisterAction::List(_))
     }
@@ -201,18 +204,7 @@ impl RegisterArgs {
                 let text = whole(reply.data.text.unwrap_or_default());
                 return Ok(Printed { note, ..Printed::new(text, reply.body) });
             }
-            RegisterAction::List(list) => {
-                let reply = client.registers(&list.page.query(), defaults.level).await?;
-                let mut rows = binary_rows(&reply.body);
-                rows.extend(reply.registers.iter().map(|row| (row.name.clone(), row.text.clone())));
-                let lines = rows.iter().map(|(name, value)| format!("{}\t{}", cell(name), cell(value)));
-                let mut printed = list.printed(lines, reply.revision, reply.next.as_deref(), &reply.body);
-                if rows.is_empty() && reply.next.is_none() {
-                    printed.note =
-                        other_kind::of_list(client, Kind::Counter, list.page.query(), defaults.level).await;
-                }
-                return Ok(printed);
-            }
+            RegisterAction::List(_) => unreachable!("`print_single` prints lists"),
         };
         Ok(printed_reply(reply))
     }
@@ -225,23 +217,6 @@ async fn get_binary(client: &Client, key: &Key, defaults: &Defaults) -> Result<P
     let note = is_binary.then(|| format!("register {} holds binary data", key.name));
     let value = whole(reply.value.as_ref().map(keys::shown).unwrap_or_default());
     Ok(Printed { note, ..Printed::new(value, reply.body) })
-}
-
-/// The binary values in the body of a list, by name.
-fn binary_rows(body: &str) -> BTreeMap<String, String> {
-    #[derive(Default, Deserialize)]
-    struct Page {
-        binary: Vec<Row>,
-    }
-    #[derive(Deserialize)]
-    struct Row {
-        name: String,
-        value: quorate_services::keys::Value,
-    }
-
-    // A page without binary values lacks the field.
-    let page: Page = serde_json::from_str(body).unwrap_or_default();
-    page.binary.into_iter().map(|row| (row.name, keys::shown(&row.value))).collect()
 }
 
 fn printed_reply(reply: Reply<RegisterReply>) -> Printed {

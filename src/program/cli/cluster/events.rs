@@ -9,12 +9,12 @@ use crate::cli::output::{CliError, Printed};
 use crate::cli::status::utc;
 use crate::cli::terminal;
 
-/// The default of `--limit`.
+/// The default of `--limit` with `--follow`.
 pub(super) const LIMIT: u32 = 100;
 const COLUMNS: [&str; 4] = ["time", "server", "event", "cause"];
 
-pub(super) async fn read(client: &Client, limit: u32) -> Result<Printed, Error> {
-    let reply = client.cluster_events(Some(limit)).await?;
+pub(super) async fn read(client: &Client, limit: Option<u32>) -> Result<Printed, Error> {
+    let reply = client.cluster_events(limit).await?;
     let mut lines = Lines::default();
     Ok(Printed::new(lines.format(&reply.events), reply.body))
 }

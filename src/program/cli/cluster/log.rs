@@ -4,10 +4,12 @@ use quorate_api::log::DetailedPage;
 use quorate_client::{Client, Error};
 use serde_json::Value;
 
-use crate::cli::output::Printed;
-use crate::cli::status;
+use crate::cli::connect::{Connection, runtime};
+use crate::cli::list::{LimitFlag, List, PAGE_ROWS, Page};
+use crate::cli::output::{CliError, Output, Printed};
+use crate::cli::{admin, status};
 
-/// The default of `--limit`.
+/// The default of `--limit` without `--from`.
 pub(super) const LIMIT: u32 = 100;
 
 /// Returns the revision at which the newest `limit` commands begin.
@@ -31,17 +33,60 @@ pub(super) async fn read(client: &Client, from: Option<u64>, limit: u32) -> Resu
         page.next = more.next;
         page.deltas.extend(more.data.deltas);
     }
-    let note = other_pages(&page, begin, newest, limit);
+    let note = other_pages(&page, begin, newest, limit, page.next);
     Ok(Printed { note, ..Printed::new(status::render_log(&page), body) })
 }
 
-/// Returns a note that shows how to read older and newer commands, if there are any.
-fn other_pages(page: &DetailedPage, begin: u64, newest: u64, limit: u32) -> Option<String> {
+/// Prints all commands from revision `from` on. Commands that arrive meanwhile do not prolong it.
+pub(super) fn print_from(connection: &Connection, from: u64) -> Result<(), CliError> {
+    let client = connection.builder().build()?;
+    let explain = |error| admin::explain(connection, error);
+    let runtime = runtime()?;
+    let begin = async {
+        let newest = client.applied_revision().await?.data;
+        Ok::<_, Error>((newest, client.detailed_log(Some(from), Some(PAGE_ROWS)).await?))
+    };
+    let (newest, first) = match runtime.block_on(begin) {
+        Ok(begun) => begun,
+        Err(error) => return Err(super::report(connection, error)?),
+    };
+    let columns = status::log_columns(&first);
+    let titles = Vec::from_iter(columns.iter().map(|column| status::LOG_COLUMNS[*column]));
+    let older = other_pages(&first, from, newest, LIMIT, None);
+    let mut first = Some(first);
+    let read = async |from, rows| {
+        let page = match first.take() {
+            Some(page) => page,
+            None => client.detailed_log(Some(from), Some(rows)).await?,
+        };
+        let rows = page.deltas.iter().map(status::log_row);
+        let rows =
+            Vec::from_iter(rows.map(|row| columns.iter().map(|column| row[*column].clone()).collect()));
+        let next = if rows.is_empty() { None } else { page.next.filter(|next| *next <= newest) };
+        Ok(Page { rows, body: page.body, next })
+    };
+    let list = List::new("deltas", &titles, LimitFlag::default());
+    runtime.block_on(list.print(connection.json, from, read, explain))?;
+    if let Some(older) = older {
+        Output::note(&older);
+    }
+    Ok(())
+}
+
+/// Returns a note that shows how to read older and newer commands, if there are any. The newer ones begin at
+/// `next`.
+fn other_pages(
+    page: &DetailedPage,
+    begin: u64,
+    newest: u64,
+    limit: u32,
+    next: Option<u64>,
+) -> Option<String> {
     let first = page.deltas.first().map_or(begin.min(newest + 1), |delta| delta.revision);
     let older = page.oldest.filter(|oldest| *oldest < first).map(|oldest| {
         format!("older commands: --from {}", oldest.max(first.saturating_sub(u64::from(limit))))
     });
-    let newer = page.next.filter(|next| *next <= newest).map(|next| format!("newer commands: --from {next}"));
+    let newer = next.filter(|next| *next <= newest).map(|next| format!("newer commands: --from {next}"));
     let pages: Vec<String> = [older, newer].into_iter().flatten().collect();
     (!pages.is_empty()).then(|| pages.join("; "))
 }

@@ -112,7 +112,8 @@ enum ClusterAction {
         /// Revision to start from [default: show the newest commands]
         #[arg(long, value_name = "REVISION", value_parser = config::whole(0..=u64::MAX))]
         from: Option<u64>,
-        /// Maximum number of commands, 1 or more; with --follow, limits only past ones [default: 100]
+        /// Maximum number of commands, 1 or more; with --follow, limits only past ones [default: 100; with
+        /// --from, all]
         #[arg(long, value_name = "N", value_parser = config::whole(1_u32..=u32::MAX))]
         limit: Option<u32>,
         /// Keep printing new commands until Ctrl-C, even across outages. With --json, print one command
@@ -124,7 +125,8 @@ enum ClusterAction {
     #[command(after_help = "Examples:\n  quorate cluster events\n  quorate cluster events --follow\n\n\
                       The command works even if only one server is up. Times are in UTC.")]
     Events {
-        /// Maximum number of events, 1 or more; with --follow, limits only past ones [default: 100]
+        /// Maximum number of events, 1 or more; with --follow, limits only past ones [default: all; with
+        /// --follow, 100]
         #[arg(long, value_name = "N", value_parser = config::whole(1_u32..=u32::MAX))]
         limit: Option<u32>,
         /// Keep printing new events until Ctrl-C, even across outages. With --json, print one event per line
@@ -311,6 +313,12 @@ pub(crate) fn run(
                 follow::run(live, from, limit).await
             })?;
         }
+        ClusterAction::Log { follow: false, from: Some(from), limit: None } => {
+            log::print_from(&arguments.connect.resolve(&config()?)?, from)?;
+        }
+        ClusterAction::Sessions(SessionsAction::List(list)) => {
+            list.run(&arguments.connect.resolve(&config()?)?)?;
+        }
         ClusterAction::Events { follow: true, limit } => {
             let limit = limit.unwrap_or(events::LIMIT);
             live::run(&arguments.connect.resolve(&config()?)?, async |live| {
@@ -337,7 +345,7 @@ fn request(arguments: ClusterArgs, file: Option<&Path>) -> Result<Exit, CliError
         || matches!(
             arguments.action,
             ClusterAction::Set { .. }
-                | ClusterAction::Sessions(SessionsAction::Close { .. })
+                | ClusterAction::Sessions(SessionsAction::Close(_))
                 | ClusterAction::Snapshot
                 | ClusterAction::Upgrade(UpgradeAction::Finalize { .. })
         );
@@ -382,6 +390,7 @@ async fn perform(client: &Client, action: &ClusterAction, node: Option<&Path>) -
         | ClusterAction::Restore(_)
         | ClusterAction::SafeToStop(_)
         | ClusterAction::Resize(_)
+        | ClusterAction::Sessions(SessionsAction::List(_))
         | ClusterAction::Ca(CaAction::Show { .. } | CaAction::Rotate { finish: true, .. }) => {
             Ok(Printed::new(String::new(), String::new()))
         }
@@ -395,13 +404,13 @@ async fn perform(client: &Client, action: &ClusterAction, node: Option<&Path>) -
             Ok(Printed::new(reply.version.to_string(), reply.body))
         }
         ClusterAction::Upgrade(action) => action.perform(client).await,
-        ClusterAction::Sessions(action) => action.perform(client).await,
+        ClusterAction::Sessions(SessionsAction::Close(action)) => action.perform(client).await,
         ClusterAction::Members => {
             let reply = client.cluster().await?;
             Ok(Printed::new(status::render_members(&reply), reply.body))
         }
         ClusterAction::Log { from, limit, .. } => log::read(client, *from, limit.unwrap_or(log::LIMIT)).await,
-        ClusterAction::Events { limit, .. } => events::read(client, limit.unwrap_or(events::LIMIT)).await,
+        ClusterAction::Events { limit, .. } => events::read(client, *limit).await,
         ClusterAction::Audit => {
             let reply = client.audit().await?;
             Ok(Printed::new(status::render_audit(&reply), reply.body))

@@ -22,6 +22,7 @@ use serde_json::json;
 use super::allow::AllowFlags;
 use super::connect::{ConnectFlags, Connection, background_runtime, runtime};
 use super::delivery::DeliveryFlags;
+use super::list::{LimitFlag, List, Page};
 use super::output::{CliError, Exit, Printed};
 use super::terminal::cell;
 use super::{addresses, status};
@@ -111,6 +112,10 @@ impl Caching {
 enum Action {
     #[command(flatten)]
     Request(Request),
+    /// List the orders that match all given filters
+    #[command(after_help = "Examples:\n  quorate exchange orders --number 0,5\n  \
+                      quorate exchange orders --stock GameStart --since 100")]
+    Orders(OrdersArgs),
     /// Serve look-ups and orders over HTTP
     #[command(after_help = FRONT_EXAMPLE)]
     Front {
@@ -165,10 +170,6 @@ enum Request {
         #[arg(long, value_name = "NAME", value_parser = config::name)]
         account: Option<String>,
     },
-    /// List the orders that match all given filters
-    #[command(after_help = "Examples:\n  quorate exchange orders --number 0,5\n  \
-                      quorate exchange orders --stock GameStart --since 100")]
-    Orders(OrdersArgs),
     /// Add a stock to the catalog
     #[command(after_help = "Example:\n  quorate exchange add TurtleCo 12.50 40")]
     Add {
@@ -223,15 +224,15 @@ struct OrdersArgs {
     /// List only orders before this time, in milliseconds since 1970
     #[arg(long, value_name = "MS", value_parser = config::whole(0..=u64::MAX))]
     until: Option<u64>,
-    /// Maximum number of orders, 1 to 1000
-    #[arg(long, value_name = "N", default_value_t = 100, value_parser = config::whole(1_u32..=1000))]
-    limit: u32,
+    #[command(flatten)]
+    limit: LimitFlag,
 }
 
 pub(crate) fn run(arguments: ExchangeArgs, config: &Config) -> Result<Exit, CliError> {
     let delivery = arguments.delivery;
     let (changes, front) = match &arguments.action {
         Action::Request(request) => (request.changes(), None),
+        Action::Orders(_) => (false, None),
         Action::Front { .. } => (true, None),
         Action::Trade(arguments) => (true, arguments.front.as_ref()),
         Action::Compare(arguments) => (false, arguments.front.as_ref()),
@@ -263,6 +264,9 @@ pub(crate) fn run(arguments: ExchangeArgs, config: &Config) -> Result<Exit, CliE
             background_runtime()?.block_on(trade::run(&client, &arguments, &connection))
         }
         Action::Compare(arguments) => runtime()?.block_on(compare::run(&client, &arguments, &connection)),
+        Action::Orders(wanted) => {
+            runtime()?.block_on(list_orders(&client.exchange(), &wanted, connection.json))
+        }
         Action::Request(request) => runtime()?.block_on(async {
             let result = perform(&client.exchange(), &request).await;
             let ended = finish(&connection, result, request.changes());
@@ -329,20 +333,6 @@ async fn perform(exchange: &Exchange, request: &Request) -> Result<Printed, Requ
             let reply = exchange.order(side, stock, *quantity, account).await?;
             Ok(Printed::new(reply.order.number.to_string(), reply.body))
         }
-        Request::Orders(wanted) => {
-            let query = OrdersQuery {
-                numbers: wanted.number.clone(),
-                since: wanted.since,
-                stock: wanted.stock.clone(),
-                client: wanted.account.clone(),
-                from_ms: wanted.from,
-                until_ms: wanted.until,
-                limit: Some(wanted.limit),
-            };
-            let page = exchange.orders(&query).await?;
-            let note = page.next.map(|next| format!("to continue the list, add --since {next}"));
-            Ok(Printed { note, ..Printed::new(order_table(&page.orders), page.body) })
-        }
         Request::Add { stock, price, quantity } => {
             let new = NewStock { name: stock.clone(), price: *price, quantity: *quantity };
             let reply = exchange.add_stock(&new).await?;
@@ -374,18 +364,38 @@ fn stock_table(stocks: &[StockRow]) -> String {
     status::trimmed(&table)
 }
 
-fn order_table(orders: &[Order]) -> String {
-    let mut table = status::table(&["number", "time", "account", "", "quantity", "stock", "price"]);
-    for order in orders {
-        table.add_row([
-            order.number.to_string(),
-            status::utc(order.time_ms),
-            cell(&order.client),
-            if order.side == Side::Buy { "buys" } else { "sells" }.to_owned(),
-            order.quantity.to_string(),
-            cell(&order.stock),
-            cents::show(order.price),
-        ]);
-    }
-    status::trimmed(&table)
+async fn list_orders(exchange: &Exchange, wanted: &OrdersArgs, json: bool) -> Result<Exit, CliError> {
+    let read = async |since, rows| {
+        let query = OrdersQuery {
+            numbers: wanted.number.clone(),
+            since,
+            stock: wanted.stock.clone(),
+            client: wanted.account.clone(),
+            from_ms: wanted.from,
+            until_ms: wanted.until,
+            limit: Some(rows),
+        };
+        let reply = exchange.orders(&query).await?;
+        Ok(Page {
+            rows: reply.orders.iter().map(order_cells).collect(),
+            body: reply.body,
+            next: reply.data.next,
+        })
+    };
+    let titles = &["number", "time", "account", "", "quantity", "stock", "price"];
+    let list = List { resume: "--since", ..List::new("orders", titles, wanted.limit) };
+    list.print(json, wanted.since, read, CliError::from).await?;
+    Ok(Exit::Done)
+}
+
+fn order_cells(order: &Order) -> Vec<String> {
+    vec![
+        order.number.to_string(),
+        status::utc(order.time_ms),
+        cell(&order.client),
+        if order.side == Side::Buy { "buys" } else { "sells" }.to_owned(),
+        order.quantity.to_string(),
+        cell(&order.stock),
+        cents::show(order.price),
+    ]
 }

@@ -4,6 +4,7 @@ mod clear;
 mod command;
 mod completion;
 mod limit;
+mod list;
 mod options;
 mod progress;
 mod result;
@@ -17,16 +18,17 @@ mod work;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
-use quorate_client::{Client, Error, JobState, Jobs, Purged, Reply};
+use quorate_client::{Client, Error, JobState, Purged, Reply};
 use serde_json::json;
 
 use self::clear::Selection;
-use self::show::{counted, describe, job_table, queue_table, word};
+use self::list::ListArgs;
+use self::show::{counted, describe, queue_table, word};
 use super::connect::{ConnectFlags, Connection, background_runtime, runtime};
 use super::delivery::DeliveryFlags;
 use super::output::{CliError, Exit, Output, Printed};
 use crate::config::{self, Config};
-use quorate_services::jobs::{DEFAULT_QUEUE, JobRow, State};
+use quorate_services::jobs::{DEFAULT_QUEUE, State};
 use quorate_services::queues::Paused;
 
 const EXAMPLE: &str = "\
@@ -189,22 +191,6 @@ enum Request {
     Queues,
 }
 
-#[derive(Debug, Args)]
-struct ListArgs {
-    /// List only jobs of this queue [default: all queues]
-    #[arg(long)]
-    queue: Option<String>,
-    /// List only jobs in this state [default: all states]
-    #[arg(long)]
-    state: Option<StateName>,
-    /// List only jobs with a higher number, for pagination
-    #[arg(long, value_name = "N", default_value_t = 0, value_parser = config::whole(0..=u64::MAX))]
-    after: u64,
-    /// Maximum number of jobs, 1 to 1000
-    #[arg(long, value_name = "N", default_value_t = 100, value_parser = config::whole(1_u32..=1000))]
-    limit: u32,
-}
-
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum StateName {
     /// Waiting for an earlier job with the same key
@@ -342,22 +328,11 @@ async fn perform(
             .queue_statuses()
             .await
             .map(|queues| Printed::new(queue_table(&queues), json!({ "queues": queues }).to_string())),
-        Request::Dead { queue } => all_dead(&jobs, queue.as_deref()).await.map(|dead| {
-            let value = if dead.is_empty() { "no dead letters".to_owned() } else { job_table(&dead) };
-            Printed::new(value, json!({ "jobs": dead }).to_string())
-        }),
-        Request::List(wanted) => {
-            let page =
-                jobs.list(wanted.queue.as_deref(), wanted.state.map(State::from), wanted.after, wanted.limit);
-            page.await.map(|page| {
-                let note = page.next.map(|next| format!("to continue the list, add --after {next}"));
-                Printed { note, ..Printed::new(job_table(&page.jobs), page.body) }
-            })
-        }
+        Request::Dead { queue } => return list::dead(&jobs, queue.as_deref(), connection.json).await,
+        Request::List(wanted) => return list::jobs(&jobs, &wanted, connection.json).await,
     };
     match asked {
         Ok(printed) => {
-            let printed = if connection.json { Printed { note: None, ..printed } } else { printed };
             output.reply(&printed)?;
             Ok(Exit::Done)
         }
@@ -367,12 +342,16 @@ async fn perform(
 
 fn refused(error: Error, output: Output) -> Result<Exit, CliError> {
     output.refusal(&error)?;
+    Err(explain(error))
+}
+
+fn explain(error: Error) -> CliError {
     let no_queue = error.is_refusal("unknown_queue");
     let mut error = CliError::from(error);
     if no_queue {
         error.message.push_str(QUEUES_HINT);
     }
-    Err(error)
+    error
 }
 
 /// Prints the result of a change. If that fails, the exit code is not 1, because a script might
@@ -400,42 +379,6 @@ fn paused(reply: Result<Reply<Paused>, Error>, output: Output) -> Result<Exit, C
         }
         Err(error) => refused(error, output),
     }
-}
-
-async fn all_dead(jobs: &Jobs, queue: Option<&str>) -> Result<Vec<JobRow>, Error> {
-    let queues: Vec<String> = match queue {
-        Some(queue) => vec![queue.to_owned()],
-        None => {
-            let all = jobs.queues().await?;
-            all.into_iter().filter(|queue| queue.jobs.dead > 0).map(|queue| queue.name).collect()
-        }
-    };
-    let mut dead = Vec::new();
-    for queue in queues {
-        dead.extend(jobs.dead(&queue).await?);
-    }
-    Ok(dead)
-}
-
-/// Puts all dead letters of a queue back, and prints their number. Ignores jobs that another client
-/// put back first.
-async fn retry_dead(jobs: &Jobs, queue: &str, output: Output) -> Result<Exit, CliError> {
-    let mut count = 0;
-    let dead = match all_dead(jobs, Some(queue)).await {
-        Ok(dead) => dead,
-        Err(error) => return refused(error, output),
-    };
-    for job in dead {
-        match jobs.retry(job.id).await {
-            Ok(_) => count += 1,
-            Err(error) if error.is_refusal("not_ended") || error.is_refusal("already_done") => {}
-            Err(error) => {
-                Output::note(&format!("{count} jobs were put back before job {} failed", job.id));
-                return refused(error, output);
-            }
-        }
-    }
-    done(&Printed::new(count.to_string(), json!({ "jobs": count }).to_string()), output)
 }
 
 fn purged(reply: Result<Reply<Purged>, Error>, output: Output) -> Result<Exit, CliError> {

@@ -7,7 +7,7 @@ use super::limit;
 use crate::cli::output::Printed;
 use crate::cli::status;
 use crate::cli::terminal::{self, cell};
-use quorate_services::jobs::{JobRow, QueueStatus, State, TracedJob};
+use quorate_services::jobs::{QueueStatus, State, TracedJob};
 
 /// Returns the name of a state, as in the API.
 pub(super) fn word(state: State) -> String {
@@ -17,39 +17,6 @@ pub(super) fn word(state: State) -> String {
 /// Formats a number and a noun: `1 job`, `2 jobs`.
 pub(super) fn counted(count: u64, what: &str) -> String {
     format!("{count} {what}{}", if count == 1 { "" } else { "s" })
-}
-
-pub(super) fn job_table(jobs: &[JobRow]) -> String {
-    let mut table = status::table(&[
-        "job",
-        "queue",
-        "state",
-        "attempts",
-        "worker",
-        "submitted",
-        "key",
-        "progress or error",
-    ]);
-    for job in jobs {
-        let failed = match job.state {
-            // The error of an earlier attempt no longer matters.
-            State::Done => false,
-            State::Dead | State::Delayed => true,
-            _ => job.progress.is_empty(),
-        };
-        let news = job.error.as_deref().filter(|_| failed).unwrap_or(&job.progress);
-        table.add_row([
-            job.id.to_string(),
-            cell(&job.queue),
-            word(job.state),
-            format!("{}/{}", job.attempts, job.most_attempts),
-            cell(job.worker.as_deref().unwrap_or("")),
-            status::utc(job.submitted_ms),
-            cell(job.key.as_deref().unwrap_or("")),
-            cell(news.lines().next().unwrap_or_default()),
-        ]);
-    }
-    status::trimmed(&table)
 }
 
 /// The last column appears only if a queue is paused or limited.

@@ -39,13 +39,15 @@ const LIST_HELP: &str = "\
 Example:
   quorate kv list config/ --values
 
-A long list is read in pages, so it is not a snapshot. Use --json for values with line breaks.";
+A long list is read in pages, so it is not a snapshot. A line break in a value is printed as \\n;
+--json has the exact value.";
 const WATCH_HELP: &str = "\
 Example:
   quorate kv watch config/
 
-Each line is `set`, the key and its value, or `del` and the key, separated by tabs. Use --json for
-values with line breaks. The command waits through an outage, and then prints what has changed.";
+Each line is `set`, the key and its value, or `del` and the key, separated by tabs. A line break in a
+value is printed as \\n; --json has the exact value. The command waits through an outage, and then
+prints what has changed.";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLE)]

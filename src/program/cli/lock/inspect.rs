@@ -6,9 +6,9 @@ use quorate_service::Millis;
 use quorate_services::locks::SHARED;
 use serde_json::json;
 
-use super::request::{print_change, send};
+use super::request::{print_change, print_list, send};
 use crate::cli::connect::Connection;
-use crate::cli::list::{ListArgs, more_after};
+use crate::cli::list::{List, ListArgs, Page};
 use crate::cli::output::{CliError, Exit, Printed};
 use crate::cli::status::{table, trimmed};
 use crate::cli::terminal::cell;
@@ -61,10 +61,13 @@ pub(super) enum Action {
 pub(super) fn run(connection: &Connection, action: &Action) -> Result<Exit, CliError> {
     let output = connection.output();
     match action {
-        Action::List(list) => {
-            let reply = send(connection, async |client| client.locks().list(&list.query()).await)?;
-            let note = more_after(reply.next.as_deref());
-            output.reply(&Printed { note, ..Printed::new(lock_table(&reply.locks), reply.body) })?;
+        Action::List(names) => {
+            let list = List::new("locks", &["lock", "permits", "held", "waiting"], names.limit);
+            print_list(connection, &list, names.after.clone(), async |client, after, rows| {
+                let reply = client.locks().list(&names.query(after, rows)).await?;
+                let rows = reply.locks.iter().map(cells).collect();
+                Ok(Page { rows, body: reply.body, next: reply.data.next.map(Some) })
+            })?;
         }
         Action::Show { name } => {
             let reply = send(connection, async |client| client.locks().show(name).await)?;
@@ -91,17 +94,8 @@ pub(super) fn run(connection: &Connection, action: &Action) -> Result<Exit, CliE
     Ok(Exit::Done)
 }
 
-fn lock_table(locks: &[LockRow]) -> String {
-    let mut rows = table(&["lock", "permits", "held", "waiting"]);
-    for lock in locks {
-        rows.add_row([
-            cell(&lock.name),
-            permits(lock.permits),
-            lock.held.to_string(),
-            lock.waiting.to_string(),
-        ]);
-    }
-    trimmed(&rows)
+fn cells(lock: &LockRow) -> Vec<String> {
+    vec![cell(&lock.name), permits(lock.permits), lock.held.to_string(), lock.waiting.to_string()]
 }
 
 fn describe(lock: &LockState) -> String {

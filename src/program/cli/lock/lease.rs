@@ -15,6 +15,7 @@ use serde_json::json;
 use super::hold;
 use super::request::{print_change, send};
 use crate::cli::connect::ConnectFlags;
+use crate::cli::list::LimitFlag;
 use crate::cli::output::{CliError, Exit, Printed};
 use crate::config::{self, Config};
 
@@ -64,9 +65,8 @@ enum Action {
         /// List only leases after this one, for pagination
         #[arg(long, value_name = "ID", value_parser = config::whole(0..=u64::MAX))]
         after: Option<u64>,
-        /// Maximum number of rows, 1 to 1000
-        #[arg(long, value_name = "N", default_value_t = 1_000, value_parser = config::whole(1_u32..=1_000))]
-        limit: u32,
+        #[command(flatten)]
+        limit: LimitFlag,
     },
     /// Show a lease with its locks and keys
     #[command(after_help = "Example:\n  quorate lease show $lease")]

@@ -3,6 +3,7 @@
 use quorate_client::{Client, Error};
 
 use crate::cli::connect::{Connection, close, runtime};
+use crate::cli::list::{List, Page};
 use crate::cli::output::{CliError, Printed};
 
 /// Returns the result of a request. With `--json`, it prints the body of a refusal.
@@ -20,6 +21,18 @@ pub(crate) fn send<T>(
         connection.output().refusal(error)?;
     }
     Ok(result?)
+}
+
+/// Prints a list, whose pages `read` returns.
+pub(super) fn print_list<P>(
+    connection: &Connection,
+    list: &List<'_>,
+    start: P,
+    read: impl AsyncFn(&Client, P, u32) -> Result<Page<P>, Error>,
+) -> Result<(), CliError> {
+    let client = connection.builder().build()?;
+    let read = async |position, rows| read(&client, position, rows).await;
+    runtime()?.block_on(list.print(connection.json, start, read, CliError::from)).map(drop)
 }
 
 /// Prints the result of a request that has changed something.

@@ -5,29 +5,22 @@ use quorate_client::{ClaimState, Error, LeaseKeys, LeaseLock, LeaseTimes, ListQu
 use serde::Serialize;
 
 use crate::cli::connect::Connection;
-use crate::cli::list::more_after;
+use crate::cli::list::{LimitFlag, List, PAGE_ROWS, Page};
 use crate::cli::lock::inspect::seconds;
-use crate::cli::lock::request::send;
+use crate::cli::lock::request::{print_list, send};
 use crate::cli::output::{CliError, Exit, Printed};
 use crate::cli::status::{table, trimmed};
 use crate::cli::terminal::cell;
 
-/// The largest page.
-const PAGE_ROWS: u32 = 1_000;
-
-pub(super) fn list(connection: &Connection, after: Option<u64>, limit: u32) -> Result<Exit, CliError> {
-    let reply = send(connection, async |client| client.locks().leases(after, limit).await)?;
-    let mut rows = table(&["lease", "ttl", "expires in", "owner"]);
-    for row in &reply.leases {
-        rows.add_row([
-            row.lease.to_string(),
-            seconds(row.ttl_ms),
-            seconds(row.remaining_ms),
-            number(row.owner),
-        ]);
-    }
-    let note = more_after(reply.next.map(|next| next.to_string()).as_deref());
-    connection.output().reply(&Printed { note, ..Printed::new(trimmed(&rows), reply.body) })?;
+pub(super) fn list(connection: &Connection, after: Option<u64>, limit: LimitFlag) -> Result<Exit, CliError> {
+    let list = List::new("leases", &["lease", "ttl", "expires in", "owner"], limit);
+    print_list(connection, &list, after, async |client, after, rows| {
+        let reply = client.locks().leases(after, rows).await?;
+        let rows = reply.leases.iter().map(|row| {
+            vec![row.lease.to_string(), seconds(row.ttl_ms), seconds(row.remaining_ms), number(row.owner)]
+        });
+        Ok(Page { rows: rows.collect(), body: reply.body, next: reply.data.next.map(Some) })
+    })?;
     Ok(Exit::Done)
 }
 
