@@ -90,20 +90,19 @@ impl<R: BufRead> Reader<R> {
         self.line
     }
 
-    /// Reads at least `bytes` bytes, or up to the end of the input. Lines end with `\n` in the result, and
-    /// do not begin with a byte order mark.
+    /// Reads at least `bytes` bytes, or up to the end of the input. It keeps the line endings as they are, and
+    /// drops a byte order mark at the beginning of a line.
     ///
     /// # Errors
     /// As [`Self::line`].
     pub fn chunk(&mut self, bytes: usize) -> io::Result<String> {
         let mut text = String::with_capacity(bytes + 4);
         while text.len() < bytes {
-            let (after_cr, begins_line) = (self.after_cr, self.begins_line);
+            let begins_line = self.begins_line;
             match self.character()? {
                 None => break,
-                Some('\n') if after_cr => {}
                 Some(MARK) if begins_line => {}
-                Some(character) => text.push(if character == '\r' { '\n' } else { character }),
+                Some(character) => text.push(character),
             }
         }
         Ok(text)

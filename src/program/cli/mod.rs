@@ -49,6 +49,7 @@ mod node;
 pub(crate) mod output;
 mod profile;
 mod recover;
+mod rows;
 #[doc(hidden)]
 pub mod server_args;
 mod sessions;

@@ -7,6 +7,7 @@ use quorate_text::trim;
 
 use super::cents;
 use super::numbers::Notation;
+use crate::cli::rows::{Cell, QuoteError, Rows};
 use quorate_services::exchange::NewStock;
 
 /// If two separators fit equally well, the later one is used: numbers may contain commas.
@@ -20,8 +21,6 @@ const TITLES: [&[&str]; 3] = [
 /// The words that may follow `price` in a title.
 const UNITS: [&str; 7] = ["in", "cents", "usd", "eur", "gbp", "chf", "jpy"];
 const CURRENCIES: [char; 4] = ['$', '€', '£', '¥'];
-/// A line that is added to the text. It is a row of its own, unless a quote is still open.
-const END: &str = "\0";
 
 /// A row that is not empty.
 struct Row {
@@ -30,6 +29,7 @@ struct Row {
     cells: Vec<String>,
     /// The number of cells, including those.
     written: usize,
+    error: Option<QuoteError>,
 }
 
 impl Row {
@@ -98,41 +98,32 @@ fn table(text: &str) -> Result<Vec<Row>, String> {
         },
         None => (text, SEPARATORS.to_vec()),
     };
-    let text = format!("{text}\n{END}");
-    let tables: Result<Vec<_>, _> = separators.into_iter().map(|separator| rows(&text, separator)).collect();
+    let tables: Result<Vec<_>, _> = separators.into_iter().map(|separator| rows(text, separator)).collect();
     let fit = |rows: &Vec<Row>| [3, 2].map(|cells| rows.iter().filter(|row| row.filled() >= cells).count());
-    let mut rows = tables.map_err(|error| error.to_string())?.into_iter().max_by_key(fit).unwrap_or_default();
-    match rows.pop() {
-        Some(row) if row.cells != [END] => Err(row.wrong("a quote is never closed; add or delete a `\"`")),
-        _ => Ok(rows),
-    }
+    let rows = tables.map_err(|error| error.to_string())?.into_iter().max_by_key(fit).unwrap_or_default();
+    rows.iter().find_map(|row| Some(row.wrong(row.error?))).map_or(Ok(rows), Err)
 }
 
 fn rows(text: &str, separator: u8) -> csv::Result<Vec<Row>> {
-    let mut reader = csv::ReaderBuilder::new()
-        .delimiter(separator)
-        .has_headers(false)
-        .flexible(true)
-        .from_reader(text.as_bytes());
+    let mut reader = Rows::new(text.as_bytes(), separator);
     let mut rows = Vec::new();
-    for record in reader.records() {
-        let record = record?;
-        // A record's position is that of the empty lines before it.
-        let (line, byte) = record.position().map_or((1, 0), |at| (at.line(), at.byte() as usize));
-        let skipped = text.as_bytes().iter().skip(byte).take_while(|byte| **byte == b'\n').count();
-        let mut cells: Vec<String> = record.iter().map(|cell| content(cell).to_owned()).collect();
+    while let Some(row) = reader.next()? {
+        let mut cells = Vec::from_iter(row.cells.iter().map(|cell| content(cell).to_owned()));
         while cells.pop_if(|cell| cell.is_empty()).is_some() {}
         if !cells.is_empty() {
-            rows.push(Row { line: line + skipped as u64, cells, written: record.len() });
+            rows.push(Row { line: row.line, cells, written: row.cells.len(), error: row.error });
         }
     }
     Ok(rows)
 }
 
 /// Trims a cell. The parser keeps the quotes of a cell that begins with a space, as in `A, "12.50"`.
-fn content(cell: &str) -> &str {
-    let quoted = cell.strip_prefix(' ').and_then(|cell| cell.trim().strip_prefix('"')?.strip_suffix('"'));
-    trim(quoted.unwrap_or(cell))
+fn content(cell: &Cell) -> &str {
+    let text = trim(&cell.text);
+    match text.strip_prefix('"').and_then(|text| text.strip_suffix('"')) {
+        Some(inner) if !cell.is_quoted && !inner.contains('"') => trim(inner),
+        _ => text,
+    }
 }
 
 /// Returns the columns of name, price and quantity, and the rows of the stocks.
@@ -236,6 +227,9 @@ mod tests {
             ("name,price,quantity\nA,1,250.00,40", "line 2: the row has too many cells"),
             ("name,price,quantity,notes\nA,12,50,40,", "line 2: the row has too many cells"),
             ("name,price,quantity,notes\nA,1,1,\"x\nB,1,1,y", "line 2: a quote is never closed"),
+            ("A,1,1\n\"B \\\"C\\\"\",1,1", "line 2: a backslash"),
+            ("A\t1\t1\n\"B\" Inc.\t1\t1", "line 2: text follows a closing quote"),
+            ("A,1,1\nB,\"1\"2,1", "line 2: text follows a closing quote"),
             ("Name;Menge;Preis\nA;1;2", "line 1: the header has 0 columns `price`"),
             ("name,price,price,quantity\nA,1,2,3", "line 1: the header has 2 columns `price`"),
             ("name,price (cents),quantity\nA,1250,3", "add --cents"),

@@ -7,19 +7,26 @@ use std::io::{BufRead, BufReader};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use quorate_services::records::{HEADER, Name, Record, Trailer};
+use quorate_text::{Line, Reader};
 use serde::de::{DeserializeSeed, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
 use super::spool::Spool;
+use super::text::MAX_KEY_BYTES;
 
 /// Reads JSON Lines. Those of an export must be complete, but a person may write keys alone.
 pub(super) fn lines(input: impl BufRead, spool: &mut Spool) -> Result<(), String> {
     // The number of keys since the first line of an export.
     let mut in_export = None;
-    for (number, line) in (1_u64..).zip(input.lines()) {
-        let (line, wrong) =
-            (line.map_err(|error| error.to_string())?, |cause: &str| format!("line {number}: {cause}"));
+    let mut input = Reader::new(input);
+    for number in 1_u64.. {
+        let wrong = |cause: &str| format!("line {number}: {cause}");
+        let line = match input.line(MAX_KEY_BYTES).map_err(|error| error.to_string())? {
+            None => break,
+            Some(Line::Text(line)) => line,
+            Some(Line::TooLong(_)) => return Err(wrong("it is longer than 8 MiB")),
+        };
         match serde_json::from_str::<Record>(&line) {
             Ok(record) => {
                 in_export = in_export.map(|keys| keys + 1);

@@ -3,31 +3,30 @@
 use std::io::BufRead;
 use std::time::Duration;
 
-use csv::StringRecord;
 use quorate_machine::span;
 use quorate_services::keys::Value;
 use quorate_services::records::{Name, Record};
 use quorate_text::trim;
 
 use super::spool::Spool;
+use crate::cli::rows::{Cell, Row, Rows};
 
 const TITLES: [&str; 4] = ["name", "value", "type", "ttl"];
 const NO_HEADER: &str =
     "the first row must name the columns `name` and `value`, and may name `type` and `ttl`";
-/// A line that is added to the text. It is a row of its own, unless a quote is still open.
-const END: &str = "\0";
 
 /// Where the header has each of the [`TITLES`].
 struct Columns {
     places: [Option<usize>; 4],
     /// The titles of all columns.
-    header: StringRecord,
+    header: Vec<String>,
     /// Whether a space follows each separator.
     is_padded: bool,
 }
 
 /// `start` is the beginning of the input.
 pub(super) fn read(input: impl BufRead, start: &str, spool: &mut Spool) -> Result<(), String> {
+    let start = start.replace('\r', "\n");
     let first = start.lines().find(|line| !trim(line).is_empty()).unwrap_or_default().to_ascii_lowercase();
     let named = first.trim_start_matches('"').strip_prefix("sep=").and_then(|rest| rest.bytes().next());
     let has_titles = |separator: &u8| {
@@ -39,41 +38,42 @@ pub(super) fn read(input: impl BufRead, start: &str, spool: &mut Spool) -> Resul
             .is_some_and(|titles| titles.iter().any(|it| it == "name"))
     };
     let separator = named.or_else(|| b",;\t|".iter().copied().find(has_titles)).unwrap_or(b',');
-    let input = input.chain(&b"\n\0"[..]);
-    let mut reader =
-        csv::ReaderBuilder::new().delimiter(separator).has_headers(false).flexible(true).from_reader(input);
-    let (mut row, mut columns, mut skips_row) = (StringRecord::new(), None, named.is_some());
-    loop {
-        if !reader.read_record(&mut row).map_err(|error| error.to_string())? {
-            // Only this separator can hide the `END`.
-            return Err("its separator is a zero byte, so it is not a text".to_owned());
-        }
-        let breaks = row.as_slice().matches('\n').count() as u64;
-        // The record's own position is that of the empty lines before it.
-        let next_line = reader.position().line() - breaks;
-        let has_end = row.as_slice().ends_with(END);
-        let is_last = has_end && matches!(reader.read_record(&mut StringRecord::new()), Ok(false));
-        let line = next_line - u64::from(!is_last);
+    if separator == 0 {
+        return Err("its separator is a zero byte, so it is not a text".to_owned());
+    }
+    let mut rows = Rows::new(input, separator);
+    let mut columns: Option<Columns> = None;
+    let mut skips_row = named.is_some();
+    while let Some(Row { line, cells, error }) = rows.next().map_err(|error| error.to_string())? {
         let wrong = |cause: String| format!("line {line}: {cause}");
+        if let Some(error) = error {
+            return Err(wrong(error.to_string()));
+        }
+        if cells.last().is_some_and(|cell| cell.text.ends_with('\0')) {
+            return Err(wrong("it has a zero byte, so it is not a text".to_owned()));
+        }
+        if cells.iter().all(|cell| trim(&cell.text).is_empty()) || std::mem::take(&mut skips_row) {
+            continue;
+        }
         match &columns {
-            _ if is_last && breaks > 0 => {
-                return Err(wrong("a quote is never closed; add or delete a `\"`".to_owned()));
-            }
-            _ if is_last => return columns.map(drop).ok_or_else(|| NO_HEADER.to_owned()),
-            _ if has_end => return Err(wrong("it has a zero byte, so it is not a text".to_owned())),
-            _ if row.iter().all(|cell| trim(cell).is_empty()) || std::mem::take(&mut skips_row) => {}
-            None => columns = Some(Columns::of(&row).map_err(wrong)?),
-            Some(columns) => columns.add(&row, spool).map_err(wrong)?,
+            None => columns = Some(Columns::of(cells).map_err(wrong)?),
+            Some(columns) => columns.add(&cells, spool).map_err(wrong)?,
         }
     }
+    columns.map(drop).ok_or_else(|| NO_HEADER.to_owned())
 }
 
 fn title(cell: &str) -> String {
     trim(trim(cell).trim_matches('"')).to_lowercase()
 }
 
+fn trimmed(cell: Option<&Cell>) -> &str {
+    cell.map_or("", |cell| trim(&cell.text))
+}
+
 impl Columns {
-    fn of(header: &StringRecord) -> Result<Self, String> {
+    fn of(cells: Vec<Cell>) -> Result<Self, String> {
+        let header = Vec::from_iter(cells.into_iter().map(|cell| cell.text));
         let mut places = [None; 4];
         for (column, cell) in header.iter().enumerate() {
             if let Some(kind) = TITLES.iter().position(|known| *known == title(cell))
@@ -82,24 +82,36 @@ impl Columns {
                 return Err(format!("there are two columns `{}`", TITLES[kind]));
             }
         }
-        let [Some(_), Some(_), ..] = places else { return Err(NO_HEADER.to_owned()) };
+        let [Some(_), Some(_), _, ttl] = places else { return Err(NO_HEADER.to_owned()) };
+        // Without their TTLs, the keys would stay for ever.
+        let means_ttl = |cell: &&String| title(cell).starts_with("ttl") || title(cell).starts_with("expir");
+        if ttl.is_none()
+            && let Some(other) = header.iter().find(means_ttl)
+        {
+            return Err(format!(
+                "the column {other:.80?} would be skipped. Name it `ttl`, with times such as 90s, or delete it"
+            ));
+        }
         let is_padded = header.iter().any(|cell| !trim(cell).is_empty() && cell.trim() != cell);
-        Ok(Self { places, header: header.clone(), is_padded })
+        Ok(Self { places, header, is_padded })
     }
 
-    fn add(&self, row: &StringRecord, spool: &mut Spool) -> Result<(), String> {
+    fn add(&self, row: &[Cell], spool: &mut Spool) -> Result<(), String> {
         let [name, value, kind, ttl] = self.places.map(|column| row.get(column?));
-        let (name, kind, ttl) =
-            (trim(name.unwrap_or_default()), title(kind.unwrap_or_default()), trim(ttl.unwrap_or_default()));
+        let name = match name {
+            Some(name) if name.is_quoted => &name.text,
+            name => trimmed(name),
+        };
+        let kind = title(trimmed(kind));
         if !spool.wants(name.as_bytes()) {
             return Ok(());
         }
-        for (column, cell) in row.iter().enumerate().filter(|(_, cell)| !trim(cell).is_empty()) {
-            match self.header.get(column).map(trim) {
+        for (column, cell) in row.iter().enumerate().filter(|(_, cell)| !trim(&cell.text).is_empty()) {
+            match self.header.get(column).map(|title| trim(title)) {
                 None | Some("") => {
                     return Err("a cell is in no column of the header; put quotes around a cell that contains the separator".to_owned());
                 }
-                _ if cell.starts_with(' ') && trim(cell).starts_with('"') && self.is_padded => {
+                _ if self.is_padded && !cell.is_quoted && trim(&cell.text).starts_with('"') => {
                     return Err("a space is before a quote; delete it".to_owned());
                 }
                 Some(other) if !self.places.contains(&Some(column)) => {
@@ -109,11 +121,11 @@ impl Columns {
             }
         }
         let value = value.ok_or("the row has no cell for the value")?;
-        let value = if self.is_padded { value.trim() } else { value };
+        let value = if self.is_padded && !value.is_quoted { value.text.trim() } else { &value.text };
         let is_number = value.parse().is_ok_and(|number: i64| number.to_string() == value);
         let named = |cause: String| format!("the key \"{:.80}\": {cause}", name.escape_debug().to_string());
         // A mistyped cell ends the import, even if that skips invalid keys.
-        let ttl_ms = parse_ttl(ttl).map_err(named)?;
+        let ttl_ms = parse_ttl(trimmed(ttl)).map_err(named)?;
         match (kind.as_str(), is_number) {
             ("counter", _) | ("", true) => {
                 let no_number = || format!("{value:.80?} is not a whole number of 64 bits");

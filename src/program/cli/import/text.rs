@@ -1,4 +1,4 @@
-//! The input of an import as UTF-8 whose lines end with `\n`.
+//! The input of an import as UTF-8.
 
 use std::cell::Cell;
 use std::io::{self, BufRead, Read};
@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 const CHUNK_BYTES: usize = 64 << 10;
 /// Maximum size of the input for one key. The largest value takes 6 MiB as JSON.
-const MAX_KEY_BYTES: usize = 8 << 20;
+pub(super) const MAX_KEY_BYTES: usize = 8 << 20;
 
 pub(super) struct Text<R> {
     reader: quorate_text::Reader<R>,
