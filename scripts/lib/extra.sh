@@ -108,6 +108,7 @@ queue_ignored_tests() {
     ignored others 'pip-packages npm-packages' it::redis::libraries::
     ignored others 'redis-cli redis-benchmark' it::redis::clients::redis_{cli,benchmark}
     ignored others redis-server it::redis::{,transactions::}the_expected_replies it::redis::{differential,shapes}::
+    ignored others 'redis-server redis-cli' it::history::transfer::
     ignored others zsh it::command_line::completions::zsh
     ignored others fish it::command_line::completions::fish
     ignored others script it::locks::terminal::

@@ -1,6 +1,6 @@
 //! Exports and imports of running clusters. `src/program/cli/import/tests.rs` has the formats.
 
-use quorate_harness::{Cluster, Setup};
+use quorate_harness::{Cluster, Port, Process, Setup, ensure};
 use serde_json::{Value, json};
 
 use super::sh;
@@ -136,4 +136,72 @@ async fn a_mistyped_line_is_not_skipped_as_an_invalid_key() {
     ] {
         sh(&cluster, &format!("echo '{input}' | quorate import - --skip-invalid")).await.expect(code);
     }
+}
+
+#[tokio::test]
+async fn a_csv_value_is_stored_as_written_or_its_line_is_refused() {
+    let cluster = Cluster::start(1).await;
+    let import = async |text: &str| {
+        std::fs::write(cluster.dir().join("keys.csv"), text).expect("a file");
+        sh(&cluster, "quorate import keys.csv --overwrite --skip-invalid").await
+    };
+    for (text, value) in [
+        ("name,value\na,\"{\"\"on\"\":true}\"", r#"{"on":true}"#),
+        ("name,value\na,{\\\"on\\\":true}\n", r#"{\"on\":true}"#),
+        ("name,value\na,\"C:\\tmp\\\"\n", r"C:\tmp\"),
+        ("name\tvalue\na\tAda \"A\" L.\n", r#"Ada "A" L."#),
+        ("name,value\r\na,\"one\r\ntwo\nthree\"\r\n", "one\r\ntwo\nthree"),
+        ("name, value\na,\" x \" \n", " x "),
+    ] {
+        import(text).await.expect(0);
+        assert_eq!(cluster.cli("kv get a").await.expect(0).stdout, value, "{text:?}");
+    }
+    for row in [r#""{\"on\":true}""#, r#""Ada" <ada@example.org>"#, r#""5\"""#, r#""x\",y""#, r#""""x"#] {
+        import(&format!("name,value,note\r\nb,1\r\n\r\nc,{row}\r\nd,1\r\n")).await.fails(1, "line 4");
+    }
+    import("name,value,ttl_ms\nb,1,500\n").await.fails(1, "ttl_ms");
+    cluster.cli("kv get b").await.expect(1);
+
+    for row in [r#""B \"C\"",1,1"#, r#""B" Inc.,1,1"#, r#"B,"1"2,1"#] {
+        std::fs::write(cluster.dir().join("stocks.csv"), format!("A,1,1\n{row}\n")).expect("a file");
+        sh(&cluster, "quorate exchange load stocks.csv").await.fails(2, "line 2");
+    }
+}
+
+#[tokio::test]
+async fn an_import_fails_unless_it_may_skip_what_etcd_or_consul_would_lose() {
+    let cluster = Cluster::start(1).await;
+    for (input, created) in [
+        (json!({"kvs": [{"key": "YQ==", "value": "eA=="}, {"key": "Yg==", "value": "eA==", "lease": 7}]}), 1),
+        (json!({"kvs": [{"key": "Yw=="}, {"key": "ZA=="}]}), 2),
+        (json!([{"key": "e", "flags": 7, "value": "eA=="}]), 1),
+    ] {
+        let import = format!("echo '{input}' | quorate import - --json");
+        sh(&cluster, &import).await.fails(1, "--skip-invalid");
+        assert_eq!(
+            sh(&cluster, &format!("{import} --skip-invalid")).await.expect(0).json()["created"],
+            created
+        );
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs redis-server and redis-cli"]
+async fn an_import_from_a_redis_with_a_hash_fails_unless_it_may_skip() {
+    let cluster = Cluster::start(1).await;
+    let reserved = Port::reserve();
+    let port = reserved.number.to_string();
+    let mut redis = cluster.tool("redis-server");
+    redis.args(["--bind", "127.0.0.1", "--port", &port, "--save", "", "--set-proc-title", "no"]);
+    let _redis = Process::spawn("redis-server", redis);
+    cluster.until("redis-server listens", async || ensure(!reserved.is_free(), &port)).await;
+    let fill = format!(r"printf 'set text 1\nhset user name ada\nrpush queue x\n' | redis-cli -p {port}");
+    sh(&cluster, &fill).await.expect(0);
+
+    let import = format!("quorate import redis://127.0.0.1:{port} --json");
+    sh(&cluster, &import).await.fails(1, "--skip-invalid");
+    sh(&cluster, &format!("{import} --prefix text --dry-run")).await.expect(0);
+    let report = sh(&cluster, &format!("{import} --skip-invalid")).await.expect(0).json();
+    assert_eq!(report["created"], 1);
+    assert_eq!(report["left_out"].as_object().map(serde_json::Map::len), Some(2), "{report}");
 }

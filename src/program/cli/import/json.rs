@@ -141,14 +141,16 @@ impl Pairs<'_> {
         if !self.spool.wants(&name) {
             return Ok(());
         }
+        let named = |cause: String| format!("the key \"{:.80}\": {cause}", name.escape_ascii().to_string());
         if pair.lease.is_some_and(|lease| lease != 0 && lease != "0") {
-            self.spool.leave_out("keys that belong to a lease");
-            return Ok(());
+            return self
+                .spool
+                .skip("keys that belong to a lease", &named("it belongs to a lease".to_owned()));
         }
         if pair.flags.is_some_and(|flags| flags != 0) {
-            self.spool.leave_out("the flags of Consul's keys");
+            self.spool
+                .skip("the flags of Consul's keys", &named("Quorate cannot store its flags".to_owned()))?;
         }
-        let named = |cause: String| format!("the key \"{:.80}\": {cause}", name.escape_ascii().to_string());
         let value = decode(&pair.value.unwrap_or_default(), "value").map_err(named)?;
         let text = str::from_utf8(&name).map_err(|_| "a name must be UTF-8".to_owned());
         let record = text.and_then(|text| Record::new(Name::Register(text.to_owned()), value.into(), None));
@@ -172,8 +174,16 @@ impl<'de> Visitor<'de> for Pairs<'_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(mut self, mut pairs: A) -> Result<(), A::Error> {
-        while let Some(pair) = pairs.next_element()? {
+        let mut has_value = false;
+        while let Some(pair) = pairs.next_element::<Pair>()? {
+            has_value |= pair.value.is_some();
             self.add(pair).map_err(A::Error::custom)?;
+        }
+        // Etcd also omits a value that is empty, so only the lack of all values is suspect.
+        if self.is_etcd && self.spool.keys > 0 && !has_value && !self.spool.skips_invalid {
+            return Err(A::Error::custom(
+                "no key has a value; run etcdctl without --keys-only. If all values are empty, add --skip-invalid",
+            ));
         }
         Ok(())
     }

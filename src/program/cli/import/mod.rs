@@ -62,7 +62,8 @@ pub(crate) struct ImportArgs {
     /// Change nothing, and print each key that would be created or replaced
     #[arg(long)]
     dry_run: bool,
-    /// Skip and count keys that Quorate cannot store [default: import nothing if there are any]
+    /// Skip and count what Quorate cannot store, such as a Redis hash or a key with an etcd lease [default:
+    /// import nothing if there is any]
     #[arg(long)]
     skip_invalid: bool,
 }

@@ -31,7 +31,8 @@ pub(super) fn read(text: &str, spool: &mut Spool) -> Result<(), String> {
     };
     let info: String = redis::cmd("INFO").arg("cluster").query(&mut connection).unwrap_or_default();
     if info.contains("cluster_enabled:1") {
-        spool.leave_out("the other nodes of this Redis Cluster; import each master");
+        let cause = "keys of other nodes: this is one node of a Redis Cluster, so import each master";
+        spool.skip("the other nodes of this Redis Cluster", cause)?;
     }
     for database in databases {
         if database != 0 {
@@ -87,7 +88,11 @@ fn read_keys(
                 strings.push(key);
             }
             "none" => spool.leave_out("keys that have ended meanwhile"),
-            other => spool.leave_out(&format!("keys of the type {other:.40?}")),
+            other => {
+                let name = Name::Redis(database, key.into()).to_string();
+                let cause = format!("{name:.120}: its type is {other:.40?}, and Quorate stores only strings");
+                spool.skip(&format!("keys of the type {other:.40?}"), &cause)?;
+            }
         }
     }
     if strings.is_empty() {

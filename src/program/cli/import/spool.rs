@@ -21,7 +21,7 @@ pub(super) struct Spool {
     file: BufWriter<File>,
     prefix: String,
     /// Whether a key that no cluster can store is left out. Otherwise it ends the import.
-    skips_invalid: bool,
+    pub(super) skips_invalid: bool,
     pub(super) keys: u64,
     /// The number of keys of each type.
     pub(super) types: BTreeMap<&'static str, u64>,
@@ -68,16 +68,20 @@ impl Spool {
     pub(super) fn add(&mut self, kind: &str, record: Result<Record, String>) -> Result<(), String> {
         match record {
             Ok(record) => self.push(&record),
-            Err(cause) if self.skips_invalid => {
-                let what = format!("invalid keys of the type {kind}");
-                self.leave_out(&what);
-                if self.left_out[&what] <= MAX_NAMED {
-                    self.bar.suspend(|| Output::note(&line(&format!("skipped {cause}"))));
-                }
-                Ok(())
-            }
-            Err(cause) => Err(format!("{cause} (--skip-invalid leaves such keys out)")),
+            Err(cause) => self.skip(&format!("invalid keys of the type {kind}"), &cause),
         }
+    }
+
+    /// Handles data that the import wants, but that Quorate cannot store. `what` names all data of its kind.
+    pub(super) fn skip(&mut self, what: &str, cause: &str) -> Result<(), String> {
+        if !self.skips_invalid {
+            return Err(format!("{cause} (--skip-invalid leaves out {what})"));
+        }
+        self.leave_out(what);
+        if self.left_out[what] <= MAX_NAMED {
+            self.bar.suspend(|| Output::note(&line(&format!("skipped {cause}"))));
+        }
+        Ok(())
     }
 
     /// Adds a key that the import [wants](Self::wants).

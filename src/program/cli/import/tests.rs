@@ -107,10 +107,10 @@ fn a_row_that_could_be_misread_names_its_line() {
 #[test]
 fn consul_and_etcd_give_registers() {
     let keys = json!([{"register": "a/b", "value": "12"}, {"register": "a/", "value": ""}]);
-    let consul = r#"[{"key":"a/b","flags":7,"value":"MTI="},{"key":"a/","flags":0,"value":""}]"#;
-    assert_eq!(read(consul, ""), Ok((keys.clone(), json!({"the flags of Consul's keys": 1}))));
-    let etcd = r#"{"header":{"revision":4},"kvs":[{"key":"YS9i","version":1,"value":"MTI="},{"key":"YS8="},{"key":"bA==","lease":7}],"count":3}"#;
-    assert_eq!(read(etcd, ""), Ok((keys, json!({"keys that belong to a lease": 1}))));
+    let consul = r#"[{"key":"a/b","flags":0,"value":"MTI="},{"key":"a/","flags":0,"value":""}]"#;
+    assert_eq!(read(consul, ""), Ok((keys.clone(), json!({}))));
+    let etcd = r#"{"header":{"revision":4},"kvs":[{"key":"YS9i","version":1,"value":"MTI="},{"key":"YS8="}],"count":2}"#;
+    assert_eq!(read(etcd, ""), Ok((keys, json!({}))));
     for text in [consul, etcd] {
         refused(&text[..text.len() - 1], "line 1");
     }
