@@ -165,7 +165,7 @@ async fn a_tilde_is_the_home_directory_and_a_printed_command_can_be_pasted() {
 }
 
 #[tokio::test]
-async fn whole_prices_get_a_warning_unless_they_are_cents() {
+async fn a_whole_price_is_in_cents_only_with_the_flag() {
     let (server, user) = (Stub::start(usual).await, User::new());
     let load = async |price: &str, flags: &str| {
         server.forget();
@@ -175,7 +175,7 @@ async fn whole_prices_get_a_warning_unless_they_are_cents() {
         (sent.map_or(Value::Null, |seen| seen.body["stocks"][0]["price"].clone()), run.stderr)
     };
     let (price, said) = load("1250", "").await;
-    assert!(price == 125_000 && said.contains("means 1250.00") && said.contains("--cents"), "{price} {said}");
+    assert!(price == 125_000 && !said.contains("warning"), "{price} {said}");
     for (text, flags) in [("1250", " --cents"), ("12.50", "")] {
         let (price, said) = load(text, flags).await;
         assert!(price == 1250 && !said.contains("warning"), "{price} {said}");

@@ -7,7 +7,7 @@ use quorate_text::FILE_LIMIT;
 use serde::Deserialize;
 
 use super::{cents, sheet};
-use crate::cli::output::{CliError, Output};
+use crate::cli::output::CliError;
 use quorate_services::exchange::NewStock;
 
 #[derive(Deserialize)]
@@ -38,40 +38,25 @@ pub(super) fn read(file: &Path, in_cents: bool) -> Result<Vec<NewStock>, CliErro
     let is_toml = ending == "toml"
         || text.parse::<toml::Table>().is_ok_and(|table| !table.is_empty())
         || text.lines().any(|line| line.trim_start().starts_with("[["));
-    let stocks = if is_toml { from_toml(file, &text, in_cents) } else { sheet::stocks(&text, in_cents) };
+    let stocks = if is_toml { from_toml(&text, in_cents) } else { sheet::stocks(&text, in_cents) };
     stocks.map_err(wrong)
 }
 
-fn from_toml(file: &Path, text: &str, in_cents: bool) -> Result<Vec<NewStock>, String> {
+fn from_toml(text: &str, in_cents: bool) -> Result<Vec<NewStock>, String> {
     let listed: Stocks = toml::from_str(text).map_err(|error| error.to_string())?;
-    let (mut stocks, mut warning) = (Vec::new(), None);
+    let mut stocks = Vec::new();
     for Listed { name, price, quantity } in listed.stocks {
         let text = match price {
             toml::Value::String(text) => quorate_text::trim(&text).to_owned(),
             other => other.to_string(),
         };
-        let price = match text.parse::<u64>() {
-            Ok(price) if in_cents => Ok(price),
-            Err(_) if in_cents => {
-                Err(format!("with --cents, a price is a whole number such as 1250, not `{text}`"))
-            }
-            Ok(whole) => {
-                warning.get_or_insert_with(|| {
-                    format!(
-                        "{name}: the whole number `price = {whole}` means {whole}.00. Earlier versions of \
-                         Quorate read it as cents, {}. If the file has cents, load it with --cents; \
-                         otherwise write {whole}.00",
-                        cents::show(whole)
-                    )
-                });
-                cents::parse(&text)
-            }
-            Err(_) => cents::parse(&text),
+        let price = if in_cents {
+            text.parse()
+                .map_err(|_| format!("with --cents, a price is a whole number such as 1250, not `{text}`"))
+        } else {
+            cents::parse(&text)
         };
         stocks.push(NewStock { price: price.map_err(|error| format!("{name}: {error}"))?, name, quantity });
-    }
-    if let Some(warning) = warning {
-        Output::note(&format!("quorate: warning: {}: {warning}", file.display()));
     }
     Ok(stocks)
 }
