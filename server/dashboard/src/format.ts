@@ -1,5 +1,8 @@
 import type { Int } from "quorate";
 
+const ZONE = new Intl.DateTimeFormat("en-GB", { timeZoneName: "short" });
+const TIME_UNITS = Object.entries({ d: 86_400_000, h: 3_600_000, min: 60_000, s: 1_000 });
+
 /** `1,234,567`, exact for 64 bits. */
 export function count(value: Int): string {
     return value.toLocaleString("en-US");
@@ -37,6 +40,19 @@ export function clock(epochMs: Int): string {
     return date.toDateString() === new Date().toDateString()
         ? time
         : `${date.toLocaleDateString("sv")} ${time}`;
+}
+
+/** Like `clock`, with the browser's time zone: `14:03:59 CET`. */
+export function zonedClock(epochMs: Int): string {
+    const zone = ZONE.formatToParts(Number(epochMs)).find((part) => part.type === "timeZoneName");
+    return `${clock(epochMs)} ${zone?.value}`;
+}
+
+/** `90 min`. Unlike `duration`, this does not round. */
+export function exactDuration(time: Int): string {
+    const ms = Number(time);
+    const [unit, size] = TIME_UNITS.find(([, size]) => ms % size === 0) ?? ["ms", 1];
+    return `${count(ms / size)} ${unit}`;
 }
 
 /** `S1`, `S1 and S2`, `S1, S2 and S3`. */

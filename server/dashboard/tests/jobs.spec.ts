@@ -114,3 +114,65 @@ test("schedules and tracebacks are shown", async ({ page, cluster }) => {
     await expect(page.getByRole("dialog")).toContainText("<b>the cause");
     for (const name of ["nightly", "often"]) await cluster.run("jobs", "schedule", "remove", name);
 });
+
+test("a job that has changed since the question is a conflict", async ({ page, cluster }) => {
+    const state = async (id: number | string) =>
+        JSON.parse(await cluster.run("jobs", "status", String(id), "--json")).state;
+    const conflict = page.getByRole("dialog").getByRole("alert");
+    const [failed] = await failJobs(page, cluster, "revived", ["one"]);
+    await open(page, cluster.url(), "jobs?queue=revived");
+    await button(page, `Retry job ${failed}`).click();
+    await cluster.run("jobs", "cancel", String(failed));
+    await answer(page, "Retry 1 job");
+    await expect(conflict).toContainText("Conflict");
+    expect(await state(failed)).toBe("cancelled");
+    await answer(page, "Close");
+
+    const id = await cluster.run("jobs", "submit", "--queue=started", "x");
+    await open(page, cluster.url(), "jobs?queue=started&state=ready");
+    await button(page, `Cancel job ${id}`).click();
+    await expect(page.getByRole("heading", { name: "Cancel 1 ready job of started?" })).toBeVisible();
+    const join = ["call", "jobs", "join", "queue=started", "worker=W1", "lease_ms=3600000", "--json"];
+    await cluster.run("call", "jobs", "claim", `member=${JSON.parse(await cluster.run(...join)).member}`);
+    await answer(page, "Cancel 1 job");
+    await expect(conflict).toContainText("Conflict");
+    expect(await state(id)).toBe("running");
+});
+
+test("a schedule that was replaced since the question is not run", async ({ page, cluster }) => {
+    const add = ["jobs", "schedule", "add", "replaced", "--cron=0 3 1 1 *", "--queue=replaced"];
+    await cluster.run(...add, "old");
+    await open(page, cluster.url(), "jobs");
+    await button(page, "Run the schedule replaced").click();
+    await cluster.run(...add, "new");
+    await answer(page, "Run");
+    await expect(page.getByRole("dialog").getByRole("alert")).toContainText("has changed");
+    expect(await cluster.run("jobs", "list")).not.toContain("replaced");
+    await cluster.run("jobs", "schedule", "remove", "replaced");
+});
+
+test.describe("in Berlin", () => {
+    test.use({ timezoneId: "Europe/Berlin" });
+
+    test("the page shows delayed jobs, rate limits, results and time zones", async ({ page, cluster }) => {
+        const jobs = (verb: string, ...args: string[]) => cluster.run("jobs", verb, "--queue=shown", ...args);
+        const id = await jobs("submit", "quiet");
+        await jobs("work", "--until-empty", "--", "tr", "a-z", "A-Z");
+        for (const key of ["a", "a", "b"]) await jobs("submit", "--delay=1h", `--key=${key}`, "x");
+        await jobs("limit", "--rate=100/s");
+        await jobs("limit", "--rate=10/90m", "--per-key");
+        await cluster.run("jobs", "schedule", "add", "zoned", "--cron=0 3 1 1 *", "--queue=shown");
+
+        await open(page, cluster.url(), "jobs?prefix=shown&queue=shown&state=done");
+        const cell = (table: string, title: string) => rows(page, table).locator(`[data-title="${title}"]`);
+        await expect(cell("Queues", "Waiting")).toHaveText("1");
+        await expect(cell("Queues", "Delayed")).toHaveText("2");
+        await expect(cell("Queues", "Rate limit")).toHaveText("100 per 1 s, 10 per 90 min for each key");
+        await expect(cell("Schedules", "Next slot")).toHaveText(/04:00:00 CET$/);
+        await expect(cell("Done jobs", "Done at")).toHaveText(/ CES?T$/);
+        await expectAccessible(page);
+        await button(page, id).click();
+        await expect(page.getByRole("dialog").locator("pre")).toHaveText(["quiet", "QUIET"]);
+        await cluster.run("jobs", "schedule", "remove", "zoned");
+    });
+});

@@ -9,7 +9,7 @@ import { ActionDialog } from "../../ui/Action";
 import { Dialog } from "../../ui/Dialog";
 import { ErrorNote } from "../../ui/Note";
 import { visible } from "../../ui/UserText";
-import { changeAll, findAll, type Progress, type Search, STATES, type Verb } from "./jobs";
+import { changeAll, findAll, type Progress, type Search, type Seen, STATES, type Verb } from "./jobs";
 
 export const WORDS = {
     retry: {
@@ -28,16 +28,16 @@ interface Props {
     verb: Verb;
     search: Search;
     /** Gets what has been done so far, as a sentence. */
-    onProgress: (report: string) => void;
+    onProgress: (report: string, isPartial: boolean) => void;
     onClose: () => void;
 }
 
 /** Counts the matches first. The answer then applies to exactly those jobs. */
 export function ChangeMatches(props: Props) {
-    const { data: ids, error } = useLoad((signal) => findAll(props.search, signal), []);
-    if (ids?.length) return <ChangeJobs {...props} ids={ids} isAll={!props.search.filter} />;
+    const { data: jobs, error } = useLoad((signal) => findAll(props.search, signal), []);
+    if (jobs?.length) return <ChangeJobs {...props} jobs={jobs} isAll={!props.search.filter} />;
     return (
-        <Dialog title={ids ? "No job matches" : "Counting the matches…"} onClose={props.onClose}>
+        <Dialog title={jobs ? "No job matches" : "Counting the matches…"} onClose={props.onClose}>
             <div class="stack">
                 <ErrorNote error={error} />
                 <div class="row end">
@@ -50,15 +50,16 @@ export function ChangeMatches(props: Props) {
     );
 }
 
-/** `isAll` says that `ids` are all jobs of the queue in that state. */
+/** `isAll` says that `jobs` are all jobs of the queue in that state. */
 export function ChangeJobs({
     verb,
     search,
     onProgress,
     onClose,
     ...given
-}: Props & { ids: Int[]; isAll?: boolean }) {
-    const [ids] = useState(given.ids);
+}: Props & { jobs: Seen[]; isAll?: boolean }) {
+    const [jobs] = useState(given.jobs);
+    const ids = jobs.map((job) => job.id);
     const [progress, setProgress] = useState<Progress>({ changed: 0, skipped: 0 });
     const { label, past, effect } = WORDS[verb];
     const report = (progress: Progress) => {
@@ -70,15 +71,16 @@ export function ChangeJobs({
         setProgress(progress);
         onProgress(
             `${past} ${done}.${skipped > 0 ? ` Somebody else has dealt with ${count(skipped)}.` : ""}`,
+            skipped > 0,
         );
     };
     const handled = progress.changed + progress.skipped;
     return (
         <ActionDialog
-            title={`${label} ${plural(ids.length, `${STATES[search.state]} job`)} of ${visible(search.queue)}?`}
+            title={`${label} ${plural(ids.length, `${STATES[jobs[0]?.state ?? search.state]} job`)} of ${visible(search.queue)}?`}
             label={`${label} ${plural(ids.length, "job")}`}
             destroys={verb === "cancel"}
-            run={() => changeAll(verb, ids, progress, report)}
+            run={() => changeAll(verb, jobs, progress, report)}
             onClose={onClose}
             {...commandLine(verb, given.isAll && search.state === "dead" ? search.queue : ids)}
         >

@@ -1,7 +1,7 @@
 import { useState } from "preact/hooks";
 import type { Int } from "quorate";
 
-import { clock } from "../../format";
+import { zonedClock } from "../../format";
 import { useLoad } from "../../state/hooks";
 import { useParam } from "../../state/route";
 import { Card } from "../../ui/Card";
@@ -13,7 +13,7 @@ import { type Column, Table } from "../../ui/Table";
 import { UserText, visible } from "../../ui/UserText";
 import { WriteButton } from "../../ui/WriteButton";
 import { ChangeJobs, ChangeMatches, WORDS } from "./ChangeJobs";
-import { type Job, listJobs, type State, STATES, type Verb } from "./jobs";
+import { type Job, listJobs, type Seen, seen, type State, STATES, type Verb } from "./jobs";
 import { Payload } from "./Payload";
 
 const VERBS: Partial<Record<State, Verb[]>> = { dead: ["retry", "cancel"], cancelled: ["retry"], done: [] };
@@ -42,21 +42,21 @@ export function JobList({ queue }: { queue: string }) {
         [state, filter, trail.after],
         filter ? FILTERED_POLL_MS : POLL_MS,
     );
-    /** Without `id`, the action applies to all matches. */
-    const [task, setTask] = useState<{ verb: Verb; id?: Int }>();
-    const [report, setReport] = useState("");
+    /** Without `job`, the action applies to all matches. */
+    const [task, setTask] = useState<{ verb: Verb; job?: Seen }>();
+    const [report, setReport] = useState<{ text: string; isPartial: boolean }>();
     const [shownPayload, showPayload] = useState<Int>();
 
-    const buttons = (id?: Int) =>
+    const buttons = (job?: Job) =>
         (VERBS[state] ?? ["cancel" as const]).map((verb) => (
             <WriteButton
                 key={verb}
-                label={WORDS[verb].label + (id !== undefined ? "" : filter ? " all matches" : " all")}
-                subject={id === undefined ? undefined : `job ${id}`}
+                label={WORDS[verb].label + (job ? "" : filter ? " all matches" : " all")}
+                subject={job && `job ${job.id}`}
                 needs={{ service: "jobs", level: "write", name: queue }}
                 onClick={() => {
-                    setReport("");
-                    setTask({ verb, id });
+                    setReport(undefined);
+                    setTask({ verb, job: job && seen(job) });
                 }}
             />
         ));
@@ -73,8 +73,8 @@ export function JobList({ queue }: { queue: string }) {
         { title: "Key", kind: "text", cell: (job) => job.key && <UserText text={job.key} /> },
         { title: "Worker", kind: "text", cell: (job) => job.worker && <UserText text={job.worker} /> },
         { title: "Attempts", kind: "number", cell: (job) => job.attempts },
-        { title: timeTitle, kind: "number", cell: ({ [time]: ms }) => ms && clock(ms) },
-        { title: "Actions", kind: "actions", cell: (job) => buttons(job.id) },
+        { title: timeTitle, kind: "number", cell: ({ [time]: ms }) => ms && zonedClock(ms) },
+        { title: "Actions", kind: "actions", cell: (job) => buttons(job) },
     ];
     const isOnlyPage = trail.after === undefined && !page.data?.next;
     const aside = (
@@ -85,7 +85,7 @@ export function JobList({ queue }: { queue: string }) {
     );
     const dialog = {
         search,
-        onProgress: setReport,
+        onProgress: (text: string, isPartial: boolean) => setReport({ text, isPartial }),
         onClose: () => {
             setTask(undefined);
             page.reload();
@@ -122,7 +122,7 @@ export function JobList({ queue }: { queue: string }) {
                 </label>
                 <Pager nouns={`${word} jobs`} trail={trail} next={page.data?.next} />
             </div>
-            {report && <Note tone="ok">{report}</Note>}
+            {report && <Note tone={report.isPartial ? "warn" : "ok"}>{report.text}</Note>}
             {page.error && !page.data ? (
                 <ErrorNote error={page.error} />
             ) : (
@@ -137,10 +137,10 @@ export function JobList({ queue }: { queue: string }) {
                 </div>
             )}
             {task &&
-                (task.id === undefined ? (
+                (task.job === undefined ? (
                     <ChangeMatches verb={task.verb} {...dialog} />
                 ) : (
-                    <ChangeJobs verb={task.verb} ids={[task.id]} {...dialog} />
+                    <ChangeJobs verb={task.verb} jobs={[task.job]} {...dialog} />
                 ))}
             {shownPayload !== undefined && (
                 <Payload id={shownPayload} onClose={() => showPayload(undefined)} />

@@ -2,7 +2,7 @@ import { Fragment } from "preact";
 import { useEffect } from "preact/hooks";
 
 import { command } from "../../client";
-import { count } from "../../format";
+import { count, exactDuration } from "../../format";
 import { useParam } from "../../state/route";
 import { Badge } from "../../ui/Badge";
 import { Card } from "../../ui/Card";
@@ -20,8 +20,8 @@ import { Workers } from "./Workers";
 
 const COUNTS: Column<Queue>[] = [
     { title: "Ready", kind: "number", cell: ({ jobs }) => count(jobs.ready) },
-    // They wait for their time, or for an earlier job of their key.
-    { title: "Waiting", kind: "number", cell: ({ jobs }) => count(jobs.delayed + jobs.waiting) },
+    { title: "Waiting", kind: "number", cell: ({ jobs }) => count(jobs.waiting) },
+    { title: "Delayed", kind: "number", cell: ({ jobs }) => count(jobs.delayed) },
     { title: "Running", kind: "number", cell: ({ jobs }) => count(jobs.running) },
     { title: "Done", kind: "number", cell: ({ jobs }) => count(jobs.done) },
     {
@@ -35,8 +35,21 @@ const COUNTS: Column<Queue>[] = [
         cell: ({ jobs, workers }) =>
             workers === 0 && jobs.ready > 0 ? <Badge tone="warn">none</Badge> : workers,
     },
+    { title: "Rate limit", cell: rateLimit },
     { title: "Actions", kind: "actions", cell: (queue) => <Pause of={queue} /> },
 ];
+
+/** `100 per 1 s, 10 per 1 min for each key`. */
+function rateLimit({ rates }: Queue) {
+    const limits = [
+        [rates?.limit, ""],
+        [rates?.key_limit, " for each key"],
+    ] as const;
+    const texts = limits.flatMap(([limit, scope]) =>
+        limit ? [`${count(limit.rate)} per ${exactDuration(limit.per_ms)}${scope}`] : [],
+    );
+    return texts.join(", ") || <span class="muted">none</span>;
+}
 
 function Pause({ of: { name, paused } }: { of: Queue }) {
     const verb = paused ? "resume" : "pause";

@@ -3,30 +3,32 @@ import type { Int } from "quorate";
 import { query } from "../../client";
 import { useLoad } from "../../state/hooks";
 import { Dialog } from "../../ui/Dialog";
-import { ErrorNote } from "../../ui/Note";
+import { ErrorNote, Note } from "../../ui/Note";
 import { TextBlock } from "../../ui/UserText";
 
-/** The text that was submitted as a job, and the traceback of its last failure. */
+interface Texts {
+    payload: string;
+    /** Null until the job is done. */
+    result: string | null;
+    /** Why a job that is done has no result. */
+    result_error?: string;
+    traceback?: string;
+}
+
+/** The text that was submitted as a job, its result, and the traceback of its last failure. */
 export function Payload({ id, onClose }: { id: Int; onClose: () => void }) {
-    const { data, error } = useLoad(
-        (signal) => query<{ payload: string; traceback?: string }>("jobs", "result", { id }, signal),
-        [id],
-    );
+    const { data, error } = useLoad((signal) => query<Texts>("jobs", "result", { id }, signal), [id]);
     return (
-        <Dialog title={`Payload of job ${id}`} onClose={onClose}>
+        <Dialog title={`Job ${id}`} onClose={onClose}>
             <div class="stack">
-                {data &&
-                    (data.payload ? (
-                        <TextBlock text={data.payload} />
-                    ) : (
-                        <p class="muted">The payload is empty.</p>
-                    ))}
-                {data?.traceback && (
-                    <>
-                        <h3>Traceback</h3>
-                        <TextBlock text={data.traceback} />
-                    </>
+                {data && <Section title="Payload" text={data.payload} />}
+                {data?.result != null && <Section title="Result" text={data.result} />}
+                {data?.result_error && (
+                    <Note tone="warn">
+                        The job is done, but its result was not stored: {data.result_error}.
+                    </Note>
                 )}
+                {data?.traceback && <Section title="Traceback" text={data.traceback} />}
                 <ErrorNote error={error} />
                 <div class="row end">
                     <button type="button" onClick={onClose}>
@@ -35,5 +37,14 @@ export function Payload({ id, onClose }: { id: Int; onClose: () => void }) {
                 </div>
             </div>
         </Dialog>
+    );
+}
+
+function Section({ title, text }: { title: string; text: string }) {
+    return (
+        <>
+            <h3>{title}</h3>
+            {text ? <TextBlock text={text} /> : <p class="muted">The {title.toLowerCase()} is empty.</p>}
+        </>
     );
 }

@@ -1,7 +1,7 @@
 import type { ScheduleRecord } from "quorate";
 
 import { command, query } from "../../client";
-import { clock, count } from "../../format";
+import { exactDuration, zonedClock } from "../../format";
 import { may } from "../../state/access";
 import { useLoad } from "../../state/hooks";
 import { Badge } from "../../ui/Badge";
@@ -14,15 +14,8 @@ import { Command } from "./Command";
 
 /** A page contains the payloads of its schedules, so it polls less often than other lists. */
 const POLL_MS = 3_000;
-const UNITS = Object.entries({ d: 86_400_000, h: 3_600_000, min: 60_000, s: 1_000 });
 
 type Page = { schedules: ScheduleRecord[]; next: string | null };
-
-/** Unlike `duration`, this does not round. */
-function interval(ms: number): string {
-    const [unit, size] = UNITS.find(([, size]) => ms % size === 0) ?? ["ms", 1];
-    return `every ${count(ms / size)} ${unit}`;
-}
 
 function NextSlot({ of: { error, paused, next_ms } }: { of: ScheduleRecord }) {
     if (error) {
@@ -35,7 +28,7 @@ function NextSlot({ of: { error, paused, next_ms } }: { of: ScheduleRecord }) {
     return paused ? (
         <Badge tone="warn">paused</Badge>
     ) : (
-        <span class="unbroken">{next_ms && clock(next_ms)}</span>
+        <span class="unbroken">{next_ms && zonedClock(next_ms)}</span>
     );
 }
 
@@ -45,7 +38,7 @@ const ACTIONS = {
     resume: { label: "Resume", effect: "It continues with its next slot, with the rights of your token." },
 };
 
-function Actions({ of: { name, job, paused } }: { of: ScheduleRecord }) {
+function Actions({ of: { name, job, paused, revision } }: { of: ScheduleRecord }) {
     const queue = job.queue ?? "default";
     return (["run", paused ? "resume" : "pause"] as const).map((verb, at) => (
         <Command
@@ -54,7 +47,9 @@ function Actions({ of: { name, job, paused } }: { of: ScheduleRecord }) {
             label={ACTIONS[verb].label}
             subject={`the schedule ${name}`}
             args={["jobs", "schedule", verb, `--queue=${queue}`, "--", name]}
-            run={() => command("quorate-schedules", verb, { name, queue })}
+            run={() =>
+                command("quorate-schedules", "change", { name, queue, action: verb, revision, paused })
+            }
         >
             <p>{ACTIONS[verb].effect}</p>
         </Command>
@@ -68,9 +63,9 @@ const COLUMNS: Column<ScheduleRecord>[] = [
         title: "When",
         kind: "text",
         cell: ({ timing: { cron, tz, every_ms } }) =>
-            cron ? <UserText text={`${cron} (${tz ?? "UTC"})`} /> : interval(Number(every_ms)),
+            cron ? <UserText text={`${cron} (${tz ?? "UTC"})`} /> : `every ${exactDuration(every_ms ?? 0)}`,
     },
-    { title: "Last slot", cell: ({ last_ms }) => last_ms && clock(last_ms) },
+    { title: "Last slot", cell: ({ last_ms }) => last_ms && zonedClock(last_ms) },
     { title: "Next slot", kind: "text", cell: (schedule) => <NextSlot of={schedule} /> },
     { title: "Actions", kind: "actions", cell: (schedule) => <Actions of={schedule} /> },
 ];

@@ -10,11 +10,14 @@ import { PAGE_ROWS, type Range } from "../../ui/Listing";
 const CHUNK = 1_000;
 /** A page of matches searches at most this many chunks, which bounds the traffic of a poll. */
 const CHUNKS_PER_PAGE = 5;
-/** The refusals that mean that somebody else has dealt with the job. */
-const DEALT_WITH = ["not_ended", "already_done", "already_cancelled", "unknown_job"];
+/** The refusals that mean that a job has changed since the page showed it. */
+const DEALT_WITH = ["conflict", "unknown_job"];
 
 export type Queue = Replies["jobs_queues"]["queues"][number];
 export type Job = components["schemas"]["jobs.JobRow"];
+
+/** A job as the user has seen it. Each attempt has another token. */
+export type Seen = Pick<Job, "queue" | "id" | "state" | "token">;
 
 export type State = Job["state"];
 
@@ -71,15 +74,19 @@ export async function listJobs(wanted: Search, after: Int | undefined, signal: A
     return { ...page, jobs, next: jobs.length < page.jobs.length ? jobs.at(-1)?.id : page.next };
 }
 
-/** The ids of the matches on all pages. */
-export async function findAll(wanted: Search, signal: AbortSignal): Promise<Int[]> {
-    const ids: Int[] = [];
+export function seen({ queue, id, state, token }: Seen): Seen {
+    return { queue, id, state, token };
+}
+
+/** The matches on all pages. */
+export async function findAll(wanted: Search, signal: AbortSignal): Promise<Seen[]> {
+    const jobs: Seen[] = [];
     for (let after: Int | null = 0; after !== null;) {
         const page: { jobs: Job[]; next: Int | null } = await search(wanted, after, CHUNK, signal);
-        ids.push(...page.jobs.map((job) => job.id));
+        jobs.push(...page.jobs.map(seen));
         after = page.next;
     }
-    return ids;
+    return jobs;
 }
 
 export type Verb = "retry" | "cancel";
@@ -90,24 +97,33 @@ export interface Progress {
     skipped: number;
 }
 
-/** Retries or cancels the jobs that `from` does not cover yet, and reports after each batch. */
+/**
+ * Retries or cancels the jobs that `from` does not cover yet, and reports after each batch. The cluster
+ * refuses each job that has changed. If all have, this fails.
+ */
 export async function changeAll(
     verb: Verb,
-    ids: Int[],
+    jobs: Seen[],
     from: Progress,
     report: (progress: Progress) => void,
 ) {
     let { changed, skipped } = from;
-    for (let start = changed + skipped; start < ids.length; start += CHUNK) {
+    for (let start = changed + skipped; start < jobs.length; start += CHUNK) {
         // The client sends these commands as a batch.
         const results = await Promise.allSettled(
-            ids.slice(start, start + CHUNK).map((id) => command("jobs", verb, { id })),
+            jobs.slice(start, start + CHUNK).map((job) => command("quorate-queues", verb, job)),
         );
         for (const result of results) {
             if (result.status === "fulfilled") changed++;
             else if (DEALT_WITH.some((refusal) => hasCode(result.reason, refusal))) skipped++;
             else throw result.reason;
         }
-        report({ changed, skipped });
+        if (changed > 0) report({ changed, skipped });
+    }
+    if (changed === 0) {
+        const subject = jobs.length === 1 ? "the job has" : "all these jobs have";
+        throw new Error(
+            `Conflict: ${subject} changed meanwhile, so nothing was done. Close this, and look again.`,
+        );
     }
 }
