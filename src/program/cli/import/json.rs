@@ -60,7 +60,10 @@ pub(super) fn lines(input: impl BufRead, spool: &mut Spool) -> Result<(), String
                     return Err(wrong("a newer version of Quorate has written this export"));
                 }
                 (_, None, Some(_)) if error.is_eof() => return Err(wrong("the export was cut off")),
-                (_, None, _) => return Err(wrong(&without_position(&error))),
+                (_, None, _) => {
+                    let cause = serde_json::from_str::<Value>(&line).err().unwrap_or(error);
+                    return Err(wrong(&without_position(&cause)));
+                }
             },
         }
     }
@@ -175,7 +178,11 @@ impl<'de> Visitor<'de> for Pairs<'_> {
 
     fn visit_seq<A: SeqAccess<'de>>(mut self, mut pairs: A) -> Result<(), A::Error> {
         let mut has_value = false;
-        while let Some(pair) = pairs.next_element::<Pair>()? {
+        let writer = if self.is_etcd { "etcdctl get -w json" } else { "consul kv export" };
+        let unlike = |error: A::Error| {
+            A::Error::custom(format!("this is not a list as `{writer}` writes it: {error}"))
+        };
+        while let Some(pair) = pairs.next_element::<Pair>().map_err(unlike)? {
             has_value |= pair.value.is_some();
             self.add(pair).map_err(A::Error::custom)?;
         }

@@ -82,7 +82,13 @@ impl Columns {
                 return Err(format!("there are two columns `{}`", TITLES[kind]));
             }
         }
-        let [Some(_), Some(_), _, ttl] = places else { return Err(NO_HEADER.to_owned()) };
+        let [Some(_), Some(_), _, ttl] = places else {
+            let first = header.first().map_or("", String::as_str);
+            return Err(format!(
+                "{NO_HEADER}, but it begins with {first:.40?}. Delete any title, comment or code fence above the \
+                 header, or above JSON"
+            ));
+        };
         // Without their TTLs, the keys would stay for ever.
         let means_ttl = |cell: &&String| title(cell).starts_with("ttl") || title(cell).starts_with("expir");
         if ttl.is_none()

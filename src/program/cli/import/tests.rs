@@ -163,3 +163,11 @@ fn invalid_keys_can_be_skipped_but_broken_input_cannot() {
 fn a_zero_byte_as_the_separator_is_refused() {
     refused("sep=\0\n", "zero byte");
 }
+
+#[test]
+fn an_error_names_what_surrounds_or_breaks_json() {
+    let key = r#"{"counter":"a","value":1}"#;
+    refused(format!("```json\n{key}\n```"), "```json");
+    refused(format!("[{key}]"), "consul kv export");
+    refused(r#"{"end":{"keys":1},}"#, "trailing comma");
+}
