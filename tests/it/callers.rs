@@ -203,8 +203,20 @@ async fn detectors_and_managers_of_a_secured_cluster_use_its_certificates() {
         if status == 503 { Err(status.to_string()) } else { Ok(status) }
     };
     assert_eq!(until("a server checks the token", hold).await, 200);
+    let watch = async || {
+        let request = stranger.get(format!("{}/v1/view/watch", watched.gfd.url())).timeout(PATIENCE);
+        request
+            .bearer_auth(former.trim())
+            .send()
+            .await
+            .unwrap()
+            .error_for_status()
+            .map_err(|error| error.to_string())
+    };
+    let views = until("a server checks the token", watch).await;
     watched.cluster.cli("token revoke former").await.expect(0);
     assert_eq!(until("a server checks the token", hold).await, 401);
+    views.text().await.expect("the watch ends");
     watched.manager().await.unwrap();
 }
 

@@ -82,6 +82,14 @@ impl Guard {
         Ok(())
     }
 
+    /// Waits until a server refuses the token of a request that has passed. While no server answers, the
+    /// token stays valid, because a watch of the view must work during an outage.
+    pub(crate) async fn refused(&self, request: &Parts) {
+        while !self.check(request).await.is_err_and(|problem| problem.body().code != code::NO_PRIMARY) {
+            tokio::time::sleep(REFUSED).await;
+        }
+    }
+
     /// Checks that a server answers `GET path` with the token of `request`.
     async fn ask(&self, request: &Parts, path: &'static str) -> Result<(), ErrorResponse> {
         let (Caller::Token(hash), Some(header)) =

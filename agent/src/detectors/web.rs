@@ -8,9 +8,11 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::{Body, to_bytes};
 use axum::extract::{DefaultBodyLimit, Request};
+use axum::http::request::Parts;
 use axum::middleware::{Next, from_fn};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::{any, get};
+use futures_util::StreamExt as _;
 use quorate_api::paths;
 use quorate_api::problem::code;
 use quorate_ports::identity::Kind;
@@ -48,7 +50,7 @@ pub async fn serve(
 ) -> Infallible {
     let (keyring, guard) = secured.unzip();
     let port = port.secured(keyring.map(|keyring| Tls::http(keyring, LIMITS.port, Threads::own(1))));
-    let guard = Arc::new(guard);
+    let guard = guard.map(Arc::new);
     let router = router
         .route_layer(from_fn(input::no_session))
         // A client that sends commands here by mistake gets an error that names the right port.
@@ -61,18 +63,23 @@ pub async fn serve(
     let mut acceptor = Acceptor::new(&slots, &listener, &reject);
     loop {
         let (stream, free) = acceptor.next().await;
-        let (router, port, guard) = (router.clone(), Arc::clone(&port), Arc::clone(&guard));
+        let (router, port, guard) = (router.clone(), Arc::clone(&port), guard.clone());
         slots.open(free, |slot| {
             let serving = async move {
                 port.serve(stream, slot, async |request| {
                     let (head, body) = request.into_parts();
-                    if let Some(guard) = &*guard
+                    if let Some(guard) = &guard
                         && let Err(problem) = guard.check(&head).await
                     {
                         return problem.into_response();
                     }
-                    let request = Request::from_parts(head, body);
-                    let Ok(response) = router.clone().oneshot(request).await;
+                    let watch = (head.uri.path() == paths::gfd::WATCH).then(|| head.clone());
+                    let Ok(mut response) = router.clone().oneshot(Request::from_parts(head, body)).await;
+                    if let (Some(guard), Some(head)) = (&guard, watch)
+                        && response.status().is_success()
+                    {
+                        response = response.map(|events| until_refused(events, Arc::clone(guard), head));
+                    }
                     unify(response).await
                 })
                 .await;
@@ -80,6 +87,11 @@ pub async fn serve(
             tokio::spawn(serving).abort_handle()
         });
     }
+}
+
+/// Ends the events of a watch when its token is revoked.
+fn until_refused(events: Body, guard: Arc<Guard>, request: Parts) -> Body {
+    Body::from_stream(events.into_data_stream().take_until(async move { guard.refused(&request).await }))
 }
 
 /// Answers a request that is meant for a server. The error code makes a Quorate client try its next
