@@ -80,7 +80,7 @@ async fn a_service_without_schemas_can_be_listed_and_called() {
 }
 
 #[tokio::test]
-async fn a_cluster_without_locks_lets_a_server_stop_without_a_permit() {
+async fn a_cluster_without_locks_reserves_no_stop() {
     let dir = tempfile::tempdir().expect("a directory");
     let builder = |name: &str| Server::builder(name, dir.path().join(name)).service(Echo);
     let bound = builder("S1").bind().await.expect("free ports");
@@ -94,6 +94,8 @@ async fn a_cluster_without_locks_lets_a_server_stop_without_a_permit() {
         server
     };
     let _others = [join("S2").await, join("S3").await];
-    let answer = until("S3 may stop", async || run("cluster safe-to-stop S3 --reserve").await).await;
-    assert!(answer.stderr.contains("cannot store the permit"), "{}", answer.text());
+    until("S3 may stop", async || run("cluster safe-to-stop S3").await).await;
+    let reserve = format!("cluster safe-to-stop S3 --reserve --wait 1h --servers {}", first.url());
+    let answer = quorate(reserve.split(' ')).await.expect(1);
+    assert!(answer.stdout.contains("cannot store the permit"), "{}", answer.text());
 }

@@ -23,8 +23,8 @@ pub(super) enum Permit {
     Renewed,
     /// Another server has it, or a caller with another token.
     HeldBy(String),
-    /// The cluster cannot store a permit, for this reason. Restarts must still be possible: they bring more
-    /// memory, more disk or a newer program.
+    /// The cluster cannot store a permit, for this reason. Waiting would not help, because often only a
+    /// restart brings more memory, more disk or a newer program.
     Unavailable(&'static str),
 }
 

@@ -9,7 +9,6 @@ use quorate_client::{Client, Error, LockGuard, LockOptions};
 
 use super::judge::{Answer, judge};
 use super::permit::{self, Permit};
-use crate::cli::output::Output;
 
 /// Each caller that waits holds this lock, with its server's name.
 const WAITING: &str = "quorate/waiting-to-stop";
@@ -66,7 +65,9 @@ impl<'a> Reservation<'a> {
                 )));
             }
             Permit::Unavailable(why) => {
-                Output::note(&format!("warning: {why}, so it cannot store the permit"))
+                return Ok(Answer::Never(format!(
+                    "{why}, so it cannot store the permit. Leave out --reserve, and stop one server at a time"
+                )));
             }
             Permit::New { .. } | Permit::Renewed => {}
         }
