@@ -200,7 +200,7 @@ impl Machine {
         if self.state_size.is_some() == self.max_state_size.is_some() {
             return Ok(());
         }
-        self.state_size = self.max_state_size.map(|_| Count::begin());
+        self.state_size = self.max_state_size.map(|_| Count::begin(self.versions.cluster));
         self.renew_reserve(rows)?;
         self.store_state_size(rows)
     }

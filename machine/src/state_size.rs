@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::bounds::footprint;
 use crate::fence::LOCKS_SERVICE;
+use crate::versions::VERSION_7;
 use crate::{access, events, sessions, system};
 
 /// In the namespace of the system.
@@ -49,8 +50,11 @@ pub(super) struct Count {
 }
 
 impl Count {
-    pub(super) fn begin() -> Self {
-        Self { bytes: 0, next: Some(Vec::new()) }
+    pub(super) fn begin(cluster_version: u32) -> Self {
+        // The store keeps the position of its last flush under the key `[0]`. That row is no part of the state: its
+        // size differs between replicas, and a replay lacks it. Servers of 0.6.0 count it, so this one must too.
+        let first = if cluster_version >= VERSION_7 { vec![1] } else { Vec::new() };
+        Self { bytes: 0, next: Some(first) }
     }
 
     pub(super) fn read(view: &View<'_>) -> Option<Self> {

@@ -139,6 +139,9 @@ async fn a_gap_is_recorded_and_a_full_backup_follows() {
     cluster.flush_often().await;
     cluster.until_purged("S1", write(&cluster, "add hits 1").await).await;
     begin_archive(&cluster).await;
+    // Without a part before the gap, the archive would only begin after it.
+    cluster.until("a backup exists", async || sh(&cluster, "quorate backup verify backups").await.ok()).await;
+    until_archived(&cluster, write(&cluster, "add hits 0").await).await;
     // A listing through a dangling link is empty, and a write fails.
     link_destination(&cluster, "nowhere").await;
     let lost = write(&cluster, "add hits 1").await;
@@ -173,6 +176,20 @@ async fn a_gap_is_recorded_and_a_full_backup_follows() {
         .expect(0)
         .says("hits");
     assert_eq!(hits(&cluster, "--from backups").await, 4);
+}
+
+#[tokio::test]
+async fn a_replay_counts_the_size_of_the_state_as_the_servers_did() {
+    let cluster = Cluster::start(1).await;
+    cluster.flush_often().await;
+    begin_archive(&cluster).await;
+    until_archived(&cluster, write(&cluster, "add hits 1").await).await;
+    sh(&cluster, "quorate cluster snapshot && quorate cluster set max-state-size 1GiB").await.expect(0);
+    let counted = write(&cluster, "add hits 1").await;
+    let is_compared = |status: &Value| status["checkpoint"]["revision"].as_u64() > Some(counted);
+    cluster.until_own("S1", "a checkpoint follows the add", is_compared).await;
+    until_archived(&cluster, write(&cluster, "add hits 1").await).await;
+    sh(&cluster, "quorate backup verify backups").await.expect(0);
 }
 
 #[tokio::test]
