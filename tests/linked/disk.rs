@@ -437,6 +437,7 @@ fn the_bytes_of_cancelled_unique_jobs_and_conditional_changes_never_change() {
         r#"1 queues/retry {"id":2,"state":"cancelled"}"#,
         r#"1 schedules/add {"name":"s","timing":{"every_ms":1000},"job":{"payload":"y"}}"#,
         r#"1 schedules/change {"name":"s","action":"pause","revision":6,"paused":false}"#,
+        r#"1 queues/submit {"payload":"x","unique":"u"}"#,
     ];
     check("cancelled", &applied_with_new_tables(VERSION_7, lines.into_iter().map(parse)));
 }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ring::{Slots, slot_of};
 use super::stored::{
-    DROPS, Front, Job, KeyLine, LINES, MEMBERS, NOBODY, Queue, SERVICE, first, has_settings,
+    DROPS, Front, Job, KeyLine, LINES, MEMBERS, NOBODY, Queue, SERVICE, SUCCESSORS, first, has_settings,
 };
 use super::{
     JobEvent, MAX_OPEN, MAX_QUEUES, MAX_RESULT_BYTES, PURGED_BYTES, ReadyEvent, Reply, State, check_queue,
@@ -336,6 +336,9 @@ pub(super) fn retry(tables: &mut Tables<'_>, context: &mut Context<'_>, id: u64)
         State::Waiting | State::Delayed | State::Ready | State::Running => {
             return Err(Refusal::of("not_ended").with("job", id));
         }
+    }
+    if let Some(successor) = tables.get(&SUCCESSORS, &id) {
+        return Err(Refusal::of("unique_taken").with("job", id).with("successor", successor));
     }
     (job.attempts, job.ended_ms, job.due_ms) = (0, 0, context.time());
     let mut desk = Desk::open(tables, context, &job.queue);

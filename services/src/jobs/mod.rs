@@ -65,6 +65,7 @@ pub use self::results::{storable_result, why_not_stored};
 pub use self::ring::{SLOTS, slot_of};
 use self::stored::EXPIRIES;
 use self::stored::MEMBERS;
+pub(crate) use self::stored::SUCCESSORS;
 pub use self::stored::{Counts, Phase, State};
 use self::work::{Ended, Fail};
 use super::names::{self, Listing};

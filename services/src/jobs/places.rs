@@ -8,7 +8,7 @@ use super::details::DETAILS;
 use super::pools::SUSPECTS;
 use super::rates::THROTTLED;
 use super::ring::{Slots, slot_of};
-use super::stored::{DROPS, Front, Job, LEVELS, LINES, SERVICE, first};
+use super::stored::{DROPS, Front, Job, LEVELS, LINES, SERVICE, SUCCESSORS, first};
 use super::submission::UNIQUE_CANCELLED;
 use super::{KEPT, MAX_PRIORITY, SLOTS, State, tokens};
 
@@ -191,6 +191,7 @@ impl Desk<'_, '_, '_> {
         self.discard(&MAX_BACKOFFS, &id);
         self.discard(&SUSPECTS, &id);
         self.discard(&DETAILS, &id);
+        self.discard(&SUCCESSORS, &id);
         self.tables.remove(&ENDED, &place);
         self.tables.remove(&JOBS, &id);
         self.tables.count_down("a queue's number of kept jobs", &mut self.queue.kept, 1);

@@ -41,6 +41,9 @@ pub(super) fn text(key: &str) -> Option<&'static str> {
             "there are already {max} queues, the maximum; `purge` one that is no longer used"
         }
         "too_many_workers" => "{queue} already has {max} workers, the maximum; stop one first",
+        "unique_taken" => {
+            "job {successor} has taken the unique key since job {job} was cancelled; use that job"
+        }
         "unknown_job" => {
             "there is no job {job}. It may have been deleted: each queue keeps only the last {kept} jobs \
              that have ended"

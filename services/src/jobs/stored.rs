@@ -299,6 +299,8 @@ pub(super) struct Member {
 pub(super) const MEMBERS: Table<u64, Member> = Table::of(SERVICE, "members");
 /// Jobs that wait behind the head of their key: queue, key, job.
 pub(super) const LINES: Table<(String, (String, u64)), ()> = Table::of(SERVICE, "lines");
+/// For each cancelled job whose unique key another job has taken since: that job.
+pub(crate) const SUCCESSORS: Table<u64, u64> = Table::of(SERVICE, "successors");
 /// The queues in which no attempt begins.
 pub(super) const PAUSED: Table<String, ()> = Table::of(SERVICE, "paused");
 /// Maximum number of places dropped for each job that ends. It is above 1 because a retried job

@@ -105,6 +105,10 @@ pub(crate) fn submit(
     if let Some(free) = earlier {
         CHECKS.remove(tables, free.check_at, name.clone());
         free.remove_job_row(tables);
+        // Only the cancellation has freed the key, so a retry would do the work twice.
+        if !tables.has_passed(free.deadline) && submission::is_cancelled(&*tables, free.job) {
+            tables.put(&jobs::SUCCESSORS, &free.job, &id);
+        }
     }
     if cancel_frees {
         tables.put_new(&UNIQUE_CANCELLED, &id, &false);

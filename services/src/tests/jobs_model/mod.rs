@@ -113,6 +113,8 @@ struct Model {
     members: BTreeMap<&'static str, Member>,
     /// The job and the end of each unique key.
     unique: BTreeMap<&'static str, (u64, u64)>,
+    /// The cancelled jobs whose unique key another job has taken.
+    succeeded: Vec<u64>,
     paused: bool,
     /// The tokens of all attempts, oldest first.
     tokens: Vec<u64>,
@@ -127,6 +129,7 @@ impl Model {
             members: BTreeMap::new(),
             cancelled: BTreeMap::new(),
             unique: BTreeMap::new(),
+            succeeded: Vec::new(),
             paused: false,
             tokens: Vec::new(),
         }
@@ -380,6 +383,7 @@ impl Model {
         let reply = self.send(&Command::Retry { id });
         match state {
             State::Done => assert_eq!(reply, Err("already_done".to_owned())),
+            _ if self.succeeded.contains(&id) => assert_eq!(reply, Err("unique_taken".to_owned())),
             State::Dead | State::Cancelled => {
                 assert!(reply.is_ok());
                 let (now, job) = (self.time, self.jobs.get_mut(&id).unwrap());

@@ -34,7 +34,11 @@ impl Model {
             return assert_eq!((reply.id, reply.created), (*first, false));
         }
         assert!(reply.created);
-        self.unique.insert(key, (reply.id, self.time + time));
+        if let Some((cancelled, until)) = self.unique.insert(key, (reply.id, self.time + time))
+            && until > self.time
+        {
+            self.succeeded.push(cancelled);
+        }
         self.add_job(reply.id, Some(key), 4, 0, 2);
     }
 
