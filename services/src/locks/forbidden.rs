@@ -35,8 +35,9 @@ pub(super) fn check(
             return refusal("locks", &name);
         }
     }
-    for (service, tag) in [("counter", COUNTER_TAG), ("register", REGISTER_TAG)] {
-        for (from, to) in gaps(writable.prefixes(service)) {
+    // A key keeps its lease when another client changes its kind, so a permission for either kind counts.
+    for (from, to) in gaps(writable.prefixes("counter").chain(writable.prefixes("register"))) {
+        for (service, tag) in [("counter", COUNTER_TAG), ("register", REGISTER_TAG)] {
             if let Some(name) = LEASED.first(tables, lease, format!("{tag}{from}")..format!("{tag}{to}")) {
                 return refusal(service, &name[tag.len_utf8()..]);
             }
