@@ -19,7 +19,7 @@ use quorate_tls::HttpCertificate;
 use tokio::time::Instant;
 
 use crate::backups::Backups;
-use crate::pipeline::{Pipeline, RequestError, failed};
+use crate::pipeline::{Pipeline, RequestError};
 
 /// How long the disk is measured.
 const PERIOD: Duration = Duration::from_secs(2);
@@ -65,7 +65,7 @@ pub(crate) async fn report(
     report.no_majority_at = node.no_majority_at();
     (report.memory_bytes, report.memory_limit_bytes) = Ram::read().map(|ram| (ram.used, ram.limit)).unzip();
     (report.state_bytes, report.state_limit_bytes) = state_size(pipeline)?.unzip();
-    let memory = memory_use(pipeline)?;
+    let memory = pipeline.memory_use()?;
     report.data_memory_bytes = Some(memory.data);
     report.data_memory_limit_bytes = memory.limit.into_iter().chain(memory.own_limit).min();
     report.idempotency_keys = pipeline.look(|reader| fullest_key_share(reader, memory))?;
@@ -75,15 +75,16 @@ pub(crate) async fn report(
     Ok(report)
 }
 
-pub(crate) fn memory_use(pipeline: &Pipeline) -> Result<MemoryUse, RequestError> {
-    pipeline.node().memory_use().map_err(|error| failed(pipeline.node(), error))
-}
-
 fn fullest_key_share(reader: &Reader<'_>, memory: MemoryUse) -> Result<Option<IdempotencyShare>, Damage> {
+    let mut shares = Vec::new();
+    for share in reader.key_shares(memory.room())? {
+        // A revoked token adds no more keys, so its share cannot run out.
+        if share.principal == 0 || reader.principal_name(share.principal)?.is_some() {
+            shares.push(share);
+        }
+    }
     // The principal with the most keys has the least left.
-    let Some(fullest) = reader.key_shares(memory.room())?.into_iter().max_by_key(|share| share.used) else {
-        return Ok(None);
-    };
+    let Some(fullest) = shares.into_iter().max_by_key(|share| share.used) else { return Ok(None) };
     let mut share = IdempotencyShare::default();
     share.owner = owner_of_keys(reader, fullest.principal)?;
     share.bytes = fullest.used;

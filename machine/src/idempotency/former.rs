@@ -15,15 +15,13 @@ use quorate_service::Millis;
 use quorate_service::tables::{Table, Tables, View};
 use serde::{Deserialize, Serialize};
 
-use super::{Found, Identity, SWEPT_BYTES, SWEPT_KEYS};
+use super::{Found, Identity, SWEPT_BYTES, SWEPT_KEYS, store};
 use crate::delta::EncodedReply;
 
 /// What the evictable keys of one principal may take, in bytes.
 const SHARE_BYTES: u64 = 16 << 20;
 /// What the rows of such a key take besides its reply and its text, in bytes.
 const KEY_OVERHEAD: usize = 700;
-/// The same for a key that is not evictable.
-const PLAIN_KEY_OVERHEAD: usize = 320;
 
 /// A principal, and one of its idempotency keys.
 type Owned = (u64, String);
@@ -66,15 +64,16 @@ pub(super) fn oldest(view: &View<'_>) -> Option<Millis> {
     view.get(&FIRST, &()).map(|(stored, _)| stored)
 }
 
-/// Adds a page of keys to the bytes of each principal. Returns its last key, if more may follow.
+/// Adds a page of keys to the bytes of each principal, at the cost that they would have in cluster version 7.
+/// Returns its last key, if more may follow.
 pub(super) fn count(view: &View<'_>, after: Option<&Owned>, bytes: &mut BTreeMap<u64, u64>) -> Option<Owned> {
-    const PAGE_BYTES: usize = 1 << 20;
+    const PAGE_BYTES: u64 = 1 << 20;
     let mut read = 0;
     let mut last = None;
     let rest = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
     view.range(&RECORDS, rest, |(principal, text), record| {
-        let size = PLAIN_KEY_OVERHEAD + 2 * text.len() + record.reply.len();
-        *bytes.entry(principal).or_default() += size as u64;
+        let size = store::cost(&record.reply);
+        *bytes.entry(principal).or_default() += size;
         read += size;
         if read < PAGE_BYTES {
             return ControlFlow::Continue(());

@@ -93,16 +93,15 @@ impl Machine {
         cost: u64,
         urgency: impl Fn(&Registry) -> Urgency,
     ) -> Result<Option<Account>, Damage> {
-        if self.is_disk_overgrown {
-            return Ok(None);
-        }
         let counted = self.state_size.as_ref().map(|count| count.bytes);
-        let Some(room) = tighter(self.meter.room(), counted, self.max_state_size) else {
-            return Ok(Some(Account::Share));
+        let room = match tighter(self.meter.room(), counted, self.max_state_size) {
+            Some(room) => room,
+            None if self.is_disk_overgrown => Room::new(0, 0),
+            None => return Ok(Some(Account::Share)),
         };
         let totals = reader::view(rows, &self.scratch, NAMESPACE, store::totals)?;
         let used = reader::view(rows, &self.scratch, NAMESPACE, |view| store::used_by(view, principal))?;
-        if used + cost <= share(room, used, totals.in_shares) {
+        if !self.is_disk_overgrown && used + cost <= share(room, used, totals.in_shares) {
             return Ok(Some(Account::Share));
         }
         let allowed = match urgency(&self.registry) {

@@ -146,7 +146,7 @@ pub(super) const CLOCK_OFFSET: Kind = Kind {
     code: "clock_offset",
     severity: Severity::Warning,
     title: "the clock on {names} differs from the others",
-    cause: "A clock is not synchronized. After a failover, sessions and leases can expire early.",
+    cause: "A clock is not synchronized. Timestamps, delayed jobs and the expiry of tokens follow the clocks.",
     fix: "On {names}: `timedatectl set-ntp true`",
 };
 
@@ -295,8 +295,8 @@ pub(super) const DATA_MEMORY: Kind = Kind {
     title: "the data is near its share of the memory on {names}",
     cause: "When it fills that share on a majority of the voters, the cluster refuses writes that add data. A \
             server with less memory than the others can be killed before that.",
-    fix: "Delete data, such as finished jobs (`quorate jobs purge`). Or restart the servers with more memory, \
-          one at a time.",
+    fix: "Delete data, such as finished jobs (`quorate jobs purge`), or shorten `idempotency-ttl` if \
+          clients send idempotency keys. Or restart the servers with more memory, one at a time.",
 };
 
 pub(super) const MEMORY_FULL: Kind = Kind {
@@ -313,8 +313,8 @@ pub(super) const STATE_SIZE: Kind = Kind {
     severity: Severity::Warning,
     title: "the data is near max-state-size",
     cause: "At the limit, the cluster refuses writes that add data. Reads and deletions still work.",
-    fix: "Delete data, such as finished jobs (`quorate jobs purge`). If the servers have enough memory: \
-          `quorate cluster set max-state-size SIZE`",
+    fix: "Delete data, such as finished jobs (`quorate jobs purge`), or shorten `idempotency-ttl` if \
+          clients send idempotency keys. If the servers have enough memory: `quorate cluster set max-state-size SIZE`",
 };
 
 pub(super) const STATE_FULL: Kind =
@@ -537,7 +537,7 @@ pub const FENCED: Kind = Kind {
     code: "fenced",
     severity: Severity::Error,
     title: "a server must not start with this directory",
-    cause: "Its log no longer matches that of its cluster.",
+    cause: "The server was removed, or its log no longer matches that of its cluster.",
     fix: "Run `quorate server` with its usual flags. It exits, and prints the remedy for this \
             case.",
 };

@@ -26,7 +26,7 @@ use quorate_storage::ram::Ram;
 use super::cluster::detailed_status;
 use super::{Answer, App, Shared, to_json};
 use crate::backups::Backups;
-use crate::checkup::{memory_use, state_size};
+use crate::checkup::state_size;
 use crate::pipeline::{Pipeline, RequestError, failed};
 use crate::tolerance::failures_tolerated;
 
@@ -171,7 +171,7 @@ fn add_state(scrape: &mut Scrape, pipeline: &Pipeline) -> Result<(), RequestErro
     let (size, limit) = state_size(pipeline)?.unwrap_or_default();
     scrape.gauge("state_size_bytes", "Bytes of data that max-state-size counts; 0 while it is off", size);
     scrape.gauge("state_size_limit_bytes", "The setting max-state-size; 0 while it is off", limit);
-    let memory = memory_use(pipeline)?;
+    let memory = pipeline.memory_use()?;
     scrape.gauge("data_memory_bytes", "Memory that the rows take, by an estimate", memory.data);
     scrape.gauge(
         "data_memory_limit_bytes",

@@ -9,7 +9,6 @@ use quorate_ports::Caller;
 use super::lookups::catch_up;
 use super::{Pipeline, RequestError};
 use crate::access::User;
-use crate::checkup::memory_use;
 
 /// The idempotency key of a request.
 pub(crate) struct IdempotencyKey {
@@ -50,7 +49,7 @@ impl Pipeline {
 
     async fn check_room_for_key(&self, batch: &Command) -> Result<(), RequestError> {
         let refusal = || {
-            let memory = memory_use(self)?.room();
+            let memory = self.memory_use()?.room();
             self.look(|reader| reader.refusal_of_former_key(memory, self.node.state().registry(), batch))
         };
         if refusal()?.is_none() {

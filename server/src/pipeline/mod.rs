@@ -43,7 +43,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_cluster::error::Code;
-use quorate_cluster::node::Node;
+use quorate_cluster::node::{MemoryUse, Node};
 use quorate_machine::{ErasedService, Reader, Registry};
 use quorate_service::tables::Damage;
 use tokio::time::Instant;
@@ -148,6 +148,10 @@ impl Pipeline {
 
     pub(crate) fn node(&self) -> &Node {
         &self.node
+    }
+
+    pub(crate) fn memory_use(&self) -> Result<MemoryUse, RequestError> {
+        self.node.memory_use().map_err(|error| failed(&self.node, error))
     }
 
     pub(crate) fn hooked(&self) -> &Hooked {

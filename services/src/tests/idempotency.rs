@@ -20,11 +20,12 @@ struct Shop {
     time: u64,
     /// The memory for the rows, if that is limited.
     memory: Option<u64>,
+    is_disk_overgrown: bool,
 }
 
 impl Shop {
     fn new() -> Self {
-        Self { replicas: Replicas::new(registry()), time: 0, memory: None }
+        Self { replicas: Replicas::new(registry()), time: 0, memory: None, is_disk_overgrown: false }
     }
 
     fn at_version_6() -> Self {
@@ -64,7 +65,7 @@ impl Shop {
             entry_bytes: u64::MAX,
             full_at: (room.free == 0).then_some(limit),
             rations_replies: false,
-            is_disk_overgrown: false,
+            is_disk_overgrown: self.is_disk_overgrown,
             is_nearly_full: false,
             room: Some(room),
         };
@@ -264,6 +265,16 @@ fn keys_do_not_fill_what_other_data_has_left() {
     }
     assert!(shop.fill_share(0) > 0);
     assert!(reply_in(&add(&mut shop, 0).result).is_ok());
+}
+
+#[test]
+fn with_overgrown_disks_only_a_delete_stores_its_key() {
+    let mut shop = Shop::with_memory(100_000);
+    shop.sell("first", 1);
+    shop.is_disk_overgrown = true;
+    assert_eq!(refusal(&shop.sell("second", 1)), "state_full");
+    let first = shop.keyed("delete", "counter", "delete", "{}");
+    assert_replays(shop.keyed("delete", "counter", "delete", "{}"), &first);
 }
 
 #[test]
