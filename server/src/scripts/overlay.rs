@@ -200,16 +200,19 @@ impl<'a> Overlay<'a> {
     /// Adds the conditions under which all listed keys still exist: one for the key whose TTL ends first, and
     /// one for a key of each lease. Call it after the job's last step.
     pub(super) fn guard_listings(&mut self) -> Result<(), Aborted> {
-        let mut listed_keys = std::mem::take(&mut self.listed_keys);
-        if self.only_deletes && !self.trace.saw_pending {
-            // Among thousands of keys, one expires during every run. It is gone either way.
-            let Trace { conditions, listed, .. } = &mut self.trace;
-            conditions.retain(|seen| !listed.iter().any(|prefix| seen.key.starts_with(prefix)));
-            listed_keys.retain(|name| self.used.get(name).is_none_or(|used| used.written.is_none()));
+        let Trace { conditions, listed, saw_pending, is_sweep, .. } = &mut self.trace;
+        let is_listed = |key: &Bytes| listed.iter().any(|prefix| key.starts_with(prefix));
+        let written = || self.used.iter().filter(|(_, used)| used.written.is_some()).map(|((_, key), _)| key);
+        // Among thousands of keys, one expires during every run, so a guard would fail each cleanup of a cache.
+        let only_deletes = self.only_deletes && !*saw_pending;
+        if only_deletes {
+            conditions.retain(|seen| !is_listed(&seen.key));
         }
-        if self.trace.is_sweep {
+        // A job that changes nothing, or only deletes what the turn holds, counts as having run when it listed.
+        if *is_sweep || written().all(|key| only_deletes && is_listed(key)) {
             return Ok(());
         }
+        let listed_keys = std::mem::take(&mut self.listed_keys);
         let mut first_to_end: BTreeMap<Option<u64>, (u64, Condition)> = BTreeMap::new();
         for (database, name) in &listed_keys {
             let key = Key { database: *database, name };

@@ -40,6 +40,21 @@ async fn a_script_does_not_count_a_key_that_has_expired() {
 }
 
 #[tokio::test]
+async fn a_script_that_only_reads_or_deletes_passes_although_listed_keys_keep_expiring() {
+    let cluster = cluster(1).await;
+    let mut redis = Redis::to(&cluster, "S1").await;
+    let fill = "EVAL \"for n = 1, 600 do redis.call('SET', 'p' .. n, 'x', 'PX', 50 * n) end\" 0";
+    assert_eq!(redis.say(fill).await, "nil");
+    let count = "EVAL \"local n = #redis.call('KEYS', 'p*') while os.clock() < 0.2 do end return n\" 0";
+    let reply = redis.say(count).await;
+    assert!(reply.starts_with(':'), "{reply}");
+    let clean =
+        "EVAL \"redis.call('KEYS', 'p*') while os.clock() < 0.2 do end return redis.call('DEL', 'p600')\" 0";
+    let reply = redis.say(clean).await;
+    assert!(reply.starts_with(':'), "{reply}");
+}
+
+#[tokio::test]
 async fn a_script_does_not_count_a_key_whose_lease_was_revoked() {
     let cluster = cluster(3).await;
     let client = cluster.client().build().unwrap();
