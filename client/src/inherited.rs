@@ -107,34 +107,59 @@ impl Client {
         if renews_or_releases(commands) {
             return self.send_fenced(commands, &self.fences, deadline).await;
         }
-        if self.cluster_id().is_none() {
+        // In a batch, a lost fence is not an error, but the result of each command.
+        if matches!(commands, Commands::Batch(_)) {
+            self.learn_cluster(deadline).await?;
+            self.drop_completed_job().await;
+        }
+        self.with_all_fences(deadline, |fences| self.send_with_all(commands, fences, deadline)).await
+    }
+
+    /// Calls `send` with the handle's own fences and the inherited ones.
+    pub(crate) async fn with_all_fences<T, F>(
+        &self,
+        deadline: Instant,
+        send: impl Fn(Vec<u64>) -> F,
+    ) -> Result<T>
+    where
+        F: Future<Output = Result<T>>,
+    {
+        self.learn_cluster(deadline).await?;
+        let fences = self.all_fences()?;
+        let result = send(fences.clone()).await;
+        if result.as_ref().is_err_and(Error::is_fenced) {
+            // A concurrent command may have dropped the fence already.
+            self.drop_completed_job().await;
+            let fewer = self.all_fences()?;
+            if fewer != fences {
+                return send(fewer).await;
+            }
+        }
+        result
+    }
+
+    /// The cluster's id decides which inherited fences apply.
+    async fn learn_cluster(&self, deadline: Instant) -> Result<()> {
+        if self.cluster_id().is_none() && !self.inner.inherited.is_empty() {
             // Every token may ask this.
             self.call(&Request::get(paths::STATUS, Vec::new()), deadline).await?;
         }
-        // In a batch, a lost fence is not an error, but the result of each command.
-        let is_batch = matches!(commands, Commands::Batch(_));
-        if is_batch {
-            self.drop_completed_job().await;
-        }
-        match self.send_with_all(commands, deadline).await {
-            Err(error) if error.is_fenced() && self.drop_completed_job().await => {
-                self.send_with_all(commands, deadline).await
-            }
-            result => result,
-        }
+        Ok(())
     }
 
     /// Drops the fence of a job that this very attempt has completed: the process is then a daemon that the
-    /// job has started. Returns whether it has dropped one now.
-    async fn drop_completed_job(&self) -> bool {
+    /// job has started.
+    async fn drop_completed_job(&self) {
         let jobs = self.inner.inherited.iter().filter(|fence| self.applies(fence));
         let Some((id, token)) = jobs.filter_map(|fence| Some((fence.job?, fence.token))).next_back() else {
-            return false;
+            return;
         };
         let id = id.to_string();
         let status = self.query::<JobRow>("jobs", "status", &[("id", &id)], ReadLevel::Linearizable).await;
         let is_completed = status.is_ok_and(|job| job.state == State::Done && job.token == token);
-        is_completed && self.inner.completed_job.set(token).is_ok()
+        if is_completed {
+            self.inner.completed_job.get_or_init(|| token);
+        }
     }
 
     fn applies(&self, fence: &InheritedFence) -> bool {
@@ -143,8 +168,8 @@ impl Client {
             && self.inner.completed_job.get() != Some(&fence.token)
     }
 
-    async fn send_with_all(&self, commands: &Commands<'_>, deadline: Instant) -> Result<Sent> {
-        // The handle's own come first, and then the innermost.
+    /// The handle's own fences, and then the inherited ones from the innermost on.
+    fn all_fences(&self) -> Result<Vec<u64>> {
         let mut fences = self.fences.clone();
         for fence in self.inner.inherited.iter().rev() {
             if self.applies(fence) && !fences.contains(&fence.token) {
@@ -157,6 +182,15 @@ impl Client {
                 fences.len()
             )));
         }
+        Ok(fences)
+    }
+
+    async fn send_with_all(
+        &self,
+        commands: &Commands<'_>,
+        fences: Vec<u64>,
+        deadline: Instant,
+    ) -> Result<Sent> {
         let required = self.fences.len().max(1);
         match self.send_fenced(commands, &fences, deadline).await {
             Err(error) if fences.len() > required && may_take_only_one_fence(&error) => {

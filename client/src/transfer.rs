@@ -29,8 +29,11 @@ impl Client {
     /// Writes the keys of an import. A second attempt does no harm, but may count a key as kept.
     #[doc(hidden)]
     pub async fn import(&self, import: &Import) -> Result<Reply<Imported>> {
-        let request = Request::post(paths::IMPORT, encode(import)?, Repeat::Harmless);
-        let request = Request { effort: IMPORT_EFFORT, ..request };
-        decode(self.call(&request, self.deadline() + IMPORT_EFFORT).await?, !import.dry_run)
+        let deadline = self.deadline() + IMPORT_EFFORT;
+        let send = |fences: Vec<u64>| async move {
+            let request = Request::post(paths::IMPORT, encode(import)?, Repeat::Harmless);
+            self.call(&Request { effort: IMPORT_EFFORT, fences: &fences, ..request }, deadline).await
+        };
+        decode(self.with_all_fences(self.deadline(), send).await?, !import.dry_run)
     }
 }

@@ -131,7 +131,11 @@ async fn execute(
     input::check_not_atomic(request.headers())?;
     let (session, fences) = CommandHeaders::read(request.headers())?;
     let copies = copies::read(request.headers())?;
-    check_url(service, name, request.uri(), &fences)?;
+    check_url(request.uri(), &fences, || {
+        let text =
+            "this command has fields in its URL: nothing was done. Send a command's fields in its JSON body";
+        as_query(service, name).unwrap_or_else(|| ErrorResponse::bad_request(text))
+    })?;
     let key = idempotency::read(request.headers(), Form::Command)?;
     release_head(request);
     let encoded = {
@@ -168,12 +172,11 @@ async fn execute(
     awaited.respond(|| idempotency::mark(json_for(request, reply), is_replay)).await
 }
 
-/// Checks the parameters in the URL of the command `name`.
-fn check_url(
-    service: &dyn ErasedService,
-    name: &str,
+/// Checks that the URL of a write has no parameter but `fenced`. `unknown` gives the error for any other one.
+pub(super) fn check_url(
     uri: &Uri,
     fences: &[u64],
+    unknown: impl FnOnce() -> ErrorResponse,
 ) -> Result<(), ErrorResponse> {
     match uri.query().unwrap_or_default() {
         "" => Ok(()),
@@ -183,10 +186,7 @@ fn check_url(
                         done. Send the token, and let a proxy pass the header on";
             Err(ErrorResponse::bad_request(text))
         }
-        _ => {
-            let text = "this command has fields in its URL: nothing was done. Send a command's fields in its JSON body";
-            Err(as_query(service, name).unwrap_or_else(|| ErrorResponse::bad_request(text)))
-        }
+        _ => Err(unknown()),
     }
 }
 

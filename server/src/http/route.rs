@@ -43,7 +43,7 @@ enum AlsoAdmits {
 }
 
 /// Which parts of a request are refused, because the handler does not use them and they are probably
-/// a mistake. A route never refuses more than it did in an earlier release.
+/// a mistake.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Refuses {
     Nothing,
@@ -51,6 +51,8 @@ pub(super) enum Refuses {
     Params,
     /// Parameters and session headers.
     Both,
+    /// Session headers. The handler reads `Quorate-Fence`, and checks the URL and the other headers of commands.
+    Session,
 }
 
 /// Creates a schema on demand, so that a server that nobody asks never builds one.
@@ -167,13 +169,13 @@ impl Route {
         if matches!(self.refuses, Refuses::Params | Refuses::Both) {
             handler = handler.route_layer(from_fn(input::no_params));
         }
-        if self.refuses == Refuses::Both {
+        if matches!(self.refuses, Refuses::Both | Refuses::Session) {
             handler = handler.route_layer(from_fn(input::no_session));
         }
         if self.needs == Needs::Cluster(Level::Admin) {
             handler = handler.route_layer(from_fn(copies::refuse));
         }
-        if self.needs != Needs::Checked {
+        if self.needs != Needs::Checked && self.refuses != Refuses::Session {
             handler = handler.route_layer(from_fn(input::no_fence));
         }
         match self.needs {

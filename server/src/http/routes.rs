@@ -77,7 +77,7 @@ fn service_routes() -> Vec<Route> {
             )
             .body::<Batch>()
             .returns::<BatchReply>(),
-        route(POST, paths::IMPORT, Needs::Write, Refuses::Both, transfer::import)
+        route(POST, paths::IMPORT, Needs::Write, Refuses::Session, transfer::import)
             .about(
                 "importKeys",
                 "Writes up to 1,000 `keys`, each like a line of an export. It keeps existing keys unless `overwrite` \

@@ -16,6 +16,7 @@ use quorate_api::headers::JSON_LINES;
 use quorate_api::problem::code;
 use quorate_cluster::node::ReadLevel;
 use quorate_machine::delta::{Command, DeltaResult};
+use quorate_machine::envelope;
 use quorate_ports::{Caller, ErrorResponse, input};
 use quorate_service::Service as _;
 use quorate_services::keys::Keys;
@@ -25,6 +26,7 @@ use serde::Deserialize;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
+use super::gateway::CommandHeaders;
 use super::{Answer, App, Shared, gateway, idempotency, to_json};
 use crate::access::User;
 use crate::export;
@@ -101,9 +103,16 @@ impl Write for Chunks {
 pub(super) async fn import(
     State(app): Shared,
     Extension(caller): Extension<Caller>,
+    uri: Uri,
     headers: HeaderMap,
     body: Body,
 ) -> Answer {
+    let (_, fences) = CommandHeaders::read(&headers)?;
+    gateway::check_url(&uri, &fences, || {
+        ErrorResponse::bad_request("an import has no parameters in its URL; send its fields in the JSON body")
+    })?;
+    input::check_not_atomic(&headers)?;
+    input::check_no_idempotency_key(&headers)?;
     let user = app.pipeline.identify(&caller).await?;
     if !user.may_write(app.node.state().registry()) {
         let text = "this token lacks the permission to write keys, which an import needs: nothing was done";
@@ -130,7 +139,7 @@ pub(super) async fn import(
     app.pipeline.read_point(&caller, ReadLevel::Linearizable).await?;
     let mut imported = plan(&app, &import).await?;
     if !import.dry_run {
-        write(&app, (&caller, &user), &commands, &mut imported.actions).await?;
+        write(&app, (&caller, &user), &commands, &fences, &mut imported.actions).await?;
     }
     to_json(&imported)
 }
@@ -161,13 +170,14 @@ async fn write(
     app: &App,
     (caller, user): (&Caller, &User),
     commands: &[Command],
+    fences: &[u64],
     actions: &mut [Action],
 ) -> Result<(), ErrorResponse> {
     let mut due = Vec::from_iter(
         (0..actions.len()).filter(|at| matches!(actions[*at], Action::Create | Action::Replace)),
     );
     while !due.is_empty() {
-        let batch = due.iter().map(|at| commands[*at].clone()).collect();
+        let batch = due.iter().map(|at| envelope::fenced(commands[*at].clone(), fences)).collect();
         let results = app.pipeline.run(caller, user, batch, Rejects::Batch).await?;
         for (at, result) in std::mem::take(&mut due).into_iter().zip(results) {
             match result?.result {

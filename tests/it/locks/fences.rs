@@ -21,7 +21,15 @@ async fn after_an_outer_lock_is_lost_only_renewals_and_releases_work() {
     let held = cluster.cli("call locks acquire name=inner ttl_ms=3600000 --json").await.expect(0).json();
     let (inner, lease) = (held["token"].to_string(), &held["lease"]);
     let both = format!("{lost},{id}:{inner}:lock");
+    let file = cluster.dir().join("keys.csv");
+    std::fs::write(&file, "name,value\ndefault,7").unwrap();
+    let import = format!("import {} --overwrite", file.display());
+    cluster.cli("jobs submit x --queue dead --attempts 1").await.expect(0);
+    cluster.cli("jobs work --queue dead --until-empty -- false").await.expect(1);
     for line in [
+        &import,
+        "jobs retry --dead dead",
+        "jobs cancel --queue dead --yes",
         "client add 1",
         "client add 1 --session off",
         "call counter add amount=1",
@@ -45,6 +53,9 @@ async fn after_an_outer_lock_is_lost_only_renewals_and_releases_work() {
         inside(&cluster, (&inner, &both), &format!("lease {action} {lease}")).await.expect(0);
     }
     assert_eq!(cluster.cli("client get").await.expect(0).stdout, "2\n");
+    let nested = format!("\"$QUORATE\" lock run b -- \"$QUORATE\" {import}");
+    run_script(&cluster, "lock run a", &nested).await.expect(0);
+    assert_eq!(cluster.cli("client get").await.expect(0).stdout, "7\n");
 }
 
 #[tokio::test]

@@ -116,13 +116,15 @@ async fn change(client: &Client, verb: Verb, jobs: &[JobRow]) -> Result<u64, Err
     client.service::<Jobs>().batch(&commands).await.and_then(count_applied)
 }
 
+/// The refusals which say that a worker or another client has changed the job.
+const CHANGED: [&str; 5] = ["already_cancelled", "already_done", "conflict", "not_ended", "unknown_job"];
+
 fn count_applied(results: Reply<Vec<BatchResult>>) -> Result<u64, Error> {
     let mut applied = 0;
     for result in results.data {
         match result {
             Ok(_) => applied += 1,
-            // A worker or another client has changed the job.
-            Err(refused) if refused.is_by_service() => {}
+            Err(refused) if refused.refusal.as_deref().is_some_and(|code| CHANGED.contains(&code)) => {}
             Err(refused) => return Err(Error::Refused(refused)),
         }
     }
