@@ -321,18 +321,27 @@ async fn a_bench_reports_why_it_waits_and_rejects_wrong_flags() {
 /// Otherwise the command would use the default, such as the cluster of the saved login.
 #[tokio::test]
 async fn a_misspelt_variable_is_rejected_with_the_nearest_name() {
-    for (name, meant) in [
-        ("QUORATE_SERVER", "SERVERS"),
-        ("QUORATE_SERVRES", "SERVERS"),
-        ("QUORATE_URL", "SERVERS"),
-        ("quorate_servers", "SERVERS"),
-        ("QUORATE_TOKN", "TOKEN_FILE"),
-        ("QUORATE_DATA_DIR", "DATA"),
-        ("QUORATE_LISTEM", "LISTEN"),
+    for (line, name, meant) in [
+        ("client get", "QUORATE_SERVER", "SERVERS"),
+        ("client get", "QUORATE_SERVRES", "SERVERS"),
+        ("client get", "QUORATE_URL", "SERVERS"),
+        ("client get", "QUORATE_SERVICE_URL", "SERVERS"),
+        ("client get", "quorate_servers", "SERVERS"),
+        ("client get", "QUORATE_TOKN", "TOKEN_FILE"),
+        ("cluster init --name S1", "QUORATE_DATA_DIR", "DATA"),
+        ("cluster init --name S1 --data /proc/none", "QUORATE_LISTEM", "LISTEN"),
     ] {
-        let run = with_environment(["completions", "bash"], &[(name, "7")]).await;
+        let run = with_environment(line.split(' '), &[(name, "7")]).await;
         run.expect(USAGE).complains(&[name, &format!("QUORATE_{meant}?")]);
     }
+}
+
+#[tokio::test]
+async fn the_variables_of_an_application_stop_no_command_that_knows_its_cluster() {
+    let cluster = Cluster::start(1).await;
+    let names = ["QUORATE_URL", "QUORATE_REDIS_URL", "QUORATE_CA_PEM", "QUORATE_CLUSTER", "QUORATE_DATA_DIR"];
+    let line = format!("client get --servers {}", cluster.url("S1"));
+    with_environment(line.split(' '), &names.map(|name| (name, "7"))).await.expect(DONE);
 }
 
 #[tokio::test]

@@ -145,6 +145,7 @@ impl TargetFlags {
         Ok(match login {
             Some(login) if servers.is_empty() => {
                 login.require_no_trial()?;
+                login.require_no_other_servers(config)?;
                 Target { access: access.with_login(&login), servers: login.servers }
             }
             Some(login) if servers.iter().all(|server| login.covers(server)) => {
@@ -262,16 +263,19 @@ impl ConnectFlags {
         self.connect_to(target, config, timeout)
     }
 
-    /// Returns the settings for addresses and credentials as variables for another process. That process may
-    /// be a program with a client library, which reads no configuration file.
-    pub(super) fn variables(&self, config: &Config) -> Result<Vec<(&'static str, OsString)>, ConfigError> {
-        let servers = self.servers(config)?;
+    /// Returns the variables that lead another process to `target`, even after the user has logged in to another
+    /// cluster, or has started a trial. That process may use a client library, which reads no configuration file.
+    pub(super) fn variables(
+        &self,
+        config: &Config,
+        target: &Target,
+    ) -> Result<Vec<(&'static str, OsString)>, ConfigError> {
         let discovers = config.pick("discover", self.no_discover.then_some(false), config::truth)?;
         let AccessFlags { ca, token_file } = self.target.access.clone();
         // The process may change its directory.
         let absolute = |file: PathBuf| path::absolute(&file).unwrap_or(file).into_os_string();
         let variables = [
-            ("QUORATE_SERVERS", (!servers.is_empty()).then(|| servers.join(",").into())),
+            ("QUORATE_SERVERS", Some(target.servers.join(",").into())),
             ("QUORATE_DISCOVER", discovers.map(|discovers| discovers.to_string().into())),
             ("QUORATE_CA", config.pick("ca", ca, config::path)?.map(absolute)),
             ("QUORATE_TOKEN_FILE", config.pick("token-file", token_file, config::path)?.map(absolute)),

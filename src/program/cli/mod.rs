@@ -319,7 +319,7 @@ fn dispatch(cli: Cli, services: Services) -> Result<Exit, CliError> {
     children::reap_as_init();
     // A role does this when it knows the format of its log.
     if !cli.command.is_role() {
-        config::check_variables()?;
+        config::warn_of_variables();
     }
     let file = cli.config.as_deref();
     match cli.command {

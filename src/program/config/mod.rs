@@ -32,7 +32,7 @@ use quorate_ports::outlet::{self, LogFormat};
 use quorate_ports::transcript::Transcript;
 
 use self::keys::{KEYS, SECTIONS, of_section, other_section};
-pub(crate) use self::unknown::check_variables;
+pub(crate) use self::unknown::warn_of_variables;
 use crate::nearest::nearest;
 
 /// The prefix of all environment variables of Quorate.
@@ -114,7 +114,7 @@ impl Config {
         let mut config = Self { environment: variables(), section, ..Self::default() };
         let read = config.read(file);
         config.pick("log-format", format, str::parse)?.unwrap_or_default().select();
-        check_variables()?;
+        warn_of_variables();
         read.and_then(|()| config.check_keys()).map(|()| config)
     }
 
@@ -264,6 +264,13 @@ impl Config {
         Ok(self.pick(key, flag, |text| Ok(split_list(text)))?.unwrap_or_default())
     }
 
+    /// Returns the tables of the file that have the list `key`, with its elements.
+    pub(crate) fn lists_in_tables(&self, key: &str) -> impl Iterator<Item = (&str, Vec<String>)> {
+        self.file.iter().filter_map(move |(table, settings)| {
+            Some((table.as_str(), split_list(&as_text(settings.get(key)?)?)))
+        })
+    }
+
     /// Returns a variable of Quorate, unless it is absent or empty.
     pub(crate) fn environment(&self, name: &str) -> Option<&OsString> {
         self.environment.get(name)
@@ -281,7 +288,10 @@ impl Config {
         // A table and a setting can have the same name: `[gfd]` and `gfd = "…"`.
         let everywhere = self.file.get(key).filter(|value| !value.is_table());
         let value = self.own_table().and_then(|table| table.get(key)).or(everywhere);
-        value.map(|value| self.text_of(key, value)).transpose()
+        match value {
+            Some(value) => self.text_of(key, value).map(Some),
+            None => self.require_no_misspelling(key).map(|()| None),
+        }
     }
 
     /// Returns the same settings as the command with the table `section` sees them.
@@ -306,11 +316,11 @@ impl Config {
     }
 }
 
-/// Returns the variables of Quorate that have a value.
+/// Returns the variables of Quorate that have a value, also those that are wrongly in lower case.
 fn variables() -> BTreeMap<String, OsString> {
     std::env::vars_os()
         .filter_map(|(key, value)| Some((key.into_string().ok()?, value)))
-        .filter(|(key, _)| key.starts_with(PREFIX))
+        .filter(|(key, _)| key.to_ascii_uppercase().starts_with(PREFIX))
         // A file of variables that was saved on Windows leaves a CR on each value.
         .map(|(key, value)| (key, value.to_str().map(quorate_text::trim).map_or(value.clone(), Into::into)))
         .filter(|(_, value)| !value.is_empty())

@@ -1,13 +1,13 @@
 //! Checks the environment variables that begin with `QUORATE_`, but are no settings.
 //!
-//! A misspelled setting would select the default, such as the cluster of the saved login, so it is an error.
-//! Other names, such as a script's `QUORATE_IMAGE`, only get a warning.
+//! A misspelled setting would select the default, such as the cluster of the saved login. So it is an error for a
+//! command that reads this setting, and has no other value for it. Otherwise the variable may be an application's
+//! own, and only gets a warning.
 
 use quorate_ports::outlet;
 
 use super::keys::KEYS;
-use super::{ConfigError, PREFIX, variable};
-use crate::nearest::nearest;
+use super::{Config, ConfigError, PREFIX, variable, variables};
 
 /// Variables that are not settings, without the prefix. Scripts, tests and the commands of job workers use them.
 const OTHERS: &[&str] = &[
@@ -39,63 +39,64 @@ const OTHERS: &[&str] = &[
 /// Prefixes of other variables that only tests use.
 const OF_TESTS: [&str; 2] = ["TEST_", "WRITER_"];
 
-/// What other programs call the setting `servers`.
-const FOR_SERVERS: [&str; 9] =
-    ["ADDR", "ADDRESS", "ADDRESSES", "ENDPOINT", "ENDPOINTS", "HOSTS", "SERVER", "URL", "URLS"];
+/// What other programs call a setting.
+const SYNONYMS: [(&str, &[&str]); 3] = [
+    ("DATA", &["DATA_DIR"]),
+    ("SERVERS", &["ADDR", "ADDRESS", "ADDRESSES", "ENDPOINT", "ENDPOINTS", "HOSTS", "NODES", "URL", "URLS"]),
+    ("TOKEN_FILE", &["TOKEN_PATH", "TOKN"]),
+];
+/// A shorter setting, such as `ca`, is one letter away from many other words.
+const MIN_MISSPELLED: usize = 5;
 
-/// Fails if a variable resembles a setting, and warns of the other unknown ones.
-pub(crate) fn check_variables() -> Result<(), ConfigError> {
-    for (name, value) in std::env::vars_os().filter(|(_, value)| !value.is_empty()) {
-        let Some(name) = name.to_str() else { continue };
-        // A variable in lower case is a mistake, too.
-        let upper = name.to_ascii_uppercase();
-        let Some(short) = upper.strip_prefix(PREFIX) else { continue };
-        if (name == upper && is_known(short)) || is_of_kubernetes(short, &value.to_string_lossy()) {
-            continue;
+/// Warns of the variables that no command reads.
+pub(crate) fn warn_of_variables() {
+    for (name, value) in variables() {
+        let short = name[PREFIX.len()..].to_ascii_uppercase();
+        if !is_known(&name) && !is_of_kubernetes(&short, &value.to_string_lossy()) {
+            outlet::note(format!(
+                "quorate: warning: the environment variable {name} has no effect: there is no such setting\n"
+            ));
         }
-        if let Some(meant) = meant_by(short) {
-            return Err(ConfigError::Value {
-                origin: format!("environment variable {name}"),
-                cause: format!(
-                    "there is no such setting; did you mean {PREFIX}{meant}? Rename it, or unset it"
-                ),
-            });
-        }
-        outlet::note(format!(
-            "quorate: warning: the environment variable {name} has no effect: there is no such setting\n"
-        ));
     }
-    Ok(())
+}
+
+impl Config {
+    /// Fails if a variable was meant to give the setting `key`.
+    pub(super) fn require_no_misspelling(&self, key: &str) -> Result<(), ConfigError> {
+        let setting = variable(key);
+        let is_meant = |name: &&String| resembles(&name[PREFIX.len()..].to_ascii_uppercase(), &setting);
+        let Some(name) = self.environment.keys().filter(is_meant).find(|name| !is_known(name)) else {
+            return Ok(());
+        };
+        Err(ConfigError::Value {
+            origin: format!("environment variable {name}"),
+            cause: format!(
+                "there is no such setting; did you mean {PREFIX}{setting}? Rename it, or unset it"
+            ),
+        })
+    }
 }
 
 fn is_known(name: &str) -> bool {
-    KEYS.iter().any(|key| variable(key) == name)
-        || OTHERS.contains(&name)
-        || OF_TESTS.iter().any(|prefix| name.starts_with(prefix))
+    name.strip_prefix(PREFIX).is_some_and(|name| {
+        KEYS.iter().any(|key| variable(key) == name)
+            || OTHERS.contains(&name)
+            || OF_TESTS.iter().any(|prefix| name.starts_with(prefix))
+    })
 }
 
 /// Kubernetes sets these in each pod, for a Service such as `quorate` or `quorate-peers`.
 fn is_of_kubernetes(name: &str, value: &str) -> bool {
-    name.split('_').any(|word| word == "SERVICE")
+    name.ends_with("SERVICE_HOST")
+        || name.ends_with("SERVICE_PORT")
         || name.contains("PORT_")
         || (name.ends_with("PORT") && value.contains("://"))
 }
 
-/// Returns the known name that is spelled like `name`, or else begins with the same word.
-fn meant_by(name: &str) -> Option<String> {
-    let settings = Vec::from_iter(KEYS.iter().map(|key| variable(key)));
-    let settings = || settings.iter().map(String::as_str);
-    let first = first_word(name);
-    let meant = if FOR_SERVERS.contains(&first) {
-        "SERVERS"
-    } else {
-        nearest(name, settings().chain(OTHERS.iter().copied()))
-            .or_else(|| settings().find(|setting| first_word(setting) == first))?
-    };
-    // `QUORATE_TOKEN` is the fencing token of a job.
-    Some(if meant == "TOKEN" { "TOKEN_FILE" } else { meant }.to_owned())
-}
-
-fn first_word(name: &str) -> &str {
-    name.split_once('_').map_or(name, |(first, _)| first)
+fn resembles(name: &str, setting: &str) -> bool {
+    // As in `QUORATE_SERVER_URL`.
+    let last = name.strip_prefix("SERVER_").or(name.strip_prefix("SERVICE_")).unwrap_or(name);
+    let typos = usize::from(setting.len() >= MIN_MISSPELLED);
+    strsim::osa_distance(name, setting) <= typos
+        || SYNONYMS.iter().any(|(meant, others)| *meant == setting && others.contains(&last))
 }

@@ -51,6 +51,11 @@ async fn the_command_of_a_worker_uses_the_cluster_of_the_worker_and_not_that_of_
     run(worker).await.expect(0);
     assert_eq!(named.cli("client get runs").await.expect(0).stdout, "1\n");
     assert_eq!(saved.cli("client get runs").await.expect(0).stdout, "0\n");
+
+    // Only the client's commands read this table.
+    std::fs::write(saved.dir().join("q.toml"), format!("[client]\nservers = [{:?}]", named.url("S1")))
+        .unwrap();
+    run(as_user("jobs submit x --config q.toml")).await.fails(2, "client.servers");
 }
 
 #[tokio::test]
@@ -68,4 +73,30 @@ async fn a_command_gets_the_servers_of_a_configuration_file() {
     under("jobs work --until-empty").await;
     let result = cluster.cli(&format!("jobs result {}", job.trim())).await.expect(0).stdout;
     assert_eq!(result.trim(), cluster.url("S1"));
+}
+
+#[tokio::test]
+async fn a_command_keeps_its_cluster_if_the_login_changes() {
+    let secured = || Cluster::with(Setup { servers: 1, secured: true, ..Setup::default() });
+    let (first, second) = tokio::join!(secured(), secured());
+    let as_user = || {
+        let mut command = quorate_command();
+        command.env("XDG_CONFIG_HOME", first.dir()).env("QUORATE", quorate_harness::program());
+        command
+    };
+    let login = async |cluster: &Cluster| {
+        let token = cluster.cli("token create web --allow *=write").await.expect(0).stdout;
+        std::fs::write(cluster.dir().join("web.token"), token).unwrap();
+        let dir = cluster.dir().display();
+        format!("login {} --ca {dir}/ca.pem --token-file {dir}/web.token", cluster.url("S1"))
+    };
+    let mut log_in = as_user();
+    log_in.args(login(&first).await.split(' '));
+    run(log_in).await.expect(0);
+
+    let script = format!("$QUORATE {} && $QUORATE jobs submit x --timeout 1s", login(&second).await);
+    let mut locked = as_user();
+    locked.args(["lock", "run", "x", "--", "sh", "-c", &script]);
+    run(locked).await.expect(1);
+    second.cli("jobs result 1").await.fails(1, "no job 1");
 }

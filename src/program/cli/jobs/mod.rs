@@ -229,8 +229,8 @@ pub(crate) fn run(arguments: JobsArgs, config: &Config) -> Result<Exit, CliError
         Action::Ring(_) => arguments.delivery.check(false)?,
         Action::Request(request) => arguments.delivery.check(request.changes())?,
     }
-    let variables = arguments.connect.variables(config)?;
-    let connection = arguments.connect.resolve(config)?;
+    let connection = arguments.connect.clone().resolve(config)?;
+    let variables = arguments.connect.variables(config, &connection.target)?;
     let set = config.pick("queue", None, config::parsed)?;
     // The queue of commands that name none.
     let queue: String = set.clone().unwrap_or_else(|| DEFAULT_QUEUE.to_owned());

@@ -37,9 +37,9 @@ pub(super) fn ttl(text: &str) -> Result<Duration, String> {
 
 pub(super) fn run(connect: ConnectFlags, config: &Config, plan: &Plan) -> Result<Exit, CliError> {
     executable::check(&plan.work.words)?;
+    let connection = connect.clone().resolve(config)?;
     // The fencing token is valid only in the cluster that grants it.
-    let variables = connect.variables(config)?;
-    let connection = connect.resolve(config)?;
+    let variables = connect.variables(config, &connection.target)?;
     let client = connection.builder().build()?;
     // A stderr that blocks must not delay a renewal or a signal.
     // The guard's warning would only repeat this program's error.
