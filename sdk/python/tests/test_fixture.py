@@ -22,7 +22,14 @@ def test_hangs(quorate_cluster):
 """
 
 SHOP = """
-import os, quorate, quorate.testing
+import os, pytest, quorate, quorate.testing
+
+AT_IMPORT = quorate.Client()
+
+def test_an_earlier_client_refuses_its_calls():
+    with quorate.testing.DevCluster(), pytest.raises(quorate.RefusedError) as refused:
+        AT_IMPORT.counter("sold").set(0)
+    assert refused.value.code == "wrong_cluster"
 
 def test_a_cluster_restores_the_environment():
     before = dict(os.environ)
@@ -65,6 +72,7 @@ def test_killing_pytest_leaves_no_server(tmp_path, moment):
 
 def test_a_cluster_sets_the_environment_while_it_runs(tmp_path: Path) -> None:
     (tmp_path / "test_shop.py").write_text(SHOP)
+    (tmp_path / "production.token").write_text("q1.secret")
     production = {"QUORATE_SERVERS": "127.0.0.1:9", "QUORATE_TOKEN_FILE": str(tmp_path / "production.token")}
     subprocess.run(
         [sys.executable, "-m", "pytest", "-p", "quorate._pytest_plugin"],

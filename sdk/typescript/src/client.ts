@@ -293,7 +293,8 @@ export class Client {
         if (!path.startsWith("/")) throw new TypeError("the path of a request must begin with /");
         if (method === "GET" && options.body !== undefined)
             throw new TypeError("a GET has params, not a body");
-        if (method !== "GET" && this.#fences.length > 0)
+        const inherits = this.#connection.inheritsFences && !path.startsWith("/v1/cluster");
+        if (method !== "GET" && (this.#fences.length > 0 || inherits))
             throw new TypeError("a request cannot be fenced; use call(), or a client without a fence");
         const body = options.body === undefined ? undefined : toJson(options.body);
         const request = { method, path: withParams(path, options.params), body, probeMs: PROBE_AFTER_MS };
@@ -380,7 +381,12 @@ function connect(servers: string | readonly string[] | undefined, options: Clien
         options.cluster,
     );
     const policy = { hasToken: settings.token !== undefined, discover: settings.discover ?? true };
-    const transport = new Transport(http, new Servers(origins, policy, http.probes), settings.closeIdle);
+    const transport = new Transport(
+        http,
+        new Servers(origins, policy, http.probes),
+        settings.closeIdle,
+        settings.checkRequest,
+    );
     const sessions = new Sessions(
         transport,
         Math.ceil(duration("sessionTtlMs", options.sessionTtlMs ?? 60_000)),

@@ -109,6 +109,11 @@ export class Connection {
         this.#closeSockets = closeSockets;
     }
 
+    /** Whether the process runs under a lock or a job. */
+    get inheritsFences(): boolean {
+        return !this.#inheritance.isEmpty;
+    }
+
     /** Aborts when the client begins to close. */
     get closing(): AbortSignal {
         return this.#closing.signal;
@@ -165,13 +170,13 @@ export class Connection {
     /** Sends `release` or `revoke_lease`. Returns false if the grant or the lease had certainly ended before. */
     async end(name: string, fields: Fields, options?: CallOptions): Promise<boolean> {
         const request = { method: "POST", path: servicePath("quorate-locks", name), body: toJson(fields) };
-        // An earlier attempt may have ended it.
-        let wasSent = false;
+        // The attempts that may have ended it.
+        let inDoubt = 0;
         const attempt = async (server: string, limit: Limit) => {
-            const isRepeat = wasSent;
-            wasSent = true;
+            inDoubt++;
             const result = await this.transport.http.json<{ ended: boolean }>(server, request, limit);
-            if (result.kind === "reply") return { ...result, value: result.value.ended || isRepeat };
+            if (result.kind === "reply") return { ...result, value: result.value.ended || inDoubt > 1 };
+            if (!result.mayBeApplied) inDoubt--;
             return result;
         };
         const send = (patience: Patience) =>

@@ -25,7 +25,7 @@ export function parseJson(text: string): Json {
     ) as Json;
 }
 
-/** Like `JSON.stringify`, but writes a `bigint` as a number, and never turns `NaN` into `null`. */
+/** Like `JSON.stringify`, but writes a `bigint` as a number, and throws where that would lose a value. */
 export function toJson(value: unknown, indent?: number): string {
     return JSON.stringify(value, mark, indent).replace(MARKED, "$1");
 }
@@ -35,6 +35,10 @@ function mark(this: Record<string, unknown>, field: string, converted: unknown):
     const value = "toJSON" in BigInt.prototype && typeof this[field] === "bigint" ? this[field] : converted;
     if (typeof value === "number" && !Number.isFinite(value))
         throw new RangeError(`${field} is ${value}, which JSON cannot express`);
+    // The native writer turns a `Map`, a `Blob`, an `Error` and their like into `{}`.
+    const kind = typeof value === "object" ? Object.prototype.toString.call(value).slice(8, -1) : "Object";
+    if (!["Object", "Array", "Null"].includes(kind))
+        throw new TypeError(`${field || "the value"} has the type ${kind}, which JSON cannot express`);
     // The native writer ends a large number with zeros: 2 ** 60 would change by 24.
     const isLarge = typeof value === "number" && Math.abs(value) > 2 ** 53 && Math.abs(value) <= 2 ** 64;
     return typeof value === "bigint" || isLarge ? `${MARK}${BigInt(value)}` : value;

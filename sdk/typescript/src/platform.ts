@@ -47,6 +47,8 @@ export interface Settings {
     discover?: boolean | undefined;
     /** The fences of the locks and jobs under which the process runs. */
     inherited?: InheritedFence[];
+    /** Throws if the client must not send a request now. */
+    checkRequest?: (() => void) | undefined;
     /** Whether the caller's `fetch` replaces that of the platform. */
     hasOwnFetch?: boolean;
 }

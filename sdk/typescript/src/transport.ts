@@ -38,6 +38,7 @@ export class Transport {
         readonly http: Http,
         readonly servers: Servers,
         readonly closeIdle: (server: string) => void = () => {},
+        readonly checkRequest: () => void = () => {},
     ) {
         this.#lookout = new Lookout(http, servers);
         this.#survey = new Survey(http, servers);
@@ -55,6 +56,7 @@ export class Transport {
     }
 
     async send<T>(call: Call<T>): Promise<T> {
+        this.checkRequest();
         if (!this.#survey.hasPassed && !call.server) await this.#survey.check(call);
         const open = call.urgent ? new OpenAttempts<T>(call.signal, this.closeIdle) : undefined;
         const retries = new Retries(this.servers, open ? { ...call, signal: open.signal } : call, open);

@@ -18,6 +18,7 @@ test("a number that may have been rounded is not sent", async () => {
     const then = [{ add: { counter: "rounded", amount: 2 ** 53 } }];
     await expect(client.transaction({ then })).rejects.toThrow(RangeError);
     await expect(client.counter("rounded").add(1.5)).rejects.toThrow(RangeError);
+    await expect(client.queue("rounded").submit({ to: new Set(["ada"]) })).rejects.toThrow(TypeError);
     await expect(client.call("keys", "add", { counter: "rounded", amount: 1, max: NaN })).rejects.toThrow(
         RangeError,
     );

@@ -48,7 +48,9 @@ test("a cluster ignores the user's credentials, and ends with its clients even i
 test("a cluster sets the environment while it runs", async () => {
     vi.stubEnv("QUORATE_SERVERS", "127.0.0.1:9").stubEnv("QUORATE_CA", undefined);
     const before = { ...process.env };
+    const earlier = new Client();
     const cluster = await DevCluster.start();
+    await expect(earlier.counter("sold").set(0)).rejects.toMatchObject({ code: "wrong_cluster" });
     const client = new Client(undefined, { timeoutMs: 60_000 });
     await client.counter("sold").add();
     await client.close();

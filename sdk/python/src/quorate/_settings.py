@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 from ._core.errors import redacted
 from ._core.servers import is_tls, keeps_secret, parse
 from ._runtime.forks import between_forks
-from ._trial import trials_beside
+from ._trial import TEST_CLUSTERS, trials_beside
 
 if sys.version_info >= (3, 11):
     import tomllib
@@ -27,7 +27,9 @@ Authority = File | ssl.SSLContext
 _DEFAULT_SERVERS = [f"http://127.0.0.1:{port}" for port in (8001, 8002, 8003)]
 _FILE_BYTES = 1 << 20
 # Variables that are meant as these settings. A number in QUORATE_TOKEN is the fencing token of a job.
-_FOR_SERVERS = re.compile(r"QUORATE_(S[ERV]{3,6}S?(_URLS?)?|URLS?|ADDR[A-Z]*|ENDPOINTS?|HOSTS)=\s*\S", re.IGNORECASE)
+_FOR_SERVERS = re.compile(
+    r"QUORATE_(S[ERV]{3,6}S?(_URLS?)?|URLS?|ADDR[A-Z]*|ENDPOINTS?|HOSTS|CONFIG)=\s*\S", re.IGNORECASE
+)
 _FOR_TOKEN_FILE = re.compile(r"QUORATE_T[OKEN]{3,5}(_?(FILE|PATH))?=\s*[^\s\d]", re.IGNORECASE)
 
 
@@ -43,6 +45,12 @@ class Access:
     reread: Callable[[], str] | None = field(default=None, repr=False)
     # The same for the CA. While its text is the same, so is the context.
     reread_ca: Callable[[], ssl.SSLContext] | None = field(default=None, repr=False)
+    # Whether the program has left the choice of the servers to the environment.
+    is_implicit: bool = False
+
+    def misses_test_cluster(self) -> bool:
+        """Whether a test expects this client to use its cluster, but the client is older, as one made at import."""
+        return self.is_implicit and bool(TEST_CLUSTERS) and self.servers not in TEST_CLUSTERS
 
 
 def find_discovery(discover: bool | None) -> bool:
@@ -102,7 +110,7 @@ def find_access(
             raise ValueError(f"{url} does not use TLS, unlike the other settings; use https://")
         if token is not None and not keeps_secret(url):
             raise ValueError(f"others could read a token that is sent to {url}; use https://")
-    return Access(urls, tls, None if token is None else _checked(token), reread, reread_ca)
+    return Access(urls, tls, None if token is None else _checked(token), reread, reread_ca, servers is None)
 
 
 def _addresses(servers: str | Iterable[str] | None) -> list[str]:
@@ -184,7 +192,7 @@ def _require_no_variable_for(setting: str, resembles: re.Pattern[str]) -> None:
     for name, value in os.environ.items():
         if name != setting and resembles.match(f"{name}={value}"):
             raise ValueError(
-                f"the variable {name} is no setting, so the client would use your saved login; "
+                f"the variable {name} is no setting of this client, so it would use your saved login; "
                 f"set {setting} instead, or unset it"
             )
 

@@ -8,6 +8,9 @@ from typing import NamedTuple
 
 _VARIABLE = b"_QUORATE_TRIAL="
 
+# The addresses of each `DevCluster` that runs in this process.
+TEST_CLUSTERS: list[list[str]] = []
+
 
 class Trial(NamedTuple):
     """A running trial cluster."""

@@ -15,6 +15,7 @@ from typing_extensions import Self
 from ._async.client import AsyncClient
 from ._core.timer import Duration
 from ._sync.client import Client
+from ._trial import TEST_CLUSTERS
 
 __all__ = ["DevCluster"]
 
@@ -62,7 +63,8 @@ class DevCluster:
     """A cluster of `quorate dev` on free ports. A `with` statement starts it, and deletes it at the end.
 
     While it runs, its `environment` is set in this process. So `Client()` and child processes reach it, and not
-    the cluster of your login. The cluster is also deleted if this process is killed.
+    the cluster of your login. An earlier `Client()` refuses all calls meanwhile. The cluster is also deleted if this
+    process is killed.
 
     Args:
         size: The number of servers.
@@ -100,6 +102,7 @@ class DevCluster:
             _ENVIRONMENTS.append({name: os.environ.get(name) for name in self.environment})
         self._exported = self.environment
         _ENVIRONMENTS.append(self._exported)
+        TEST_CLUSTERS.append(self.servers)
         _use_newest_environment()
         return self
 
@@ -107,6 +110,7 @@ class DevCluster:
         if self._exported:
             _ENVIRONMENTS[:] = [each for each in _ENVIRONMENTS if each is not self._exported]
             self._exported = None
+            TEST_CLUSTERS.remove(self.servers)
             _use_newest_environment()
             if len(_ENVIRONMENTS) == 1:
                 _ENVIRONMENTS.clear()

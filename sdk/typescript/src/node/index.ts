@@ -8,6 +8,7 @@ import { Pool } from "./fetch.js";
 import { lookUp } from "./lookup.js";
 import { completeSettings } from "./settings.js";
 import { openStandIn } from "./standin.js";
+import { requireTestCluster } from "./test-clusters.js";
 
 // Commands must leave even if a test fakes the timers later.
 const realSetImmediate = setImmediate;
@@ -16,7 +17,10 @@ Object.assign(platform, {
     connect(given) {
         const settings = completeSettings(given, process.env);
         const { fetch, closeIdle, currentCa, close } = createNetwork(settings);
-        return { ...settings, inherited: readFences(process.env), fetch, closeIdle, currentCa, close };
+        const checkRequest =
+            given.servers.length > 0 ? undefined : () => requireTestCluster(settings.servers);
+        const inherited = readFences(process.env);
+        return { ...settings, inherited, checkRequest, fetch, closeIdle, currentCa, close };
     },
     lookUp,
     openStandIn,

@@ -13,7 +13,7 @@ import { type Trial, trialsBeside } from "./trial.js";
 const FILE_MAX_BYTES = 1 << 20;
 /** Variables that are meant as these settings. A number in `QUORATE_TOKEN` is the fencing token of a job. */
 const RESEMBLES = {
-    QUORATE_SERVERS: /^QUORATE_(S[ERV]{3,6}S?(_URLS?)?|URLS?|ADDR[A-Z]*|ENDPOINTS?|HOSTS)=\s*\S/i,
+    QUORATE_SERVERS: /^QUORATE_(S[ERV]{3,6}S?(_URLS?)?|URLS?|ADDR[A-Z]*|ENDPOINTS?|HOSTS|CONFIG)=\s*\S/i,
     QUORATE_TOKEN_FILE: /^QUORATE_T[OKEN]{3,5}(_?(FILE|PATH))?=\s*[^\s\d]/i,
 };
 
@@ -99,7 +99,7 @@ function requireNoVariableFor(setting: keyof typeof RESEMBLES, environment: Envi
     for (const [name, value = ""] of Object.entries(environment)) {
         if (name === setting || !RESEMBLES[setting].test(`${name}=${value}`)) continue;
         throw new Error(
-            `the variable ${name} is no setting, so the client would use your saved login; ` +
+            `the variable ${name} is no setting of this client, so it would use your saved login; ` +
                 `set ${setting} instead, or unset it`,
         );
     }

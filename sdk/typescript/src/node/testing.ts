@@ -11,6 +11,7 @@ import { text } from "node:stream/consumers";
 import { promisify } from "node:util";
 import { checkOptions } from "../options.js";
 import { Client, type ClientOptions } from "./index.js";
+import { testClusters } from "./test-clusters.js";
 
 /** Below the ports that Linux gives to outgoing connections. The peers listen 1,000 higher. */
 const BASE_PORTS = { first: 20_000, step: 10, count: 100 };
@@ -45,7 +46,7 @@ export interface DevClusterOptions {
  * and the package `quorate-server`, or the program `quorate` in `PATH` or `QUORATE_BIN`.
  *
  * While it runs, its `environment` is set in this process. So `new Client()` and child processes reach it, and
- * not the cluster of your login.
+ * not the cluster of your login. An earlier `new Client()` refuses all calls meanwhile.
  */
 export class DevCluster {
     readonly #program = findProgram();
@@ -86,6 +87,7 @@ export class DevCluster {
                 if (running.size === 0)
                     replaced = Object.fromEntries(names.map((name) => [name, process.env[name]]));
                 running.add(cluster);
+                testClusters.add(cluster.environment.QUORATE_SERVERS);
                 useNewestEnvironment();
                 return cluster;
             }
@@ -131,6 +133,7 @@ export class DevCluster {
     }
 
     async #stop(): Promise<void> {
+        testClusters.delete(this.environment.QUORATE_SERVERS);
         if (running.delete(this)) useNewestEnvironment();
         // `close` would wait for servers that a test has killed.
         await Promise.all(this.#clients.map((client) => client.abandon()));

@@ -30,6 +30,10 @@ _LOOK_LIMIT = 2
 _FIRST_LOOK = 0.3
 # How often a poll whose token was refused reads its file again.
 _TOKEN_PAUSE = 0.2
+_MISSES_TEST_CLUSTER = (
+    "wrong_cluster: a test cluster is running, but this client had already taken other servers from the environment "
+    "or the saved login. Create it after the test cluster has started, or name its servers"
+)
 
 
 class Transport:
@@ -37,6 +41,7 @@ class Transport:
         self.http = Http(runtime, cluster)
         self.servers = cluster.servers
         self._runtime = runtime
+        self._access = cluster.access
         self._attempt_timeout = cluster.attempt_timeout
         self._probes = Probes(runtime, self.http, self.servers, cluster.attempt_timeout)
         self._lookout = Lookout(runtime, self.http, self.servers, cluster.attempt_timeout)
@@ -118,6 +123,8 @@ class Transport:
         self, request: Request, retries: Retries, deadline: float, overdue: OpenAttempts | None = None
     ) -> Any:
         """Makes the next attempt of a request. Returns what `Http.attempt` does."""
+        if self._access.misses_test_cluster():
+            return Failure(Kind.FINAL, _MISSES_TEST_CLUSTER, problem={"code": "wrong_cluster"})
         if self._survey.is_due:
             await self._survey.run(deadline)
         if self._survey.failure:
