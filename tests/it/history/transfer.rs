@@ -159,7 +159,8 @@ async fn a_csv_value_is_stored_as_written_or_its_line_is_refused() {
     for row in [r#""{\"on\":true}""#, r#""Ada" <ada@example.org>"#, r#""5\"""#, r#""x\",y""#, r#""""x"#] {
         import(&format!("name,value,note\r\nb,1\r\n\r\nc,{row}\r\nd,1\r\n")).await.fails(1, "line 4");
     }
-    import("name,value,ttl_ms\nb,1,500\n").await.fails(1, "ttl_ms");
+    std::fs::write(cluster.dir().join("keys.csv"), "name,value,ttl_ms\nb,1,500\n").expect("a file");
+    sh(&cluster, "quorate import keys.csv").await.fails(1, "ttl_ms");
     cluster.cli("kv get b").await.expect(1);
 
     for row in [r#""B \"C\"",1,1"#, r#""B" Inc.,1,1"#, r#"B,"1"2,1"#] {

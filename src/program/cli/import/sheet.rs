@@ -82,22 +82,13 @@ impl Columns {
                 return Err(format!("there are two columns `{}`", TITLES[kind]));
             }
         }
-        let [Some(_), Some(_), _, ttl] = places else {
+        let [Some(_), Some(_), ..] = places else {
             let first = header.first().map_or("", String::as_str);
             return Err(format!(
                 "{NO_HEADER}, but it begins with {first:.40?}. Delete any title, comment or code fence above the \
                  header, or above JSON"
             ));
         };
-        // Without their TTLs, the keys would stay for ever.
-        let means_ttl = |cell: &&String| title(cell).starts_with("ttl") || title(cell).starts_with("expir");
-        if ttl.is_none()
-            && let Some(other) = header.iter().find(means_ttl)
-        {
-            return Err(format!(
-                "the column {other:.80?} would be skipped. Name it `ttl`, with times such as 90s, or delete it"
-            ));
-        }
         let is_padded = header.iter().any(|cell| !trim(cell).is_empty() && cell.trim() != cell);
         Ok(Self { places, header, is_padded })
     }
@@ -121,7 +112,9 @@ impl Columns {
                     return Err("a space is before a quote; delete it".to_owned());
                 }
                 Some(other) if !self.places.contains(&Some(column)) => {
-                    spool.leave_out(&format!("the cells of the column {other:?}"))
+                    // It may be a TTL under another name, or the rest of a value with a separator.
+                    let cause = format!("the column {other:.80?} is none of name, value, type and ttl");
+                    spool.skip(&format!("the cells of the column {other:.80?}"), &cause)?;
                 }
                 Some(_) => {}
             }

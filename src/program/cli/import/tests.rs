@@ -78,11 +78,11 @@ fn a_sheet_means_the_same_however_it_was_saved() {
     for input in texts.map(String::into_bytes).into_iter().chain([utf16]) {
         assert_eq!(read(&input, ""), Ok((keys.clone(), json!({}))), "{}", input.escape_ascii());
     }
-    let (keys, left_out) = read("note;value;name\nold;\" x;\ny\";a\n", "").unwrap();
-    assert_eq!(
-        (keys, left_out),
-        (json!([{"register": "a", "value": " x;\ny"}]), json!({"the cells of the column \"note\"": 1}))
-    );
+    let (keys, _) = read("note;value;name\n;\" x;\ny\";a\n", "").unwrap();
+    assert_eq!(keys, json!([{"register": "a", "value": " x;\ny"}]));
+    for sheet in ["name,value,lifetime\nk,v,60", "name,value,note\nk,1,000"] {
+        refused(sheet, "line 2");
+    }
 }
 
 #[test]
