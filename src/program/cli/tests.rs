@@ -173,10 +173,10 @@ fn the_help_lists_only_flags_that_the_command_accepts() {
 fn a_flag_may_be_given_once_before_and_once_after_the_command() {
     let error = parse("quorate client add 5 --counter a --counter b".split(' ')).unwrap_err().to_string();
     assert!(error.contains("multiple times"), "{error}");
+    assert!(!parses("quorate client --servers a:1 add 5 --servers b:1"));
     for line in [
-        "quorate client --timeout 1s add 5 --timeout 2s",
+        "quorate client --timeout 1s add 5 --timeout 1s",
         "quorate client --timeout 1s add 5 --servers a:1",
-        "quorate client --servers a:1 add 5 --servers b:1",
         "quorate jobs --timeout 1s work --name W1 -- run --timeout 1s --timeout 2s",
     ] {
         assert!(parses(line), "{line}");
@@ -340,7 +340,8 @@ async fn a_watch_from_0_begins_with_the_oldest_event() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_change_is_sent_once_and_unknown_if_the_reply_is_lost() {
-    let server = Stub::start(|_| Act::Lose).await;
+    let status = || Act::Reply(200, json!({"cluster_id": "1", "servers": [{"name": "S4"}]}));
+    let server = Stub::start(move |seen| if seen.method == "GET" { status() } else { Act::Lose }).await;
     let error = run("cluster promote S4 --if-membership 7", &server.url()).await.unwrap_err();
     assert_eq!(error.exit, Exit::Unknown);
     let seen = server.seen("/v1/cluster/members");
@@ -349,7 +350,7 @@ async fn a_cluster_change_is_sent_once_and_unknown_if_the_reply_is_lost() {
 
     // --timeout also limits a change, although its default is longer: 35 s. The timeout here leaves
     // a busy machine time to send the change.
-    let server = Stub::start(|_| Act::Hang).await;
+    let server = Stub::start(move |seen| if seen.method == "GET" { status() } else { Act::Hang }).await;
     let begun = std::time::Instant::now();
     let error = run("cluster promote S4 --timeout 2s", &server.url()).await.unwrap_err();
     assert_eq!((error.exit, server.seen("/v1/cluster/members").len()), (Exit::Unknown, 1));

@@ -87,6 +87,13 @@ fn keeping(seen: &Seen, oldest: u64, newest: u64) -> Act {
 }
 
 #[tokio::test]
+async fn the_log_fails_if_the_server_has_deleted_the_first_revision() {
+    let server = Stub::start(|seen| keeping(seen, 9, 10)).await;
+    start("cluster log --from 5", &server.url()).finish().await.fails(1, "--from 9");
+    start("cluster log --from 0", &server.url()).finish().await.expect(0).says("10");
+}
+
+#[tokio::test]
 async fn follow_repeats_nothing_after_a_lagging_server_and_fails_at_a_gap() {
     let pages = AtomicUsize::new(0);
     let server = Stub::start(move |seen| {

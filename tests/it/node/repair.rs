@@ -140,11 +140,12 @@ async fn a_removed_node_exits_and_only_an_empty_directory_joins_under_its_name()
 }
 
 #[tokio::test]
-async fn a_demotion_that_the_manager_would_undo_is_refused() {
+async fn a_demotion_or_promotion_that_the_manager_would_undo_is_refused() {
     let cluster = Cluster::with(Setup::nodes(3)).await;
     let first = cluster.server("S1");
     until_settled(first).await;
     first.admin("cluster demote S3").await.fails(1, "--drain=S3");
     first.soon("cluster resize 2 --drain S3").await;
     first.soon("cluster demote S3").await;
+    first.admin("cluster promote S3").await.fails(1, "cluster resize");
 }

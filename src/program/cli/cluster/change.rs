@@ -23,10 +23,27 @@ pub(super) struct Change {
 }
 
 impl Change {
+    /// Returns a refusal if the manager would demote a voter again within seconds.
+    pub(super) async fn check_promotion(&self, client: &Client) -> Result<Option<String>, Error> {
+        let status = client.cluster().await?.data;
+        let is_learner = |member: &MemberStatus| member.name == self.name && member.voter == Some(false);
+        let counts =
+            |member: &&MemberStatus| member.voter == Some(true) && !is_witness(member) && answers(member);
+        let voters = status.servers.iter().filter(counts).count();
+        let is_complete = target_size(&status).is_some_and(|size| voters >= size);
+        if status.view.is_none() || !is_complete || !status.servers.iter().any(is_learner) {
+            return Ok(None);
+        }
+        Ok(Some(format!(
+            "{} was not promoted, because the manager would demote a voter again to keep target-size. For more \
+             voters, run `quorate cluster resize SIZE`. To give it the vote of another server, add --drain=NAME",
+            self.name
+        )))
+    }
+
     /// Returns a refusal if the manager would promote the server again within seconds.
     pub(super) async fn check_demotion(&self, client: &Client) -> Result<Option<String>, Error> {
         let status = client.cluster().await?.data;
-        let is_witness = |member: &MemberStatus| member.role == Some(Role::Witness);
         let voters = status.servers.iter().filter(|member| member.voter == Some(true));
         let (named, others): (Vec<_>, Vec<_>) = voters.partition(|voter| voter.name == self.name);
         // A cluster with a view has a manager. The primary itself refuses to demote the last voter.
@@ -41,7 +58,7 @@ impl Change {
             )));
         }
         let left = others.iter().filter(|voter| !is_witness(voter)).count();
-        if status.settings.get("target-size").and_then(|size| size.parse().ok()) <= Some(left) {
+        if target_size(&status) <= Some(left) {
             return Ok(None);
         }
         Ok(Some(format!(
@@ -72,7 +89,7 @@ impl Change {
         let replicas = status.servers.iter().filter(|member| member.name == self.name);
         match Vec::from_iter(replicas)[..] {
             [] => status.strays.iter().flatten().any(|stray| *stray == self.name),
-            [only] => only.heard == Some(true) || only.revision.is_some(),
+            [only] => answers(only),
             _ => false,
         }
     }
@@ -105,6 +122,18 @@ impl Change {
         let note = (!notes.is_empty()).then(|| notes.join("\n"));
         Ok(Printed { note, ..Printed::new(format!("{} {done}", self.name), reply.body) })
     }
+}
+
+fn is_witness(member: &MemberStatus) -> bool {
+    member.role == Some(Role::Witness)
+}
+
+fn answers(member: &MemberStatus) -> bool {
+    member.heard == Some(true) || member.revision.is_some()
+}
+
+fn target_size(status: &ClusterStatus) -> Option<usize> {
+    status.settings.get("target-size")?.parse().ok()
 }
 
 /// Whether the cluster records a removal, so that the server cannot return.

@@ -40,14 +40,9 @@ pub(super) async fn run(mut live: Live<'_>, from: Option<u64>, limit: u32) -> Re
             sleep(RETRY_PAUSE).await;
             continue;
         };
-        let first = page.deltas.first().map(|delta| delta.revision).or(page.oldest).unwrap_or(next);
         // Without --from, the user has asked for no particular first command.
-        if first > next && (secured.is_some() || from.is_some()) {
-            return Err(CliError::failed(format!(
-                "missed revisions {next} to {}, which the server has deleted from its log. To continue \
-                 without them, pass --from {first}",
-                first - 1
-            )));
+        if secured.is_some() || from.is_some_and(|from| from > 0) {
+            log::require_start(&page, next)?;
         }
         let mut text = String::new();
         if secured.is_none() && !live.connection.json {
@@ -62,7 +57,8 @@ pub(super) async fn run(mut live: Live<'_>, from: Option<u64>, limit: u32) -> Re
             text.extend(page.deltas.iter().map(|delta| line(log_row(delta), secured)));
         }
         live::print(text).await?;
-        next = next.max(page.deltas.last().map_or(first, |delta| delta.revision.saturating_add(1)));
+        let after = page.deltas.last().map(|delta| delta.revision.saturating_add(1)).or(page.oldest);
+        next = next.max(after.unwrap_or(0));
         match page.deltas.len() as u32 {
             0 if checked.elapsed() > QUIET => {
                 live.leave_minority().await;

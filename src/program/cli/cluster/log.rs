@@ -17,6 +17,19 @@ pub(super) fn first_of_newest(newest: u64, limit: u32) -> u64 {
     (newest + 1).saturating_sub(u64::from(limit)).max(1)
 }
 
+/// Fails if the server has deleted the first commands of a page that should begin at the revision `from`.
+pub(super) fn require_start(page: &DetailedPage, from: u64) -> Result<(), CliError> {
+    let first = page.deltas.first().map(|delta| delta.revision).or(page.oldest).unwrap_or(from);
+    if first <= from {
+        return Ok(());
+    }
+    Err(CliError::failed(format!(
+        "missed revisions {from} to {}, which the server has deleted from its log. To continue without them, \
+         pass --from {first}",
+        first - 1
+    )))
+}
+
 /// Reads up to `limit` commands, beginning with revision `from`, or the newest ones. May need
 /// several pages, because a server shortens a page if its commands are long.
 pub(super) async fn read(client: &Client, from: Option<u64>, limit: u32) -> Result<Printed, Error> {
@@ -37,7 +50,8 @@ pub(super) async fn read(client: &Client, from: Option<u64>, limit: u32) -> Resu
     Ok(Printed { note, ..Printed::new(status::render_log(&page), body) })
 }
 
-/// Prints all commands from revision `from` on. Commands that arrive meanwhile do not prolong it.
+/// Prints all commands from revision `from` on, or with 0 all that the server has. Commands that arrive
+/// meanwhile do not prolong it.
 pub(super) fn print_from(connection: &Connection, from: u64) -> Result<(), CliError> {
     let client = connection.builder().build()?;
     let explain = |error| admin::explain(connection, error);
@@ -53,16 +67,28 @@ pub(super) fn print_from(connection: &Connection, from: u64) -> Result<(), CliEr
     let columns = status::log_columns(&first);
     let titles = Vec::from_iter(columns.iter().map(|column| status::LOG_COLUMNS[*column]));
     let older = other_pages(&first, from, newest, LIMIT, None);
+    if from > 0 {
+        require_start(&first, from)?;
+    }
     let mut first = Some(first);
+    let mut complete = Ok(());
     let read = async |from, rows| {
         let page = match first.take() {
             Some(page) => page,
-            None => client.detailed_log(Some(from), Some(rows)).await?,
+            None => {
+                let page = client.detailed_log(Some(from), Some(rows)).await?;
+                complete = require_start(&page, from);
+                page
+            }
         };
         let rows = page.deltas.iter().map(status::log_row);
         let rows =
             Vec::from_iter(rows.map(|row| columns.iter().map(|column| row[*column].clone()).collect()));
-        let next = if rows.is_empty() { None } else { page.next.filter(|next| *next <= newest) };
+        let next = if rows.is_empty() || complete.is_err() {
+            None
+        } else {
+            page.next.filter(|next| *next <= newest)
+        };
         Ok(Page { rows, body: page.body, next })
     };
     let list = List::new("deltas", &titles, LimitFlag::default());
@@ -70,7 +96,7 @@ pub(super) fn print_from(connection: &Connection, from: u64) -> Result<(), CliEr
     if let Some(older) = older {
         Output::note(&older);
     }
-    Ok(())
+    complete
 }
 
 /// Returns a note that shows how to read older and newer commands, if there are any. The newer ones begin at

@@ -109,7 +109,7 @@ enum ClusterAction {
                       quorate cluster log --from 100 --limit 20\n  \
                       quorate cluster log --follow")]
     Log {
-        /// Revision to start from [default: show the newest commands]
+        /// Revision to start from; 0 is the oldest that the server has [default: show the newest commands]
         #[arg(long, value_name = "REVISION", value_parser = config::whole(0..=u64::MAX))]
         from: Option<u64>,
         /// Maximum number of commands, 1 or more; with --follow, limits only past ones [default: 100; with
@@ -358,6 +358,7 @@ fn request(arguments: ClusterArgs, file: Option<&Path>) -> Result<Exit, CliError
     super::log_to_stderr("warn")?;
     let runtime = runtime()?;
     let refusal = match &arguments.action {
+        ClusterAction::Promote(change) => runtime.block_on(change.check_promotion(&client)),
         ClusterAction::Demote(change) => runtime.block_on(change.check_demotion(&client)),
         ClusterAction::Remove(change) => runtime.block_on(change.check_removal(&client)),
         _ => Ok(None),
