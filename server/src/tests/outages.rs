@@ -58,7 +58,9 @@ async fn an_administrator_backs_up_a_survivor_that_has_no_confirmation() {
 
     let to = json!({ "to": secured.dir.path().join("backups") });
     assert_eq!(secured.ask("ada", "POST", "/v1/cluster/backups", to.clone()).await.0, 403);
-    let (status, created) = secured.ask("root", "POST", "/v1/cluster/backups", to).await;
+    assert_eq!(secured.ask("root", "POST", "/v1/cluster/backups", to.clone()).await.0, 409);
+    let stale = json!({ "to": to["to"], "stale": true });
+    let (status, created) = secured.ask("root", "POST", "/v1/cluster/backups", stale).await;
     assert_eq!(status, 200, "{created}");
     let created: quorate_api::backup::Created = serde_json::from_value(created).unwrap();
     assert!(!created.current && created.backup.manifest.revision >= revision, "{created:?}");

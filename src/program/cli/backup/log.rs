@@ -33,7 +33,7 @@ pub(crate) struct LogFlags {
     /// Backup location that holds the archive, or one backup in it to select that backup's cluster
     #[arg(value_name = "DEST")]
     from: String,
-    /// Print only commands at or after this point in time [default: the oldest backup]
+    /// Print only commands at or after this point in time [default: the start of the archive]
     #[arg(long, value_name = "T")]
     since: Option<Moment>,
     /// Print only commands up to this point in time [default: end]
@@ -90,6 +90,7 @@ pub(crate) async fn run(flags: &LogFlags, registry: &Registry, json: bool) -> Re
     {
         return Err(CliError::usage("--since is later than --until; swap them"));
     }
+    Output::make_private()?;
     let no_archive = || {
         CliError::failed(format!(
             "{} has no archive. To keep one, add --continuous to `quorate backup schedule`",

@@ -39,12 +39,13 @@ pub(super) fn run(
     let data = machine.data(config)?;
     let name = machine.name(config)?.unwrap_or_else(machine_name);
     let addresses = machine.addresses(config, None, Hosts::Route(&[]))?;
+    // Before root gives up its right to change the file's mode.
+    Output::make_private()?;
     switch_to_owner(&data).map_err(CliError::failed)?;
     check_new(&data)?;
     addresses.check_free(&addresses.ports.all()).map_err(CliError::failed)?;
     crate::cli::log_to_stderr("warn")?;
     crate::server::keep_private();
-    Output::make_private()?;
 
     let (clients, peers) = (addresses.ports.clients, addresses.ports.peers);
     let founding = InitArgs {
