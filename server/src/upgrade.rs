@@ -117,7 +117,7 @@ async fn check_idempotency_keys(pipeline: &Pipeline, memory: Option<Room>) -> Re
         return Ok(());
     };
     Err(not_yet(format!(
-        "the idempotency keys of {} take {} KiB, and the new version gives them {} KiB, so it could refuse their \
+        "the idempotency keys of {} need {} KiB, and the new version gives them {} KiB, so it could refuse their \
          writes. Let keys expire sooner with `quorate cluster set idempotency-ttl TIME`, or make more room in the \
          memory, and in max-state-size if that is set",
         pipeline.look(|reader| owner_of_keys(reader, share.principal))?,

@@ -84,6 +84,13 @@ pub(super) fn count(view: &View<'_>, after: Option<&Owned>, bytes: &mut BTreeMap
     last
 }
 
+/// The uptime since which a principal's keys are complete, if its older ones were evicted.
+pub(super) fn complete_since(view: &View<'_>, principal: u64) -> Option<Millis> {
+    // An eviction stops as soon as the share fits, so it leaves the share almost full.
+    let share = view.get(&SHARES, &principal).filter(|share| share.bytes > SHARE_BYTES / 16 * 15)?;
+    Some(share.first.0)
+}
+
 /// Stores a new key at the uptime `now`.
 pub(super) fn put(
     tables: &mut Tables<'_>,

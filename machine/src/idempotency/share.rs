@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use quorate_service::tables::{Damage, Rows};
-use quorate_service::{Level, Refusal};
+use quorate_service::{Level, Millis, Refusal};
 
 use super::store::{self, Account};
 use super::{NAMESPACE, SHARE_FULL, former, refusal_text};
@@ -158,7 +158,8 @@ impl Reader<'_> {
     }
 
     /// The share that these `bytes` of [former keys](Self::count_former_keys) exceed, if any. A few keys
-    /// are not what fills a cluster, so they always fit.
+    /// are not what fills a cluster, so they always fit. If keys of a principal were evicted, the remaining
+    /// ones only show its rate, so they count with what that rate gives in `idempotency-ttl`.
     ///
     /// # Errors
     /// [`Damage`] if a row cannot be read.
@@ -168,8 +169,17 @@ impl Reader<'_> {
         bytes: &BTreeMap<u64, u64>,
     ) -> Result<Option<KeyShare>, Damage> {
         let Some(room) = self.room(memory)? else { return Ok(None) };
-        let used = Vec::from_iter(bytes.clone());
-        Ok(shares(room, &used).into_iter().find(|share| share.used > share.limit.max(reserve(room))))
+        let ttl = self.settings()?.idempotency_ttl().as_millis() as Millis;
+        for mut share in shares(room, &Vec::from_iter(bytes.clone())) {
+            if let Some(since) = self.view(NAMESPACE, |view| former::complete_since(view, share.principal))? {
+                let span = (self.uptime() - since).clamp(1, ttl);
+                share.used = share.used.saturating_mul(ttl) / span;
+            }
+            if share.used > share.limit.max(reserve(room)) {
+                return Ok(Some(share));
+            }
+        }
+        Ok(None)
     }
 
     /// Before cluster version 7, `apply` knows no shares. This returns the refusal for a `batch` whose new
