@@ -35,6 +35,7 @@ async fn one_and_two_servers(setup: Setup, gfd: &Port, manager: &Port) {
     ok!("the findings are gone");
     let metrics = until_metric(cluster, "S1", "quorate_clock_ahead_ms 0").await;
     assert!(metrics.split_once("\nquorate_memory_bytes ").is_some_and(|(_, bytes)| !bytes.starts_with('0')));
+    cluster.soon("client add 1").await;
     cluster.soon("cluster set max-state-size 1").await;
     finds(cluster, &["[state_size]"]).await;
     until_metric(cluster, "S1", "quorate_state_size_limit_bytes 1").await;

@@ -183,7 +183,10 @@ impl Rollout {
         verify(load, &cluster).await;
         let revision = cluster.own_status("S1").await.expect("a status").server.revision;
         let is_backed_up = async || {
-            let backup = cluster.cli("backup verify backups --json").await.ok()?.json();
+            // Only the program of the servers has all their services.
+            let mut verify = cluster.server("S1").command(&["backup", "verify", "--json"]);
+            verify.arg(cluster.dir().join("backups"));
+            let backup = cli::run(verify).await.ok()?.json();
             ensure(backup["manifest"]["revision"].as_u64() >= revision, backup)
         };
         cluster.until("the schedule continues in the same location", is_backed_up).await;
