@@ -327,6 +327,7 @@ async fn a_misspelt_variable_is_rejected_with_the_nearest_name() {
         ("client get", "QUORATE_URL", "SERVERS"),
         ("client get", "QUORATE_SERVICE_URL", "SERVERS"),
         ("client get", "quorate_servers", "SERVERS"),
+        ("client get", "QUORATE_CONFG", "CONFIG"),
         ("client get", "QUORATE_TOKN", "TOKEN_FILE"),
         ("cluster init --name S1", "QUORATE_DATA_DIR", "DATA"),
         ("cluster init --name S1 --data /proc/none", "QUORATE_LISTEM", "LISTEN"),

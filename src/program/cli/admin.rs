@@ -79,6 +79,7 @@ impl AdminFlags {
                     let flag = format!("--data {}", quorate_text::shell::path(&dir));
                     return Err(trial.conflict("the node on this machine", &flag).into());
                 }
+                config.require_no_other_cluster("the node on this machine", &servers)?;
                 with_keys(&dir, self.connect.at(servers, config, timeout)?)
             }
             Ok(None) => Ok(connection),

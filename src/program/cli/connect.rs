@@ -145,7 +145,8 @@ impl TargetFlags {
         Ok(match login {
             Some(login) if servers.is_empty() => {
                 login.require_no_trial()?;
-                login.require_no_other_servers(config)?;
+                config.require_cluster_of_supervisor(&login.servers)?;
+                config.require_no_other_cluster("your saved login", &login.servers)?;
                 Target { access: access.with_login(&login), servers: login.servers }
             }
             Some(login) if servers.iter().all(|server| login.covers(server)) => {
@@ -274,8 +275,10 @@ impl ConnectFlags {
         let AccessFlags { ca, token_file } = self.target.access.clone();
         // The process may change its directory.
         let absolute = |file: PathBuf| path::absolute(&file).unwrap_or(file).into_os_string();
+        let servers = OsString::from(target.servers.join(","));
         let variables = [
-            ("QUORATE_SERVERS", Some(target.servers.join(",").into())),
+            (config::SUPERVISOR_VARIABLE, self.servers(config)?.is_empty().then(|| servers.clone())),
+            ("QUORATE_SERVERS", Some(servers)),
             ("QUORATE_DISCOVER", discovers.map(|discovers| discovers.to_string().into())),
             ("QUORATE_CA", config.pick("ca", ca, config::path)?.map(absolute)),
             ("QUORATE_TOKEN_FILE", config.pick("token-file", token_file, config::path)?.map(absolute)),

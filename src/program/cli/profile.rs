@@ -61,20 +61,6 @@ impl Profile {
         Err(trial.conflict("your saved login", &format!("--servers {}", self.servers.join(","))))
     }
 
-    /// Fails if the file names another cluster in a table that this command does not read.
-    pub(crate) fn require_no_other_servers(&self, config: &Config) -> Result<(), ConfigError> {
-        let is_own = |server: &String| self.lists(server) || self.lists(&format!("https://{server}"));
-        match config.lists_in_tables("servers").find(|(_, servers)| !servers.iter().any(is_own)) {
-            None => Ok(()),
-            Some((table, _)) => Err(ConfigError::Value {
-                origin: format!("`{table}.servers` in the configuration file"),
-                cause: "this command does not read that table, so it would use your saved login. Move the \
-                        setting above all tables, or pass --servers"
-                    .to_owned(),
-            }),
-        }
-    }
-
     /// Fails if the user expects `QUORATE_TOKEN` to replace this login, which may permit much more.
     pub(crate) fn require_no_other_token(&self, config: &Config) -> Result<(), ConfigError> {
         match config.environment("QUORATE_TOKEN").and_then(|value| value.to_str()) {

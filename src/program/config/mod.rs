@@ -13,6 +13,7 @@
 //! peer-listen = "10.0.0.1:9001"
 //! ```
 
+mod implicit;
 mod keys;
 mod unknown;
 
@@ -31,6 +32,7 @@ pub use quorate_machine::span::parse as duration;
 use quorate_ports::outlet::{self, LogFormat};
 use quorate_ports::transcript::Transcript;
 
+pub(crate) use self::implicit::SUPERVISOR_VARIABLE;
 use self::keys::{KEYS, SECTIONS, of_section, other_section};
 pub(crate) use self::unknown::warn_of_variables;
 use crate::nearest::nearest;
@@ -124,6 +126,7 @@ impl Config {
         section: &'static str,
     ) -> Result<Self, ConfigError> {
         let mut config = Self { environment, section, ..Self::default() };
+        config.forget_implicit_servers();
         config.read(file)?;
         config.check_keys()?;
         Ok(config)
@@ -138,7 +141,7 @@ impl Config {
                 origin: "environment variable QUORATE_CONFIG".to_owned(),
                 cause,
             })?,
-            (None, None) => return Ok(()),
+            (None, None) => return self.require_no_misspelling("config"),
         };
         let text = quorate_text::read(&path, quorate_text::FILE_LIMIT)
             .map_err(|cause| ConfigError::Unreadable { path: path.clone(), cause })?;
@@ -262,13 +265,6 @@ impl Config {
     pub fn pick_list(&self, key: &'static str, flag: Vec<String>) -> Result<Vec<String>, ConfigError> {
         let flag = if flag.is_empty() { None } else { Some(flag) };
         Ok(self.pick(key, flag, |text| Ok(split_list(text)))?.unwrap_or_default())
-    }
-
-    /// Returns the tables of the file that have the list `key`, with its elements.
-    pub(crate) fn lists_in_tables(&self, key: &str) -> impl Iterator<Item = (&str, Vec<String>)> {
-        self.file.iter().filter_map(move |(table, settings)| {
-            Some((table.as_str(), split_list(&as_text(settings.get(key)?)?)))
-        })
     }
 
     /// Returns a variable of Quorate, unless it is absent or empty.

@@ -21,6 +21,7 @@ const OTHERS: &[&str] = &[
     "DIR",
     "FENCES",
     "HELD_DIR",
+    "IMPLICIT_SERVERS",
     "JOB",
     "KEY",
     "LOG",
@@ -77,7 +78,7 @@ impl Config {
     }
 }
 
-fn is_known(name: &str) -> bool {
+pub(super) fn is_known(name: &str) -> bool {
     name.strip_prefix(PREFIX).is_some_and(|name| {
         KEYS.iter().any(|key| variable(key) == name)
             || OTHERS.contains(&name)
@@ -86,7 +87,7 @@ fn is_known(name: &str) -> bool {
 }
 
 /// Kubernetes sets these in each pod, for a Service such as `quorate` or `quorate-peers`.
-fn is_of_kubernetes(name: &str, value: &str) -> bool {
+pub(super) fn is_of_kubernetes(name: &str, value: &str) -> bool {
     name.ends_with("SERVICE_HOST")
         || name.ends_with("SERVICE_PORT")
         || name.contains("PORT_")

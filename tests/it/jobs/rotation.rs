@@ -41,7 +41,8 @@ async fn the_command_of_a_worker_uses_the_cluster_of_the_worker_and_not_that_of_
         command.current_dir(saved.dir()).env("XDG_CONFIG_HOME", saved.dir()).args(line.split(' '));
         command
     };
-    let token = saved.cli("token create web --allow counter=write").await.expect(0).stdout;
+    let token =
+        saved.cli("token create web --allow counter=write --allow locks=write").await.expect(0).stdout;
     std::fs::write(saved.dir().join("web.token"), token).unwrap();
     run(as_user(&format!("login {} --ca ca.pem --token-file web.token", saved.url("S1")))).await.expect(0);
 
@@ -56,6 +57,14 @@ async fn the_command_of_a_worker_uses_the_cluster_of_the_worker_and_not_that_of_
     std::fs::write(saved.dir().join("q.toml"), format!("[client]\nservers = [{:?}]", named.url("S1")))
         .unwrap();
     run(as_user("jobs submit x --config q.toml")).await.fails(2, "client.servers");
+    let mut misnamed = as_user("client add runs 1");
+    misnamed.env("QUORATE_SERVER_LIST", named.url("S1"));
+    run(misnamed).await.fails(2, "QUORATE_SERVER_LIST");
+
+    // The file outranks the login, also under a supervisor.
+    let got =
+        format!("lock run x -- {} client get runs --config q.toml", quorate_harness::program().display());
+    assert_eq!(run(as_user(&got)).await.expect(0).stdout, "1\n");
 }
 
 #[tokio::test]
@@ -97,6 +106,6 @@ async fn a_command_keeps_its_cluster_if_the_login_changes() {
     let script = format!("$QUORATE {} && $QUORATE jobs submit x --timeout 1s", login(&second).await);
     let mut locked = as_user();
     locked.args(["lock", "run", "x", "--", "sh", "-c", &script]);
-    run(locked).await.expect(1);
+    run(locked).await.expect(2);
     second.cli("jobs result 1").await.fails(1, "no job 1");
 }
