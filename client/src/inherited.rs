@@ -45,35 +45,37 @@ pub struct InheritedFence {
 }
 
 impl InheritedFence {
-    /// Reads the fences of a process, outermost first. `variable` returns a variable of its environment.
+    /// Reads the fences of a process, outermost first. `variable` returns a variable of its environment. A
+    /// `QUORATE_FENCE` that comes without a list counts too.
     ///
     /// # Errors
     /// If the list is malformed.
     pub fn read_all(variable: impl Fn(&str) -> Option<String>) -> Result<Vec<Self>, BuildError> {
         let variable = |name| variable(name).filter(|text| !text.is_empty());
-        let Some(list) = variable(FENCES_VARIABLE) else { return Ok(Vec::new()) };
-        let mut fences: Vec<Self> =
-            list.split(',').map(Self::parse).collect::<Option<_>>().ok_or(BuildError::Fences)?;
+        let mut fences: Vec<Self> = match variable(FENCES_VARIABLE) {
+            Some(list) => {
+                list.split(',').map(Self::parse).collect::<Option<_>>().ok_or(BuildError::Fences)?
+            }
+            None => Vec::new(),
+        };
         if variable(FENCE_VARIABLE).is_none() && fences.iter().any(|fence| fence.is_lock) {
             return Ok(Vec::new());
         }
         if let Some(innermost) = fences.iter_mut().rfind(|fence| !fence.is_lock) {
             innermost.job = variable("QUORATE_JOB").and_then(|id| id.parse().ok());
         }
-        Ok(fences)
-    }
-
-    /// Returns the fences of this process, also a `QUORATE_FENCE` that comes without a list.
-    pub(crate) fn of_process() -> Result<Vec<Self>, BuildError> {
-        let variable = |name: &str| Some(env::var_os(name)?.to_string_lossy().into_owned());
-        let mut fences = Self::read_all(variable)?;
         if !fences.iter().any(|fence| fence.is_lock)
-            && let Some(text) = variable(FENCE_VARIABLE).filter(|text| !text.is_empty())
+            && let Some(text) = variable(FENCE_VARIABLE)
         {
             let token = parse_token(&text).ok_or(BuildError::Fences)?;
             fences.push(Self { cluster: String::new(), token, job: None, is_lock: true });
         }
         Ok(fences)
+    }
+
+    /// Returns the fences of this process.
+    pub(crate) fn of_process() -> Result<Vec<Self>, BuildError> {
+        Self::read_all(|name| Some(env::var_os(name)?.to_string_lossy().into_owned()))
     }
 
     fn parse(text: &str) -> Option<Self> {

@@ -51,7 +51,9 @@ impl Fences {
     }
 
     fn list_with(&self, inner: Option<&InheritedFence>) -> String {
-        self.0.iter().chain(inner).map(ToString::to_string).collect::<Vec<_>>().join(",")
+        // The list cannot hold a token whose cluster is unknown.
+        let known = self.0.iter().filter(|fence| !fence.cluster.is_empty());
+        known.chain(inner).map(ToString::to_string).collect::<Vec<_>>().join(",")
     }
 }
 

@@ -26,6 +26,8 @@ async fn after_an_outer_lock_is_lost_only_renewals_and_releases_work() {
     let import = format!("import {} --overwrite", file.display());
     cluster.cli("jobs submit x --queue dead --attempts 1").await.expect(0);
     cluster.cli("jobs work --queue dead --until-empty -- false").await.expect(1);
+    let (_, token) = lost.trim_end_matches(":lock").split_once(':').expect("a token");
+    inside(&cluster, (token, ""), &import).await.fails(1, "fenc");
     for line in [
         &import,
         "jobs retry --dead dead",
