@@ -21,7 +21,7 @@ use super::connect::runtime;
 use super::output::{CliError, Exit, Output, Printed};
 use super::source;
 use super::terminal::line;
-use crate::config::Config;
+use crate::config::{self, Config};
 
 const EXAMPLE: &str = "\
 Examples:
@@ -104,9 +104,11 @@ struct ScheduleFlags {
     /// current schedule, or 24h,7d,4w]
     #[arg(long, value_name = "LIST", requires = "to")]
     keep: Option<Retention>,
-    /// Also archive the log there every few seconds, for point-in-time recovery
-    #[arg(long, requires = "to")]
-    continuous: bool,
+    /// Also archive the log there every few seconds, for point-in-time recovery [default: as in the
+    /// current schedule, or false]
+    #[arg(long, requires = "to", value_name = "BOOL", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true", value_parser = config::truth)]
+    continuous: Option<bool>,
     /// Turn off the schedule. Existing backups are kept
     #[arg(long, conflicts_with_all = ["every", "to", "keep", "continuous"])]
     off: bool,
@@ -224,7 +226,9 @@ async fn schedule(client: &Client, flags: ScheduleFlags) -> Result<Printed, CliE
     let stored = schedule_of(&settings).parse().ok().map(|stored: Schedule| stored.keep);
     let stored = stored.or_else(|| settings.get(BACKUP_KEEP)?.parse().ok());
     let keep = flags.keep.or(stored).map_or(KEEP.to_owned(), |keep| keep.to_string());
-    let printed = set_schedule(client, &settings, &value(&keep), flags.continuous).await?;
+    let printed =
+        set_schedule(client, &settings, &value(&keep), flags.continuous.unwrap_or(is_continuous(&settings)))
+            .await?;
     let note = match to.starts_with("s3://") {
         true => "to check that every server can write there, run `quorate doctor`",
         false => {

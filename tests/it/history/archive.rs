@@ -307,7 +307,9 @@ async fn the_archive_of_version_6_replays_to_the_same_hashes() {
 #[tokio::test]
 async fn a_schedule_without_keep_has_the_retention_of_the_previous_one() {
     let cluster = Cluster::start(1).await;
+    sh(&cluster, "quorate backup schedule --every 1h --to backups --continuous").await.expect(0);
     sh(&cluster, "quorate backup schedule --every 1h --to backups --keep 52w").await.expect(0);
+    cluster.cli("backup schedule").await.expect(0).complains(&["with an archive"]);
     sh(&cluster, "quorate backup schedule --every 2h --to backups --continuous")
         .await
         .expect(0)
