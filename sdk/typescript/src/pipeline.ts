@@ -190,7 +190,8 @@ export class Pipeline extends Writes {
     }
 
     /** Returns the results of the calls, in their order. If one is refused, the error has its `index`. */
-    async execute(): Promise<unknown[]> {
+    async execute(...unused: never[]): Promise<unknown[]> {
+        if (unused.length > 0) throw new TypeError("execute takes no options; nothing was sent");
         this.checkOpen();
         this.closed = "this pipeline was already executed; create a new one";
         this.replies = await this.#send(this.items);

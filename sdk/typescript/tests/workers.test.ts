@@ -273,6 +273,7 @@ test("each call of a pipeline has the result of its usual method", async () => {
 });
 
 test.each(["", "a\r\nb: c", "é", "k".repeat(257)])("the idempotency key %j fails at once", async (key) => {
+    await expect(connect().pipeline().execute({ idempotencyKey: "k" } as never)).rejects.toThrow(TypeError);
     await expect(connect().pipeline({ idempotencyKey: key }).execute()).rejects.toThrow("printable ASCII");
 });
 

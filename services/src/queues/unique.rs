@@ -106,7 +106,9 @@ pub(crate) fn submit(
         CHECKS.remove(tables, free.check_at, name.clone());
         free.remove_job_row(tables);
         // Only the cancellation has freed the key, so a retry would do the work twice.
-        if !tables.has_passed(free.deadline) && submission::is_cancelled(&*tables, free.job) {
+        if (free.awaits_job || !tables.has_passed(free.deadline))
+            && submission::is_cancelled(&*tables, free.job)
+        {
             tables.put(&jobs::SUCCESSORS, &free.job, &id);
         }
     }

@@ -30,6 +30,12 @@ pub(super) fn require_start(page: &DetailedPage, from: u64) -> Result<(), CliErr
     )))
 }
 
+/// Returns a refusal if the server has deleted the command at the revision `from`.
+pub(super) async fn check_start(client: &Client, from: u64) -> Result<Option<String>, Error> {
+    let page = client.detailed_log(Some(from), Some(1)).await?;
+    Ok(require_start(&page, from).err().map(|error| error.message))
+}
+
 /// Reads up to `limit` commands, beginning with revision `from`, or the newest ones. May need
 /// several pages, because a server shortens a page if its commands are long.
 pub(super) async fn read(client: &Client, from: Option<u64>, limit: u32) -> Result<Printed, Error> {
@@ -39,7 +45,7 @@ pub(super) async fn read(client: &Client, from: Option<u64>, limit: u32) -> Resu
     let (mut page, mut body) = (first.data, first.body);
     while let Some(next) = page.next.filter(|_| page.deltas.len() < limit as usize) {
         let more = client.detailed_log(Some(next), Some(limit - page.deltas.len() as u32)).await?;
-        if more.deltas.is_empty() {
+        if more.deltas.is_empty() || require_start(&more, next).is_err() {
             break;
         }
         body = joined(&body, &more.body);

@@ -361,6 +361,9 @@ fn request(arguments: ClusterArgs, file: Option<&Path>) -> Result<Exit, CliError
         ClusterAction::Promote(change) => runtime.block_on(change.check_promotion(&client)),
         ClusterAction::Demote(change) => runtime.block_on(change.check_demotion(&client)),
         ClusterAction::Remove(change) => runtime.block_on(change.check_removal(&client)),
+        ClusterAction::Log { from: Some(from @ 1..), .. } => {
+            runtime.block_on(log::check_start(&client, *from))
+        }
         _ => Ok(None),
     };
     match refusal {
