@@ -40,22 +40,22 @@ def test_a_lease_outlasts_an_outage_and_notices_its_end(proxy):
 def test_a_listing_reads_all_pages(quorate_cluster, client, name, monkeypatch):
     async def counters():
         async with quorate_cluster.async_client() as other:
-            return [row async for row in other.counters(name, after=f"{name}/b")]
+            return [row async for row in other.counters(name, after=f"{name}/b/count")]
 
     monkeypatch.setattr("quorate._sync.bulk.PAGE", 2)
     for key, value in [("a", {"base64": "/w=="}), ("b", ""), ("c", "é")]:
         client.call("keys", "set", {"register": f"{name}/{key}", "value": value})
-        client.counter(f"{name}/{key}").set(7)
+        client.counter(f"{name}/{key}/count").set(7)
     assert list(client.registers(name)) == [(f"{name}/a", b"\xff"), (f"{name}/b", ""), (f"{name}/c", "é")]
-    assert asyncio.run(counters()) == [(f"{name}/c", 7)]
+    assert asyncio.run(counters()) == [(f"{name}/c/count", 7)]
 
 
 def test_many_keys_may_exceed_a_transaction(client, name):
     names, large = [f"{name}/{n}" for n in range(257)], "x" * 40_000
     client.counter(names[200]).set(5)
+    assert client.fenced(2**40).get_counters(iter(names)) == [0] * 200 + [5] + [0] * 56
     client.register(names[1]).set(large)
     client.call("keys", "set", {"register": names[2], "value": {"base64": "/w=="}})
-    assert client.fenced(2**40).get_counters(iter(names)) == [0] * 200 + [5] + [0] * 56
     assert client.get_registers(names[:4]) == [None, large, b"\xff", None]
     assert client.get_counters([]) == []
     with pytest.raises(TypeError):

@@ -17,6 +17,17 @@ def test_a_follower_gets_long_values_and_no_delete_for_a_change_of_kind(client, 
     assert next(changes) == {key: "x" * 2000}
     client.transaction(then=[{"delete": {"register": key}}, {"set": {"counter": key, "value": 3}}])
     assert next(changes) == {key: "3"}
+    client.kv.set(key, "")
+    assert next(changes) == {key: ""}
+    client.register(key).delete()
+    assert next(changes) == {key: None}
+
+
+def test_a_follower_sees_the_counter_of_a_name_with_both_kinds(client):
+    key = "default"
+    client.kv.set(key, 3)
+    changes = client.follow(key)
+    assert next(changes) == {key: "3"}
     client.register(key).set("")
     client.counter(key).add()
     assert next(changes) == {key: "4"}

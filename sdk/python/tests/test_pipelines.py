@@ -5,7 +5,7 @@ import quorate
 
 def test_each_call_has_the_result_of_its_usual_method(client, name):
     pipeline = client.pipeline()
-    counter, register, queue = pipeline.counter(name), pipeline.register(name), pipeline.queue(name)
+    counter, register, queue = pipeline.counter(name), pipeline.register(f"{name}/text"), pipeline.queue(name)
     counter.set(5, ttl=600)
     added = counter.add(2, max=7)
     counter.compare_and_set(7, 8)
@@ -19,7 +19,7 @@ def test_each_call_has_the_result_of_its_usual_method(client, name):
     again = queue.enqueue("x", unique="u")
     assert pipeline.execute()[1] == added.value == 7
     assert (left.value, again.value) == (2, quorate.Submitted(job.value, created=False))
-    assert (client.counter(name).get(), client.register(name).get_json()) == (8, [1])
+    assert (client.counter(name).get(), client.register(register.name).get_json()) == (8, [1])
 
     with client.pipeline() as cleanup:
         cleanup.queue(name).cancel(job.value)

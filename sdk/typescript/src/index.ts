@@ -11,6 +11,7 @@ export type { ClientOptions, Election, Health, Lock, Reply, RequestOptions } fro
 export type { AtomicOptions, CallOptions, PollOptions, ReadOptions } from "./connection.js";
 export type { CampaignOptions, Leader } from "./election.js";
 export type { JobRecord, WaitOptions } from "./endings.js";
+export type { Entry, KeyRow } from "./entry.js";
 export type { Problem } from "./errors.js";
 export type { FollowOptions, KeyChanges } from "./follow.js";
 export type { Params } from "./http.js";
@@ -26,7 +27,7 @@ export type {
     TransactionReply,
     WriteOptions,
 } from "./keys.js";
-export type { Kv, SetOptions } from "./kv.js";
+export type { DeleteOptions, Kv, SetOptions } from "./kv.js";
 export type { Lease, LeaseOptions } from "./lease.js";
 export type { LeasePage, LeaseRecord, Leases, ListOptions, ShowOptions } from "./leases.js";
 export type { Limit, Rate, TakeOptions } from "./limit.js";
@@ -41,4 +42,4 @@ export type {
 } from "./queue.js";
 export type { TopicOptions, WatchEvent, WatchOptions } from "./watch.js";
 export type { WorkOptions } from "./worker.js";
-export type { JobOptions, KeyOptions, KeyValue, Submitted } from "./writes.js";
+export type { DeleteConditions, JobOptions, KeyOptions, KeyValue, Submitted } from "./writes.js";

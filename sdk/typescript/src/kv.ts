@@ -1,16 +1,28 @@
-// Keys: counters and registers as one kind.
+// Keys, of which counters and registers are typed views.
 
 import { type KeyListOptions, PAGE_MAX } from "./bulk.js";
 import type { Caller, CallOptions, Connection, ReadOptions } from "./connection.js";
+import { type Entry, entryOf, type KeyRow, revisionOf } from "./entry.js";
 import { isRefusal } from "./errors.js";
 import { FOLLOW_PAUSE_MS, type FollowOptions, isSame, type KeyChanges, mayPass } from "./follow.js";
 import { checkOptions } from "./options.js";
 import type { Replies } from "./schema.js";
 import { sleep } from "./time.js";
 import { watch } from "./watch.js";
-import { checkName, type KeyOptions, type KeyValue, keyWrite, KV, valueOf } from "./writes.js";
+import {
+    checkName,
+    type DeleteConditions,
+    keyDelete,
+    type KeyOptions,
+    type KeyValue,
+    keyWrite,
+    KV,
+    valueOf,
+} from "./writes.js";
 
 export interface SetOptions extends CallOptions, KeyOptions {}
+
+export interface DeleteOptions extends CallOptions, DeleteConditions {}
 
 /** An event of a watch of the service. */
 interface Part extends Pick<Replies["kv_list"], "keys"> {
@@ -41,34 +53,58 @@ export class Kv {
         return valueOf((await this.#client.query<Replies["kv_get_Query"]>(KV, "get", params, options)).value);
     }
 
-    /** Replaces the value and the expiry. Returns false if a condition does not hold. */
-    async set(key: string, value: KeyValue, options: SetOptions = {}): Promise<boolean> {
-        const [write, call] = keyWrite(key, value, options);
-        try {
-            await this.#client.call(...write, call);
-            return true;
-        } catch (error) {
-            if (isRefusal(error, "compare_failed")) return false;
-            throw error;
-        }
+    /** Returns the value with its revision and its TTL, or `null` if the key does not exist. */
+    async entry(key: string, options?: ReadOptions): Promise<Entry | null> {
+        const params = { key: checkName("key", key) };
+        return entryOf(key, await this.#client.query<Replies["kv_get_Query"]>(KV, "get", params, options));
     }
 
-    /** Returns whether the key existed. */
-    async delete(key: string, options?: CallOptions): Promise<boolean> {
-        const fields = { key: checkName("key", key) };
-        return (await this.#client.call<Replies["kv_delete"]>(KV, "delete", fields, options)).changed;
+    /** Replaces the value and the expiry. Returns false if a condition does not hold. */
+    async set(key: string, value: KeyValue, options: SetOptions = {}): Promise<boolean> {
+        return this.put(key, value, options).then(() => true, falseOnConflict);
+    }
+
+    /**
+     * Like `set`, but returns the key's new `modRevision`, which is `null` before cluster version 7.
+     *
+     * It is refused with `compare_failed` if a condition does not hold. The error's `current` then has the
+     * key's `mod_revision` and its `value`, as in the HTTP API. Above 1 KiB, it has the `length` instead.
+     */
+    async put(key: string, value: KeyValue, options: SetOptions = {}): Promise<number | null> {
+        const [write, call] = keyWrite(key, value, options);
+        return revisionOf(await this.#client.call<Replies["kv_delete"]>(...write, call));
+    }
+
+    /** Returns false if the key did not exist, or if a condition does not hold. */
+    async delete(key: string, options: DeleteOptions = {}): Promise<boolean> {
+        return this.remove(key, options).catch(falseOnConflict);
+    }
+
+    /** Like `delete`, but refused as `put` is if a condition does not hold. Returns whether the key existed. */
+    async remove(key: string, options: DeleteOptions = {}): Promise<boolean> {
+        const [write, call] = keyDelete(key, options);
+        return (await this.#client.call<Replies["kv_delete"]>(...write, call)).changed;
     }
 
     /** Yields the keys with a prefix, in the order of their names. It reads page after page, so it is no snapshot. */
     async *list(
         prefix = "",
-        { after, ...options }: Omit<KeyListOptions, "prefix"> = {},
+        options: Omit<KeyListOptions, "prefix"> = {},
     ): AsyncGenerator<[key: string, value: string | Uint8Array], void> {
+        for await (const { key, value } of this.rows(prefix, options)) yield [key, value];
+    }
+
+    /** Like `list`, but yields objects that also have the `modRevision`. */
+    async *rows(
+        prefix = "",
+        { after, ...options }: Omit<KeyListOptions, "prefix"> = {},
+    ): AsyncGenerator<KeyRow, void> {
         checkName("prefix", prefix);
         do {
             const params = { prefix, after, limit: PAGE_MAX };
             const page = await this.#client.query<Replies["kv_list"]>(KV, "list", params, options);
-            for (const { key, value } of page.keys) yield [key, valueOf(value) ?? ""];
+            for (const row of page.keys)
+                yield { key: row.key, value: valueOf(row.value) ?? "", modRevision: revisionOf(row) };
             after = page.next ?? undefined;
         } while (after !== undefined);
     }
@@ -113,4 +149,9 @@ export class Kv {
             }
         }
     }
+}
+
+function falseOnConflict(error: unknown): false {
+    if (isRefusal(error, "compare_failed")) return false;
+    throw error;
 }

@@ -1,6 +1,7 @@
 // Records the calls of the usual methods, for an atomic batch or the completion of a job.
 
 import { toItem } from "./atomic.js";
+import { type Entry, entryOf, type FoundKey, revisionOf } from "./entry.js";
 import type { Fields, Int, Json } from "./json.js";
 import type { Rate } from "./limit.js";
 import { checkOptions } from "./options.js";
@@ -9,10 +10,12 @@ import {
     type Bounds,
     checkName,
     counterWrite,
+    type DeleteConditions,
     exact,
     type Expiry,
     type JobOptions,
     jobWrite,
+    keyDelete,
     type KeyOptions,
     type KeyValue,
     keyWrite,
@@ -34,9 +37,16 @@ export interface Pending<T> {
 export interface PipelineKv {
     /** Reads a value of up to 32 KiB, as the earlier calls have left it. */
     get(key: string): Pending<string | Uint8Array | null>;
+    /** Like `get`, with the revision and the TTL. It needs cluster version 7. */
+    entry(key: string): Pending<Entry | null>;
     /** If a condition does not hold, the whole pipeline is refused with `compare_failed`. */
     set(key: string, value: KeyValue, options?: KeyOptions): Pending<boolean>;
-    delete(key: string): Pending<boolean>;
+    /** Like `set`, but the result is the key's new `modRevision`. */
+    put(key: string, value: KeyValue, options?: KeyOptions): Pending<number | null>;
+    /** If a condition does not hold, the whole pipeline is refused with `compare_failed`. */
+    delete(key: string, options?: DeleteConditions): Pending<boolean>;
+    /** In a pipeline, it is the same as `delete`. */
+    remove(key: string, options?: DeleteConditions): Pending<boolean>;
 }
 
 /** A counter or a register in a pipeline. */
@@ -84,10 +94,21 @@ export class Writes {
     get kv(): PipelineKv {
         const changed = (reply: Replies["kv_delete"]) => reply.changed;
         const value = (reply: Replies["kv_get_Query"]) => valueOf(reply.value);
+        const remove = (key: string, options: DeleteConditions = {}) =>
+            this.#record(checked(keyDelete(key, options)), changed);
         return {
             get: (key) => this.#record([KV, "get", { key: checkName("key", key) }], value),
+            // Unlike the command `get`, a transaction reports the expiry.
+            entry: (key) =>
+                this.#record(
+                    ["quorate-keys", "transaction", { then: [{ get: { key: checkName("key", key) } }] }],
+                    ({ results }: { results: [FoundKey] }) => entryOf(key, results[0]),
+                ),
             set: (key, value, options = {}) => this.#record(checked(keyWrite(key, value, options)), changed),
-            delete: (key) => this.#record([KV, "delete", { key: checkName("key", key) }], changed),
+            put: (key, value, options = {}) =>
+                this.#record(checked(keyWrite(key, value, options)), revisionOf),
+            delete: remove,
+            remove,
         };
     }
 

@@ -279,6 +279,8 @@ export interface components {
             data_memory_limit_bytes?: number | null;
             /** @description The fullest share of idempotency keys; absent if there are no keys, or if the data has no limit. */
             idempotency_keys?: components["schemas"]["IdempotencyShare"] | null;
+            /** @description Up to 20 names that have both a counter and a register. */
+            shared_names?: string[];
             /**
              * Format: uint64
              * @description The free bytes that the server needs for writes once the upgrade is finalized, if that is more than now.
@@ -2290,49 +2292,57 @@ export interface components {
         /** @description A condition of a transaction. In comparisons, an absent counter is 0. */
         "keys.Condition": {
             equal: {
-                /** @description The name of a counter. */
+                /** @description The name of a key of either kind. */
+                key?: string;
+                /** @description The name of a counter, instead of `key`. */
                 counter?: string;
-                /** @description The name of a register, instead of `counter`. */
+                /** @description The name of a register, instead of `key`. */
                 register?: string;
                 /** @description What to append, or to compare with. */
                 value: components["schemas"]["keys.Value"];
-            } & (unknown | unknown);
+            } & (unknown | unknown | unknown);
         } | {
             at_least: {
-                /** @description The name of the counter. */
-                counter: string;
+                /** @description The name of a key of either kind. */
+                key?: string;
+                /** @description The name of a counter, instead of `key`. */
+                counter?: string;
                 /**
                  * Format: int64
                  * @description What to append, or to compare with.
                  */
                 value: number | bigint;
-            };
+            } & (unknown | unknown);
         } | {
             at_most: {
-                /** @description The name of the counter. */
-                counter: string;
+                /** @description The name of a key of either kind. */
+                key?: string;
+                /** @description The name of a counter, instead of `key`. */
+                counter?: string;
                 /**
                  * Format: int64
                  * @description What to append, or to compare with.
                  */
                 value: number | bigint;
-            };
+            } & (unknown | unknown);
         } | {
             exists: components["schemas"]["keys.Key"];
         } | {
             absent: components["schemas"]["keys.Key"];
         } | {
             deadline: {
-                /** @description The name of a counter. */
+                /** @description The name of a key of either kind. */
+                key?: string;
+                /** @description The name of a counter, instead of `key`. */
                 counter?: string;
-                /** @description The name of a register, instead of `counter`. */
+                /** @description The name of a register, instead of `key`. */
                 register?: string;
                 /**
                  * Format: uint64
                  * @description What to append, or to compare with.
                  */
                 value: number | null;
-            } & (unknown | unknown);
+            } & (unknown | unknown | unknown);
         } | {
             held: {
                 /**
@@ -2341,13 +2351,29 @@ export interface components {
                  */
                 token: number;
             };
+        } | {
+            mod_revision: {
+                /** @description The name of a key of either kind. */
+                key?: string;
+                /** @description The name of a counter, instead of `key`. */
+                counter?: string;
+                /** @description The name of a register, instead of `key`. */
+                register?: string;
+                /**
+                 * Format: uint64
+                 * @description What to append, or to compare with.
+                 */
+                value: number;
+            } & (unknown | unknown | unknown);
         };
         "keys.Key": {
-            /** @description The name of a counter. */
+            /** @description The name of a key of either kind. */
+            key?: string;
+            /** @description The name of a counter, instead of `key`. */
             counter?: string;
-            /** @description The name of a register, instead of `counter`. */
+            /** @description The name of a register, instead of `key`. */
             register?: string;
-        } & (unknown | unknown);
+        } & (unknown | unknown | unknown);
         /** @description What a transaction does if one of its operations is refused. */
         "keys.OnError": "abort" | "continue";
         /** @description Reads or changes one key. */
@@ -2355,15 +2381,17 @@ export interface components {
             get: components["schemas"]["keys.Key"];
         } | {
             set: {
-                /** @description The name of a counter. */
+                /** @description The name of a key of either kind. */
+                key?: string;
+                /** @description The name of a counter, instead of `key`. */
                 counter?: string;
-                /** @description The name of a register, instead of `counter`. */
+                /** @description The name of a register, instead of `key`. */
                 register?: string;
-                /** @description A number for a counter, or a text for a register. */
+                /** @description A number for a counter, or a text for a register. With `key`, a number is the same as its digits. */
                 value: components["schemas"]["keys.Value"];
                 /**
                  * Format: uint64
-                 * @description The time to live, from 1 ms to 3,650 days of uptime.
+                 * @description The time to live, from 1 ms to 3,650 days.
                  */
                 ttl_ms?: number | null;
                 /**
@@ -2371,11 +2399,13 @@ export interface components {
                  * @description A lease of the caller. The key expires when the lease ends.
                  */
                 lease?: number | null;
-            } & (unknown | unknown);
+            } & (unknown | unknown | unknown);
         } | {
             add: {
-                /** @description The name of the counter. */
-                counter: string;
+                /** @description The name of a key of either kind. */
+                key?: string;
+                /** @description The name of a counter, instead of `key`. */
+                counter?: string;
                 /**
                  * Format: int64
                  * @description May be negative.
@@ -2401,11 +2431,13 @@ export interface components {
                  * @description A lease of the caller, for a counter that has no expiry yet.
                  */
                 lease?: number | null;
-            };
+            } & (unknown | unknown);
         } | {
             minus: {
-                /** @description The name of the counter. */
-                counter: string;
+                /** @description The name of a key of either kind. */
+                key?: string;
+                /** @description The name of a counter, instead of `key`. */
+                counter?: string;
                 /**
                  * Format: int64
                  * @description May be negative.
@@ -2431,27 +2463,31 @@ export interface components {
                  * @description A lease of the caller, for a counter that has no expiry yet.
                  */
                 lease?: number | null;
-            };
+            } & (unknown | unknown);
         } | {
             append: {
-                /** @description The name of the register. */
-                register: string;
+                /** @description The name of a key of either kind. */
+                key?: string;
+                /** @description The name of a register, instead of `key`. */
+                register?: string;
                 /** @description The text or bytes. */
                 value: string | {
                     base64: string;
                 };
-            };
+            } & (unknown | unknown);
         } | {
             delete: components["schemas"]["keys.Key"];
         } | {
             expire: {
-                /** @description The name of a counter. */
+                /** @description The name of a key of either kind. */
+                key?: string;
+                /** @description The name of a counter, instead of `key`. */
                 counter?: string;
-                /** @description The name of a register, instead of `counter`. */
+                /** @description The name of a register, instead of `key`. */
                 register?: string;
                 /**
                  * Format: uint64
-                 * @description The time to live, from 1 ms to 3,650 days of uptime.
+                 * @description The time to live, from 1 ms to 3,650 days.
                  */
                 ttl_ms?: number | null;
                 /**
@@ -2459,7 +2495,7 @@ export interface components {
                  * @description A lease of the caller. The key expires when the lease ends.
                  */
                 lease?: number | null;
-            } & (unknown | unknown);
+            } & (unknown | unknown | unknown);
         } | {
             persist: components["schemas"]["keys.Key"];
         };
@@ -2486,7 +2522,7 @@ export interface components {
             ttl_ms?: number | null;
             /**
              * Format: uint64
-             * @description The uptime at which the TTL ends, for the condition `deadline`.
+             * @description When the TTL ends, on a clock of the cluster, for the condition `deadline`.
              */
             deadline?: number | null;
             /**
@@ -2496,6 +2532,11 @@ export interface components {
             lease?: number | null;
             /** @description The code of the operation's refusal, in a transaction that continues after errors. */
             error?: string | null;
+            /**
+             * Format: uint64
+             * @description The revision of the key's last write; 0 if it is absent. Missing before cluster version 7.
+             */
+            mod_revision?: number | null;
         };
         /** @description The number of a counter, the text of a register, or bytes that are not UTF-8. */
         "keys.Value": (number | bigint) | string | {
@@ -2820,6 +2861,12 @@ export interface components {
             counter?: boolean;
             /** @description True if that counter hides a register with the same name. Otherwise absent. */
             shared?: boolean;
+            /**
+             * Format: uint64
+             * @description The revision of the key's last write; 0 if it does not exist. Missing before cluster version 7, and in a
+             *     watch, which does not report a write that keeps the value.
+             */
+            mod_revision?: number | null;
         };
         /** @description The number of a counter, the text of a register, or bytes that are not UTF-8. */
         "kv.Value": (number | bigint) | string | {
@@ -2896,7 +2943,7 @@ export interface components {
                 ttl_ms?: number | null;
                 /**
                  * Format: uint64
-                 * @description The uptime at which the TTL ends, for the condition `deadline`.
+                 * @description When the TTL ends, on a clock of the cluster, for the condition `deadline`.
                  */
                 deadline?: number | null;
                 /**
@@ -2906,6 +2953,11 @@ export interface components {
                 lease?: number | null;
                 /** @description The code of the operation's refusal, in a transaction that continues after errors. */
                 error?: string | null;
+                /**
+                 * Format: uint64
+                 * @description The revision of the key's last write; 0 if it is absent. Missing before cluster version 7.
+                 */
+                mod_revision?: number | null;
                 /**
                  * Format: uint64
                  * @description The revision at which the command was applied.
@@ -2985,9 +3037,20 @@ export interface components {
                 shared?: boolean;
                 /**
                  * Format: uint64
+                 * @description The revision of the key's last write; 0 if it does not exist. Missing before cluster version 7, and in a
+                 *     watch, which does not report a write that keeps the value.
+                 */
+                mod_revision?: number | null;
+                /**
+                 * Format: uint64
                  * @description The time until the key expires, by its TTL or its lease. Absent if it does not.
                  */
                 ttl_ms?: number | null;
+                /**
+                 * Format: uint64
+                 * @description The lease to which the key belongs, if any.
+                 */
+                lease?: number | null;
                 /**
                  * Format: uint64
                  * @description The revision of the state that was read.
@@ -3018,6 +3081,11 @@ export interface components {
             kv_delete: {
                 /** @description False if a delete has found no key. */
                 changed: boolean;
+                /**
+                 * Format: uint64
+                 * @description The new revision of the key; 0 after a delete. Missing before cluster version 7.
+                 */
+                mod_revision?: number | null;
                 /**
                  * Format: uint64
                  * @description The revision at which the command was applied.

@@ -17,11 +17,24 @@ export interface Expiry {
 /** A number is the same as its digits. */
 export type KeyValue = string | Uint8Array | Int;
 
+/** Pass at most one condition. */
 export interface KeyOptions extends Expiry {
+    /** Instead of `ttlMs` or `lease`: the key keeps its TTL or its lease. */
+    keepTtl?: boolean | undefined;
     /** The key must not exist. */
     ifAbsent?: boolean | undefined;
-    /** The key must have this value, or not exist for `null`. */
-    ifValue?: KeyValue | null | undefined;
+    /** The key must have this value, or not exist for `null`. `undefined` is a `TypeError`. */
+    ifValue?: KeyValue | null;
+    /** The key must have this `modRevision`, or not exist for 0. `null` or `undefined` is a `TypeError`. */
+    ifRevision?: number | null;
+}
+
+/** Pass at most one condition. `null` or `undefined` is a `TypeError`. */
+export interface DeleteConditions {
+    /** The key must have this value. */
+    ifValue?: KeyValue;
+    /** The key must have this `modRevision`, or not exist for 0. */
+    ifRevision?: number | null;
 }
 
 export interface Bounds {
@@ -103,14 +116,47 @@ export function registerWrite<O extends Expiry>(name: string, text: string, opti
 
 /** Like `counterWrite`, to set a key. */
 export function keyWrite<O extends KeyOptions>(key: string, value: KeyValue, options: O) {
-    const { ttlMs: ttl_ms, lease, ifAbsent, ifValue, ...rest } = options;
+    const { ttlMs: ttl_ms, lease, keepTtl, ifAbsent, ifValue, ifRevision, ...rest } = options;
     const fields = {
         ...{ key: checkName("key", key), value: jsonOf(value), ttl_ms, lease },
+        keep_ttl: keepTtl || undefined,
         if_absent: ifAbsent || ifValue === null || undefined,
-        if_value: ifValue === undefined || ifValue === null ? undefined : jsonOf(ifValue),
+        if_value: "ifValue" in options && ifValue !== null ? expectedValue(ifValue) : undefined,
+        if_revision: "ifRevision" in options ? expectedRevision(ifRevision) : undefined,
     };
     const write: Write = [KV, "set", exact(fields)];
     return [write, rest] as const;
+}
+
+/** Like `counterWrite`, to delete a key. */
+export function keyDelete<O extends DeleteConditions>(key: string, options: O) {
+    const { ifValue, ifRevision, ...rest } = options;
+    const fields = {
+        key: checkName("key", key),
+        if_value: "ifValue" in options ? expectedValue(ifValue) : undefined,
+        if_revision: "ifRevision" in options ? expectedRevision(ifRevision) : undefined,
+    };
+    const write: Write = [KV, "delete", exact(fields)];
+    return [write, rest] as const;
+}
+
+/** `entry?.value` is `undefined` for an absent key, and passing that on must not remove the condition. */
+function expectedValue(value: KeyValue | null | undefined): Json {
+    if (value === undefined || value === null)
+        throw new TypeError(`ifValue is ${value}; pass a value, or leave the option out`);
+    return jsonOf(value);
+}
+
+/** The options admit the type of `modRevision`, but `null` must not remove the condition. */
+function expectedRevision(revision: number | null | undefined): number {
+    if (revision === undefined || revision === null)
+        throw new TypeError(
+            `ifRevision is ${revision}; pass 0 for an absent key. Keys have revisions from cluster version 7`,
+        );
+    if (typeof revision !== "number")
+        throw new TypeError(`ifRevision must be a number, not a ${typeof revision}`);
+    if (revision < 0) throw new RangeError(`ifRevision must not be negative, but is ${revision}`);
+    return revision;
 }
 
 function jsonOf(value: KeyValue): Json {

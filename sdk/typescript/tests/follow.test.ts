@@ -21,6 +21,18 @@ test("a follower gets long values, and no delete for a change of kind", async ()
     expect(await next(changes)).toEqual({ [key]: "x".repeat(2_000) });
     await client.transaction({ then: [{ delete: { register: key } }, { set: { counter: key, value: 3 } }] });
     expect(await next(changes)).toEqual({ [key]: "3" });
+    await client.kv.set(key, "");
+    expect(await next(changes)).toEqual({ [key]: "" });
+    await client.register(key).delete();
+    expect(await next(changes)).toEqual({ [key]: null });
+});
+
+test("a follower sees the counter of a name with both kinds", async () => {
+    const client = connect();
+    const key = "default";
+    await client.kv.set(key, 3);
+    const changes = client.follow(key);
+    expect(await next(changes)).toEqual({ [key]: "3" });
     await client.register(key).set("");
     await client.counter(key).set(2n ** 63n - 1n);
     expect(await next(changes)).toEqual({ [key]: "9223372036854775807" });

@@ -250,7 +250,7 @@ test("each call of a pipeline has the result of its usual method", async () => {
     const client = connect();
     const pipeline = client.pipeline();
     const counter = pipeline.counter("piped");
-    const register = pipeline.register("piped");
+    const register = pipeline.register("piped/text");
     counter.set(5, { ttlMs: 600_000 });
     const added = counter.add(3, { max: 8 });
     counter.minus();
@@ -268,12 +268,19 @@ test("each call of a pipeline has the result of its usual method", async () => {
     expect(() => added.value).toThrow("not been applied");
     await pipeline.execute();
     expect([added.value, left.value, again.value]).toEqual([8n, 2, { id: job.value, created: false }]);
-    expect([await client.counter("piped").get(), await client.register("piped").get()]).toEqual([9n, "bc"]);
+    expect([await client.counter("piped").get(), await client.register("piped/text").get()]).toEqual([
+        9n,
+        "bc",
+    ]);
     expect(() => counter.delete()).toThrow("already executed");
 });
 
 test.each(["", "a\r\nb: c", "é", "k".repeat(257)])("the idempotency key %j fails at once", async (key) => {
-    await expect(connect().pipeline().execute({ idempotencyKey: "k" } as never)).rejects.toThrow(TypeError);
+    await expect(
+        connect()
+            .pipeline()
+            .execute({ idempotencyKey: "k" } as never),
+    ).rejects.toThrow(TypeError);
     await expect(connect().pipeline({ idempotencyKey: key }).execute()).rejects.toThrow("printable ASCII");
 });
 

@@ -8,6 +8,7 @@ from ._async.leases import AsyncLease, AsyncLeases
 from ._async.locks import AsyncElection, AsyncLock
 from ._async.pipeline import AsyncPipeline
 from ._async.watch import AsyncWatch
+from ._core.entry import Entry, KeyRow
 from ._core.errors import Error, NotAppliedError, OutcomeUnknownError, RefusedError
 from ._core.events import Change, Event
 from ._core.health import Health
@@ -41,12 +42,14 @@ __all__ = [
     "Client",
     "Counter",
     "Election",
+    "Entry",
     "Error",
     "Event",
     "FinalError",
     "Health",
     "Job",
     "JobFailedError",
+    "KeyRow",
     "Kv",
     "Lease",
     "LeaseDetails",

@@ -15,10 +15,12 @@ KeysValue: TypeAlias = int | str | KeysValueBase64
 
 
 class KeysConditionEqualFields(TypedDict):
+    key: NotRequired[str]
+    """The name of a key of either kind."""
     counter: NotRequired[str]
-    """The name of a counter."""
+    """The name of a counter, instead of `key`."""
     register: NotRequired[str]
-    """The name of a register, instead of `counter`."""
+    """The name of a register, instead of `key`."""
     value: KeysValue
     """What to append, or to compare with."""
 
@@ -30,8 +32,10 @@ class KeysConditionEqual(TypedDict):
 
 
 class KeysConditionAtLeastFields(TypedDict):
-    counter: str
-    """The name of the counter."""
+    key: NotRequired[str]
+    """The name of a key of either kind."""
+    counter: NotRequired[str]
+    """The name of a counter, instead of `key`."""
     value: int
     """What to append, or to compare with."""
 
@@ -43,8 +47,10 @@ class KeysConditionAtLeast(TypedDict):
 
 
 class KeysConditionAtMostFields(TypedDict):
-    counter: str
-    """The name of the counter."""
+    key: NotRequired[str]
+    """The name of a key of either kind."""
+    counter: NotRequired[str]
+    """The name of a counter, instead of `key`."""
     value: int
     """What to append, or to compare with."""
 
@@ -56,10 +62,12 @@ class KeysConditionAtMost(TypedDict):
 
 
 class KeysKey(TypedDict):
+    key: NotRequired[str]
+    """The name of a key of either kind."""
     counter: NotRequired[str]
-    """The name of a counter."""
+    """The name of a counter, instead of `key`."""
     register: NotRequired[str]
-    """The name of a register, instead of `counter`."""
+    """The name of a register, instead of `key`."""
 
 
 class KeysConditionExists(TypedDict):
@@ -69,16 +77,18 @@ class KeysConditionExists(TypedDict):
 
 
 class KeysConditionAbsent(TypedDict):
-    """The key does not exist."""
+    """The name has no key of either kind."""
 
     absent: KeysKey
 
 
 class KeysConditionDeadlineFields(TypedDict):
+    key: NotRequired[str]
+    """The name of a key of either kind."""
     counter: NotRequired[str]
-    """The name of a counter."""
+    """The name of a counter, instead of `key`."""
     register: NotRequired[str]
-    """The name of a register, instead of `counter`."""
+    """The name of a register, instead of `key`."""
     value: int | None
     """What to append, or to compare with."""
 
@@ -100,6 +110,23 @@ class KeysConditionHeld(TypedDict):
     held: KeysConditionHeldFields
 
 
+class KeysConditionModRevisionFields(TypedDict):
+    key: NotRequired[str]
+    """The name of a key of either kind."""
+    counter: NotRequired[str]
+    """The name of a counter, instead of `key`."""
+    register: NotRequired[str]
+    """The name of a register, instead of `key`."""
+    value: int
+    """What to append, or to compare with."""
+
+
+class KeysConditionModRevision(TypedDict):
+    """A read of the key would return this `mod_revision`. 0: the key does not exist."""
+
+    mod_revision: KeysConditionModRevisionFields
+
+
 KeysCondition: TypeAlias = (
     KeysConditionEqual
     | KeysConditionAtLeast
@@ -108,6 +135,7 @@ KeysCondition: TypeAlias = (
     | KeysConditionAbsent
     | KeysConditionDeadline
     | KeysConditionHeld
+    | KeysConditionModRevision
 )
 """A condition of a transaction. In comparisons, an absent counter is 0."""
 
@@ -119,14 +147,16 @@ class KeysOperationGet(TypedDict):
 
 
 class KeysOperationSetFields(TypedDict):
+    key: NotRequired[str]
+    """The name of a key of either kind."""
     counter: NotRequired[str]
-    """The name of a counter."""
+    """The name of a counter, instead of `key`."""
     register: NotRequired[str]
-    """The name of a register, instead of `counter`."""
+    """The name of a register, instead of `key`."""
     value: KeysValue
-    """A number for a counter, or a text for a register."""
+    """A number for a counter, or a text for a register. With `key`, a number is the same as its digits."""
     ttl_ms: NotRequired[int | None]
-    """The time to live, from 1 ms to 3,650 days of uptime."""
+    """The time to live, from 1 ms to 3,650 days."""
     lease: NotRequired[int | None]
     """A lease of the caller. The key expires when the lease ends."""
 
@@ -138,8 +168,10 @@ class KeysOperationSet(TypedDict):
 
 
 class KeysOperationAddFields(TypedDict):
-    counter: str
-    """The name of the counter."""
+    key: NotRequired[str]
+    """The name of a key of either kind."""
+    counter: NotRequired[str]
+    """The name of a counter, instead of `key`."""
     amount: int
     """May be negative."""
     min: NotRequired[int | None]
@@ -159,8 +191,10 @@ class KeysOperationAdd(TypedDict):
 
 
 class KeysOperationMinusFields(TypedDict):
-    counter: str
-    """The name of the counter."""
+    key: NotRequired[str]
+    """The name of a key of either kind."""
+    counter: NotRequired[str]
+    """The name of a counter, instead of `key`."""
     amount: int
     """May be negative."""
     min: NotRequired[int | None]
@@ -184,8 +218,10 @@ class KeysOperationAppendFieldsValueBase64(TypedDict):
 
 
 class KeysOperationAppendFields(TypedDict):
-    register: str
-    """The name of the register."""
+    key: NotRequired[str]
+    """The name of a key of either kind."""
+    register: NotRequired[str]
+    """The name of a register, instead of `key`."""
     value: str | KeysOperationAppendFieldsValueBase64
     """The text or bytes."""
 
@@ -203,12 +239,14 @@ class KeysOperationDelete(TypedDict):
 
 
 class KeysOperationExpireFields(TypedDict):
+    key: NotRequired[str]
+    """The name of a key of either kind."""
     counter: NotRequired[str]
-    """The name of a counter."""
+    """The name of a counter, instead of `key`."""
     register: NotRequired[str]
-    """The name of a register, instead of `counter`."""
+    """The name of a register, instead of `key`."""
     ttl_ms: NotRequired[int | None]
-    """The time to live, from 1 ms to 3,650 days of uptime."""
+    """The time to live, from 1 ms to 3,650 days."""
     lease: NotRequired[int | None]
     """A lease of the caller. The key expires when the lease ends."""
 
@@ -471,11 +509,13 @@ class KeysGet(TypedDict):
     ttl_ms: NotRequired[int | None]
     """The time until the key expires, by its TTL or its lease."""
     deadline: NotRequired[int | None]
-    """The uptime at which the TTL ends, for the condition `deadline`."""
+    """When the TTL ends, on a clock of the cluster, for the condition `deadline`."""
     lease: NotRequired[int | None]
     """The lease to which the key belongs."""
     error: NotRequired[str | None]
     """The code of the operation's refusal, in a transaction that continues after errors."""
+    mod_revision: NotRequired[int | None]
+    """The revision of the key's last write; 0 if it is absent. Missing before cluster version 7."""
     revision: int
     """The revision of the state that was read."""
     age_ms: NotRequired[int]
@@ -496,11 +536,13 @@ class KeysOutcome(TypedDict):
     ttl_ms: NotRequired[int | None]
     """The time until the key expires, by its TTL or its lease."""
     deadline: NotRequired[int | None]
-    """The uptime at which the TTL ends, for the condition `deadline`."""
+    """When the TTL ends, on a clock of the cluster, for the condition `deadline`."""
     lease: NotRequired[int | None]
     """The lease to which the key belongs."""
     error: NotRequired[str | None]
     """The code of the operation's refusal, in a transaction that continues after errors."""
+    mod_revision: NotRequired[int | None]
+    """The revision of the key's last write; 0 if it is absent. Missing before cluster version 7."""
 
 
 class KeysTransaction(TypedDict):

@@ -1,14 +1,15 @@
-"""Keys: counters and registers as one kind."""
+"""Keys, of which counters and registers are typed views."""
 
 from collections.abc import AsyncIterator
 
 from typing_extensions import Unpack
 
 from .._core import writes
+from .._core.entry import Entry, KeyRow, entry_of, revision_of, row_of
 from .._core.errors import Error, RefusedError
 from .._core.events import Cursor, Event
 from .._core.request import Read, check_name
-from .._core.writes import KV, SetOptions, value_of
+from .._core.writes import KV, DeleteOptions, SetOptions, value_of
 from .._engine.patience import Patience
 from .bulk import PAGE
 from .caller import AsyncCaller
@@ -31,35 +32,70 @@ class AsyncKv:
         value = value_of(await self._caller.query(KV, "get", {"key": check_name("key", key), "read": read}))
         return default if value is None else value
 
+    async def entry(self, key: str, *, read: Read = "linearizable") -> Entry | None:
+        """Returns the value with its `mod_revision` and its `ttl`, or None if the key does not exist."""
+        return entry_of(key, await self._caller.query(KV, "get", {"key": check_name("key", key), "read": read}))
+
     async def set(self, key: str, value: str | bytes | int, **options: Unpack[SetOptions]) -> bool:
         """Replaces the value and the expiry. Returns False if a condition does not hold.
 
         Args:
             key: Up to 256 bytes.
             value: Up to 256 KiB.
-            **options: With `ttl` or `lease`, the key expires. With `if_absent=True` or `if_value=None`, it must not
-                exist. With another `if_value`, it must have that value.
+            **options: With `ttl` or `lease`, the key expires. With `keep_ttl=True`, it keeps its TTL or lease.
+                Pass at most one condition. With `if_absent=True` or `if_value=None`, the key must not exist. With
+                another `if_value`, it must have that value. With `if_revision`, it must have that `mod_revision`,
+                or not exist for 0; None is a TypeError.
         """
         try:
-            await self._caller.call(*writes.set_key(key, value, options))
+            await self.put(key, value, **options)
         except RefusedError as error:
             if error.refusal == "compare_failed":
                 return False
             raise
         return True
 
-    async def delete(self, key: str) -> bool:
-        """Removes a key, and returns whether it existed."""
-        return bool((await self._caller.call(KV, "delete", {"key": check_name("key", key)}))["changed"])
+    async def put(self, key: str, value: str | bytes | int, **options: Unpack[SetOptions]) -> int | None:
+        """Like `set`, but returns the key's new `mod_revision`, which is None before cluster version 7.
+
+        Refused with `compare_failed` if a condition does not hold. The error's `current` is then a dict with the
+        key's `mod_revision` and its `value`, as in the HTTP API. Above 1 KiB, it has the `length` instead.
+        """
+        return revision_of(await self._caller.call(*writes.set_key(key, value, options)))
+
+    async def delete(self, key: str, **options: Unpack[DeleteOptions]) -> bool:
+        """Removes a key. Returns False if it did not exist, or if a condition does not hold.
+
+        Args:
+            key: Up to 256 bytes.
+            **options: The key must have the value `if_value`, or the `mod_revision` `if_revision`. None is a TypeError.
+        """
+        try:
+            return await self.remove(key, **options)
+        except RefusedError as error:
+            if error.refusal == "compare_failed":
+                return False
+            raise
+
+    async def remove(self, key: str, **options: Unpack[DeleteOptions]) -> bool:
+        """Like `delete`, but refused as `put` is if a condition does not hold. Returns whether the key existed."""
+        return bool((await self._caller.call(*writes.delete_key(key, options)))["changed"])
 
     async def list(
         self, prefix: str = "", *, after: str | None = None, read: Read = "linearizable"
     ) -> AsyncIterator[tuple[str, str | bytes]]:
         """Yields the name and value of each key, ordered by name. It reads pages, so it is no snapshot."""
+        async for row in self.rows(prefix, after=after, read=read):
+            yield row.key, row.value
+
+    async def rows(
+        self, prefix: str = "", *, after: str | None = None, read: Read = "linearizable"
+    ) -> AsyncIterator[KeyRow]:
+        """Like `list`, but yields objects that also have the `mod_revision`."""
         while True:
             page = await self._caller.query(KV, "list", {"prefix": prefix, "after": after, "limit": PAGE, "read": read})
             for row in page["keys"]:
-                yield row["key"], value_of(row)
+                yield row_of(row)
             if (after := page["next"]) is None:
                 return
 

@@ -8,9 +8,10 @@ from typing import Any, ClassVar, Generic, TypeVar
 from typing_extensions import TypedDict, Unpack
 
 from . import writes
+from .entry import Entry, entry_of, revision_of
 from .request import check_name, encode
 from .timer import Duration, millis
-from .writes import KEYS, KV, LIMITS, HasId, SetOptions, Write, value_of
+from .writes import KEYS, KV, LIMITS, DeleteOptions, HasId, SetOptions, Write, value_of
 
 T = TypeVar("T")
 
@@ -124,13 +125,27 @@ class PipelineKv:
         """Reads a value of up to 32 KiB, as the earlier calls have left it."""
         return self._record(Write(KV, "get", {"key": check_name("key", key)}), value_of)
 
+    def entry(self, key: str) -> Pending[Entry | None]:
+        """Like `get`, with the result of `Kv.entry`. It needs cluster version 7."""
+        # Unlike the command `get`, a transaction reports the expiry.
+        write = Write(KEYS, "transaction", {"then": [{"get": {"key": check_name("key", key)}}]})
+        return self._record(write, lambda reply: entry_of(key, reply["results"][0]))
+
     def set(self, key: str, value: str | bytes | int, **options: Unpack[SetOptions]) -> Pending[bool]:
         """Like `Kv.set`. If a condition does not hold, the whole pipeline is refused with `compare_failed`."""
         return self._record(writes.set_key(key, value, options), itemgetter("changed"))
 
-    def delete(self, key: str) -> Pending[bool]:
-        """Like `Kv.delete`."""
-        return self._record(Write(KV, "delete", {"key": check_name("key", key)}), itemgetter("changed"))
+    def put(self, key: str, value: str | bytes | int, **options: Unpack[SetOptions]) -> Pending[int | None]:
+        """Like `set`, but the result is the key's new `mod_revision`."""
+        return self._record(writes.set_key(key, value, options), revision_of)
+
+    def delete(self, key: str, **options: Unpack[DeleteOptions]) -> Pending[bool]:
+        """Like `Kv.delete`. If a condition does not hold, the whole pipeline is refused with `compare_failed`."""
+        return self._record(writes.delete_key(key, options), itemgetter("changed"))
+
+    def remove(self, key: str, **options: Unpack[DeleteOptions]) -> Pending[bool]:
+        """Like `Kv.remove`. In a pipeline, it is the same as `delete`."""
+        return self.delete(key, **options)
 
 
 class _PipelineKey:

@@ -63,17 +63,37 @@ def _json_of(value: str | bytes | int) -> object:
 
 
 class SetOptions(TypedDict, total=False):
-    """The options of `Kv.set`."""
+    """The options of `Kv.set` and `Kv.put`."""
 
     ttl: Duration | None
     lease: HasId | int | None
     if_absent: bool
     if_value: str | bytes | int | None
+    if_revision: int | None
+    keep_ttl: bool
+
+
+class DeleteOptions(TypedDict, total=False):
+    """The options of `Kv.delete` and `Kv.remove`."""
+
+    if_value: str | bytes | int
+    if_revision: int | None
+
+
+def _revision(revision: int | None) -> int:
+    """The options admit the type of `Entry.mod_revision`, but None must not remove the condition."""
+    if revision is None:
+        raise TypeError("if_revision is None; pass 0 for an absent key. Keys have revisions from cluster version 7")
+    if isinstance(revision, bool) or not isinstance(revision, int):
+        raise TypeError(f"if_revision must be an int, not {type(revision).__name__}")
+    if revision < 0:
+        raise ValueError(f"if_revision must not be negative, but is {revision}")
+    return revision
 
 
 def set_key(key: str, value: str | bytes | int, options: SetOptions) -> Write:
     if unknown := options.keys() - SetOptions.__annotations__.keys():
-        raise TypeError(f"set() has no option {min(unknown)!r}")
+        raise TypeError(f"set() and put() have no option {min(unknown)!r}")
     fields = {"key": check_name("key", key), "value": _json_of(value)}
     fields.update(expiry(options.get("ttl"), options.get("lease")))
     # `get` returns None for an absent key, and passing that on must not remove the condition.
@@ -81,7 +101,22 @@ def set_key(key: str, value: str | bytes | int, options: SetOptions) -> Write:
         fields["if_absent"] = True
     if (expected := options.get("if_value")) is not None:
         fields["if_value"] = _json_of(expected)
+    if "if_revision" in options:
+        fields["if_revision"] = _revision(options["if_revision"])
+    if options.get("keep_ttl"):
+        fields["keep_ttl"] = True
     return Write(KV, "set", fields)
+
+
+def delete_key(key: str, options: DeleteOptions) -> Write:
+    if unknown := options.keys() - DeleteOptions.__annotations__.keys():
+        raise TypeError(f"delete() and remove() have no option {min(unknown)!r}")
+    fields: dict[str, object] = {"key": check_name("key", key)}
+    if "if_value" in options:
+        fields["if_value"] = _json_of(options["if_value"])
+    if "if_revision" in options:
+        fields["if_revision"] = _revision(options["if_revision"])
+    return Write(KV, "delete", fields)
 
 
 def bucket(name: str, rate: int, per: Duration, burst: int | None) -> dict[str, object]:
