@@ -22,8 +22,32 @@ async fn a_key_is_one_whatever_its_kind() {
         let [a, b] = ["a", "b"].map(|key| format!("{}/{key}", driver.name));
         let rows = json!([[a, "off"], [b, "7"]]);
         let expected = json!([null, true, false, false, true, "off", true, "7", false, rows, true, false]);
-        assert_eq!(driver.value(Request::Keys).await, expected, "{}", driver.name);
+        assert_eq!(driver.value(Request::Keys).await["kinds"], expected, "{}", driver.name);
         assert_eq!(other.counter(b).add(1).await.expect("an add").value, 8);
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs the Python and TypeScript clients"]
+async fn a_write_with_a_revision_applies_only_to_the_key_that_was_read() {
+    let (_cluster, mut drivers, _) = start().await;
+    for driver in &mut drivers.all {
+        let results = driver.value(Request::Keys).await["revisions"].take();
+        let [first, second] = ["first", "second"].map(|write| results[write].as_u64().expect("a revision"));
+        assert!(0 < first && first < second, "{}: {results}", driver.name);
+        let expected = json!({
+            "absent": null,
+            "first": first,
+            "read": {"value": "a", "mod_revision": first, "expires": true},
+            "second": second,
+            "stale_set": false,
+            "conflict": {"value": "ab", "mod_revision": second},
+            "kept": {"value": "ab", "mod_revision": second, "expires": true},
+            "listed": [second],
+            "deletes": [false, false, true],
+            "deleted": null,
+        });
+        assert_eq!(results, expected, "{}", driver.name);
     }
 }
 

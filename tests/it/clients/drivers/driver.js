@@ -6,6 +6,42 @@ const { createInterface } = require("node:readline");
 // The TTL of what must not end by itself.
 const LONG_MS = 600_000;
 
+async function kinds(client, name) {
+  const { kv } = client;
+  const [a, b] = [`${name}/a`, `${name}/b`];
+  const results = [await kv.get(a), await kv.set(a, 100, { ifAbsent: true })];
+  results.push(await kv.set(a, "x", { ifAbsent: true }), await kv.set(a, "x", { ifValue: "99" }));
+  results.push(await kv.set(a, "off", { ifValue: "100", ttlMs: LONG_MS }), await kv.get(a));
+  const both = client.pipeline();
+  both.kv.set(b, Uint8Array.of(55));
+  both.kv.get(b);
+  both.kv.delete(`${name}/c`);
+  results.push(...(await both.execute()));
+  const rows = [];
+  for await (const row of kv.list(`${name}/`)) rows.push(row);
+  return [...results, rows, await kv.delete(a), await kv.delete(a)];
+}
+
+function entryJson(entry) {
+  return entry && { value: entry.value, mod_revision: entry.modRevision, expires: entry.ttlMs !== null };
+}
+
+async function revisions(kv, name) {
+  const key = `${name}-revised`;
+  const absent = entryJson(await kv.entry(key));
+  const first = await kv.put(key, "a", { ifRevision: 0, ttlMs: LONG_MS });
+  const read = await kv.entry(key);
+  const second = await kv.put(key, `${read.value}b`, { ifRevision: read.modRevision, keepTtl: true });
+  const results = { absent, first, read: entryJson(read), second, listed: [], deletes: [] };
+  results.stale_set = await kv.set(key, "x", { ifRevision: first });
+  results.conflict = await kv.put(key, "x", { ifRevision: first }).catch((error) => error.current);
+  results.kept = entryJson(await kv.entry(key));
+  for await (const row of kv.rows(key)) results.listed.push(row.modRevision);
+  for (const condition of [{ ifRevision: first }, { ifValue: "a" }, { ifRevision: second }])
+    results.deletes.push(await kv.delete(key, condition));
+  return { ...results, deleted: entryJson(await kv.entry(key)) };
+}
+
 const waits = {
   watch: ({ client, name, signal }) => client.counter(name).watch({ from: 0, signal }).next(),
   lock: ({ client, name, signal }) => client.lock(name, { ttlMs: LONG_MS, signal }),
@@ -139,21 +175,7 @@ function operations(quorate, settings) {
       return rows;
     },
     get_many: ({ count }) => client.getCounters(Array.from({ length: count }, (_, n) => `many/${n}`)),
-    async keys() {
-      const { kv } = client;
-      const [a, b] = [`${name}/a`, `${name}/b`];
-      const results = [await kv.get(a), await kv.set(a, 100, { ifAbsent: true })];
-      results.push(await kv.set(a, "x", { ifAbsent: true }), await kv.set(a, "x", { ifValue: "99" }));
-      results.push(await kv.set(a, "off", { ifValue: "100", ttlMs: LONG_MS }), await kv.get(a));
-      const both = client.pipeline();
-      both.kv.set(b, Uint8Array.of(55));
-      both.kv.get(b);
-      both.kv.delete(`${name}/c`);
-      results.push(...(await both.execute()));
-      const rows = [];
-      for await (const row of kv.list(`${name}/`)) rows.push(row);
-      return [...results, rows, await kv.delete(a), await kv.delete(a)];
-    },
+    keys: async () => ({ kinds: await kinds(client, name), revisions: await revisions(client.kv, name) }),
     fenced_set: () => lock.client.kv.set(name, "x"),
     follow({ kv }) {
       changes = (kv ? client.kv : client).follow("config/");

@@ -36,6 +36,10 @@ def connect(client_type):
     return client, settings["name"]
 
 
+def entry_json(entry):
+    return entry and {"value": entry.value, "mod_revision": entry.mod_revision, "expires": entry.ttl is not None}
+
+
 def describe(error):
     return {"kind": KINDS[type(error)], "code": error.refusal or error.code, "message": str(error)}
 
@@ -168,6 +172,28 @@ class Driver:
         return self.client.get_counters([f"many/{n}" for n in range(count)])
 
     def keys(self):
+        return {"kinds": self.kinds(), "revisions": self.revisions()}
+
+    def revisions(self):
+        kv, key = self.client.kv, f"{self.name}-revised"
+        results = {"absent": entry_json(kv.entry(key))}
+        first = kv.put(key, "a", if_revision=0, ttl=LONG)
+        read = kv.entry(key)
+        second = kv.put(key, read.value + "b", if_revision=read.mod_revision, keep_ttl=True)
+        results.update(first=first, read=entry_json(read), second=second)
+        results["stale_set"] = kv.set(key, "x", if_revision=first)
+        try:
+            kv.put(key, "x", if_revision=first)
+        except quorate.RefusedError as error:
+            results["conflict"] = error.current
+        results["kept"] = entry_json(kv.entry(key))
+        results["listed"] = [row.mod_revision for row in kv.rows(key)]
+        conditions = [{"if_revision": first}, {"if_value": "a"}, {"if_revision": second}]
+        results["deletes"] = [kv.delete(key, **condition) for condition in conditions]
+        results["deleted"] = entry_json(kv.entry(key))
+        return results
+
+    def kinds(self):
         kv, a, b = self.client.kv, f"{self.name}/a", f"{self.name}/b"
         results = [kv.get(a), kv.set(a, 100, if_absent=True), kv.set(a, "x", if_absent=True)]
         results += [kv.set(a, "x", if_value="99"), kv.set(a, "off", if_value="100", ttl=LONG), kv.get(a)]

@@ -10,11 +10,11 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use futures_util::future::{join_all, try_join_all};
 use quorate_client::{
-    self as client, Attempt, BatchCommand, Client, Failed, Follow, KvFollow, Lease, ListQuery, LockGuard,
-    LockOptions, Pipeline, Position, ReadLevel, Stop, Task, Watch, Worker,
+    self as client, Attempt, BatchCommand, Client, Failed, Follow, KvEntry, KvFollow, Lease, ListQuery,
+    LockGuard, LockOptions, Pipeline, Position, ReadLevel, Stop, Task, Watch, Worker,
 };
 use quorate_services::keys::{Amount, Expiry, Key, Operation};
-use quorate_services::kv::Set;
+use quorate_services::kv::{Delete, Set};
 use quorate_services::limits::Take;
 use quorate_services::queues::{Enqueue, Limit, Rate};
 use quorate_services::schedules::{Schedule, Timing};
@@ -166,6 +166,11 @@ fn text(bytes: Option<&[u8]>) -> Value {
     json!(bytes.map(String::from_utf8_lossy))
 }
 
+fn entry_json(entry: Option<&KvEntry>) -> Value {
+    let Some(KvEntry { value, mod_revision, ttl, .. }) = entry else { return Value::Null };
+    json!({"value": String::from_utf8_lossy(value), "mod_revision": mod_revision, "expires": ttl.is_some()})
+}
+
 struct Driver {
     client: Client,
     name: String,
@@ -241,7 +246,7 @@ impl Driver {
                 let names = Vec::from_iter((0..count).map(|n| format!("many/{n}")));
                 json!(self.client.get_counters(&names).await?)
             }
-            Request::Keys => self.keys().await?,
+            Request::Keys => json!({"kinds": self.kinds().await?, "revisions": self.revisions().await?}),
             Request::FencedSet => json!(self.lock().client().kv().set_with(Set::new(&self.name, "x")).await?),
             Request::Follow { kv } => {
                 self.follower = Some(match kv {
@@ -360,7 +365,7 @@ impl Driver {
         }
     }
 
-    async fn keys(&self) -> client::Result<Value> {
+    async fn kinds(&self) -> client::Result<Value> {
         let kv = self.client.kv();
         let [prefix, a, b, c] = ["", "a", "b", "c"].map(|key| format!("{}/{key}", self.name));
         let mut results = vec![text(kv.get(&a).await?.as_deref())];
@@ -390,6 +395,46 @@ impl Driver {
         }
         results.extend([rows.into(), kv.delete(&a).await?.into(), kv.delete(&a).await?.into()]);
         Ok(results.into())
+    }
+
+    async fn revisions(&self) -> client::Result<Value> {
+        let kv = self.client.kv();
+        let key = format!("{}-revised", self.name);
+        let absent = kv.entry(&key).await?;
+        let create = Set::new(&key, "a").if_revision(0).expiry(Expiry::ttl(LONG));
+        let first = kv.put(create).await?.expect("a revision");
+        let read = kv.entry(&key).await?.expect("the key");
+        let mut longer = read.value.clone();
+        longer.push(b'b');
+        let update = Set::new(&key, longer).if_revision(read.mod_revision.expect("a revision")).keep_ttl();
+        let second = kv.put(update).await?.expect("a revision");
+        let stale = Set::new(&key, "x").if_revision(first);
+        let stale_set = kv.set_with(stale.clone()).await?;
+        let conflict = kv.put(stale).await.expect_err("a conflict");
+        let kept = kv.entry(&key).await?;
+        let mut list = kv.list(&key);
+        let mut listed = Vec::new();
+        while let Some(row) = list.next().await? {
+            listed.push(row.mod_revision);
+        }
+        let deletes = [
+            kv.delete_with(Delete::new(&key).if_revision(first)).await?,
+            kv.delete_with(Delete::new(&key).if_value("a")).await?,
+            kv.delete_with(Delete::new(&key).if_revision(second)).await?,
+        ];
+        let deleted = kv.entry(&key).await?;
+        Ok(json!({
+            "absent": entry_json(absent.as_ref()),
+            "first": first,
+            "read": entry_json(Some(&read)),
+            "second": second,
+            "stale_set": stale_set,
+            "conflict": conflict.refused().map(|refused| &refused.problem["current"]),
+            "kept": entry_json(kept.as_ref()),
+            "listed": listed,
+            "deletes": deletes,
+            "deleted": entry_json(deleted.as_ref()),
+        }))
     }
 
     async fn submit_special(&self) -> client::Result<Value> {

@@ -8,7 +8,7 @@ import sys
 import time
 
 import quorate
-from driver import LONG, WAITS, connect, describe, result_of
+from driver import LONG, WAITS, connect, describe, entry_json, result_of
 
 TASKS = set()
 
@@ -104,6 +104,28 @@ class Driver:
         return await self.client.get_counters([f"many/{n}" for n in range(count)])
 
     async def keys(self):
+        return {"kinds": await self.kinds(), "revisions": await self.revisions()}
+
+    async def revisions(self):
+        kv, key = self.client.kv, f"{self.name}-revised"
+        results = {"absent": entry_json(await kv.entry(key))}
+        first = await kv.put(key, "a", if_revision=0, ttl=LONG)
+        read = await kv.entry(key)
+        second = await kv.put(key, read.value + "b", if_revision=read.mod_revision, keep_ttl=True)
+        results.update(first=first, read=entry_json(read), second=second)
+        results["stale_set"] = await kv.set(key, "x", if_revision=first)
+        try:
+            await kv.put(key, "x", if_revision=first)
+        except quorate.RefusedError as error:
+            results["conflict"] = error.current
+        results["kept"] = entry_json(await kv.entry(key))
+        results["listed"] = [row.mod_revision async for row in kv.rows(key)]
+        conditions = [{"if_revision": first}, {"if_value": "a"}, {"if_revision": second}]
+        results["deletes"] = [await kv.delete(key, **condition) for condition in conditions]
+        results["deleted"] = entry_json(await kv.entry(key))
+        return results
+
+    async def kinds(self):
         kv, a, b = self.client.kv, f"{self.name}/a", f"{self.name}/b"
         results = [await kv.get(a), await kv.set(a, 100, if_absent=True), await kv.set(a, "x", if_absent=True)]
         results += [await kv.set(a, "x", if_value="99"), await kv.set(a, "off", if_value="100", ttl=LONG), await kv.get(a)]
