@@ -60,15 +60,31 @@ export function list(items: string[]): string {
     return new Intl.ListFormat("en-GB").format(items);
 }
 
-const INVISIBLE = /[\p{Cc}\p{Default_Ignorable_Code_Point}\p{Zl}\p{Zp}]/gu;
+const INVISIBLE = /[\p{Cc}\p{Default_Ignorable_Code_Point}\p{Zl}\p{Zp}]/u;
+const ARABIC_LETTER = String.raw`[\p{Script_Extensions=Arabic}&&[\p{L}\p{M}]]`;
+/** The places where an invisible character is part of the spelling. */
+const SPELLING = [
+    // An emoji, with its joiners, tags and variation selector.
+    String.raw`\p{Emoji_Presentation}[\ufe0e\ufe0f](?!\u200d)|\p{RGI_Emoji}|\p{Extended_Pictographic}[\ufe0e\ufe0f]`,
+    // One joiner or non-joiner within a Persian word, or after the virama of an Indic script.
+    String.raw`(?<=${ARABIC_LETTER})[\u200c\u200d](?=${ARABIC_LETTER})`,
+    String.raw`(?<=[\u094d\u09cd\u0a4d\u0acd\u0b4d\u0bcd\u0c4d\u0ccd\u0d4d\u0dca])[\u200c\u200d]`,
+];
+const SPELLING_OR_INVISIBLE = new RegExp(`(${SPELLING.join("|")})|${INVISIBLE.source}`, "gv");
+
+/** Replaces each character that is invisible or reorders its neighbours, unless it is part of the spelling. */
+export function escapeInvisible(text: string, escape: (character: string) => string): string {
+    if (!INVISIBLE.test(text)) return text;
+    return text.replace(SPELLING_OR_INVISIBLE, (found, spelling?: string) => spelling ?? escape(found));
+}
 
 /** Quotes a word for a POSIX shell. Invisible characters need `$'…'`, which bash and zsh know. */
 export function shellQuote(word: string): string {
     if (/^[\w@%+:,./-][\w@%+=:,./-]*$/.test(word)) return word;
-    if (word.search(INVISIBLE) < 0) return `'${word.replaceAll("'", "'\\''")}'`;
+    if (escapeInvisible(word, () => "") === word) return `'${word.replaceAll("'", "'\\''")}'`;
     const hex = (text: string) =>
         [...new TextEncoder().encode(text)]
             .map((byte) => `\\x${byte.toString(16).padStart(2, "0")}`)
             .join("");
-    return `$'${word.replace(/[\\']/g, "\\$&").replace(INVISIBLE, hex)}'`;
+    return `$'${escapeInvisible(word.replace(/[\\']/g, "\\$&"), hex)}'`;
 }

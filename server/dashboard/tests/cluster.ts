@@ -15,6 +15,8 @@ export const FIRST_PORT = Number(process.env.DASHBOARD_TEST_PORT ?? 23_000);
 export class Cluster {
     readonly dir = mkdtempSync(join(tmpdir(), "quorate-dashboard-"));
     basePort = 0;
+    /** The program of the servers. */
+    private program = BINARY;
 
     private constructor(private readonly isSecured: boolean) {}
 
@@ -38,6 +40,13 @@ export class Cluster {
     async down(): Promise<void> {
         await this.dev("down", "--clean");
         rmSync(this.dir, { recursive: true, force: true });
+    }
+
+    /** Runs `dev down DOWN-ARGS…`, and then `dev up ARGS…` with another program. */
+    async restart(program: string, downArgs: string[], ...args: string[]): Promise<void> {
+        await this.dev("down", ...downArgs);
+        this.program = program;
+        await this.dev("up", ...args, "--base-port", String(this.basePort));
     }
 
     /** The address of a server, such as `S1`. */
@@ -74,7 +83,7 @@ export class Cluster {
 
     dev(...args: string[]): Promise<string> {
         // A busy machine must not cause an election.
-        return this.execute(BINARY, ["dev", ...args], {
+        return this.execute(this.program, ["dev", ...args], {
             QUORATE_ELECTION_TIMEOUT: process.env.QUORATE_ELECTION_TIMEOUT ?? "400ms",
         });
     }

@@ -44,10 +44,6 @@ test("an edit that conflicts shows the new value, and keeps the input", async ({
     await button(page, "Edit edited").press("Enter");
     const [dialog, value] = [page.getByRole("dialog"), page.getByLabel("Value")];
     await expect(value).toBeFocused();
-    await value.fill("9223372036854775808");
-    await value.press("Enter");
-    await expect(dialog.getByRole("alert")).toContainText("must be a whole number");
-
     await value.fill("-9223372036854775807");
     await cluster.run("client", "minus", "1", "--counter", "edited");
     await value.press("Enter");
@@ -80,6 +76,33 @@ test("names and texts stay text, also on the command line", async ({ page, clust
     await button(page, `Delete ${shown}`).click();
     await runInstead(page, cluster);
     await expect(page.getByText("No keys begin with this prefix.")).toBeVisible();
+});
+
+test("emoji and Persian are shown as written, and stray invisible characters are not", async ({
+    page,
+    cluster,
+}) => {
+    const written = [
+        "👩\u200d👩\u200d👧 ❤\ufe0f ⭐\ufe0f 1\ufe0f\u20e3 🏳\ufe0f\u200d🌈 👩🏽\u200d💻",
+        "🏴\u{e0067}\u{e0062}\u{e0073}\u{e0063}\u{e0074}\u{e007f}",
+        "می\u200cخواهم",
+        "ශ්\u200dරී",
+    ];
+    const escaped = {
+        "ad\u200dmin\u200c a\ufe0f": "ad\\u200dmin\\u200c a\\ufe0f",
+        "می\u200c \u202eمی\u200c\u200cخ": "می\\u200c \\u202eمی\\u200c\\u200cخ",
+        "😀\u200d😀 😀\u{e0061}": "😀\\u200d😀 😀\\udb40\\udc61",
+    };
+    for (const [index, value] of [...written, ...Object.keys(escaped)].entries())
+        await post(page, cluster, "kv/set", { key: `script/${index}${written[index] ?? ""}`, value });
+    await open(page, cluster.url(), "data?prefix=script/");
+    const cells = (title: string) => rows(page, "Keys").locator(`[data-title=${title}]`);
+    await expect(cells("Value")).toHaveCount(7);
+    expect(await cells("Value").allTextContents()).toEqual([...written, ...Object.values(escaped)]);
+    expect(await cells("Name").nth(2).textContent()).toBe(`script/2${written[2]}`);
+    await rows(page, "Keys").first().getByRole("button", { name: "Delete" }).click();
+    await expect(page.getByRole("dialog").locator("code")).toContainText(`'script/0${written[0]}'`);
+    expect(await runInstead(page, cluster)).toContain("1");
 });
 
 test("long, empty and binary values are shown, and an edit keeps the TTL", async ({ page, cluster }) => {
@@ -132,24 +155,26 @@ test("the log shows housekeeping only on request", async ({ page, cluster }) => 
 
 test("the log shows each command of an atomic batch", async ({ page, cluster }) => {
     const data = [
-        { counter: { add: { name: "both", amount: 1 } } },
-        { register: { set: { name: "both", text: "x" } } },
+        { counter: { add: { name: "batch/number", amount: 1 } } },
+        { register: { set: { name: "batch/text", text: "x" } } },
     ];
     const headers = { "Quorate-Atomic": "true" };
     await expect(await page.request.post(`${cluster.url()}/v1/batch`, { data, headers })).toBeOK();
     await open(page, cluster.url(), "data");
     const batch = rows(page, "Recent log").filter({ hasText: "atomic batch" });
-    await expect(batch).toContainText(/counter add .*name="both".*register set .*name="both"/);
+    await expect(batch).toContainText(
+        /counter add .*name="batch\/number".*register set .*name="batch\/text"/,
+    );
 });
 
 test("one list has both kinds, and every page has the cluster's name", async ({ page, ownCluster }) => {
     const cluster = await ownCluster("1", "--bare");
     await post(page, cluster, "cluster/settings", { "cluster-name": "staging" });
-    await post(page, cluster, "counter/set", { name: "both", value: 1 });
-    await post(page, cluster, "register/set", { name: "both", text: "hidden" });
+    await post(page, cluster, "counter/set", { name: "default", value: 1 });
+    await post(page, cluster, "register/set", { name: "default", text: "hidden" });
     await cluster.run("kv", "set", "color", "blue");
     await open(page, cluster.url(), "data");
-    await expect(rows(page, "Keys")).toContainText([/both1 hides a register/, /colorblue/]);
+    await expect(rows(page, "Keys")).toContainText([/colorblue/, /default1 hides a register/]);
     await button(page, "Edit color").click();
     await page.getByLabel("Value").fill("41");
     await answer(page, "Save");

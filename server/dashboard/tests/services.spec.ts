@@ -12,6 +12,7 @@ import { expect, expectAccessible, open, test } from "./harness";
 import { answer, button, HOSTILE, rows, runInstead } from "./steps";
 
 const TICKETS = join(dirname(BINARY), "tickets");
+const TURNSTILE = join(dirname(BINARY), "examples/turnstile");
 
 const field = (page: Page, name: string) => page.getByLabel(name, { exact: true });
 const reply = (page: Page) => page.getByRole("region", { name: "Reply" });
@@ -68,6 +69,19 @@ test("JSON takes what a plain field cannot", async ({ page, cluster }) => {
     await expect(reply(page)).toContainText('"length": 7');
 });
 
+test("the service kv has forms", async ({ page, cluster }) => {
+    await open(page, cluster.url(), "services");
+    await choose(page, "Services", "kv");
+    await choose(page, "Commands", "set");
+    await field(page, "key").fill("form");
+    await field(page, "value").fill('"blue"');
+    await field(page, "if_revision").fill("0");
+    await sendCommand(page);
+    await expect(reply(page)).toContainText('"mod_revision"');
+    await sendCommand(page);
+    await expect(reply(page)).toContainText('"refusal": "compare_failed"');
+});
+
 test("a service that is not described takes a name and JSON", async ({ page, cluster }) => {
     const document = { tags: [{ "x-service": "counter" }], paths: {} };
     await page.route("**/v1/openapi.json", (route) => route.fulfill({ json: document }));
@@ -106,4 +120,23 @@ test("a user's own service gets forms", async ({ page }) => {
         await exited;
         rmSync(cwd, { recursive: true });
     }
+});
+
+test("a token for a user's own service gets only that service", async ({ page, ownCluster }) => {
+    test.skip(!existsSync(TURNSTILE), "needs `cargo build --example turnstile`");
+    const cluster = await ownCluster("1", "--bare", "--tls");
+    await cluster.restart(TURNSTILE, ["--clean"], "1", "--bare", "--tls");
+    await open(page, cluster.url(), "services", await cluster.token("gate", "turnstile=write"));
+    await expect(page.getByRole("group", { name: "Services" }).getByRole("button")).toHaveText(["turnstile"]);
+    await choose(page, "Commands", "enter");
+    await field(page, "name").fill("ada");
+    await sendCommand(page);
+    await expect(reply(page)).toContainText("done");
+    await sendCommand(page);
+    await expect(reply(page)).toContainText('"refusal": "entered"');
+
+    await page.getByRole("link", { name: "Data" }).click();
+    await expect(page.getByText("Your token may not read keys.")).toBeVisible();
+    await expect(button(page, "New key")).toHaveCount(0);
+    await expect(rows(page, "Recent log").first()).toContainText("turnstile");
 });

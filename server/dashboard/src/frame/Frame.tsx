@@ -14,6 +14,7 @@ import { link, usePage } from "../state/route";
 import { verdict } from "../state/verdict";
 import type { Whoami } from "../types";
 import { Badge } from "../ui/Badge";
+import { LateFailures } from "../ui/LateFailures";
 import { ErrorNote, Note } from "../ui/Note";
 
 const HOME = { path: "", title: "Cluster", Page: ClusterPage };
@@ -66,6 +67,7 @@ export function Frame({ user }: { user: Whoami }) {
                 <h1 class={page === HOME ? "visually-hidden" : undefined}>{page.title}</h1>
                 {page !== HOME && <Outage />}
                 <Guarded key={page.path} Page={page.Page} />
+                <LateFailures />
             </main>
         </>
     );

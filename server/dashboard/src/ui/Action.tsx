@@ -1,10 +1,15 @@
 import type { ComponentChildren } from "preact";
-import { useState } from "preact/hooks";
+import { useLayoutEffect, useRef, useState } from "preact/hooks";
 
+import { client } from "../client";
 import { may, type Need } from "../state/access";
 import { type Command, CommandLine, Copyable } from "./CommandLine";
 import { Dialog } from "./Dialog";
+import { lateFailures } from "./LateFailures";
 import { ErrorNote } from "./Note";
+
+/** The longest time between the two halves of a double tap or a double click. */
+const DOUBLE_TAP_MS = 500;
 
 export interface ActionDialogProps extends Command {
     /** The question, such as `Delete the counter hits?`. */
@@ -25,21 +30,40 @@ export interface ActionDialogProps extends Command {
 export function ActionDialog(props: ActionDialogProps & { onClose: () => void }) {
     const { title, label, args, ids, line, destroys, run, onClose, children } = props;
     const [{ isBusy, error }, setState] = useState<{ isBusy?: boolean; error?: unknown }>({});
+    const element = useRef<HTMLFormElement>(null);
+    // The second half of a double tap must not answer a question that the first has raised. That is the
+    // dialog itself, or a conflict, after which the same button overwrites.
+    const [isFresh, setFresh] = useState(true);
+    useLayoutEffect(() => {
+        if (isBusy) return;
+        setFresh(true);
+        const timer = setTimeout(() => setFresh(false), DOUBLE_TAP_MS);
+        return () => clearTimeout(timer);
+    }, [isBusy, error]);
     const submit = (event: Event) => {
         event.preventDefault();
         if (isBusy) return;
         setState({ isBusy: true });
+        const sender = client.value;
+        // The user can close the dialog meanwhile. `onClose` would then close the next one.
         Promise.resolve()
             .then(run)
-            .then(onClose, (error: unknown) => setState({ error }));
+            .then(
+                () => element.current && onClose(),
+                (error: unknown) => {
+                    if (element.current) setState({ error });
+                    else if (sender === client.value)
+                        lateFailures.set([...lateFailures.value, { title, error }]);
+                },
+            );
     };
     return (
         <Dialog title={title} onClose={onClose}>
-            <form class="stack" onSubmit={submit}>
+            <form ref={element} class="stack" onSubmit={submit}>
                 {children}
                 {line ? <Copyable text={line} /> : <CommandLine args={args} ids={ids} />}
                 <ErrorNote error={error} />
-                <div class="row end">
+                <div class={isFresh ? "row end untouchable" : "row end"}>
                     <button type="button" autofocus={destroys} onClick={onClose}>
                         {isBusy || error ? "Close" : "Cancel"}
                     </button>

@@ -1,6 +1,8 @@
 import type { ComponentChildren } from "preact";
 import { useId, useLayoutEffect, useRef } from "preact/hooks";
 
+import { LateFailures } from "./LateFailures";
+
 interface Props {
     title: string;
     /** Called for Escape. The caller then stops rendering the dialog. */
@@ -23,6 +25,7 @@ export function Dialog({ title, onClose, children }: Props) {
         <dialog ref={element} aria-labelledby={id} onClose={closed}>
             <h2 id={id}>{title}</h2>
             {children}
+            <LateFailures />
         </dialog>
     );
 }

@@ -1,15 +1,17 @@
 import { useState } from "preact/hooks";
 
+import { escapeInvisible } from "../format";
 import "./lists.css";
 
-const HIDDEN = /[\p{Cc}\p{Default_Ignorable_Code_Point}\p{Zl}\p{Zp}]/gu;
 const SHORT_ESCAPES: Record<string, string> = { "\n": "\\n", "\r": "\\r", "\t": "\\t" };
 const PREVIEW = /^.{0,160}/su;
+/** A preview can end within an emoji or a word. */
+const CUT_JOINER = /\p{Join_Control}$/u;
 
 /** Escapes, as JSON does, the characters that are invisible or reorder their neighbours. */
 export function visible(text: string): string {
     const escape = (unit: string) => `\\u${unit.charCodeAt(0).toString(16).padStart(4, "0")}`;
-    return text.replace(HIDDEN, (hidden) => SHORT_ESCAPES[hidden] ?? hidden.split("").map(escape).join(""));
+    return escapeInvisible(text, (hidden) => SHORT_ESCAPES[hidden] ?? hidden.split("").map(escape).join(""));
 }
 
 /** A user's text with its line breaks, in a box that scrolls. */
@@ -28,7 +30,7 @@ export function UserText({ text }: { text: string }) {
     if (preview === text) return <bdi>{visible(text)}</bdi>;
     return (
         <>
-            {isWhole ? <TextBlock text={text} /> : <bdi>{visible(preview)}… </bdi>}
+            {isWhole ? <TextBlock text={text} /> : <bdi>{visible(preview.replace(CUT_JOINER, ""))}… </bdi>}
             <button type="button" class="inline" aria-expanded={isWhole} onClick={() => setWhole(!isWhole)}>
                 {isWhole ? "Show less" : "Show all"}
             </button>

@@ -2,7 +2,6 @@ import { useMemo, useRef, useState } from "preact/hooks";
 import { toJson } from "quorate/json";
 
 import { prefixes } from "../../state/access";
-import { ActionDialog } from "../../ui/Action";
 import { Badge } from "../../ui/Badge";
 import { Card } from "../../ui/Card";
 import { CommandLine } from "../../ui/CommandLine";
@@ -11,8 +10,8 @@ import { Stale } from "../../ui/Stale";
 import { type Column, Table } from "../../ui/Table";
 import { visible } from "../../ui/UserText";
 import { WriteButton } from "../../ui/WriteButton";
-import { EditKey, KeyEditor } from "./KeyEditor";
-import { deleteKey, type Key, type Kind, listKeys } from "./keys";
+import { KeyDialog, type Task } from "./KeyDialog";
+import { type Key, type Kind, listKeys } from "./keys";
 import { KeyValue } from "./KeyValue";
 import { Ttl, useExpiries } from "./Ttl";
 
@@ -22,9 +21,6 @@ const EXAMPLES = {
     counter: ["client", "add", "visits", "1"],
     register: ["client", "register", "set", "hello", "--name", "greeting"],
 };
-
-/** The open dialog. It keeps the key as the user saw it, even if its row changes or vanishes. */
-type Task = { to: "create"; name: string } | ({ to: "edit" | "delete" } & Key);
 
 /** The keys, or those of one kind. */
 export function KeyList({ kind }: { kind: Kind }) {
@@ -66,22 +62,16 @@ export function KeyList({ kind }: { kind: Kind }) {
         {
             title: "Actions",
             kind: "actions",
-            cell: (key) => (
-                <>
+            cell: ({ name }) =>
+                (["Edit", "Delete"] as const).map((label) => (
                     <WriteButton
-                        label="Edit"
-                        subject={key.name}
-                        needs={writeTo(key.name)}
-                        onClick={() => setTask({ to: "edit", ...key })}
+                        key={label}
+                        label={label}
+                        subject={name}
+                        needs={writeTo(name)}
+                        onClick={() => setTask({ to: label === "Edit" ? "edit" : "delete", name })}
                     />
-                    <WriteButton
-                        label="Delete"
-                        subject={key.name}
-                        needs={writeTo(key.name)}
-                        onClick={() => setTask({ to: "delete", ...key })}
-                    />
-                </>
-            ),
+                )),
         },
     ];
 
@@ -114,24 +104,7 @@ export function KeyList({ kind }: { kind: Kind }) {
                     />
                 </div>
             </Listing>
-            {task?.to === "create" && <KeyEditor kind={kind} name={task.name} onClose={close} />}
-            {task?.to === "edit" && (
-                <EditKey kind={kind} name={task.name} value={task.value} onClose={close} />
-            )}
-            {task?.to === "delete" && (
-                <ActionDialog
-                    title={`Delete the ${kind} ${visible(task.name)}?`}
-                    label="Delete"
-                    destroys
-                    onClose={close}
-                    {...deleteKey(kind, task.name)}
-                >
-                    <p>You cannot undo this. Its value was:</p>
-                    <div class="mono current-value">
-                        <KeyValue value={task.value} />
-                    </div>
-                </ActionDialog>
-            )}
+            {task && <KeyDialog key={`${task.to} ${task.name}`} {...task} kind={kind} onClose={close} />}
         </Card>
     );
 }
@@ -142,7 +115,7 @@ function useChanged(keys: Key[] | undefined): Set<string> {
     return useMemo(() => {
         const old = before.current;
         const now = new Map(
-            keys?.map(({ name, value }) => [name, typeof value === "string" ? value : toJson(value)]),
+            keys?.map(({ name, value }) => [name, typeof value === "string" ? value : toJson(value ?? null)]),
         );
         before.current = now;
         return new Set([...now.keys()].filter((name) => old.has(name) && old.get(name) !== now.get(name)));

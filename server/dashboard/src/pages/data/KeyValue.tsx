@@ -3,7 +3,7 @@ import { Badge } from "../../ui/Badge";
 import { UserText } from "../../ui/UserText";
 import type { Value } from "./keys";
 
-export function KeyValue({ value }: { value: Value }) {
+export function KeyValue({ value = "" }: { value?: Value }) {
     if (value === "") return <Badge>empty</Badge>;
     if (typeof value === "string") return <UserText text={value} />;
     if (typeof value !== "object") return <>{count(value)}</>;

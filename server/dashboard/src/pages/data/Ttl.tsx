@@ -2,13 +2,13 @@ import { useRef } from "preact/hooks";
 
 import { duration } from "../../format";
 import { useLoad, useNow } from "../../state/hooks";
-import { type Expiry, type Key, readExpiry } from "./keys";
+import { type Key, readExpiry } from "./keys";
 
 /** A list has no TTLs, so each key takes a query. Between those, the page counts down by itself. */
 const REFRESH_MS = 5_000;
 
 /** An expiry as it was at `at`, by `Date.now()`. */
-type Reading = Expiry & { at: number; age_ms?: number };
+type Reading = Omit<Key, "name"> & { at: number; age_ms?: number };
 
 /** The expiries of the keys of a page, by name. */
 export function useExpiries(keys: Key[] = []) {
@@ -33,10 +33,11 @@ export function useExpiries(keys: Key[] = []) {
 export function Ttl({ reading }: { reading: Reading | undefined }) {
     const now = useNow();
     if (!reading) return null;
-    const { ttl_ms, lease, at, age_ms } = reading;
+    const { ttl_ms, lease, mod_revision, at, age_ms } = reading;
     if (ttl_ms === undefined) return <span class="muted">none</span>;
-    // A stale answer means an outage, in which TTLs stand still.
-    const left = age_ms === undefined ? ttl_ms - (now - at) : ttl_ms;
+    // A stale answer means an outage. That stops leases, and before `finalize` also TTLs.
+    const isStopped = age_ms !== undefined && (lease !== undefined || mod_revision === undefined);
+    const left = isStopped ? ttl_ms : ttl_ms - (age_ms ?? 0) - (now - at);
     return (
         <>
             {lease !== undefined && <span class="muted">lease, </span>}

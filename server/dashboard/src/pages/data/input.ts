@@ -3,7 +3,7 @@
 import { parseJson, toJson } from "quorate/json";
 
 import { isObject } from "../../call";
-import { isNumber, type Kind, type Value } from "./keys";
+import { type Key, type Kind, type Value } from "./keys";
 
 const UNIT_MS: Record<string, number> = { ms: 1, s: 1_000, m: 60_000, h: 3_600_000, d: 86_400_000 };
 
@@ -12,7 +12,7 @@ export type Format = "number" | "text" | "json";
 
 /** A text area cannot hold bytes, and changes carriage returns. JSON keeps both. */
 export function formatOf(kind: Kind, value: Value | undefined): Format {
-    if (kind === "counter" || isNumber(value)) return "number";
+    if (kind === "counter") return "number";
     return typeof value === "object" || (typeof value === "string" && /[\r\0]/.test(value)) ? "json" : "text";
 }
 
@@ -41,9 +41,9 @@ function parseRegister(text: string): Value {
     throw new Error('The value must be a text in double quotes, or {"base64":"…"}.');
 }
 
-/** Rounds up, so that an edit never shortens the life of a key. */
-export function ttlText(ms: number | undefined): string {
-    return ms === undefined ? "" : `${Math.max(1, Math.ceil(ms / 1_000))}s`;
+export function ttlText({ ttl_ms, lease }: Key): string {
+    if (lease !== undefined) return `lease ${lease}`;
+    return ttl_ms === undefined ? "" : `${Math.max(1, Math.ceil(ttl_ms / 1_000))}s`;
 }
 
 export function parseTtl(text: string): number | undefined {

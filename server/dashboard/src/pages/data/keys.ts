@@ -1,7 +1,7 @@
-// The requests for counters and registers. Together, they are called keys.
+// The requests for keys. The service `kv` needs the permissions for both kinds, and has revisions only
+// after `finalize`. A transaction on one kind does the rest.
 
 import type { Fields, Int } from "quorate";
-import type { Replies } from "quorate/schema";
 
 import { callArgs } from "../../call";
 import { command, hasCode, query } from "../../client";
@@ -19,110 +19,105 @@ export type Value = Int | string | { base64: string };
 
 export interface Key {
     name: string;
-    value: Value;
+    /** `undefined` if the key does not exist. */
+    value?: Value;
     /** Whether it is a counter that hides a register. */
     shared?: boolean;
-}
-
-export interface Expiry {
+    mod_revision?: Int;
     ttl_ms?: number;
     lease?: Int;
 }
 
-interface Answer {
-    counters?: Key[];
-    registers?: { name: string; text: string }[];
-    binary?: Key[];
-    next: string | null;
+type Row = Omit<Key, "name" | "value"> & { key: string; value: Value | null; counter?: boolean };
+type TypedRows = { counters?: Key[]; registers?: { name: string; text: string }[]; binary?: Key[] };
+
+function fromRow({ key, value, counter, ...rest }: Row): Key {
+    return { ...rest, name: key, value: counter ? BigInt(value as string) : (value ?? undefined) };
 }
 
-export async function listKeys(kind: Kind, range: Range, signal?: AbortSignal) {
-    if (kind === "key") {
-        const page = await query<Replies["kv_list"]>(KV, "list", range, signal);
-        const keys = page.keys.map(({ key, value, counter, shared }): Key => {
-            return { name: key, value: counter ? BigInt(value as string) : (value ?? ""), shared };
+export function kindOf(value: Value | undefined): Kind {
+    return typeof value === "number" || typeof value === "bigint" ? "counter" : "register";
+}
+
+export async function listKeys(kind: Kind, range: Range, signal: AbortSignal) {
+    type Page = TypedRows & { keys?: Row[]; next: string | null };
+    const page = await query<Page>(kind === "key" ? KV : kind, "list", range, signal);
+    if (page.keys) return { ...page, keys: page.keys.map(fromRow) };
+    const texts = page.registers?.map(({ name, text }) => ({ name, value: text }));
+    const keys: Key[] = [page.counters ?? [], texts ?? [], page.binary ?? []].flat();
+    return { ...page, keys: keys.sort((a, b) => (a.name < b.name ? -1 : 1)) };
+}
+
+export async function readKey(kind: Kind, name: string, signal?: AbortSignal): Promise<Key> {
+    if (kind === "key") return fromRow(await query<Row>(KV, "get", { key: name }, signal));
+    const found = await query<Key & { exists: boolean }>(KEYS, "get", { [kind]: name }, signal);
+    return { ...found, name, value: found.exists ? found.value : undefined };
+}
+
+/** Unlike `readKey`, this does not transfer a text. Only the rows of `kv` have a revision. */
+export function readExpiry({ name, value, mod_revision }: Key, signal: AbortSignal) {
+    const key = { [mod_revision === undefined ? kindOf(value) : "key"]: name };
+    return query<Omit<Key, "name">>(KEYS, "ttl", key, signal);
+}
+
+/** Sets the key if it is still as `seen`. With `ttl` undefined, it never expires. */
+export function setKey(kind: Kind, seen: Key, value: Value, ttl: number | "keep" | undefined): Write {
+    const { name, mod_revision } = seen;
+    const isNew = seen.value === undefined;
+    const write = (expiry: Fields) => {
+        if (kind !== "key") return transaction(kind, seen, [{ set: { [kind]: name, value, ...expiry } }]);
+        const unchanged =
+            mod_revision === undefined ? { if_value: seen.value } : { if_revision: mod_revision };
+        return request(KV, "set", {
+            key: name,
+            value,
+            ...expiry,
+            ...(isNew ? { if_absent: true } : unchanged),
         });
-        return { ...page, keys };
-    }
-    const {
-        counters = [],
-        registers = [],
-        binary = [],
-        ...rest
-    } = await query<Answer>(kind, "list", range, signal);
-    const keys: Key[] = [
-        ...counters,
-        ...registers.map(({ name, text }) => ({ name, value: text })),
-        ...binary,
-    ];
-    return { ...rest, keys: keys.sort((a, b) => (a.name < b.name ? -1 : 1)) };
-}
-
-/** Unlike the query `get`, a list tells 0 from absent, and returns binary values. */
-export async function readValue(kind: Kind, name: string): Promise<Value | undefined> {
-    const { keys } = await listKeys(kind, { prefix: name, limit: 1 });
-    return keys.find((key) => key.name === name)?.value;
-}
-
-export function isNumber(value: Value | undefined): value is Int {
-    return typeof value === "number" || typeof value === "bigint";
-}
-
-export function readExpiry({ name, value }: Key, signal: AbortSignal) {
-    return query<Expiry>(KEYS, "ttl", { [isNumber(value) ? "counter" : "register"]: name }, signal);
-}
-
-/** A compare-and-set. */
-export interface Change {
-    kind: Kind;
-    name: string;
-    /** `undefined`: the key must be absent. */
-    expect: Value | undefined;
-    value: Value;
-    ttlMs: number | undefined;
-}
-
-/** Returns the change as a command line, and a function that makes it and says if `expect` held. */
-export function compareAndSet({ kind, name, expect, value, ttlMs }: Change) {
-    if (kind === "key") {
-        const fields = { key: name, value, ttl_ms: ttlMs, if_absent: expect === undefined, if_value: expect };
-        return { args: callArgs(KV, "set", fields, true), run: () => swap(KV, "set", fields) };
-    }
-    // The command `compare_and_set` knows neither TTLs nor binary values.
-    if (ttlMs !== undefined || typeof expect === "object" || typeof value === "object") {
-        const key = { [kind]: name };
-        const fields = {
-            if: [expect === undefined ? { absent: key } : { equal: { ...key, value: expect } }],
-            then: [{ set: { ...key, value, ttl_ms: ttlMs } }],
-        };
-        const run = async () =>
-            (await command<{ succeeded: boolean }>(KEYS, "transaction", fields)).succeeded;
-        return { args: callArgs(KEYS, "transaction", fields), run };
-    }
-    const fields =
-        kind === "counter"
-            ? { name, expect: expect ?? 0, value }
-            : { name, expect: expect ?? null, text: value };
-    return {
-        args: callArgs(kind, "compare_and_set", fields),
-        run: () => swap(kind, "compare_and_set", fields),
     };
+    if (ttl !== "keep" || isNew) return write({ ttl_ms: ttl === "keep" ? undefined : ttl });
+    if (kind === "key" && mod_revision !== undefined) return write({ keep_ttl: true });
+    // Without `keep_ttl`, the write repeats the expiry that the key has just before it.
+    const repeat = ({ lease, ttl_ms }: Key) => write(lease === undefined ? { ttl_ms } : { lease });
+    return { args: repeat(seen).args, run: async () => repeat(await readKey(kind, name)).run() };
 }
 
-async function swap(service: string, name: string, fields: Fields): Promise<boolean> {
-    try {
-        await command(service, name, fields);
-        return true;
-    } catch (error) {
-        if (hasCode(error, "compare_failed")) return false;
-        throw error;
+/** Deletes the key if it is still as `seen`. */
+export function deleteKey(kind: Kind, seen: Key): Write {
+    const { name, mod_revision } = seen;
+    if (kind === "key" && mod_revision !== undefined) {
+        const args = ["kv", "del", "--if-revision", String(mod_revision), "--", name];
+        return { ...request(KV, "delete", { key: name, if_revision: mod_revision }), args };
     }
+    const deletes = (kind === "key" ? ["register", "counter"] : [kind]).map((each) => ({
+        delete: { [each]: name },
+    }));
+    return transaction(kind, seen, deletes);
 }
 
-export function deleteKey(kind: Kind, name: string) {
-    if (kind === "key")
-        return { args: ["kv", "del", "--", name], run: () => command(KV, "delete", { key: name }) };
-    const [words, flag] = kind === "counter" ? [["delete"], "--counter"] : [["register", "delete"], "--name"];
-    const option = name.startsWith("-") ? [`${flag}=${name}`] : [flag, name];
-    return { args: ["client", ...words, ...option], run: () => command(kind, "delete", { name }) };
+function transaction(kind: Kind, { name, value, mod_revision }: Key, then: Fields[]): Write {
+    const key = { [kind === "key" ? kindOf(value) : kind]: name };
+    let conditions: Fields[];
+    if (value === undefined) conditions = [{ absent: key }];
+    else if (mod_revision !== undefined) conditions = [{ mod_revision: { ...key, value: mod_revision } }];
+    // An absent counter equals 0.
+    else conditions = [{ exists: key }, { equal: { ...key, value } }];
+    // A new counter would hide the register.
+    if (kind === "key" && "register" in key) conditions.push({ absent: { counter: name } });
+    return request(KEYS, "transaction", { if: conditions, then });
+}
+
+/** A conditional write: its command line, and a function that sends it and says if the condition held. */
+export type Write = { args: string[]; run: () => Promise<boolean> };
+
+function request(service: string, name: string, fields: Fields): Write {
+    const run = () =>
+        command<{ succeeded?: boolean }>(service, name, fields).then(
+            (reply) => reply.succeeded ?? true,
+            (error: unknown) => {
+                if (hasCode(error, "compare_failed")) return false;
+                throw error;
+            },
+        );
+    return { args: callArgs(service, name, fields, true), run };
 }

@@ -22,12 +22,13 @@ export function ServicesPage() {
 
 /** No schema says which field is the name, so a permission for any prefix shows the form. */
 function isPermitted({ kind, permissions }: Operation): boolean {
-    return permissions.some((permission) => {
+    const has = (permission: string) => {
         const [service = "", stated] = permission.split("=");
         // A command goes in a session, and a token that can only read gets none.
         const needed = kind === "command" && stated === "read" ? "write" : stated;
         return LEVELS.some((level) => level === needed && prefixes(service, level).length > 0);
-    });
+    };
+    return permissions.some((all) => all.every(has));
 }
 
 function Chooser({ services }: { services: Service[] }) {

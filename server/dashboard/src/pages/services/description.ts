@@ -23,8 +23,8 @@ export interface Operation {
     /** Empty if the document does not name the service's operations. The user then types one. */
     name: string;
     description?: string;
-    /** The token needs one of these, such as `counter=write`, for any name. */
-    permissions: string[];
+    /** The token needs all permissions of one of these lists, such as `counter=write`, for any name. */
+    permissions: string[][];
     /** `undefined` if the document does not describe them. */
     fields?: Field[];
 }
@@ -99,8 +99,8 @@ export async function readServices(signal: AbortSignal): Promise<Service[]> {
 
 function unnamed(service: string): Operation[] {
     return [
-        { service, kind: "command", name: "", permissions: [`${service}=write`] },
-        { service, kind: "query", name: "", permissions: [`${service}=read`] },
+        { service, kind: "command", name: "", permissions: [[`${service}=write`]] },
+        { service, kind: "query", name: "", permissions: [[`${service}=read`]] },
     ];
 }
 
@@ -113,7 +113,7 @@ function operation(
     const service = route?.["x-service"];
     if (!route || service === undefined) return [];
     const name = decodeURIComponent(path.slice(path.lastIndexOf("/") + 1));
-    const permissions = route["x-permission"]?.split(" or ") ?? [];
+    const permissions = route["x-permission"]?.split(" or ").map((all) => all.split(" and ")) ?? [];
     const fields = kind === "command" ? bodyFields(route, schemas) : parameterFields(route, schemas);
     return [{ service, kind, name, description: route.description ?? route.summary, permissions, fields }];
 }
