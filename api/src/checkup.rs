@@ -43,6 +43,9 @@ pub struct Report {
     /// The fullest share of idempotency keys; absent if there are no keys, or if the data has no limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub idempotency_keys: Option<IdempotencyShare>,
+    /// Up to 20 names that have both a counter and a register.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub shared_names: Vec<String>,
     /// The free bytes that the server needs for writes once the upgrade is finalized, if that is more than now.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub disk_reserve_after_finalize: Option<u64>,

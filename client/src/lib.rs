@@ -110,7 +110,7 @@ pub use follow::{Follow, KeyChanges};
 pub use group::Group;
 pub use hooks::{Call, Hooks};
 pub use jobs::{JobList, JobResult, JobState, Jobs, NewJob, Purged, RingView, Submitted};
-pub use kv::{Kv, KvFollow, KvList};
+pub use kv::{Kv, KvEntry, KvFollow, KvList};
 pub use local::{LocalReply, LocalRequest};
 pub use locks::{
     ClaimState, DEFAULT_TTL, Election, Forced, Holder, Lease, LeaseKeys, LeaseLock, LeaseLocks, LeaseRow,

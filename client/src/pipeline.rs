@@ -159,12 +159,16 @@ pub struct PipelineKv<'a> {
 pub struct KvWritten {
     /// False if a delete has found no key.
     pub changed: bool,
+    /// The new revision of the key; 0 after a delete, and `None` before cluster version 7.
+    pub mod_revision: Option<u64>,
 }
 
 /// The reply to a read of a key in a pipeline.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[non_exhaustive]
 pub struct KvRead {
+    /// The revision of the key's last write; 0 if it is absent, and `None` before cluster version 7.
+    pub mod_revision: Option<u64>,
     /// The bytes, which are digits for a number. `None` if the key does not exist.
     pub value: Option<keys::Value>,
 }
@@ -187,7 +191,12 @@ impl PipelineKv<'_> {
 
     /// Removes the key, if it exists.
     pub fn delete(self, key: &str) -> Pending<KvWritten> {
-        self.pipeline.built_in::<kv::Kv, _>(&kv::Command::Delete(kv::Name::new(key)))
+        self.delete_with(kv::Delete::new(key))
+    }
+
+    /// Like [`Self::delete`], with a condition. If that does not hold, the pipeline is refused.
+    pub fn delete_with(self, delete: kv::Delete) -> Pending<KvWritten> {
+        self.pipeline.built_in::<kv::Kv, _>(&kv::Command::Delete(delete))
     }
 }
 

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use crate::sometimes;
 
 /// How long entries wait for the clocks of a majority, after the wall clock has jumped ahead.
-const VERDICT_WAIT: Duration = Duration::from_secs(3);
+pub(crate) const VERDICT_WAIT: Duration = Duration::from_secs(3);
 
 /// A wall clock. Tests bring their own. Monotonic time comes from tokio.
 pub trait Clock: Send + Sync + 'static {

@@ -39,6 +39,7 @@ pub mod transport;
 
 mod acknowledged;
 mod confirmations;
+mod downtime;
 pub mod key_files;
 mod raft_network;
 mod terms;

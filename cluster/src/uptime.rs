@@ -31,9 +31,19 @@ struct State {
 struct Reading {
     term: u64,
     uptime: Duration,
+    /// For how long the clock has stood still in this term.
+    stopped: Duration,
     at: Instant,
     /// When the clock stops, unless there is new evidence by then.
     runs_until: Instant,
+}
+
+/// One reading of the clock.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Times {
+    pub(crate) uptime: Millis,
+    /// Grows while the uptime stands still.
+    pub(crate) stopped: Millis,
 }
 
 /// An entry in flight. Drop it when the entry is applied or has failed.
@@ -44,10 +54,18 @@ impl UptimeClock {
         Self { grace, state: Mutex::default() }
     }
 
-    /// Returns the uptime to log now, as the primary of `term`. `logged` is the uptime of a state that
+    /// Reads the clock, as the primary of `term`. `logged` is the uptime of a state that
     /// has all entries of earlier terms.
-    pub(crate) fn now(&self, term: u64, logged: Millis) -> Millis {
-        self.lock().read(term, logged).millis().max(logged)
+    pub(crate) fn times(&self, term: u64, logged: Millis) -> Times {
+        let mut state = self.lock();
+        let reading = state.read(term, logged);
+        Times { uptime: reading.millis().max(logged), stopped: reading.stopped.as_millis() as Millis }
+    }
+
+    /// Reads the clock, if it has begun in `term`.
+    pub(crate) fn times_in(&self, term: u64) -> Option<Times> {
+        let has_begun = self.lock().reading.as_ref().is_some_and(|reading| reading.term == term);
+        has_begun.then(|| self.times(term, 0))
     }
 
     /// Returns the current uptime, if the clock runs in `term`.
@@ -95,7 +113,13 @@ impl State {
         self.reading.take_if(|reading| reading.term < term);
         let reading = self.reading.get_or_insert_with(|| {
             let at = Instant::now();
-            Reading { term, uptime: Duration::from_millis(logged), at, runs_until: at }
+            Reading {
+                term,
+                uptime: Duration::from_millis(logged),
+                stopped: Duration::ZERO,
+                at,
+                runs_until: at,
+            }
         });
         reading.advance();
         reading
@@ -105,7 +129,9 @@ impl State {
 impl Reading {
     fn advance(&mut self) {
         let now = Instant::now();
-        self.uptime += now.min(self.runs_until).saturating_duration_since(self.at);
+        let ran = now.min(self.runs_until).saturating_duration_since(self.at);
+        self.uptime += ran;
+        self.stopped += now.saturating_duration_since(self.at) - ran;
         self.at = now;
     }
 
@@ -139,7 +165,7 @@ mod tests {
     }
 
     fn gained(clock: &UptimeClock) -> Millis {
-        clock.now(TERM, LOGGED) - LOGGED
+        clock.times(TERM, LOGGED).uptime - LOGGED
     }
 
     #[tokio::test(start_paused = true)]
@@ -150,7 +176,7 @@ mod tests {
         advance(600 * STEP).await;
         assert_eq!(clock.if_running(TERM), None);
         clock.confirm(TERM, LOGGED, Duration::ZERO);
-        assert_eq!(gained(&clock), 1_300);
+        assert_eq!((gained(&clock), clock.times(TERM, LOGGED).stopped), (1_300, 59_700));
     }
 
     #[tokio::test(start_paused = true)]
@@ -195,10 +221,10 @@ mod tests {
         let clock = running();
         serve(&clock, 10).await;
         assert_eq!(clock.if_running(TERM + 2), None);
-        assert_eq!(clock.now(TERM + 2, LOGGED + 400), LOGGED + 400);
+        assert_eq!(clock.times(TERM + 2, LOGGED + 400).uptime, LOGGED + 400);
         advance(STEP).await;
-        assert_eq!(clock.now(TERM + 2, LOGGED + 400), LOGGED + 400, "there is no evidence yet");
-        assert_eq!(clock.now(TERM, LOGGED), LOGGED + 400, "the old term does not return");
+        assert_eq!(clock.times(TERM + 2, LOGGED + 400).uptime, LOGGED + 400, "there is no evidence yet");
+        assert_eq!(clock.times(TERM, LOGGED).uptime, LOGGED + 400, "the old term does not return");
     }
 
     #[tokio::test(start_paused = true)]
@@ -206,7 +232,7 @@ mod tests {
         let clock = running();
         for _ in 0..1_000 {
             advance(Duration::from_micros(250)).await;
-            clock.now(TERM, LOGGED);
+            clock.times(TERM, LOGGED);
         }
         assert_eq!(gained(&clock), 250);
     }

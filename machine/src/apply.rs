@@ -107,7 +107,7 @@ impl Machine {
         self.at_checkpoint = false;
         self.budget = Budget::default();
         let deltas = EntryReader::new(entry).map_err(ApplyError::Entry)?;
-        let Header { time, uptime, bounds } = deltas.header();
+        let Header { time, uptime, key_clock, bounds } = deltas.header();
         let Bounds { entry_bytes, full_at, rations_replies, is_disk_overgrown, is_nearly_full, room } =
             bounds.unwrap_or(Bounds::NONE);
         self.meter = Meter::new(entry_bytes).with_room(room);
@@ -118,6 +118,7 @@ impl Machine {
         // An entry without deltas has no revision of its own, so it must not change the rows.
         if deltas.left() > 0 {
             self.advance_clocks(rows, time, uptime)?;
+            self.advance_key_clock(rows, key_clock.unwrap_or(self.key_clock))?;
             self.renew_reserve(rows)?;
         }
         let mut outcomes = Vec::with_capacity(deltas.left().min(MAX_DELTAS_PER_ENTRY));

@@ -10,6 +10,7 @@ use quorate_service::codec::{self, CodecError, SmallBytes};
 use quorate_service::{Millis, POSTPONED, Refusal};
 use serde::{Deserialize, Serialize};
 
+use crate::KeyClock;
 use crate::bounds::{Bounds, Room};
 
 /// Maximum number of deltas in a log entry.
@@ -125,7 +126,7 @@ pub fn encode_entry_with_uptime<'a, I>(time: Millis, uptime: Option<Millis>, com
 where
     I: IntoIterator<Item = &'a Command, IntoIter: Clone>,
 {
-    encode_entry_with(Header { time, uptime, bounds: None }, commands)
+    encode_entry_with(Header { time, uptime, ..Header::default() }, commands)
 }
 
 /// What the primary adds to the commands of an entry.
@@ -135,6 +136,8 @@ pub struct Header {
     pub time: Millis,
     /// The primary's uptime; `None` before cluster version 3.
     pub uptime: Option<Millis>,
+    /// `None` before cluster version 7.
+    pub key_clock: Option<KeyClock>,
     /// `None` before cluster version 5.
     pub bounds: Option<Bounds>,
 }
@@ -152,13 +155,14 @@ pub struct Header {
 /// | mark | precedes |
 /// |---|---|
 /// | uptime | the first run |
-/// | bounds | the first run, after the uptime |
+/// | key clock | the first run, after the uptime |
+/// | bounds | the first run, after the clocks |
 /// | author | a run whose author differs from that of the run before it (nobody, for the first run) |
 /// | fence | each run with a fence |
 ///
 /// Release 0.2.0 knows only authors, and stops at the other marks. So they need cluster version 3, and
-/// the bounds need version 5. Their room needs version 7.
-pub fn encode_entry_with<'a, I>(Header { time, uptime, bounds }: Header, commands: I) -> Bytes
+/// the bounds need version 5. Their room and the key clock need version 7.
+pub fn encode_entry_with<'a, I>(Header { time, uptime, key_clock, bounds }: Header, commands: I) -> Bytes
 where
     I: IntoIterator<Item = &'a Command, IntoIter: Clone>,
 {
@@ -168,6 +172,12 @@ where
     codec::encode_into(&(time, commands.clone().count()), &mut entry);
     if let Some(uptime) = uptime {
         push_mark(UPTIME_MARK, (uptime, 0), &mut entry);
+    }
+    if let Some(KeyClock { downtime, origin }) = key_clock {
+        push_mark(KEY_CLOCK_MARK, (downtime, 0), &mut entry);
+        if let Some(origin) = origin {
+            push_mark(ORIGIN_MARK, (origin.cast_unsigned(), 0), &mut entry);
+        }
     }
     if let Some(Bounds { entry_bytes, full_at, rations_replies, is_disk_overgrown, is_nearly_full, room }) =
         bounds
@@ -228,7 +238,7 @@ fn take_head<'a>(rest: &mut &'a [u8], known: &'a str) -> Result<Head<'a>, CodecE
 }
 
 /// Room for what precedes the first run of an entry.
-const HEADER_BYTES: usize = 80;
+const HEADER_BYTES: usize = 96;
 
 const AUTHOR_MARK: u64 = 0;
 const FENCE_MARK: u64 = 1;
@@ -238,6 +248,8 @@ const RATION_MARK: u64 = 4;
 const DISK_MARK: u64 = 5;
 const NEARLY_FULL_MARK: u64 = 6;
 const ROOM_MARK: u64 = 7;
+const KEY_CLOCK_MARK: u64 = 8;
+const ORIGIN_MARK: u64 = 9;
 
 fn push_mark(kind: u64, values: (u64, u64), entry: &mut Vec<u8>) {
     push_head((values.0, values.1, kind, "", 0), entry);
@@ -280,6 +292,10 @@ impl<'a> EntryReader<'a> {
         let mut rest = codec::body(entry)?;
         let (time, left) = codec::take(&mut rest)?;
         let uptime = take_mark(UPTIME_MARK, &mut rest).map(|(uptime, _)| uptime);
+        let key_clock = take_mark(KEY_CLOCK_MARK, &mut rest).map(|(downtime, _)| KeyClock {
+            downtime,
+            origin: take_mark(ORIGIN_MARK, &mut rest).map(|(origin, _)| origin.cast_signed()),
+        });
         let bounds = take_mark(BOUNDS_MARK, &mut rest).map(|(entry_bytes, full_at)| Bounds {
             entry_bytes,
             full_at: (full_at > 0).then_some(full_at),
@@ -288,7 +304,7 @@ impl<'a> EntryReader<'a> {
             is_nearly_full: take_mark(NEARLY_FULL_MARK, &mut rest).is_some(),
             room: take_mark(ROOM_MARK, &mut rest).map(|(limit, free)| Room { limit, free }),
         });
-        let header = Header { time, uptime, bounds };
+        let header = Header { time, uptime, key_clock, bounds };
         let (head, author) = ((0, 0, 0, "", 0), Author::default());
         Ok(Self { rest, header, left, head, nth: 0, author, fence: None })
     }
@@ -477,6 +493,7 @@ mod tests {
             let header = Header {
                 time: 250,
                 uptime: Some(40),
+                key_clock: None,
                 bounds: Some(Bounds {
                     entry_bytes: 9,
                     full_at,
@@ -519,6 +536,15 @@ mod tests {
         for length in 1..entry.len() {
             assert!(decode_entry(&entry[..length]).is_err(), "cut at {length}");
         }
+    }
+
+    #[test]
+    fn the_encoding_of_the_key_clock_is_pinned() {
+        let key_clock = Some(KeyClock { downtime: 3, origin: Some(9) });
+        let header = Header { time: 250, uptime: Some(40), key_clock, bounds: None };
+        let entry = encode_entry_with(header, &[]);
+        assert_eq!(entry.as_ref(), [1, 250, 0, 40, 0, 2, 0, 0, 3, 0, 8, 0, 0, 9, 0, 9, 0, 0]);
+        assert_eq!(EntryReader::new(&entry).unwrap().header(), header);
     }
 
     #[test]

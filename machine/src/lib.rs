@@ -99,6 +99,7 @@ pub use self::slew::Slew;
 pub use self::succession::{GAP, Succession};
 pub use self::system::{FIRST_NODE_ID, Predecessor, SystemCommand, SystemReply, id_base};
 use self::uptime::Clocks;
+pub use self::uptime::KeyClock;
 use self::versions::Versions;
 
 /// Why a committed entry could not be applied. The node must stop, or its state would differ from
@@ -139,6 +140,7 @@ pub struct Machine {
     registry: Registry,
     revision: u64,
     clocks: Clocks,
+    key_clock: KeyClock,
     /// A copy of its row.
     slew: Slew,
     /// The ids of sessions, members, jobs and fencing tokens are above this number. A copy of its
@@ -200,10 +202,12 @@ impl Machine {
         let permissions = reader::view(rows, &scratch, access::NAMESPACE, |view| access::permissions(view))?;
         let owners = reader::view(rows, &scratch, sessions::NAMESPACE, Owners::read)?;
         let clocks = reader::view(rows, &scratch, system::NAMESPACE, |view| Clocks::read(view, time))?;
+        let key_clock = reader::view(rows, &scratch, system::NAMESPACE, KeyClock::read)?;
         let mut machine = Self {
             registry,
             revision,
             clocks,
+            key_clock,
             slew: Slew::default(),
             id_base: 0,
             extra_ids: 0,

@@ -54,23 +54,25 @@ impl Machine {
     ) -> Result<Result<R, Box<Refusal>>, Damage> {
         let (service, at) = (self.registry.at(call.place), self.moment(call.version, call.principal));
         let is_nearly_full = self.is_nearly_full();
+        let basis = self.basis();
         let run = |rows: &mut dyn Rows, emitted: &mut _| {
-            let mut tables = Tables::new(rows, &self.scratch, service.name()).at_uptime(at.uptime);
+            let mut tables =
+                Tables::new(rows, &self.scratch, service.name()).at_uptime(at.uptime).with_basis(basis);
             let mut context = Context::new(service.name(), at, call.session, emitted)
                 .with_extra_ids(self.extra_ids)
                 .with_max_written(self.meter.limit())
                 .with_atomic(call.is_atomic)
                 .with_nearly_full(is_nearly_full);
             let result = work(service, &mut tables, &mut context);
-            tables.damage().map_or(Ok(result), Err)
+            tables.damage().map_or(Ok((result, context.allowed_growth())), Err)
         };
         if self.state_size.is_none() && self.full_at.is_none() && !self.is_disk_overgrown {
-            return run(rows, &mut self.emitted).map(Ok);
+            return run(rows, &mut self.emitted).map(|(result, _)| Ok(result));
         }
         let (mut draft, mark) = (Draft { rows, changes: Changes::new() }, self.emitted.mark());
-        let result = run(&mut draft, &mut self.emitted)?;
+        let (result, allowed_growth) = run(&mut draft, &mut self.emitted)?;
         let changes = draft.changes;
-        let committed = self.commit_within_limits(rows, call, &changes)?;
+        let committed = self.commit_within_limits(rows, call, &changes, allowed_growth.cast_signed())?;
         if committed.is_err() {
             self.emitted.rewind(mark);
         }
@@ -92,6 +94,7 @@ impl Machine {
         rows: &mut dyn Rows,
         call: Call<'_>,
         changes: &Changes,
+        allowed_growth: i64,
     ) -> Result<Result<(), Box<Refusal>>, Damage> {
         let service = self.registry.at(call.place);
         let growth = Growth::of(rows, changes, self.state_size.as_ref())?;
@@ -116,14 +119,16 @@ impl Machine {
                 service.runs_when_full(body)
                     || self.versions.cluster >= VERSION_4 && service.frees_space(body)
             };
-            if let Some(limit) = exceeded.filter(|_| growth.total > 0 && !may_grow()) {
+            if let Some(limit) = exceeded.filter(|_| growth.total > allowed_growth && !may_grow()) {
                 return Ok(Err(state_size::refusal(bytes, limit).into()));
             }
             // A command cannot grow the data for ever if it adds no row, or only changes what a client holds.
-            let is_bounded = || growth.memory < ROW_OVERHEAD as i64 || service.passes_overload(body);
+            let is_bounded =
+                || growth.memory < ROW_OVERHEAD as i64 + allowed_growth || service.passes_overload(body);
             let has_room = |limit| overdraft.memory <= memory_reserve(limit) || is_bounded();
-            if let Some(limit) =
-                self.full_at.filter(|limit| growth.memory > 0 && !(may_grow() && has_room(*limit)))
+            if let Some(limit) = self
+                .full_at
+                .filter(|limit| growth.memory > allowed_growth && !(may_grow() && has_room(*limit)))
             {
                 return Ok(Err(state_size::memory_refusal(limit).into()));
             }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use quorate_service::events::Emitted;
-use quorate_service::tables::{Damage, Rows, Scratch, View};
+use quorate_service::tables::{Basis, Damage, PrimaryClocks, Rows, Scratch, View};
 use quorate_service::{Context, Event, Lookup, Millis, Position, QueryContext, Refusal, Waits};
 
 use super::access::{self, Act, Authority, JoinToken, Principal};
@@ -13,9 +13,9 @@ use super::registry::BadRequest;
 use super::session_row::Session;
 use super::versions::{VERSION_5, Versions};
 use super::{
-    ApplyError, Checkpoint, Compacted, ErasedService, EventFilter, Machine, Predecessor, SessionInfo,
-    Settings, Slew, absences, archive, backups, checkpoints, detectors, events, removals, sessions, settings,
-    system,
+    ApplyError, Checkpoint, Compacted, ErasedService, EventFilter, KeyClock, Machine, Predecessor,
+    SessionInfo, Settings, Slew, absences, archive, backups, checkpoints, detectors, events, removals,
+    sessions, settings, system,
 };
 
 /// The service that removes expired counters and registers.
@@ -55,6 +55,17 @@ impl<'a> Reader<'a> {
     /// The logged uptime.
     pub fn uptime(&self) -> Millis {
         self.machine.uptime()
+    }
+
+    /// The logged clock of the keys.
+    pub fn key_clock(&self) -> KeyClock {
+        self.machine.key_clock
+    }
+
+    /// What a view of this state knows besides its rows.
+    #[doc(hidden)]
+    pub fn basis(&self) -> Basis {
+        self.machine.basis()
     }
 
     /// The logged time at which a tick is due; `None` if no deadline is on that clock.
@@ -425,21 +436,20 @@ impl<'a> Reader<'a> {
         self.ask(service, name, params, None).0
     }
 
-    /// Like [`Self::query`], with the uptime on the primary's clock. Also returns what the answer or
+    /// Like [`Self::query`], with the primary's clocks. Also returns what the answer or
     /// the refusal waits for.
     pub fn ask(
         &self,
         service: &str,
         name: &str,
         params: &str,
-        primary_uptime: Option<Millis>,
+        primary: impl Into<PrimaryClocks>,
     ) -> (Result<Vec<u8>, QueryError>, Waits) {
         let Some(service) = self.machine.registry.get(service) else {
             return (Err(QueryError::UnknownService), Waits::default());
         };
         let context = QueryContext { revision: self.revision(), time: self.time() };
-        match self.view_at(service.name(), primary_uptime, |view| service.query(view, &context, name, params))
-        {
+        match self.view_at(service.name(), primary, |view| service.query(view, &context, name, params)) {
             Ok((Ok(answer), waits)) => (answer.map_err(QueryError::from), waits),
             Ok((Err(bad), _)) => (Err(bad.into()), Waits::default()),
             Err(damage) => (Err(damage.into()), Waits::default()),
@@ -492,7 +502,7 @@ impl<'a> Reader<'a> {
         self.view_at(namespace, None, read).map(|(result, _)| result)
     }
 
-    /// Like [`Self::view`], with the uptime on the primary's clock. Also returns what the result waits
+    /// Like [`Self::view`], with the primary's clocks. Also returns what the result waits
     /// for.
     ///
     /// # Errors
@@ -500,11 +510,12 @@ impl<'a> Reader<'a> {
     pub fn view_at<R>(
         &self,
         namespace: &'static str,
-        primary_uptime: Option<Millis>,
+        primary: impl Into<PrimaryClocks>,
         read: impl FnOnce(&View<'_>) -> R,
     ) -> Result<(R, Waits), Damage> {
         let view = View::new(self.rows, &self.machine.scratch, namespace);
-        checked(view.at_uptime(self.uptime(), primary_uptime), |view| (read(view), view.take_waits()))
+        let view = view.at_uptime(self.uptime(), primary).with_basis(self.basis());
+        checked(view, |view| (read(view), view.take_waits()))
     }
 }
 

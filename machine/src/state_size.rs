@@ -34,7 +34,11 @@ const STEP_BYTES: u64 = 4 << 20;
 /// Reading a row takes as long as reading this many bytes.
 const ROW_COST: u64 = 512;
 
-const UNCOUNTED: [&str; 4] = [access::NAMESPACE, events::NAMESPACE, sessions::NAMESPACE, system::NAMESPACE];
+/// Where the keys record their removals, in a fixed number of rows.
+const REMOVALS: &str = "quorate-removals";
+
+const UNCOUNTED: [&str; 5] =
+    [access::NAMESPACE, events::NAMESPACE, REMOVALS, sessions::NAMESPACE, system::NAMESPACE];
 
 /// The keys of the refusals. Their texts are not part of the state.
 const STATE_FULL: &str = "state_full.limit";

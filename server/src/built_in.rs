@@ -23,10 +23,12 @@ pub fn built_in_services() -> Registry {
         .with(keyspace::Store)
         .with(queues::Queues)
         .with(schedules::Schedules);
-    with_facades(services)
+    with_kv(services)
 }
 
-/// Adds the facades of those services that the registry has.
-pub(crate) fn with_facades(registry: Registry) -> Registry {
-    if registry.get(keys::Keys::NAME).is_some() { registry.with_facade(kv::Kv) } else { registry }
+/// Adds the service `kv`, if the registry has `keys`. A program that picks its services need not name both.
+#[doc(hidden)]
+pub fn with_kv(registry: Registry) -> Registry {
+    let lacks_kv = registry.get(keys::Keys::NAME).is_some() && registry.get(kv::Kv::NAME).is_none();
+    if lacks_kv { registry.with(kv::Kv) } else { registry }
 }

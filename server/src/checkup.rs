@@ -69,6 +69,7 @@ pub(crate) async fn report(
     report.data_memory_bytes = Some(memory.data);
     report.data_memory_limit_bytes = memory.limit.into_iter().chain(memory.own_limit).min();
     report.idempotency_keys = pipeline.look(|reader| fullest_key_share(reader, memory))?;
+    report.shared_names = pipeline.shared_names().await?;
     if let Some(damage) = &*node.state().damage().borrow() {
         report.checkup.disk_error = Some(damage.clone());
     }

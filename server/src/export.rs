@@ -20,7 +20,7 @@ pub fn write(snapshot: &mut File, prefix: &str, out: &mut impl Write) -> io::Res
     let is_of = |key: &[u8], namespace: &str| {
         key.strip_prefix(namespace.as_bytes()).is_some_and(|rest| rest.starts_with(&[0]))
     };
-    // The uptime comes after the keys in the file.
+    // The clocks come after the keys in the file.
     let mut system = MemRows::default();
     let meta = snapshot::read_rows(&mut *snapshot, |rows| {
         rows.into_iter()
@@ -29,7 +29,8 @@ pub fn write(snapshot: &mut File, prefix: &str, out: &mut impl Write) -> io::Res
     })?;
     let machine =
         Machine::new(Registry::new(), &system, meta.revision, meta.time).map_err(io::Error::other)?;
-    let mut exporter = Exporter::new(prefix.as_bytes(), machine.uptime());
+    let mut exporter =
+        Exporter::new(prefix.as_bytes(), machine.key_time(), machine.reader(&system).wall_time());
     writeln!(out, "{HEADER}")?;
     snapshot.rewind()?;
     snapshot::read_rows(snapshot, |rows| {

@@ -1,5 +1,6 @@
 //! Hooks: callbacks that a server runs before each command and after its reply.
 
+mod keys;
 mod keyspace;
 pub(crate) mod legacy;
 
@@ -10,7 +11,9 @@ use std::sync::Arc;
 use quorate_machine::Registry;
 use quorate_machine::delta::{Command, DeltaResult};
 use quorate_service::{Refusal, Service as _};
+use quorate_services::keys::Keys;
 use quorate_services::keyspace::Store;
+use quorate_services::kv::Kv;
 use quorate_services::redis::Redis;
 use serde_json::Value;
 
@@ -55,10 +58,12 @@ impl Call {
 
     /// The call under the service's name that hooks know.
     fn as_shown(&self) -> Cow<'_, Self> {
-        if self.service != Store::NAME {
-            return Cow::Borrowed(self);
-        }
-        Cow::Owned(Self { service: Redis::NAME.to_owned(), ..self.clone() })
+        let service = match self.service.as_str() {
+            Store::NAME => Redis::NAME,
+            Kv::NAME => Keys::NAME,
+            _ => return Cow::Borrowed(self),
+        };
+        Cow::Owned(Self { service: service.to_owned(), ..self.clone() })
     }
 }
 
@@ -124,6 +129,11 @@ impl Hooked {
     ) -> Result<Option<Call>, Refusal> {
         let call = match &*command.service {
             Store::NAME => keyspace::command(&command.body).and_then(|json| Call::of_json(command, json)),
+            Kv::NAME => keys::of_kv(&command.body).and_then(|json| Call::of_json(command, json)),
+            Keys::NAME => Call::decode(registry, command).map(|mut call| {
+                keys::name_both_kinds(&mut call.fields);
+                call
+            }),
             _ => Call::decode(registry, command),
         };
         let Some(call) = call else { return Ok(None) };

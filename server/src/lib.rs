@@ -63,7 +63,7 @@ pub use quorate_tls::{HttpCertificate, JoinToken, KeyError, Secret, TokenError};
 #[doc(hidden)]
 pub use self::backups::is_record as is_archive_record;
 #[doc(hidden)]
-pub use self::built_in::built_in_services;
+pub use self::built_in::{built_in_services, with_kv};
 pub use self::hooks::{Call, Hooks};
 pub use self::http::LocalCall;
 pub use self::metrics::SLOW_REQUEST;

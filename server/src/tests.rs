@@ -368,7 +368,7 @@ async fn a_token_permits_names_with_its_prefix() {
         ("/v1/counter/list", 403),
         ("/v1/counter/list?prefix=a/&nonsense=1", 400),
         ("/v1/counter/nonsense", 404),
-        ("/v1/register/get?name=a/x&read=stale", 200),
+        ("/v1/register/get?name=a/y&read=stale", 200),
         ("/v1/watch?service=counter&topic=b", 403),
         ("/v1/watch?service=redis", 403),
     ] {

@@ -38,6 +38,7 @@ pub struct Context<'a> {
     at: Moment,
     session: u64,
     spent: usize,
+    allowed_growth: u64,
     max_written: usize,
     extra_ids: u64,
     is_atomic: bool,
@@ -63,6 +64,7 @@ impl<'a> Context<'a> {
             at,
             session,
             spent: 0,
+            allowed_growth: 0,
             max_written: usize::MAX,
             extra_ids: 0,
             is_atomic: false,
@@ -176,6 +178,18 @@ impl<'a> Context<'a> {
     #[doc(hidden)]
     pub fn spend(&mut self, bytes: usize) {
         self.spent += bytes;
+    }
+
+    /// Lets the command grow a full state by `bytes`, for bookkeeping that its sender has not asked for.
+    #[doc(hidden)]
+    pub fn allow_growth(&mut self, bytes: u64) {
+        self.allowed_growth += bytes;
+    }
+
+    /// The sum of what was passed to [`Self::allow_growth`].
+    #[doc(hidden)]
+    pub fn allowed_growth(&self) -> u64 {
+        self.allowed_growth
     }
 
     /// How many bytes one command may write. The machine counts them only when the command has ended, so

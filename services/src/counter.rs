@@ -1,5 +1,6 @@
 //! Counters: signed 64-bit numbers by name. An absent counter is 0.
 //!
+//! - If the name is that of a register, all requests but `delete` are refused with `wrong_kind`.
 //! - An overflow is refused and changes nothing.
 //! - `set` creates a counter, even with the value 0. It is listed until it is deleted.
 //! - Each change of the list emits an event on the topic named after the counter. A delete emits 0,
@@ -13,11 +14,11 @@ use quorate_service::codec::{self, CodecError};
 use quorate_service::{Context, Names, QueryContext, Refusal, Service, Table, Tables, View};
 use serde::{Deserialize, Serialize};
 
-use super::expiry::{self, Content, Ending, Slot};
+use super::expiry::{self, Content, Extras, Slot};
+use super::kinds::{self, COUNTERS, REGISTERS};
 use super::names::{self, Listing, default_name};
-
-/// The name of the table.
-pub(super) const TABLE: &str = "counters";
+use super::register::Data;
+use super::revisions;
 
 /// The first cluster version in which events show whether a counter exists.
 const SHOWS_EXISTENCE_SINCE: u32 = 3;
@@ -182,13 +183,13 @@ struct Changed<'a> {
 
 impl Content for i64 {
     const TAG: char = crate::leased::COUNTER_TAG;
-    const TABLE: Table<String, Self> = Table::of(Counter::NAME, TABLE);
+    const TABLE: Table<String, Self> = Table::of(COUNTERS.service, COUNTERS.table);
 
     fn encode(&self, record: &mut Vec<u8>) {
         codec::encode_into(self, record);
     }
 
-    fn decode(record: &[u8]) -> Result<(Self, Option<Ending>), CodecError> {
+    fn decode(record: &[u8]) -> Result<(Self, Extras), CodecError> {
         expiry::decode(record)
     }
 
@@ -210,10 +211,17 @@ impl Content for i64 {
     fn emit_expiry(context: &mut Context<'_>, name: &str) {
         context.emit_for(Counter::NAME, name, &Changed { name, value: 0, deleted: true, expired: true });
     }
+
+    /// A register that the counter has hidden becomes the key, so that must get a new revision.
+    fn removed(tables: &mut Tables<'_>, context: &mut Context<'_>, name: &String) {
+        if revisions::exist(tables) {
+            Slot::<Data>::read(tables, name).touch(tables, context);
+        }
+    }
 }
 
 impl Service for Counter {
-    const NAME: &'static str = "counter";
+    const NAME: &'static str = COUNTERS.service;
     const HAS_ALL_API_SCHEMAS: bool = cfg!(feature = "schemas");
     const COMMANDS_ALWAYS_DECODE: bool = true;
     type Command = Command;
@@ -230,6 +238,9 @@ impl Service for Counter {
         let name = command.name();
         names::check(name)?;
         let slot = Slot::<i64>::read(tables, name);
+        if slot.value().is_none() && !matches!(command, Command::Delete { .. }) {
+            REGISTERS.check_absent(tables, name)?;
+        }
         let previous = slot.value().copied().unwrap_or(0);
         let value = command.value_after(previous)?;
         let (new, end) = match command {
@@ -245,11 +256,15 @@ impl Service for Counter {
         match query {
             Query::Get { name } => {
                 names::check(&name)?;
-                Ok(Answer::Get { value: expiry::get(view, &name).unwrap_or(0) })
+                let value = Slot::read(view, &name).into_value();
+                if value.is_none() {
+                    REGISTERS.check_absent(view, &name)?;
+                }
+                Ok(Answer::Get { value: value.unwrap_or(0) })
             }
             Query::List(listing) => {
                 let page = expiry::page(view, &listing)?;
-                let counters = page.rows.into_iter().map(|(name, value)| Row { name, value }).collect();
+                let counters = page.rows.into_iter().map(|(name, (value, _))| Row { name, value }).collect();
                 Ok(Answer::List { counters, next: page.next })
             }
         }
@@ -299,6 +314,6 @@ fn refusal_text(key: &str) -> Option<&'static str> {
             "subtracting {amount} leaves the range of a counter, -9223372036854775808 to \
              9223372036854775807; its value stays {value}"
         }
-        _ => return names::refusal_text(key),
+        _ => return kinds::refusal_text(key),
     })
 }

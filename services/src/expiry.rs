@@ -1,12 +1,12 @@
 //! The rows of counters, registers and the other keys of Redis, which can expire. Every service reads
 //! and writes them through this module.
 //!
-//! Expiry is lazy. A key is absent as soon as the logged uptime reaches its deadline, or its lease
-//! ends. The next tick or the next write removes its row and emits the event, whichever comes first.
+//! Expiry is lazy. A key is absent as soon as the [key time](Timed::key_time) reaches its deadline, or its
+//! lease ends. The next tick or the next write removes its row and emits the event, whichever comes first.
 //!
 //! Invariants:
-//! - The [`End`] of a key is an extension of its own row, so a read takes one lookup. Other rows have
-//!   the same bytes as before cluster version 3.
+//! - The [`End`] of a key and its [stamp](revisions) are extensions of its own row, so a read takes one
+//!   lookup. Other rows have the same bytes as before cluster version 3.
 //! - A row has an entry in [`DEADLINES`] or [`LEASED`] if and only if it has that kind of end.
 //! - An entry in [`DEADLINES`] is at or before the deadline. A write that postpones the deadline leaves
 //!   the entry where it is, and the tick that reaches it moves it.
@@ -17,16 +17,19 @@ use serde::{Deserialize, Serialize};
 
 use super::index::Deadlines;
 pub(super) use super::leased::{LEASED, SERVICE};
-use super::locks;
 use super::names::{self, Listed, Listing, Page};
+use super::{locks, revisions};
 
 /// Keys by their deadline. As in [`LEASED`], the names begin with [`Content::TAG`].
-pub(super) const DEADLINES: Deadlines = Deadlines::of(SERVICE);
+pub(super) const DEADLINES: Deadlines = Deadlines::of(SERVICE).counting_outages();
 
 /// The tag of the extension that contains the [`End`].
 const END: u32 = 1;
 /// The tag of the extension that contains [`Ending::early_entry`]. Registers use the tag 2.
 const EARLY_ENTRY: u32 = 3;
+/// The tag of the extension that contains the stamp, and then the [`End`] if there is one. Sharing a tag keeps a
+/// small counter with a TTL within the bytes that the store holds without an allocation.
+const STAMP: u32 = 4;
 
 /// Before this cluster version, each change of a deadline moves its entry.
 const EARLY_ENTRIES_SINCE: u32 = 4;
@@ -34,23 +37,30 @@ const EARLY_ENTRIES_SINCE: u32 = 4;
 /// When a key expires. Stored by position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum End {
-    /// At this uptime.
+    /// At this key time.
     At(Millis),
     /// When this lease ends.
     Lease(u64),
-    /// At the uptime `deadline`, which a client gave as this Unix time.
+    /// At the key time `deadline`, which a client gave as this Unix time.
     Dated { deadline: Millis, unix: Millis },
 }
 
 impl End {
-    /// The uptime at which the key expires, unless its lease is renewed. `None` if it has expired.
+    /// The key time at which the key expires, unless its lease is renewed. `None` if it has expired.
     pub(super) fn deadline(self, tables: &impl Timed) -> Option<Millis> {
         match self {
             Self::At(deadline) | Self::Dated { deadline, .. } => {
-                (!tables.has_passed(deadline)).then_some(deadline)
+                (!tables.has_key_time_passed(deadline)).then_some(deadline)
             }
-            Self::Lease(lease) => locks::lease_deadline(tables, lease),
+            Self::Lease(lease) => {
+                locks::lease_deadline(tables, lease).map(|uptime| uptime + tables.downtime())
+            }
         }
+    }
+
+    /// The time until the key expires. `None` if it has expired.
+    pub(super) fn ttl(self, tables: &impl Timed) -> Option<Millis> {
+        self.deadline(tables).map(|deadline| deadline.saturating_sub(tables.key_time()))
     }
 
     pub(super) fn has_come(self, tables: &impl Timed) -> bool {
@@ -58,7 +68,7 @@ impl End {
     }
 
     /// The deadline of a key without a lease.
-    fn uptime(self) -> Option<Millis> {
+    fn own_deadline(self) -> Option<Millis> {
         match self {
             Self::At(deadline) | Self::Dated { deadline, .. } => Some(deadline),
             Self::Lease(_) => None,
@@ -70,7 +80,7 @@ impl End {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Ending {
     pub(super) end: End,
-    /// The uptime of the entry in [`DEADLINES`], if that is before the deadline.
+    /// The key time of the entry in [`DEADLINES`], if that is before the deadline.
     early_entry: Option<Millis>,
 }
 
@@ -93,7 +103,7 @@ impl Ending {
 
     /// The ending of a row that had `previous`, and gets `end`.
     fn after(previous: Option<Self>, end: End, context: &Context<'_>) -> Self {
-        let early_entry = match (previous.map(Self::entry), end.uptime()) {
+        let early_entry = match (previous.map(Self::entry), end.own_deadline()) {
             (Some(IndexEntry::Deadline(entry)), Some(deadline)) if entry < deadline => Some(entry),
             _ => None,
         };
@@ -101,21 +111,55 @@ impl Ending {
     }
 }
 
-/// Decodes the value of a record, which may borrow from it, and the end.
-pub(super) fn decode<'a, T: Deserialize<'a>>(record: &'a [u8]) -> Result<(T, Option<Ending>), CodecError> {
-    let mut rest = codec::body(record)?;
-    let (value, mut end, mut early_entry) = (codec::take(&mut rest)?, None, None);
-    if rest.is_empty() {
-        return Ok((value, None));
+/// What a row has besides its value.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Extras {
+    ending: Option<Ending>,
+    stamp: Option<u64>,
+}
+
+impl Extras {
+    pub(super) fn end(self) -> Option<End> {
+        self.ending.map(|ending| ending.end)
     }
+
+    fn revision(self) -> u64 {
+        self.stamp.unwrap_or(revisions::UNSTAMPED)
+    }
+
+    fn encode(self, record: &mut Vec<u8>) {
+        match (self.stamp, self.end()) {
+            (Some(stamp), Some(end)) => codec::extend(record, STAMP, &(stamp, end)),
+            (Some(stamp), None) => codec::extend(record, STAMP, &stamp),
+            (None, Some(end)) => codec::extend(record, END, &end),
+            (None, None) => {}
+        }
+        if let Some(entry) = self.ending.and_then(|ending| ending.early_entry) {
+            codec::extend(record, EARLY_ENTRY, &entry);
+        }
+    }
+}
+
+/// Decodes a record. The value may borrow from it.
+#[inline]
+pub(super) fn decode<'a, T: Deserialize<'a>>(record: &'a [u8]) -> Result<(T, Extras), CodecError> {
+    let mut rest = codec::body(record)?;
+    let value = codec::take(&mut rest)?;
+    let (mut end, mut early_entry, mut stamp) = (None, None, None);
     for extension in codec::each_extension(rest) {
         match extension? {
+            (STAMP, mut content) => {
+                stamp = Some(codec::take_number(&mut content)?);
+                if !content.is_empty() {
+                    end = Some(codec::take(&mut content)?);
+                }
+            }
             (END, mut content) => end = Some(codec::take(&mut content)?),
             (EARLY_ENTRY, mut content) => early_entry = Some(codec::take(&mut content)?),
             _ => {}
         }
     }
-    Ok((value, end.map(|end| Ending { end, early_entry })))
+    Ok((value, Extras { ending: end.map(|end| Ending { end, early_entry }), stamp }))
 }
 
 /// What a row contains, such as the number of a counter.
@@ -124,10 +168,10 @@ pub(super) trait Content: PartialEq + Sized {
     const TAG: char;
     const TABLE: Table<String, Self>;
 
-    /// Appends the record, without the end.
+    /// Appends the record, without the [`Extras`].
     fn encode(&self, record: &mut Vec<u8>);
 
-    fn decode(record: &[u8]) -> Result<(Self, Option<Ending>), CodecError>;
+    fn decode(record: &[u8]) -> Result<(Self, Extras), CodecError>;
 
     /// The size in bytes.
     fn size(&self) -> usize;
@@ -136,6 +180,9 @@ pub(super) trait Content: PartialEq + Sized {
     fn emit_change(context: &mut Context<'_>, name: &str, previous: Option<&Self>, new: Option<&Self>);
 
     fn emit_expiry(context: &mut Context<'_>, name: &str);
+
+    /// Runs after the row `name` was removed.
+    fn removed(_tables: &mut Tables<'_>, _context: &mut Context<'_>, _name: &String) {}
 }
 
 /// A key that was read in order to change it.
@@ -143,16 +190,16 @@ pub(super) struct Slot<'a, V> {
     name: &'a String,
     /// The row, which may have expired.
     stored: Option<V>,
-    ending: Option<Ending>,
+    extras: Extras,
     has_expired: bool,
 }
 
 impl<'a, V: Content> Slot<'a, V> {
     #[inline]
     pub(super) fn read(tables: &impl Extended, name: &'a String) -> Self {
-        let (stored, ending) = tables.get_record(&V::TABLE, name, V::decode).unzip();
-        let ending = ending.flatten();
-        Self { name, stored, ending, has_expired: ending.is_some_and(|it| it.end.has_come(tables)) }
+        let (stored, extras) = tables.get_record(&V::TABLE, name, V::decode).unzip();
+        let extras = extras.unwrap_or_default();
+        Self { name, stored, extras, has_expired: extras.end().is_some_and(|end| end.has_come(tables)) }
     }
 
     /// The value; `None` if the key is absent.
@@ -166,7 +213,17 @@ impl<'a, V: Content> Slot<'a, V> {
 
     /// The end of the key; `None` if it is absent, or never expires.
     pub(super) fn end(&self) -> Option<End> {
-        self.ending.filter(|_| !self.has_expired).map(|ending| ending.end)
+        if self.has_expired { None } else { self.extras.end() }
+    }
+
+    /// The revision of the last write; 0 if the key is absent.
+    pub(super) fn revision(&self) -> u64 {
+        if self.has_expired { 0 } else { self.row_revision() }
+    }
+
+    /// Like [`Self::revision`], also for a row that has expired.
+    pub(super) fn row_revision(&self) -> u64 {
+        if self.stored.is_some() { self.extras.revision() } else { 0 }
     }
 
     /// How many bytes were read.
@@ -183,7 +240,15 @@ impl<'a, V: Content> Slot<'a, V> {
         value: Option<&V>,
         end: Option<End>,
     ) {
-        self.store(tables, value, value.and(end).map(|end| Ending::after(self.ending, end, context)));
+        match value {
+            Some(value) => {
+                let ending = end.map(|end| Ending::after(self.extras.ending, end, context));
+                let stamp = revisions::stamp(context, self.row_revision());
+                self.store(tables, value, Extras { ending, stamp });
+            }
+            None if self.stored.is_some() => self.erase(tables, context),
+            None => {}
+        }
         if self.has_expired {
             V::emit_expiry(context, self.name);
         }
@@ -194,36 +259,50 @@ impl<'a, V: Content> Slot<'a, V> {
         self.write(tables, context, None, None);
     }
 
-    #[inline]
-    fn store(&self, tables: &mut Tables<'_>, value: Option<&V>, ending: Option<Ending>) {
-        match value {
-            _ if value == self.stored.as_ref() && ending == self.ending => return,
-            Some(value) => tables.put_record(&V::TABLE, self.name, |record| {
-                value.encode(record);
-                if let Some(Ending { end, early_entry }) = &ending {
-                    codec::extend(record, END, end);
-                    if let Some(entry) = early_entry {
-                        codec::extend(record, EARLY_ENTRY, entry);
-                    }
-                }
-            }),
-            None => tables.remove(&V::TABLE, self.name),
-        }
-        let [from, to] = [self.ending, ending].map(|ending| ending.map(Ending::entry));
-        if from != to {
-            self.move_in_indexes(tables, from, to);
+    /// Gives a key that exists the revision of this command, and changes nothing else.
+    pub(super) fn touch(self, tables: &mut Tables<'_>, context: &mut Context<'_>) {
+        if let Some(value) = self.value() {
+            let stamp = revisions::stamp(context, self.row_revision());
+            self.store(tables, value, Extras { stamp, ..self.extras });
         }
     }
 
-    fn move_in_indexes(&self, tables: &mut Tables<'_>, from: Option<IndexEntry>, to: Option<IndexEntry>) {
+    #[inline]
+    fn store(&self, tables: &mut Tables<'_>, value: &V, extras: Extras) {
+        if extras == self.extras && Some(value) == self.stored.as_ref() {
+            return;
+        }
+        tables.put_record(&V::TABLE, self.name, |record| {
+            value.encode(record);
+            extras.encode(record);
+        });
+        if extras.ending != self.extras.ending {
+            self.move_in_indexes(tables, extras.ending);
+        }
+    }
+
+    fn erase(&self, tables: &mut Tables<'_>, context: &mut Context<'_>) {
+        tables.remove(&V::TABLE, self.name);
+        self.move_in_indexes(tables, None);
+        if let Some(stamp) = self.extras.stamp {
+            revisions::note_removal(tables, self.name, stamp);
+        }
+        V::removed(tables, context, self.name);
+    }
+
+    fn move_in_indexes(&self, tables: &mut Tables<'_>, ending: Option<Ending>) {
+        let [from, to] = [self.extras.ending, ending].map(|ending| ending.map(Ending::entry));
+        if from == to {
+            return;
+        }
         let tagged = || format!("{}{}", V::TAG, self.name);
         match from {
-            Some(IndexEntry::Deadline(uptime)) => DEADLINES.remove(tables, uptime, tagged()),
+            Some(IndexEntry::Deadline(time)) => DEADLINES.remove(tables, time, tagged()),
             Some(IndexEntry::Lease(lease)) => LEASED.remove(tables, lease, tagged()),
             None => {}
         }
         match to {
-            Some(IndexEntry::Deadline(uptime)) => DEADLINES.insert(tables, uptime, tagged()),
+            Some(IndexEntry::Deadline(time)) => DEADLINES.insert(tables, time, tagged()),
             Some(IndexEntry::Lease(lease)) => LEASED.insert(tables, lease, tagged()),
             None => {}
         }
@@ -240,8 +319,9 @@ pub(super) fn settle_due<V: Content>(
     let name = name.to_owned();
     let slot = Slot::<V>::read(tables, &name);
     let size = slot.size();
-    if let Some(Ending { end, early_entry: Some(_) }) = slot.ending.filter(|_| !slot.has_expired) {
-        slot.store(tables, slot.value(), Some(Ending { end, early_entry: None }));
+    if let (Some(value), Some(Ending { end, early_entry: Some(_) })) = (slot.value(), slot.extras.ending) {
+        // This is no write of a client, so the stamp stays.
+        slot.store(tables, value, Extras { ending: Some(Ending { end, early_entry: None }), ..slot.extras });
     } else {
         tables.check(slot.has_expired, "a key that is due in an index has expired");
         slot.remove(tables, context);
@@ -249,17 +329,12 @@ pub(super) fn settle_due<V: Content>(
     size
 }
 
-/// Returns the value of a key, or `None` if it is absent.
-pub(super) fn get<V: Content>(view: &View<'_>, name: &String) -> Option<V> {
-    Slot::read(view, name).into_value()
-}
-
-/// Like [`names::page`], without the keys that have expired.
-pub(super) fn page<V: Content>(view: &View<'_>, listing: &Listing) -> Result<Page<V>, Refusal> {
+/// Like [`names::page`], without the keys that have expired. Each value comes with its revision.
+pub(super) fn page<V: Content>(view: &View<'_>, listing: &Listing) -> Result<Page<(V, u64)>, Refusal> {
     names::page_of_records(view, &V::TABLE, listing, |record| {
-        let (value, ending) = V::decode(record)?;
-        let is_live = ending.is_none_or(|ending| !ending.end.has_come(view));
-        Ok(Listed { bytes: value.size(), value: is_live.then_some(value) })
+        let (value, extras) = V::decode(record)?;
+        let is_live = extras.end().is_none_or(|end| !end.has_come(view));
+        Ok(Listed { bytes: value.size(), value: is_live.then_some((value, extras.revision())) })
     })
 }
 

@@ -5,7 +5,7 @@
 
 use std::ops::{Bound, ControlFlow, Range};
 
-use quorate_service::{Context, Millis, Readable, Table, Tables, Timed as _};
+use quorate_service::{Context, Millis, Readable, Table, Tables, Timed};
 
 use crate::names;
 
@@ -139,7 +139,11 @@ impl Index {
 ///
 /// Invariant: if there are entries, there is a cursor, and no entry sorts before it. So finding the
 /// next deadline takes no scan, although keys that are kept alive leave many removed entries there.
-pub(super) struct Deadlines(Index);
+pub(super) struct Deadlines {
+    index: Index,
+    /// Whether the deadlines are on the key time instead.
+    counts_outages: bool,
+}
 
 impl Deadlines {
     /// Declares the deadlines of the service `owner`.
@@ -149,25 +153,35 @@ impl Deadlines {
 
     /// Declares further deadlines, in two other tables.
     pub(super) const fn named(owner: &'static str, entries: &'static str, cursor: &'static str) -> Self {
-        Self(Index::of(owner, entries, cursor))
+        Self { index: Index::of(owner, entries, cursor), counts_outages: false }
+    }
+
+    /// Puts the deadlines on the key time.
+    pub(super) const fn counting_outages(self) -> Self {
+        Self { counts_outages: true, ..self }
+    }
+
+    /// How far the clock of the deadlines is ahead of the uptime.
+    fn lead(&self, tables: &impl Timed) -> Millis {
+        if self.counts_outages { tables.downtime() } else { 0 }
     }
 
     pub(super) fn insert(&self, tables: &mut Tables<'_>, deadline: Millis, name: String) {
-        tables.check(!tables.has_passed(deadline), "a new deadline is in the future");
+        tables.check(deadline > tables.uptime() + self.lead(tables), "a new deadline is in the future");
         let entry = (deadline, name);
-        if tables.get(&self.0.cursor, &()).is_none_or(|cursor| entry < cursor) {
-            tables.put(&self.0.cursor, &(), &entry);
+        if tables.get(&self.index.cursor, &()).is_none_or(|cursor| entry < cursor) {
+            tables.put(&self.index.cursor, &(), &entry);
         }
-        tables.put(&self.0.entries, &entry, &());
+        tables.put(&self.index.entries, &entry, &());
     }
 
     pub(super) fn remove(&self, tables: &mut Tables<'_>, deadline: Millis, name: String) {
-        self.0.remove(tables, deadline, name);
+        self.index.remove(tables, deadline, name);
     }
 
     /// The uptime at which the next sweep is due. It is early if that entry was removed.
-    pub(super) fn next(&self, tables: &impl Readable) -> Option<Millis> {
-        tables.get(&self.0.cursor, &()).map(|(deadline, _)| deadline)
+    pub(super) fn next(&self, tables: &impl Timed) -> Option<Millis> {
+        tables.get(&self.index.cursor, &()).map(|(deadline, _)| deadline.saturating_sub(self.lead(tables)))
     }
 
     /// Like [`Index::sweep`], for the deadlines that have passed.
@@ -179,13 +193,13 @@ impl Deadlines {
         if !self.next(tables).is_some_and(|deadline| tables.has_passed(deadline)) {
             return;
         }
-        let (past, mut budget) = (0..tables.uptime() + 1, SWEEP_BUDGET);
-        if !self.0.sweep(tables, past, &mut budget, remove) {
+        let (past, mut budget) = (0..tables.uptime() + self.lead(tables) + 1, SWEEP_BUDGET);
+        if !self.index.sweep(tables, past, &mut budget, remove) {
             return;
         }
-        match self.0.scan(tables, 0..Millis::MAX, 1).first() {
-            Some(first) => tables.put(&self.0.cursor, &(), first),
-            None => tables.remove(&self.0.cursor, &()),
+        match self.index.scan(tables, 0..Millis::MAX, 1).first() {
+            Some(first) => tables.put(&self.index.cursor, &(), first),
+            None => tables.remove(&self.index.cursor, &()),
         }
     }
 }

@@ -21,9 +21,11 @@ mod blocks;
 mod buckets;
 mod expiry;
 mod index;
+mod kinds;
 mod leased;
 mod letters;
 mod names;
+mod revisions;
 #[cfg(feature = "schemas")]
 mod schemas;
 mod strings;
@@ -32,4 +34,6 @@ mod tokens;
 #[cfg(test)]
 mod tests;
 
+#[doc(hidden)]
+pub use self::kinds::{SharedNames, is_shared, shared_names};
 pub use self::names::{DEFAULT_NAME, Listing};

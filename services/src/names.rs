@@ -139,9 +139,9 @@ pub(super) fn page<V: DeserializeOwned>(
 }
 
 /// Like [`page`], with a function that decodes the rows.
-pub(super) fn page_of_records<V>(
+pub(super) fn page_of_records<V, Stored>(
     view: &View<'_>,
-    table: &Table<String, V>,
+    table: &Table<String, Stored>,
     listing: &Listing,
     decode: impl Fn(&[u8]) -> Result<Listed<V>, CodecError>,
 ) -> Result<Page<V>, Refusal> {
@@ -162,9 +162,9 @@ pub(super) fn bounds<'a, K: Ord>(
 }
 
 /// Reads at most `limit` rows within `bounds`.
-pub(super) fn page_within<K: Key + Clone + AsRef<[u8]>, V>(
+pub(super) fn page_within<K: Key + Clone + AsRef<[u8]>, V, Stored>(
     tables: &impl Extended,
-    table: &Table<K, V>,
+    table: &Table<K, Stored>,
     bounds: (Bound<&K>, Bound<&K>),
     limit: usize,
     decode: impl Fn(&[u8]) -> Result<Listed<V>, CodecError>,

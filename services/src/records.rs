@@ -12,9 +12,10 @@ use crate::expiry::{Content, End, Slot};
 use crate::keys::{self, Condition, Expiry, Key, Keys, MAX_TTL_MS, Operation, Transaction, Value};
 use crate::keyspace::{self, Applied, Store};
 use crate::locks::Locks;
-use crate::names::{self, MAX_NAME_BYTES};
+use crate::names::{self, DEFAULT_NAME, MAX_NAME_BYTES};
 use crate::register::{Data, MAX_TEXT_BYTES};
 use crate::strings::{self, Other};
+use crate::{kinds, revisions};
 
 /// The first line of an export, with the version of the format.
 pub const HEADER: &str = r#"{"quorate_export":1}"#;
@@ -59,12 +60,21 @@ pub struct Record {
     name: Name,
     value: Value,
     ttl_ms: Option<Millis>,
+    /// The Unix time from which the TTL counts, if that is not the time of the import.
+    as_of_ms: Option<Millis>,
+    /// Whether the key is written beside one of the other kind, which has its name.
+    is_shared: bool,
 }
 
 /// A [`Record`] in JSON.
 #[derive(Serialize, Deserialize)]
-#[serde(deny_unknown_fields, expecting = "an object with `counter`, `register` or `redis`, and `value`")]
+#[serde(
+    deny_unknown_fields,
+    expecting = "an object with `key`, `counter`, `register` or `redis`, and `value`"
+)]
 struct Line {
+    #[serde(skip_serializing)]
+    key: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     counter: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -76,29 +86,48 @@ struct Line {
     value: Value,
     #[serde(skip_serializing_if = "Option::is_none")]
     ttl_ms: Option<Millis>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    as_of_ms: Option<Millis>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    shared: bool,
+    /// `kv list --json` prints it. A key gets a new one when it is written.
+    #[serde(default, skip_serializing, rename = "mod_revision")]
+    _mod_revision: Option<u64>,
 }
 
 impl TryFrom<Line> for Record {
     type Error = String;
 
     fn try_from(line: Line) -> Result<Self, String> {
-        let name =
-            match (line.counter, line.register, line.redis, line.database) {
-                (Some(name), None, None, None) => Name::Counter(name),
-                (None, Some(name), None, None) => Name::Register(name),
-                (None, None, Some(key), database) => Name::Redis(database.unwrap_or(0), key.0),
-                _ => return Err(
-                    "a key has one of `counter`, `register` and `redis`, and only the last has a `database`"
-                        .to_owned(),
-                ),
-            };
-        Self::new(name, line.value, line.ttl_ms)
+        let Line { value, ttl_ms, as_of_ms, shared, .. } = line;
+        let record = match (line.key, line.counter, line.register, line.redis, line.database) {
+            (Some(name), None, None, None, None) => Self::untyped(name, value, ttl_ms),
+            (None, Some(name), None, None, None) => Self::new(Name::Counter(name), value, ttl_ms),
+            (None, None, Some(name), None, None) => Self::new(Name::Register(name), value, ttl_ms),
+            (None, None, None, Some(key), database) => {
+                Self::new(Name::Redis(database.unwrap_or(0), key.0), value, ttl_ms)
+            }
+            _ => Err("a key has one of `key`, `counter`, `register` and `redis`, and only the last has a `database`"
+                .to_owned()),
+        };
+        Ok(Self { as_of_ms, is_shared: shared, ..record? })
     }
 }
 
 impl From<Record> for Line {
-    fn from(Record { name, value, ttl_ms }: Record) -> Self {
-        let line = Self { counter: None, register: None, redis: None, database: None, value, ttl_ms };
+    fn from(Record { name, value, ttl_ms, as_of_ms, is_shared }: Record) -> Self {
+        let line = Self {
+            key: None,
+            counter: None,
+            register: None,
+            redis: None,
+            database: None,
+            value,
+            ttl_ms,
+            as_of_ms,
+            shared: is_shared,
+            _mod_revision: None,
+        };
         match name {
             Name::Counter(name) => Self { counter: Some(name), ..line },
             Name::Register(name) => Self { register: Some(name), ..line },
@@ -152,16 +181,13 @@ pub struct Import {
 pub struct Imported {
     /// One for each key.
     pub actions: Vec<Action>,
-    /// The names that both a counter and a register have after the import.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub twins: Vec<String>,
 }
 
 /// What an import does with a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Action {
-    /// The key was absent.
+    /// The name had no key of either kind.
     Create,
     /// It had another value or an expiry, and is overwritten.
     Replace,
@@ -169,6 +195,19 @@ pub enum Action {
     Keep,
     /// It already has this value.
     Same,
+    /// Its TTL has ended since the export, so it is not written.
+    Expired,
+}
+
+/// How a [`Record::command`] writes.
+#[derive(Debug, Clone, Copy)]
+pub struct Write {
+    /// Otherwise it writes only if the key is absent.
+    pub overwrites: bool,
+    /// Whether it removes the key of the other kind, which needs the permission for that kind.
+    pub removes_rival: bool,
+    /// Whether the cluster has finalized version 7.
+    pub checks_kinds: bool,
 }
 
 impl Record {
@@ -197,14 +236,59 @@ impl Record {
             _ if ttl_ms.is_some_and(|ttl| !(1..=MAX_TTL_MS).contains(&ttl)) => {
                 "a TTL is from 1 ms to 3,650 days".to_owned()
             }
-            _ => return Ok(Self { name, value, ttl_ms }),
+            _ => return Ok(Self { name, value, ttl_ms, as_of_ms: None, is_shared: false }),
         };
         Err(cause)
+    }
+
+    /// Like [`Self::new`], for input without kinds. As for the service `kv`, a whole number makes a counter.
+    ///
+    /// # Errors
+    /// As [`Self::new`].
+    pub fn untyped(name: String, value: Value, ttl_ms: Option<Millis>) -> Result<Self, String> {
+        match value.whole_number() {
+            Some(number) => Self::new(Name::Counter(name), number.into(), ttl_ms),
+            None => Self::new(Name::Register(name), value, ttl_ms),
+        }
+    }
+
+    /// Lets the key be written beside one of the other kind.
+    #[must_use]
+    pub fn shared(self) -> Self {
+        Self { is_shared: true, ..self }
+    }
+
+    /// Whether the key is [shared](Self::shared).
+    pub fn is_shared(&self) -> bool {
+        self.is_shared
     }
 
     /// The name of the key.
     pub fn name(&self) -> &Name {
         &self.name
+    }
+
+    /// Counts the TTL from the Unix time `now`. Returns false if it has ended.
+    pub fn age_until(&mut self, now: Millis) -> bool {
+        let age = self.as_of_ms.take().map_or(0, |then| now.saturating_sub(then));
+        self.ttl_ms = self.ttl_ms.map(|ttl| ttl.saturating_sub(age));
+        self.ttl_ms != Some(0)
+    }
+
+    /// The name of a counter or a register, unless it may have the other kind too.
+    pub fn exclusive_name(&self) -> Option<&String> {
+        match &self.name {
+            Name::Counter(name) | Name::Register(name) if !self.is_shared && name != DEFAULT_NAME => {
+                Some(name)
+            }
+            _ => None,
+        }
+    }
+
+    /// Whether a key of the other kind has the name, and would be in the way.
+    pub fn has_rival(&self, view: &View<'_>) -> bool {
+        let rival = if matches!(self.name, Name::Counter(_)) { kinds::REGISTERS } else { kinds::COUNTERS };
+        self.exclusive_name().is_some_and(|name| rival.has(view, name))
     }
 
     /// What an import does with this key in the state `view`.
@@ -215,6 +299,8 @@ impl Record {
                 let slot = Slot::<i64>::read(view, name);
                 slot.value().map(|number| self.value.as_number() == Some(*number) && is_plain(slot.end()))
             }
+            // A counter hides the register.
+            Name::Register(_) if self.has_rival(view) => Some(false),
             Name::Register(name) => {
                 let slot = Slot::<Data>::read(view, name);
                 slot.value().map(|data| self.value.as_bytes() == Some(data.bytes()) && is_plain(slot.end()))
@@ -227,37 +313,35 @@ impl Record {
             }
         };
         match is_same {
-            None => Action::Create,
+            None if !self.has_rival(view) => Action::Create,
             Some(true) => Action::Same,
-            Some(false) if overwrite => Action::Replace,
-            Some(false) => Action::Keep,
+            _ if overwrite => Action::Replace,
+            _ => Action::Keep,
         }
     }
 
-    /// The name of a counter or a register, if a key of the other kind has it too.
-    pub fn twin(&self, view: &View<'_>) -> Option<&str> {
-        match &self.name {
-            Name::Counter(name) if Slot::<Data>::read(view, name).value().is_some() => Some(name),
-            Name::Register(name) if Slot::<i64>::read(view, name).value().is_some() => Some(name),
-            _ => None,
-        }
-    }
-
-    /// The service and the encoded command that write the key; without `overwrite`, only if it is absent.
-    pub fn command(&self, overwrite: bool) -> (&'static str, Vec<u8>) {
+    /// The service and the encoded command that write the key.
+    pub fn command(&self, write: Write) -> (&'static str, Vec<u8>) {
         let bytes = self.value.as_bytes().unwrap_or_default();
-        let key = match &self.name {
-            Name::Counter(name) => Key::counter(name),
-            Name::Register(name) if bytes.len() <= MAX_TEXT_BYTES => Key::register(name),
+        let is_shared = self.is_shared && write.checks_kinds;
+        let (key, rival) = match &self.name {
+            Name::Counter(name) => (Key::counter(name), Key::register(name)),
+            Name::Register(name) if is_shared || bytes.len() <= MAX_TEXT_BYTES => {
+                (Key::register(name), Key::counter(name))
+            }
             // Only the Redis port can write a longer register.
-            Name::Register(name) => return self.redis_command(0, name.as_bytes(), bytes, overwrite),
-            Name::Redis(database, key) => return self.redis_command(*database, key, bytes, overwrite),
+            Name::Register(name) => return self.redis_command(0, name.as_bytes(), bytes, write.overwrites),
+            Name::Redis(database, key) => return self.redis_command(*database, key, bytes, write.overwrites),
         };
+        let key = Key { is_shared, ..key };
         let set =
             Operation::set(key.clone(), self.value.clone(), Expiry { ttl_ms: self.ttl_ms, lease: None });
-        let command = match overwrite {
-            true => set.into(),
-            false => keys::Command::Transaction(Transaction::new().when(Condition::absent(key)).then(set)),
+        let command = if !write.overwrites {
+            keys::Command::Transaction(Transaction::new().when(Condition::absent(key)).then(set))
+        } else if write.removes_rival {
+            keys::Command::Transaction(Transaction::new().then(Operation::delete(rival)).then(set))
+        } else {
+            set.into()
         };
         (Keys::NAME, codec::encode(&command))
     }
@@ -295,7 +379,8 @@ pub fn has_kept(service: &str, reply: &[u8]) -> bool {
 /// Turns the rows of a state into records, and sums up what it leaves out.
 pub struct Exporter<'a> {
     prefix: &'a [u8],
-    uptime: Millis,
+    key_time: Millis,
+    unix_time: Millis,
     /// How the rows of counters, registers and other keys begin.
     tables: [Vec<u8>; 3],
     /// What the rows so far have given.
@@ -303,10 +388,10 @@ pub struct Exporter<'a> {
 }
 
 impl<'a> Exporter<'a> {
-    /// For the keys that begin with `prefix`, in a state with this uptime.
-    pub fn new(prefix: &'a [u8], uptime: Millis) -> Self {
+    /// For the keys that begin with `prefix`, in a state with these clocks.
+    pub fn new(prefix: &'a [u8], key_time: Millis, unix_time: Millis) -> Self {
         let tables = [i64::TABLE.prefix(""), Data::TABLE.prefix(""), Other::TABLE.prefix("")];
-        Self { prefix, uptime, tables, summary: Summary::default() }
+        Self { prefix, key_time, unix_time, tables, summary: Summary::default() }
     }
 
     /// Returns the record of a service's row, if the export has one for it.
@@ -315,17 +400,17 @@ impl<'a> Exporter<'a> {
     /// If the row is damaged.
     pub fn record(&mut self, key: &[u8], row: &[u8]) -> Result<Option<Record>, CodecError> {
         let text = |name: &[u8]| String::from_utf8_lossy(name).into_owned();
-        let (name, (value, ending)) = match self.tables.each_ref().map(|table| key.strip_prefix(&table[..])) {
+        let (name, (value, extras)) = match self.tables.each_ref().map(|table| key.strip_prefix(&table[..])) {
             [Some(name), ..] => {
-                (Name::Counter(text(name)), i64::decode(row).map(|(number, end)| (number.into(), end))?)
+                (Name::Counter(text(name)), i64::decode(row).map(|(number, extras)| (number.into(), extras))?)
             }
             [_, Some(name), _] => (
                 Name::Register(text(name)),
-                Data::decode(row).map(|(data, end)| (data.bytes().to_vec().into(), end))?,
+                Data::decode(row).map(|(data, extras)| (data.bytes().to_vec().into(), extras))?,
             ),
             [.., Some(name @ [database, ..])] => (
                 Name::Redis(*database, strings::key_name(name).into()),
-                Other::decode(row).map(|(other, end)| (Value::from(other.0.to_vec()), end))?,
+                Other::decode(row).map(|(other, extras)| (Value::from(other.0.to_vec()), extras))?,
             ),
             _ => {
                 let service =
@@ -334,7 +419,7 @@ impl<'a> Exporter<'a> {
                 let is_progress =
                     service == Locks::NAME && key.splitn(3, |byte| *byte == 0).nth(2) == Some(&[]);
                 if !is_progress
-                    && ![Keys::NAME, Store::NAME, strings::SERVICE].contains(&&*service)
+                    && ![Keys::NAME, Store::NAME, strings::SERVICE, revisions::NAMESPACE].contains(&&*service)
                     && !self.summary.other_services.contains(&*service)
                 {
                     self.summary.other_services.insert(service.into_owned());
@@ -342,21 +427,22 @@ impl<'a> Exporter<'a> {
                 return Ok(None);
             }
         };
-        let ttl_ms = match ending.map(|ending| ending.end) {
+        let ttl_ms = match extras.end() {
             _ if !name.bytes().starts_with(self.prefix) => return Ok(None),
             None => None,
             Some(End::Lease(_)) => {
                 self.summary.leased += 1;
                 return Ok(None);
             }
-            Some(End::At(deadline) | End::Dated { deadline, .. }) if deadline <= self.uptime => {
+            Some(End::At(deadline) | End::Dated { deadline, .. }) if deadline <= self.key_time => {
                 return Ok(None);
             }
             Some(End::At(deadline) | End::Dated { deadline, .. }) => {
-                Some(MAX_TTL_MS.min(deadline - self.uptime))
+                Some(MAX_TTL_MS.min(deadline - self.key_time))
             }
         };
         self.summary.keys += 1;
-        Ok(Some(Record { name, value, ttl_ms }))
+        let as_of_ms = ttl_ms.map(|_| self.unix_time);
+        Ok(Some(Record { name, value, ttl_ms, as_of_ms, is_shared: false }))
     }
 }

@@ -3,8 +3,7 @@
 //! - A key with a whole number is a counter, and a key with another text is a register. Each command
 //!   changes the kind if the new text requires it, and emits the events of the service that owns the
 //!   row.
-//! - `counter` and `register` can create both kinds with the same name. Then the key has the
-//!   counter's value, and a delete removes both.
+//! - If a name has both kinds, the key has the counter's value, and a delete removes both.
 //! - A register can have a binary value. To return it as a text is refused with the code `binary`.
 //! - An append always makes a register. If its text is a whole number, [`Command::Increase`] makes
 //!   it a counter again.

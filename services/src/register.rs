@@ -1,5 +1,6 @@
 //! Registers: texts by name. An absent register is null, which differs from the empty text.
 //!
+//! - If the name is that of a counter, all requests but `delete` are refused with `wrong_kind`.
 //! - A register holds at most 256 KiB. An append copies the text, and one log entry may hold 4,096
 //!   appends, for which all other requests wait.
 //! - Replies and events are stored and sent many times, so they include a text only up to 1 KiB.
@@ -21,11 +22,10 @@ use quorate_service::codec::{self, CodecError, Raw};
 use quorate_service::{Context, Names, QueryContext, Refusal, Service, Table, Tables, View};
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::expiry::{self, Content, Ending, Slot};
+use super::expiry::{self, Content, Extras, Slot};
+use super::kinds::{self, COUNTERS, REGISTERS};
 use super::names::{self, Listing, default_name};
 
-/// The name of the table.
-pub(super) const TABLE: &str = "registers";
 /// The tag of the extension that contains a binary value.
 const BINARY: u32 = 2;
 
@@ -244,7 +244,7 @@ impl Data {
 
 impl Content for Data {
     const TAG: char = crate::leased::REGISTER_TAG;
-    const TABLE: Table<String, Self> = Table::of(Register::NAME, TABLE);
+    const TABLE: Table<String, Self> = Table::of(REGISTERS.service, REGISTERS.table);
 
     fn encode(&self, record: &mut Vec<u8>) {
         if self.is_binary {
@@ -255,12 +255,12 @@ impl Content for Data {
         }
     }
 
-    fn decode(record: &[u8]) -> Result<(Self, Option<Ending>), CodecError> {
-        let (text, end): (&[u8], _) = expiry::decode(record)?;
+    fn decode(record: &[u8]) -> Result<(Self, Extras), CodecError> {
+        let (text, extras): (&[u8], _) = expiry::decode(record)?;
         let binary =
             if text.is_empty() { codec::decode_extended::<&[u8], _>(record, BINARY)?.1 } else { None };
         let bytes = Bytes::copy_from_slice(binary.unwrap_or(text));
-        Ok((Self { bytes, is_binary: binary.is_some() }, end))
+        Ok((Self { bytes, is_binary: binary.is_some() }, extras))
     }
 
     fn size(&self) -> usize {
@@ -282,7 +282,7 @@ impl Content for Data {
 }
 
 impl Service for Register {
-    const NAME: &'static str = "register";
+    const NAME: &'static str = REGISTERS.service;
     const HAS_ALL_API_SCHEMAS: bool = cfg!(feature = "schemas");
     const COMMANDS_ALWAYS_DECODE: bool = true;
     type Command = Command;
@@ -299,6 +299,9 @@ impl Service for Register {
         let name = command.name().clone();
         names::check(&name)?;
         let slot = Slot::<Data>::read(tables, &name);
+        if slot.value().is_none() && !matches!(command, Command::Delete { .. }) {
+            COUNTERS.check_absent(tables, &name)?;
+        }
         let previous = slot.value().map(|data| &data.bytes[..]);
         let appends = matches!(command, Command::Append { .. });
         let new = data_after(command, previous)?;
@@ -365,14 +368,17 @@ fn answer(view: &View<'_>, query: Query) -> Result<FullAnswer, Refusal> {
     Ok(match query {
         Query::Get { name } => {
             names::check(&name)?;
-            let text = expiry::get::<Data>(view, &name).map(|data| text_of(&name, data.bytes)).transpose()?;
-            FullAnswer::Get { text }
+            let data = Slot::<Data>::read(view, &name).into_value();
+            if data.is_none() {
+                COUNTERS.check_absent(view, &name)?;
+            }
+            FullAnswer::Get { text: data.map(|data| text_of(&name, data.bytes)).transpose()? }
         }
         Query::List(listing) => {
             let page = expiry::page::<Data>(view, &listing)?;
             let mut registers = Vec::with_capacity(page.rows.len());
             let mut binary = Vec::new();
-            for (name, data) in page.rows {
+            for (name, (data, _)) in page.rows {
                 match String::from_utf8(data.bytes.into()) {
                     Ok(text) => registers.push(Row { name, text }),
                     Err(other) => binary.push(BinaryRow { name, value: Word(other.into_bytes().into()) }),
@@ -409,7 +415,7 @@ pub(super) fn refusal_text(key: &str) -> Option<&'static str> {
             "the text would take {bytes} bytes, and a register holds at most {max}; spread it over several \
              registers"
         }
-        _ => return names::refusal_text(key),
+        _ => return kinds::refusal_text(key),
     })
 }
 

@@ -111,6 +111,7 @@ impl<S: Service> Kit<S> {
     pub fn ask(&self, query: S::Query) -> Result<S::Answer, Refusal> {
         let scratch = Scratch::default();
         let view = View::new(self.replicas.rows(), &scratch, S::NAME).at_uptime(self.uptime(), None);
+        let view = view.with_basis(self.replicas.reader().basis());
         let context = QueryContext { revision: self.replicas.reader().revision(), time: self.time };
         let answer = self.service.query(&view, &context, query);
         assert_eq!(view.damage(), None, "a row cannot be read");

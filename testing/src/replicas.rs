@@ -2,9 +2,9 @@
 
 use std::fmt::Debug;
 
-use quorate_machine::delta::{Command, Outcome, SYSTEM_SERVICE, encode_entry_with_uptime};
+use quorate_machine::delta::{Command, Header, Outcome, SYSTEM_SERVICE, encode_entry_with};
 use quorate_machine::versions::Versions;
-use quorate_machine::{ApplyError, BadRequest, Machine, QueryError, Reader, Registry, Succession};
+use quorate_machine::{ApplyError, BadRequest, KeyClock, Machine, QueryError, Reader, Registry, Succession};
 use quorate_service::Millis;
 use quorate_service::tables::{MemRows, Rows as _, Scratch, Tables};
 
@@ -114,8 +114,11 @@ impl Replicas {
     /// If the replicas differ, or no registered service knows a command.
     pub fn apply(&mut self, time: Millis, commands: &[Command]) -> Vec<Outcome> {
         let passed = time.saturating_sub(self.reader().time());
-        let uptime = self.reader().uptime() + passed.saturating_sub(std::mem::take(&mut self.outage));
-        let entry = encode_entry_with_uptime(time, Some(uptime), commands);
+        let outage = passed.min(std::mem::take(&mut self.outage));
+        let uptime = Some(self.reader().uptime() + passed - outage);
+        let logged = self.reader().key_clock();
+        let key_clock = Some(KeyClock { downtime: logged.downtime + outage, ..logged });
+        let entry = encode_entry_with(Header { time, uptime, key_clock, bounds: None }, commands);
         self.apply_entry(&entry).expect("commands of these services")
     }
 

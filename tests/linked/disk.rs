@@ -443,6 +443,23 @@ fn the_bytes_of_cancelled_unique_jobs_and_conditional_changes_never_change() {
 }
 
 #[test]
+fn the_bytes_of_revisions_never_change() {
+    let lines = [
+        r#"1 kv/set {"key":"k","value":"x","ttl_ms":60000,"if_revision":0}"#,
+        r#"1 kv/set {"key":"k","value":7,"keep_ttl":true}"#,
+        r#"1 kv/get {"key":"k"}"#,
+        r#"1 keys/transaction {"if":[{"mod_revision":{"key":"k","value":2}}],"then":[{"add":{"key":"k","amount":1}}]}"#,
+        r#"1 kv/delete {"key":"k","if_value":"8"}"#,
+    ];
+    let mut replicas = Replicas::new(registry());
+    replicas.outage(100);
+    replicas.apply(1_000, &[system(SystemCommand::Tick)]);
+    let clock = replicas.rows().iter().filter(|(key, _)| key.starts_with(b"system\0key_clock"));
+    let clock = String::from_iter(clock.map(|(key, value)| row(key, value)));
+    check("revisions", &(applied_with_new_tables(VERSION_7, lines.into_iter().map(parse)) + &clock));
+}
+
+#[test]
 fn the_bytes_of_rates_details_silent_workers_and_replays_never_change() {
     let keyed = || vec![envelope::idempotent(&parse(r#"1 counter/add {"amount":1}"#), &[], "k")];
     let entries = [
@@ -658,8 +675,8 @@ fn every_table_has_a_pinned_row() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let pins = all_text(&root.join("tests/linked/disk"));
     let sources = all_text(&root.join("machine/src")) + &all_text(&root.join("services/src"));
-    let declaration =
-        Regex::new(r#"(?:Table::new\(|Table::of\([^,]+, |TABLE: &str = )"(\w+)""#).expect("a pattern");
+    let declaration = Regex::new(r#"(?:Table::new\(|Table::of\([^,]+, |TABLE: &str = |table: )"(\w+)""#)
+        .expect("a pattern");
     let tables: Vec<&str> =
         declaration.captures_iter(&sources).map(|found| found.extract::<1>().1[0]).collect();
     assert!(tables.contains(&"counters") && tables.contains(&"sessions"), "{tables:?}");

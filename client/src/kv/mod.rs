@@ -4,15 +4,20 @@ pub(crate) mod by_kind;
 mod follow;
 mod list;
 
+use std::time::Duration;
+
 use quorate_api::problem::code;
 use quorate_service::Service as _;
 use quorate_services::keys::Value;
-use quorate_services::kv::{self, Command, Name, Row, Set};
+use quorate_services::kv::{self, Delete, Found, Row, Set};
 use serde::Deserialize;
 
 pub use self::follow::KvFollow;
 pub use self::list::KvList;
-use crate::{Client, ReadLevel, Result};
+use crate::{Client, KvWritten, ReadLevel, Reply, Result};
+
+/// The refusal of a write whose condition does not hold.
+const COMPARE_FAILED: &str = "compare_failed";
 
 /// A handle on the keys, as `quorate kv` and Redis clients see them.
 ///
@@ -43,6 +48,18 @@ impl Client {
     pub fn kv(&self) -> Kv {
         Kv { client: self.clone(), level: ReadLevel::Linearizable }
     }
+}
+
+/// The result of [`Kv::entry`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct KvEntry {
+    /// The value. A number has its digits.
+    pub value: Vec<u8>,
+    /// The revision of the key's last write; `None` before cluster version 7.
+    pub mod_revision: Option<u64>,
+    /// The time until the key expires, by its TTL or its lease.
+    pub ttl: Option<Duration>,
 }
 
 /// A key as of a revision.
@@ -76,6 +93,37 @@ impl Kv {
         Ok(self.reading(key).await?.row)
     }
 
+    /// Returns a key with its revision and its TTL, or `None` if it does not exist.
+    ///
+    /// ```no_run
+    /// # async fn example(kv: quorate_client::Kv) -> quorate_client::Result<()> {
+    /// use quorate_services::kv::Set;
+    ///
+    /// loop {
+    ///     let (mut list, revision) = match kv.entry("hosts").await? {
+    ///         Some(entry) => (entry.value, entry.mod_revision.expect("a finalized cluster")),
+    ///         None => (Vec::new(), 0),
+    ///     };
+    ///     list.extend(b"db3\n");
+    ///     if kv.set_with(Set::new("hosts", list).if_revision(revision)).await? {
+    ///         return Ok(());
+    ///     }
+    /// }
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// As [`Client::query`].
+    pub async fn entry(&self, key: &str) -> Result<Option<KvEntry>> {
+        let found: Found = self.client.query(kv::Kv::NAME, "get", &[("key", key)], self.level).await?.data;
+        let ttl = found.ttl_ms.map(Duration::from_millis);
+        Ok(found.row.bytes().map(|value| KvEntry {
+            value: value.to_vec(),
+            mod_revision: found.row.mod_revision,
+            ttl,
+        }))
+    }
+
     pub(crate) async fn reading(&self, key: &str) -> Result<Reading> {
         match self.client.query(kv::Kv::NAME, "get", &[("key", key)], self.level).await {
             // The server is older than 0.6.0, or the token may read only counters.
@@ -99,11 +147,20 @@ impl Kv {
     /// # Errors
     /// As [`Client::command`].
     pub async fn set_with(&self, set: Set) -> Result<bool> {
-        // Servers of all releases know the transaction.
-        match self.client.transaction(&Command::Set(set).transaction()).await {
-            Err(error) if kv::FAILED_CONDITION.iter().any(|code| error.is_refusal(code)) => Ok(false),
-            reply => reply.map(|_| true),
+        match self.put(set).await {
+            Err(error) if error.is_refusal(COMPARE_FAILED) => Ok(false),
+            written => written.map(|_| true),
         }
+    }
+
+    /// Like [`Self::set_with`], and returns the key's new revision. That is `None` before cluster version 7.
+    ///
+    /// # Errors
+    /// As [`Client::command`]. If the condition does not hold, the refusal is `compare_failed`, and its `current`
+    /// has the `value` and the `mod_revision` of the key.
+    pub async fn put(&self, set: Set) -> Result<Option<u64>> {
+        let reply: Reply<KvWritten> = self.client.command(kv::Kv::NAME, "set", &set).await?;
+        Ok(reply.data.mod_revision)
     }
 
     /// Removes a key, and returns whether it existed.
@@ -111,8 +168,18 @@ impl Kv {
     /// # Errors
     /// As [`Client::command`].
     pub async fn delete(&self, key: &str) -> Result<bool> {
-        let reply = self.client.transaction(&Command::Delete(Name::new(key)).transaction()).await?;
-        Ok(!reply.results.is_empty())
+        self.delete_with(Delete::new(key)).await
+    }
+
+    /// Like [`Self::delete`], with a condition. Also returns false if that does not hold.
+    ///
+    /// # Errors
+    /// As [`Client::command`].
+    pub async fn delete_with(&self, delete: Delete) -> Result<bool> {
+        match self.client.command::<KvWritten>(kv::Kv::NAME, "delete", &delete).await {
+            Err(error) if error.is_refusal(COMPARE_FAILED) => Ok(false),
+            reply => Ok(reply?.data.changed),
+        }
     }
 
     /// Lists the keys whose names begin with `prefix`, sorted by name. It reads page after page, so it is no

@@ -309,6 +309,15 @@ pub enum Reply {
     Vacancy(bool),
     /// The reply to `Health`.
     Health(Box<Report>),
+    /// The reply to `ReadIndex` once there is a downtime, which there is only from cluster version 7.
+    ReadIndexAfterOutage {
+        /// The entry that the read must wait for.
+        log_id: Option<LogId>,
+        /// The primary's current uptime, if that runs.
+        uptime: Option<Millis>,
+        /// Its current downtime.
+        downtime: Millis,
+    },
 }
 
 /// What decides which voter succeeds a dead primary.

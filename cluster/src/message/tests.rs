@@ -248,6 +248,7 @@ fn replies() -> Vec<Reply> {
         Reply::Stake(Stake::Empty { nonce: Nonce(5), is_cleared: true }),
         Reply::Vacancy(true),
         Reply::Health(Box::new(health_report())),
+        Reply::ReadIndexAfterOutage { log_id: Some(log_id(2, 7)), uptime: Some(9), downtime: 3 },
     ]
 }
 

@@ -48,6 +48,7 @@ use futures_util::future::{BoxFuture, join_all};
 use quorate_machine::delta::{Command, Delta, DeltaResult, Outcome, SYSTEM_SERVICE};
 use quorate_machine::{Checkpoint, SystemCommand};
 use quorate_policy::health::{Cause, Verdict};
+use quorate_service::tables::PrimaryClocks;
 use quorate_service::{Millis, codec};
 use quorate_standby::Standby;
 use quorate_storage::fence::Fence;
@@ -290,9 +291,11 @@ impl Node {
         Arc::clone(&self.parts.proposer).turn()
     }
 
-    /// Returns the current uptime, if this server is the primary and its uptime runs.
-    pub fn uptime(&self) -> Option<Millis> {
-        self.parts.clock.uptime.if_running(self.parts.core.term())
+    /// Returns the current uptime and downtime, as far as this server knows them as the primary.
+    pub fn clocks(&self) -> PrimaryClocks {
+        let Parts { clock, core, .. } = &*self.parts;
+        let downtime = clock.downtime(core.term()).map_or(0, |downtime| downtime.clock.downtime);
+        PrimaryClocks { uptime: clock.uptime.if_running(core.term()), downtime }
     }
 
     /// Prepares to wait until `voters` voters have a command on disk, or all of them with `None`.
@@ -394,7 +397,7 @@ impl Node {
     }
 
     /// Waits until this server has applied more than `revision`. A query calls this when it has found a
-    /// deadline between the logged uptime and [`ReadPoint::uptime`], and then runs again.
+    /// deadline between the logged uptime and [`ReadPoint::clocks`], and then runs again.
     ///
     /// # Errors
     /// When that does not happen before `deadline`.

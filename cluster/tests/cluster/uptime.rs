@@ -26,6 +26,32 @@ fn logged_uptime(node: &Node) -> u64 {
     node.state().read(|machine| machine.uptime()).unwrap()
 }
 
+fn logged_key_time(cluster: &Cluster) -> Duration {
+    let of =
+        |node: &Node| node.state().read(|machine| machine.uptime() + machine.key_clock().downtime).unwrap();
+    Duration::from_millis(cluster.nodes.all().iter().map(of).max().unwrap())
+}
+
+/// Checks that the key time follows the real time across `events`, and is never ahead of it.
+async fn check_key_time(cluster: &Cluster, events: impl AsyncFnOnce()) {
+    log_uptime(cluster).await;
+    // The primary has compared the clocks by then.
+    sleep(SECOND).await;
+    let earliest = Instant::now();
+    log_uptime(cluster).await;
+    let (before, latest) = (logged_key_time(cluster), Instant::now());
+    events().await;
+    let least = latest.elapsed();
+    log_uptime(cluster).await;
+    let gained = logged_key_time(cluster) - before;
+    assert!(
+        gained <= earliest.elapsed() + Duration::from_millis(2),
+        "{gained:?} in {:?}",
+        earliest.elapsed()
+    );
+    assert!(gained + SECOND >= least, "only {gained:?} in {least:?}");
+}
+
 /// Logs an entry, and returns its uptime.
 async fn log_uptime(cluster: &Cluster) -> u64 {
     eventually("a write succeeds", async || {
@@ -36,11 +62,12 @@ async fn log_uptime(cluster: &Cluster) -> u64 {
 }
 
 /// Runs `outage`, which returns for how long the cluster could not serve. That time may add one
-/// election timeout to the uptime. Afterwards, the uptime must run at full speed again.
+/// election timeout to the uptime, and counts for keys. Afterwards, the uptime must run at full speed again.
 async fn check_stops(cluster: &Cluster, outage: impl AsyncFnOnce() -> Duration) {
     let begun = Instant::now();
     let before = log_uptime(cluster).await;
-    let gap = outage().await;
+    let mut gap = Duration::ZERO;
+    check_key_time(cluster, async || gap = outage().await).await;
     let gained = Duration::from_millis(log_uptime(cluster).await - before);
     let most = begun.elapsed() - gap + Timing::default().election.1;
     assert!(gained <= most, "{gained:?} of uptime; at most {most:?} are allowed");
@@ -106,6 +133,41 @@ async fn a_new_primary_whose_wall_clock_is_ahead_ends_nothing_early() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn keys_count_a_night_without_servers_whatever_one_clock_shows() {
+    for (wrong, hours) in [("S1", 0), ("S1", 5), ("S2", 5), ("S3", -5), ("S1", -5)] {
+        let cluster = start(options(3)).await;
+        check_key_time(&cluster, async || {
+            cluster.kill_each(&cluster.names()).await;
+            advance(3_600 * GAP).await;
+            cluster.clock(wrong).set_offset(hours * 3_600_000);
+            cluster.start_each(&cluster.names()).await;
+            let point = cluster.primary_node().await.read_point(ReadLevel::Linearizable, within(5000)).await;
+            assert!(point.unwrap().clocks.downtime >= 35_999_000, "the first read counts the night");
+        })
+        .await;
+        cluster.finish().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_step_of_the_clocks_is_no_outage_not_even_after_a_failover() {
+    for (stepped, hours) in [(3, 1), (3, -1), (1, 1), (1, -1)] {
+        let cluster = start(options(3)).await;
+        sessions::open(&cluster.primary_node().await, 3_600 * SECOND).await;
+        check_key_time(&cluster, async || {
+            let old = cluster.primary().await;
+            cluster.others(&old).iter().chain([&old]).take(stepped).for_each(|name| {
+                cluster.clock(name).set_offset(hours * 3_600_000);
+            });
+            sleep(2 * GAP).await;
+            cluster.kill(&old).await;
+        })
+        .await;
+        cluster.finish().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_pause_adds_at_most_an_election_timeout() {
     for servers in [1, 3] {
         let cluster = start(options(servers)).await;
@@ -153,7 +215,7 @@ async fn a_full_disk_stops_the_uptime_and_no_read_waits_for_a_tick() {
         cluster.disk("S1").sim().set_free(Some(4 << 20));
         eventually("the disk is low", async || cluster.status("S1").disk_low).await;
         sleep(GAP).await;
-        assert_eq!(node.read_point(ReadLevel::Linearizable, within(1000)).await.unwrap().uptime, None);
+        assert_eq!(node.read_point(ReadLevel::Linearizable, within(1000)).await.unwrap().clocks.uptime, None);
         cluster.disk("S1").sim().set_free(None);
         GAP
     })
@@ -254,7 +316,7 @@ async fn a_deadline_carries_over_when_version_3_is_finalized() {
     assert_eq!(logged_uptime(&node), before.time);
     sleep(2 * SECOND).await;
     assert_eq!(node.status().unwrap().revision, before.revision, "the logged time needs no ticks");
-    assert_eq!(node.read_point(ReadLevel::Linearizable, within(1000)).await.unwrap().uptime, None);
+    assert_eq!(node.read_point(ReadLevel::Linearizable, within(1000)).await.unwrap().clocks.uptime, None);
 
     // This entry is large, so it does not wait for the one that finalizes, and has no uptime.
     let adds = async {
@@ -292,11 +354,11 @@ async fn a_read_learns_the_uptime_of_the_primary_and_can_wait_for_the_tick() {
     sleep(2 * SECOND).await;
     for node in cluster.nodes.all() {
         for level in [ReadLevel::Linearizable, ReadLevel::Lease] {
-            let uptime = node.read_point(level, within(1000)).await.unwrap().uptime.unwrap();
+            let uptime = node.read_point(level, within(1000)).await.unwrap().clocks.uptime.unwrap();
             assert!((1_900..2_100).contains(&(uptime - logged)), "from {logged} to {uptime}");
         }
         let stale = node.read_point(ReadLevel::Stale { max_age: None }, within(1000)).await.unwrap();
-        assert_eq!(stale.uptime, None);
+        assert_eq!(stale.clocks.uptime, None);
     }
     let revision = follower.propose(tally::plan(1, 300), within(1000)).await.unwrap().revision;
     follower.await_entry_after(revision, within(200)).await.unwrap_err();

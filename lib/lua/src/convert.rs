@@ -9,8 +9,6 @@ use crate::number;
 
 /// A table that is nested deeper becomes an error within the reply. This ends cycles.
 const MAX_DEPTH: usize = 32;
-/// Enough to print any number without a loss.
-const DIGITS: usize = 17;
 
 /// What the running script has chosen with `redis.setresp`.
 fn protocol(lua: &Lua) -> Protocol {
@@ -21,11 +19,8 @@ fn protocol(lua: &Lua) -> Protocol {
 pub(crate) fn to_word(value: &Value) -> Option<Bytes> {
     match value {
         Value::String(string) => Some(Bytes::copy_from_slice(&string.as_bytes())),
-        Value::Integer(integer) if integer.unsigned_abs() < 10u64.pow(DIGITS as u32) => {
-            Some(integer.to_string().into())
-        }
-        Value::Integer(integer) => Some(number::general(*integer as f64, DIGITS).into()),
-        Value::Number(number) => Some(number::general(*number, DIGITS).into()),
+        Value::Integer(integer) => Some(number::shortest(*integer as f64).into()),
+        Value::Number(number) => Some(number::shortest(*number).into()),
         _ => None,
     }
 }
@@ -109,8 +104,8 @@ impl ReplyBuilder<'_> {
             return Ok(Reply::Simple(self.line(&text)?.into()));
         }
         match table.raw_get("double")? {
-            Value::Integer(integer) => return Ok(Reply::Double(number::general(integer as f64, DIGITS))),
-            Value::Number(number) => return Ok(Reply::Double(number::general(number, DIGITS))),
+            Value::Integer(integer) => return Ok(Reply::Double(number::shortest(integer as f64))),
+            Value::Number(number) => return Ok(Reply::Double(number::shortest(number))),
             _ => {}
         }
         if let Value::String(digits) = table.raw_get("big_number")? {

@@ -28,7 +28,6 @@ use crate::versions::{CLUSTER_VERSION, ServiceVersion, Versions};
 #[derive(Clone)]
 pub struct Registry {
     services: Vec<Arc<dyn ErasedService>>,
-    facades: Vec<Arc<dyn ErasedService>>,
     versions: Arc<Versions>,
 }
 
@@ -40,11 +39,7 @@ impl Default for Registry {
             (SYSTEM_SERVICE, ServiceVersion::with_commands::<SystemCommand>(1)),
         ];
         let services = built_in.map(|(name, version)| (name.to_owned(), version)).into();
-        Self {
-            services: Vec::new(),
-            facades: Vec::new(),
-            versions: Arc::new(Versions { cluster: CLUSTER_VERSION, services }),
-        }
+        Self { services: Vec::new(), versions: Arc::new(Versions { cluster: CLUSTER_VERSION, services }) }
     }
 }
 
@@ -91,23 +86,6 @@ impl Registry {
         self
     }
 
-    /// Adds a service that clients see, but that is no part of the state machine: the server logs its commands as
-    /// those of another service. So servers need not agree on it.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn with_facade(mut self, facade: impl ErasedService + 'static) -> Self {
-        if self.get(facade.name()).is_none() {
-            self.facades.push(Arc::new(facade));
-        }
-        self
-    }
-
-    /// All services and facades.
-    #[doc(hidden)]
-    pub fn offered(&self) -> impl Iterator<Item = &Arc<dyn ErasedService>> {
-        self.services.iter().chain(&self.facades)
-    }
-
     /// The highest versions that this build supports.
     pub fn versions(&self) -> &Versions {
         &self.versions
@@ -123,14 +101,14 @@ impl Registry {
 
     /// The service with this name, if it is registered.
     pub fn get(&self, name: &str) -> Option<&Arc<dyn ErasedService>> {
-        self.offered().find(|service| service.name() == name)
+        self.iter().find(|service| service.name() == name)
     }
 
     /// The service that a user means by this name: the one that has it, or else the one for which it is
     /// short, as `locks` is for `quorate-locks`.
     pub fn resolve(&self, name: &str) -> Option<&Arc<dyn ErasedService>> {
         self.get(name).or_else(|| {
-            self.offered().find(|service| service.name().strip_prefix(RESERVED_PREFIX) == Some(name))
+            self.iter().find(|service| service.name().strip_prefix(RESERVED_PREFIX) == Some(name))
         })
     }
 
@@ -142,9 +120,7 @@ impl Registry {
     /// Describes the services that HTTP offers, in order. This takes some milliseconds, and runs their
     /// `Deserialize` code, so call it on demand, and keep the result.
     pub fn describe(&self) -> Vec<ServiceDescription> {
-        self.offered()
-            .filter_map(|service| service.api_description(self.short_name(service.name())))
-            .collect()
+        self.iter().filter_map(|service| service.api_description(self.short_name(service.name()))).collect()
     }
 
     /// The index of the service with this name.

@@ -320,6 +320,15 @@ pub(super) const STATE_SIZE: Kind = Kind {
 pub(super) const STATE_FULL: Kind =
     Kind { severity: Severity::Error, title: "the cluster refuses new data", ..STATE_SIZE };
 
+pub(super) const SHARED_NAMES: Kind = Kind {
+    code: "shared_names",
+    severity: Severity::Warning,
+    title: "names have both a counter and a register",
+    cause: "Before cluster version 7, a name could get both kinds. `kv` and Redis clients see only the counter.",
+    fix: "For each name, delete the kind that you do not need: `quorate client delete --name NAME`, or \
+          `quorate client register delete --name NAME`",
+};
+
 pub(super) const IDEMPOTENCY_KEYS: Kind = Kind {
     code: "idempotency_keys",
     severity: Severity::Warning,

@@ -163,6 +163,7 @@ impl Facts {
             finding::DATA_MEMORY.on(&self.each_report(data_memory)).filter(|_| !is_full),
             finding::STATE_SIZE.given(nearly_full),
             finding::IDEMPOTENCY_KEYS.given(self.reports.iter().find_map(idempotency_keys)),
+            finding::SHARED_NAMES.given(self.reports.iter().find_map(shared_names)),
             finding::MIXED_VERSIONS.given(self.mixed_versions()),
             not_finalized.given(self.not_finalized()),
             finding::NO_BACKUP.given(self.no_backup().filter(|_| can_back_up)),
@@ -472,6 +473,11 @@ fn state_size(server: &Report) -> Option<String> {
 fn idempotency_keys(server: &Report) -> Option<String> {
     let share = server.idempotency_keys.as_ref()?;
     Some(format!("{}: {}", share.owner, usage(share.bytes, share.limit_bytes.max(1), STATE_WARN_PERCENT)?))
+}
+
+fn shared_names(server: &Report) -> Option<String> {
+    let names = Vec::from_iter(server.shared_names.iter().map(|name| format!("{name:?}")));
+    (!names.is_empty()).then(|| format!("the first of them: {}", names.join(", ")))
 }
 
 /// Describes the use of a limit, if it is at least `warn` percent.

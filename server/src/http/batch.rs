@@ -182,7 +182,7 @@ fn parse(node: &Node, numbers: &Numbers, body: &[u8]) -> Result<(Vec<Parsed>, Ve
         if let Ok(service) = *item {
             let headers = CommandHeaders { sequence, ..numbers.headers };
             let fences = fences.get(&n).unwrap_or(&numbers.fences);
-            commands.push(gateway::command_of(headers, fences, service, bytes.slice(start..end)));
+            commands.push(gateway::command_of(node, headers, fences, service, bytes.slice(start..end)));
         }
         start = end;
     }

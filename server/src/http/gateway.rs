@@ -12,6 +12,7 @@ use axum::http::{HeaderMap, HeaderValue, Uri};
 use quorate_api::problem::code;
 use quorate_api::service::FENCED_QUERY;
 use quorate_api::{headers, paths};
+use quorate_cluster::node::Node;
 use quorate_cluster::stages;
 use quorate_machine::delta::{Command, DeltaResult, Outcome};
 use quorate_machine::envelope::Form;
@@ -148,11 +149,11 @@ async fn execute(
     })?;
     let mut awaited = Awaited::begin(app, copies).await?;
     let Replies { results, is_replay } = if let Some(key) = &key {
-        let commands = vec![command_of(session, &[], service.name(), encoded.into())];
+        let commands = vec![command_of(&app.node, session, &[], service.name(), encoded.into())];
         let batch = app.pipeline.run_atomic(caller, &user, commands, &fences, Some(key));
         Box::pin(batch).await.map_err(|error| kv::error(service.name(), error.without_item()))?
     } else {
-        let commands = vec![command_of(session, &fences, service.name(), encoded.into())];
+        let commands = vec![command_of(&app.node, session, &fences, service.name(), encoded.into())];
         Replies {
             results: app.pipeline.run(caller, &user, commands, Rejects::Command).await?,
             is_replay: false,
@@ -224,13 +225,14 @@ pub(super) async fn aside<R: Send + 'static>(
 
 #[inline]
 pub(super) fn command_of(
+    node: &Node,
     session: CommandHeaders,
     fences: &[u64],
     service: &'static str,
     body: Bytes,
 ) -> Command {
     let CommandHeaders { session, sequence, acked } = session;
-    let (service, body) = kv::command(service, body);
+    let (service, body) = kv::command(node, service, body);
     envelope::fenced(Command { session, sequence, acked, ..Command::sessionless(service, body) }, fences)
 }
 

@@ -1,30 +1,36 @@
-//! Translates between the facade `kv`, which clients see, and the service `keys`, which the log has.
-//! Each function leaves the requests of other services as they are.
+//! Until the service `kv` is finalized, a server logs its commands as transactions of the service `keys`, which
+//! release 0.6.0 knows. Each function leaves the requests of other services as they are.
 
 use std::borrow::Cow;
 
 use axum::body::Bytes;
+use quorate_cluster::node::Node;
 use quorate_service::{Service as _, codec};
 use quorate_services::keys::{self, Keys};
 use quorate_services::kv::{self, Kv};
 
 use crate::pipeline::RequestError;
 
-/// Returns the service and the body for the log. If the body is malformed, the machine refuses it.
+/// Returns the service and the body for the log. The pipeline refuses a command that has to wait for `finalize`.
 #[inline]
-pub(super) fn command(service: &'static str, body: Bytes) -> (&'static str, Bytes) {
-    match (service == Kv::NAME).then(|| codec::decode::<kv::Command>(&body)) {
-        Some(Ok(command)) => (Keys::NAME, codec::encode(&keys::Command::from(command)).into()),
+pub(super) fn command(node: &Node, service: &'static str, body: Bytes) -> (&'static str, Bytes) {
+    if service != Kv::NAME
+        || matches!(node.state().read(|it| it.versions().has_command(service, &body)), Ok(true))
+    {
+        return (service, body);
+    }
+    match codec::decode::<kv::Command>(&body) {
+        Ok(command) if command.fits_transaction() => {
+            (Keys::NAME, codec::encode(&keys::Command::Transaction(command.transaction())).into())
+        }
         _ => (service, body),
     }
 }
 
 #[inline]
 pub(super) fn reply<'a>(service: &str, logged: &'a [u8]) -> Cow<'a, [u8]> {
-    match (service == Kv::NAME).then(|| codec::decode::<keys::Reply>(logged)) {
-        Some(Ok(reply)) => codec::encode(&kv::Reply::from(reply)).into(),
-        _ => logged.into(),
-    }
+    let translated = (service == Kv::NAME).then(|| codec::decode::<kv::Reply>(logged).ok()?.translated());
+    translated.flatten().map_or(logged.into(), |reply| codec::encode(&reply).into())
 }
 
 pub(super) fn error(service: &str, error: RequestError) -> RequestError {

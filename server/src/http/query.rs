@@ -99,7 +99,7 @@ impl Query<'_> {
                         permitted = Ok(());
                     }
                     Ok(permitted
-                        .map(|()| (machine.revision(), machine.ask(service, name, fields, point.uptime))))
+                        .map(|()| (machine.revision(), machine.ask(service, name, fields, point.clocks))))
                 })
             };
             let (revision, (answer, waits)) = match contain("a query", service, look) {

@@ -1,6 +1,6 @@
 //! Handles the requests for exports and imports.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::convert::Infallible;
 use std::io::{self, BufWriter, Write};
 use std::sync::Arc;
@@ -17,10 +17,13 @@ use quorate_api::problem::code;
 use quorate_cluster::node::ReadLevel;
 use quorate_machine::delta::{Command, DeltaResult};
 use quorate_machine::envelope;
+use quorate_machine::versions::VERSION_7;
 use quorate_ports::{Caller, ErrorResponse, input};
 use quorate_service::Service as _;
 use quorate_services::keys::Keys;
-use quorate_services::records::{self, Action, Import, Imported, MAX_IMPORTED_KEYS, Summary, Trailer};
+use quorate_services::records::{
+    self, Action, Import, Imported, MAX_IMPORTED_KEYS, Record, Summary, Trailer,
+};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use tokio::runtime::Handle;
@@ -119,7 +122,7 @@ pub(super) async fn import(
         return Err(ErrorResponse::new(403, code::FORBIDDEN, text));
     }
     let body = app.bodies.read(body).await?;
-    let import: Import = gateway::aside(&app, true, move || input::json(&body)).await?;
+    let mut import: Import = gateway::aside(&app, true, move || input::json(&body)).await?;
     if import.keys.len() > MAX_IMPORTED_KEYS {
         let text = format!("a request may have at most {MAX_IMPORTED_KEYS} keys; send several");
         return Err(ErrorResponse::bad_request(text));
@@ -127,42 +130,73 @@ pub(super) async fn import(
     if !import.dry_run && idempotency::is_present(&headers) {
         return Err(idempotency::unhonoured("an import", "Set the keys with an atomic batch"));
     }
+    let checks_kinds = app.pipeline.has_version(VERSION_7).await?;
+    let plain = records::Write { overwrites: import.overwrite, removes_rival: false, checks_kinds };
     let mut commands = Vec::new();
-    for record in &import.keys {
-        let (service, body) = record.command(import.overwrite);
-        find_service(&app.node, service)?;
-        let command = Command::sessionless(service, body);
+    let mut actions = Vec::new();
+    let now = app.node.wall();
+    for record in &mut import.keys {
+        actions.push((!record.age_until(now)).then_some(Action::Expired));
         // Also for the keys that are not written, because the answer compares their values.
-        user.check_command(app.node.state().registry(), &command)?;
-        commands.push(command);
+        commands.push(command(&app, &user, record, plain)?);
     }
     app.pipeline.read_point(&caller, ReadLevel::Linearizable).await?;
-    let mut imported = plan(&app, &import).await?;
-    if !import.dry_run {
-        write(&app, (&caller, &user), &commands, &fences, &mut imported.actions).await?;
+    let plans = plan(&app, &import, &actions).await?;
+    for ((record, plan), planned) in import.keys.iter().zip(&plans).zip(&mut commands) {
+        if plan.action == Action::Replace && plan.has_rival {
+            *planned = command(&app, &user, record, records::Write { removes_rival: true, ..plain })?;
+        }
     }
-    to_json(&imported)
+    let mut actions = Vec::from_iter(plans.iter().map(|plan| plan.action));
+    if !import.dry_run {
+        write(&app, (&caller, &user), &commands, &fences, &mut actions).await?;
+    }
+    to_json(&Imported { actions })
 }
 
-async fn plan(app: &App, import: &Import) -> Result<Imported, RequestError> {
-    let (mut actions, mut twins, mut seen) = (Vec::new(), Vec::new(), HashSet::new());
+/// Returns the command that writes a key, if `user` may run it.
+fn command(app: &App, user: &User, record: &Record, write: records::Write) -> Result<Command, RequestError> {
+    let (service, body) = record.command(write);
+    find_service(&app.node, service)?;
+    let command = Command::sessionless(service, body);
+    user.check_command(app.node.state().registry(), &command)?;
+    Ok(command)
+}
+
+/// What an import will do with one key.
+struct Plan {
+    action: Action,
+    /// Whether the name has the other kind by then.
+    has_rival: bool,
+}
+
+/// `known` has the actions that do not depend on the state.
+async fn plan(app: &App, import: &Import, known: &[Option<Action>]) -> Result<Vec<Plan>, RequestError> {
+    let mut plans = Vec::new();
+    // The earlier lines of the request: all of them, and the last one that has each exclusive name.
+    let mut seen = HashSet::new();
+    let mut holders = HashMap::new();
     let repeated = if import.overwrite { Action::Replace } else { Action::Keep };
-    for records in import.keys.chunks(KEYS_AT_ONCE) {
+    for (records, known) in import.keys.chunks(KEYS_AT_ONCE).zip(known.chunks(KEYS_AT_ONCE)) {
         app.pipeline.look(|reader| {
             reader.view(Keys::NAME, |view| {
-                for record in records {
-                    twins.extend(record.twin(view).map(str::to_owned));
-                    actions.push(if seen.insert(record.name()) {
-                        record.action(view, import.overwrite)
-                    } else {
-                        repeated
-                    });
+                for (record, known) in records.iter().zip(known) {
+                    if let Some(action) = *known {
+                        plans.push(Plan { action, has_rival: false });
+                        continue;
+                    }
+                    let holder = record.exclusive_name().and_then(|name| holders.insert(name, record.name()));
+                    let is_first = seen.insert(record.name()) && holder.is_none();
+                    let action = if is_first { record.action(view, import.overwrite) } else { repeated };
+                    let has_rival =
+                        holder.is_some_and(|name| name != record.name()) || record.has_rival(view);
+                    plans.push(Plan { action, has_rival });
                 }
             })
         })?;
         tokio::task::yield_now().await;
     }
-    Ok(Imported { actions, twins })
+    Ok(plans)
 }
 
 /// Runs the commands of the keys to create or replace. Corrects the action of a key that has appeared.

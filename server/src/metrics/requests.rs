@@ -47,7 +47,7 @@ pub(crate) struct SeriesId(usize);
 
 impl Requests {
     pub(super) fn new(node: Node) -> Self {
-        let services = node.state().registry().offered().map(|service| service.name());
+        let services = node.state().registry().iter().map(|service| service.name());
         let http = [BATCH].into_iter().chain(services).map(|service| ("http", service));
         let others = [("redis", Redis::NAME), ("text", counter::Counter::NAME), ("text", Register::NAME)];
         let series = |(port, service)| Series { port, service, times: Histogram::new(BUCKETS) };

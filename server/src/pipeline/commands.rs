@@ -10,10 +10,13 @@ use quorate_machine::access::{CLUSTER, Level};
 use quorate_machine::delta::{
     ACCESS_SERVICE, BATCH_SERVICE, Command, DeltaResult, Outcome, SESSION_SERVICE, SYSTEM_SERVICE,
 };
-use quorate_machine::versions::{VERSION_3, VERSION_4};
+use quorate_machine::versions::{VERSION_3, VERSION_4, VERSION_7};
 use quorate_machine::{ErasedService, envelope, passes_low_disk};
 use quorate_ports::Caller;
+use quorate_service::codec;
 use quorate_service::{Names, Refusal, Service as _, View};
+use quorate_services::keys::{self, Keys};
+use quorate_services::kv::Kv;
 use quorate_services::schedules::Schedules;
 use tokio::time::Instant;
 
@@ -155,6 +158,11 @@ impl Pipeline {
                 rejected.insert(n, reject(n, not_finalized())?);
             }
         }
+        if !self.may_log_keys(commands).await? {
+            for (n, _) in commands.iter().enumerate().filter(|(_, command)| needs_version_7(command)) {
+                rejected.insert(n, reject(n, has_no_revisions())?);
+            }
+        }
         if !matches!(user, User::Unlimited) {
             let mut permissions = PermissionCheck::new(self, user);
             for (n, command) in commands.iter().enumerate() {
@@ -232,6 +240,18 @@ impl Pipeline {
             Box::pin(self.activate(activation)).await?;
         }
         Ok(())
+    }
+
+    /// Whether every member can decode the commands for keys among these.
+    async fn may_log_keys(&self, commands: &[Command]) -> Result<bool, RequestError> {
+        let may_be_new =
+            |command: &Command| [Keys::NAME, Kv::NAME, BATCH_SERVICE].contains(&&*command.service);
+        if !commands.iter().any(may_be_new)
+            || self.look(|reader| Ok(reader.versions().cluster >= VERSION_7))?
+        {
+            return Ok(true);
+        }
+        Ok(!commands.iter().any(needs_version_7) || Box::pin(self.has_version(VERSION_7)).await?)
     }
 
     /// Refuses a fence before cluster version 3. No grant exists then, and older servers could not check it.
@@ -361,6 +381,21 @@ impl Pipeline {
         }
         Ok(now)
     }
+}
+
+fn needs_version_7(command: &Command) -> bool {
+    let command = envelope::unwrapped(command);
+    match &*command.service {
+        Kv::NAME => true,
+        Keys::NAME => codec::decode(&command.body).is_ok_and(|it: keys::Command| it.is_of_version_7()),
+        _ => false,
+    }
+}
+
+fn has_no_revisions() -> RequestError {
+    let text = "conditions on revisions, conditional deletes, keep_ttl, and `key` in a transaction need cluster \
+                version 7: nothing was done. Upgrade all servers, and then run `quorate cluster upgrade finalize`";
+    Refusal::new(NOT_FINALIZED, text).into()
 }
 
 /// The refusal of an envelope before cluster version 4.

@@ -38,6 +38,7 @@ mod postponed;
 mod reads;
 mod refusals;
 mod sessions;
+mod shared_names;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -90,7 +91,7 @@ pub(crate) fn find_service<'a>(
 
 /// The names of all services, as clients write them.
 pub(crate) fn service_names(registry: &Registry) -> Vec<&str> {
-    registry.offered().map(|service| registry.short_name(service.name())).collect()
+    registry.iter().map(|service| registry.short_name(service.name())).collect()
 }
 
 /// Makes the node fail because its state cannot be read, and returns the error for the client.
@@ -112,6 +113,7 @@ pub(crate) struct Pipeline {
     metrics: Arc<Metrics>,
     refusals: Arc<Refusals>,
     cursors: Arc<Cursors>,
+    shared_names: Arc<shared_names::Search>,
 }
 
 impl Pipeline {
@@ -121,7 +123,18 @@ impl Pipeline {
         let (metrics, refusals) = (Arc::new(Metrics::new(&node)), Arc::default());
         let cursors = Arc::new(Cursors::new());
         node.share_cursors(Arc::<Cursors>::clone(&cursors));
-        Self { node, hooked, activation: None, known, auth_failures, failover, metrics, refusals, cursors }
+        Self {
+            node,
+            hooked,
+            activation: None,
+            known,
+            auth_failures,
+            failover,
+            metrics,
+            refusals,
+            cursors,
+            shared_names: Arc::default(),
+        }
     }
 
     pub(crate) fn with_activation(self, activation: Activation) -> Self {

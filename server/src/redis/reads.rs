@@ -54,6 +54,13 @@ pub(super) struct Linearized<'a> {
     point: ReadPoint,
 }
 
+/// When a read happens.
+#[derive(Clone, Copy)]
+struct At {
+    revision: u64,
+    unix: u64,
+}
+
 impl Reads {
     pub(super) fn new(pipeline: Pipeline) -> Self {
         let long_lists = Semaphore::new(pipeline.node().state().memory().scale(MAX_LONG_LISTS).max(1));
@@ -104,7 +111,7 @@ impl Linearized<'_> {
             Read::Keys { pattern } => Box::pin(self.keys(call, pattern)).await,
             Read::Size => Box::pin(self.size(call)).await,
             _ => {
-                let answer = |view: &View<'_>, unix| {
+                let answer = |view: &View<'_>, At { unix, .. }| {
                     watches.check_read(view, call);
                     keyspace::read(view, unix, call.database, read)
                 };
@@ -158,7 +165,7 @@ impl Linearized<'_> {
             check_keys(user, watched.iter().map(|condition| &condition.key[..]))?;
             calls.iter().try_for_each(|call| check_call(user, call))
         };
-        self.view(check, |view, unix| keyspace::read_all(view, unix, watched, calls)).await
+        self.view(check, |view, at| keyspace::read_all(view, at.unix, watched, calls)).await
     }
 
     /// Returns the conditions that these keys stay as they are now.
@@ -167,8 +174,9 @@ impl Linearized<'_> {
         database: Database,
         keys: &[&[u8]],
     ) -> Result<Vec<Condition>, RequestError> {
-        let watch =
-            |view: &View<'_>, _| keyspace::watch(view, keys.iter().map(|name| Key { database, name }));
+        let watch = |view: &View<'_>, at: At| {
+            keyspace::watch(view, at.revision, keys.iter().map(|name| Key { database, name }))
+        };
         self.view(|user| check_keys(user, keys.iter().copied()), watch).await
     }
 
@@ -213,7 +221,7 @@ impl Linearized<'_> {
 
     async fn page(&self, call: &Call, scan: &Scan, after: Option<&[u8]>) -> Result<Page, RequestError> {
         let page =
-            |view: &View<'_>, unix| scan_page(&mut Reading::new(view, unix), call.database, scan, after);
+            |view: &View<'_>, at: At| scan_page(&mut Reading::new(view, at.unix), call.database, scan, after);
         self.view(|user| check_call(user, call), page).await
     }
 
@@ -231,7 +239,7 @@ impl Linearized<'_> {
             let (revision, (has_expired_rows, waits)) = pipeline.look(|reader| {
                 Ok((
                     reader.revision(),
-                    reader.view_at(Store::NAME, self.point.uptime, redis::has_expired_rows)?,
+                    reader.view_at(Store::NAME, self.point.clocks, redis::has_expired_rows)?,
                 ))
             })?;
             if !has_expired_rows && waits.uptime.is_none() {
@@ -241,12 +249,12 @@ impl Linearized<'_> {
         }
     }
 
-    /// Checks the caller's permissions, and reads the same state. `read` also gets the Unix time. If it
+    /// Checks the caller's permissions, and reads the same state. If `read`
     /// meets a key that is about to expire, it runs again after the next tick.
     async fn view<R>(
         &self,
         check: impl Fn(&User) -> Result<(), Missing>,
-        read: impl Fn(&View<'_>, u64) -> Result<R, Refusal>,
+        read: impl Fn(&View<'_>, At) -> Result<R, Refusal>,
     ) -> Result<R, RequestError> {
         let pipeline = &self.reads.pipeline;
         let rendered = |refusal: Refusal| RequestError::from(refusal.rendered(|key| Store.refusal_text(key)));
@@ -256,9 +264,9 @@ impl Linearized<'_> {
                 if let Err(missing) = check(user) {
                     return Ok((Err(missing.into()), None));
                 }
-                let unix = pipeline.node().wall();
+                let at = At { revision: reader.revision(), unix: pipeline.node().wall() };
                 let (result, waits) =
-                    reader.view_at(Store::NAME, self.point.uptime, |view| read(view, unix))?;
+                    reader.view_at(Store::NAME, self.point.clocks, |view| read(view, at))?;
                 Ok((result.map_err(rendered), waits.uptime.map(|_| reader.revision())))
             })?;
             match revision {

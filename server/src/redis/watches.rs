@@ -1,8 +1,10 @@
 //! The keys that a connection watches.
 //!
-//! No row has a version, so `EXEC` compares each key with what `WATCH` saw. A key may change and change
-//! back in between. That does no harm unless the client has read the other value, so each read of a
-//! watched key makes the same comparison.
+//! `EXEC` fails if a key was written after the revision at which `WATCH` read it.
+//!
+//! Before cluster version 7, keys have no revisions, and `EXEC` only compares their values. A key may change and
+//! change back in between. That does no harm unless the client has read the other value, so each read of such a
+//! key makes the same comparison.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -48,9 +50,9 @@ impl Watches {
                 names.insert(name);
             }
         });
-        let watched = Vec::from_iter(names.iter().filter_map(|name| self.condition(call.database, name)));
-        let keys = watched.iter().map(|condition| condition.key());
-        if !keyspace::watch(view, keys).is_ok_and(|present| present.iter().eq(watched.iter().copied())) {
+        let watched = names.iter().filter_map(|name| self.condition(call.database, name));
+        let by_value = Vec::from_iter(watched.filter(|seen| seen.unwritten_since().is_none()).cloned());
+        if !matches!(keyspace::read_all(view, 0, &by_value, &[]), Ok(Reply::Array(_))) {
             self.break_off();
         }
     }

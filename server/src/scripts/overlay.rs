@@ -191,6 +191,19 @@ impl<'a> Overlay<'a> {
         Aborted::Other("ERR the script must wait for its cursor".to_owned())
     }
 
+    /// Whether a condition of `WATCH` holds. If so, the job's commit requires it too.
+    pub(super) fn is_as_watched(&mut self, watched: &Condition) -> Result<bool, Aborted> {
+        if !watched.matches(self.get(watched.key())?.as_ref(), self.now().uptime) {
+            return Ok(false);
+        }
+        let Some(since) = watched.unwritten_since() else { return Ok(true) };
+        if self.replica.last_write(watched.key())? > since {
+            return Ok(false);
+        }
+        self.trace.conditions.push(watched.clone());
+        Ok(true)
+    }
+
     /// Records that the job has seen these keys in a listing.
     pub(super) fn note_listed(&mut self, database: Database, keys: &[Bytes]) {
         let names = keys.iter().map(|key| (database, key.clone()));

@@ -75,7 +75,8 @@ impl Primary {
         let owner = Owner { caller, user, cursors: ForeignCursors::default() };
         match action {
             Action::Run(encoded) => {
-                let (work, digest) = (decode(&encoded)?, keyspace::digest(&encoded));
+                let work: Work = decode(&encoded)?;
+                let digest = work.digest(&encoded);
                 let needs_log = stamp.session != 0 && !may_skip_log;
                 self.finish(Job { work, digest, stamp, needs_log, is_reader, owner, arrived }).await
             }
@@ -160,7 +161,7 @@ impl Primary {
         loop {
             let looked = self.pipeline.look(|reader| {
                 let check = |view: &View<'_>| keyspace::read_all(view, reader.wall_time(), conditions, &[]);
-                let checked = reader.view_at(Store::NAME, point.uptime, check)?;
+                let checked = reader.view_at(Store::NAME, point.clocks, check)?;
                 Ok((reader.revision(), reader.permissions(), checked))
             });
             let (revision, permissions, (checked, waits)) =

@@ -7,7 +7,7 @@ use quorate_cluster::error::{Code, NodeError};
 use quorate_lua::Aborted;
 use quorate_redis::{Database, Entry, Key, Lookup as _, Now, Page};
 use quorate_service::{Refusal, Service as _};
-use quorate_services::keyspace::{Reading, Store};
+use quorate_services::keyspace::{Reading, Stamped, Store};
 
 use crate::pipeline::Pipeline;
 
@@ -20,16 +20,25 @@ pub(super) struct Replica {
 impl Replica {
     /// Reads the primary's clocks, which may be ahead of the logged ones.
     pub(super) fn now(pipeline: &Pipeline) -> Result<Self, NodeError> {
-        let logged = pipeline.look(|reader| Ok((reader.uptime(), reader.wall_time())));
-        let (uptime, time) = logged.map_err(|error| NodeError::not_applied(Code::Failed, error.detail()))?;
+        let logged =
+            pipeline.look(|reader| Ok((reader.uptime(), reader.key_clock().downtime, reader.wall_time())));
+        let (uptime, downtime, time) =
+            logged.map_err(|error| NodeError::not_applied(Code::Failed, error.detail()))?;
         let node = pipeline.node();
-        let now = Now { uptime: node.uptime().unwrap_or(0).max(uptime), unix: node.wall().max(time) };
+        let primary = node.clocks();
+        let key_time = primary.uptime.unwrap_or(0).max(uptime) + primary.downtime.max(downtime);
+        let now = Now { uptime: key_time, unix: node.wall().max(time) };
         Ok(Self { pipeline: pipeline.clone(), now })
     }
 
     /// Returns a key. Its deadline may have passed since the last entry.
     pub(super) fn get(&self, key: Key<'_>) -> Result<Option<Entry>, Aborted> {
         self.read(|keys| keys.get(key))
+    }
+
+    /// See [`Stamped::last_write`].
+    pub(super) fn last_write(&self, key: Key<'_>) -> Result<u64, Aborted> {
+        self.read(|keys| keys.last_write(key))
     }
 
     /// Returns the lease of a key, if it has one.

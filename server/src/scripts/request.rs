@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use quorate_redis::{Call, Database, Reply, integer};
-use quorate_services::keyspace::Condition;
+use quorate_service::codec;
+use quorate_services::keyspace::{Condition, Digest, digest};
 use serde::{Deserialize, Serialize};
 
 use crate::sweep::Deletion;
@@ -83,6 +84,16 @@ impl Sweep {
 pub(super) struct Work {
     pub(super) watched: Vec<Condition>,
     pub(super) steps: Vec<Step>,
+}
+
+impl Work {
+    /// What a session recognises a retry by. A client that retries has watched again, at a later revision.
+    pub(super) fn digest(&self, encoded: &[u8]) -> Digest {
+        if self.watched.iter().any(|condition| condition.unwritten_since().is_some()) {
+            return digest(&codec::encode(&self.steps));
+        }
+        digest(encoded)
+    }
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]

@@ -5,9 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use quorate_lua::{Aborted, Limits, Sandbox, Script};
 use quorate_ports::Caller;
-use quorate_redis::{
-    Action, Call, Database, Lookup as _, MAX_REPLY_BYTES, Parsed, Read, Rejected, Reply, execute, find,
-};
+use quorate_redis::{Action, Call, Database, MAX_REPLY_BYTES, Parsed, Read, Rejected, Reply, execute, find};
 use quorate_service::codec;
 use quorate_services::keyspace::call_needs;
 use tokio::time::Instant;
@@ -51,7 +49,7 @@ pub(super) fn run(
     limits: Limits,
 ) -> Result<Reply, Aborted> {
     for condition in &work.watched {
-        if !condition.matches(keys.get(condition.key())?.as_ref(), keys.now().uptime) {
+        if !keys.is_as_watched(condition)? {
             return Ok(Reply::NullArray);
         }
     }

@@ -12,6 +12,8 @@ use quorate_ports::Caller;
 use quorate_ports::origin::Allowed;
 use quorate_ports::threads::{self, Threads};
 use quorate_ports::transcript::Transcript;
+use quorate_service::Service as _;
+use quorate_services::kv::Kv;
 use quorate_services::{keys, keyspace, redis};
 use quorate_storage::fs::FileSystem;
 use quorate_storage::identity;
@@ -22,6 +24,7 @@ use super::error::ServerError;
 use super::host::Host;
 #[cfg(doc)]
 use crate::Bound;
+use crate::built_in::with_kv;
 use crate::dev::DevControl;
 use crate::hooks::Hooks;
 use crate::http::starting::open_keyring;
@@ -137,13 +140,16 @@ impl Builder {
     /// # Panics
     /// As [`Registry::with`].
     pub fn service(mut self, service: impl ErasedService + 'static) -> Self {
-        self.registry = self.registry.with(service);
+        // It may have come with the service `keys`.
+        if service.name() != Kv::NAME || self.registry.get(Kv::NAME).is_none() {
+            self.registry = with_kv(self.registry.with(service));
+        }
         self
     }
 
     /// Replaces all services that were added so far.
     pub fn services(mut self, registry: Registry) -> Self {
-        self.registry = registry;
+        self.registry = with_kv(registry);
         self
     }
 
@@ -209,7 +215,7 @@ impl Builder {
     pub fn redis(mut self, address: impl ToString) -> Self {
         for service in Registry::new().with(redis::Redis).with(keys::Keys).with(keyspace::Store).iter() {
             if self.registry.get(service.name()).is_none() {
-                self.registry = self.registry.with_shared(Arc::clone(service));
+                self.registry = with_kv(self.registry.with_shared(Arc::clone(service)));
             }
         }
         self.redis_listen(address)

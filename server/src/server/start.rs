@@ -179,7 +179,7 @@ impl Builder {
             token: self.token.clone(),
             secret: self.secret.clone(),
             rejoin: self.rejoin,
-            registry: crate::built_in::with_facades(self.registry.clone()),
+            registry: self.registry.clone(),
             peer_listener: Box::new(peer_listener),
             dial: Arc::clone(&self.host.dial),
             handshakes,

@@ -85,7 +85,7 @@ async fn a_key_is_gone_on_every_port_as_soon_as_its_time_is_up() {
     let await_uptime = async |least: u64| {
         let (node, deadline) = (plain.server.node(), tokio::time::Instant::now() + PATIENCE);
         loop {
-            match node.read_point(ReadLevel::Linearizable, deadline).await.unwrap().uptime {
+            match node.read_point(ReadLevel::Linearizable, deadline).await.unwrap().clocks.uptime {
                 Some(uptime) if uptime >= least => return uptime,
                 _ => tokio::time::sleep(Duration::from_millis(2)).await,
             }

@@ -40,7 +40,9 @@ impl Tables<'_> {
     ) -> Result<T, E> {
         let (mut draft, mark) =
             (Draft { rows: &*self.rows, changes: Changes::new() }, context.emitted.mark());
-        let mut tables = Tables::new(&mut draft, self.scratch, self.scope.namespace).at_uptime(self.uptime);
+        let mut tables = Tables::new(&mut draft, self.scratch, self.scope.namespace)
+            .at_uptime(self.uptime)
+            .with_basis(self.basis);
         let result = part(&mut tables, context);
         if let Some(damage) = tables.damage() {
             self.scope.note_damage(damage);

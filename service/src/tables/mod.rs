@@ -29,7 +29,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 pub use timed::Timed;
 #[doc(hidden)]
-pub use timed::Waits;
+pub use timed::{Basis, PrimaryClocks, Waits};
 
 use crate::codec::{self, CodecError};
 use crate::context::Millis;
@@ -116,7 +116,8 @@ pub struct View<'a> {
     scratch: &'a Scratch,
     scope: Scope,
     uptime: Millis,
-    primary_uptime: Option<Millis>,
+    basis: Basis,
+    primary: PrimaryClocks,
     waits: RefCell<Waits>,
 }
 
@@ -126,6 +127,7 @@ pub struct Tables<'a> {
     scratch: &'a Scratch,
     scope: Scope,
     uptime: Millis,
+    basis: Basis,
 }
 
 /// The namespace, and the first damage found.
@@ -218,7 +220,15 @@ impl<'a> View<'a> {
     /// Creates a view of the tables in `namespace`.
     pub fn new(rows: &'a dyn Rows, scratch: &'a Scratch, namespace: &'static str) -> Self {
         let (scope, waits) = (Scope::new(namespace), RefCell::default());
-        Self { rows, scratch, scope, uptime: 0, primary_uptime: None, waits }
+        Self {
+            rows,
+            scratch,
+            scope,
+            uptime: 0,
+            basis: Basis::default(),
+            primary: PrimaryClocks::default(),
+            waits,
+        }
     }
 
     /// Returns the value at `key`, or `None` if there is no row.
@@ -245,7 +255,7 @@ impl<'a> View<'a> {
 impl<'a> Tables<'a> {
     /// Opens the tables in `namespace`.
     pub fn new(rows: &'a mut dyn Rows, scratch: &'a Scratch, namespace: &'static str) -> Self {
-        Self { rows, scratch, scope: Scope::new(namespace), uptime: 0 }
+        Self { rows, scratch, scope: Scope::new(namespace), uptime: 0, basis: Basis::default() }
     }
 
     /// Returns the value at `key`, or `None` if there is no row.

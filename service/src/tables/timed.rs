@@ -38,6 +38,59 @@ pub trait Timed: Readable {
     fn remaining(&self, deadline: Millis) -> Millis {
         deadline.saturating_sub(self.uptime())
     }
+
+    /// What the built-in keys need to know about the state.
+    #[doc(hidden)]
+    fn basis(&self) -> Basis;
+
+    /// The *key time*, by which keys expire: the uptime plus the downtime. A query uses the primary's clocks.
+    #[doc(hidden)]
+    fn key_time(&self) -> Millis {
+        self.uptime() + self.downtime()
+    }
+
+    /// The difference between [`Self::key_time`] and the uptime.
+    #[doc(hidden)]
+    fn downtime(&self) -> Millis {
+        self.basis().downtime
+    }
+
+    /// Like [`Self::has_passed`], for a deadline on the key time.
+    #[doc(hidden)]
+    fn has_key_time_passed(&self, deadline: Millis) -> bool {
+        deadline <= self.key_time()
+    }
+}
+
+/// If the primary cannot log a tick, a query treats a key as expired this long after its deadline. The next
+/// primary may count a little less downtime, and the key must not return then.
+const UNLOGGED_EXPIRY: Millis = 1_000;
+
+/// Facts about a state that are equal on all replicas.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Basis {
+    /// The finalized cluster version.
+    pub cluster_version: u32,
+    /// The logged sum of all outages since cluster version 7.
+    pub downtime: Millis,
+}
+
+/// The primary's clocks during a read. They may be ahead of the logged ones.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct PrimaryClocks {
+    /// `None` if the primary was not asked, or if its uptime does not run. Otherwise a tick follows for each
+    /// deadline that has passed on these clocks.
+    pub uptime: Option<Millis>,
+    /// 0 if the primary was not asked.
+    pub downtime: Millis,
+}
+
+impl From<Option<Millis>> for PrimaryClocks {
+    fn from(uptime: Option<Millis>) -> Self {
+        Self { uptime, downtime: 0 }
+    }
 }
 
 /// What the answer to a query waits for.
@@ -54,6 +107,10 @@ impl Timed for Tables<'_> {
     fn uptime(&self) -> Millis {
         self.uptime
     }
+
+    fn basis(&self) -> Basis {
+        self.basis
+    }
 }
 
 impl Timed for View<'_> {
@@ -63,7 +120,7 @@ impl Timed for View<'_> {
 
     fn has_passed(&self, deadline: Millis) -> bool {
         let has_passed = deadline <= self.uptime;
-        if !has_passed && Some(deadline) <= self.primary_uptime {
+        if !has_passed && Some(deadline) <= self.primary.uptime {
             let mut waits = self.waits.borrow_mut();
             waits.uptime = waits.uptime.max(Some(deadline));
         }
@@ -72,6 +129,32 @@ impl Timed for View<'_> {
 
     fn remaining(&self, deadline: Millis) -> Millis {
         deadline.saturating_sub(self.current_uptime())
+    }
+
+    fn basis(&self) -> Basis {
+        self.basis
+    }
+
+    fn key_time(&self) -> Millis {
+        self.current_uptime() + self.downtime()
+    }
+
+    fn downtime(&self) -> Millis {
+        self.basis.downtime.max(self.primary.downtime)
+    }
+
+    fn has_key_time_passed(&self, deadline: Millis) -> bool {
+        if deadline <= self.uptime + self.basis.downtime {
+            return true;
+        }
+        if self.primary.uptime.is_none() {
+            return deadline.saturating_add(UNLOGGED_EXPIRY) <= self.key_time();
+        }
+        if deadline <= self.key_time() {
+            let mut waits = self.waits.borrow_mut();
+            waits.uptime = waits.uptime.max(Some(deadline.saturating_sub(self.downtime())));
+        }
+        false
     }
 }
 
@@ -82,20 +165,34 @@ impl Tables<'_> {
     pub fn at_uptime(self, uptime: Millis) -> Self {
         Self { uptime, ..self }
     }
+
+    /// Sets [`Timed::basis`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_basis(self, basis: Basis) -> Self {
+        Self { basis, ..self }
+    }
 }
 
 impl View<'_> {
-    /// Sets the logged uptime, and the uptime on the primary's clock if it is known.
+    /// Sets the logged uptime, and the primary's clocks.
     #[doc(hidden)]
     #[must_use]
-    pub fn at_uptime(self, uptime: Millis, primary_uptime: Option<Millis>) -> Self {
-        Self { uptime, primary_uptime, ..self }
+    pub fn at_uptime(self, uptime: Millis, primary: impl Into<PrimaryClocks>) -> Self {
+        Self { uptime, primary: primary.into(), ..self }
+    }
+
+    /// Sets [`Timed::basis`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_basis(self, basis: Basis) -> Self {
+        Self { basis, ..self }
     }
 
     /// The uptime on the primary's clock if it is known, or else the logged one.
     #[doc(hidden)]
     pub fn current_uptime(&self) -> Millis {
-        self.uptime.max(self.primary_uptime.unwrap_or(0))
+        self.uptime.max(self.primary.uptime.unwrap_or(0))
     }
 
     /// Makes the query a long poll. The server holds the answer back, and repeats the query after the
@@ -118,6 +215,20 @@ impl View<'_> {
 mod tests {
     use super::*;
     use crate::tables::{MemRows, Scratch};
+
+    #[test]
+    fn a_query_waits_for_an_outage_to_be_logged_only_if_the_primary_can_log() {
+        let (rows, scratch) = (MemRows::default(), Scratch::default());
+        let view = |uptime| {
+            View::new(&rows, &scratch, "keys").at_uptime(100, PrimaryClocks { uptime, downtime: 5_000 })
+        };
+        let running = view(Some(100));
+        assert!(!running.has_key_time_passed(5_101) && running.take_waits().uptime.is_none());
+        assert!(!running.has_key_time_passed(5_100) && running.take_waits().uptime.is_some());
+        let stopped = view(None);
+        assert!(stopped.has_key_time_passed(4_100) && !stopped.has_key_time_passed(4_101));
+        assert_eq!(stopped.take_waits(), Waits::default());
+    }
 
     #[test]
     fn a_view_waits_for_the_last_deadline_that_has_passed_only_on_the_primary() {

@@ -27,18 +27,18 @@ pub(super) fn condition(condition: &Condition) -> Result<(), Refusal> {
     match condition {
         Condition::Equal(equal) => value(key, &equal.fields.value),
         Condition::AtLeast(_) | Condition::AtMost(_) => kind(key, Kind::Counter),
-        Condition::Exists(_) | Condition::Absent(_) | Condition::Deadline(_) | Condition::Held { .. } => {
-            Ok(())
-        }
+        Condition::Exists(_)
+        | Condition::Absent(_)
+        | Condition::Deadline(_)
+        | Condition::Held { .. }
+        | Condition::ModRevision(_) => Ok(()),
     }
 }
 
 pub(super) fn operation(operation: &Operation) -> Result<(), Refusal> {
     names::check(&operation.key().name)?;
     match operation {
-        Operation::Set(Keyed { key, fields }) => {
-            value(key, &fields.value).and(expiry(fields.wanted_expiry()))
-        }
+        Operation::Set(Keyed { key, fields }) => new_value(key, &fields.value, fields.wanted_expiry()),
         Operation::Add(Keyed { key, fields }) | Operation::Minus(Keyed { key, fields }) => {
             kind(key, Kind::Counter).and(bounds(fields)).and(expiry(fields.wanted_expiry()))
         }
@@ -51,25 +51,29 @@ pub(super) fn operation(operation: &Operation) -> Result<(), Refusal> {
     }
 }
 
-/// Returns the value as that of the counter `key`.
-pub(super) fn number(key: &Key, value: &Value) -> Result<i64, Refusal> {
-    value.as_number().ok_or_else(|| Refusal::of("bad_value.number").with("name", &key.name).with_status(400))
+/// Checks the fields of a `set`.
+pub(crate) fn new_value(key: &Key, new: &Value, wanted: Expiry) -> Result<(), Refusal> {
+    value(key, new).and(expiry(wanted))
 }
 
-/// Returns the value as that of the register `key`.
-pub(super) fn bytes<'a>(key: &Key, value: &'a Value) -> Result<&'a [u8], Refusal> {
-    value.as_bytes().ok_or_else(|| Refusal::of("bad_value.text").with("name", &key.name).with_status(400))
+/// Checks that a key of this kind can hold the value.
+fn value_kind(key: &Key, value: &Value) -> Result<(), Refusal> {
+    let refusal = match (key.kind, value) {
+        (Kind::Counter, Value::Bytes(_)) => Refusal::of("bad_value.number"),
+        (Kind::Register, Value::Number(_)) => Refusal::of("bad_value.text"),
+        _ => return Ok(()),
+    };
+    Err(refusal.with("name", &key.name).with_status(400))
 }
 
 fn value(key: &Key, value: &Value) -> Result<(), Refusal> {
-    match key.kind {
-        Kind::Counter => number(key, value).map(drop),
-        Kind::Register => register::check_length(bytes(key, value)?.len()),
-    }
+    value_kind(key, value)?;
+    // An import restores what a Redis client has stored, and has checked that limit.
+    if key.is_shared { Ok(()) } else { register::check_length(value.as_bytes().map_or(0, <[u8]>::len)) }
 }
 
 fn kind(key: &Key, kind: Kind) -> Result<(), Refusal> {
-    if key.kind == kind {
+    if key.kind == kind || key.kind == Kind::Any {
         return Ok(());
     }
     Err(Refusal::of("wrong_kind")

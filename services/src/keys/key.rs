@@ -15,47 +15,80 @@ use crate::counter::Counter;
 use crate::names;
 use crate::register::Register;
 
-const NAME_ONE_KEY: &str = "give the name of one key, as either `counter` or `register`";
+const NAME_ONE_KEY: &str = "give the name of one key, as `key`, `counter` or `register`";
 
-/// A counter or a register. In JSON: `{"counter":NAME}` or `{"register":NAME}`.
+/// The name of a key, and the kind that it must have. In JSON: `{"key":NAME}`, `{"counter":NAME}` or
+/// `{"register":NAME}`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Key {
-    /// A counter and a register can have the same name.
+    /// A request for one kind is refused with `wrong_kind` if the name has only the other.
     pub kind: Kind,
     /// 1 to 256 bytes, without control characters.
     pub name: String,
+    /// Lifts that refusal, so that an import can restore a name with both kinds. JSON cannot set it.
+    pub(crate) is_shared: bool,
 }
 
-/// The kind of a [`Key`]. Stored by position.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+/// The kind of a [`Key`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Kind {
     /// Holds a number.
     Counter,
     /// Holds a text.
     Register,
+    /// Either kind, as the service `kv` and Redis clients see it. It needs the permissions for both.
+    Any,
 }
 
+/// The kinds in the log, with [`Key::is_shared`]. Stored by position.
+const STORED_KINDS: [(Kind, bool); 5] = [
+    (Kind::Counter, false),
+    (Kind::Register, false),
+    (Kind::Any, false),
+    (Kind::Counter, true),
+    (Kind::Register, true),
+];
+
 impl Kind {
-    /// The name of the service that owns such keys.
+    /// The field that names such a key in JSON. For the two single kinds, that is also the service that owns it.
     pub fn service(self) -> &'static str {
         match self {
             Self::Counter => Counter::NAME,
             Self::Register => Register::NAME,
+            Self::Any => "key",
+        }
+    }
+
+    /// The services whose permissions such a key needs.
+    fn owners(self) -> &'static [&'static str] {
+        match self {
+            Self::Counter => &[Counter::NAME],
+            Self::Register => &[Register::NAME],
+            Self::Any => &[Counter::NAME, Register::NAME],
         }
     }
 }
 
 impl Key {
+    fn new(kind: Kind, name: impl Into<String>) -> Self {
+        Self { kind, name: name.into(), is_shared: false }
+    }
+
+    /// The key with this name, whichever kind it has.
+    pub fn any(name: impl Into<String>) -> Self {
+        Self::new(Kind::Any, name)
+    }
+
     /// The counter with this name.
     pub fn counter(name: impl Into<String>) -> Self {
-        Self { kind: Kind::Counter, name: name.into() }
+        Self::new(Kind::Counter, name)
     }
 
     /// The register with this name.
     pub fn register(name: impl Into<String>) -> Self {
-        Self { kind: Kind::Register, name: name.into() }
+        Self::new(Kind::Register, name)
     }
 
     /// Checks the name, as the servers do.
@@ -70,12 +103,17 @@ impl Key {
         Keyed { key: self, fields }
     }
 
-    pub(super) fn to_read(&self) -> Need<'_> {
-        Need::read(self.kind.service(), Names::Prefix(&self.name))
+    /// Whether builds before cluster version 7 cannot decode the key.
+    pub(super) fn is_of_version_7(&self) -> bool {
+        self.kind == Kind::Any || self.is_shared
     }
 
-    pub(super) fn to_write(&self) -> Need<'_> {
-        Need::write(self.kind.service(), Names::Prefix(&self.name))
+    pub(crate) fn to_read(&self, need: &mut dyn FnMut(Need<'_>)) {
+        self.kind.owners().iter().for_each(|owner| need(Need::read(owner, Names::Prefix(&self.name))));
+    }
+
+    pub(crate) fn to_write(&self, need: &mut dyn FnMut(Need<'_>)) {
+        self.kind.owners().iter().for_each(|owner| need(Need::write(owner, Names::Prefix(&self.name))));
     }
 }
 
@@ -94,7 +132,9 @@ impl Serialize for Key {
         if serializer.is_human_readable() {
             serializer.collect_map([(self.kind.service(), &self.name)])
         } else {
-            (self.kind, &self.name).serialize(serializer)
+            let place = STORED_KINDS.iter().position(|stored| *stored == (self.kind, self.is_shared));
+            let place = place.ok_or_else(|| serde::ser::Error::custom("a shared key has one kind"))?;
+            (place as u8, &self.name).serialize(serializer)
         }
     }
 }
@@ -102,18 +142,24 @@ impl Serialize for Key {
 impl<'de> Deserialize<'de> for Key {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         #[derive(Deserialize)]
-        #[serde(deny_unknown_fields, expecting = "an object with the field `counter` or `register`")]
+        #[serde(deny_unknown_fields, expecting = "an object with the field `key`, `counter` or `register`")]
         struct Json {
+            key: Option<String>,
             counter: Option<String>,
             register: Option<String>,
         }
 
         if !deserializer.is_human_readable() {
-            return <(Kind, String)>::deserialize(deserializer).map(|(kind, name)| Self { kind, name });
+            let (place, name) = <(u8, String)>::deserialize(deserializer)?;
+            let stored = STORED_KINDS
+                .get(usize::from(place))
+                .ok_or_else(|| D::Error::custom("unknown kind of key"))?;
+            return Ok(Self { kind: stored.0, name, is_shared: stored.1 });
         }
         match Json::deserialize(deserializer)? {
-            Json { counter: Some(name), register: None } => Ok(Self::counter(name)),
-            Json { counter: None, register: Some(name) } => Ok(Self::register(name)),
+            Json { key: Some(name), counter: None, register: None } => Ok(Self::any(name)),
+            Json { key: None, counter: Some(name), register: None } => Ok(Self::counter(name)),
+            Json { key: None, counter: None, register: Some(name) } => Ok(Self::register(name)),
             _ => Err(D::Error::custom(NAME_ONE_KEY)),
         }
     }
@@ -156,7 +202,7 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for KeyedVisitor<T> {
     type Value = Keyed<T>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an object with the field `counter` or `register`")
+        f.write_str("an object with the field `key`, `counter` or `register`")
     }
 
     fn visit_map<A: MapAccess<'de>>(self, object: A) -> Result<Keyed<T>, A::Error> {
@@ -178,13 +224,14 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for WithoutKey<A> {
     fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, A::Error> {
         while let Some(field) = self.object.next_key::<String>()? {
             let kind = match field.as_str() {
+                "key" if self.key.is_none() => Kind::Any,
                 "counter" if self.key.is_none() => Kind::Counter,
                 "register" if self.key.is_none() => Kind::Register,
                 // The services `counter` and `register` have the field `name`.
-                "counter" | "register" | "name" => return Err(A::Error::custom(NAME_ONE_KEY)),
+                "key" | "counter" | "register" | "name" => return Err(A::Error::custom(NAME_ONE_KEY)),
                 _ => return seed.deserialize(StringDeserializer::new(field)).map(Some),
             };
-            self.key = Some(Key { kind, name: self.object.next_value()? });
+            self.key = Some(Key::new(kind, self.object.next_value::<String>()?));
         }
         Ok(None)
     }

@@ -3,7 +3,8 @@
 //! The keys are the rows of the services `counter` and `register`. A change emits the events of
 //! those services, and needs their permissions. This service has no topics of its own.
 //!
-//! - A key can have a TTL, which runs on the uptime, or belong to a lease. `set` replaces that. `add`
+//! - A [`Key`] names one kind, or accepts any. Each write gives it the revision of its command.
+//! - A key can have a TTL, which also runs during outages, or belong to a lease. `set` replaces that. `add`
 //!   and `minus` set it only if the key has none. `append` keeps it.
 //! - An expiry emits the event of a delete, with `"expired":true`.
 //! - Each command is an [`Operation`], or a [`Transaction`] of them.
@@ -22,13 +23,14 @@
 //! assert_eq!(serde_json::from_str::<Transaction>(json).unwrap(), transfer);
 //! ```
 
-mod check;
+pub(crate) mod by_kind;
+pub(crate) mod check;
 mod entry;
 mod key;
 mod operation;
 mod outcome;
 mod refusals;
-mod run;
+pub(crate) mod run;
 #[cfg(feature = "schemas")]
 mod schemas;
 mod sweep;
@@ -38,7 +40,7 @@ mod value;
 use quorate_service::{Context, Millis, Names, Need, QueryContext, Refusal, Service, Tables, View};
 use serde::{Deserialize, Serialize};
 
-use self::entry::Entry;
+pub(crate) use self::entry::Entry;
 pub use self::key::{Key, Keyed, Kind};
 pub use self::operation::{Amount, Expiry, MAX_TTL_MS, NewValue, Operand, Operation};
 pub use self::outcome::{Outcome, Transacted};
@@ -78,6 +80,28 @@ pub enum Command {
     Expire(Keyed<Expiry>),
     /// Removes the expiry of a key that exists.
     Persist(Key),
+}
+
+impl Command {
+    /// Whether builds before cluster version 7 cannot decode the command. The versions of a cluster only count the
+    /// variants of this enum, so a server must check that before it proposes one.
+    #[doc(hidden)]
+    pub fn is_of_version_7(&self) -> bool {
+        match self {
+            Self::Transaction(transaction) => {
+                transaction.keys().any(Key::is_of_version_7)
+                    || transaction.conditions.iter().any(|it| matches!(it, Condition::ModRevision(_)))
+            }
+            Self::Set(Keyed { key, .. })
+            | Self::Add(Keyed { key, .. })
+            | Self::Minus(Keyed { key, .. })
+            | Self::Append(Keyed { key, .. })
+            | Self::Expire(Keyed { key, .. })
+            | Self::Get(key)
+            | Self::Delete(key)
+            | Self::Persist(key) => key.is_of_version_7(),
+        }
+    }
 }
 
 impl From<Operation> for Command {
@@ -154,6 +178,7 @@ impl Service for Keys {
         let (Query::Get(key) | Query::Ttl(key)) = &query;
         names::check(&key.name)?;
         let entry = Entry::read(view, key);
+        entry.check_kind(view)?;
         Ok(match query {
             Query::Get(_) => entry.with_value(view),
             Query::Ttl(_) => entry.summary(view),
@@ -203,26 +228,25 @@ impl Service for Keys {
     fn command_needs(&self, command: &Command, need: &mut dyn FnMut(Need<'_>)) {
         match command {
             Command::Transaction(transaction) => {
-                let mut needs = transaction.needs().peekable();
-                if needs.peek().is_none() {
+                if transaction.keys().next().is_none() {
                     // Nobody may write to the log without any permission.
                     need(Need::read(Counter::NAME, Names::Any));
                 }
-                needs.for_each(need);
+                transaction.needs(need);
             }
-            Command::Get(key) => need(key.to_read()),
+            Command::Get(key) => key.to_read(need),
             Command::Set(Keyed { key, .. })
             | Command::Add(Keyed { key, .. })
             | Command::Minus(Keyed { key, .. })
             | Command::Append(Keyed { key, .. })
             | Command::Expire(Keyed { key, .. })
             | Command::Delete(key)
-            | Command::Persist(key) => need(key.to_write()),
+            | Command::Persist(key) => key.to_write(need),
         }
     }
 
     fn query_needs(&self, query: &Query, need: &mut dyn FnMut(Need<'_>)) {
         let (Query::Get(key) | Query::Ttl(key)) = query;
-        need(key.to_read());
+        key.to_read(need);
     }
 }

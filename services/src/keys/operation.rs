@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate_service::Millis;
 use serde::{Deserialize, Serialize};
 
-use super::key::{Key, Keyed};
+use super::key::{Key, Keyed, Kind};
 use super::value::Value;
 
 /// Maximum time to live of a key: 3,650 days.
@@ -60,6 +60,21 @@ impl Operation {
         Self::Minus(Key::counter(counter).with(amount.into()))
     }
 
+    /// Turns the operation into one on the key with that name, whichever kind it has.
+    #[must_use]
+    pub fn on_any_kind(mut self) -> Self {
+        let (Self::Set(Keyed { key, .. })
+        | Self::Add(Keyed { key, .. })
+        | Self::Minus(Keyed { key, .. })
+        | Self::Append(Keyed { key, .. })
+        | Self::Expire(Keyed { key, .. })
+        | Self::Get(key)
+        | Self::Delete(key)
+        | Self::Persist(key)) = &mut self;
+        key.kind = Kind::Any;
+        self
+    }
+
     /// Creates [`Self::Append`].
     pub fn append(register: impl Into<String>, text: &str) -> Self {
         Self::Append(Key::register(register).with(Operand { value: text.into() }))
@@ -101,7 +116,7 @@ impl Operation {
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Expiry {
-    /// The time to live, from 1 ms to 3,650 days of uptime.
+    /// The time to live, from 1 ms to 3,650 days.
     #[cfg_attr(feature = "schemas", schemars(range(min = 1, max = MAX_TTL_MS)))]
     pub ttl_ms: Option<Millis>,
     /// A lease of the caller. The key expires when the lease ends.
@@ -130,9 +145,9 @@ impl Expiry {
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct NewValue {
-    /// A number for a counter, or a text for a register.
+    /// A number for a counter, or a text for a register. With `key`, a number is the same as its digits.
     pub value: Value,
-    /// The time to live, from 1 ms to 3,650 days of uptime.
+    /// The time to live, from 1 ms to 3,650 days.
     #[cfg_attr(feature = "schemas", schemars(range(min = 1, max = MAX_TTL_MS)))]
     pub ttl_ms: Option<Millis>,
     /// A lease of the caller. The key expires when the lease ends.

@@ -2,7 +2,7 @@
 
 use quorate_service::Millis;
 use serde::ser::SerializeStruct as _;
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::value::Value;
 
@@ -20,6 +20,7 @@ pub struct Transacted {
 /// A key after an operation. JSON omits the fields that do not apply.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(remote = "Self")]
 #[non_exhaustive]
 pub struct Outcome {
     /// False after a delete.
@@ -36,7 +37,7 @@ pub struct Outcome {
     /// The time until the key expires, by its TTL or its lease.
     #[cfg_attr(feature = "schemas", schemars(skip_serializing_if = "Option::is_none"))]
     pub ttl_ms: Option<Millis>,
-    /// The uptime at which the TTL ends, for the condition `deadline`.
+    /// When the TTL ends, on a clock of the cluster, for the condition `deadline`.
     #[cfg_attr(feature = "schemas", schemars(skip_serializing_if = "Option::is_none"))]
     pub deadline: Option<Millis>,
     /// The lease to which the key belongs.
@@ -45,23 +46,57 @@ pub struct Outcome {
     /// The code of the operation's refusal, in a transaction that continues after errors.
     #[cfg_attr(feature = "schemas", schemars(skip_serializing_if = "Option::is_none"))]
     pub error: Option<String>,
+    /// The revision of the key's last write; 0 if it is absent. Missing before cluster version 7.
+    #[cfg_attr(feature = "schemas", schemars(skip_serializing_if = "Option::is_none"))]
+    pub mod_revision: Option<u64>,
+}
+
+/// How a stored [`Outcome`] begins. The first two variants have the bytes of the `bool` that stood there before
+/// cluster version 7.
+#[derive(Serialize, Deserialize)]
+enum Head {
+    Absent,
+    Exists,
+    WithRevision { exists: bool, revision: u64 },
+}
+
+impl<'de> Deserialize<'de> for Outcome {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        if deserializer.is_human_readable() {
+            return Self::deserialize(deserializer);
+        }
+        let (head, previous, value, length, ttl_ms, deadline, lease, error) =
+            Deserialize::deserialize(deserializer)?;
+        let (exists, mod_revision) = match head {
+            Head::Absent => (false, None),
+            Head::Exists => (true, None),
+            Head::WithRevision { exists, revision } => (exists, Some(revision)),
+        };
+        Ok(Self { exists, previous, value, length, ttl_ms, deadline, lease, error, mod_revision })
+    }
 }
 
 impl Serialize for Outcome {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Self { exists, previous, value, length, ttl_ms, deadline, lease, error } = self;
-        // `skip_serializing_if` would also omit them in the stored form, which has no names.
-        let is_stored = !serializer.is_human_readable();
-        let mut fields = serializer.serialize_struct("Outcome", 8)?;
+        let Self { exists, previous, value, length, ttl_ms, deadline, lease, error, mod_revision } = self;
+        if !serializer.is_human_readable() {
+            let head = match (*exists, *mod_revision) {
+                (false, None) => Head::Absent,
+                (true, None) => Head::Exists,
+                (exists, Some(revision)) => Head::WithRevision { exists, revision },
+            };
+            return (head, previous, value, length, ttl_ms, deadline, lease, error).serialize(serializer);
+        }
+        let mut fields = serializer.serialize_struct("Outcome", 9)?;
         fields.serialize_field("exists", exists)?;
         macro_rules! optional {
             ($($field:ident)*) => {$(
-                if is_stored || $field.is_some() {
+                if $field.is_some() {
                     fields.serialize_field(stringify!($field), $field)?;
                 }
             )*};
         }
-        optional!(previous value length ttl_ms deadline lease error);
+        optional!(previous value length ttl_ms deadline lease error mod_revision);
         fields.end()
     }
 }

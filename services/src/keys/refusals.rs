@@ -36,6 +36,7 @@ pub(super) fn text(key: &str) -> Option<&'static str> {
              registers with a query"
         }
         "wrong_kind" => "{name:?} is given as a {kind}, but this operation or condition needs a {needed}",
+        "wrong_kind.number" => "the value of the key {name:?} is no whole number, so nothing was changed",
         _ => return locks::refusal_text(key).or_else(|| register::refusal_text(key)),
     })
 }

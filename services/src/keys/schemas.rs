@@ -25,10 +25,11 @@ impl JsonSchema for Key {
         json_schema!({
             "type": "object",
             "properties": {
-                "counter": name("The name of a counter."),
-                "register": name("The name of a register, instead of `counter`."),
+                "key": name("The name of a key of either kind."),
+                "counter": name("The name of a counter, instead of `key`."),
+                "register": name("The name of a register, instead of `key`."),
             },
-            "oneOf": [{"required": ["counter"]}, {"required": ["register"]}],
+            "oneOf": [{"required": ["key"]}, {"required": ["counter"]}, {"required": ["register"]}],
             "additionalProperties": false,
         })
     }
@@ -56,12 +57,12 @@ impl<T: JsonSchema> JsonSchema for Keyed<T> {
     }
 }
 
-/// Narrows the schema of a [`Keyed`] to counters.
+/// Narrows the schema of a [`Keyed`] to keys that can be counters.
 pub(super) fn only_counter(schema: &mut Schema) {
     only(schema, "counter", "register");
 }
 
-/// Narrows the schema of a [`Keyed`] with a `value` to registers.
+/// Narrows the schema of a [`Keyed`] with a `value` to keys that can be registers.
 pub(super) fn only_register(schema: &mut Schema) {
     only(schema, "register", "counter");
     if let Some(value) = schema.pointer_mut("/properties/value") {
@@ -72,13 +73,12 @@ pub(super) fn only_register(schema: &mut Schema) {
 }
 
 fn only(schema: &mut Schema, kind: &str, other: &str) {
-    schema.remove("oneOf");
+    schema.insert(
+        "oneOf".to_owned(),
+        ["key", kind].map(|field| json_schema!({"required": [field]}).to_value()).to_vec().into(),
+    );
     if let Some(fields) = schema.get_mut("properties").and_then(|fields| fields.as_object_mut()) {
         fields.shift_remove(other);
-        fields[kind]["description"] = format!("The name of the {kind}.").into();
-    }
-    if let Some(required) = schema.get_mut("required").and_then(|required| required.as_array_mut()) {
-        required.insert(0, kind.into());
     }
 }
 

@@ -83,13 +83,20 @@ impl Transaction {
         self.then.iter().chain(&self.otherwise)
     }
 
-    /// The permissions for all conditions and for both lists.
-    pub(super) fn needs(&self) -> impl Iterator<Item = Need<'_>> {
-        let conditions = self.conditions.iter().filter_map(Condition::key).map(Key::to_read);
-        conditions.chain(self.operations().map(|operation| match operation {
-            Operation::Get(key) => key.to_read(),
-            write => write.key().to_write(),
-        }))
+    /// Passes the permissions for all conditions and for both lists to `need`.
+    pub(super) fn needs(&self, need: &mut dyn FnMut(Need<'_>)) {
+        self.conditions.iter().filter_map(Condition::key).for_each(|key| key.to_read(need));
+        for operation in self.operations() {
+            match operation {
+                Operation::Get(key) => key.to_read(need),
+                write => write.key().to_write(need),
+            }
+        }
+    }
+
+    /// The keys of all conditions and of both lists.
+    pub(super) fn keys(&self) -> impl Iterator<Item = &Key> {
+        self.conditions.iter().filter_map(Condition::key).chain(self.operations().map(Operation::key))
     }
 }
 
@@ -113,7 +120,7 @@ pub enum Condition {
     ),
     /// The key exists.
     Exists(Key),
-    /// The key does not exist.
+    /// The name has no key of either kind.
     Absent(Key),
     /// A read of the key would return this `deadline`. Null: the key has no TTL.
     Deadline(Keyed<Operand<Option<Millis>>>),
@@ -122,6 +129,8 @@ pub enum Condition {
         /// The fencing token.
         token: u64,
     },
+    /// A read of the key would return this `mod_revision`. 0: the key does not exist.
+    ModRevision(Keyed<Operand<u64>>),
 }
 
 impl Condition {
@@ -155,6 +164,11 @@ impl Condition {
         Self::Deadline(key.with(Operand { value }))
     }
 
+    /// Creates [`Self::ModRevision`].
+    pub fn mod_revision(key: Key, value: u64) -> Self {
+        Self::ModRevision(key.with(Operand { value }))
+    }
+
     /// Creates [`Self::Held`].
     pub fn held(token: u64) -> Self {
         Self::Held { token }
@@ -167,6 +181,7 @@ impl Condition {
             | Self::AtLeast(Keyed { key, .. })
             | Self::AtMost(Keyed { key, .. })
             | Self::Deadline(Keyed { key, .. })
+            | Self::ModRevision(Keyed { key, .. })
             | Self::Exists(key)
             | Self::Absent(key) => Some(key),
             Self::Held { .. } => None,

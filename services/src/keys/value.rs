@@ -28,6 +28,16 @@ impl Value {
         }
     }
 
+    /// The number, or the one whose digits are exactly these bytes. So `007` and `+7` have none.
+    pub(crate) fn whole_number(&self) -> Option<i64> {
+        self.as_bytes().map_or(self.as_number(), quorate_redis::whole_number)
+    }
+
+    /// Replaces a number by its digits.
+    pub(crate) fn into_bytes(self) -> Self {
+        self.as_number().map_or(self, |number| number.to_string().into())
+    }
+
     /// The bytes, unless it is a number.
     pub fn as_bytes(&self) -> Option<&[u8]> {
         match self {

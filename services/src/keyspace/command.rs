@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use quorate_redis::{Action, Bytes, Call, Database, Expiry, Reply, Write, readable};
-use quorate_service::codec::RECORD_VERSION;
+use quorate_service::codec::{self, RECORD_VERSION};
 use serde::{Deserialize, Serialize};
 
 use super::condition::{Condition, Digest, digest};
@@ -47,9 +47,18 @@ pub enum Command {
 
 /// How an encoded [`Command::Script`] begins. Its `request` follows.
 const SCRIPT: [u8; 2] = [RECORD_VERSION, 2];
+/// How an encoded [`Command::Multi`] begins. Its `conditions` follow.
+const MULTI: [u8; 2] = [RECORD_VERSION, 1];
 
 /// The part of an encoded command by which a session recognises a retry.
 pub(super) fn identity(body: &[u8]) -> &[u8] {
+    // A client that retries has watched again, at a later revision.
+    if let Some(mut rest) = body.strip_prefix(&MULTI)
+        && let Ok(conditions) = codec::take::<Vec<Condition>>(&mut rest)
+        && conditions.iter().any(|condition| condition.unwritten_since().is_some())
+    {
+        return rest;
+    }
     body.get(..SCRIPT.len() + size_of::<Digest>()).filter(|start| start.starts_with(&SCRIPT)).unwrap_or(body)
 }
 

@@ -13,7 +13,8 @@ pub fn digest(bytes: &[u8]) -> Digest {
     row_hash(&[], bytes).to_be_bytes()
 }
 
-/// Holds if a key is as it was seen. A key that has changed back in between counts as unchanged.
+/// Holds if a key is as it was seen. Except with [`Ends::Unwritten`], a key that has changed back in between
+/// counts as unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Condition {
@@ -28,24 +29,27 @@ pub struct Condition {
     pub ends: Ends,
 }
 
-/// The deadline that a [`Condition`] expects. The last two variants are for a deadline that an earlier
-/// script sets, whose exact uptime is not known before `apply`.
+/// The deadline that a [`Condition`] expects. `After` and `Dated` are for a deadline that an earlier
+/// script sets, whose exact key time is not known before `apply`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Ends {
     /// The key has no deadline.
     Never,
-    /// At this uptime.
+    /// At this key time.
     At(Millis),
-    /// A TTL was set between the uptime `since` and now.
+    /// A TTL was set between the key time `since` and now.
     After {
         /// The TTL.
         millis: Millis,
-        /// The uptime at which the earlier script ran.
+        /// The key time at which the earlier script ran.
         since: Millis,
     },
     /// The deadline was given as this Unix time.
     Dated(Millis),
+    /// Nobody has written the key after this revision, so it has kept its deadline or its lease. Older builds
+    /// cannot read this variant, so only a state of cluster version 7 gives it.
+    Unwritten(u64),
 }
 
 impl Condition {
@@ -65,18 +69,27 @@ impl Condition {
         Key { database: self.database, name: &self.key }
     }
 
-    /// Whether the condition holds if its key is `entry` at this uptime.
-    pub fn matches(&self, entry: Option<&Entry>, uptime: Millis) -> bool {
-        self.ends.matches(entry.and_then(|entry| entry.deadline), uptime)
+    /// The revision after which the key must not have been written, if the condition has one.
+    pub fn unwritten_since(&self) -> Option<u64> {
+        if let Ends::Unwritten(revision) = self.ends { Some(revision) } else { None }
+    }
+
+    /// Whether the condition holds if its key is `entry` at this key time. The caller checks
+    /// [`Self::unwritten_since`].
+    pub fn matches(&self, entry: Option<&Entry>, now: Millis) -> bool {
+        self.ends.matches(entry.and_then(|entry| entry.deadline), now)
             && self.digest == entry.map(|entry| digest(&entry.value.bytes()))
     }
 }
 
 impl Ends {
     fn matches(self, deadline: Option<Deadline>, now: Millis) -> bool {
-        let Some(Deadline { uptime, unix }) = deadline else { return self == Self::Never };
+        let Some(Deadline { uptime, unix }) = deadline else {
+            return matches!(self, Self::Never | Self::Unwritten(_));
+        };
         match self {
             Self::Never => false,
+            Self::Unwritten(_) => true,
             Self::At(expected) => uptime == expected,
             Self::After { millis, since } => {
                 uptime.checked_sub(millis).is_some_and(|set| (since..=now).contains(&set))

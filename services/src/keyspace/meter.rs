@@ -71,6 +71,11 @@ impl Meter {
         Ok(row.value().map(|value| Entry { value, deadline }))
     }
 
+    pub(super) fn last_write(&mut self, tables: &impl Extended, key: Key<'_>) -> Result<u64, Refusal> {
+        let name = Name::of(key);
+        Ok(name.last_write(tables, &self.row(tables, &name)?))
+    }
+
     pub(super) fn scan(
         &mut self,
         tables: &impl Extended,

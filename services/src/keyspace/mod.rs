@@ -35,7 +35,7 @@ pub use self::reading::{Reading, read, read_all, watch};
 #[doc(hidden)]
 pub use self::run::CONFLICT;
 #[doc(hidden)]
-pub use self::transaction::MAX_OPERATIONS;
+pub use self::transaction::{MAX_OPERATIONS, Stamped};
 use crate::strings;
 #[doc(hidden)]
 pub use crate::strings::{Size, key_class, key_tables};

@@ -1,12 +1,13 @@
 //! Reads keys outside the log. This works in every cluster version.
 
 use quorate_redis::{Action, Call, Database, Entry, Key, Lookup, Now, Page, Read, Reply, query};
-use quorate_service::{Millis, Refusal, View};
+use quorate_service::{Millis, Refusal, Timed as _, View};
 
-use super::condition::Condition;
+use super::condition::{Condition, Ends};
 use super::meter::Meter;
-use super::transaction;
+use super::transaction::{self, Stamped};
 use crate::expiry::End;
+use crate::revisions;
 use crate::strings::Name;
 
 /// The keys of a view, for one command. Its refusals have no text yet.
@@ -17,9 +18,9 @@ pub struct Reading<'a> {
 }
 
 impl<'a> Reading<'a> {
-    /// `unix` is the current time, in milliseconds since the Unix epoch. The view knows the uptime.
+    /// `unix` is the current time, in milliseconds since the Unix epoch. The view knows the key time.
     pub fn new(view: &'a View<'a>, unix: Millis) -> Self {
-        Self { view, now: Now { uptime: view.current_uptime(), unix }, meter: Meter::default() }
+        Self { view, now: Now { uptime: view.key_time(), unix }, meter: Meter::default() }
     }
 
     /// Returns the lease of a key, if it has one.
@@ -57,6 +58,12 @@ impl Lookup for Reading<'_> {
     }
 }
 
+impl Stamped for Reading<'_> {
+    fn last_write(&mut self, key: Key<'_>) -> Result<u64, Refusal> {
+        self.meter.last_write(self.view, key)
+    }
+}
+
 /// Answers a read at the Unix time `unix`.
 ///
 /// # Errors
@@ -81,14 +88,20 @@ pub fn read_all(
     })
 }
 
-/// `WATCH`: returns the conditions that the keys stay as they are.
+/// `WATCH`: returns the conditions that the keys stay as they are. `revision` is that of the view.
 ///
 /// # Errors
 /// If it reads too much.
 pub fn watch<'k>(
     view: &View<'_>,
+    revision: u64,
     keys: impl IntoIterator<Item = Key<'k>>,
 ) -> Result<Vec<Condition>, Refusal> {
     let mut meter = Meter::default();
-    keys.into_iter().map(|key| Ok(Condition::of(key, meter.get(view, key)?.as_ref()))).collect()
+    let condition = |key| {
+        let seen = Condition::of(key, meter.get(view, key)?.as_ref());
+        // The digest stays, because a removal and an expiry leave no later stamp.
+        Ok(if revisions::exist(view) { Condition { ends: Ends::Unwritten(revision), ..seen } } else { seen })
+    };
+    keys.into_iter().map(condition).collect()
 }

@@ -1,6 +1,6 @@
 //! Runs calls under conditions, in `apply` or on a view.
 
-use quorate_redis::{Call, Lookup, MAX_REPLY_BYTES, Reply};
+use quorate_redis::{Call, Key, Lookup, MAX_REPLY_BYTES, Reply};
 use quorate_service::Refusal;
 
 use super::condition::Condition;
@@ -8,8 +8,17 @@ use super::condition::Condition;
 /// Maximum number of calls or effects in a transaction, and of its conditions.
 pub const MAX_OPERATIONS: usize = 16_384;
 
+/// Keys that know when they were written.
+pub trait Stamped: Lookup<Error = Refusal> {
+    /// Returns a revision after which nobody has written the key. A removal may be later.
+    ///
+    /// # Errors
+    /// If the command reads too much.
+    fn last_write(&mut self, key: Key<'_>) -> Result<u64, Refusal>;
+}
+
 /// Returns the reply to `EXEC`. `execute` runs one call.
-pub(super) fn run<K: Lookup<Error = Refusal>>(
+pub(super) fn run<K: Stamped>(
     keys: &mut K,
     conditions: &[Condition],
     calls: &[Call],
@@ -32,7 +41,7 @@ pub(super) fn run<K: Lookup<Error = Refusal>>(
 
 /// Whether all conditions hold. Refuses a transaction with too many of them, or too many operations.
 pub(super) fn may_run(
-    keys: &mut impl Lookup<Error = Refusal>,
+    keys: &mut impl Stamped,
     conditions: &[Condition],
     operations: usize,
 ) -> Result<bool, Refusal> {
@@ -45,6 +54,11 @@ pub(super) fn may_run(
     }
     for condition in conditions {
         if !condition.matches(keys.get(condition.key())?.as_ref(), keys.now().uptime) {
+            return Ok(false);
+        }
+        if let Some(since) = condition.unwritten_since()
+            && keys.last_write(condition.key())? > since
+        {
             return Ok(false);
         }
     }

@@ -1,10 +1,11 @@
 //! The keys as `apply` sees them.
 
 use quorate_redis::{Database, Deadline, Entry, Expiry, Key, Keyspace, Lookup, Now, Page, Value};
-use quorate_service::{Context, Refusal, Tables};
+use quorate_service::{Context, Refusal, Tables, Timed as _};
 
 use super::flush::Flush;
 use super::meter::Meter;
+use super::transaction::Stamped;
 use crate::expiry::End;
 use crate::strings::{Name, Row};
 
@@ -30,7 +31,7 @@ impl Lookup for Writing<'_, '_, '_> {
     type Error = Refusal;
 
     fn now(&self) -> Now {
-        Now { uptime: self.context.uptime(), unix: self.context.wall_time() }
+        Now { uptime: self.tables.key_time(), unix: self.context.wall_time() }
     }
 
     fn get(&mut self, key: Key<'_>) -> Result<Option<Entry>, Refusal> {
@@ -49,6 +50,12 @@ impl Lookup for Writing<'_, '_, '_> {
 
     fn spend(&mut self, steps: usize) -> Result<(), Refusal> {
         self.meter.step(steps)
+    }
+}
+
+impl Stamped for Writing<'_, '_, '_> {
+    fn last_write(&mut self, key: Key<'_>) -> Result<u64, Refusal> {
+        self.meter.last_write(self.tables, key)
     }
 }
 

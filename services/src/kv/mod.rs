@@ -3,8 +3,7 @@
 //! A whole number is stored as a counter, and any other value as a register. If a name has both, the key has the
 //! counter's value, and a write or a delete removes the other one.
 //!
-//! This service is a facade, and has no rows and no log entries of its own. Servers log each command as its
-//! [`Command::transaction`]. So it needs no cluster version, and hooks and permissions see the service `keys`.
+//! This service has no rows of its own. It needs the permissions of both kinds, and emits their events.
 //!
 //! ```
 //! use quorate_services::kv::{Command, Set};
@@ -16,13 +15,16 @@
 
 mod command;
 mod read;
+mod transaction;
+mod write;
 
 use quorate_service::{Context, Need, QueryContext, Refusal, Service, Tables, View};
 use serde::{Deserialize, Serialize};
 
-pub use self::command::{Command, FAILED_CONDITION, Name, Reply, Set, explain};
+pub use self::command::{Command, Delete, Name, Reply, Set};
 pub use self::read::{Changes, Found, Page, Row, get, list};
-use crate::keys::{self, Key, Keys};
+pub use self::transaction::explain;
+use crate::keys::{Key, Keys, Operation, run};
 use crate::{Listing, names};
 
 /// The service `kv`.
@@ -67,7 +69,14 @@ impl Service for Kv {
         context: &mut Context<'_>,
         command: Command,
     ) -> Result<Reply, Refusal> {
-        Keys.apply(tables, context, command.into()).map(Reply::from).map_err(explain)
+        match command {
+            Command::Set(set) => write::set(tables, context, set),
+            Command::Delete(delete) => write::delete(tables, context, delete),
+            Command::Get(Name { key }) => {
+                let read = run::single(tables, context, &Operation::get(Key::any(key)))?;
+                Ok(Reply::Read { value: read.value, mod_revision: read.mod_revision })
+            }
+        }
     }
 
     fn query(&self, view: &View<'_>, _: &QueryContext, query: Query) -> Result<Answer, Refusal> {
@@ -87,17 +96,24 @@ impl Service for Kv {
     }
 
     fn refusal_text(&self, key: &str) -> Option<&'static str> {
-        Keys.refusal_text(key)
+        write::refusal_text(key).or_else(|| Keys.refusal_text(key))
+    }
+
+    fn frees_space(&self, command: &Command) -> bool {
+        matches!(command, Command::Delete(_) | Command::Get(_))
     }
 
     fn command_needs(&self, command: &Command, need: &mut dyn FnMut(Need<'_>)) {
-        Keys.command_needs(&command.clone().into(), need);
+        match command {
+            Command::Set(Set { key, .. }) | Command::Delete(Delete { key, .. }) => {
+                Key::any(key).to_write(need)
+            }
+            Command::Get(Name { key }) => Key::any(key).to_read(need),
+        }
     }
 
     fn query_needs(&self, query: &Query, need: &mut dyn FnMut(Need<'_>)) {
         let (Query::Get(Name { key: name }) | Query::List(Listing { prefix: name, .. })) = query;
-        for key in [Key::counter(name), Key::register(name)] {
-            Keys.query_needs(&keys::Query::Get(key), need);
-        }
+        Key::any(name).to_read(need);
     }
 }

@@ -7,13 +7,13 @@
 
 use std::collections::BTreeMap;
 
-use quorate_service::{Millis, Refusal, Timed as _, View};
+use quorate_service::{Millis, Refusal, View};
 use serde::{Deserialize, Serialize};
 
-use crate::Listing;
-use crate::expiry::{self, Slot};
-use crate::keys::Value;
+use crate::expiry::{self, End};
+use crate::keys::{Entry, Key, Value};
 use crate::register::Data;
+use crate::{Listing, revisions};
 
 /// A key with its value.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,14 +30,18 @@ pub struct Row {
     /// True if that counter hides a register with the same name. Otherwise absent.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub shared: bool,
+    /// The revision of the key's last write; 0 if it does not exist. Missing before cluster version 7, and in a
+    /// watch, which does not report a write that keeps the value.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mod_revision: Option<u64>,
 }
 
 impl Row {
     /// The key for a counter and a register with this name, each of which may be absent.
     pub fn new(key: String, counter: Option<i64>, register: Option<Vec<u8>>) -> Self {
         let shared = counter.is_some() && register.is_some();
-        let value = counter.map(Value::Number).map(text_of).or(register.map(Value::Bytes));
-        Self { key, value, counter: counter.is_some(), shared }
+        let value = counter.map(Value::Number).map(Value::into_bytes).or(register.map(Value::Bytes));
+        Self { key, value, counter: counter.is_some(), shared, mod_revision: None }
     }
 
     /// The bytes of the value; `None` if the key does not exist.
@@ -57,6 +61,9 @@ pub struct Found {
     /// The time until the key expires, by its TTL or its lease. Absent if it does not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl_ms: Option<Millis>,
+    /// The lease to which the key belongs, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lease: Option<u64>,
 }
 
 /// The answer to the query `list`. It can be short or empty, although more keys follow.
@@ -84,20 +91,17 @@ pub struct Changes {
     pub keys: Vec<Row>,
 }
 
-/// Replaces a number by its digits.
-pub(super) fn text_of(value: Value) -> Value {
-    value.as_number().map_or(value, |number| number.to_string().into())
-}
-
 /// Reads one key.
 pub fn get(view: &View<'_>, key: String) -> Found {
-    let counter = Slot::<i64>::read(view, &key);
-    let register = Slot::<Data>::read(view, &key);
-    let end = if counter.value().is_some() { counter.end() } else { register.end() };
-    let ttl_ms = end.and_then(|end| end.deadline(view)).map(|deadline| view.remaining(deadline));
-    let number = counter.into_value();
-    let bytes = register.value().map(|data| data.bytes().to_vec());
-    Found { row: Row::new(key, number, bytes), ttl_ms }
+    let key = Key::any(key);
+    let entry = Entry::read(view, &key);
+    let counter = matches!(entry.value, Some(Value::Number(_)));
+    let shared = entry.hides_register();
+    let mod_revision = revisions::exist(view).then(|| entry.revision());
+    let ttl_ms = entry.end.and_then(|end| end.ttl(view));
+    let lease = if let Some(End::Lease(lease)) = entry.end { Some(lease) } else { None };
+    let value = entry.value.map(Value::into_bytes);
+    Found { row: Row { key: key.name, value, counter, shared, mod_revision }, ttl_ms, lease }
 }
 
 /// Reads a page of keys.
@@ -109,13 +113,19 @@ pub fn list(view: &View<'_>, listing: &Listing) -> Result<Page, Refusal> {
     let registers = expiry::page::<Data>(view, listing)?;
     // Beyond the end of either page, a key may be missing.
     let mut next = counters.next.into_iter().chain(registers.next).min();
-    let mut both =
-        BTreeMap::from_iter(counters.rows.into_iter().map(|(key, number)| (key, (Some(number), None))));
-    for (key, data) in registers.rows {
-        both.entry(key).or_default().1 = Some(data.bytes().to_vec());
+    let mut both = BTreeMap::new();
+    for (key, (data, revision)) in registers.rows {
+        both.insert(key, (None, Some(data.bytes().to_vec()), revision));
+    }
+    for (key, (number, revision)) in counters.rows {
+        let hidden = both.remove(&key).and_then(|(_, bytes, _)| bytes);
+        both.insert(key, (Some(number), hidden, revision));
     }
     let covered = both.into_iter().take_while(|(key, _)| next.as_ref().is_none_or(|last| key <= last));
-    let mut keys = Vec::from_iter(covered.map(|(key, (number, bytes))| Row::new(key, number, bytes)));
+    let mut keys = Vec::from_iter(covered.map(|(key, (number, bytes, revision))| Row {
+        mod_revision: revisions::exist(view).then_some(revision),
+        ..Row::new(key, number, bytes)
+    }));
     if keys.len() > listing.limit as usize {
         keys.truncate(listing.limit as usize);
         next = keys.last().map(|last| last.key.clone());

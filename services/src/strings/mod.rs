@@ -1,8 +1,7 @@
 //! The keys of Redis as rows. The services `redis` and `quorate-keyspace` share them.
 //!
 //! - In database 0, a key with a valid name is a counter or a register. Every other key is an [`Other`].
-//! - The services `counter` and `register` can create both kinds with the same name. Then the key has the
-//!   counter's value, and a delete removes both.
+//! - If a name has [both kinds](crate::kinds), the key has the counter's value, and a delete removes both.
 
 mod census;
 mod list;

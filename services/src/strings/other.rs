@@ -8,7 +8,7 @@ use quorate_redis::{Bytes, Key};
 use quorate_service::codec::{self, CodecError, Raw};
 use quorate_service::{Context, Table};
 
-use crate::expiry::{self, Content, Ending};
+use crate::expiry::{self, Content, Extras};
 
 /// The service that owns the table.
 pub(crate) const OWNER: &str = "quorate-keyspace";
@@ -26,8 +26,8 @@ impl Content for Other {
         codec::encode_into(&Raw(&self.0), record);
     }
 
-    fn decode(record: &[u8]) -> Result<(Self, Option<Ending>), CodecError> {
-        expiry::decode(record).map(|(bytes, end)| (Self(Bytes::copy_from_slice(bytes)), end))
+    fn decode(record: &[u8]) -> Result<(Self, Extras), CodecError> {
+        expiry::decode(record).map(|(bytes, extras)| (Self(Bytes::copy_from_slice(bytes)), extras))
     }
 
     fn size(&self) -> usize {

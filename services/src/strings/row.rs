@@ -5,8 +5,8 @@ use quorate_service::{Context, Extended, Tables};
 
 use super::other::{self, Other};
 use crate::expiry::{End, Slot};
-use crate::names;
 use crate::register::Data;
+use crate::{names, revisions};
 
 /// The name of a key's row.
 pub(crate) enum Name {
@@ -28,6 +28,21 @@ impl Name {
             Self::Named(name) => Row::Named(Named::read(tables, name)),
             Self::Other(name) => Row::Other(Slot::read(tables, name)),
         }
+    }
+
+    /// A revision after which nobody has written the key that was read as `row`. If the key is absent, that
+    /// leaves out its removal.
+    pub(crate) fn last_write(&self, tables: &impl Extended, row: &Row<'_>) -> u64 {
+        let (live, stored) = match row {
+            Row::Named(Named { counter, register, .. }) => {
+                let [live, stored] =
+                    register.as_ref().map_or([0; 2], |it| [it.revision(), it.row_revision()]);
+                (live.max(counter.revision()), stored.max(counter.row_revision()))
+            }
+            Row::Other(slot) => (slot.revision(), slot.row_revision()),
+        };
+        let (Self::Named(name) | Self::Other(name)) = self;
+        if live > 0 { stored } else { stored.max(revisions::last_removed(tables, name)) }
     }
 }
 

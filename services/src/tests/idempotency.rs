@@ -69,7 +69,8 @@ impl Shop {
             is_nearly_full: false,
             room: Some(room),
         };
-        let header = Header { time: self.time, uptime: Some(self.time), bounds: Some(bounds) };
+        let header =
+            Header { time: self.time, uptime: Some(self.time), key_clock: None, bounds: Some(bounds) };
         self.replicas.apply_entry(&encode_entry_with(header, &[command])).unwrap().remove(0)
     }
 

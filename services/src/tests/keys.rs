@@ -77,22 +77,22 @@ impl Cluster {
 }
 
 #[test]
-fn only_a_key_that_expires_has_a_longer_row_and_an_entry_in_an_index() {
+fn a_row_has_its_stamp_and_its_end_and_only_a_key_that_expires_is_in_an_index() {
     let mut cluster = Cluster::new();
     cluster.post("keys/set", json!({"counter": "c", "value": 1, "ttl_ms": 9})).unwrap();
-    assert_eq!(cluster.rows("counter", "counters"), [(&b"c"[..], &b"\x01\x02+\x01\x02\x00\x09"[..])]);
+    assert_eq!(cluster.rows("counter", "counters"), [(&b"c"[..], &b"\x01\x02+\x04\x03\x01\x00\x09"[..])]);
     assert_eq!(cluster.rows("quorate-keys", "deadlines"), [(&b"\0\0\0\0\0\0\0\x09cc"[..], &b"\x01"[..])]);
     cluster.post("keys/persist", json!({"counter": "c"})).unwrap();
-    assert_eq!(cluster.rows("counter", "counters"), [(&b"c"[..], &b"\x01\x02"[..])]);
+    assert_eq!(cluster.rows("counter", "counters"), [(&b"c"[..], &b"\x01\x02+\x04\x01\x02"[..])]);
     assert!(cluster.rows("quorate-keys", "deadlines").is_empty());
 
     let lease = cluster.post("locks/create_lease", json!({})).unwrap()["lease"].take();
     assert_eq!(lease, 3);
     cluster.post("keys/set", json!({"register": "r", "value": "x", "lease": lease})).unwrap();
-    assert_eq!(cluster.rows("register", "registers"), [(&b"r"[..], &b"\x01\x01x+\x01\x02\x01\x03"[..])]);
+    assert_eq!(cluster.rows("register", "registers"), [(&b"r"[..], &b"\x01\x01x+\x04\x03\x04\x01\x03"[..])]);
     assert_eq!(cluster.rows("quorate-keys", "leased"), [(&b"\0\0\0\0\0\0\0\x03rr"[..], &b"\x01"[..])]);
     cluster.post("register/set", json!({"name": "r", "text": "x"})).unwrap();
-    assert_eq!(cluster.rows("register", "registers"), [(&b"r"[..], &b"\x01\x01x"[..])]);
+    assert_eq!(cluster.rows("register", "registers"), [(&b"r"[..], &b"\x01\x01x+\x04\x01\x05"[..])]);
     assert!(cluster.rows("quorate-keys", "leased").is_empty());
 }
 
@@ -151,12 +151,12 @@ fn a_later_deadline_leaves_the_index_to_the_tick() {
     for (now, ttl_ms, entry) in [(0, 100, 100), (50, 100, 100), (60, 10, 70), (65, 100, 70)] {
         assert_eq!(cluster.set_with_ttl(now, ttl_ms), Some(entry), "at {now}");
     }
-    assert_eq!(cluster.rows("counter", "counters")[0].1, b"\x01\x02+\x01\x02\x00\xa5+\x03\x01\x46");
+    assert_eq!(cluster.rows("counter", "counters")[0].1, b"\x01\x02+\x04\x03\x04\x00\xa5+\x03\x01\x46");
     cluster.post("counter/add", json!({"name": "k", "amount": 1})).unwrap();
     cluster.now = 70;
     assert_eq!(cluster.drain("counter", "counters"), [1]);
     assert_eq!(cluster.index_entry(), Some(165));
-    assert_eq!(cluster.rows("counter", "counters")[0].1, b"\x01\x04+\x01\x02\x00\xa5");
+    assert_eq!(cluster.rows("counter", "counters")[0].1, b"\x01\x04+\x04\x03\x05\x00\xa5");
 
     assert_eq!(cluster.set_with_ttl(80, 100), Some(165));
     cluster.post("keys/persist", json!({"counter": "k"})).unwrap();

@@ -11,11 +11,9 @@ use serde_json::{Value, json};
 
 use super::keys::Cluster;
 use super::registry;
-use crate::kv::Kv;
 
-/// Here, the facade applies its commands itself.
 fn cluster() -> Cluster {
-    Cluster { replicas: Replicas::new(registry().with(Kv)), now: 0 }
+    Cluster { replicas: Replicas::new(registry()), now: 0 }
 }
 
 #[derive(Debug, Clone)]
@@ -24,7 +22,7 @@ enum Step {
     /// `None` expects that the key is absent.
     SetIf(Option<&'static str>, &'static str),
     Delete,
-    SetCounter(i64),
+    SetCounter,
     SetRegister(&'static str),
 }
 
@@ -34,7 +32,7 @@ fn step() -> impl Strategy<Value = Step> {
         1 => value().prop_map(Step::Set),
         4 => (option::of(value()), value()).prop_map(|(expected, value)| Step::SetIf(expected, value)),
         1 => Just(Step::Delete),
-        1 => (0..2_i64).prop_map(Step::SetCounter),
+        1 => Just(Step::SetCounter),
         1 => value().prop_map(Step::SetRegister),
     ]
 }
@@ -61,10 +59,11 @@ proptest! {
     })]
 
     #[test]
-    fn keys_behave_like_one_map(steps in vec((prop::sample::select(vec!["a", "b", "c", "d"]), step()), 1..40)) {
+    fn keys_behave_like_one_map(steps in vec((prop::sample::select(vec!["a", "b", "c", "default"]), step()), 1..40)) {
         let mut cluster = cluster();
         let mut model: BTreeMap<&str, String> = BTreeMap::new();
         for (key, step) in steps {
+            let before = cluster.get("kv", "get", &format!("key={key}"));
             match step {
                 Step::Set(value) => {
                     cluster.post("kv/set", json!({"key": key, "value": value})).unwrap();
@@ -81,21 +80,26 @@ proptest! {
                 }
                 Step::Delete => {
                     let reply = cluster.post("kv/delete", json!({"key": key})).unwrap();
-                    prop_assert_eq!(reply, json!({"changed": model.remove(key).is_some()}));
+                    prop_assert_eq!(reply, json!({"changed": model.remove(key).is_some(), "mod_revision": 0}));
                 }
-                Step::SetCounter(value) => {
-                    cluster.post("counter/set", json!({"name": key, "value": value})).unwrap();
-                    model.insert(key, value.to_string());
-                }
-                Step::SetRegister(text) => {
-                    cluster.post("register/set", json!({"name": key, "text": text})).unwrap();
-                    let is_hidden = cluster.get("keys", "get", &format!("counter={key}"))["exists"] == true;
-                    prop_assert_eq!(cluster.get("kv", "get", &format!("key={key}"))["shared"] == true, is_hidden);
-                    model.extend((!is_hidden).then(|| (key, text.to_owned())));
+                Step::SetCounter | Step::SetRegister(_) => {
+                    let (path, fields, text) = match step {
+                        Step::SetRegister(text) => ("register/set", json!({"name": key, "text": text}), text.to_owned()),
+                        _ => ("counter/set", json!({"name": key, "value": 1}), "1".to_owned()),
+                    };
+                    let was_counter = before["counter"] == true;
+                    let changes_kind = model.contains_key(key) && was_counter != (path == "counter/set");
+                    let refusal = (changes_kind && key != "default").then(|| "wrong_kind".to_owned());
+                    prop_assert_eq!(&cluster.post(path, fields).err(), &refusal);
+                    let is_hidden = changes_kind && was_counter;
+                    model.extend((refusal.is_none() && !is_hidden).then_some((key, text)));
                 }
             }
-            prop_assert_eq!(&cluster.get("kv", "get", &format!("key={key}"))["value"], &json!(model.get(key)));
-            prop_assert_eq!(cluster.post("kv/get", json!({"key": key})).unwrap(), json!({"value": model.get(key)}));
+            let after = cluster.get("kv", "get", &format!("key={key}"));
+            prop_assert_eq!(&after["value"], &json!(model.get(key)));
+            prop_assert!(after["value"] == before["value"] || after["mod_revision"] != before["mod_revision"]);
+            let read = json!({"value": model.get(key), "mod_revision": after["mod_revision"]});
+            prop_assert_eq!(cluster.post("kv/get", json!({"key": key})).unwrap(), read);
             let rows = Vec::from_iter(model.iter().map(|row| json!(row)));
             prop_assert_eq!([list(&cluster, 1), list(&cluster, 2)], [rows.clone(), rows]);
         }
@@ -126,7 +130,7 @@ fn a_failed_condition_keeps_the_ttl_and_a_write_replaces_it() {
     cluster.post("kv/set", json!({"key": "k", "value": "x", "if_value": 1, "ttl_ms": 100})).unwrap();
     cluster.now = 100;
     cluster.tick();
-    assert_eq!(cluster.get("kv", "get", "key=k"), json!({"key": "k", "value": null}));
+    assert_eq!(cluster.get("kv", "get", "key=k"), json!({"key": "k", "value": null, "mod_revision": 0}));
 }
 
 #[test]

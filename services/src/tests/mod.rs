@@ -23,6 +23,7 @@ mod pools_model;
 mod redis_model;
 mod refusals;
 mod restore;
+mod revisions;
 #[cfg(feature = "schemas")]
 mod schemas;
 mod stored_bytes;
@@ -39,7 +40,11 @@ fn registry() -> Registry {
     let numbers = Registry::new().with(counter::Counter).with(register::Register);
     let first = numbers.with(exchange::Exchange).with(chat::Chat).with(jobs::Jobs).with(redis::Redis);
     let coordination = first.with(locks::Locks).with(crate::keys::Keys).with(limits::Limits);
-    coordination.with(crate::keyspace::Store).with(crate::queues::Queues).with(crate::schedules::Schedules)
+    coordination
+        .with(crate::keyspace::Store)
+        .with(crate::queues::Queues)
+        .with(crate::schedules::Schedules)
+        .with(crate::kv::Kv)
 }
 
 fn system(command: SystemCommand) -> Command {

@@ -96,6 +96,9 @@ impl Model {
         if name == "\n" {
             return Err("bad_name");
         }
+        if name != "default" && self.registers.contains_key(name) && !matches!(command, Delete { .. }) {
+            return Err("wrong_kind");
+        }
         let previous = self.counters.get(name).copied().unwrap_or(0);
         let wide = |value: i128| i64::try_from(value).map_err(|_| "overflow");
         let value = match *command {
@@ -119,6 +122,9 @@ impl Model {
         let (Set { name, .. } | Append { name, .. } | CompareAndSet { name, .. } | Delete { name }) = command;
         if name == "\n" {
             return Err("bad_name");
+        }
+        if name != "default" && self.counters.contains_key(name) && !matches!(command, Delete { .. }) {
+            return Err("wrong_kind");
         }
         let previous = self.registers.get(name).cloned();
         let text = match command.clone() {
@@ -188,10 +194,17 @@ impl Model {
         assert_eq!(list("counter", "counters", "value"), json!(self.counters));
         assert_eq!(list("register", "registers", "text"), json!(self.registers));
         for name in ["a", "b", "c", "default"] {
-            let counter = replicas.query("counter", "get", &format!("name={name}")).unwrap();
-            assert_eq!(counter, json!({"value": self.counters.get(name).unwrap_or(&0)}).to_string());
-            let register = replicas.query("register", "get", &format!("name={name}")).unwrap();
-            assert_eq!(register, json!({"text": self.registers.get(name)}).to_string());
+            let get = |service| replicas.query(service, "get", &format!("name={name}")).ok();
+            let counter = json!({"value": self.counters.get(name).unwrap_or(&0)}).to_string();
+            let register = json!({"text": self.registers.get(name)}).to_string();
+            assert_eq!(
+                get("counter"),
+                (name == "default" || !self.registers.contains_key(name)).then_some(counter)
+            );
+            assert_eq!(
+                get("register"),
+                (name == "default" || !self.counters.contains_key(name)).then_some(register)
+            );
         }
         let (events, _) = replicas.reader().events((0, 0), usize::MAX, |_| true).unwrap().unwrap();
         assert_eq!(events.len(), self.changes, "one event per change");

@@ -7,6 +7,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use quorate_machine::delta;
+use quorate_machine::versions::{VERSION_6, Versions};
 use quorate_service::codec;
 use quorate_testing::Replicas;
 
@@ -92,7 +93,9 @@ proptest! {
 
     #[test]
     fn keys_behave_like_texts(steps in vec(step(), 1..60)) {
-        let (mut replicas, mut model) = (Replicas::new(registry()), Model::default());
+        // Only before version 7 can a name get both kinds.
+        let versions = Versions { cluster: VERSION_6, ..registry().versions().clone() };
+        let (mut replicas, mut model) = (Replicas::with_versions(registry(), &versions), Model::default());
         for step in steps {
             let (service, body) = match &step {
                 Step::Redis(command) => ("redis", codec::encode(command)),

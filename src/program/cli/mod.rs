@@ -264,6 +264,8 @@ impl Command {
 /// Runs the command line, and returns the exit code of the process. `--version` prints `commit`.
 pub fn run(arguments: Vec<OsString>, services: Services, commit: &str) -> ExitCode {
     COMMIT.get_or_init(|| commit.to_owned());
+    // A restore replays the commands of the services that a server has.
+    let services = Services { registry: quorate_server::with_kv(services.registry), ..services };
     if arguments == [supervisor::watchdog::NAME] {
         return supervisor::watchdog::run(Output::note);
     }

@@ -111,7 +111,8 @@ pub enum Request {
     List,
     /// Returns the values of the counters `many/0`, `many/1`, …
     GetMany { count: usize },
-    /// Uses the keys under `NAME/` through `kv`: alone, with conditions, and in a pipeline. Returns all results.
+    /// Uses the keys under `NAME/` through `kv`: alone, with conditions, and in a pipeline. Uses the revisions of
+    /// `NAME-revised`. Returns all results, as `kinds` and `revisions`.
     Keys,
     /// Sets the key `NAME` through the lock's client.
     FencedSet,

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_machine::delta::{Command, SYSTEM_SERVICE};
-use quorate_machine::{Reader, SystemCommand};
+use quorate_machine::{KeyClock, Reader, SystemCommand};
 use quorate_service::tables::Damage;
 use quorate_service::{Millis, codec};
 use quorate_storage::raft_types::term_of;
@@ -107,9 +107,13 @@ impl Ticker {
             if !self.has_caught_up(term) {
                 continue;
             }
+            self.clock.estimate_downtime(term);
             let (schedule, now) =
                 self.read(|machine| Ok((Schedule::read(machine)?, self.clock.stamp(term, machine))))?;
-            if schedule.is_due(now, inherits_deadline.then(|| elected.elapsed())) {
+            // While the uptime stands still, this primary cannot log, or has no room for it.
+            let logs_outage =
+                self.clock.uptime.if_running(term).is_some() && schedule.must_log_key_clock(now);
+            if logs_outage || schedule.is_due(now, inherits_deadline.then(|| elected.elapsed())) {
                 self.work_off().await?;
             }
         }
@@ -174,6 +178,7 @@ struct Schedule {
     deadline: Option<Millis>,
     uptime: Millis,
     uptime_deadline: Option<Millis>,
+    key_clock: KeyClock,
 }
 
 impl Schedule {
@@ -183,6 +188,7 @@ impl Schedule {
             deadline: machine.next_deadline()?,
             uptime: machine.uptime(),
             uptime_deadline: machine.next_uptime_deadline()?,
+            key_clock: machine.key_clock(),
         })
     }
 
@@ -193,6 +199,16 @@ impl Schedule {
         self.has_deadline_by(now.time, now.uptime.unwrap_or(now.time))
             || (self.time > 0 && now.time >= self.time + LOG_TIME)
             || now.uptime.is_some_and(|uptime| self.must_log(uptime, led_for))
+    }
+
+    /// Whether an outage may have ended a key, or the next primary would measure one from a wrong origin.
+    fn must_log_key_clock(&self, now: Stamp) -> bool {
+        let (Some(deadline), Some(uptime), Some(clock)) = (self.uptime_deadline, now.uptime, now.key_clock)
+        else {
+            return false;
+        };
+        let outage = clock.downtime.saturating_sub(self.key_clock.downtime);
+        clock.origin != self.key_clock.origin || (outage > 0 && deadline <= uptime + outage)
     }
 
     fn has_work_left(&self) -> bool {
@@ -220,12 +236,18 @@ mod tests {
     use super::*;
 
     const TIME: Millis = 1_000_000_000;
-    const IDLE: Schedule = Schedule { time: TIME, deadline: None, uptime: 0, uptime_deadline: None };
+    const IDLE: Schedule = Schedule {
+        time: TIME,
+        deadline: None,
+        uptime: 0,
+        uptime_deadline: None,
+        key_clock: KeyClock { downtime: 0, origin: None },
+    };
 
     /// Returns when the ticks of an idle primary are due, in the first `end` milliseconds of its term.
     fn ticks(mut schedule: Schedule, is_inherited: bool, end: Millis) -> Vec<Millis> {
         let is_due = |ms: &Millis| {
-            let now = Stamp { time: TIME + ms, uptime: Some(*ms) };
+            let now = Stamp { time: TIME + ms, uptime: Some(*ms), key_clock: None };
             let is_due = schedule.is_due(now, is_inherited.then(|| Duration::from_millis(*ms)));
             if is_due {
                 (schedule.time, schedule.uptime) = (now.time, *ms);
@@ -266,7 +288,8 @@ mod tests {
     #[test]
     fn before_version_3_the_logged_time_decides() {
         let schedule = Schedule { uptime: TIME, uptime_deadline: Some(TIME + 5_000), ..IDLE };
-        let is_due = |ms| schedule.is_due(Stamp { time: TIME + ms, uptime: None }, Some(TICK));
+        let is_due =
+            |ms| schedule.is_due(Stamp { time: TIME + ms, uptime: None, key_clock: None }, Some(TICK));
         assert!(!is_due(4_999) && is_due(5_000));
     }
 }

@@ -54,6 +54,7 @@ impl WallClocks {
     /// Returns whether all answers agree with the logged time, which was `logged` before the questions.
     async fn compare(&self, term: u64, logged: Millis, behind_since: &mut Option<Instant>) -> bool {
         let clocks = self.ask_voters().await;
+        self.clock.measure_downtime(term, &clocks);
         if let Some(reached) = clocks.lower_bound() {
             self.clock.logged.verify(term, self.clock.wall(), reached);
         }

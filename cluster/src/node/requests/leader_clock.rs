@@ -3,14 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_machine::Reader;
-use quorate_machine::versions::VERSION_3;
+use quorate_machine::versions::{VERSION_3, VERSION_7};
+use quorate_machine::{KeyClock, Reader};
+use quorate_policy::health::{Clocks, SAME_TIME};
 use quorate_service::Millis;
 
 use crate::clock::{Clock, LoggedClock};
+use crate::downtime::{Downtime, DowntimeClock};
 use crate::node::options::Timing;
 use crate::node::peers::reports::Reports;
-use crate::uptime::UptimeClock;
+use crate::uptime::{Times, UptimeClock};
 
 /// The clocks that an entry carries.
 #[derive(Debug, Clone, Copy)]
@@ -18,6 +20,8 @@ pub(crate) struct Stamp {
     pub(crate) time: Millis,
     /// `None` before cluster version 3, because older builds cannot read such an entry.
     pub(crate) uptime: Option<Millis>,
+    /// `None` before cluster version 7.
+    pub(crate) key_clock: Option<KeyClock>,
 }
 
 /// The part that reads the clocks and determines what is logged.
@@ -25,13 +29,14 @@ pub(crate) struct LeaderClock {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) logged: LoggedClock,
     pub(crate) uptime: UptimeClock,
+    downtime: DowntimeClock,
     reports: Arc<Reports>,
 }
 
 impl LeaderClock {
     pub(crate) fn new(timing: Timing, clock: Arc<dyn Clock>, reports: Arc<Reports>) -> Self {
         let uptime = UptimeClock::new(timing.election.1);
-        Self { clock, logged: LoggedClock::default(), uptime, reports }
+        Self { clock, logged: LoggedClock::default(), uptime, downtime: DowntimeClock::default(), reports }
     }
 
     /// Reads this server's wall clock.
@@ -53,10 +58,45 @@ impl LeaderClock {
         }
         let (time, last) = (self.now(term, machine.time()), machine.time());
         assert!(time >= last, "the logged time goes back from {last} to {time}");
-        Stamp { time, uptime: logged_uptime(machine).map(|logged| self.uptime.now(term, logged)) }
+        let Some(logged) = logged_uptime(machine) else {
+            return Stamp { time, uptime: None, key_clock: None };
+        };
+        let times = self.with_suspends(self.uptime.times(term, logged));
+        if machine.versions().cluster >= VERSION_7 && self.downtime.begin(term, machine.key_clock(), times) {
+            self.estimate_downtime(term);
+        }
+        let key_clock = self.downtime.now(term, times).map(|downtime| downtime.clock);
+        Stamp { time, uptime: Some(times.uptime), key_clock }
     }
 
-    /// Like [`Self::stamp`], but `None` while an entry must wait. A jump of the logged time would end the delays
+    /// The current downtime, if a [stamp](Self::stamp) of `term` has had one.
+    pub(crate) fn downtime(&self, term: u64) -> Option<Downtime> {
+        self.downtime.now(term, self.with_suspends(self.uptime.times_in(term)?))
+    }
+
+    /// Corrects the clock of the keys by the voters' last reports.
+    pub(crate) fn estimate_downtime(&self, term: u64) {
+        let clocks = self.reports.clocks();
+        // The estimates miss a suspend, so the voters must be asked if this server's clock is far ahead of them.
+        let may_be_stale = clocks.lower_bound().is_some_and(|reached| self.wall() >= reached + SAME_TIME);
+        if !(may_be_stale && self.downtime.is_unsettled(term)) {
+            self.measure_downtime(term, &clocks);
+        }
+    }
+
+    /// Corrects the clock of the keys by what the voters' `clocks` show now.
+    pub(crate) fn measure_downtime(&self, term: u64, clocks: &Clocks) {
+        if let Some(times) = self.uptime.times_in(term) {
+            self.downtime.compare(term, self.with_suspends(times), clocks);
+        }
+    }
+
+    /// The monotonic clock stops during a suspend, which is an outage too.
+    fn with_suspends(&self, times: Times) -> Times {
+        Times { stopped: times.stopped + self.clock.suspended().as_millis() as Millis, ..times }
+    }
+
+    /// Like [`Self::stamp`], but `None` while an entry must wait. A jump of a clock would end the delays
     /// and lifetimes that the entry begins. An entry that `only_renews` goes by the uptime, and must not wait.
     pub(crate) fn settled_stamp(
         &self,
@@ -65,7 +105,8 @@ impl LeaderClock {
         only_renews: impl FnOnce() -> bool,
     ) -> Option<Stamp> {
         let stamp = self.stamp(term, machine);
-        (!self.logged.may_jump_soon(self.wall()) || only_renews()).then_some(stamp)
+        let may_jump = self.logged.may_jump_soon(self.wall()) || self.downtime.is_unsettled(term);
+        (!may_jump || only_renews()).then_some(stamp)
     }
 
     /// Keeps the uptime running: see [`UptimeClock::confirm`]. `machine` must have applied an entry of

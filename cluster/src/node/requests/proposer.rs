@@ -355,9 +355,15 @@ impl Proposer {
         self.caught_up_with(term).await?;
         loop {
             let header = self.state.read_sized(|machine, size| {
-                let Stamp { time, uptime } = self.clock.settled_stamp(term, machine, &only_renews)?;
+                let Stamp { time, uptime, key_clock } =
+                    self.clock.settled_stamp(term, machine, &only_renews)?;
                 let is_disk_overgrown = self.admission.disk.is_overgrown(size);
-                Some(Header { time, uptime, bounds: self.capacity.bounds(machine, size, is_disk_overgrown) })
+                Some(Header {
+                    time,
+                    uptime,
+                    key_clock,
+                    bounds: self.capacity.bounds(machine, size, is_disk_overgrown),
+                })
             });
             if let Some(header) = header.map_err(|e| self.lifecycle.broken(&e))? {
                 return Ok(header);

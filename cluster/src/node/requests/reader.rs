@@ -17,6 +17,7 @@ use openraft::errors::{LinearizableReadError, RaftError};
 use parking_lot::{Mutex, MutexGuard};
 use quorate_policy::quorum::Quorum;
 use quorate_service::Millis;
+use quorate_service::tables::PrimaryClocks;
 use quorate_storage::raft_types::{LogId, NodeId, term_of};
 use quorate_storage::state_machine::State;
 use tokio::sync::{Notify, SetOnce, oneshot};
@@ -72,9 +73,8 @@ pub struct ReadPoint {
     /// The maximum age of the state. It is `None` if the age is unknown, and for all reads that are
     /// not stale.
     pub age: Option<Duration>,
-    /// The primary's uptime during the read, which may be ahead of the logged one. A tick follows for
-    /// each deadline up to it. It is `None` if the primary was not asked, or its uptime does not run.
-    pub uptime: Option<Millis>,
+    /// The primary's clocks during the read.
+    pub clocks: PrimaryClocks,
 }
 
 /// The primary's answer to a round.
@@ -82,12 +82,18 @@ pub struct ReadPoint {
 pub(crate) struct ReadIndex {
     /// The entry that a read has to wait for.
     log_id: Option<LogId>,
-    uptime: Option<Millis>,
+    clocks: PrimaryClocks,
 }
 
 impl From<ReadIndex> for Reply {
-    fn from(ReadIndex { log_id, uptime }: ReadIndex) -> Self {
-        uptime.map_or(Self::ReadIndex(log_id), |uptime| Self::ReadIndexAt { log_id, uptime })
+    fn from(ReadIndex { log_id, clocks }: ReadIndex) -> Self {
+        match clocks {
+            PrimaryClocks { uptime, downtime: downtime @ 1.. } => {
+                Self::ReadIndexAfterOutage { log_id, uptime, downtime }
+            }
+            PrimaryClocks { uptime: Some(uptime), .. } => Self::ReadIndexAt { log_id, uptime },
+            PrimaryClocks { uptime: None, .. } => Self::ReadIndex(log_id),
+        }
     }
 }
 
@@ -199,10 +205,10 @@ impl Reader {
                 if let Some(age) = age
                     && max_age.is_none_or(|max| age <= max)
                 {
-                    return Ok(ReadPoint { age: Some(age), uptime: None });
+                    return Ok(ReadPoint { age: Some(age), clocks: PrimaryClocks::default() });
                 }
                 if max_age.is_none() {
-                    return Ok(ReadPoint { age: None, uptime: None });
+                    return Ok(ReadPoint { age: None, clocks: PrimaryClocks::default() });
                 }
                 false
             }
@@ -211,7 +217,7 @@ impl Reader {
             match self.wait(Kind { lease, catches_up: true }, deadline).await {
                 Ok(Round { index, begun }) => {
                     let stale = matches!(level, ReadLevel::Stale { .. });
-                    return Ok(ReadPoint { age: stale.then(|| self.age(begun)), uptime: index.uptime });
+                    return Ok(ReadPoint { age: stale.then(|| self.age(begun)), clocks: index.clocks });
                 }
                 Err(e) if Instant::now() + RETRY_PAUSE >= deadline => return Err(e),
                 Err(e) if matches!(e.code, Code::NoPrimary | Code::NotPrimary) => {
@@ -327,11 +333,41 @@ impl Reader {
             None => Err(self.core.no_primary()),
             Some(id) if id == self.core.id => {
                 let log_id = self.local_round(lease).await?;
-                let uptime = log_id.and_then(|id| self.clock.uptime.if_running(term_of(&id)));
-                Ok(ReadIndex { log_id, uptime })
+                let Some(term) = log_id.map(|id| term_of(&id)) else {
+                    return Ok(ReadIndex { log_id, clocks: PrimaryClocks::default() });
+                };
+                let downtime = match self.clock.downtime(term) {
+                    Some(downtime) if downtime.is_settled => downtime.clock.downtime,
+                    _ => Box::pin(self.first_downtime(term)).await?,
+                };
+                Ok(ReadIndex {
+                    log_id,
+                    clocks: PrimaryClocks { uptime: self.clock.uptime.if_running(term), downtime },
+                })
             }
             Some(id) => self.ask_primary(id, lease).await,
         }
+    }
+
+    /// Waits until this primary has measured the outage before `term`, so that no read sees a key that has
+    /// expired in it.
+    async fn first_downtime(&self, term: u64) -> Result<Millis> {
+        let mut applied = self.state.applied();
+        let caught_up = applied.wait_for(|applied| applied.log_id.is_some_and(|id| term_of(&id) >= term));
+        if !matches!(timeout_at(Instant::now() + self.core.recent(), caught_up).await, Ok(Ok(_))) {
+            return Err(self.core.no_primary());
+        }
+        while self.core.leading_term() == Some(term) {
+            self.state
+                .read(|machine| self.clock.stamp(term, machine))
+                .map_err(|e| self.lifecycle.broken(&e))?;
+            match self.clock.downtime(term) {
+                None => return Ok(0),
+                Some(downtime) if downtime.is_settled => return Ok(downtime.clock.downtime),
+                Some(_) => tokio::time::sleep(RETRY_PAUSE).await,
+            }
+        }
+        Err(self.core.no_primary())
     }
 
     /// Does a round on the primary.
@@ -404,8 +440,13 @@ impl Reader {
             }
         };
         match answer {
-            Ok(Reply::ReadIndex(log_id)) => Ok(ReadIndex { log_id, uptime: None }),
-            Ok(Reply::ReadIndexAt { log_id, uptime }) => Ok(ReadIndex { log_id, uptime: Some(uptime) }),
+            Ok(Reply::ReadIndex(log_id)) => Ok(ReadIndex { log_id, clocks: PrimaryClocks::default() }),
+            Ok(Reply::ReadIndexAt { log_id, uptime }) => {
+                Ok(ReadIndex { log_id, clocks: Some(uptime).into() })
+            }
+            Ok(Reply::ReadIndexAfterOutage { log_id, uptime, downtime }) => {
+                Ok(ReadIndex { log_id, clocks: PrimaryClocks { uptime, downtime } })
+            }
             Ok(_) => Err(NodeError::not_applied(Code::Failed, "the primary sent a reply of the wrong type")),
             Err(CallError::Peer(e)) => Err(e),
             Err(e) => {

@@ -83,7 +83,7 @@ fn parse(node: &Node, headers: CommandHeaders, fences: Fences, body: &[u8]) -> R
         let service = encode_item(node, item, Some(index), &mut encoded);
         let service = service.map_err(|error| error.caused_by(name.clone()))?;
         batch.fences.unite(&item.fences)?;
-        batch.commands.push(gateway::command_of(headers, &[], service, encoded.into()));
+        batch.commands.push(gateway::command_of(node, headers, &[], service, encoded.into()));
         batch.services.push(service);
         batch.names.push(name);
     }

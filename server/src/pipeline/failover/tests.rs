@@ -142,7 +142,10 @@ impl Cluster {
         machine
             .apply(
                 rows,
-                &encode_entry_with(Header { time: now, uptime: Some(now), bounds: self.bounds }, commands),
+                &encode_entry_with(
+                    Header { time: now, uptime: Some(now), key_clock: None, bounds: self.bounds },
+                    commands,
+                ),
             )
             .unwrap()
     }

@@ -111,7 +111,9 @@ impl Cluster {
     }
 
     fn watch(&self, name: &str) -> Vec<Condition> {
-        self.view(|view| keyspace::watch(view, [Key { database: 0, name: name.as_bytes() }])).unwrap()
+        let revision = self.replicas.reader().revision();
+        self.view(|view| keyspace::watch(view, revision, [Key { database: 0, name: name.as_bytes() }]))
+            .unwrap()
     }
 
     /// The number of rows of keys, and of entries in their indexes.

@@ -23,7 +23,7 @@ fn a_number_is_a_counter_and_an_expiry_changes_no_kind() {
     assert_eq!(cluster.get("counter", "name=c"), r#"{"value":5}"#);
     assert_eq!(["name=r", "name=a"].map(|name| cluster.get("register", name)), [r#"{"text":"5"}"#; 2]);
     assert_eq!(cluster.say("INCR r"), Reply::Integer(6));
-    assert_eq!(cluster.get("register", "name=r"), r#"{"text":null}"#);
+    assert_eq!(cluster.get("counter", "name=r"), r#"{"value":6}"#);
 }
 
 #[test]
@@ -67,14 +67,16 @@ fn a_key_keeps_its_lease() {
 }
 
 #[test]
-fn an_outage_prolongs_a_deadline_and_a_restore_does_not() {
+fn an_outage_and_a_restore_each_count_once() {
     let mut cluster = Cluster::new();
-    cluster.say(&format!("SET \0 v PXAT {}", START + 5_000));
+    cluster.say(&format!("SET \0 v PXAT {}", START + 65_000));
     cluster.replicas.outage(60_000);
     cluster.time += 61_000;
     assert_eq!(cluster.say("PTTL \0"), Reply::Integer(4_000));
-    cluster.time += 4_000;
+    cluster.time += 3_000;
     cluster.replicas.restore(cluster.time);
+    assert_eq!(cluster.say("PTTL \0"), Reply::Integer(1_000));
+    cluster.time += 1_000;
     assert_eq!(cluster.say("GET \0"), Reply::Null);
     cluster.tick();
     assert_eq!(cluster.rows(), 0);

@@ -24,9 +24,17 @@ fn a_call_that_fails_has_its_error_and_the_others_run() {
 }
 
 #[test]
-fn a_watch_notices_another_value_another_deadline_and_an_expiry() {
+fn a_watch_notices_every_write_and_an_expiry() {
     for (before, between, pause, runs) in [
-        ("SET k 1 PX 50", "SET k 1 KEEPTTL", 49, true),
+        ("SET k 1 PX 50", "GET k", 49, true),
+        ("SET k 1 PX 50", "SET k 1 KEEPTTL", 49, false),
+        ("SET k 1", "INCR k; DECR k", 0, false),
+        ("SET k x", "DEL k; SET k x", 0, false),
+        ("SET k x", "SET k y NX", 0, true),
+        ("SET k x", "GETEX k PX 50; PERSIST k", 0, false),
+        ("DEL k", "SET k 1; DEL k", 0, false),
+        ("DEL k", "SET k 1 PX 50", 50, false),
+        ("SET k 1; DEL k", "DEL k; SET other 1; DEL other", 0, true),
         ("SET k 1 PX 50", "GET k", 50, false),
         ("SET k 1 PX 50", "PEXPIRE k 60", 0, false),
         ("SET k 1 PX 50", "PERSIST k", 0, false),
@@ -36,9 +44,9 @@ fn a_watch_notices_another_value_another_deadline_and_an_expiry() {
         ("DEL k", "SET other 1", 0, true),
     ] {
         let mut cluster = Cluster::new();
-        cluster.say(before);
+        before.split("; ").for_each(|line| drop(cluster.say(line)));
         let watched = cluster.watch("k");
-        cluster.say(between);
+        between.split("; ").for_each(|line| drop(cluster.say(line)));
         cluster.time += pause;
         let expected = |reply| Ok(if runs { Reply::Array(vec![reply]) } else { Reply::NullArray });
         assert_eq!(

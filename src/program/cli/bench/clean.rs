@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 use super::counted;
 use super::find::cause_of;
 use super::load::{Created, Shared};
-use super::request::{KEY, Keys, plain};
+use super::request::{Keys, plain};
 use super::wire::Wire;
 use crate::cli::output::Output;
 
@@ -36,7 +36,8 @@ pub(super) async fn run(shared: &Shared, service: &str, keys: u32, patience: Dur
         client.with_timeout(patience).close().await.map_err(|error| error.to_string())?;
     }
     let client = shared.client().await.timeout(patience).build().map_err(|error| error.to_string())?;
-    let removed = remove(&client, service, Keys::new(keys, 0), &Vec::from_iter(accounts)).await;
+    let keys = if service == "register" { Keys::new(keys, 0).of_registers() } else { Keys::new(keys, 0) };
+    let removed = remove(&client, service, keys, &Vec::from_iter(accounts)).await;
     crate::cli::connect::close(&client).await;
     removed
 }
@@ -50,7 +51,7 @@ async fn remove(client: &Client, service: &str, keys: Keys, accounts: &[String])
         let accounts = counted(accounts.len() as u64, "chat account");
         Output::note(&format!("removed {accounts}; the chat cannot delete their messages"));
     }
-    let mut query = ListQuery { prefix: KEY.to_owned(), after: None, limit: Some(PAGE) };
+    let mut query = ListQuery { prefix: keys.prefix.to_owned(), after: None, limit: Some(PAGE) };
     let (mut removed, mut others) = (0, 0);
     loop {
         let (names, next) = list(client, service, &query).await.map_err(|error| error.to_string())?;
@@ -67,8 +68,9 @@ async fn remove(client: &Client, service: &str, keys: Keys, accounts: &[String])
     let kept = match others {
         0 => String::new(),
         _ => format!(
-            "; kept {} with the prefix {KEY}, which these --keys do not use",
-            counted(others, "other")
+            "; kept {} with the prefix {}, which these --keys do not use",
+            counted(others, "other"),
+            keys.prefix
         ),
     };
     Output::note(&format!("removed {}{kept}", counted(removed, service)));

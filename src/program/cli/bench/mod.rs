@@ -60,9 +60,10 @@ Examples:
   quorate bench --secs 0 --clean
 
 The benchmark changes the cluster's data: --op add and --op transaction change the counters
-bench-000 to bench-999, or with --keys 10, bench-0 to bench-9. --op set writes registers with the
-same names. --clean removes exactly these keys, even if an earlier run created them. With --op lock,
-each client uses one lock; clients share locks if there are fewer --keys than --clients.
+bench-000 to bench-999, or with --keys 10, bench-0 to bench-9. --op set writes registers, from
+bench-text-000 on. --clean removes exactly these keys, even if an earlier run created them. With
+--op lock, each client uses one lock; clients share locks if there are fewer --keys than
+--clients.
 Latency is measured per request, or for locks from the acquire until the release completes.
 With --rate, latency counts from the time at which a request was due, also for requests that have no
 reply at the end. A batch is one request. If the result is below that rate, the cluster is

@@ -10,6 +10,8 @@ use super::super::common::ReadName;
 /// Prefix of the counters' names. A number of fixed width follows it, so that a name can be changed
 /// in place.
 pub(super) const KEY: &str = "bench-";
+/// The same for registers. A name has only one kind.
+const TEXT_KEY: &str = "bench-text-";
 
 /// Writes `number` into the `width` digits at the position `at`.
 fn patch(bytes: &mut [u8], at: usize, width: usize, mut number: u32) {
@@ -30,11 +32,17 @@ fn push_number(bytes: &mut Vec<u8>, number: u64) {
 pub(super) struct Keys {
     state: u64,
     keys: u32,
+    pub(super) prefix: &'static str,
 }
 
 impl Keys {
     pub(super) fn new(keys: u32, seed: u64) -> Self {
-        Self { state: seed | 1, keys }
+        Self { state: seed | 1, keys, prefix: KEY }
+    }
+
+    /// Turns the names into those of registers.
+    pub(super) fn of_registers(self) -> Self {
+        Self { prefix: TEXT_KEY, ..self }
     }
 
     fn width(&self) -> usize {
@@ -49,12 +57,12 @@ impl Keys {
 
     /// The name with this number. After the last name, they begin again.
     pub(super) fn nth(&self, number: u32) -> String {
-        format!("{KEY}{:0width$}", number % self.keys, width = self.width())
+        format!("{}{:0width$}", self.prefix, number % self.keys, width = self.width())
     }
 
     /// Whether [`Self::name`] can return this name.
     pub(super) fn contains(&self, name: &str) -> bool {
-        let digits = name.strip_prefix(KEY).filter(|digits| digits.len() == self.width());
+        let digits = name.strip_prefix(self.prefix).filter(|digits| digits.len() == self.width());
         digits.and_then(quorate_machine::number::whole).is_some_and(|key| key < self.keys.into())
     }
 
@@ -105,7 +113,11 @@ impl Commands {
     /// Creates commands that set a register. The text is random, so that it hardly compresses.
     pub(super) fn sets(size: u32, keys: Keys) -> Self {
         let text = Alphanumeric.sample_string(&mut rand::rng(), size as usize);
-        Self::new(paths::service("register", "set"), &format!(r#"{{"name":"?","text":"{text}"}}"#), keys)
+        Self::new(
+            paths::service("register", "set"),
+            &format!(r#"{{"name":"?","text":"{text}"}}"#),
+            keys.of_registers(),
+        )
     }
 
     /// Creates transactions that move 1 between two counters, under a condition that always holds.

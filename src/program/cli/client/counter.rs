@@ -169,7 +169,6 @@ pub(crate) async fn print_single(
 async fn perform(client: &Client, single: &Single, defaults: &Defaults) -> Result<Printed, Error> {
     let name = &defaults.counter;
     let (counter, key) = (client.counter(name), Key::counter(name));
-    let hint = async |verb| other_kind::of_key(client, &Key::register(name), verb, defaults.level).await;
     let reply = match single {
         Single::Add(add) if add.is_plain() => counter.add(add.amount().amount).await?,
         Single::Add(add) => return keys::change_counter(client, Operation::add(name, add.amount())).await,
@@ -184,7 +183,11 @@ async fn perform(client: &Client, single: &Single, defaults: &Defaults) -> Resul
         Single::Cas(Operands { numbers: [old, new], .. }) => counter.compare_and_set(*old, *new).await?,
         Single::Delete(_) => {
             let reply = counter.delete().await?;
-            let note = if reply.previous == 0 { hint("del").await } else { None };
+            let note = if reply.previous == 0 {
+                other_kind::after_delete(client, &Key::register(name), defaults.level).await
+            } else {
+                None
+            };
             return Ok(Printed { note, ..Printed::new(reply.value.to_string(), reply.body) });
         }
         Single::Ttl(_) => return keys::read_ttl(client, &key, defaults.level).await,
@@ -195,8 +198,7 @@ async fn perform(client: &Client, single: &Single, defaults: &Defaults) -> Resul
         Single::Transaction(transaction) => return transaction.perform(client).await,
         Single::Get(_) => {
             let reply = counter.get(defaults.level).await?;
-            let note = if reply.value == 0 { hint("get").await } else { None };
-            return Ok(Printed { note, ..Printed::new(reply.value.to_string(), reply.body) });
+            return Ok(Printed::new(reply.value.to_string(), reply.body));
         }
         Single::List(_) => unreachable!("`print_single` prints lists"),
         Single::Register(register) => return register.perform(client, defaults).await,

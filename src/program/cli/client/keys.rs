@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::Args;
 use quorate_client::{Client, Error, ReadLevel, Reply};
 use quorate_machine::span;
-use quorate_services::keys::{Amount, Expiry, Key, Kind, Operation, Outcome, Value};
+use quorate_services::keys::{Amount, Expiry, Key, Operation, Outcome, Value};
 
 use super::operands::Operands;
 use crate::cli::output::Printed;
@@ -83,8 +83,7 @@ pub(super) async fn read_ttl(client: &Client, key: &Key, level: ReadLevel) -> Re
     if reply.exists {
         return Ok(printed_ttl(reply));
     }
-    let hint = if key.kind == Kind::Counter { "; for a register, use `register ttl`" } else { "" };
-    let note = format!("{} {} does not exist{hint}", key.kind.service(), key.name);
+    let note = format!("{} {} does not exist", key.kind.service(), key.name);
     Ok(Printed { note: Some(note), ..Printed::new(String::new(), reply.body) })
 }
 

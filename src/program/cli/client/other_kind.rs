@@ -10,12 +10,12 @@ use quorate_services::keys::{Key, Kind};
 /// Time limit for the query.
 const LIMIT: Duration = Duration::from_secs(1);
 
-/// Returns a hint if the key `other` exists. `verb` is the command of `quorate kv` that would have found it.
-pub(super) async fn of_key(client: &Client, other: &Key, verb: &str, level: ReadLevel) -> Option<String> {
+/// Returns a hint if the key `other` exists, after a delete has found nothing.
+pub(super) async fn after_delete(client: &Client, other: &Key, level: ReadLevel) -> Option<String> {
     let exists = client.with_timeout(LIMIT).ttl(other, level).await.ok()?.exists;
     let kind = other.kind.service();
     exists.then(|| {
-        format!("hint: {:?} is a {kind}; `quorate kv {verb}` covers counters and registers", other.name)
+        format!("hint: {:?} is a {kind}; `quorate kv del` covers counters and registers", other.name)
     })
 }
 

@@ -164,7 +164,6 @@ impl RegisterArgs {
     pub(super) async fn perform(&self, client: &Client, defaults: &Defaults) -> Result<Printed, Error> {
         let name = self.name.as_deref().unwrap_or(&defaults.register);
         let (register, key) = (client.register(name), Key::register(name));
-        let hint = async |verb| other_kind::of_key(client, &Key::counter(name), verb, defaults.level).await;
         let reply = match &self.action {
             RegisterAction::Set { new, expiry } => {
                 let text = given(new.text.as_deref());
@@ -182,7 +181,11 @@ impl RegisterArgs {
             },
             RegisterAction::Delete => {
                 let reply = register.delete().await?;
-                let note = if reply.previous.is_none() { hint("del").await } else { None };
+                let note = if reply.previous.is_none() {
+                    other_kind::after_delete(client, &Key::counter(name), defaults.level).await
+                } else {
+                    None
+                };
                 return Ok(Printed { note, ..printed_reply(reply) });
             }
             RegisterAction::Ttl => return keys::read_ttl(client, &key, defaults.level).await,
@@ -197,10 +200,7 @@ impl RegisterArgs {
                     }
                     reply => reply?,
                 };
-                let mut note = reply.text.is_none().then(|| format!("register {name} does not exist"));
-                if let Some(note) = &mut note {
-                    note.extend(hint("get").await.map(|hint| format!("\n{hint}")));
-                }
+                let note = reply.text.is_none().then(|| format!("register {name} does not exist"));
                 let text = whole(reply.data.text.unwrap_or_default());
                 return Ok(Printed { note, ..Printed::new(text, reply.body) });
             }

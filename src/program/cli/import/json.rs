@@ -1,4 +1,4 @@
-//! Reads an export of Quorate, of `consul kv export`, or of `etcdctl get --prefix -w json`.
+//! Reads the output of `quorate export` or `kv list --values --json`, of `consul kv export`, or of `etcdctl get --prefix -w json`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -6,7 +6,7 @@ use std::io::{BufRead, BufReader};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use quorate_services::records::{HEADER, Name, Record, Trailer};
+use quorate_services::records::{HEADER, Record, Trailer};
 use quorate_text::{Line, Reader};
 use serde::de::{DeserializeSeed, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
@@ -14,6 +14,12 @@ use serde_json::Value;
 
 use super::spool::Spool;
 use super::text::MAX_KEY_BYTES;
+
+/// The field of a line that names no kind.
+#[derive(Deserialize)]
+struct Untyped {
+    key: Option<IgnoredAny>,
+}
 
 /// Reads JSON Lines. Those of an export must be complete, but a person may write keys alone.
 pub(super) fn lines(input: impl BufRead, spool: &mut Spool) -> Result<(), String> {
@@ -31,6 +37,8 @@ pub(super) fn lines(input: impl BufRead, spool: &mut Spool) -> Result<(), String
             Ok(record) => {
                 in_export = in_export.map(|keys| keys + 1);
                 if spool.wants(record.name().bytes()) {
+                    let is_untyped = serde_json::from_str(&line).is_ok_and(|Untyped { key }| key.is_some());
+                    let record = if is_untyped && !record.is_shared() { record } else { spool.typed(record) };
                     spool.push(&record)?;
                 }
             }
@@ -73,13 +81,16 @@ pub(super) fn lines(input: impl BufRead, spool: &mut Spool) -> Result<(), String
 /// The type and the name of the key in a line that has the right fields, each of the right JSON type.
 fn key_in(line: &str) -> Option<(&'static str, Value)> {
     let line: Value = serde_json::from_str(line).ok()?;
-    let kind = ["counter", "register", "redis"].into_iter().find(|kind| line.get(kind).is_some())?;
+    let kind = ["key", "counter", "register", "redis"].into_iter().find(|kind| line.get(kind).is_some())?;
     let is_bytes = |value: &Value| {
         value.is_string() || value["base64"].as_str().is_some_and(|text| BASE64_STANDARD.decode(text).is_ok())
     };
     let fits = line.as_object()?.iter().all(|(field, value)| match (field.as_str(), kind) {
         ("value", "counter") => value.is_number(),
-        ("ttl_ms", _) | ("database", "redis") => value.is_number() || value.is_null(),
+        ("value", "key") if value.is_number() => true,
+        ("ttl_ms" | "as_of_ms" | "mod_revision", _) | ("database", "redis") => {
+            value.is_number() || value.is_null()
+        }
         (field, _) => ["value", kind].contains(&field) && is_bytes(value),
     });
     (fits && line.get("value").is_some()).then(|| (kind, line[kind].clone()))
@@ -134,8 +145,11 @@ impl Pairs<'_> {
         let may_have_other_value = pair.value.is_none() && !pair.other_fields.is_empty();
         // Plain values such as `8080` are valid base64 too.
         if !self.is_etcd && (pair.flags.is_none() || may_have_other_value) {
-            return Err("this is not the output of `consul kv export`, which has `flags` and values in base64. \
-                        For plain values, use CSV, or lines such as {\"register\":\"port\",\"value\":\"8080\"}".to_owned());
+            return Err(
+                "this is not the output of `consul kv export`, which has `flags` and values in base64. \
+                        For plain values, use CSV, or lines such as {\"key\":\"port\",\"value\":\"8080\"}"
+                    .to_owned(),
+            );
         }
         let decode = |text: &str, what| {
             BASE64_STANDARD.decode(text).map_err(|_| format!("the {what} is not in base64"))
@@ -156,7 +170,7 @@ impl Pairs<'_> {
         }
         let value = decode(&pair.value.unwrap_or_default(), "value").map_err(named)?;
         let text = str::from_utf8(&name).map_err(|_| "a name must be UTF-8".to_owned());
-        let record = text.and_then(|text| Record::new(Name::Register(text.to_owned()), value.into(), None));
+        let record = text.and_then(|text| Record::untyped(text.to_owned(), value.into(), None));
         self.spool.add("register", record.map_err(named))
     }
 }

@@ -1,7 +1,7 @@
 //! `quorate import`: writes keys from a file or from Redis to the cluster.
 //!
 //! It first checks the whole input, and copies its keys to a temporary file. So bad input changes nothing,
-//! and the memory does not grow with the input.
+//! and the memory holds only a hash of each name that has a kind.
 
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
@@ -20,10 +20,10 @@ use std::io::{self, BufRead, BufReader};
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use quorate_client::Client;
-use quorate_services::records::{Action, Import, Name};
+use quorate_services::records::{Action, Import};
 use serde::Serialize;
 
-use self::spool::{Batches, Spool};
+use self::spool::Spool;
 use self::text::Text;
 use super::admin::AdminFlags;
 use super::connect::runtime;
@@ -38,9 +38,9 @@ Examples:
   etcdctl get --prefix app/ -w json | quorate import -
   quorate import redis://127.0.0.1:6379 --prefix session:
 
-The first row of a CSV file names its columns: name and value, and optionally type (counter or
-register) and ttl. For Redis, set REDISCLI_AUTH to the password; without /N in the URL, all
-databases are read.";
+The first row of a CSV file names its columns: name (or key) and value, and optionally type
+(counter or register) and ttl. Without a type, a whole number becomes a counter. For Redis, set
+REDISCLI_AUTH to the password; without /N in the URL, all databases are read.";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLE)]
@@ -56,9 +56,6 @@ pub(crate) struct ImportArgs {
     /// Overwrite existing keys [default: skip and count them]
     #[arg(long)]
     overwrite: bool,
-    /// Delete counters that hide an imported register from Redis clients, unless SRC has them too
-    #[arg(long, requires = "overwrite")]
-    unhide: bool,
     /// Change nothing, and print each key that would be created or replaced
     #[arg(long)]
     dry_run: bool,
@@ -75,10 +72,26 @@ struct Counts {
     replaced: u64,
     kept: u64,
     same: u64,
+    expired: u64,
+}
+
+impl Counts {
+    /// Counts an action. Returns its name if it is a change.
+    fn add(&mut self, action: Action) -> Option<&'static str> {
+        let (count, change) = match action {
+            Action::Create => (&mut self.created, Some("create")),
+            Action::Replace => (&mut self.replaced, Some("replace")),
+            Action::Keep => (&mut self.kept, None),
+            Action::Same => (&mut self.same, None),
+            Action::Expired => (&mut self.expired, None),
+        };
+        *count += 1;
+        change
+    }
 }
 
 pub(crate) fn run(arguments: ImportArgs, config: &Config) -> Result<Exit, CliError> {
-    let ImportArgs { connect, source, prefix, overwrite, unhide, dry_run, skip_invalid } = arguments;
+    let ImportArgs { connect, source, prefix, overwrite, dry_run, skip_invalid } = arguments;
     let connection = connect.resolve(config)?;
     let client = connection.builder().build()?;
     super::log_to_stderr("warn")?;
@@ -113,14 +126,16 @@ pub(crate) fn run(arguments: ImportArgs, config: &Config) -> Result<Exit, CliErr
     }
     let (left_out, mut counts) = (spool.left_out.clone(), Counts::default());
     let request = Import { keys: Vec::new(), overwrite, dry_run };
-    let written =
-        runtime()?.block_on(write(&client, spool, request, unhide, (&bar, connection.json), &mut counts));
+    let written = runtime()?.block_on(write(&client, spool, request, (&bar, connection.json), &mut counts));
     bar.finish_and_clear();
-    let Counts { created, replaced, kept, same } = counts;
+    let Counts { created, replaced, kept, same, expired } = counts;
     let [create, replace, keep] =
         if dry_run { ["would create", "replace", "keep"] } else { ["created", "replaced", "kept"] };
-    let text =
+    let mut text =
         format!("{create} {created}, {replace} {replaced}, {keep} {kept}; {same} already had their value");
+    if expired > 0 {
+        text += &format!("; {expired} have expired since the export");
+    }
     if let Err(error) = written {
         Output::note(&format!(
             "the import has stopped; so far: {text}. When the cause is gone, run it again"
@@ -164,65 +179,45 @@ async fn write(
     client: &Client,
     spool: Spool,
     mut request: Import,
-    unhide: bool,
     (bar, json): (&ProgressBar, bool),
     counts: &mut Counts,
 ) -> Result<(), CliError> {
+    let shared = spool.shared.clone();
     let mut batches = spool.into_batches().map_err(super::source::no_room)?;
-    let mut twins = BTreeSet::new();
-    while let Some(keys) = batches.take().map_err(super::source::no_room)? {
-        request.keys = keys;
-        let imported = client.import(&request).await?.data;
-        for name in imported.twins {
-            if unhide {
-                twins.insert(name);
-                continue;
-            }
-            let text = format!(
-                "warning: {name} is both a counter and a register, and Redis clients see only the counter. \
-                 If one of them is wrong, delete it. --overwrite --unhide deletes the counter if the input lacks it"
-            );
-            bar.suspend(|| Output::note(&line(&text)));
+    // The shared names that the cluster keeps. Their second kind must not be added either.
+    let mut kept = BTreeSet::new();
+    for is_second_kind in [false, true] {
+        if is_second_kind && shared.is_empty() {
+            break;
         }
-        for (record, action) in request.keys.iter().zip(imported.actions) {
-            let (count, change) = match action {
-                Action::Create => (&mut counts.created, Some("create")),
-                Action::Replace => (&mut counts.replaced, Some("replace")),
-                Action::Keep => (&mut counts.kept, None),
-                Action::Same => (&mut counts.same, None),
+        batches.rewind().map_err(super::source::no_room)?;
+        while let Some(mut keys) = batches.take().map_err(super::source::no_room)? {
+            keys.retain(|record| record.is_shared() == is_second_kind);
+            let count = keys.len() as u64;
+            keys.retain(|record| !is_second_kind || !kept.contains(record.name().bytes()));
+            counts.kept += count - keys.len() as u64;
+            request.keys = keys;
+            let actions = if request.keys.is_empty() {
+                Vec::new()
+            } else {
+                client.import(&request).await?.data.actions
             };
-            *count += 1;
-            if let Some(change) = change.filter(|_| request.dry_run) {
-                let text = match json {
-                    true => serde_json::json!({ change: record }).to_string(),
-                    false => line(&format!("{change} {}", record.name())),
-                };
-                bar.suspend(|| Output::line(&text))?;
+            for (record, action) in request.keys.iter().zip(actions) {
+                if action == Action::Keep && shared.contains(record.name().bytes()) {
+                    kept.insert(record.name().bytes().to_vec());
+                }
+                if let Some(change) = counts.add(action)
+                    && request.dry_run
+                {
+                    let text = match json {
+                        true => serde_json::json!({ change: record }).to_string(),
+                        false => line(&format!("{change} {}", record.name())),
+                    };
+                    bar.suspend(|| Output::line(&text))?;
+                }
             }
+            bar.inc(count);
         }
-        bar.inc(request.keys.len() as u64);
-    }
-    for name in without_counters(twins, batches).map_err(super::source::no_room)? {
-        if !request.dry_run {
-            client.counter(name.as_str()).delete().await?;
-        }
-        let verb = if request.dry_run { "would delete" } else { "deleted" };
-        bar.suspend(|| Output::note(&line(&format!("{verb} counter {name}"))));
     }
     Ok(())
-}
-
-/// Those of the `names` for which the input has no counter.
-fn without_counters(mut names: BTreeSet<String>, mut input: Batches) -> io::Result<BTreeSet<String>> {
-    input.rewind()?;
-    while !names.is_empty()
-        && let Some(keys) = input.take()?
-    {
-        for record in keys {
-            if let Name::Counter(name) = record.name() {
-                names.remove(name);
-            }
-        }
-    }
-    Ok(names)
 }

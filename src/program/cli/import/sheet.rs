@@ -13,7 +13,7 @@ use crate::cli::rows::{Cell, Row, Rows};
 
 const TITLES: [&str; 4] = ["name", "value", "type", "ttl"];
 const NO_HEADER: &str =
-    "the first row must name the columns `name` and `value`, and may name `type` and `ttl`";
+    "the first row must name the columns `name` (or `key`) and `value`, and may name `type` and `ttl`";
 
 /// Where the header has each of the [`TITLES`].
 struct Columns {
@@ -35,7 +35,7 @@ pub(super) fn read(input: impl BufRead, start: &str, spool: &mut Spool) -> Resul
             .lines()
             .map(titles)
             .find(|titles| titles.iter().any(|it| !it.is_empty()))
-            .is_some_and(|titles| titles.iter().any(|it| it == "name"))
+            .is_some_and(|titles| titles.iter().any(|it| it == "name" || it == "key"))
     };
     let separator = named.or_else(|| b",;\t|".iter().copied().find(has_titles)).unwrap_or(b',');
     if separator == 0 {
@@ -76,7 +76,7 @@ impl Columns {
         let header = Vec::from_iter(cells.into_iter().map(|cell| cell.text));
         let mut places = [None; 4];
         for (column, cell) in header.iter().enumerate() {
-            if let Some(kind) = TITLES.iter().position(|known| *known == title(cell))
+            if let Some(kind) = TITLES.iter().position(|known| *known == title(cell).replace("key", "name"))
                 && places[kind].replace(column).is_some()
             {
                 return Err(format!("there are two columns `{}`", TITLES[kind]));
@@ -121,22 +121,26 @@ impl Columns {
         }
         let value = value.ok_or("the row has no cell for the value")?;
         let value = if self.is_padded && !value.is_quoted { value.text.trim() } else { &value.text };
-        let is_number = value.parse().is_ok_and(|number: i64| number.to_string() == value);
         let named = |cause: String| format!("the key \"{:.80}\": {cause}", name.escape_debug().to_string());
         // A mistyped cell ends the import, even if that skips invalid keys.
         let ttl_ms = parse_ttl(trimmed(ttl)).map_err(named)?;
-        match (kind.as_str(), is_number) {
-            ("counter", _) | ("", true) => {
+        match kind.as_str() {
+            "" => {
+                spool.add("register", Record::untyped(name.to_owned(), value.into(), ttl_ms).map_err(named))
+            }
+            "counter" => {
                 let no_number = || format!("{value:.80?} is not a whole number of 64 bits");
                 let record = match trim(value).parse::<i64>() {
                     Ok(number) => Record::new(Name::Counter(name.to_owned()), number.into(), ttl_ms),
                     Err(_) if trim(value).parse::<f64>().is_ok() => Err(no_number()),
                     Err(_) => return Err(named(no_number())),
                 };
+                let record = record.map(|record| spool.typed(record));
                 spool.add("counter", record.map_err(named))
             }
-            ("register" | "", _) => {
+            "register" => {
                 let record = Record::new(Name::Register(name.to_owned()), Value::from(value), ttl_ms);
+                let record = record.map(|record| spool.typed(record));
                 spool.add("register", record.map_err(named))
             }
             _ => Err(named(format!("the type {kind:.80?} is neither counter nor register"))),

@@ -1,12 +1,14 @@
 //! The checked keys of an import, in a temporary file.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::File;
+use std::hash::BuildHasher as _;
 use std::io::{self, BufRead as _, BufReader, BufWriter, Seek as _, Write as _};
 use std::rc::Rc;
 
 use indicatif::{ProgressBar, ProgressStyle};
+use quorate_services::DEFAULT_NAME;
 use quorate_services::records::{MAX_IMPORTED_KEYS, Name, Record};
 
 use crate::cli::output::Output;
@@ -25,6 +27,10 @@ pub(super) struct Spool {
     pub(super) keys: u64,
     /// The number of keys of each type.
     pub(super) types: BTreeMap<&'static str, u64>,
+    /// For the hash of each name that the input has given a kind: whether that was a counter.
+    kinds: HashMap<u64, bool>,
+    /// The names to which the input gives both kinds, as the export of an old cluster can.
+    pub(super) shared: BTreeSet<Vec<u8>>,
     /// What the input has besides, with the number of each kind.
     pub(super) left_out: BTreeMap<String, u64>,
     /// How much input was read since the last key.
@@ -44,6 +50,8 @@ impl Spool {
             skips_invalid,
             keys: 0,
             types: BTreeMap::new(),
+            kinds: HashMap::new(),
+            shared: BTreeSet::new(),
             left_out: BTreeMap::new(),
             unused_bytes: Rc::default(),
             bar,
@@ -82,6 +90,21 @@ impl Spool {
             self.bar.suspend(|| Output::note(&line(&format!("skipped {cause}"))));
         }
         Ok(())
+    }
+
+    /// Marks a key whose kind the input has named, if an earlier line has given its name the other kind.
+    pub(super) fn typed(&mut self, record: Record) -> Record {
+        let is_counter = match record.name() {
+            Name::Counter(name) | Name::Register(name) if name == DEFAULT_NAME => return record,
+            Name::Redis(..) => return record,
+            name => matches!(name, Name::Counter(_)),
+        };
+        let hash = self.kinds.hasher().hash_one(record.name().bytes());
+        if *self.kinds.entry(hash).or_insert(is_counter) == is_counter && !record.is_shared() {
+            return record;
+        }
+        self.shared.insert(record.name().bytes().to_vec());
+        record.shared()
     }
 
     /// Adds a key that the import [wants](Self::wants).

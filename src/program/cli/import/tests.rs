@@ -105,8 +105,8 @@ fn a_row_that_could_be_misread_names_its_line() {
 }
 
 #[test]
-fn consul_and_etcd_give_registers() {
-    let keys = json!([{"register": "a/b", "value": "12"}, {"register": "a/", "value": ""}]);
+fn consul_and_etcd_give_keys_as_kv_set_would() {
+    let keys = json!([{"counter": "a/b", "value": 12}, {"register": "a/", "value": ""}]);
     let consul = r#"[{"key":"a/b","flags":0,"value":"MTI="},{"key":"a/","flags":0,"value":""}]"#;
     assert_eq!(read(consul, ""), Ok((keys.clone(), json!({}))));
     let etcd = r#"{"header":{"revision":4},"kvs":[{"key":"YS9i","version":1,"value":"MTI="},{"key":"YS8="}],"count":2}"#;

@@ -5,11 +5,12 @@ use std::pin::pin;
 use clap::Args;
 use futures_util::FutureExt as _;
 use quorate_agent::process::signals;
-use quorate_client::{BatchCommand, Client, KvList};
+use quorate_client::{BatchCommand, Client, KvList, KvWritten};
 use quorate_service::Service as _;
-use quorate_services::keys::{Condition, Key, Keys, Operation, Transaction};
+use quorate_services::kv::{Delete, Kv};
 use serde_json::json;
 
+use super::condition::{ConditionFlags, failure};
 use super::read;
 use crate::cli::connect::Connection;
 use crate::cli::lock::request::print_change;
@@ -20,13 +21,13 @@ pub(super) const HELP: &str = "\
 Examples:
   quorate kv del config/color config/logo
   quorate kv del --prefix session/ --dry-run
+  quorate kv del config/color --if-revision 17
 
 Many keys are deleted in batches of 400. If the command is interrupted or fails, it says how many it
-has deleted, and you can run it again.";
+has deleted, and you can run it again. If a condition does not hold, the exit code is 1.";
 
-/// Each key takes two commands.
 const BATCH_KEYS: usize = 400;
-const _: () = assert!(2 * BATCH_KEYS <= quorate_client::WINDOW);
+const _: () = assert!(BATCH_KEYS <= quorate_client::WINDOW);
 
 #[derive(Debug, Args)]
 pub(super) struct DelArgs {
@@ -39,6 +40,8 @@ pub(super) struct DelArgs {
     /// With --prefix, list the keys instead of deleting them
     #[arg(long, conflicts_with = "keys")]
     dry_run: bool,
+    #[command(flatten)]
+    condition: ConditionFlags,
 }
 
 /// An empty prefix usually comes from a variable that is not set.
@@ -54,11 +57,16 @@ pub(super) async fn run(
     arguments: &DelArgs,
     connection: &Connection,
 ) -> Result<(), CliError> {
-    if let Some(prefix) = arguments.prefix.as_ref().filter(|_| arguments.dry_run) {
+    if let Some(prefix) = arguments.prefix.as_ref()
+        && arguments.dry_run
+        && !arguments.condition.is_given()
+    {
         return read::list(&client.kv(), prefix, false, connection.json).await;
     }
     let mut deleted = 0;
-    if let Err(error) = delete_all(client, arguments, &mut deleted).await {
+    if arguments.condition.is_given() {
+        deleted = delete_if(client, arguments, connection).await?.into();
+    } else if let Err(error) = delete_all(client, arguments, &mut deleted).await {
         if deleted > 0 {
             Output::note(&format!(
                 "the delete has stopped after {deleted} keys; run it again to delete the rest"
@@ -67,6 +75,20 @@ pub(super) async fn run(
         return Err(error);
     }
     print_change(connection, &Printed::local(deleted.to_string(), &json!({"deleted": deleted})))
+}
+
+/// Deletes one key under a condition, and returns whether it existed.
+async fn delete_if(client: &Client, arguments: &DelArgs, connection: &Connection) -> Result<bool, CliError> {
+    let [key] = &arguments.keys[..] else {
+        return Err(CliError::usage("--if-value and --if-revision need exactly one KEY, and no --prefix"));
+    };
+    let mut delete = Delete::new(key);
+    delete.if_value = arguments.condition.value();
+    delete.if_revision = arguments.condition.if_revision;
+    match client.command::<KvWritten>(Kv::NAME, "delete", &delete).await {
+        Ok(reply) => Ok(reply.data.changed),
+        Err(error) => Err(failure(error, key, arguments.condition.complaint(), connection)),
+    }
 }
 
 async fn delete_all(client: &Client, arguments: &DelArgs, deleted: &mut u64) -> Result<(), CliError> {
@@ -102,24 +124,9 @@ async fn next_names(list: &mut KvList) -> Result<Vec<String>, CliError> {
 
 /// Deletes keys in one batch, and counts those that existed.
 async fn delete(client: &Client, names: &[String], deleted: &mut u64) -> Result<(), CliError> {
-    let commands = Vec::from_iter(names.iter().flat_map(|name| deletes(name)));
+    let commands =
+        Vec::from_iter(names.iter().map(|key| BatchCommand::new(Kv::NAME, "delete", json!({"key": key}))));
     let results = client.batch(&commands).await?.data;
-    for [register, counter] in results.as_chunks().0 {
-        let had_register = register.as_ref().is_ok_and(|reply| !reply["previous_length"].is_null());
-        let had_counter = counter.as_ref().is_ok_and(|reply| reply["succeeded"] == true);
-        *deleted += u64::from(had_register || had_counter);
-    }
+    *deleted += results.iter().flatten().filter(|reply| reply["changed"] == true).count() as u64;
     results.into_iter().find_map(Result::err).map_or(Ok(()), |refused| Err(CliError::failed(refused)))
-}
-
-/// The register goes first, so that it never appears from behind its counter. Only a transaction tells a
-/// counter of 0 from an absent one.
-fn deletes(name: &str) -> [BatchCommand; 2] {
-    let counter = Key::counter(name);
-    let if_exists =
-        Transaction::new().when(Condition::exists(counter.clone())).then(Operation::delete(counter));
-    [
-        BatchCommand::new("register", "delete", json!({"name": name})),
-        BatchCommand::new(Keys::NAME, "transaction", json!(if_exists)),
-    ]
 }

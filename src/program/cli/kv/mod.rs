@@ -3,6 +3,7 @@
 //! A whole number is stored as a counter, and any other value as a register. If a name has both, the key
 //! has the counter's value, and a write or a delete removes the other one.
 
+mod condition;
 mod del;
 mod read;
 mod set;
@@ -34,7 +35,8 @@ Examples:
   quorate kv get config/limit --default 100 --read stale
 
 In a pipe or a file, the output is exactly the stored bytes, without an added line break. If the key
-does not exist, the exit code is 1, as in an outage. With --default, only an outage fails.";
+does not exist, the exit code is 1, as in an outage. With --default, only an outage fails. --json
+also shows the mod_revision, which is the revision of the key's last write.";
 const LIST_HELP: &str = "\
 Example:
   quorate kv list config/ --values

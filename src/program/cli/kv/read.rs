@@ -36,23 +36,22 @@ impl LevelFlags {
     }
 }
 
-fn warn_if_shared(row: &Row) {
-    if row.shared {
-        Output::note(&format!(
-            "warning: a counter hides the register {:?}; `quorate kv set` replaces both",
-            row.key
-        ));
+/// Adds the revision of a key to its JSON, if the cluster has revisions.
+pub(super) fn with_revision(mut key: serde_json::Value, revision: Option<u64>) -> serde_json::Value {
+    if let Some(revision) = revision {
+        key["mod_revision"] = revision.into();
     }
+    key
 }
 
 pub(super) async fn get(kv: &Kv, key: &str, default: Option<&OsStr>, json: bool) -> Result<(), CliError> {
     let row = kv.read(key).await?;
-    warn_if_shared(&row);
     let Some(bytes) = row.bytes().or(default.map(OsStr::as_bytes)) else {
         return Err(CliError::failed(format!("the key {key:?} does not exist")));
     };
     if json {
-        Output::line(&json!({"key": key, "value": Value::from(bytes.to_vec())}).to_string())?;
+        let found = json!({"key": key, "value": Value::from(bytes.to_vec())});
+        Output::line(&with_revision(found, row.mod_revision).to_string())?;
     } else if io::stdout().is_terminal() {
         Output::line(&whole(shown(&bytes.to_vec().into())))?;
     } else {
@@ -64,11 +63,10 @@ pub(super) async fn get(kv: &Kv, key: &str, default: Option<&OsStr>, json: bool)
 pub(super) async fn list(kv: &Kv, prefix: &str, values: bool, json: bool) -> Result<(), CliError> {
     let mut list = kv.list(prefix);
     while let Some(row) = list.next().await? {
-        warn_if_shared(&row);
-        let Row { key, value: Some(value), .. } = row else { continue };
+        let Row { key, value: Some(value), mod_revision, .. } = row else { continue };
         let line = match (json, values) {
-            (true, true) => json!({"key": key, "value": value}).to_string(),
-            (true, false) => json!({"key": key}).to_string(),
+            (true, true) => with_revision(json!({"key": key, "value": value}), mod_revision).to_string(),
+            (true, false) => with_revision(json!({"key": key}), mod_revision).to_string(),
             (false, true) => format!("{}\t{}", cell(&key), cell(&shown(&value))),
             (false, false) => cell(&key),
         };

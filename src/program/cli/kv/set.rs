@@ -12,6 +12,8 @@ use quorate_services::kv::Set;
 use quorate_services::register::MAX_TEXT_BYTES;
 use serde_json::json;
 
+use super::condition::{ConditionFlags, failure};
+use super::read::with_revision;
 use crate::cli::client::keys;
 use crate::cli::connect::Connection;
 use crate::cli::lines::announce_stdin;
@@ -24,9 +26,11 @@ Examples:
   quorate kv set config/logo - < logo.png
   quorate kv set session/ada active --ttl 30m --if-absent
   quorate kv set config/color green --if-value blue
+  quorate kv set config/color red --if-revision 17 --keep-ttl
 
-Without --ttl, the key no longer expires. If a condition does not hold, the exit code is 1. Write
-`--` before a value that begins with a dash. In a script, use `--literal -- \"$value\"`.";
+Without --ttl or --keep-ttl, the key no longer expires. If a condition does not hold, the exit code
+is 1. Write `--` before a value that begins with a dash. In a script, use
+`--literal -- \"$value\"`.";
 
 #[derive(Debug, Args)]
 pub(super) struct SetArgs {
@@ -42,12 +46,14 @@ pub(super) struct SetArgs {
     /// Delete the key after this time, such as 30s
     #[arg(long, value_name = "TIME", value_parser = keys::ttl)]
     ttl: Option<Duration>,
+    /// Keep the TTL or the lease that the key has
+    #[arg(long, conflicts_with = "ttl")]
+    keep_ttl: bool,
     /// Set the key only if it does not exist
-    #[arg(long, conflicts_with = "if_value")]
+    #[arg(long, conflicts_with_all = ["if_value", "if_revision"])]
     if_absent: bool,
-    /// Set the key only if it has this value
-    #[arg(long, value_name = "V", allow_negative_numbers = true)]
-    if_value: Option<OsString>,
+    #[command(flatten)]
+    condition: ConditionFlags,
 }
 
 impl SetArgs {
@@ -69,13 +75,13 @@ impl SetArgs {
     }
 
     fn command(&self) -> Set {
-        let set = Set::new(&self.key, self.value.as_bytes().to_vec())
+        let mut set = Set::new(&self.key, self.value.as_bytes().to_vec())
             .expiry(self.ttl.map_or(Expiry::NONE, Expiry::ttl));
-        match &self.if_value {
-            Some(expected) => set.if_value(expected.as_bytes().to_vec()),
-            None if self.if_absent => set.if_absent(),
-            None => set,
-        }
+        set.keep_ttl = self.keep_ttl;
+        set.if_absent = self.if_absent;
+        set.if_value = self.condition.value();
+        set.if_revision = self.condition.if_revision;
+        set
     }
 }
 
@@ -85,9 +91,10 @@ pub(super) async fn run(
     connection: &Connection,
 ) -> Result<(), CliError> {
     let key = &arguments.key;
-    if client.kv().set_with(arguments.command()).await? {
-        return print_change(connection, &Printed::local("OK".to_owned(), &json!({"key": key})));
-    }
-    let cause = if arguments.if_absent { "already exists" } else { "does not have the value of --if-value" };
-    Err(CliError::failed(format!("the key {key:?} {cause}; nothing was changed")))
+    let revision = match client.kv().put(arguments.command()).await {
+        Err(error) if arguments.if_absent => return Err(failure(error, key, "already exists", connection)),
+        Err(error) => return Err(failure(error, key, arguments.condition.complaint(), connection)),
+        Ok(revision) => revision,
+    };
+    print_change(connection, &Printed::local("OK".to_owned(), &with_revision(json!({"key": key}), revision)))
 }
