@@ -22,7 +22,12 @@ async fn hooks_can_refuse_commands_and_see_their_results() {
     // A hook's refusal is not stored like a service's refusal. It only applies to this attempt.
     assert_eq!((refused.refusal.as_deref(), refused.status), (None, 403), "{error}");
     assert_eq!(refused.problem["hook"], "locked", "{error}");
-    for line in ["kv set locked-1 7", "client add locked-1 1 --max 100"] {
+    for line in [
+        "kv set locked-1 7",
+        "client add locked-1 1 --max 100",
+        "kv del locked-1 --if-revision 0",
+        "call keys add key=locked-1 amount=1",
+    ] {
         cluster.cli(line).await.fails(1, "locked-1 is locked");
     }
     client.register("locked-1").set("x").await.expect("the hook only refuses counters");

@@ -192,3 +192,32 @@ async fn the_older_commands_hint_at_a_key_of_the_other_kind() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_write_with_a_revision_applies_only_to_the_key_that_was_read() {
+    let cluster = Cluster::start(1).await;
+    let written = cluster.cli("kv set k a --if-revision 0 --ttl 1h --json").await.expect(0).json();
+    let first = &written["mod_revision"];
+    assert_eq!(&cluster.cli("kv get k --json").await.json()["mod_revision"], first);
+    cluster.cli(&format!("kv set k a --if-revision {first} --keep-ttl")).await.expect(0);
+    assert!(cluster.cli("client register ttl --name k --json").await.json()["ttl_ms"].is_u64());
+    let refused = cluster.cli(&format!("kv del k --if-revision {first} --json")).await.expect(1).json();
+    let current = &refused["current"];
+    assert_eq!(current["value"], "a");
+    assert_eq!(cluster.cli("kv list --json").await.json()["mod_revision"], current["mod_revision"]);
+    cluster.cli("kv del k --if-value b").await.expect(1);
+    cluster.cli("kv del k other --if-value a").await.expect(2);
+    assert_eq!(prints(&cluster, &format!("kv del k --if-revision {}", current["mod_revision"])).await, "1\n");
+}
+
+#[tokio::test]
+async fn a_key_expires_while_the_cluster_is_down_unless_it_has_a_lease() {
+    let cluster = Cluster::start(1).await;
+    let lease: u64 = cluster.cli("lease create --ttl 1h").await.parse();
+    cluster.cli(&format!("client set leased 1 --lease {lease}")).await.expect(0);
+    cluster.cli("kv set code 748213 --ttl 2s").await.expect(0);
+    cluster.kill9("S1");
+    tokio::time::sleep(std::time::Duration::from_millis(3_500)).await;
+    cluster.restart("S1").await;
+    assert_eq!(cluster.soon("kv list").await.stdout, "leased\n");
+}

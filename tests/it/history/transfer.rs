@@ -68,8 +68,6 @@ async fn an_import_keeps_what_exists_unless_told_and_writes_nothing_of_bad_input
     assert_eq!(run(values).await.stdout, "2\n4\n");
     let line: Value = run("quorate export --prefix new | sed -n 2p").await.parse();
     assert!((3_000_000..=3_600_000).contains(&line["ttl_ms"].as_u64().expect("a TTL")), "{line}");
-    let twin = run(r"printf 'name,value\nold,text' | quorate import - --overwrite").await;
-    twin.expect(0).complains(&["old is both a counter and a register"]);
     run("quorate export | sed '$d' | quorate import -").await.fails(1, "cut off");
 
     cluster.set("max-state-size", "1").await;
@@ -101,19 +99,51 @@ async fn an_export_finds_the_primary_through_a_follower_in_passive_mode() {
 }
 
 #[tokio::test]
-async fn an_import_can_delete_the_counters_that_hide_its_registers() {
+async fn for_an_import_a_name_exists_whichever_kind_it_has() {
     let cluster = Cluster::start(1).await;
-    let keys = [
-        json!({"counter": "both", "value": 1}),
-        json!({"register": "both", "value": "text"}),
-        json!({"register": "hidden", "value": "text"}),
-    ];
-    write_lines(&cluster, "keys", keys);
-    sh(&cluster, "quorate client set both 7; quorate client set hidden 7").await.expect(0);
-    let import = "quorate import keys --overwrite --unhide";
-    sh(&cluster, &format!("{import} --dry-run")).await.expect(0).complains(&["counter hidden"]);
-    assert_eq!(sh(&cluster, "quorate client get hidden").await.stdout, "7\n");
-    sh(&cluster, &format!("{import}; quorate export | sed '1d;$d' | diff - keys")).await.expect(0);
+    let run = async |script: &str| sh(&cluster, script).await.expect(0);
+    run(r"quorate kv set flag off; quorate kv set rate 2; printf 'key,value\nflag,100\nrate,2.5\nn,1\nn,x' >k.csv").await;
+    run("quorate import k.csv").await.says("created 1, replaced 0, kept 3");
+    assert_eq!(run("quorate kv list --values").await.stdout, "flag\toff\nn\t1\nrate\t2\n");
+    run("quorate import k.csv --overwrite; quorate kv list --values --json >list").await;
+    assert_eq!(run("quorate kv list --values").await.stdout, "flag\t100\nn\tx\nrate\t2.5\n");
+    run("quorate export").await.says("keys: 3");
+    run("quorate kv del flag n rate; quorate import list").await.says("created 3,");
+    assert_eq!(run("quorate client add flag 1").await.stdout, "101\n");
+}
+
+#[tokio::test]
+async fn an_import_gives_a_name_both_kinds_only_if_it_writes_both() {
+    let cluster = Cluster::start(1).await;
+    let counters = ["free", "taken"].map(|name| json!({"counter": name, "value": 1}));
+    let registers = ["free", "taken"].map(|name| json!({"register": name, "value": "text"}));
+    write_lines(&cluster, "keys", counters.into_iter().chain(registers));
+    let import = sh(&cluster, "quorate kv set taken off; quorate import keys").await;
+    import.expect(0).says("created 2, replaced 0, kept 2");
+    assert_eq!(sh(&cluster, "quorate kv get taken").await.stdout, "off");
+    sh(&cluster, "quorate import keys --overwrite; quorate export | sed '1d;$d' | diff - keys")
+        .await
+        .expect(0);
+    let doctor = cluster.cli("doctor").await;
+    assert!(
+        doctor.stdout.contains("[shared_names]") && doctor.stdout.contains(r#""free", "taken""#),
+        "{doctor:?}"
+    );
+}
+
+#[tokio::test]
+async fn an_import_subtracts_the_age_of_an_export_from_its_ttls() {
+    let cluster = Cluster::start(1).await;
+    let export = "quorate kv set code 1 --ttl 1h >&2; quorate export | sed -n 2p; quorate kv del code >&2";
+    let line: Value = sh(&cluster, export).await.parse();
+    let aged = |name: &str, minutes: u64| {
+        let as_of_ms = line["as_of_ms"].as_u64().expect("the time of the state") - minutes * 60_000;
+        json!({"counter": name, "value": 1, "ttl_ms": line["ttl_ms"], "as_of_ms": as_of_ms})
+    };
+    write_lines(&cluster, "keys", [aged("live", 40), aged("ended", 61)]);
+    sh(&cluster, "quorate import keys").await.expect(0).says("created 1,").says("1 have expired");
+    let left = cluster.cli("client ttl live --json").await.json()["ttl_ms"].as_u64().expect("a TTL");
+    assert!((600_000..=1_200_000).contains(&left), "{left}");
 }
 
 #[tokio::test]

@@ -74,33 +74,50 @@ async fn transactions_follow_the_rules_of_redis() {
 async fn the_expected_replies_are_those_of_redis() {
     let server = RedisServer::start().await;
     check_replies(&mut Redis::connect(&server.address).await).await;
+    check_watches(&mut Redis::connect(&server.address).await, &mut Redis::connect(&server.address).await)
+        .await;
 }
 
-/// Otherwise the client would write a result that it has computed from a value that is gone.
+/// A client with a pool reads on another connection than the one that watches.
+async fn check_watches(redis: &mut Redis, other: &mut Redis) {
+    for (before, between, runs) in [
+        ("SET k 4", "DECR k; GET k; INCR k", false),
+        ("SET k 4", "SET k 4", false),
+        ("SET k 4", "GETEX k EX 900; PERSIST k", false),
+        ("SET k 4", "GET k; GETEX k; PERSIST k; SETNX k 5", true),
+        ("DEL k", "SET k 1; DEL k", false),
+        ("DEL k", "SET x 1; DEL x k", true),
+        ("DEL k", "SET k 1 PX 1", false),
+        ("SET k 1 PX 600000", "PEXPIRE k 1", false),
+    ] {
+        for queued in ["SET y 1", "GET y", "EVAL \"return redis.call('SET', 'y', 1)\" 0"] {
+            pipeline(redis, &format!("{before}; WATCH k")).await;
+            pipeline(other, between).await;
+            while between.ends_with(" 1") && other.say("EXISTS k").await != ":0" {}
+            let replies = pipeline(redis, &format!("MULTI; {queued}; EXEC")).await;
+            assert_eq!(replies != "+OK; +QUEUED; nil", runs, "{before}; {between}; {queued}: {replies}");
+        }
+    }
+}
+
 #[tokio::test]
-async fn exec_fails_if_the_client_has_read_a_watched_key_before_it_changed_back() {
+async fn exec_fails_after_any_write_to_a_watched_key() {
+    let cluster = cluster(1).await;
+    check_watches(&mut Redis::to(&cluster, "S1").await, &mut Redis::to(&cluster, "S1").await).await;
+}
+
+#[tokio::test]
+async fn a_retry_in_a_session_may_watch_again() {
     let cluster = cluster(1).await;
     let mut redis = Redis::to(&cluster, "S1").await;
-    let mut other = Redis::to(&cluster, "S1").await;
-    // Only an array can have this many words.
-    let bulk = format!("*10002\r\n$4\r\nMGET\r\n$5\r\nstock{}", "\r\n$1\r\nx".repeat(10_000));
-    for (read, exec) in [
-        ("GET stock", "nil"),
-        ("MGET x stock", "nil"),
-        ("GETRANGE stock 0 0", "nil"),
-        (&bulk, "nil"),
-        ("GET x", "[+OK]"),
-    ] {
-        assert_eq!(pipeline(&mut redis, "SET stock 4; WATCH stock").await, "+OK; +OK");
-        assert_eq!(other.say("DECR stock").await, ":3");
-        let seen = redis.say(read).await;
-        assert_eq!(seen.contains("\"3\""), read.contains("stock"), "{read:.20}");
-        assert_eq!(other.say("INCR stock").await, ":4");
-        let replies = pipeline(&mut redis, "MULTI; SET stock 13; EXEC").await;
-        assert_eq!(replies, format!("+OK; +QUEUED; {exec}"), "{read:.20}");
+    let session = format!("QUORATE SESSION {}", &redis.say("QUORATE OPEN").await[1..]);
+    for (sequence, queued) in [(1, "INCR n"), (2, "EVAL \"return redis.call('INCR', 'n')\" 0")] {
+        for _ in 0..2 {
+            let replies =
+                pipeline(&mut redis, &format!("WATCH n; MULTI; {queued}; {session} {sequence} EXEC")).await;
+            assert_eq!(replies, format!("+OK; +OK; +QUEUED; [:{sequence}]"));
+        }
     }
-    assert_eq!(pipeline(&mut redis, "WATCH stock; GET stock").await, r#"+OK; "13""#);
-    assert_eq!(pipeline(&mut redis, "MULTI; INCR stock; EXEC").await, "+OK; +QUEUED; [:14]");
 }
 
 #[tokio::test]

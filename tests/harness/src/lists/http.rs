@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use quorate_client::{BatchCommand, Client, Error, ListQuery, ReadLevel};
+use quorate_client::{BatchCommand, Client, Error, KvEntry, ListQuery, ReadLevel};
 use quorate_services::keys::{Key, Operation, Outcome, Transaction};
+use quorate_services::kv::Set;
 use serde_json::json;
 
 use super::{Control, Failure, Round, Shape, Step};
@@ -18,20 +19,29 @@ pub enum Way {
     Transaction,
     AtomicBatch,
     Append,
+    /// Reads a list, and writes the longer one if its revision is unchanged.
+    IfRevision,
     LinearizableRead,
     LeaseRead,
     /// One page of a list by prefix.
     Page,
 }
 
-pub(super) const WAYS: [Way; 6] =
-    [Way::Transaction, Way::AtomicBatch, Way::Append, Way::LinearizableRead, Way::LeaseRead, Way::Page];
+pub(super) const WAYS: [Way; 7] = [
+    Way::Transaction,
+    Way::AtomicBatch,
+    Way::Append,
+    Way::IfRevision,
+    Way::LinearizableRead,
+    Way::LeaseRead,
+    Way::Page,
+];
 
 impl Way {
     pub(super) fn shape(self) -> Shape {
         match self {
             Self::Transaction | Self::AtomicBatch => Shape::Any,
-            Self::Append => Shape::OneAppend,
+            Self::Append | Self::IfRevision => Shape::OneAppend,
             Self::LinearizableRead | Self::LeaseRead => Shape::OneRead,
             Self::Page => Shape::Reads,
         }
@@ -49,7 +59,13 @@ pub(super) async fn run(round: &Round<'_>, way: Way, steps: &mut [Step]) -> Resu
             outcome = send(round, way, steps).await.or(outcome);
         }
     }
-    let texts = outcome.map_err(|error| Failure::new(error.is_unknown(), error))?;
+    let texts = outcome.map_err(|error| {
+        if error.is_refusal("compare_failed") {
+            Failure::Conflict
+        } else {
+            Failure::new(error.is_unknown(), error)
+        }
+    })?;
     assert_eq!(texts.len(), steps.len(), "{way:?} has a result for each step");
     steps.iter_mut().zip(texts).for_each(|(step, text)| step.observe(&text));
     Ok(())
@@ -72,6 +88,23 @@ async fn send(round: &Round<'_>, way: Way, steps: &[Step]) -> Result<Vec<String>
         }
         Way::Append => {
             client.register(first_key).append(&steps[0].suffix().expect("an append")).await?;
+            Ok(vec![String::new()])
+        }
+        Way::IfRevision => {
+            let suffix = steps[0].suffix().expect("an append");
+            let set = match client.kv().entry(&first_key).await? {
+                None => Set::new(first_key, suffix).if_absent(),
+                Some(KvEntry { value, mod_revision, .. }) => {
+                    let set = Set::new(first_key, [&value, suffix.as_bytes()].concat());
+                    // During an upgrade, keys have no revisions yet.
+                    if let Some(revision) = mod_revision {
+                        set.if_revision(revision)
+                    } else {
+                        set.if_value(value)
+                    }
+                }
+            };
+            client.kv().put(set).await?;
             Ok(vec![String::new()])
         }
         Way::LinearizableRead | Way::LeaseRead => {

@@ -85,7 +85,7 @@ const STATEMENTS: &[&str] = &[
     "for i = 1, 3 do r[#r + 1] = redis.pcall('INCRBY', KEYS[1], i * 2) end",
     "r[#r + 1] = math.min(redis.call('PTTL', KEYS[1]), 7)",
     "r[#r + 1] = #redis.call('KEYS', '*')",
-    "r[#r + 1] = redis.pcall('SET', KEYS[1], (tonumber(redis.call('GET', KEYS[1]) or 1) or 2) % 100 / 3)",
+    "r[#r + 1] = redis.pcall('SET', KEYS[1], (tonumber(redis.call('GET', KEYS[1]) or 1) or 2) % 100 / 4)",
     "r[#r + 1] = {3.99, -3.99, true, false, tostring(1 / 3), redis.sha1hex(ARGV[1]), nil, 1}",
     "r[#r + 1] = cjson.decode(cjson.encode({#ARGV[1], 'a/b', {0.5}}))",
     "r[#r + 1] = redis.status_reply('FINE')",
@@ -118,8 +118,8 @@ impl Generator {
         match self.0.random_range(0..100) {
             0 => vec![self.one_of(&[&["FLUSHDB ?ASYNC", "FLUSHDB NOW", "EXEC", "DISCARD"]])],
             1..12 => self.transaction(),
-            12..16 => self.watched_transaction(),
-            16..32 => vec![self.script()],
+            12..24 => self.watched_transaction(),
+            24..40 => vec![self.script()],
             _ => vec![self.command(&[READS, ROUGH_READS, WRITES])],
         }
     }
@@ -138,11 +138,12 @@ impl Generator {
         commands
     }
 
-    /// Quorate's `WATCH` compares values, so the only write in between is one that changes a value.
+    /// Redis treats a write of the watching connection like that of any other.
     fn watched_transaction(&mut self) -> Vec<Words> {
         let mut commands = vec![self.fill("WATCH key ?key ?key")];
-        commands.push(self.one_of(&[&["APPEND key X", "GET key"]]));
-        commands.push(self.one_of(&[&["APPEND key X", "GET key", "UNWATCH"]]));
+        for _ in 0..self.0.random_range(1..4) {
+            commands.push(self.one_of(&[WRITES, &["GET key", "DEL key", "UNWATCH"]]));
+        }
         commands.extend(self.transaction());
         commands
     }
