@@ -74,8 +74,9 @@ impl Machine {
         assert!(revision >= self.revision + GAP, "the new cluster could repeat revisions of the old one");
         let gap = revision - self.revision;
         self.revision = revision;
-        // The age of the state counts as uptime: what would have expired in the old cluster is gone.
-        let age = now.saturating_sub(self.time());
+        // What would have expired in the old cluster must be gone. With an origin, the first primary measures that
+        // as an outage, by a quorum's clocks. Otherwise the age counts as uptime, by this one clock.
+        let age = if self.key_clock.origin.is_some() { 0 } else { now.saturating_sub(self.time()) };
         self.advance_clocks(rows, now, Some(self.uptime() + age))?;
 
         let node_id = self.change(rows, system::NAMESPACE, |tables| {

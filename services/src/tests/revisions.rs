@@ -1,8 +1,8 @@
 //! The revisions of keys, across an upgrade, expiry, outages and a full state.
 
-use quorate_machine::SystemCommand;
-use quorate_machine::delta::Command;
+use quorate_machine::delta::{Command, Header, encode_entry_with};
 use quorate_machine::versions::{VERSION_6, Versions};
+use quorate_machine::{KeyClock, SystemCommand};
 use quorate_service::{Service as _, codec};
 use quorate_testing::Replicas;
 use serde_json::{Value, json};
@@ -142,4 +142,18 @@ fn a_full_state_takes_the_first_stamp_of_a_key() {
     );
     cluster.post("counter", "delete", json!({"name": "k"})).unwrap();
     assert_eq!(cluster.replicas.reader().state_size(), Some(0));
+}
+
+#[test]
+fn a_restore_leaves_its_age_to_the_first_primary_if_that_can_measure_it() {
+    let mut cluster = Cluster::at_version_6();
+    cluster.finalize();
+    cluster.set(json!({"key": "k", "value": "x", "ttl_ms": 60_000}));
+    let key_clock = Some(KeyClock { downtime: 0, origin: Some(250) });
+    let entry = encode_entry_with(Header { key_clock, ..Header::default() }, &[tick()]);
+    cluster.replicas.apply_entry(&entry).unwrap();
+    // The clock of the restoring server is an hour ahead.
+    cluster.replicas.restore(3_600_000);
+    assert_eq!(cluster.get("k")["ttl_ms"], 60_000);
+    assert_eq!(Some(cluster.replicas.reader().key_clock()), key_clock);
 }
