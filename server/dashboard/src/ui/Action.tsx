@@ -42,7 +42,8 @@ export function ActionDialog(props: ActionDialogProps & { onClose: () => void })
     }, [isBusy, error]);
     const submit = (event: Event) => {
         event.preventDefault();
-        if (isBusy) return;
+        // A second Enter must not confirm a conflict that the user has not seen yet.
+        if (isBusy || (isFresh && error)) return;
         setState({ isBusy: true });
         const sender = client.value;
         // The user can close the dialog meanwhile. `onClose` would then close the next one.
