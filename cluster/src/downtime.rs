@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_machine::KeyClock;
-use quorate_policy::health::{Clocks, MIN_LEAD};
+use quorate_policy::health::{Clocks, MIN_LEAD, SAME_TIME};
 use quorate_service::Millis;
 use tokio::time::Instant;
 
@@ -91,6 +91,13 @@ impl DowntimeClock {
         {
             anchor.clock.downtime +=
                 least.saturating_sub_signed(origin).saturating_sub(anchor.key_time(times));
+            if most > least + SAME_TIME {
+                tracing::warn!(
+                    differ_ms = most - least,
+                    hint = "check NTP",
+                    "wall clocks disagree, so the TTLs of keys may count only a part of the outage"
+                );
+            }
         }
         let wanted = most.wrapping_sub(anchor.key_time(times)).cast_signed().saturating_add(MARGIN);
         let excess = anchor.clock.origin.map_or(i64::MIN, |origin| origin.saturating_sub(wanted));

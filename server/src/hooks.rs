@@ -142,7 +142,7 @@ impl Hooked {
     }
 
     fn run_after(hooks: &dyn Hooks, registry: &Registry, call: &Call, result: &DeltaResult) {
-        let reply = match result {
+        let mut reply = match result {
             DeltaResult::Reply(reply) if call.service == Store::NAME => {
                 let Some(reply) = keyspace::reply(&call.command, &call.fields, reply) else { return };
                 reply
@@ -160,6 +160,9 @@ impl Hooked {
             // The service did not see the command: its session refused it.
             _ => return,
         };
+        if let (Ok(reply), Kv::NAME) = (&mut reply, call.service.as_str()) {
+            keys::add_branch(&call.fields, reply);
+        }
         hooks.after_reply(&call.as_shown(), &reply);
     }
 }

@@ -123,7 +123,7 @@ impl Extras {
         self.ending.map(|ending| ending.end)
     }
 
-    fn revision(self) -> u64 {
+    pub(super) fn revision(self) -> u64 {
         self.stamp.unwrap_or(revisions::UNSTAMPED)
     }
 
@@ -329,12 +329,12 @@ pub(super) fn settle_due<V: Content>(
     size
 }
 
-/// Like [`names::page`], without the keys that have expired. Each value comes with its revision.
-pub(super) fn page<V: Content>(view: &View<'_>, listing: &Listing) -> Result<Page<(V, u64)>, Refusal> {
+/// Like [`names::page`], without the keys that have expired.
+pub(super) fn page<V: Content>(view: &View<'_>, listing: &Listing) -> Result<Page<(V, Extras)>, Refusal> {
     names::page_of_records(view, &V::TABLE, listing, |record| {
         let (value, extras) = V::decode(record)?;
         let is_live = extras.end().is_none_or(|end| !end.has_come(view));
-        Ok(Listed { bytes: value.size(), value: is_live.then_some((value, extras.revision())) })
+        Ok(Listed { bytes: value.size(), value: is_live.then_some((value, extras)) })
     })
 }
 

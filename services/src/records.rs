@@ -64,6 +64,8 @@ pub struct Record {
     as_of_ms: Option<Millis>,
     /// Whether the key is written beside one of the other kind, which has its name.
     is_shared: bool,
+    /// Whether the input has named no kind. The key then replaces both, as in the service `kv`.
+    is_untyped: bool,
 }
 
 /// A [`Record`] in JSON.
@@ -73,7 +75,7 @@ pub struct Record {
     expecting = "an object with `key`, `counter`, `register` or `redis`, and `value`"
 )]
 struct Line {
-    #[serde(skip_serializing)]
+    #[serde(skip_serializing_if = "Option::is_none")]
     key: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     counter: Option<String>,
@@ -115,7 +117,7 @@ impl TryFrom<Line> for Record {
 }
 
 impl From<Record> for Line {
-    fn from(Record { name, value, ttl_ms, as_of_ms, is_shared }: Record) -> Self {
+    fn from(Record { name, value, ttl_ms, as_of_ms, is_shared, is_untyped }: Record) -> Self {
         let line = Self {
             key: None,
             counter: None,
@@ -129,6 +131,7 @@ impl From<Record> for Line {
             _mod_revision: None,
         };
         match name {
+            Name::Counter(name) | Name::Register(name) if is_untyped => Self { key: Some(name), ..line },
             Name::Counter(name) => Self { counter: Some(name), ..line },
             Name::Register(name) => Self { register: Some(name), ..line },
             Name::Redis(database, key) => Self { redis: Some(Word(key)), database: Some(database), ..line },
@@ -236,7 +239,9 @@ impl Record {
             _ if ttl_ms.is_some_and(|ttl| !(1..=MAX_TTL_MS).contains(&ttl)) => {
                 "a TTL is from 1 ms to 3,650 days".to_owned()
             }
-            _ => return Ok(Self { name, value, ttl_ms, as_of_ms: None, is_shared: false }),
+            _ => {
+                return Ok(Self { name, value, ttl_ms, as_of_ms: None, is_shared: false, is_untyped: false });
+            }
         };
         Err(cause)
     }
@@ -246,10 +251,16 @@ impl Record {
     /// # Errors
     /// As [`Self::new`].
     pub fn untyped(name: String, value: Value, ttl_ms: Option<Millis>) -> Result<Self, String> {
-        match value.whole_number() {
+        let record = match value.whole_number() {
             Some(number) => Self::new(Name::Counter(name), number.into(), ttl_ms),
             None => Self::new(Name::Register(name), value, ttl_ms),
-        }
+        };
+        Ok(Self { is_untyped: true, ..record? })
+    }
+
+    /// Whether the input has named no kind for the key.
+    pub fn is_untyped(&self) -> bool {
+        self.is_untyped
     }
 
     /// Lets the key be written beside one of the other kind.
@@ -268,6 +279,11 @@ impl Record {
         &self.name
     }
 
+    /// Whether its TTL counts from an earlier time.
+    pub fn can_age(&self) -> bool {
+        self.as_of_ms.is_some()
+    }
+
     /// Counts the TTL from the Unix time `now`. Returns false if it has ended.
     pub fn age_until(&mut self, now: Millis) -> bool {
         let age = self.as_of_ms.take().map_or(0, |then| now.saturating_sub(then));
@@ -275,20 +291,18 @@ impl Record {
         self.ttl_ms != Some(0)
     }
 
-    /// The name of a counter or a register, unless it may have the other kind too.
-    pub fn exclusive_name(&self) -> Option<&String> {
-        match &self.name {
-            Name::Counter(name) | Name::Register(name) if !self.is_shared && name != DEFAULT_NAME => {
-                Some(name)
-            }
-            _ => None,
-        }
+    /// The name of a counter or a register, unless the key may stand beside one of the other kind in the state
+    /// `view`. A name that has both kinds keeps both.
+    pub fn exclusive_name(&self, view: &View<'_>) -> Option<&String> {
+        let (Name::Counter(name) | Name::Register(name)) = &self.name else { return None };
+        let may_share = self.is_shared || name == DEFAULT_NAME || kinds::is_shared(view, name);
+        (self.is_untyped || !may_share).then_some(name)
     }
 
     /// Whether a key of the other kind has the name, and would be in the way.
     pub fn has_rival(&self, view: &View<'_>) -> bool {
         let rival = if matches!(self.name, Name::Counter(_)) { kinds::REGISTERS } else { kinds::COUNTERS };
-        self.exclusive_name().is_some_and(|name| rival.has(view, name))
+        self.exclusive_name(view).is_some_and(|name| rival.has(view, name))
     }
 
     /// What an import does with this key in the state `view`.
@@ -443,6 +457,6 @@ impl<'a> Exporter<'a> {
         };
         self.summary.keys += 1;
         let as_of_ms = ttl_ms.map(|_| self.unix_time);
-        Ok(Some(Record { name, value, ttl_ms, as_of_ms, is_shared: false }))
+        Ok(Some(Record { name, value, ttl_ms, as_of_ms, is_shared: false, is_untyped: false }))
     }
 }

@@ -116,7 +116,7 @@ impl Kv {
     /// As [`Client::query`].
     pub async fn entry(&self, key: &str) -> Result<Option<KvEntry>> {
         let found: Found = self.client.query(kv::Kv::NAME, "get", &[("key", key)], self.level).await?.data;
-        let ttl = found.ttl_ms.map(Duration::from_millis);
+        let ttl = found.row.ttl_ms.map(Duration::from_millis);
         Ok(found.row.bytes().map(|value| KvEntry {
             value: value.to_vec(),
             mod_revision: found.row.mod_revision,
@@ -128,7 +128,11 @@ impl Kv {
         match self.client.query(kv::Kv::NAME, "get", &[("key", key)], self.level).await {
             // The server is older than 0.6.0, or the token may read only counters.
             Err(error) if matches!(error.code(), Some(code::UNKNOWN_SERVICE | code::FORBIDDEN)) => {
-                by_kind::read(&self.client, key, self.level).await
+                match by_kind::read(&self.client, key, self.level).await {
+                    // The key is a register, so the permission for those is what the token lacks.
+                    Err(other) if other.is_refusal("wrong_kind") => Err(error),
+                    reading => reading,
+                }
             }
             reply => Ok(reply?.data),
         }

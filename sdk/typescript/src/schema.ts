@@ -2867,6 +2867,16 @@ export interface components {
              *     watch, which does not report a write that keeps the value.
              */
             mod_revision?: number | null;
+            /**
+             * Format: uint64
+             * @description The time until the key expires, by its TTL or its lease. Absent if it does not, and in a watch.
+             */
+            ttl_ms?: number | null;
+            /**
+             * Format: uint64
+             * @description The lease to which the key belongs, if any. Absent in a watch.
+             */
+            lease?: number | null;
         };
         /** @description The number of a counter, the text of a register, or bytes that are not UTF-8. */
         "kv.Value": (number | bigint) | string | {
@@ -3043,12 +3053,12 @@ export interface components {
                 mod_revision?: number | null;
                 /**
                  * Format: uint64
-                 * @description The time until the key expires, by its TTL or its lease. Absent if it does not.
+                 * @description The time until the key expires, by its TTL or its lease. Absent if it does not, and in a watch.
                  */
                 ttl_ms?: number | null;
                 /**
                  * Format: uint64
-                 * @description The lease to which the key belongs, if any.
+                 * @description The lease to which the key belongs, if any. Absent in a watch.
                  */
                 lease?: number | null;
                 /**

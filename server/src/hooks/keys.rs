@@ -2,6 +2,7 @@
 //! misses no write to it.
 
 use quorate_service::codec;
+use quorate_services::redis::whole_number;
 use quorate_services::{keys, kv};
 use serde_json::Value;
 
@@ -16,9 +17,24 @@ pub(super) fn name_both_kinds(fields: &mut Value) {
     match fields {
         Value::Array(items) => items.iter_mut().for_each(name_both_kinds),
         Value::Object(object) => match object.get("key").cloned() {
-            Some(name) => object.extend(["counter", "register"].map(|kind| (kind.to_owned(), name.clone()))),
+            Some(name) => {
+                object.extend(["counter", "register"].map(|kind| (kind.to_owned(), name.clone())));
+                // A hook that bounds a counter reads a number.
+                if let Some(number) = object.get("value").and_then(Value::as_str).and_then(whole_number) {
+                    object.insert("value".to_owned(), number.into());
+                }
+            }
             None => object.values_mut().for_each(name_both_kinds),
         },
         _ => {}
+    }
+}
+
+/// Adds `succeeded` to the reply of the service `kv`, as the transaction of [`of_kv`] with these `fields` would have it.
+pub(super) fn add_branch(fields: &Value, reply: &mut Value) {
+    let deletes_in_else = fields["then"].as_array().is_some_and(Vec::is_empty);
+    let has_deleted = deletes_in_else && reply["changed"] == true;
+    if let Value::Object(reply) = reply {
+        reply.insert("succeeded".to_owned(), (!has_deleted).into());
     }
 }

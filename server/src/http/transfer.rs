@@ -15,11 +15,11 @@ use futures_util::stream;
 use quorate_api::headers::JSON_LINES;
 use quorate_api::problem::code;
 use quorate_cluster::node::ReadLevel;
-use quorate_machine::delta::{Command, DeltaResult};
-use quorate_machine::envelope;
+use quorate_machine::delta::{Command, DeltaResult, SYSTEM_SERVICE};
 use quorate_machine::versions::VERSION_7;
+use quorate_machine::{SystemCommand, envelope};
 use quorate_ports::{Caller, ErrorResponse, input};
-use quorate_service::Service as _;
+use quorate_service::{Millis, Service as _, codec};
 use quorate_services::keys::Keys;
 use quorate_services::records::{
     self, Action, Import, Imported, MAX_IMPORTED_KEYS, Record, Summary, Trailer,
@@ -33,7 +33,7 @@ use super::gateway::CommandHeaders;
 use super::{Answer, App, Shared, gateway, idempotency, to_json};
 use crate::access::User;
 use crate::export;
-use crate::pipeline::{Rejects, RequestError, find_service};
+use crate::pipeline::{Rejects, RequestError, deadline, find_service};
 
 /// The size of the chunks of an export, in bytes.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -133,25 +133,32 @@ pub(super) async fn import(
     let checks_kinds = app.pipeline.has_version(VERSION_7).await?;
     let plain = records::Write { overwrites: import.overwrite, removes_rival: false, checks_kinds };
     let mut commands = Vec::new();
-    let mut actions = Vec::new();
-    let now = app.node.wall();
-    for record in &mut import.keys {
-        actions.push((!record.age_until(now)).then_some(Action::Expired));
+    for record in &import.keys {
         // Also for the keys that are not written, because the answer compares their values.
-        commands.push(command(&app, &user, record, plain)?);
+        command(&app, &user, record, plain)?;
     }
+    let now = if import.keys.iter().any(Record::can_age) { log_time(&app).await? } else { 0 };
+    let actions =
+        Vec::from_iter(import.keys.iter_mut().map(|it| (!it.age_until(now)).then_some(Action::Expired)));
     app.pipeline.read_point(&caller, ReadLevel::Linearizable).await?;
     let plans = plan(&app, &import, &actions).await?;
-    for ((record, plan), planned) in import.keys.iter().zip(&plans).zip(&mut commands) {
-        if plan.action == Action::Replace && plan.has_rival {
-            *planned = command(&app, &user, record, records::Write { removes_rival: true, ..plain })?;
-        }
+    for (record, plan) in import.keys.iter().zip(&plans) {
+        let removes_rival = plan.action == Action::Replace && plan.has_rival;
+        commands.push(command(&app, &user, record, records::Write { removes_rival, ..plain })?);
     }
     let mut actions = Vec::from_iter(plans.iter().map(|plan| plan.action));
     if !import.dry_run {
         write(&app, (&caller, &user), &commands, &fences, &mut actions).await?;
     }
     to_json(&Imported { actions })
+}
+
+/// Logs a tick, and returns its time of day. This server's own clock may be wrong.
+async fn log_time(app: &App) -> Result<Millis, RequestError> {
+    let tick = Command::sessionless(SYSTEM_SERVICE, codec::encode(&SystemCommand::Tick));
+    app.node.propose(tick, deadline()).await.map_err(|error| RequestError::from(error).not_applied())?;
+    app.node.read_point(ReadLevel::Linearizable, deadline()).await?;
+    app.pipeline.look(|reader| Ok(reader.wall_time()))
 }
 
 /// Returns the command that writes a key, if `user` may run it.
@@ -185,7 +192,8 @@ async fn plan(app: &App, import: &Import, known: &[Option<Action>]) -> Result<Ve
                         plans.push(Plan { action, has_rival: false });
                         continue;
                     }
-                    let holder = record.exclusive_name().and_then(|name| holders.insert(name, record.name()));
+                    let holder =
+                        record.exclusive_name(view).and_then(|name| holders.insert(name, record.name()));
                     let is_first = seen.insert(record.name()) && holder.is_none();
                     let action = if is_first { record.action(view, import.overwrite) } else { repeated };
                     let has_rival =

@@ -27,7 +27,8 @@ impl Replica {
         let node = pipeline.node();
         let primary = node.clocks();
         let key_time = primary.uptime.unwrap_or(0).max(uptime) + primary.downtime.max(downtime);
-        let now = Now { uptime: key_time, unix: node.wall().max(time) };
+        let now =
+            Now { uptime: key_time, unix: node.cluster_time().unwrap_or_else(|| node.wall()).max(time) };
         Ok(Self { pipeline: pipeline.clone(), now })
     }
 

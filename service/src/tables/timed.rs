@@ -64,7 +64,7 @@ pub trait Timed: Readable {
 
 /// If the primary cannot log a tick, a query treats a key as expired this long after its deadline. The next
 /// primary may count a little less downtime, and the key must not return then.
-const UNLOGGED_EXPIRY: Millis = 1_000;
+const UNLOGGED_EXPIRY: Millis = 2_000;
 
 /// Facts about a state that are equal on all replicas.
 #[doc(hidden)]
@@ -226,7 +226,7 @@ mod tests {
         assert!(!running.has_key_time_passed(5_101) && running.take_waits().uptime.is_none());
         assert!(!running.has_key_time_passed(5_100) && running.take_waits().uptime.is_some());
         let stopped = view(None);
-        assert!(stopped.has_key_time_passed(4_100) && !stopped.has_key_time_passed(4_101));
+        assert!(stopped.has_key_time_passed(3_100) && !stopped.has_key_time_passed(3_101));
         assert_eq!(stopped.take_waits(), Waits::default());
     }
 

@@ -34,6 +34,12 @@ pub struct Row {
     /// watch, which does not report a write that keeps the value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mod_revision: Option<u64>,
+    /// The time until the key expires, by its TTL or its lease. Absent if it does not, and in a watch.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ttl_ms: Option<Millis>,
+    /// The lease to which the key belongs, if any. Absent in a watch.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lease: Option<u64>,
 }
 
 impl Row {
@@ -41,7 +47,20 @@ impl Row {
     pub fn new(key: String, counter: Option<i64>, register: Option<Vec<u8>>) -> Self {
         let shared = counter.is_some() && register.is_some();
         let value = counter.map(Value::Number).map(Value::into_bytes).or(register.map(Value::Bytes));
-        Self { key, value, counter: counter.is_some(), shared, mod_revision: None }
+        Self { key, value, counter: counter.is_some(), shared, mod_revision: None, ttl_ms: None, lease: None }
+    }
+
+    /// Adds what the key has besides its value.
+    fn with_details(self, view: &View<'_>, revision: u64, end: Option<End>) -> Self {
+        let mod_revision = revisions::exist(view).then_some(revision);
+        let lease = if let Some(End::Lease(lease)) = end { Some(lease) } else { None };
+        Self { mod_revision, ttl_ms: end.and_then(|end| end.ttl(view)), lease, ..self }
+    }
+
+    /// Leaves only the value. Changes of the rest emit no events, so a follower's copy would go stale.
+    #[must_use]
+    pub fn without_details(self) -> Self {
+        Self { mod_revision: None, ttl_ms: None, lease: None, ..self }
     }
 
     /// The bytes of the value; `None` if the key does not exist.
@@ -58,12 +77,6 @@ pub struct Found {
     /// The key.
     #[serde(flatten)]
     pub row: Row,
-    /// The time until the key expires, by its TTL or its lease. Absent if it does not.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub ttl_ms: Option<Millis>,
-    /// The lease to which the key belongs, if any.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub lease: Option<u64>,
 }
 
 /// The answer to the query `list`. It can be short or empty, although more keys follow.
@@ -97,11 +110,10 @@ pub fn get(view: &View<'_>, key: String) -> Found {
     let entry = Entry::read(view, &key);
     let counter = matches!(entry.value, Some(Value::Number(_)));
     let shared = entry.hides_register();
-    let mod_revision = revisions::exist(view).then(|| entry.revision());
-    let ttl_ms = entry.end.and_then(|end| end.ttl(view));
-    let lease = if let Some(End::Lease(lease)) = entry.end { Some(lease) } else { None };
+    let (revision, end) = (entry.revision(), entry.end);
     let value = entry.value.map(Value::into_bytes);
-    Found { row: Row { key: key.name, value, counter, shared, mod_revision }, ttl_ms, lease }
+    let row = Row { value, counter, shared, ..Row::new(key.name, None, None) };
+    Found { row: row.with_details(view, revision, end) }
 }
 
 /// Reads a page of keys.
@@ -114,17 +126,16 @@ pub fn list(view: &View<'_>, listing: &Listing) -> Result<Page, Refusal> {
     // Beyond the end of either page, a key may be missing.
     let mut next = counters.next.into_iter().chain(registers.next).min();
     let mut both = BTreeMap::new();
-    for (key, (data, revision)) in registers.rows {
-        both.insert(key, (None, Some(data.bytes().to_vec()), revision));
+    for (key, (data, extras)) in registers.rows {
+        both.insert(key, (None, Some(data.bytes().to_vec()), extras));
     }
-    for (key, (number, revision)) in counters.rows {
+    for (key, (number, extras)) in counters.rows {
         let hidden = both.remove(&key).and_then(|(_, bytes, _)| bytes);
-        both.insert(key, (Some(number), hidden, revision));
+        both.insert(key, (Some(number), hidden, extras));
     }
     let covered = both.into_iter().take_while(|(key, _)| next.as_ref().is_none_or(|last| key <= last));
-    let mut keys = Vec::from_iter(covered.map(|(key, (number, bytes, revision))| Row {
-        mod_revision: revisions::exist(view).then_some(revision),
-        ..Row::new(key, number, bytes)
+    let mut keys = Vec::from_iter(covered.map(|(key, (number, bytes, extras))| {
+        Row::new(key, number, bytes).with_details(view, extras.revision(), extras.end())
     }));
     if keys.len() > listing.limit as usize {
         keys.truncate(listing.limit as usize);

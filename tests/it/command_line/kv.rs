@@ -58,7 +58,7 @@ async fn conditions_hold_for_both_kinds() {
         ("kv set key 1 --if-absent", 1),
         ("client register set 5 --name key", 0),
         ("kv set key -6 --if-value 5", 0),
-        ("client register set hidden --name key", 0),
+        ("client register set hidden --name key", 1),
         ("kv set key b --if-value hidden", 1),
         ("kv set key b --if-absent --if-value 1", 2),
         ("kv set key --if-absnt", 2),
@@ -73,15 +73,12 @@ async fn conditions_hold_for_both_kinds() {
 }
 
 #[tokio::test]
-async fn a_default_stands_only_for_an_absent_key_and_a_shared_name_is_a_warning() {
+async fn a_default_stands_only_for_an_absent_key() {
     let cluster = Cluster::start(2).await;
     assert_eq!(prints(&cluster, "kv get key --default -1").await, "-1");
     run(&cluster, "kv set key --literal -", b"not read").await.expect(0);
     assert_eq!(prints(&cluster, "kv get key --default -1").await, "-");
-    cluster.cli("client set key 5").await.expect(0);
-    for line in ["kv get key", "kv list --values"] {
-        cluster.cli(line).await.expect(0).says("5").complains(&["hides the register"]);
-    }
+    cluster.cli("kv set key 5").await.expect(0);
     let primary = cluster.primary().await;
     cluster.kill9(if primary == "S1" { "S2" } else { "S1" });
     assert_eq!(cluster.cli("kv get other --default x --timeout 300ms").await.expect(1).stdout, "");
@@ -155,8 +152,7 @@ async fn a_watch_shows_long_values_and_changes_of_kind_and_outlasts_an_outage() 
         ("limit take app/a --rate 1/h", "", String::new()),
         ("kv set app/a -", &long, format!("set\tapp/a\t{long}\n")),
         ("client transaction -", delete_first, "set\tapp/a\t3\n".to_owned()),
-        ("client register set hidden --name app/a", "", String::new()),
-        ("client delete app/a", "", "set\tapp/a\thidden\n".to_owned()),
+        ("kv set app/a text", "", "set\tapp/a\ttext\n".to_owned()),
         ("kv del app/a", "", "del\tapp/a\n".to_owned()),
         ("kv set app/b x --ttl 1ms", "", "set\tapp/b\tx\ndel\tapp/b\n".to_owned()),
     ] {
@@ -185,8 +181,10 @@ async fn the_older_commands_hint_at_a_key_of_the_other_kind() {
                 .await
                 .expect(0);
             for line in lines {
-                let run = cluster.cli(&format!("client {line}")).await.expect(0);
-                assert_eq!(run.stderr.contains("quorate kv"), has_key, "{line}: {run:?}");
+                let is_refused = has_key && line.contains("get");
+                let run = cluster.cli(&format!("client {line}")).await.expect(is_refused.into());
+                let hint = if is_refused { "wrong_kind" } else { "quorate kv" };
+                assert_eq!(run.stderr.contains(hint), has_key, "{line}: {run:?}");
                 assert!(!run.stdout.contains("quorate kv"), "{line}: {run:?}");
             }
         }

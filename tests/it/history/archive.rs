@@ -285,7 +285,10 @@ async fn replays_to_the_same_hashes(recording: &str, program: Option<PathBuf>) -
     let cluster = Cluster::new(Setup { secured: true, program, ..Setup::bare(1) }).await;
     sh(&cluster, &format!("tar -xzf '{}/pins/{recording}'", env!("CARGO_MANIFEST_DIR"))).await.expect(0);
     sh(&cluster, "quorate backup verify backups").await.expect(0).says("verified the archive");
-    sh(&cluster, "quorate export --from backups | cmp - keys.jsonl").await.expect(0);
+    // The release did not record the time of a TTL.
+    sh(&cluster, r#"quorate export --from backups | sed 's/,"as_of_ms":[0-9]*//' | cmp - keys.jsonl"#)
+        .await
+        .expect(0);
     let (restored, run) = restore(&cluster, &[]).await;
     run.says(std::fs::read_to_string(cluster.dir().join("state")).expect("a recorded state").trim());
     restored

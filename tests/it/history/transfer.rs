@@ -110,6 +110,15 @@ async fn for_an_import_a_name_exists_whichever_kind_it_has() {
     run("quorate export").await.says("keys: 3");
     run("quorate kv del flag n rate; quorate import list").await.says("created 3,");
     assert_eq!(run("quorate client add flag 1").await.stdout, "101\n");
+    run(r"quorate client set 100; printf 'key,value\ndefault,off' | quorate import - --overwrite").await;
+    assert_eq!(run("quorate kv get default").await.stdout, "off");
+    run("quorate export >one; quorate kv set flag off --ttl 1h; quorate export >two; quorate kv del flag")
+        .await;
+    run("cat one two | quorate import - --overwrite; quorate kv list flag --values --json >list").await;
+    run("quorate kv del flag; quorate import list; quorate kv list flag --values --json")
+        .await
+        .says("ttl_ms");
+    assert_eq!(run("quorate kv get flag").await.stdout, "off");
 }
 
 #[tokio::test]
@@ -124,6 +133,11 @@ async fn an_import_gives_a_name_both_kinds_only_if_it_writes_both() {
     sh(&cluster, "quorate import keys --overwrite; quorate export | sed '1d;$d' | diff - keys")
         .await
         .expect(0);
+    for line in ["2p", "$p"] {
+        let import =
+            format!("sed -n '{line}' keys | sed 's/:1}}/:2}}/; s/text/new/' | quorate import - --overwrite");
+        sh(&cluster, &import).await.expect(0).says("replaced 1");
+    }
     let doctor = cluster.cli("doctor").await;
     assert!(
         doctor.stdout.contains("[shared_names]") && doctor.stdout.contains(r#""free", "taken""#),

@@ -168,8 +168,6 @@ impl KeyWatch {
             self.changed.pop_first();
             keys.push(row);
         }
-        // A write that keeps the value emits no event, so a follower's revision would go stale.
-        keys.iter_mut().for_each(|row| row.mod_revision = None);
-        keys
+        keys.into_iter().map(Row::without_details).collect()
     }
 }

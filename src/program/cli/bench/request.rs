@@ -145,7 +145,7 @@ impl Commands {
         let (mut body, mut digits, name) = (String::new(), Vec::new(), keys.nth(0));
         for symbol in template.chars() {
             if matches!(symbol, NEW_KEY | SAME_KEY) {
-                digits.push(Digits { at: body.len() + KEY.len(), is_new: symbol == NEW_KEY });
+                digits.push(Digits { at: body.len() + keys.prefix.len(), is_new: symbol == NEW_KEY });
                 body.push_str(&name);
             } else {
                 body.push(symbol);

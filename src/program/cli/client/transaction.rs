@@ -23,8 +23,9 @@ pub(super) const HELP: &str = r#"Example:
             {"add":   {"counter": "bob", "amount": 10}}],
    "else": [{"get":   {"counter": "ada"}}]}
 
-Conditions: equal, at_least, at_most, exists, absent, deadline, held.
+Conditions: equal, at_least, at_most, exists, absent, deadline, held, mod_revision.
 Operations: get, set, add, minus, append, delete, expire, persist; at most 128.
+Name a key with "counter" or "register", or with "key" for either kind.
 
 The command prints which list ran, `then` or `else`, and a line for each of its operations. The exit
 code is 1 if nothing ran: an operation was refused, or a condition failed and there is no `else`."#;

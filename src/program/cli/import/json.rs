@@ -15,12 +15,6 @@ use serde_json::Value;
 use super::spool::Spool;
 use super::text::MAX_KEY_BYTES;
 
-/// The field of a line that names no kind.
-#[derive(Deserialize)]
-struct Untyped {
-    key: Option<IgnoredAny>,
-}
-
 /// Reads JSON Lines. Those of an export must be complete, but a person may write keys alone.
 pub(super) fn lines(input: impl BufRead, spool: &mut Spool) -> Result<(), String> {
     // The number of keys since the first line of an export.
@@ -37,8 +31,7 @@ pub(super) fn lines(input: impl BufRead, spool: &mut Spool) -> Result<(), String
             Ok(record) => {
                 in_export = in_export.map(|keys| keys + 1);
                 if spool.wants(record.name().bytes()) {
-                    let is_untyped = serde_json::from_str(&line).is_ok_and(|Untyped { key }| key.is_some());
-                    let record = if is_untyped && !record.is_shared() { record } else { spool.typed(record) };
+                    let record = spool.mark_if_shared(record);
                     spool.push(&record)?;
                 }
             }
@@ -62,7 +55,10 @@ pub(super) fn lines(input: impl BufRead, spool: &mut Spool) -> Result<(), String
                 (Ok(Trailer::Error(cause)), ..) => {
                     return Err(wrong(&format!("the export has failed: {cause}")));
                 }
-                (_, Some(true), None) => in_export = Some(0_u64),
+                (_, Some(true), None) => {
+                    in_export = Some(0_u64);
+                    spool.begin_export();
+                }
                 (_, Some(true), Some(_)) => return Err(wrong("the export before this line was cut off")),
                 (_, Some(false), _) => {
                     return Err(wrong("a newer version of Quorate has written this export"));
@@ -88,7 +84,7 @@ fn key_in(line: &str) -> Option<(&'static str, Value)> {
     let fits = line.as_object()?.iter().all(|(field, value)| match (field.as_str(), kind) {
         ("value", "counter") => value.is_number(),
         ("value", "key") if value.is_number() => true,
-        ("ttl_ms" | "as_of_ms" | "mod_revision", _) | ("database", "redis") => {
+        ("ttl_ms" | "as_of_ms" | "mod_revision" | "lease", _) | ("database", "redis") => {
             value.is_number() || value.is_null()
         }
         (field, _) => ["value", kind].contains(&field) && is_bytes(value),

@@ -135,12 +135,10 @@ impl Columns {
                     Err(_) if trim(value).parse::<f64>().is_ok() => Err(no_number()),
                     Err(_) => return Err(named(no_number())),
                 };
-                let record = record.map(|record| spool.typed(record));
                 spool.add("counter", record.map_err(named))
             }
             "register" => {
                 let record = Record::new(Name::Register(name.to_owned()), Value::from(value), ttl_ms);
-                let record = record.map(|record| spool.typed(record));
                 spool.add("register", record.map_err(named))
             }
             _ => Err(named(format!("the type {kind:.80?} is neither counter nor register"))),

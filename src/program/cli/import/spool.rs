@@ -27,7 +27,7 @@ pub(super) struct Spool {
     pub(super) keys: u64,
     /// The number of keys of each type.
     pub(super) types: BTreeMap<&'static str, u64>,
-    /// For the hash of each name that the input has given a kind: whether that was a counter.
+    /// For the hash of each name that the current export has given a kind: whether that was a counter.
     kinds: HashMap<u64, bool>,
     /// The names to which the input gives both kinds, as the export of an old cluster can.
     pub(super) shared: BTreeSet<Vec<u8>>,
@@ -92,11 +92,17 @@ impl Spool {
         Ok(())
     }
 
-    /// Marks a key whose kind the input has named, if an earlier line has given its name the other kind.
-    pub(super) fn typed(&mut self, record: Record) -> Record {
+    /// A name that has changed its kind between two exports does not have both.
+    pub(super) fn begin_export(&mut self) {
+        self.kinds.clear();
+    }
+
+    /// Marks a key of an export, if an earlier line has given its name the other kind.
+    pub(super) fn mark_if_shared(&mut self, record: Record) -> Record {
         let is_counter = match record.name() {
             Name::Counter(name) | Name::Register(name) if name == DEFAULT_NAME => return record,
             Name::Redis(..) => return record,
+            _ if record.is_untyped() && !record.is_shared() => return record,
             name => matches!(name, Name::Counter(_)),
         };
         let hash = self.kinds.hasher().hash_one(record.name().bytes());

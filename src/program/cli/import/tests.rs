@@ -1,5 +1,6 @@
 //! What each format gives, and which input is refused.
 
+use quorate_services::records::{Name, Record};
 use serde_json::{Value, json};
 
 use super::*;
@@ -9,7 +10,14 @@ fn read(input: impl AsRef<[u8]>, prefix: &str) -> Result<(Value, Value), String>
     let mut spool = Spool::new(prefix.to_owned(), false).unwrap();
     read_text(input.as_ref(), &mut spool)?;
     let left_out = json!(spool.left_out);
-    Ok((json!(spool.into_batches().unwrap().take().unwrap().unwrap_or_default()), left_out))
+    let records = spool.into_batches().unwrap().take().unwrap().unwrap_or_default();
+    Ok((records.iter().map(with_kind).collect(), left_out))
+}
+
+/// The line of a key, with the kind that it gets.
+fn with_kind(record: &Record) -> Value {
+    let kind = if matches!(record.name(), Name::Counter(_)) { "counter" } else { "register" };
+    json!(record).to_string().replacen(r#"{"key":"#, &format!(r#"{{"{kind}":"#), 1).parse().unwrap()
 }
 
 fn refused(input: impl AsRef<[u8]>, cause: &str) {

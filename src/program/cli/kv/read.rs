@@ -63,9 +63,18 @@ pub(super) async fn get(kv: &Kv, key: &str, default: Option<&OsStr>, json: bool)
 pub(super) async fn list(kv: &Kv, prefix: &str, values: bool, json: bool) -> Result<(), CliError> {
     let mut list = kv.list(prefix);
     while let Some(row) = list.next().await? {
-        let Row { key, value: Some(value), mod_revision, .. } = row else { continue };
+        let Row { key, value: Some(value), mod_revision, ttl_ms, lease, .. } = row else { continue };
         let line = match (json, values) {
-            (true, true) => with_revision(json!({"key": key, "value": value}), mod_revision).to_string(),
+            (true, true) => {
+                let mut line = with_revision(json!({"key": key, "value": value}), mod_revision);
+                // Without them, an import of these lines would make the key permanent.
+                for (field, number) in [("ttl_ms", ttl_ms), ("lease", lease)] {
+                    if let Some(number) = number {
+                        line[field] = number.into();
+                    }
+                }
+                line.to_string()
+            }
             (true, false) => with_revision(json!({"key": key}), mod_revision).to_string(),
             (false, true) => format!("{}\t{}", cell(&key), cell(&shown(&value))),
             (false, false) => cell(&key),

@@ -14,7 +14,7 @@ use crate::http;
 use crate::ledger::ACCOUNTS;
 use crate::world::{self, Broken};
 
-const LASTING_NAMESPACES: [&str; 3] = ["event", "journal", "system"];
+const LASTING_NAMESPACES: [&str; 4] = ["quorate-removals", "event", "journal", "system"];
 /// Like the accounts, these keys outlast the run.
 const LASTING_KEYS: [&str; 3] = ["log", "count", ATOMIC_COUNTER];
 /// A session with a longer TTL is closed, because waiting for it would double the cost of a seed.
