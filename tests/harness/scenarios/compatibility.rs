@@ -53,7 +53,10 @@ async fn release(cluster: Cluster) {
         [("export --from backups", "expected/export"), ("node secret --data d1", "expected/secret")]
     {
         if cluster.dir().join(file).exists() {
-            sh(&format!("cd '{dir}'; quorate {line} | cmp - {file}")).await.expect(0);
+            // The releases did not record the time of a TTL.
+            sh(&format!(r#"cd '{dir}'; quorate {line} | sed 's/,"as_of_ms":[0-9]*//' | cmp - {file}"#))
+                .await
+                .expect(0);
             ok!("`{line}` prints what the release has printed");
         }
     }
