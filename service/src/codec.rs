@@ -55,8 +55,16 @@ const EXTENSION: u8 = b'+';
 /// Appends an extension to an encoded record. The `tag` identifies its type among the extensions of
 /// this kind of record. A changed type needs a new tag.
 pub fn extend<T: Serialize + ?Sized>(record: &mut Vec<u8>, tag: u32, value: &T) {
-    push_item(&(EXTENSION, tag), record);
-    push_sized(record, |record| push_item(value, record));
+    extend_with(record, tag, |record| push_item(value, record));
+}
+
+/// Like [`extend`], with a function that appends the content.
+#[doc(hidden)]
+#[inline]
+pub fn extend_with(record: &mut Vec<u8>, tag: u32, write: impl FnOnce(&mut Vec<u8>)) {
+    record.push(EXTENSION);
+    push_number(tag.into(), record);
+    push_sized(record, write);
 }
 
 /// Decodes a whole record, and skips its extensions. The value can borrow from the record.
@@ -105,10 +113,20 @@ pub fn extensions(rest: &[u8]) -> Result<Vec<(u32, &[u8])>, CodecError> {
 }
 
 /// Like [`extensions`], without an allocation.
-pub fn each_extension(rest: &[u8]) -> impl Iterator<Item = Result<(u32, &[u8]), CodecError>> {
-    items(rest).enumerate().map(|(place, item)| match item {
-        Ok((EXTENSION, tag, content)) if place < MAX_EXTENSIONS => Ok((tag, content)),
-        _ => Err(CodecError::Malformed(format!("{} bytes after the value", rest.len()))),
+#[inline]
+pub fn each_extension(all: &[u8]) -> impl Iterator<Item = Result<(u32, &[u8]), CodecError>> {
+    let mut rest = all;
+    (0..).map_while(move |place| {
+        let mut after = std::mem::take(&mut rest);
+        let is_extension = *after.split_off_first()? == EXTENSION && place < MAX_EXTENSIONS;
+        let tag = take_number(&mut after).ok().and_then(|tag| u32::try_from(tag).ok());
+        Some(match (is_extension, tag, take_bytes(&mut after)) {
+            (true, Some(tag), Ok(content)) => {
+                rest = after;
+                Ok((tag, content))
+            }
+            _ => Err(CodecError::Malformed(format!("{} bytes after the value", all.len()))),
+        })
     })
 }
 

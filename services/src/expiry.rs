@@ -129,8 +129,12 @@ impl Extras {
 
     fn encode(self, record: &mut Vec<u8>) {
         match (self.stamp, self.end()) {
-            (Some(stamp), Some(end)) => codec::extend(record, STAMP, &(stamp, end)),
-            (Some(stamp), None) => codec::extend(record, STAMP, &stamp),
+            (Some(stamp), end) => codec::extend_with(record, STAMP, |record| {
+                codec::push_number(stamp, record);
+                if let Some(end) = end {
+                    codec::push_item(&end, record);
+                }
+            }),
             (None, Some(end)) => codec::extend(record, END, &end),
             (None, None) => {}
         }
