@@ -74,7 +74,8 @@ const LOADS: &[Load] = &[
 ];
 
 /// It needs the atomic batches of cluster version 4, and runs during an upgrade too.
-const LISTS: Load = (lists::NAME, &["redis", "register"], Direct, |actor| Box::pin(lists::run(actor)));
+const LISTS: Load =
+    (lists::NAME, &["counter", "redis", "register"], Direct, |actor| Box::pin(lists::run(actor)));
 
 /// These need a recent cluster version or its command line, so they begin after an upgrade.
 const NEWER_LOADS: &[Load] = &[
