@@ -149,6 +149,27 @@ async fn keys_count_a_night_without_servers_whatever_one_clock_shows() {
     }
 }
 
+/// A deadline in Unix time becomes a TTL by the logged time.
+#[tokio::test(start_paused = true)]
+async fn a_new_primary_with_a_slow_clock_logs_its_first_write_at_the_time_of_the_majority() {
+    // One of these runs elects the server with the slow clock.
+    for slow in ["S1", "S2", "S3"] {
+        let cluster = start(options(3)).await;
+        log_uptime(&cluster).await;
+        sleep(SECOND).await;
+        log_uptime(&cluster).await;
+        cluster.kill_each(&cluster.names()).await;
+        advance(3_600 * GAP).await;
+        cluster.clock(slow).set_offset(-5 * 3_600_000);
+        cluster.start_each(&cluster.names()).await;
+        let primary = cluster.primary_node().await;
+        sessions::open(&primary, GAP).await;
+        let lag = cluster.node(&cluster.others(slow)[0]).wall() - primary.status().unwrap().time;
+        assert!(lag < 2_000, "the logged time of {} is {lag} ms behind", primary.name());
+        cluster.finish().await;
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_step_of_the_clocks_is_no_outage_not_even_after_a_failover() {
     for (stepped, hours) in [(3, 1), (3, -1), (1, 1), (1, -1)] {

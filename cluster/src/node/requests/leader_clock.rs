@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_machine::versions::{VERSION_3, VERSION_7};
 use quorate_machine::{KeyClock, Reader};
-use quorate_policy::health::{Clocks, SAME_TIME};
+use quorate_policy::health::{Clocks, MIN_LEAD, SAME_TIME};
 use quorate_service::Millis;
 
 use crate::clock::{Clock, LoggedClock};
@@ -56,7 +56,8 @@ impl LeaderClock {
         if logged_uptime(machine).is_some() {
             self.logged.include_suspends(&*self.clock, term);
         }
-        let (time, last) = (self.now(term, machine.time()), machine.time());
+        let last = machine.time();
+        let mut time = self.now(term, last);
         assert!(time >= last, "the logged time goes back from {last} to {time}");
         let Some(logged) = logged_uptime(machine) else {
             return Stamp { time, uptime: None, key_clock: None };
@@ -64,6 +65,7 @@ impl LeaderClock {
         let times = self.with_suspends(self.uptime.times(term, logged));
         if machine.versions().cluster >= VERSION_7 && self.downtime.begin(term, machine.key_clock(), times) {
             self.estimate_downtime(term);
+            time = self.now(term, last);
         }
         let key_clock = self.downtime.now(term, times).map(|downtime| downtime.clock);
         Stamp { time, uptime: Some(times.uptime), key_clock }
@@ -86,9 +88,15 @@ impl LeaderClock {
 
     /// Corrects the clock of the keys by what the voters' `clocks` show now.
     pub(crate) fn measure_downtime(&self, term: u64, clocks: &Clocks) {
-        if let Some(times) = self.uptime.times_in(term) {
-            self.downtime.compare(term, self.with_suspends(times), clocks);
+        let Some(times) = self.uptime.times_in(term) else { return };
+        // The logged time must count the outage too, or a deadline in Unix time would get a TTL that includes it.
+        if self.downtime.is_unsettled(term)
+            && let Some((reached, (logged, _))) = clocks.lower_bound().zip(self.logged.current(term))
+            && reached >= logged + MIN_LEAD
+        {
+            self.logged.catch_up(term, reached);
         }
+        self.downtime.compare(term, self.with_suspends(times), clocks);
     }
 
     /// The monotonic clock stops during a suspend, which is an outage too.
