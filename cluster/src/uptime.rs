@@ -36,6 +36,8 @@ struct Reading {
     at: Instant,
     /// When the clock stops, unless there is new evidence by then.
     runs_until: Instant,
+    /// Whether the primary has looked for evidence in this term.
+    is_checked: bool,
 }
 
 /// One reading of the clock.
@@ -76,6 +78,11 @@ impl UptimeClock {
         (reading.at < reading.runs_until).then(|| reading.millis())
     }
 
+    /// Whether [`Self::confirm`] was called in `term`. Until then, a clock that stands may be about to run.
+    pub(crate) fn is_checked(&self, term: u64) -> bool {
+        self.lock().reading.as_ref().is_some_and(|reading| reading.term == term && reading.is_checked)
+    }
+
     /// Records that the primary accepts writes, and that a majority answered it `silence` ago. Entries
     /// that wait longer than that make the evidence older.
     pub(crate) fn confirm(&self, term: u64, logged: Millis, silence: Duration) {
@@ -83,6 +90,7 @@ impl UptimeClock {
         let age = state.waiting_since.map_or(silence, |since| since.elapsed().max(silence));
         let reading = state.read(term, logged);
         reading.runs_until = reading.runs_until.max(reading.at + self.grace.saturating_sub(age));
+        reading.is_checked = true;
     }
 
     /// Records that an entry is proposed.
@@ -119,6 +127,7 @@ impl State {
                 stopped: Duration::ZERO,
                 at,
                 runs_until: at,
+                is_checked: false,
             }
         });
         reading.advance();

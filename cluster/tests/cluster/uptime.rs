@@ -149,6 +149,25 @@ async fn keys_count_a_night_without_servers_whatever_one_clock_shows() {
     }
 }
 
+/// Otherwise it would show a key for up to 2 s after its deadline, as on a full disk.
+#[tokio::test(start_paused = true)]
+async fn the_first_read_after_a_restart_has_the_running_uptime() {
+    for servers in [1, 3] {
+        let cluster = start(options(servers)).await;
+        cluster.kill_each(&cluster.names()).await;
+        cluster.start_each(&cluster.names()).await;
+        let node = cluster.node("S1");
+        let point = loop {
+            match node.read_point(ReadLevel::Linearizable, within(5000)).await {
+                Ok(point) => break point,
+                Err(_) => sleep(Duration::from_millis(1)).await,
+            }
+        };
+        assert!(point.clocks.uptime.is_some(), "{point:?} with {servers} servers");
+        cluster.finish().await;
+    }
+}
+
 /// A deadline in Unix time becomes a TTL by the logged time.
 #[tokio::test(start_paused = true)]
 async fn a_new_primary_with_a_slow_clock_logs_its_first_write_at_the_time_of_the_majority() {

@@ -62,10 +62,12 @@ impl Ticker {
             // The clock starts without a pause, which would prolong all deadlines.
             if self.proposer.caught_up_with(term).await.is_ok()
                 && self.has_caught_up(term)
-                && let Some(silence) = self.silence()
-                && let Err(e) = self.state.read(|machine| self.clock.confirm(term, machine, silence))
+                && self.lifecycle.check_readable().is_ok()
             {
-                return self.lifecycle.fail(e);
+                let silence = self.silence().unwrap_or(Duration::MAX);
+                if let Err(e) = self.state.read(|machine| self.clock.confirm(term, machine, silence)) {
+                    return self.lifecycle.fail(e);
+                }
             }
             self.core.pace(interval).await;
         }

@@ -336,9 +336,9 @@ impl Reader {
                 let Some(term) = log_id.map(|id| term_of(&id)) else {
                     return Ok(ReadIndex { log_id, clocks: PrimaryClocks::default() });
                 };
-                let downtime = match self.clock.downtime(term) {
-                    Some(downtime) if downtime.is_settled => downtime.clock.downtime,
-                    _ => Box::pin(self.first_downtime(term)).await?,
+                let downtime = match self.settled_downtime(term) {
+                    Some(downtime) => downtime,
+                    None => Box::pin(self.first_downtime(term)).await?,
                 };
                 Ok(ReadIndex {
                     log_id,
@@ -347,6 +347,14 @@ impl Reader {
             }
             Some(id) => self.ask_primary(id, lease).await,
         }
+    }
+
+    /// `None` until this primary has measured the outage before `term`, and knows whether its uptime runs.
+    fn settled_downtime(&self, term: u64) -> Option<Millis> {
+        let downtime = self.clock.downtime(term).filter(|downtime| downtime.is_settled)?;
+        // A starting server catches up with a round, and its uptime runs only after that.
+        let is_known = self.clock.uptime.is_checked(term) || self.lifecycle.check_readable().is_err();
+        is_known.then_some(downtime.clock.downtime)
     }
 
     /// Waits until this primary has measured the outage before `term`, so that no read sees a key that has
@@ -361,11 +369,13 @@ impl Reader {
             self.state
                 .read(|machine| self.clock.stamp(term, machine))
                 .map_err(|e| self.lifecycle.broken(&e))?;
-            match self.clock.downtime(term) {
-                None => return Ok(0),
-                Some(downtime) if downtime.is_settled => return Ok(downtime.clock.downtime),
-                Some(_) => tokio::time::sleep(RETRY_PAUSE).await,
+            if self.clock.downtime(term).is_none() {
+                return Ok(0);
             }
+            if let Some(downtime) = self.settled_downtime(term) {
+                return Ok(downtime);
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
         Err(self.core.no_primary())
     }
