@@ -13,7 +13,7 @@ use crate::{
     ApplyError, Machine, absences, access, archive, backups, detectors, events, sessions, settings, system,
 };
 
-/// How far revisions, ids and node ids jump ahead.
+/// How far revisions, ids and node ids jump ahead at least.
 pub const GAP: u64 = 1_000_000_000;
 
 /// What a new cluster takes over besides the data of the services.
@@ -70,14 +70,17 @@ impl Machine {
             manual_fork.map(|original| ManualFork { original, time: now, keeps_schedule: keep_schedule });
         let predecessor =
             Predecessor { cluster_id, revision: self.revision, hash: rows.hash(), time: self.time() };
-        let revision = fork.map_or(self.revision + GAP, |fork| fork.first_revision);
-        assert!(revision >= self.revision + GAP, "the new cluster could repeat revisions of the old one");
-        let gap = revision - self.revision;
+        let least = fork.map_or(self.revision + GAP, |fork| fork.first_revision);
+        assert!(least >= self.revision + GAP, "the new cluster could repeat revisions of the old one");
+        let gap = least - self.revision;
+        let age = now.saturating_sub(self.time());
+        // An earlier restore of the same state has not used a revision for each microsecond since.
+        let revision = least + if self.time() == 0 { 0 } else { age * 1_000 };
         self.revision = revision;
         // What would have expired in the old cluster must be gone. With an origin, the first primary measures that
         // as an outage, by a quorum's clocks. Otherwise the age counts as uptime, by this one clock.
-        let age = if self.key_clock.origin.is_some() { 0 } else { now.saturating_sub(self.time()) };
-        self.advance_clocks(rows, now, Some(self.uptime() + age))?;
+        let outage = if self.key_clock.origin.is_some() { 0 } else { age };
+        self.advance_clocks(rows, now, Some(self.uptime() + outage))?;
 
         let node_id = self.change(rows, system::NAMESPACE, |tables| {
             provenance::begin(tables, fork, manual_fork, keep_tokens);

@@ -57,15 +57,15 @@ impl Cluster {
         self.post("jobs", "join", json!({"worker": worker, "lease_ms": 1_000})).unwrap()["member"].take()
     }
 
-    fn reopen(&mut self) {
+    fn reopen_at(&mut self, time: u64) {
         self.machine.settle(&mut self.rows).unwrap();
-        self.machine = Machine::new(registry(), &self.rows, self.machine.revision(), 0).unwrap();
+        self.machine = Machine::new(registry(), &self.rows, self.machine.revision(), time).unwrap();
     }
 
     fn restore(&mut self) {
-        self.reopen();
+        self.reopen_at(0);
         self.machine.succeed(&mut self.rows, Succession::default(), 0).unwrap();
-        self.reopen();
+        self.reopen_at(0);
     }
 }
 
@@ -102,6 +102,21 @@ fn a_running_job_needs_a_new_claim_and_loses_no_attempt() {
     // Claims and lists cross the gap in the ids.
     assert_eq!(cluster.post("jobs", "claim", json!({"member": member})).unwrap()["job"]["id"], later["id"]);
     assert_eq!(cluster.get("jobs", "list")["jobs"].as_array().unwrap().len(), 2);
+}
+
+#[test]
+fn a_second_restore_of_one_state_repeats_no_revision_of_the_first() {
+    let revision_after_restore_at = |now| {
+        let mut cluster = Cluster::new();
+        cluster
+            .machine
+            .apply(&mut cluster.rows, &encode_entry(1_000, &[system(SystemCommand::Tick)]))
+            .unwrap();
+        cluster.reopen_at(1_000);
+        cluster.machine.succeed(&mut cluster.rows, Succession::default(), now).unwrap();
+        cluster.machine.revision()
+    };
+    assert_eq!(revision_after_restore_at(6_000) - revision_after_restore_at(5_000), 1_000_000);
 }
 
 #[test]
