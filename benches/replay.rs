@@ -99,7 +99,7 @@ async fn answer(
         None => uri.path().strip_prefix("/bucket/").and_then(|key| fs::read(bucket.join(key)).ok()),
     };
     let headers = [(header::ETAG, r#""1""#), (header::LAST_MODIFIED, "Thu, 01 Jan 2026 00:00:00 GMT")];
-    body.map(|body| (headers, body)).ok_or(StatusCode::NOT_FOUND)
+    body.map(|body| (headers, body)).ok_or((StatusCode::NOT_FOUND, "<Error><Code>NoSuchKey</Code></Error>"))
 }
 
 /// One page of the names in a folder, beginning after the name `after`.

@@ -40,6 +40,7 @@ mod listing;
 mod location;
 mod misplaced;
 mod private_tmp;
+mod probe;
 mod s3;
 mod settings;
 #[cfg(test)]

@@ -88,39 +88,6 @@ impl Location {
         self.blocking(self.dir()?, |dir| directory::identity(&dir)).await.ok()
     }
 
-    /// Checks that this process can write, read and list objects here. `id` must be unique. The test
-    /// object stays if the process may not delete.
-    ///
-    /// # Errors
-    /// The first error.
-    pub async fn probe(&self, id: u64) -> Result<(), BackupError> {
-        const CONTENT: Bytes = Bytes::from_static(b"probe");
-        let name = format!("probe-{id}");
-        self.create(&name, CONTENT).await?;
-        let read = match self.get(&name, CONTENT.len() as u64).await {
-            Ok(found) if found == Some(CONTENT) => self.folders().await.map(drop),
-            Ok(_) => Err(self.failed(io::Error::other("it does not return what was written"))),
-            Err(error) => Err(error),
-        };
-        match self.try_delete(&name).await {
-            Err(error) if error.kind() != ErrorKind::PermissionDenied => read.and(Err(self.failed(error))),
-            _ => read,
-        }
-    }
-
-    /// Whether a second create of one name replaces the first object. `id` is as in [`Self::probe`].
-    ///
-    /// # Errors
-    /// If the first create fails.
-    pub async fn overwrites(&self, id: u64) -> Result<bool, BackupError> {
-        let name = format!("probe-{id}");
-        self.create(&name, Bytes::from_static(b"one")).await?;
-        let overwrites = self.create(&name, Bytes::from_static(b"two")).await.is_ok();
-        // The probe reports a failure to delete.
-        let _ = self.try_delete(&name).await;
-        Ok(overwrites)
-    }
-
     /// Fails if this is a directory that does not exist. Its volume may be unmounted.
     ///
     /// # Errors
@@ -208,7 +175,7 @@ impl Location {
         self.try_delete(name).await.map_err(|error| self.failed(error))
     }
 
-    async fn try_delete(&self, name: &str) -> io::Result<()> {
+    pub(crate) async fn try_delete(&self, name: &str) -> io::Result<()> {
         let mut attempt = 1;
         loop {
             let deleted = match &self.child(name).store {
@@ -219,6 +186,16 @@ impl Location {
                 Err(error) if error.kind() == ErrorKind::Interrupted && attempt < ATTEMPTS => attempt += 1,
                 Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
                 _ => return Ok(()),
+            }
+        }
+    }
+
+    /// Checks that a read of a missing object is told apart from a failure.
+    pub(crate) async fn check_reports_absence(&self) -> Result<(), BackupError> {
+        match &self.store {
+            Store::Directory(_) => Ok(()),
+            Store::S3(bucket, prefix) => {
+                bucket.check_reports_absence(prefix).await.map_err(|error| self.failed(error))
             }
         }
     }

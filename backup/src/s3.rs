@@ -11,7 +11,9 @@ use futures_util::FutureExt as _;
 use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum};
 use object_store::client::{DnsFuture, DnsResolver, HttpError, HttpErrorKind};
 use object_store::path::Path as Key;
-use object_store::{ClientOptions, ListResult, ObjectStore as _, ObjectStoreExt as _, PutMode, RetryConfig};
+use object_store::{
+    ClientOptions, ListResult, ObjectStore as _, ObjectStoreExt as _, PutMode, RetryConfig, RetryError,
+};
 use quorate_resolver::Resolver;
 
 use crate::error::{BackupError, StoreErrorKind};
@@ -26,6 +28,8 @@ const BLOCK_LIMIT: Duration = Duration::from_mins(5);
 const REQUEST_LIMIT: Duration = Duration::from_secs(30);
 /// A longer message, such as the error page of a proxy, is cut.
 const MAX_MESSAGE_CHARS: usize = 2_000;
+/// The name of an object that nobody writes.
+const ABSENT: &str = "probe-absent";
 
 /// The resolver of this process. The default one starts a slow look-up anew with each retry.
 #[derive(Debug)]
@@ -122,8 +126,32 @@ impl Bucket {
         self.call(self.for_others.delete(key)).await
     }
 
+    /// Never fails with `NotFound`: an empty path has an empty listing.
     pub(crate) async fn list(&self, prefix: &Key) -> io::Result<ListResult> {
-        self.call(self.for_others.list_with_delimiter(Some(prefix))).await
+        let found = match self.call(self.for_others.list_with_delimiter(Some(prefix))).await {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Err(io::Error::other(error)),
+            listed => listed?,
+        };
+        if found.objects.is_empty() && found.common_prefixes.is_empty() {
+            // The library parses any XML as an empty listing, also a list of buckets.
+            self.check_reports_absence(prefix).await?;
+        }
+        Ok(found)
+    }
+
+    /// Checks that the service answers `NoSuchKey` for an object that does not exist below `prefix`.
+    pub(crate) async fn check_reports_absence(&self, prefix: &Key) -> io::Result<()> {
+        let error = match self.call(self.for_others.get(&prefix.clone().join(ABSENT))).await {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+            Err(error) => error,
+            Ok(_) => io::Error::other("it returns one"),
+        };
+        let advice = match error.kind() {
+            ErrorKind::PermissionDenied => ". Allow s3:ListBucket for the whole bucket",
+            _ => "",
+        };
+        let text = format!("it does not answer NoSuchKey for a missing object: {error}{advice}");
+        Err(io::Error::new(error.kind(), text))
     }
 
     fn store(&self, key: &Key) -> &AmazonS3 {
@@ -139,18 +167,18 @@ impl Bucket {
     }
 }
 
-/// The library's type for a reply is private. So this function alone reads the status and the code of S3
-/// from the innermost cause, which has no name of a bucket or an object before them.
+/// Only `NoSuchKey` proves that an object is absent. The library reports any 404 as `NotFound`, also that of a
+/// gateway, and that for a missing bucket.
 fn kind_of(error: &object_store::Error) -> ErrorKind {
     let network = causes(error).find_map(|cause| cause.downcast_ref::<HttpError>());
-    let innermost = causes(error).last().map(ToString::to_string).unwrap_or_default();
-    let reply = innermost.strip_prefix("Server returned non-2xx status code: ").unwrap_or_default();
-    match (error, reply.get(..3)) {
-        (object_store::Error::NotFound { .. }, _) => ErrorKind::NotFound,
-        (object_store::Error::AlreadyExists { .. }, _) => ErrorKind::AlreadyExists,
-        _ if reply.contains("<Code>InvalidObjectState</Code>") => StoreErrorKind::COLD,
-        (object_store::Error::PermissionDenied { .. }, _) | (_, Some("403")) => ErrorKind::PermissionDenied,
-        (_, Some("400" | "501")) => ErrorKind::Unsupported,
+    let reply = causes(error).find_map(|cause| cause.downcast_ref::<RetryError>());
+    let body = reply.and_then(RetryError::body).unwrap_or_default();
+    match reply.and_then(RetryError::status).map(|status| status.as_u16()) {
+        _ if matches!(error, object_store::Error::AlreadyExists { .. }) => ErrorKind::AlreadyExists,
+        Some(404) if body.contains("<Code>NoSuchKey</Code>") => ErrorKind::NotFound,
+        _ if body.contains("<Code>InvalidObjectState</Code>") => StoreErrorKind::COLD,
+        Some(403) => ErrorKind::PermissionDenied,
+        Some(400 | 501) => ErrorKind::Unsupported,
         _ if network.is_some_and(|error| error.kind() != HttpErrorKind::Connect) => ErrorKind::Interrupted,
         _ => ErrorKind::Other,
     }

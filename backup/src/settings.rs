@@ -144,6 +144,10 @@ fn checked(key: Key, value: &str) -> Result<String, String> {
             value.starts_with('/') && value.parse::<http::Uri>().is_ok(),
             "must be the path of a URL, such as /v2/credentials",
         ),
+        Key::Encryption(_) if key.as_ref() == "aws_server_side_encryption" => only_if(
+            ["AES256", "aws:kms", "aws:kms:dsse", "sse-c"].contains(&value),
+            "must be AES256, aws:kms, aws:kms:dsse or sse-c",
+        ),
         Key::Region | Key::DefaultRegion => only_if(is_label(value), "must be a name such as us-east-1"),
         Key::AccessKeyId | Key::Token => only_if(value.is_ascii(), "contains a character that is not ASCII"),
         Key::Client(Client::Http2MaxFrameSize) => only_if(

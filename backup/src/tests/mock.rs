@@ -9,6 +9,8 @@ use std::sync::{Arc, Mutex};
 use quorate_tls::rustls::{ServerConfig, ServerConnection, StreamOwned};
 use reqwest::Url;
 
+pub(super) const NO_SUCH_KEY: &str = "<Error><Code>NoSuchKey</Code></Error>";
+
 /// What happens to a request.
 pub(super) enum Fate {
     Answered,
@@ -20,6 +22,12 @@ pub(super) enum Fate {
     Unconditional,
     /// The reply is an error with this body.
     Forbidden(&'static str),
+    /// The request has no effect, and the reply has this status and body.
+    Reply(u16, &'static str),
+    /// A missing object is forbidden, as for a caller who may not list the whole bucket.
+    HidesAbsence,
+    /// A write is a bad request unless it has this header line.
+    NeedsHeader(&'static str),
     /// A write is a bad request unless it has a checksum, or with `false` unless it has none.
     NeedsChecksum(bool),
 }
@@ -71,7 +79,15 @@ impl Mock {
             {
                 (400, Vec::new())
             }
-            Fate::Answered | Fate::NeedsChecksum(_) => self.perform(method, &url, is_conditional, body),
+            Fate::NeedsHeader(line) if method == "PUT" && header(line).is_none() => (400, Vec::new()),
+            Fate::Answered | Fate::NeedsChecksum(_) | Fate::NeedsHeader(_) => {
+                self.perform(method, &url, is_conditional, body)
+            }
+            Fate::HidesAbsence => match self.perform(method, &url, is_conditional, body) {
+                (404, _) => (403, "<Error><Code>AccessDenied</Code></Error>".into()),
+                reply => reply,
+            },
+            Fate::Reply(status, body) => (status, body.into()),
             Fate::Unconditional => self.perform(method, &url, false, body),
             Fate::ReplyLost => {
                 self.perform(method, &url, is_conditional, body);
@@ -94,7 +110,9 @@ impl Mock {
         let prefix = url.query_pairs().find(|(name, _)| name == "prefix").map(|(_, prefix)| prefix);
         match (method, prefix) {
             ("GET", Some(prefix)) => (200, list(&objects, &prefix).into()),
-            ("GET", None) => objects.get(path).map_or((404, Vec::new()), |found| (200, found.clone())),
+            ("GET", None) => {
+                objects.get(path).map_or((404, NO_SUCH_KEY.into()), |found| (200, found.clone()))
+            }
             ("PUT", _) if is_conditional && objects.contains_key(path) => (412, Vec::new()),
             ("PUT", _) => {
                 objects.insert(path.to_owned(), body);

@@ -9,10 +9,10 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use futures_util::StreamExt as _;
 use quorate_tls::rustls::ServerConfig;
 
-use super::mock::{Fate, Mock};
+use super::mock::{Fate, Mock, NO_SUCH_KEY};
 use super::{CLUSTER, begin, fetch, write};
 use crate::format::MAX_MANIFEST_BYTES;
-use crate::{Archive, BackupError, Credentials, Entries, Location, Part};
+use crate::{Archive, BackupError, Credentials, Depth, Entries, Location, Part};
 
 const SECRET: &str = "a-dummy-secret-access-key";
 /// Nothing listens here.
@@ -95,8 +95,9 @@ async fn the_metadata_service_is_asked_last_and_only_if_it_is_enabled() {
     };
     offer("dummy");
     open(&mock.url, &NO_KEYS).unwrap().probe(1).await.unwrap();
-    offer("the library panics\nat this token");
-    assert!(probe_error(&mock.url, &NO_KEYS).await.contains("cannot build a request"));
+    offer("no header can have\nthis token");
+    let error = probe_error(&mock.url, &NO_KEYS).await;
+    assert!(error.contains("header value"), "{error}");
 }
 
 #[tokio::test]
@@ -252,4 +253,70 @@ async fn a_forbidden_record_does_not_fail_the_search_for_successors() {
         .insert("/bucket/x/lineage-ffffffffffff/takeover.json".to_owned(), Vec::new());
     let to = open(&mock.url, &[]).unwrap();
     assert!(to.recorded_successor(CLUSTER, &[]).await.unwrap().is_none());
+}
+
+#[tokio::test]
+async fn only_an_empty_listing_with_no_such_key_passes_for_an_empty_location() {
+    const BUCKETS: &str = "<ListAllMyBucketsResult><Buckets/></ListAllMyBucketsResult>";
+    for (listing, read, is_empty) in [
+        ((200, "<ListBucketResult/>"), (404, NO_SUCH_KEY), true),
+        ((200, BUCKETS), (404, "<Error><Code>NoSuchBucket</Code></Error>"), false),
+        ((200, BUCKETS), (200, BUCKETS), false),
+        ((404, NO_SUCH_KEY), (404, NO_SUCH_KEY), false),
+    ] {
+        let mock = Mock::start(None, move |request| {
+            let (status, body) = if request.contains("/x/") { read } else { listing };
+            Fate::Reply(status, body)
+        });
+        let to = open(&mock.url, &[]).unwrap();
+        assert_eq!(matches!(to.list().await, Err(BackupError::Missing(_))), is_empty, "{listing:?}");
+        assert_eq!(to.child("epochs-0").objects().await.is_ok(), is_empty, "{listing:?}");
+    }
+}
+
+#[tokio::test]
+async fn the_404_of_a_gateway_makes_no_backup_incomplete() {
+    let written = Mock::start(None, |_| Fate::Answered);
+    write(&open(&written.url, &[]).unwrap(), 1, b"rows").await;
+    let gateway = Mock::start(None, |request| match request.ends_with("manifest.json") {
+        true => Fate::Reply(404, "<html>no route</html>"),
+        false => Fate::Answered,
+    });
+    gateway.objects.lock().unwrap().clone_from(&written.objects.lock().unwrap());
+    let listing = open(&gateway.url, &[]).unwrap().listing(Depth::All).await.unwrap();
+    let line = listing.line(CLUSTER).unwrap();
+    assert_eq!((line.incomplete.len(), line.unreadable.len()), (0, 1));
+}
+
+#[tokio::test]
+async fn a_probe_fails_if_the_store_hides_absent_objects_or_lists_others() {
+    let error = probe_error(&Mock::start(None, |_| Fate::HidesAbsence).url, &[]).await;
+    assert!(error.contains("s3:ListBucket"), "{error}");
+    let other_listing = Mock::start(None, |request| match request.contains("probe") {
+        true => Fate::Answered,
+        false => Fate::Reply(200, "<ListAllMyBucketsResult/>"),
+    });
+    assert!(probe_error(&other_listing.url, &[]).await.contains("does not list"));
+    assert!(other_listing.objects.lock().unwrap().is_empty());
+}
+
+#[tokio::test]
+async fn each_write_asks_for_the_server_side_encryption_of_the_settings() {
+    const KIND: &str = "AWS_SERVER_SIDE_ENCRYPTION";
+    let kms = [(KIND, "aws:kms"), ("AWS_SSE_KMS_KEY_ID", "key-7"), ("AWS_SSE_BUCKET_KEY_ENABLED", "true")];
+    let own_key = [(KIND, "sse-c"), ("AWS_SSE_CUSTOMER_KEY_BASE64", "a2V5")];
+    for (settings, header) in [
+        (&[(KIND, "AES256")][..], "x-amz-server-side-encryption: AES256"),
+        (&kms, "x-amz-server-side-encryption-aws-kms-key-id: key-7"),
+        (&kms, "x-amz-server-side-encryption-bucket-key-enabled: true"),
+        (&own_key, "x-amz-server-side-encryption-customer-key: a2V5"),
+    ] {
+        let mock = Mock::start(None, move |_| Fate::NeedsHeader(header));
+        assert!(probe_error(&mock.url, &[]).await.contains("400"));
+        let to = open(&mock.url, settings).unwrap();
+        write(&to, 1, b"rows").await;
+        assert_eq!(fetch(&to).await.unwrap(), b"rows");
+    }
+    let error = open(CLOSED, &[(KIND, "rot13")]).err().unwrap().to_string();
+    assert!(error.contains(KIND), "{error}");
 }
