@@ -69,7 +69,7 @@ pub struct Report {
     /// On the primary: the location of the schedule, if it ignores `If-None-Match` on a write.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unconditional_writes_in: Option<String>,
-    /// Whether its node has `--restore-from` without `--restore-mode ask`; absent if false.
+    /// Whether its node has `--restore-from` and `--restore-mode auto`; absent if false.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub restores_unattended: bool,
     /// On the primary: how far the logged time is ahead of the wall clocks of a majority.

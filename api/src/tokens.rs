@@ -127,7 +127,7 @@ impl TokenUpdate {
     }
 }
 
-/// What an update or a revocation of a token does besides. It is a part of their answers.
+/// What an update, a rotation or a revocation of a token does besides. It is a part of their answers.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[non_exhaustive]
@@ -135,6 +135,9 @@ pub struct TokenEffects {
     /// The schedules that ran with the token's rights, and now pause. Absent if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stopped_schedules: Vec<String>,
+    /// Whether the scheduled backups may lack the change so far, so that a restore would undo it. Absent if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub not_backed_up: bool,
 }
 
 /// The answer to `POST /v1/cluster/tokens`.

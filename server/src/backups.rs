@@ -22,11 +22,13 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use futures_util::TryFutureExt as _;
+use futures_util::future::BoxFuture;
 use quorate_api::backup::{Backup, BackupStatus, Created, Manifest};
 use quorate_api::events::EventKind;
 use quorate_api::problem::code;
 use quorate_backup::{BackupError, Credentials, Depth, FORMAT, Listing, Location, Upload};
-use quorate_cluster::node::{Consent, Node, ReadLevel};
+use quorate_cluster::node::{Consent, Node, ProbeReader, ReadLevel};
 use quorate_machine::backups::{Record, Run, Schedule};
 use quorate_machine::versions::FIRST_RELEASE;
 use quorate_machine::{SystemCommand, secrets};
@@ -37,6 +39,7 @@ use tokio::fs::{self, File};
 use tokio::sync::{Mutex, watch};
 
 pub use self::archive::is_record;
+pub(crate) use self::archive::takes_access_away;
 use self::conflict::Occasion;
 use self::home::Home;
 use self::known::Known;
@@ -107,6 +110,7 @@ impl Backups {
             writing: Mutex::default(),
             noting: Mutex::default(),
         });
+        backups.node.read_probes_with(Arc::<Self>::downgrade(&backups));
         let follower = Arc::clone(&backups);
         task::spawn_restarting("scheduled backups", move || {
             let (backups, mut stop) = (Arc::clone(&follower), stop.clone());
@@ -171,11 +175,21 @@ impl Backups {
             return Ok(());
         }
         let destination = self.destination(to).await?;
-        if self.schedule()?.is_none_or(|current| current.to != to) {
-            limited(PROBE_LIMIT, &destination, self.due_takeover(&destination)).await??;
-            limited(PROBE_LIMIT, &destination, self.check_new_home(&destination)).await??;
+        let id = rand::random();
+        if self.schedule()?.is_some_and(|current| current.to == to) {
+            return limited(PROBE_LIMIT, &destination, destination.probe(id)).await?.map_err(failed);
         }
-        limited(PROBE_LIMIT, &destination, destination.probe(rand::random())).await?.map_err(failed)
+        limited(PROBE_LIMIT, &destination, self.due_takeover(&destination)).await??;
+        limited(PROBE_LIMIT, &destination, self.check_new_home(&destination)).await??;
+        let probing = destination.probe_during(id, self.node.find_unread_probe(to, id));
+        match limited(PROBE_LIMIT, &destination, probing).await?.map_err(failed)? {
+            Some((server, error)) => Err(refused(format!(
+                "{server} does not see what {} writes to {to}, so a restore would miss writes. All data servers must \
+                 share the location: use S3 or a shared file system. {server} says: {error}",
+                self.node.name()
+            ))),
+            None => Ok(()),
+        }
     }
 
     /// Writes a backup now. With `stale`, this also works without a majority, when a backup is needed most.
@@ -450,6 +464,13 @@ impl Backups {
         let Manifest { run, time_ms: time, revision, .. } = backup.manifest;
         let record = Record { run, time, revision, bytes: backup.bytes, to: to.to_owned() };
         Ok(self.node.run_system(&SystemCommand::EndBackup(record), deadline()).await?)
+    }
+}
+
+impl ProbeReader for Backups {
+    fn read_probe<'a>(&'a self, location: &'a str, id: u64) -> BoxFuture<'a, Result<(), String>> {
+        let reading = async move { self.open(location).await?.read_probe(id).await.map_err(failed) };
+        Box::pin(reading.map_err(|problem| problem.detail()))
     }
 }
 

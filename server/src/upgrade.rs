@@ -9,7 +9,7 @@ use quorate_api::version::{ClusterVersion, ServerVersion};
 use quorate_cluster::node::{MemoryUse, Node, ReadLevel};
 use quorate_machine::bounds::Room;
 use quorate_machine::versions::{VERSION_3, VERSION_7, Versions};
-use quorate_machine::{LIMIT_BY_MEMORY, SystemCommand};
+use quorate_machine::{BACKUP_CONTINUOUS, LIMIT_BY_MEMORY, SystemCommand};
 use quorate_ports::ErrorResponse;
 use quorate_storage::snapshot::FlushedRows;
 use quorate_storage::store::is_large;
@@ -77,11 +77,16 @@ pub(crate) async fn finalize(
     }
     let versions = node.build().supports;
     let version = versions.cluster;
-    let unlimit = SystemCommand::Set { name: LIMIT_BY_MEMORY.to_owned(), value: "off".to_owned() };
+    let set = |name: &str, value: &str| SystemCommand::Set { name: name.to_owned(), value: value.to_owned() };
     // In one entry, so that no write meets the limit in between.
-    let commands = Vec::from_iter(
-        [SystemCommand::Finalize(versions)].into_iter().chain(no_memory_limit.then_some(unlimit)),
-    );
+    let mut commands = vec![SystemCommand::Finalize(versions)];
+    if no_memory_limit {
+        commands.push(set(LIMIT_BY_MEMORY, "off"));
+    }
+    let settings = pipeline.look(|reader| reader.settings())?;
+    if settings.backup_schedule().is_some() && !settings.values.contains_key(BACKUP_CONTINUOUS) {
+        commands.push(set(BACKUP_CONTINUOUS, "on"));
+    }
     node.run_system_together(&commands, deadline()).await?;
     tracing::info!(version, added = status.pending.join(", "), "upgrade finalized");
     // So that the caller's next request shows the new version. The upgrade is final either way.

@@ -201,6 +201,9 @@ pub enum Request {
     Vacancy(Nonce),
     /// Asks for the receiver's health report. An older build rejects this as malformed.
     Health,
+    /// Asks the receiver to read the test object with this id in a backup location. An older build rejects this
+    /// as malformed.
+    ReadProbe(String, u64),
 }
 
 /// The reply to a [`Request`].
@@ -318,6 +321,8 @@ pub enum Reply {
         /// Its current downtime.
         downtime: Millis,
     },
+    /// The reply to `ReadProbe`: why the object was not read.
+    ReadProbe(Option<String>),
 }
 
 /// What decides which voter succeeds a dead primary.

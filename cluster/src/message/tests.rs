@@ -149,6 +149,7 @@ fn requests() -> Vec<Request> {
         Request::Stake,
         Request::Vacancy(Nonce(5)),
         Request::Health,
+        Request::ReadProbe("/b".to_owned(), 7),
     ]
 }
 
@@ -249,6 +250,7 @@ fn replies() -> Vec<Reply> {
         Reply::Vacancy(true),
         Reply::Health(Box::new(health_report())),
         Reply::ReadIndexAfterOutage { log_id: Some(log_id(2, 7)), uptime: Some(9), downtime: 3 },
+        Reply::ReadProbe(Some("missing".to_owned())),
     ]
 }
 

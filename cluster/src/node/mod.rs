@@ -92,6 +92,7 @@ pub use self::requests::copies::{CopyWait, TooFewCopies};
 pub use self::requests::cursors::CursorTable;
 use self::requests::leader_clock::LeaderClock;
 use self::requests::mode::{Mode, settings};
+pub use self::requests::probes::ProbeReader;
 pub use self::requests::proposer::turn::{Submitted, Turn};
 use self::requests::proposer::{self, Proposer};
 use self::requests::reader::Reader;
@@ -152,6 +153,7 @@ struct Parts {
     verdict: watch::Sender<Verdict>,
     ports: OnceLock<OptionalPorts>,
     cursors: OnceLock<Arc<dyn CursorTable>>,
+    probe_reader: OnceLock<Weak<dyn ProbeReader>>,
     elections: Arc<Elections>,
     log_view: LogView,
     ca_rotation: Arc<CaRotation>,

@@ -199,6 +199,9 @@ impl PeerHandler {
             Request::Cursor(cursor) => {
                 Ok(Reply::Cursor(parts.cursors.get().and_then(|table| table.key(cursor))))
             }
+            Request::ReadProbe(location, id) => {
+                Ok(Reply::ReadProbe(self.node.read_probe(&location, id).await))
+            }
             Request::Room => Ok(Reply::Room(self.node.room())),
             Request::Build => Ok(Reply::Build(self.node.build())),
             Request::Superseded { by } => parts.fencing.superseded(from, by).await,

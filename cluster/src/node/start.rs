@@ -263,6 +263,7 @@ impl Node {
                 verdict: watch::Sender::default(),
                 ports: OnceLock::new(),
                 cursors: OnceLock::new(),
+                probe_reader: OnceLock::new(),
                 elections,
                 log_view,
                 ca_rotation,

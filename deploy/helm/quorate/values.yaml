@@ -91,7 +91,7 @@ networkPolicy:
 # How long a pod that must stop waits while the cluster needs it for its majority.
 safeToStopSeconds: 3600
 
-# For example: --set backups.destination=s3://BUCKET/PATH,backups.credentials=s3,backups.restoreMode=ask
+# For example: --set backups.destination=s3://BUCKET/PATH,backups.credentials=s3
 backups:
   # s3://BUCKET/PATH, or /var/backups/quorate with `claim`. Empty: no backups.
   destination: ""
@@ -99,9 +99,11 @@ backups:
   keep: 24h,7d
   # If all volumes are lost, the nodes restore the cluster from the backup location.
   restore: true
-  # ask, which we recommend: they first wait until a person declares the cluster lost.
+  # ask: they first wait until a person declares the cluster lost.
   # auto: they replace a cluster that does not answer there, even a healthy one.
-  restoreMode: auto
+  restoreMode: ask
+  # Leave this. --reuse-values from chart 0.6.0 lacks it, and brings that chart's default, auto, which is then ignored.
+  asksByDefault: true
   # A Secret with the AWS_* variables.
   credentials: ""
   # A PersistentVolumeClaim with ReadWriteMany, which all pods mount at /var/backups/quorate.

@@ -12,8 +12,9 @@ use quorate_backup::{Archive, BackupError, Entries, PART_BYTES, Part};
 use quorate_cluster::error::Code;
 use quorate_cluster::repeated::Repeated;
 use quorate_machine::SystemCommand;
+use quorate_machine::access::AccessCommand;
 use quorate_machine::archive::{Advance, End};
-use quorate_machine::delta::{Delta, EntryReader, SYSTEM_SERVICE};
+use quorate_machine::delta::{ACCESS_SERVICE, Delta, EntryReader, SYSTEM_SERVICE};
 use quorate_policy::epochs::Tenure;
 use quorate_ports::ErrorResponse;
 use quorate_service::codec;
@@ -30,6 +31,8 @@ const POLL: Duration = Duration::from_millis(500);
 const BUSY: Duration = Duration::from_secs(5);
 /// The same while nothing changes. These parts show that the location still works.
 const IDLE: Duration = Duration::from_secs(60);
+/// How long a caller waits for an urgent part. Clients give a request 5 s by default.
+const URGENT_LIMIT: Duration = Duration::from_secs(3);
 /// The pause after a failure.
 const RETRY: Duration = Duration::from_secs(2);
 /// How often the same part is tried before it gets later entries, and so another name. A failed write may have
@@ -78,6 +81,8 @@ struct Pending {
     bytes: usize,
     /// Whether there is more than the record of the previous part.
     has_changes: bool,
+    /// Whether a caller waits for it: see [`takes_access_away`].
+    is_urgent: bool,
     begun: Instant,
     /// How often its write has begun.
     attempts: u32,
@@ -96,6 +101,7 @@ impl Pending {
             entries,
             bytes: 0,
             has_changes: false,
+            is_urgent: false,
             begun,
             attempts: 0,
         }
@@ -112,10 +118,15 @@ impl Pending {
             for entry in entries {
                 self.index = entry.log_id.index;
                 let Payload::Normal(payload) = entry.payload else { continue };
-                let mut deltas = EntryReader::new(&payload.0).map_err(io::Error::other)?;
+                let deltas = EntryReader::new(&payload.0).map_err(io::Error::other)?;
                 self.part.last += deltas.left() as u64;
                 self.part.time_ms = self.part.time_ms.max(deltas.time());
-                self.has_changes = self.has_changes || deltas.any(|delta| !delta.is_ok_and(is_record));
+                for delta in deltas {
+                    let delta = delta.map_err(io::Error::other)?;
+                    self.is_urgent |= delta.service == ACCESS_SERVICE
+                        && codec::decode(delta.body).is_ok_and(|command| takes_access_away(&command));
+                    self.has_changes = self.has_changes || !is_record(delta);
+                }
                 self.bytes += payload.0.len();
                 self.entries.entries.push(payload.0);
             }
@@ -139,7 +150,8 @@ impl Pending {
 
     fn is_due(&self) -> bool {
         let pause = if self.has_changes { BUSY } else { IDLE };
-        self.part.last > self.after.revision && (self.is_full() || self.begun.elapsed() >= pause)
+        self.part.last > self.after.revision
+            && (self.is_urgent || self.is_full() || self.begun.elapsed() >= pause)
     }
 }
 
@@ -148,7 +160,34 @@ pub fn is_record(delta: Delta<'_>) -> bool {
     delta.service == SYSTEM_SERVICE && matches!(codec::decode(delta.body), Ok(SystemCommand::Archive(_)))
 }
 
+/// Whether a restore without this command would let somebody in again.
+pub(crate) fn takes_access_away(command: &AccessCommand) -> bool {
+    matches!(
+        command,
+        AccessCommand::RevokeToken { .. }
+            | AccessCommand::RotateToken { .. }
+            | AccessCommand::RotateWithGrace { .. }
+            | AccessCommand::UpdateToken { .. }
+    )
+}
+
 impl Backups {
+    /// Waits briefly until the archive has this revision. Returns whether the schedule has not written it.
+    pub(crate) async fn lacks_after_wait(&self, revision: u64) -> bool {
+        if matches!(self.schedule(), Ok(None)) {
+            return false;
+        }
+        let mut applied = self.node.state().applied();
+        let waiting = async {
+            while self.backed_up_revision().ok()? < Some(revision) {
+                self.archive_position().ok()?.0?;
+                applied.changed().await.ok()?;
+            }
+            Some(())
+        };
+        timeout(URGENT_LIMIT, waiting).await.ok().flatten().is_none()
+    }
+
     /// The time since the archive last had every change; `None` without an archive.
     pub(crate) fn archive_age_ms(&self) -> Result<Option<u64>, ErrorResponse> {
         let end = self.pipeline.look(|reader| reader.archive_end())?;

@@ -166,7 +166,7 @@ impl Backups {
     }
 
     /// The revision up to which the schedule has written everything; `None` before the first backup.
-    fn backed_up_revision(&self) -> Result<Option<u64>, ErrorResponse> {
+    pub(super) fn backed_up_revision(&self) -> Result<Option<u64>, ErrorResponse> {
         Ok(self.pipeline.look(|reader| {
             let Some(last) = reader.last_backup()? else { return Ok(None) };
             let run = reader.backup_run()?;

@@ -455,7 +455,7 @@ pub(super) const UNCONDITIONAL_WRITES: Kind = Kind {
     severity: Severity::Warning,
     title: "the backup location ignores the condition of a write",
     cause: "It lacks If-None-Match. Two sites that restore at the same instant can both win.",
-    fix: "Choose another store. Until then, give the nodes --restore-mode ask, and restore only one site.",
+    fix: "Choose another store. Until then, avoid --restore-mode auto, and restore only one site.",
 };
 
 pub(super) const UNCONFIRMED_RESTORE: Kind = Kind {

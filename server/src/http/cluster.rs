@@ -25,7 +25,7 @@ use quorate_cluster::message::{MemberOp, MembersReply, MembersRequest, OptionalP
 use quorate_cluster::node::{self, MemoryUse, ReadLevel};
 use quorate_machine::backups::{NEVER, Schedule};
 use quorate_machine::delta::Delta;
-use quorate_machine::{BACKUP_KEEP, BACKUP_SCHEDULE, REPLACES, Settings};
+use quorate_machine::{BACKUP_CONTINUOUS, BACKUP_KEEP, BACKUP_SCHEDULE, REPLACES, Settings};
 use quorate_policy::detect::view::{Replica, Standing};
 use quorate_policy::policy::{Part, Watch, missing};
 use quorate_ports::input::{self, Nothing};
@@ -384,8 +384,11 @@ pub(super) async fn settings(State(app): Shared, Extension(caller): Extension<Ca
     }
     let set: Vec<String> = settings.iter().map(|(name, value)| format!("{name} {value}")).collect();
     app.pipeline.note(&caller, "set", &set.join(", ")).await?;
+    let is_named = |wanted: &str| settings.iter().any(|(name, _)| name == wanted);
     if settings.iter().any(|(name, value)| name == BACKUP_SCHEDULE && value == NEVER) {
         settings.splice(..0, kept_retention(&app)?);
+    } else if is_named(BACKUP_SCHEDULE) && !is_named(BACKUP_CONTINUOUS) && gets_archive(&app).await? {
+        settings.insert(0, (BACKUP_CONTINUOUS.to_owned(), "on".to_owned()));
     }
     for (before, (name, value)) in settings.iter().enumerate() {
         let set = app.node.set(name, value, deadline()).await;
@@ -404,6 +407,15 @@ fn kept_retention(app: &App) -> Result<Option<(String, String)>, ErrorResponse> 
     let schedule =
         settings.backup_schedule().filter(|_| Settings::check_version(BACKUP_KEEP, version).is_ok());
     Ok(schedule.map(|schedule| (BACKUP_KEEP.to_owned(), schedule.keep.to_string())))
+}
+
+/// A schedule gets an archive, unless it continues one whose archive was turned off.
+async fn gets_archive(app: &App) -> Result<bool, ErrorResponse> {
+    app.node.read_point(ReadLevel::Linearizable, deadline()).await?;
+    let (version, settings) =
+        app.pipeline.look(|reader| Ok((reader.versions().cluster, reader.settings()?)))?;
+    let is_chosen = settings.backup_schedule().is_some() && settings.values.contains_key(BACKUP_CONTINUOUS);
+    Ok(!is_chosen && Settings::check_version(BACKUP_CONTINUOUS, version).is_ok())
 }
 
 fn check_version(app: &App, settings: &[(String, String)]) -> Result<(), ErrorResponse> {

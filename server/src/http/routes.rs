@@ -25,7 +25,7 @@ use quorate_api::paths;
 use quorate_api::session::{CloseSessions, Open, Session, SessionPage, SessionQuery, SessionsClosed};
 use quorate_api::settings::{Settings, SettingsChange};
 use quorate_api::status::OwnStatus;
-use quorate_api::tokens::{Audit, JoinTokens, Rotation, TokenChange, TokenChanged, TokenUpdate, Tokens};
+use quorate_api::tokens::{Audit, JoinTokens, Rotation, TokenChange, TokenUpdate, Tokens};
 use quorate_api::version::{ClusterVersion, Finalize};
 use quorate_api::whoami::Whoami;
 use quorate_machine::access::Level;
@@ -329,7 +329,7 @@ fn security_routes() -> Vec<Route> {
             .about("rotateToken", "Rotates a token, and lets the old secret work for up to 90 days (version 4).")
             .guide("operations/security.md#replace-or-revoke-a-token")
             .body::<Rotation>()
-            .returns::<TokenChanged>(),
+            .returns::<tokens::TokenChangedWithEffects>(),
         route(GET, paths::cluster::JOIN_TOKENS, ADMIN, Refuses::Nothing, tokens::list_join_tokens)
             .about("listJoinTokens", "Lists the join tokens, without their secrets. `revoke` takes their names, too.")
             .guide("operations/security.md#join-tokens")

@@ -26,6 +26,7 @@ use serde::Serialize;
 
 use super::cluster::parse;
 use super::{Answer, App, Shared, to_json};
+use crate::backups::takes_access_away;
 use crate::pipeline::lookups::catch_up;
 use crate::pipeline::service_names;
 use crate::schedules;
@@ -96,18 +97,14 @@ pub(super) async fn change(State(app): Shared, Extension(caller): Extension<Call
             AccessCommand::CreateServerToken { hash: hash.0, uses, ttl_ms }
         }
     };
-    let effects = effects_of(&app, &command).await?;
-    let revision = app.pipeline.run_access(&caller, &command).await?;
+    let mut answer = run(&app, &caller, &command).await?;
     let authority = match command {
         AccessCommand::CreateServerToken { .. } => app.pipeline.look(|reader| reader.authority())?,
         _ => None,
     };
     let certificate = authority.and_then(|authority| authority.certificates.into_iter().next());
-    let authority = certificate.and_then(|certificate| fingerprint(&certificate.into()));
-    to_json(&TokenChangedWithEffects {
-        changed: TokenChanged { revision, authority: authority.map(Hash) },
-        effects,
-    })
+    answer.changed.authority = certificate.and_then(|certificate| fingerprint(&certificate.into())).map(Hash);
+    to_json(&answer)
 }
 
 /// `POST /v1/cluster/permissions`
@@ -118,10 +115,20 @@ pub(super) async fn update(State(app): Shared, Extension(caller): Extension<Call
     let Found::Caller(name) = find(&app, name).await? else {
         return Err(ErrorResponse::bad_request("a join token has no permissions that could change"));
     };
-    let command = AccessCommand::UpdateToken { name, allow };
-    let effects = effects_of(&app, &command).await?;
-    let revision = app.pipeline.run_access(&caller, &command).await?;
-    to_json(&TokenChangedWithEffects { changed: TokenChanged { revision, authority: None }, effects })
+    to_json(&run(&app, &caller, &AccessCommand::UpdateToken { name, allow }).await?)
+}
+
+async fn run(
+    app: &App,
+    caller: &Caller,
+    command: &AccessCommand,
+) -> Result<TokenChangedWithEffects, ErrorResponse> {
+    let mut effects = effects_of(app, command).await?;
+    let revision = app.pipeline.run_access(caller, command).await?;
+    if takes_access_away(command) {
+        effects.not_backed_up = app.backups.lacks_after_wait(revision).await;
+    }
+    Ok(TokenChangedWithEffects { changed: TokenChanged { revision, authority: None }, effects })
 }
 
 /// Looks before the command runs, because the primary pauses the schedules right after it.
@@ -155,7 +162,7 @@ pub(super) async fn rotate(State(app): Shared, Extension(caller): Extension<Call
     check_version(&app, "a grace period", VERSION_4).await?;
     let name = find_rotatable(&app, name).await?;
     let command = AccessCommand::RotateWithGrace { name, hash: hash.0, grace_ms };
-    to_json(&TokenChanged { revision: app.pipeline.run_access(&caller, &command).await?, authority: None })
+    to_json(&run(&app, &caller, &command).await?)
 }
 
 /// A token that a request names.

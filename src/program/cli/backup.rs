@@ -26,7 +26,7 @@ use crate::config::{self, Config};
 const EXAMPLE: &str = "\
 Examples:
   quorate backup create /var/backups/quorate
-  quorate backup schedule --every 1h --to s3://backups/quorate --keep 24h,7d,4w --continuous
+  quorate backup schedule --every 1h --to s3://backups/quorate --keep 24h,7d,4w
 
 A backup location (DEST) is a path, file:///PATH or s3://BUCKET/PATH. The servers write the backups,
 so they use their own AWS_* variables and their own file systems. `list`, `verify` and `quorate
@@ -37,8 +37,8 @@ const KEEP: &str = "24h,7d,4w";
 
 /// The default of `--timeout` for `create`.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(3_600);
-/// The same for a new schedule, whose location the server tests for up to 10 s.
-const SCHEDULE_TIMEOUT: Duration = Duration::from_secs(15);
+/// The same for a new schedule, whose location the server tests first.
+const SCHEDULE_TIMEOUT: Duration = Duration::from_secs(40);
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLE)]
@@ -86,27 +86,28 @@ enum Action {
     /// Print the archived commands: when they ran, who sent them, and what they changed
     #[command(after_help = format!("Example:\n  quorate backup log s3://backups/quorate --since 2h --prefix config/\n\n{}", moment::HELP))]
     Log(log::LogFlags),
-    /// Schedule regular backups, which the primary writes. Without flags, show the schedule
+    /// Schedule regular backups, which the primary writes. A change keeps what it does not name.
+    /// Without flags, show the schedule
     #[command(after_help = EXAMPLE)]
     Schedule(ScheduleFlags),
 }
 
 #[derive(Debug, Args)]
 struct ScheduleFlags {
-    /// Interval between backups, at least 1s (required with --to)
-    #[arg(long, value_name = "TIME", requires = "to")]
+    /// Interval between backups, at least 1s (required for a new schedule)
+    #[arg(long, value_name = "TIME")]
     every: Option<String>,
-    /// Backup location to write to (required with --every)
-    #[arg(long, value_name = "DEST", requires = "every")]
+    /// Backup location to write to (required for a new schedule)
+    #[arg(long, value_name = "DEST")]
     to: Option<String>,
     /// Retention of scheduled backups. 24h keeps the newest backup of each of the last 24 hours;
     /// likewise d for days and w for weeks. A plain number N keeps the newest N [default: as in the
     /// current schedule, or 24h,7d,4w]
-    #[arg(long, value_name = "LIST", requires = "to")]
+    #[arg(long, value_name = "LIST")]
     keep: Option<Retention>,
     /// Also archive the log there every few seconds, for point-in-time recovery [default: as in the
-    /// current schedule, or false]
-    #[arg(long, requires = "to", value_name = "BOOL", num_args = 0..=1, require_equals = true)]
+    /// current schedule, or true]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true", value_parser = config::truth)]
     continuous: Option<bool>,
     /// Turn off the schedule. Existing backups are kept
@@ -114,10 +115,16 @@ struct ScheduleFlags {
     off: bool,
 }
 
+impl ScheduleFlags {
+    fn is_change(&self) -> bool {
+        self.every.is_some() || self.to.is_some() || self.keep.is_some() || self.continuous.is_some()
+    }
+}
+
 pub(crate) fn run(arguments: BackupArgs, config: &Config, registry: &Registry) -> Result<Exit, CliError> {
     let timeout = match arguments.action {
         Action::Create { .. } => CREATE_TIMEOUT,
-        Action::Schedule(ScheduleFlags { to: Some(_), .. }) => SCHEDULE_TIMEOUT,
+        Action::Schedule(ref flags) if flags.is_change() => SCHEDULE_TIMEOUT,
         _ => DEFAULT_TIMEOUT,
     };
     let connection = match arguments.action {
@@ -209,33 +216,29 @@ fn verified(state: &Source) -> Printed {
 }
 
 async fn schedule(client: &Client, flags: ScheduleFlags) -> Result<Printed, CliError> {
-    let Some((every, to)) = flags.every.zip(flags.to) else {
-        let settings = client.cluster().await?.data.settings;
-        if flags.off {
-            return set_schedule(client, &settings, NEVER, false).await;
-        }
-        let value = line(schedule_of(&settings));
-        let note =
-            (value != NEVER && is_continuous(&settings)).then(|| "with an archive of the log".to_owned());
-        return Ok(Printed { note, ..Printed::new(value, client.backups().await?.body) });
-    };
-    let to = source::absolute(&to)?;
-    let value = |keep: &str| format!("every {} keep {keep} to {to}", every.replace(' ', ""));
-    value(KEEP).parse::<Schedule>().map_err(CliError::usage)?;
     let settings = client.cluster().await?.data.settings;
-    let stored = schedule_of(&settings).parse().ok().map(|stored: Schedule| stored.keep);
-    let stored = stored.or_else(|| settings.get(BACKUP_KEEP)?.parse().ok());
-    let keep = flags.keep.or(stored).map_or(KEEP.to_owned(), |keep| keep.to_string());
-    let printed =
-        set_schedule(client, &settings, &value(&keep), flags.continuous.unwrap_or(is_continuous(&settings)))
-            .await?;
-    let note = match to.starts_with("s3://") {
-        true => "to check that every server can write there, run `quorate doctor`",
-        false => {
-            "each primary writes to this path on its own machine, so all servers must share the \
-             directory. To check that, run `quorate doctor`"
-        }
+    if flags.off {
+        return set_schedule(client, &settings, NEVER, None).await;
+    }
+    if !flags.is_change() {
+        let value = line(schedule_of(&settings));
+        let note = has_archive(&settings).then(|| "with an archive of the log".to_owned());
+        return Ok(Printed { note, ..Printed::new(value, client.backups().await?.body) });
+    }
+    let stored: Option<Schedule> = schedule_of(&settings).parse().ok();
+    let stored_every = schedule_of(&settings).split(' ').nth(1).map(str::to_owned);
+    let every = flags.every.map(|every| every.replace(' ', "")).or(stored_every);
+    let to = flags.to.as_deref().map(source::absolute).transpose()?;
+    let Some((every, to)) = every.zip(to.or(stored.as_ref().map(|stored| stored.to.clone()))) else {
+        return Err(CliError::usage("the cluster has no schedule yet, so give both --every and --to"));
     };
+    let keep = flags.keep.or(stored.map(|stored| stored.keep));
+    let keep = keep.or_else(|| settings.get(BACKUP_KEEP)?.parse().ok());
+    let value =
+        format!("every {every} keep {} to {to}", keep.map_or(KEEP.to_owned(), |keep| keep.to_string()));
+    value.parse::<Schedule>().map_err(CliError::usage)?;
+    let printed = set_schedule(client, &settings, &value, flags.continuous).await?;
+    let note = "to check that every server can write there, run `quorate doctor`";
     Ok(Printed { note: Some(note.to_owned()), ..printed })
 }
 
@@ -244,13 +247,11 @@ async fn set_schedule(
     client: &Client,
     settings: &BTreeMap<String, String>,
     value: &str,
-    continuous: bool,
+    continuous: Option<bool>,
 ) -> Result<Printed, CliError> {
     let mut change = SettingsChange::one(BACKUP_SCHEDULE, value);
-    let ends_archive = is_continuous(settings) && !continuous;
-    // Before cluster version 4, the setting does not exist. Servers apply settings by name, so the
-    // archive is on before the first backup is due.
-    if continuous || ends_archive {
+    // Servers apply settings by name, so the archive is on before the first backup is due.
+    if let Some(continuous) = continuous {
         change.0.insert(BACKUP_CONTINUOUS.to_owned(), if continuous { "on" } else { "off" }.into());
     }
     let reply = client.set_settings(&change).await?;
@@ -260,18 +261,28 @@ async fn set_schedule(
     {
         Output::note(&format!("to resume with the same retention, give --keep {keep}"));
     }
-    if ends_archive {
-        Output::note(
-            "the archive has ended, up to 5 s before now; its parts stay for as long as the backups before them",
-        );
-    }
+    note_change_of_archive(settings, &reply.data.settings);
     Ok(Printed::new(value.to_owned(), reply.body))
+}
+
+/// Says what it means that the archive has begun or ended between these settings.
+pub(super) fn note_change_of_archive(before: &BTreeMap<String, String>, after: &BTreeMap<String, String>) {
+    match (has_archive(before), has_archive(after)) {
+        (false, true) => Output::note(
+            "the log is now archived beside the backups. Deleted values stay there for as long as the backups \
+             before them, by default for weeks. `quorate backup schedule --continuous=false` ends that",
+        ),
+        (true, false) => Output::note(
+            "the archive has ended, up to 5 s before now; its parts stay for as long as the backups before them",
+        ),
+        _ => {}
+    }
 }
 
 fn schedule_of(settings: &BTreeMap<String, String>) -> &str {
     settings.get(BACKUP_SCHEDULE).map_or(NEVER, String::as_str)
 }
 
-fn is_continuous(settings: &BTreeMap<String, String>) -> bool {
-    settings.get(BACKUP_CONTINUOUS).is_some_and(|value| value == "on")
+fn has_archive(settings: &BTreeMap<String, String>) -> bool {
+    schedule_of(settings) != NEVER && settings.get(BACKUP_CONTINUOUS).is_some_and(|value| value == "on")
 }

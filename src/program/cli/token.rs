@@ -240,13 +240,23 @@ fn shown(name: &str) -> String {
     cell(if format!("q1.{last}").parse::<Secret>().is_ok() { "the token" } else { name })
 }
 
-/// Warns of the schedules that a change stops.
 fn with_effects(done: String, body: String) -> Printed {
-    let effects: TokenEffects = serde_json::from_str(&body).unwrap_or_default();
+    note_effects(&body);
+    Printed::new(done, body)
+}
+
+/// Warns of the schedules that a change stops, and of a restore that would undo it.
+fn note_effects(body: &str) {
+    let effects: TokenEffects = serde_json::from_str(body).unwrap_or_default();
     if let Some(note) = stopped_schedules(&effects.stopped_schedules) {
         Output::note(&note);
     }
-    Printed::new(done, body)
+    if effects.not_backed_up {
+        Output::note(
+            "warning: the backups may not have this change yet, so a restore could undo it. Check them with \
+             `quorate doctor`, and run `quorate backup create DEST` with the location of the schedule",
+        );
+    }
 }
 
 /// Says how to resume these schedules, if there are any.
@@ -269,6 +279,7 @@ fn new_secret() -> Result<(Secret, Hash), Failure> {
 
 /// Prints the token alone, or with `--json` as a field of the response.
 fn with_token(token: &str, body: &str) -> Printed {
+    note_effects(body);
     let mut body: Value = serde_json::from_str(body).unwrap_or_else(|_| json!({}));
     body["token"] = token.into();
     Printed::new(token.to_owned(), body.to_string())

@@ -1,11 +1,11 @@
 //! `quorate cluster upgrade`: shows and finalizes a rolling upgrade.
 
 use clap::Subcommand;
-use quorate_api::cluster::MEMORY_FULL;
 use quorate_api::version::ClusterVersion;
 use quorate_client::{Client, Error};
 
-use super::output::{Output, Printed};
+use super::backup::note_change_of_archive;
+use super::output::Printed;
 use super::status::{table, trimmed};
 use super::terminal::{cell, whole};
 
@@ -25,28 +25,20 @@ pub(super) enum UpgradeAction {
 
 impl UpgradeAction {
     pub(super) async fn perform(&self, client: &Client) -> Result<Printed, Error> {
-        let reply = match self {
-            Self::Status => client.version().await?,
-            Self::Finalize { no_memory_limit: true } => {
-                client.finalize_upgrade_without_memory_limit().await?
-            }
-            Self::Finalize { no_memory_limit: false } => {
-                let reply = client.finalize_upgrade().await?;
-                warn_if_full(client).await;
-                reply
-            }
+        let Self::Finalize { no_memory_limit } = self else {
+            let reply = client.version().await?;
+            return Ok(Printed::new(render(&reply), reply.body));
         };
+        let before = client.cluster().await?.data.settings;
+        let reply = match no_memory_limit {
+            true => client.finalize_upgrade_without_memory_limit().await?,
+            false => client.finalize_upgrade().await?,
+        };
+        // The upgrade is final, so a failure to describe it is no error.
+        if let Ok(after) = client.cluster().await {
+            note_change_of_archive(&before, &after.data.settings);
+        }
         Ok(Printed::new(render(&reply), reply.body))
-    }
-}
-
-/// A primary of release 0.5.0 finalizes even if the data exceeds the limit by the memory.
-async fn warn_if_full(client: &Client) {
-    if client.cluster().await.is_ok_and(|status| status.data.missing.iter().any(|it| it == MEMORY_FULL)) {
-        Output::note(&format!(
-            "warning: {MEMORY_FULL}, so the cluster refuses to add more. Add memory, or run `quorate cluster set \
-             limit-by-memory off`"
-        ));
     }
 }
 

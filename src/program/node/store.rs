@@ -53,8 +53,8 @@ pub(crate) struct Settings {
     /// Whether the last start had `--peers`, but took `restore_from` from this file.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) omits_restore: bool,
-    /// Whether the node has `--restore-mode ask`.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    /// False only with `--restore-mode auto`. Release 0.6.0 leaves it out for its default, which was `auto`.
+    #[serde(default = "asks_by_default")]
     pub(crate) asks: bool,
     /// The `--replaces` of the last start, for its server. The next start does not inherit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -67,6 +67,10 @@ pub(crate) struct Settings {
     /// `--memory` at the last start, in bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) memory: Option<u64>,
+}
+
+fn asks_by_default() -> bool {
+    Consent::default().asks
 }
 
 impl Settings {

@@ -65,12 +65,18 @@ pub trait Backups: Send + Sync {
 }
 
 /// The flags that say whether a cluster may be replaced.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone)]
 pub struct Consent {
-    /// `--restore-mode ask`.
+    /// False only with `--restore-mode auto`.
     pub asks: bool,
     /// `--replaces`.
     pub word: Option<Word>,
+}
+
+impl Default for Consent {
+    fn default() -> Self {
+        Self { asks: true, word: None }
+    }
 }
 
 /// What a listing of the location says.

@@ -12,6 +12,7 @@
 //! | `scripts` | takes requests for scripts to the primary | the runner |
 //! | `copies` | waits until more voters than a majority have a command | the waiting requests |
 //! | `cursors` | finds the cursors that other servers have given to clients | |
+//! | `probes` | asks the other data servers whether they see a backup location | |
 //! | `reader` | decides when the state may be read | the queue of ReadIndex rounds |
 
 pub(super) mod admission;
@@ -22,6 +23,7 @@ pub(super) mod disk_space;
 mod group;
 pub(super) mod leader_clock;
 pub(super) mod mode;
+pub(super) mod probes;
 pub(super) mod proposer;
 mod queue;
 mod ration;

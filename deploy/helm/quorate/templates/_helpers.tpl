@@ -88,14 +88,15 @@ tolerations: {{ toJson . }}
 {{- else if and $image.tag (not (regexMatch `^v?0\.([5-9]|\d\d)($|\D)` (toString $image.tag))) }}old{{ end }}
 {{- end }}
 
-{{/* Not empty if the image is that of 0.6.0 or later. An earlier one would ignore the restore mode. */}}
+{{/* Not empty if the image is that of 0.6.0 or later. */}}
 {{- define "quorate.canAsk" -}}
 {{- $version := .Values.image.version | default .Values.image.tag | default "" | toString }}
 {{- if not (or (include "quorate.oldImage" .) (regexMatch `^v?0\.5($|\D)` $version)) }}yes{{ end }}
 {{- end }}
 
 {{- define "quorate.restoreMode" -}}
-{{- (.Values.env | default dict).QUORATE_RESTORE_MODE | default .Values.backups.restoreMode | default "auto" }}
+{{- $named := and .Values.backups.asksByDefault .Values.backups.restoreMode }}
+{{- (.Values.env | default dict).QUORATE_RESTORE_MODE | default $named | default "ask" }}
 {{- end }}
 
 {{- define "quorate.container" -}}

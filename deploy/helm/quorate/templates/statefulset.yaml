@@ -14,9 +14,6 @@
 {{- if and (include "quorate.oldImage" .) (or $clone.from .Values.at .Values.clusterName .Values.confirmMove .Values.argocd .Values.previousReplicas) }}
 {{- fail "clone.from, at, clusterName, confirmMove, argocd and previousReplicas need an image of 0.5.0 or later. If its tag does not begin with its version, set image.version" }}
 {{- end }}
-{{- if and (eq ($backups.restoreMode | default "") "ask") (not (include "quorate.canAsk" .)) }}
-{{- fail "backups.restoreMode=ask needs an image of 0.6.0 or later. If its tag does not begin with its version, set image.version" }}
-{{- end }}
 {{- $nodes := include "quorate.nodes" . }}
 {{- $peers := include "quorate.hosts" (list . (max (int $nodes) 1)) }}
 apiVersion: apps/v1
@@ -98,10 +95,8 @@ spec:
             {{- /* Without their flags, these remove the stored locations. */}}
             {{- $env = merge $env (dict "QUORATE_RESTORE_FROM" "none" "QUORATE_CLONE_FROM" "none") }}
             {{- end }}
-            {{- if include "quorate.canAsk" . }}
-            {{- /* A node stores the mode, so only auto turns ask off again. */}}
+            {{- /* A node stores the mode, so the default must be named too. */}}
             {{- $_ := set $env "QUORATE_RESTORE_MODE" (include "quorate.restoreMode" .) }}
-            {{- end }}
             {{- $env = mergeOverwrite $env .Values.env }}
             {{- $hosts = list $hosts $env.QUORATE_ALLOW_HOST | compact | join "," }}
             {{- range $key, $value := set $env "QUORATE_ALLOW_HOST" $hosts }}

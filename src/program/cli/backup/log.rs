@@ -93,7 +93,7 @@ pub(crate) async fn run(flags: &LogFlags, registry: &Registry, json: bool) -> Re
     Output::make_private()?;
     let no_archive = || {
         CliError::failed(format!(
-            "{} has no archive. To keep one, add --continuous to `quorate backup schedule`",
+            "{} has no archive. To keep one, run `quorate backup schedule --continuous`",
             flags.from
         ))
     };

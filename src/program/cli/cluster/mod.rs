@@ -185,7 +185,7 @@ Example:
 
 Settings:
   backup-conflict      set by a cluster that finds later backups under its own id; none clears it
-  backup-continuous    see `quorate backup schedule --continuous` [default: off]
+  backup-continuous    see `quorate backup schedule --continuous` [default: on]
   backup-keep          the retention with which `quorate backup schedule` resumes [default: none]
   backup-schedule      see `quorate backup schedule` [default: never]
   call-former-peers    deprecated: only servers of release 0.5.0 use it [default: on]

@@ -49,7 +49,7 @@ pub(crate) fn run(arguments: DoctorArgs, config: &Config, registry: &Registry) -
             // No finding, because this mode is a valid choice.
             if facts.reports.iter().any(|report| report.restores_unattended) {
                 Output::note(
-                    "advice: give the nodes --restore-mode ask. Otherwise empty peers replace this cluster whenever it \
+                    "advice: give the nodes --restore-mode ask. With auto, empty peers replace this cluster whenever it \
                      does not answer in its backup location",
                 );
             }

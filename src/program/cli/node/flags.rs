@@ -290,7 +290,7 @@ impl RunFlags {
                 .peers
                 .restore_from(config, founds)?
                 .unwrap_or_else(|| stored?.restore_from.clone()),
-            asks: self.peers.asks(config)?.unwrap_or(stored.is_some_and(|stored| stored.asks)),
+            asks: self.peers.asks(config)?.unwrap_or(stored.is_none_or(|stored| stored.asks)),
             replaces: self.peers.replaces(config)?,
             omits_restore: self.peers.omits_restore(config, stored)?,
             clone_from: self

@@ -68,7 +68,7 @@ pub(super) fn run(
         secret_file: None,
         founds: false,
         restore_from: None,
-        asks: false,
+        asks: true,
         replaces: None,
         omits_restore: false,
         clone_from: None,

@@ -37,7 +37,7 @@ pub(super) struct PeerFlags {
     #[arg(long, value_name = "DEST")]
     restore_from: Option<String>,
     /// ask: after a total loss, the peers wait for --replaces. auto: they replace a cluster that does
-    /// not answer in its backup location. The node stores it [default: auto]
+    /// not answer in its backup location. The node stores it [default: ask]
     #[arg(long, value_name = "MODE", value_parser = asks)]
     restore_mode: Option<bool>,
     /// Declare this cluster lost, as a waiting or replaced node prints it. Each value works only once

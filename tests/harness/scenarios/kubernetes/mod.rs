@@ -21,7 +21,7 @@ use crate::operator::{patiently, refused, sh};
 
 const VALUES: &str = "--set-file secret.value=cluster.secret --set redis.enabled=true \
     --set monitoring.enabled=true,monitoring.podMonitor=true \
-    --set backups.destination=/var/backups/quorate,backups.claim=backups,backups.restoreMode=ask";
+    --set backups.destination=/var/backups/quorate,backups.claim=backups";
 /// The loss of all volumes may cost the writes of this period.
 const MOST_LOST: Duration = Duration::from_secs(15);
 

@@ -113,19 +113,18 @@ pub(super) async fn check(api: &Api) {
 
 async fn restore_modes(api: &Api) {
     let render = "helm template $CHART --set secret.existing=given,backups.destination=s3://b/p";
-    // `--reuse-values` of an older release has no such value.
-    for (values, mode) in
-        [("replicas=3", "auto"), ("backups.restoreMode=null", "auto"), ("backups.restoreMode=ask", "ask")]
-    {
+    // `--reuse-values` from 0.6.0 has that chart's default, and lacks `asksByDefault`.
+    for (values, mode) in [
+        ("replicas=3", "ask"),
+        ("backups.restoreMode=null", "ask"),
+        ("backups.restoreMode=auto", "auto"),
+        ("backups.restoreMode=auto,backups.asksByDefault=null", "ask"),
+        ("env.QUORATE_RESTORE_MODE=auto,backups.asksByDefault=null", "auto"),
+    ] {
         let manifest = api.run(&format!("{render},{values}")).await.expect(0);
         manifest.says(&format!(r#""QUORATE_RESTORE_MODE", value: "{mode}""#));
     }
-    for image in ["tag=0.5.0", "tag=prod", "tag=prod,image.version=0.5"] {
-        let render = format!("{render},image.{image}");
-        assert!(!api.run(&render).await.expect(0).stdout.contains("RESTORE_MODE"), "{image}");
-        refused("0.6.0 or later", api.run(&format!("{render},backups.restoreMode=ask")).await);
-    }
-    ok!("old values restore unattended, and `ask` needs an image that obeys it");
+    ok!("the pods restore unattended only if that was chosen with this chart");
 
     api.run(render).await.expect(0).says("resource: limits.memory");
     let given = api.run(&format!("{render},env.QUORATE_MEMORY=1GiB")).await.expect(0);

@@ -61,7 +61,7 @@ impl Backups for RestoreFrom {
     }
 
     fn consent(&self) -> Consent {
-        Consent::default()
+        Consent { asks: false, ..Consent::default() }
     }
 
     fn last_epoch<'a>(
