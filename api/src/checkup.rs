@@ -62,8 +62,8 @@ pub struct Report {
     /// this cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restore_error: Option<String>,
-    /// The id of the original, if this cluster was restored under another CA or without an epoch, and nobody has
-    /// confirmed that.
+    /// The id of the original, if this cluster was restored, and has not replaced it in all backup
+    /// locations.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unconfirmed_restore_of: Option<String>,
     /// On the primary: the location of the schedule, if it ignores `If-None-Match` on a write.

@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read as _, Write as _};
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
 /// Writes a file durably and atomically, unless it exists. Creates missing directories.
@@ -12,6 +12,11 @@ pub(crate) fn create(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     // A backup has all data. The umask or a default ACL may give it to a group, but never to everybody.
     let mut file =
         tempfile::Builder::new().permissions(fs::Permissions::from_mode(0o660)).tempfile_in(dir)?;
+    // `sudo quorate recover apply` creates epochs, which the server must read. Only root may change an owner.
+    if file.as_file().metadata()?.uid() == 0 {
+        let folder = fs::metadata(dir)?;
+        let _ = fchown(file.as_file(), Some(folder.uid()), Some(folder.gid()));
+    }
     file.write_all(bytes)?;
     file.as_file().sync_all()?;
     let (written, path) = (file.into_temp_path(), dir.join(name));

@@ -5,11 +5,15 @@
 use std::io;
 use std::time::Duration;
 
-use quorate_policy::epochs::{Epoch, Kind};
+use quorate_policy::epochs::{
+    Action, Challenger, Contents, Decision, Epoch, Kind, Observation, POLL, SHORT_WAIT, Stopwatch, Trail,
+};
+use tokio::time::{Instant, sleep};
 
 use crate::error::{BackupError, StoreErrorKind};
 use crate::format::{self, short_id};
 use crate::location::Location;
+use crate::settings::Credentials;
 
 pub(crate) const PREFIX: &str = "epochs-";
 /// Enough for 20,000 former owners.
@@ -21,6 +25,7 @@ const LIMIT: Duration = Duration::from_secs(20);
 #[derive(Clone)]
 pub struct Epochs {
     location: Location,
+    root: String,
     folder: Location,
 }
 
@@ -29,7 +34,11 @@ impl Epochs {
     /// when a person moves the cluster's other folders away, which have its beginning.
     pub fn new(location: &Location, root: &str) -> Self {
         let end = root.get(root.len() - short_id(root).len()..).unwrap_or(root);
-        Self { location: location.clone(), folder: location.child(&format!("{PREFIX}{end}")) }
+        Self {
+            location: location.clone(),
+            root: end.to_owned(),
+            folder: location.child(&format!("{PREFIX}{end}")),
+        }
     }
 
     /// The location that contains the folder.
@@ -102,6 +111,80 @@ impl Epochs {
         .await
     }
 
+    /// Reads all that a server of this cluster decides on. `assumed` is as in [`Self::last`].
+    ///
+    /// # Errors
+    /// As [`Self::last`], and if the other folders cannot be read.
+    pub async fn observe(
+        &self,
+        cluster_id: &str,
+        ancestors: &[String],
+        assumed: &Epoch,
+    ) -> Result<Observation, BackupError> {
+        let last = self.last(assumed).await?;
+        // An answer to a challenge must not wait for a listing of all backups.
+        let contents = match last.governs(cluster_id) {
+            true => Contents::default(),
+            false => self.limited(self.location.contents(cluster_id, ancestors)).await?,
+        };
+        Ok(Observation { location: self.location.to_string(), last, contents })
+    }
+
+    /// Reads the last epochs of the locations to which the `last` one here, and the schedule, point.
+    pub async fn trail(&self, last: Epoch, scheduled_to: Option<&str>, credentials: &Credentials) -> Trail {
+        // The cluster knows this location by the name in its schedule.
+        let own = scheduled_to.filter(|to| self.location.is_named_by(to));
+        let mut trail = Trail::new(own.unwrap_or(&self.location.to_string()), last, scheduled_to);
+        while let Some(location) = trail.unread() {
+            let reading = async { self.in_location(&location, credentials)?.last(&Epoch::default()).await };
+            let last = reading.await.ok();
+            trail.add(location, last);
+        }
+        trail
+    }
+
+    /// Challenges the owner here, and waits for its answer. The folders are read for the cluster `cluster_id`, as in
+    /// [`Self::observe`]. Returns the last decision, whose epoch is yet to be created.
+    ///
+    /// # Errors
+    /// If this location cannot be read, or the challenge cannot be created.
+    pub async fn challenge(
+        &self,
+        challenger: &Challenger,
+        cluster_id: &str,
+        ancestors: &[String],
+        credentials: &Credentials,
+    ) -> Result<(Decision, Trail), BackupError> {
+        let mut open = Stopwatch::default();
+        loop {
+            let waited = open.waited(SHORT_WAIT, Instant::now());
+            let seen = self.observe(cluster_id, ancestors, &Epoch::assumed(cluster_id)).await?;
+            let trail = self.trail(seen.epoch_for(cluster_id), None, credentials).await;
+            let decision = challenger.decide(&trail, waited);
+            open.note(&decision, Instant::now());
+            match &decision.action {
+                Action::Challenge(next) => {
+                    drop(self.in_location(&decision.location, credentials)?.create(next).await?)
+                }
+                Action::Wait => sleep(POLL / 4).await,
+                Action::Replace(_) | Action::Own | Action::Ask | Action::Skip => {
+                    return Ok((decision, trail));
+                }
+            }
+        }
+    }
+
+    /// The epochs of the same clusters in any location.
+    ///
+    /// # Errors
+    /// As [`Location::open`].
+    pub fn in_location(&self, location: &str, credentials: &Credentials) -> Result<Self, BackupError> {
+        if self.location.is_named_by(location) {
+            return Ok(self.clone());
+        }
+        Ok(Self::new(&Location::open(location, credentials)?, &self.root))
+    }
+
     async fn get(&self, number: u64) -> Result<Option<Epoch>, BackupError> {
         let name = number.to_string();
         let Some(bytes) = self.folder.get(&name, MAX_BYTES).await? else { return Ok(None) };
@@ -110,10 +193,7 @@ impl Epochs {
         epoch.map(Some).ok_or_else(|| BackupError::Epoch(self.folder.child(&name).to_string()))
     }
 
-    async fn limited(
-        &self,
-        work: impl Future<Output = Result<Epoch, BackupError>>,
-    ) -> Result<Epoch, BackupError> {
+    async fn limited<T>(&self, work: impl Future<Output = Result<T, BackupError>>) -> Result<T, BackupError> {
         tokio::time::timeout(LIMIT, work).await.map_err(|_| self.location.timed_out(LIMIT))?
     }
 }

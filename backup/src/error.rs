@@ -49,9 +49,6 @@ pub enum BackupError {
         "the epoch {0} is damaged. Make sure that only one cluster uses this location, and move its whole folder away"
     )]
     Epoch(String),
-    /// This location lacks an epoch that the reader has seen there.
-    #[error("{0} lacks an epoch that it had. Its volume may be unmounted")]
-    Outdated(String),
     /// A later version of Quorate wrote the backup, in this format.
     #[error("the backup has format {0}, which this program cannot read. Use a newer version of Quorate")]
     Format(u32),
@@ -72,6 +69,11 @@ impl BackupError {
     /// Whether the object exists, but a lifecycle rule of S3 has moved it to Glacier.
     pub fn is_in_cold_storage(&self) -> bool {
         matches!(self, Self::Store { kind: StoreErrorKind::ColdStorage, .. })
+    }
+
+    /// Whether the location was reached, but has refused these credentials or this user.
+    pub fn is_denied(&self) -> bool {
+        matches!(self, Self::Store { kind: StoreErrorKind::Denied, .. })
     }
 
     /// Whether a request has failed for another reason than a refusal, so that a retry may succeed.
@@ -138,6 +140,11 @@ pub enum LineageError {
         /// Two objects that contradict each other.
         evidence: String,
     },
+    /// The cluster's later backups are in this other location.
+    #[error(
+        "lacks the later writes of its cluster, which has moved to {0}. Name that location, or one backup"
+    )]
+    Moved(String),
     /// Parts of the archive follow this revision, but none continues it.
     #[error("cannot be restored beyond revision {0}: the archive has a gap")]
     Gap(u64),

@@ -17,13 +17,15 @@ use crate::line::Line;
 
 /// Releases up to 0.4.0 name no parent, but their revisions jump by this much at each restore.
 const RELEASED_GAP: u64 = 1_000_000_000;
+/// A replaced server can finish an upload for this long, before it has read of its successor.
+const LATE_OBJECT_MS: u64 = 10_000;
 
 /// All lines in a location.
 #[derive(Default)]
 pub struct Listing {
     lines: BTreeMap<String, Line>,
-    /// The last epoch of each family of clusters.
-    pub(crate) epochs: Vec<Epoch>,
+    /// The last epoch of each family of clusters, by the end of the id that names its folder.
+    pub epochs: BTreeMap<String, Epoch>,
     /// Why one of those cannot be read. Empty peers then restore nothing, but a person can.
     pub unread_epoch: Option<BackupError>,
 }
@@ -86,6 +88,14 @@ impl Listing {
         ))
     }
 
+    /// The later location of the cluster that has written last, if it has left this one.
+    pub fn moved_to(&self) -> Option<&String> {
+        let head = self.lineage().ok()?.head;
+        // A replica of that location has later objects, but may keep the old epoch.
+        let has_left = |last: &&Epoch| short_id(&last.owner) == head.id && last.time_ms >= head.end().time_ms;
+        self.epochs.values().find(has_left)?.moved_to.as_ref()
+    }
+
     /// All lines, in no useful order.
     pub fn lines(&self) -> impl Iterator<Item = &Line> {
         self.lines.values()
@@ -100,7 +110,9 @@ impl Listing {
     pub fn descendants(&self, cluster_id: &str) -> Vec<&Line> {
         let descends = |line: &&Line| {
             let ancestors = std::iter::successors(Some(*line), |line| Some(self.claim_of(line)?.0));
+            // The cluster itself has no line in a location that only a successor has used.
             ancestors.take(self.lines.len()).any(|ancestor| ancestor.id == short_id(cluster_id))
+                || self.later_owners(cluster_id).any(|id| short_id(id) == line.id)
         };
         self.lines()
             .filter(|line| line.id == short_id(cluster_id) || !self.is_beside_original(line))
@@ -175,23 +187,36 @@ impl Listing {
         line.ancestry().and_then(|ancestry| self.line(ancestry.copy_of.as_ref()?)).is_some()
     }
 
-    /// The clusters that have owned the location after that of `line`, if an epoch has replaced it.
-    fn later_owners(&self, line: &Line) -> impl Iterator<Item = &String> {
-        self.epochs.iter().flat_map(|epoch| {
-            epoch.former.iter().chain([&epoch.owner]).skip_while(|id| short_id(id) != line.id).skip(1)
+    /// The clusters that have owned the location after this one, if an epoch has replaced it.
+    fn later_owners(&self, cluster_id: &str) -> impl Iterator<Item = &String> {
+        self.epochs.values().flat_map(move |epoch| {
+            epoch
+                .former
+                .iter()
+                .chain([&epoch.owner])
+                .skip_while(move |id| short_id(id) != short_id(cluster_id))
+                .skip(1)
         })
     }
 
     /// Whether a later owner has written data.
     fn is_superseded(&self, line: &Line) -> bool {
-        self.later_owners(line).any(|id| self.line(id).is_some_and(Line::has_data))
+        let mut later = self.later_owners(&line.id).filter_map(|id| self.line(id));
+        later.any(|later| later.has_data() && !self.has_outlived(line, later))
+    }
+
+    /// Whether a line has gone on after the last write of its successor. A failover to a replica was then abandoned.
+    fn has_outlived(&self, line: &Line, successor: &Line) -> bool {
+        self.claim_of(successor).is_some_and(|(replaced, has_grown)| replaced.id == line.id && has_grown)
+            && successor.has_data()
+            && line.end().time_ms > successor.end().time_ms + LATE_OBJECT_MS
     }
 
     /// Whether a manual restore has only requested backups, and its parent has gone on as an owner since.
     fn is_rehearsal(&self, line: &Line) -> bool {
         let has_owned = |line: &Line| {
             self.epochs
-                .iter()
+                .values()
                 .flat_map(|it| it.former.iter().chain([&it.owner]))
                 .any(|id| short_id(id) == line.id)
         };
@@ -210,7 +235,8 @@ impl Listing {
     /// The line that `line` has replaced, unless that has grown since and no epoch confirms the claim.
     fn replaced_by(&self, line: &Line) -> Option<&Line> {
         let (replaced, has_grown) = self.claim_of(line)?;
-        (!has_grown || self.later_owners(replaced).any(|id| short_id(id) == line.id)).then_some(replaced)
+        let is_confirmed = self.later_owners(&replaced.id).any(|id| short_id(id) == line.id);
+        (!has_grown || is_confirmed && !self.has_outlived(replaced, line)).then_some(replaced)
     }
 
     /// The line that `line` claims to replace, and whether that has grown since.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 
 use futures_util::{StreamExt as _, stream};
-use quorate_policy::epochs::{Epoch, Kind};
+use quorate_policy::epochs::{Contents, Epoch, Kind};
 
 use crate::archive::{self, Archive};
 use crate::catalog::{Entry, Stored};
@@ -72,31 +72,42 @@ impl Location {
     /// # Errors
     /// If the location exists, but cannot be listed.
     pub async fn objects_of(&self, cluster_id: &str) -> Result<Line, BackupError> {
-        let mut folders = self.folders_of(cluster_id).await?;
-        folders.retain(|name| !name.starts_with(PREFIX));
+        let is_object = |name: &str| !name.starts_with(PREFIX) && !name.starts_with(epochs::PREFIX);
+        let folders =
+            self.folders_with(|name| name.contains(short_id(cluster_id)) && is_object(name)).await?;
         let mut listing = self.read_folders(folders, Depth::Recent, &ManifestCache::default()).await?;
         Ok(listing.remove(cluster_id).unwrap_or_default())
     }
 
-    /// The names of a cluster's backups, of its archive and of its record.
+    /// Reads what the folders here say about a cluster. `ancestors` are those of its provenance.
     ///
     /// # Errors
-    /// If the location exists, but cannot be listed.
-    pub async fn folders_of(&self, cluster_id: &str) -> Result<Vec<String>, BackupError> {
-        self.folders_with(|name| name.contains(short_id(cluster_id)) && !name.starts_with(epochs::PREFIX))
-            .await
+    /// If the location exists, but cannot be listed, or a transient error may hide a record.
+    pub(crate) async fn contents(
+        &self,
+        cluster_id: &str,
+        ancestors: &[String],
+    ) -> Result<Contents, BackupError> {
+        let folders = self.folders_with(|name| !name.starts_with(epochs::PREFIX)).await?;
+        let has_folders = |id: &str| folders.iter().any(|name| name.contains(short_id(id)));
+        let has_own_folders = has_folders(cluster_id);
+        Ok(Contents {
+            has_own_folders,
+            ancestor: ancestors.iter().find(|id| has_folders(id)).cloned(),
+            recorded_successor: if has_own_folders {
+                self.recorded_successor(cluster_id).await?
+            } else {
+                None
+            },
+        })
     }
 
     /// Returns the id of a cluster whose record replaces this one, unless this one has written since. That is
-    /// the only trace of a restore if one of the two has created no epoch. The `overruled` ones do not count.
+    /// the only trace of a restore if one of the two has created no epoch.
     ///
     /// # Errors
     /// If a transient error may hide such a record. A damaged or forbidden one does not count.
-    pub async fn recorded_successor(
-        &self,
-        cluster_id: &str,
-        overruled: &[String],
-    ) -> Result<Option<String>, BackupError> {
+    pub(crate) async fn recorded_successor(&self, cluster_id: &str) -> Result<Option<String>, BackupError> {
         for folder in self.folders_with(|name| name.strip_prefix(PREFIX).is_some_and(is_short_id)).await? {
             let record = match self.takeover(folder.trim_start_matches(PREFIX)).await {
                 Err(error) if error.is_transient() => return Err(error),
@@ -104,7 +115,6 @@ impl Location {
             };
             if let Some(Takeover { successor, replaces, .. }) = record
                 && replaces.cluster_id == cluster_id
-                && !overruled.contains(&successor.cluster_id)
                 && self.objects_of(cluster_id).await?.end().revision <= replaces.revision
             {
                 return Ok(Some(successor.cluster_id));
@@ -153,7 +163,7 @@ impl Location {
                     // Without the epoch, the lines must form a chain.
                     Err(error) => listing.unread_epoch = Some(error),
                     Ok(last) if last.kind == Kind::Assumed => {}
-                    Ok(last) => listing.epochs.push(last),
+                    Ok(last) => drop(listing.epochs.insert(root.to_owned(), last)),
                 }
             } else if let Some(id) = cluster_after(archive::PREFIX) {
                 let line = listing.line_mut(id);

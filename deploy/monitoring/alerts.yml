@@ -335,9 +335,9 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The restore of {{ or $labels.quorate $labels.job }} is not confirmed, so its backups are suspended.
+          summary: The restore of {{ or $labels.quorate $labels.job }} has not stopped its original.
           description: >-
-            It has not replaced its original. `quorate doctor` prints the command that confirms it.
+            Old servers could accept writes too. `quorate doctor` says what to do.
 
       - alert: QuorateCertificateNotRenewed
         # A server renews its certificate 10 days before the end.

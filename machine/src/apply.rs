@@ -522,6 +522,7 @@ impl Machine {
                 Callback::Tick => service.tick(tables, context),
                 Callback::SessionEnded => service.session_ended(tables, context),
                 Callback::Restored => service.restored(tables, context),
+                Callback::Cloned => service.cloned(tables, context),
             })?;
             self.running = None;
             debug_assert!(called.is_ok(), "only commands are refused");

@@ -17,11 +17,11 @@ use crate::{number, span};
 
 const RUN: Table<(), Run> = Table::new("backup_run");
 const LAST: Table<(), Record> = Table::new("backup_last");
-/// The token and the first revision of the last tenures, oldest first.
-const TENURES: Table<(), Vec<(u64, u64)>> = Table::new("backup_tenures");
+/// The token and the first revision of the last writers' terms, oldest first.
+const WRITER_TERMS: Table<(), Vec<(u64, u64)>> = Table::new("backup_tenures");
 
-/// How many tenures the state remembers.
-pub const MAX_TENURES: usize = 256;
+/// How many writers' terms the state remembers.
+pub const MAX_WRITER_TERMS: usize = 256;
 
 /// The longest pause before a failed run is repeated.
 const RETRY: Duration = Duration::from_secs(60);
@@ -203,18 +203,18 @@ pub(crate) fn make_due(tables: &mut Tables<'_>) {
 pub(crate) fn clear(tables: &mut Tables<'_>) {
     tables.remove(&RUN, &());
     tables.remove(&LAST, &());
-    tables.remove(&TENURES, &());
+    tables.remove(&WRITER_TERMS, &());
 }
 
-pub(crate) fn tenures(tables: &impl Readable) -> Vec<(u64, u64)> {
-    tables.get(&TENURES, &()).unwrap_or_default()
+pub(crate) fn writer_terms(tables: &impl Readable) -> Vec<(u64, u64)> {
+    tables.get(&WRITER_TERMS, &()).unwrap_or_default()
 }
 
-pub(crate) fn begin_tenure(tables: &mut Tables<'_>, token: u64, revision: u64) {
-    let mut all = tenures(tables);
+pub(crate) fn begin_writer_term(tables: &mut Tables<'_>, token: u64, revision: u64) {
+    let mut all = writer_terms(tables);
     all.push((token, revision));
-    all.drain(..all.len().saturating_sub(MAX_TENURES));
-    tables.put(&TENURES, &(), &all);
+    all.drain(..all.len().saturating_sub(MAX_WRITER_TERMS));
+    tables.put(&WRITER_TERMS, &(), &all);
 }
 
 fn taken() -> Refusal {

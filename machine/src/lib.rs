@@ -92,8 +92,8 @@ pub use self::sessions::{
     DEFAULT_TTL, MAX_SESSIONS, RESERVED_SESSIONS, SessionCommand, SessionInfo, SessionReply, TTL_BOUNDS,
 };
 pub use self::settings::{
-    BACKUP_CONFLICT, BACKUP_CONTINUOUS, BACKUP_KEEP, BACKUP_SCHEDULE, CLUSTER_NAME, LIMIT_BY_MEMORY,
-    REPLACES, Settings, Share,
+    BACKUP_CONFLICT, BACKUP_CONTINUOUS, BACKUP_KEEP, BACKUP_SCHEDULE, CLUSTER_NAME, FENCE_ORIGINAL,
+    LIMIT_BY_MEMORY, REPLACES, Settings, Share,
 };
 pub use self::slew::Slew;
 pub use self::succession::{GAP, Succession};
@@ -148,6 +148,8 @@ pub struct Machine {
     id_base: u64,
     /// How far new ids are ahead of the revision. A copy of its row.
     extra_ids: u64,
+    /// How far [`Self::succeed`] has just moved the base of the ids.
+    skipped_ids: u64,
     /// The finalized versions. A copy of their row.
     versions: Versions,
     /// What this build lacks to run these versions.
@@ -211,6 +213,7 @@ impl Machine {
             slew: Slew::default(),
             id_base: 0,
             extra_ids: 0,
+            skipped_ids: 0,
             versions: Versions::default(),
             lacks: Vec::new(),
             permissions,

@@ -60,6 +60,7 @@ impl Machine {
                 Tables::new(rows, &self.scratch, service.name()).at_uptime(at.uptime).with_basis(basis);
             let mut context = Context::new(service.name(), at, call.session, emitted)
                 .with_extra_ids(self.extra_ids)
+                .with_skipped_ids(self.skipped_ids)
                 .with_max_written(self.meter.limit())
                 .with_atomic(call.is_atomic)
                 .with_nearly_full(is_nearly_full);

@@ -55,6 +55,7 @@ pub(crate) enum Callback {
     Tick,
     SessionEnded,
     Restored,
+    Cloned,
 }
 
 /// The message of a panic.
@@ -96,6 +97,7 @@ impl Machine {
                 ("session_ended".to_owned(), request.filter(|it| !it.is_command()))
             }
             Some(Callback::Restored) => ("restored".to_owned(), None),
+            Some(Callback::Cloned) => ("cloned".to_owned(), None),
         };
         Err(Halt::Panic(Box::new(Panic {
             service: self.registry.at(running.place).name(),

@@ -3,11 +3,13 @@
 //! The rows are written once, with the first state of a cluster, and `apply` never reads them. So they need
 //! no cluster version.
 
+use std::collections::BTreeSet;
+
 use quorate_service::tables::{Table, Tables};
 use quorate_service::{Millis, Readable};
 use serde::{Deserialize, Serialize};
 
-use crate::settings::{self, CLUSTER_NAME, REPLACES};
+use crate::settings::{self, CLUSTER_NAME, FENCE_ORIGINAL, REPLACES};
 use crate::system::{PREDECESSOR, Predecessor};
 
 /// How many ancestors a cluster remembers.
@@ -20,13 +22,14 @@ const MANUAL_FORK: Table<(), ManualFork> = Table::new("manual_fork");
 /// Exists if a manual fork has kept the tokens.
 const KEEPS_TOKENS: Table<(), bool> = Table::new("keeps_tokens");
 const ORIGINAL: Table<(), Original> = Table::new("original");
+const REPLACED: Table<(), Replaced> = Table::new("replaced");
 
 /// What a new cluster is to the one whose backups it restores.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Role {
     /// It takes that cluster's place.
     Successor,
-    /// It has another CA, so it is a copy until a person confirms the loss.
+    /// Release 0.6.0 or earlier has restored it under another CA. It is a copy, unless a person confirmed the loss.
     Unconfirmed,
     /// It is a separate cluster for good.
     Clone,
@@ -51,7 +54,7 @@ pub struct Fork {
     pub ended_tokens: Vec<String>,
 }
 
-/// How `cluster restore` or `recover apply` has derived a cluster. Neither checks that the original is lost.
+/// How `cluster restore` or `recover apply` has derived a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ManualFork {
     /// The id of the cluster whose state it took.
@@ -60,6 +63,16 @@ pub struct ManualFork {
     pub time: Millis,
     /// Whether the new cluster has inherited the original's schedule.
     pub keeps_schedule: bool,
+}
+
+/// The clusters that were declared lost with the consent that created this one.
+// Stored by position: never change its fields.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Replaced {
+    /// Their ids, the latest first.
+    pub clusters: Vec<String>,
+    /// Their backup locations, in which this cluster must fence them.
+    pub locations: Vec<String>,
 }
 
 /// The cluster that a copy must not harm. The successors of a copy inherit it.
@@ -82,14 +95,15 @@ pub struct Provenance {
     pub manual_fork: Option<ManualFork>,
     /// Whether this cluster is known to have begun with its parent's tokens.
     pub keeps_tokens: bool,
+    /// Empty for a clone, after `cluster restore`, and if `fence-original` is off. It has no locations once that
+    /// is done.
+    pub replaced: Replaced,
     /// The ids of the clusters that this one continues, the latest first. Each has the last revision that its
     /// successor knew.
     ancestors: Vec<(String, u64)>,
     /// The id of its first known ancestor.
     root: Option<String>,
     original: Option<Original>,
-    /// The setting `replaces`.
-    replaces: Option<String>,
 }
 
 impl Provenance {
@@ -108,7 +122,20 @@ impl Provenance {
             Some(nearest) => std::iter::once(nearest).chain(earlier).take(MAX_ANCESTORS).collect(),
             None => Vec::new(),
         };
+        let mut replaced = tables.get(&REPLACED, &()).unwrap_or_default();
+        // A restore by release 0.6.0 keeps the parent's row.
+        if id.as_ref().is_none_or(|parent| !replaced.clusters.contains(parent)) {
+            replaced = Replaced::default();
+        }
+        // Up to that release, a person confirmed a loss with this setting.
+        replaced.clusters.extend(settings::get(tables, REPLACES));
+        match settings::get(tables, FENCE_ORIGINAL).as_deref() {
+            Some("done") => replaced.locations.clear(),
+            Some("off") => replaced = Replaced::default(),
+            _ => {}
+        }
         Self {
+            replaced,
             ancestors,
             root,
             keeps_tokens: fork.as_ref().is_some_and(|fork| fork.role != Role::Clone)
@@ -116,7 +143,6 @@ impl Provenance {
             fork,
             manual_fork: tables.get(&MANUAL_FORK, &()).filter(|fork| id.as_ref() == Some(&fork.original)),
             original: tables.get(&ORIGINAL, &()),
-            replaces: settings::get(tables, REPLACES),
         }
     }
 
@@ -130,7 +156,12 @@ impl Provenance {
         self.ancestors.iter().any(|(id, known)| id == cluster_id && revision <= *known)
     }
 
-    /// The id of the cluster whose loss a person can confirm.
+    /// The ids of the clusters that this one continues, the latest first.
+    pub fn ancestors(&self) -> Vec<String> {
+        self.ancestors.iter().map(|(id, _)| id.clone()).collect()
+    }
+
+    /// The id of the cluster whose place this one may take.
     pub fn replaceable(&self) -> Option<&str> {
         match (&self.original, &self.fork) {
             (Some(original), _) if !original.is_cloned => Some(&original.cluster_id),
@@ -139,9 +170,9 @@ impl Provenance {
         }
     }
 
-    /// Whether a person has done so.
+    /// Whether that cluster was declared lost.
     pub fn is_confirmed(&self) -> bool {
-        self.replaces.is_some() && self.replaces.as_deref() == self.replaceable()
+        self.replaceable().is_some_and(|original| self.replaced.clusters.iter().any(|id| id == original))
     }
 
     /// The original, if this cluster is a copy.
@@ -149,7 +180,7 @@ impl Provenance {
         self.original.as_ref().filter(|original| original.is_cloned || !self.is_confirmed())
     }
 
-    /// The id of the original, if this cluster is a copy until a person confirms the loss.
+    /// The id of the original, if this cluster is a copy, but no clone.
     pub fn unconfirmed(&self) -> Option<&str> {
         self.copy_of().filter(|original| !original.is_cloned).map(|original| &*original.cluster_id)
     }
@@ -161,8 +192,17 @@ pub(crate) fn begin(
     fork: Option<&Fork>,
     manual_fork: Option<ManualFork>,
     keeps_tokens: bool,
+    replaced: Option<Replaced>,
 ) {
     let parent = Provenance::read(tables);
+    tables.remove(&REPLACED, &());
+    if let Some(Replaced { clusters, locations }) = replaced {
+        // The parent may have been lost before it had fenced its own original.
+        let clusters = distinct(clusters.iter().chain(&parent.replaced.clusters));
+        let locations = distinct(locations.iter().chain(&parent.replaced.locations));
+        tables.put(&REPLACED, &(), &Replaced { clusters, locations });
+    }
+    settings::reset(tables, FENCE_ORIGINAL);
     let mut original = parent.copy_of().cloned();
     tables.remove(&ANCESTORS, &());
     let mut ancestors = parent.ancestors;
@@ -201,6 +241,12 @@ pub(crate) fn begin(
     }
 }
 
+/// The first [`MAX_ANCESTORS`] different ones.
+fn distinct<'a>(texts: impl Iterator<Item = &'a String>) -> Vec<String> {
+    let mut seen = BTreeSet::new();
+    texts.filter(|text| seen.insert(*text)).take(MAX_ANCESTORS).cloned().collect()
+}
+
 #[cfg(test)]
 mod tests {
     use quorate_service::tables::{MemRows, Scratch};
@@ -215,7 +261,7 @@ mod tests {
         for generation in 0..2 * MAX_ANCESTORS {
             let id = generation.to_string();
             assert_eq!(Provenance::read(&tables).root(&id), "0");
-            begin(&mut tables, None, None, false);
+            begin(&mut tables, None, None, false, None);
             tables.put(
                 &PREDECESSOR,
                 &(),
@@ -238,7 +284,7 @@ mod tests {
             ended_tokens: Vec::new(),
         };
         let manual_fork = ManualFork { original: "first".to_owned(), time: 0, keeps_schedule: true };
-        begin(&mut tables, Some(&fork), Some(manual_fork), true);
+        begin(&mut tables, Some(&fork), Some(manual_fork), true, None);
         for (id, revision, counts) in [("first", 5, true), ("second", 100, false)] {
             let parent = Predecessor { cluster_id: Some(id.to_owned()), revision, hash: 0, time: 0 };
             tables.put(&PREDECESSOR, &(), &parent);

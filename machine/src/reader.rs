@@ -180,8 +180,8 @@ impl<'a> Reader<'a> {
     ///
     /// # Errors
     /// If the row cannot be read.
-    pub fn backup_tenures(&self) -> Result<Vec<(u64, u64)>, Damage> {
-        self.view(system::NAMESPACE, |view| backups::tenures(view))
+    pub fn writer_terms(&self) -> Result<Vec<(u64, u64)>, Damage> {
+        self.view(system::NAMESPACE, |view| backups::writer_terms(view))
     }
 
     /// The newest verified backup, if there is one.

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::checkpoints::Interval;
 use crate::backups::{NEVER, Retention, Schedule};
-use crate::versions::{FIRST_RELEASE, VERSION_3, VERSION_4, VERSION_5, Versions};
+use crate::versions::{FIRST_RELEASE, VERSION_3, VERSION_4, VERSION_5, VERSION_7, Versions};
 use crate::{number, secrets, span};
 
 const VALUES: Table<String, String> = Table::new("settings");
@@ -40,7 +40,7 @@ struct Known {
     check: fn(&str) -> Result<(), String>,
 }
 
-const KNOWN: [Known; 20] = [
+const KNOWN: [Known; 21] = [
     Known {
         name: BACKUP_CONFLICT,
         since: VERSION_5,
@@ -83,6 +83,12 @@ const KNOWN: [Known; 20] = [
         since: VERSION_4,
         default: "20s",
         check: |value| span::parse_in(value, &EVENT_RETENTIONS).map(drop),
+    },
+    Known {
+        name: FENCE_ORIGINAL,
+        since: VERSION_7,
+        default: "",
+        check: |value| one_of(value, &[ON, OFF, "done"]),
     },
     Known {
         name: IDEMPOTENCY_TTL,
@@ -128,7 +134,9 @@ pub const BACKUP_KEEP: &str = "backup-keep";
 pub const BACKUP_SCHEDULE: &str = "backup-schedule";
 /// The name of the setting by which people tell this cluster from others.
 pub const CLUSTER_NAME: &str = "cluster-name";
-/// The name of the setting with which a person confirms that the cluster with this id is lost.
+/// The name of the setting that says whether a successor must yet stop its original: `on`, `off` or `done`.
+pub const FENCE_ORIGINAL: &str = "fence-original";
+/// The name of the setting with which a person confirmed a loss, up to release 0.6.0.
 pub const REPLACES: &str = "replaces";
 const CALL_FORMER_PEERS: &str = "call-former-peers";
 const CHECKPOINT_INTERVAL: &str = "checkpoint-interval";

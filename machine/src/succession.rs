@@ -2,12 +2,15 @@
 //!
 //! The old cluster may have continued beyond this state, and its clients may remember later
 //! revisions, sessions and fencing tokens. So these jump ahead, far beyond the old ones.
+//!
+//! Every restore, clone, recovery and return to old disks passes [`Machine::succeed_at`], so all of them
+//! call [`restored`](quorate_service::Service::restored) of each service.
 
 use quorate_service::Millis;
 use quorate_service::tables::Rows;
 
 use crate::panics::Callback;
-use crate::provenance::{self, Fork, ManualFork};
+use crate::provenance::{self, Fork, ManualFork, Replaced, Role};
 use crate::system::Predecessor;
 use crate::{
     ApplyError, Machine, absences, access, archive, backups, detectors, events, sessions, settings, system,
@@ -49,10 +52,11 @@ impl Machine {
         succession: Succession,
         now: Millis,
     ) -> Result<u64, ApplyError> {
-        self.succeed_at(rows, succession, None, now)
+        self.succeed_at(rows, succession, None, None, now)
     }
 
-    /// Like [`Self::succeed`]. Peers that restore or clone a cluster also give their `fork`.
+    /// Like [`Self::succeed`]. Peers that restore or clone a cluster also give their `fork`. `replaced` is what
+    /// was declared lost besides the predecessor; `None` if the new cluster replaces nobody.
     ///
     /// # Errors
     /// As [`Self::succeed`].
@@ -61,10 +65,14 @@ impl Machine {
         rows: &mut dyn Rows,
         succession: Succession,
         fork: Option<&Fork>,
+        mut replaced: Option<Replaced>,
         now: Millis,
     ) -> Result<u64, ApplyError> {
         self.check_build()?;
         let Succession { predecessor: cluster_id, keep_tokens, keep_schedule } = succession;
+        if let Some(replaced) = &mut replaced {
+            replaced.clusters.extend(cluster_id.iter().chain(fork.map(|fork| &fork.original)).cloned());
+        }
         let manual_fork = cluster_id.clone().filter(|_| fork.is_none());
         let manual_fork =
             manual_fork.map(|original| ManualFork { original, time: now, keeps_schedule: keep_schedule });
@@ -83,7 +91,7 @@ impl Machine {
         self.advance_clocks(rows, now, Some(self.uptime() + outage))?;
 
         let node_id = self.change(rows, system::NAMESPACE, |tables| {
-            provenance::begin(tables, fork, manual_fork, keep_tokens);
+            provenance::begin(tables, fork, manual_fork, keep_tokens, replaced);
             tables.put(&system::PREDECESSOR, &(), &predecessor);
             absences::clear(tables);
             archive::clear(tables);
@@ -106,7 +114,11 @@ impl Machine {
         for session in self.change(rows, sessions::NAMESPACE, sessions::end_all)? {
             self.session_ended(rows, session)?;
         }
+        self.skipped_ids = gap;
         self.each_service(rows, 0, Callback::Restored)?;
+        if fork.is_some_and(|fork| fork.role == Role::Clone) {
+            self.each_service(rows, 0, Callback::Cloned)?;
+        }
 
         self.emitted = Default::default();
         let mut kept = std::mem::take(&mut self.events);

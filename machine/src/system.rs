@@ -70,7 +70,7 @@ pub enum SystemCommand {
     Archive(archive::Advance),
     /// Records that the logged time is ahead of the wall clocks. Needs cluster version 5.
     Slew(slew::Slew),
-    /// Begins the tenure of a primary that writes backups. Needs cluster version 6.
+    /// Begins the term of a primary that writes backups. Needs cluster version 6.
     BeginTenure {
         /// A random number, which no copy of these disks would choose.
         token: u64,
@@ -198,7 +198,7 @@ pub(super) fn apply(tables: &mut Tables<'_>, command: SystemCommand, at: At) -> 
             Ok(SystemReply::Done)
         }
         SystemCommand::BeginTenure { token } => {
-            backups::begin_tenure(tables, token, at.revision);
+            backups::begin_writer_term(tables, token, at.revision);
             Ok(SystemReply::Done)
         }
         SystemCommand::RemoveForGood { name, up_to } => {

@@ -4,15 +4,15 @@
 //! it copies straight from its tables.
 
 mod archive;
+mod challenge;
 mod conflict;
-mod home;
-mod known;
+mod error;
 mod lineage;
-mod moves;
+mod poll;
 mod prune;
+mod replaced;
 mod source;
 mod verdict;
-mod way_back;
 mod writer;
 
 use std::io;
@@ -26,13 +26,12 @@ use futures_util::TryFutureExt as _;
 use futures_util::future::BoxFuture;
 use quorate_api::backup::{Backup, BackupStatus, Created, Manifest};
 use quorate_api::events::EventKind;
-use quorate_api::problem::code;
 use quorate_backup::{BackupError, Credentials, Depth, FORMAT, Listing, Location, Upload};
 use quorate_cluster::node::{Consent, Node, ProbeReader, ReadLevel};
 use quorate_machine::backups::{Record, Run, Schedule};
 use quorate_machine::versions::FIRST_RELEASE;
 use quorate_machine::{SystemCommand, secrets};
-use quorate_ports::ErrorResponse;
+use quorate_policy::epochs::{Locations, SHORT_WAIT};
 use quorate_storage::store::FlushMeta;
 use quorate_storage::{snapshot, task};
 use tokio::fs::{self, File};
@@ -41,11 +40,12 @@ use tokio::sync::{Mutex, watch};
 pub use self::archive::is_record;
 pub(crate) use self::archive::takes_access_away;
 use self::conflict::Occasion;
-use self::home::Home;
-use self::known::Known;
+use self::error::{Error, Result};
+use self::poll::Current;
+pub(crate) use self::replaced::check_not_replaced;
+pub use self::replaced::stored_locations;
 use self::source::Source;
 use self::verdict::Verdict;
-pub(crate) use self::way_back::check_not_replaced;
 use crate::pipeline::{Pipeline, deadline};
 use crate::restore_check::RestoreCheck;
 use crate::status::hex;
@@ -67,12 +67,14 @@ pub(crate) struct Backups {
     /// The `--restore-from` of this server's node.
     restore_from: Option<String>,
     consent: Consent,
-    /// Held while this server reads or creates an epoch.
-    home: Mutex<Home>,
-    /// What it has stored of the last one.
-    known: watch::Sender<Option<Known>>,
-    /// The last term in which this process has begun a tenure.
-    tenure_term: AtomicU64,
+    /// Held during a poll of the current location.
+    current: Mutex<Current>,
+    /// What this server has stored of its locations.
+    locations: watch::Sender<Option<Locations>>,
+    /// Held while that is changed.
+    storing: Mutex<()>,
+    /// The last term in which this process has begun a writer's term.
+    writer_term: AtomicU64,
     /// The result of the last check of the location.
     verdict: watch::Sender<Verdict>,
     /// The run after which the periodic check has found a gap in the archive. Only a new backup closes it.
@@ -94,9 +96,10 @@ impl Backups {
         let node = pipeline.node().clone();
         let backups = Arc::new(Self {
             consent,
-            tenure_term: AtomicU64::default(),
-            home: Mutex::default(),
-            known: watch::Sender::new(Known::load(
+            writer_term: AtomicU64::default(),
+            current: Mutex::default(),
+            storing: Mutex::default(),
+            locations: watch::Sender::new(stored_locations(
                 &**node.state().fs(),
                 node.state().dir(),
                 node.cluster_id(),
@@ -120,7 +123,8 @@ impl Backups {
                     () = backups.follow_schedule() => {}
                     () = backups.follow_log() => {}
                     () = backups.follow_location() => {}
-                    () = backups.follow_epochs() => {}
+                    () = backups.follow_current_location() => {}
+                    () = backups.follow_former_locations() => {}
                 }
             }
         });
@@ -128,17 +132,17 @@ impl Backups {
     }
 
     /// Parses and checks a location.
-    pub(crate) async fn destination(&self, to: &str) -> Result<Location, ErrorResponse> {
-        secrets::refuse("the location", to).map_err(ErrorResponse::bad_request)?;
+    pub(crate) async fn destination(&self, to: &str) -> Result<Location> {
+        secrets::refuse("the location", to).map_err(Error::BadLocation)?;
         let location = self.open(to).await?;
         // The command line of 0.2.0 makes such a path of `s3:/bucket`.
         if location.dir().is_some_and(|dir| dir.iter().any(|part| part.eq_ignore_ascii_case("s3:"))) {
-            return Err(ErrorResponse::bad_request(format!(
+            return Err(Error::BadLocation(format!(
                 "{to} is a directory on the server's machine, but looks like a mistyped URL. Write s3://BUCKET/PATH"
             )));
         }
         if limited(PROBE_LIMIT, &location, location.is_private_tmp()).await? {
-            return Err(ErrorResponse::bad_request(format!(
+            return Err(Error::BadLocation(format!(
                 "{to} is in the private temporary directory of the server's unit, which systemd deletes when \
                  the unit stops. Choose another location, such as /var/backups/quorate"
             )));
@@ -148,16 +152,14 @@ impl Backups {
     }
 
     /// Like [`Self::destination`], for a schedule that is already set: an odd name must not end its backups.
-    async fn open(&self, to: &str) -> Result<Location, ErrorResponse> {
+    async fn open(&self, to: &str) -> Result<Location> {
         let (text, credentials) = (to.to_owned(), self.credentials.clone());
         let opened = self.node.state().blocking().run(move || Location::open(&text, &credentials)).await;
-        let location =
-            opened.map_err(|error| refused(format!("cannot open the location: {error}")))?.map_err(failed)?;
-        let data =
-            fs::canonicalize(self.node.state().dir()).await.map_err(BackupError::Local).map_err(failed)?;
+        let location = opened.map_err(BackupError::Local)??;
+        let data = fs::canonicalize(self.node.state().dir()).await.map_err(BackupError::Local)?;
         let existing = limited(PROBE_LIMIT, &location, location.existing_part()).await?;
         if existing.is_some_and(|(dir, _)| dir.starts_with(data)) {
-            return Err(ErrorResponse::bad_request(format!(
+            return Err(Error::BadLocation(format!(
                 "{to} is in the server's data directory, and would be lost with it. Choose another location"
             )));
         }
@@ -165,45 +167,40 @@ impl Backups {
     }
 
     /// Checks that this server can write the backups of a new schedule.
-    pub(crate) async fn check_schedule(&self, to: &str) -> Result<(), ErrorResponse> {
+    pub(crate) async fn check_schedule(&self, to: &str) -> Result<()> {
         if self.node.is_witness() {
             // A witness writes no backups. This error sends the client to another server.
             self.node.check_serves(Duration::ZERO).await?;
         }
-        // A deployment may repeat its schedule before a person has confirmed the restore.
-        if self.is_suspended(to)? {
-            return Ok(());
-        }
         let destination = self.destination(to).await?;
         let id = rand::random();
-        if self.schedule()?.is_some_and(|current| current.to == to) {
-            return limited(PROBE_LIMIT, &destination, destination.probe(id)).await?.map_err(failed);
-        }
-        limited(PROBE_LIMIT, &destination, self.due_takeover(&destination)).await??;
-        limited(PROBE_LIMIT, &destination, self.check_new_home(&destination)).await??;
-        let probing = destination.probe_during(id, self.node.find_unread_probe(to, id));
-        match limited(PROBE_LIMIT, &destination, probing).await?.map_err(failed)? {
-            Some((server, error)) => Err(refused(format!(
+        let is_new = self.schedule()?.is_none_or(|current| current.to != to);
+        let asking = async { if is_new { self.node.find_unread_probe(to, id).await } else { None } };
+        if let Some((server, error)) =
+            limited(PROBE_LIMIT, &destination, destination.probe_during(id, asking)).await??
+        {
+            return Err(Error::Conflict(format!(
                 "{server} does not see what {} writes to {to}, so a restore would miss writes. All data servers must \
                  share the location: use S3 or a shared file system. {server} says: {error}",
                 self.node.name()
-            ))),
-            None => Ok(()),
+            )));
         }
+        let taking = self.take_location(&destination, Occasion::Schedule);
+        limited(PROBE_LIMIT + SHORT_WAIT, &destination, taking).await?.map(drop)
     }
 
     /// Writes a backup now. With `stale`, this also works without a majority, when a backup is needed most.
-    pub(crate) async fn create(&self, to: &str, stale: bool) -> Result<Created, ErrorResponse> {
+    pub(crate) async fn create(&self, to: &str, stale: bool) -> Result<Created> {
         let destination = self.destination(to).await?;
-        let report = |problem: &ErrorResponse| {
-            tracing::warn!(error = problem.detail(), "backup failed");
+        let report = |error: &Error| {
+            tracing::warn!(%error, "backup failed");
             self.record_failure("requested");
         };
         let current = self.node.read_point(ReadLevel::Linearizable, deadline()).await.is_ok();
         if !current && !stale {
             let text = "this server cannot catch up with a majority, so its backup could lack acknowledged \
                         writes. To save what it has, run `quorate backup create --stale`";
-            return Err(refused(text)).inspect_err(report);
+            return Err(Error::Outdated(text.to_owned())).inspect_err(report);
         }
         limited(STEP_LIMIT, &destination, self.claim_for_request(&destination))
             .await
@@ -215,14 +212,14 @@ impl Backups {
         let can_record = self.pipeline.look(|reader| Ok(reader.versions().cluster >= FIRST_RELEASE))?;
         if current
             && can_record
-            && let Err(problem) = self.record(&backup, to).await
+            && let Err(error) = self.record(&backup, to).await
         {
-            tracing::warn!(error = problem.detail(), "backup written, but not recorded for the metrics");
+            tracing::warn!(%error, "backup written, but not recorded for the metrics");
         }
         Ok(Created { backup, server: self.node.name().to_owned(), current })
     }
 
-    pub(crate) fn status(&self) -> Result<BackupStatus, ErrorResponse> {
+    pub(crate) fn status(&self) -> Result<BackupStatus> {
         let (schedule, last) =
             self.pipeline.look(|reader| Ok((reader.settings()?.backup_schedule(), reader.last_backup()?)))?;
         Ok(BackupStatus {
@@ -235,15 +232,14 @@ impl Backups {
 
     /// Checks that this server could write the scheduled backups, if it became the primary. Returns
     /// the location if the newest backup is missing there, as with a local directory on each host.
-    pub(crate) async fn inspect(&self) -> Result<Option<String>, ErrorResponse> {
+    pub(crate) async fn inspect(&self) -> Result<Option<String>> {
         let Some(Schedule { to, .. }) = self.schedule()?.filter(|_| !self.node.is_witness()) else {
             return Ok(None);
         };
         let destination = self.destination(&to).await?;
         let inspecting = async {
-            self.due_takeover(&destination).await?;
             self.check_owner()?;
-            destination.probe(rand::random()).await.map_err(failed)?;
+            destination.probe(rand::random()).await?;
             // The primary may replace a backup between the listing and the reading.
             Ok(self.finds_newest(&destination, &to).await? || self.finds_newest(&destination, &to).await?)
         };
@@ -264,7 +260,7 @@ impl Backups {
 
     /// Returns false if the cluster has recorded a backup to `to`, but neither that one nor a later
     /// one is there.
-    async fn finds_newest(&self, destination: &Location, to: &str) -> Result<bool, ErrorResponse> {
+    async fn finds_newest(&self, destination: &Location, to: &str) -> Result<bool> {
         let (last, run) = self.pipeline.look(|reader| Ok((reader.last_backup()?, reader.backup_run()?)))?;
         let (revision, number) = match last {
             Some(last) if last.to == to => (last.revision, last.run),
@@ -273,7 +269,7 @@ impl Backups {
         };
         let entries = match destination.list().await {
             Err(BackupError::Missing(_)) => Vec::new(),
-            listed => listed.map_err(failed)?,
+            listed => listed?,
         };
         for entry in entries.iter().rev() {
             if self.node.cluster_id().starts_with(entry.cluster())
@@ -287,21 +283,17 @@ impl Backups {
         Ok(false)
     }
 
-    /// The schedule, unless it is suspended.
-    fn schedule(&self) -> Result<Option<Schedule>, ErrorResponse> {
-        match self.pipeline.look(|reader| reader.settings())?.backup_schedule() {
-            Some(schedule) if !self.is_suspended(&schedule.to)? => Ok(Some(schedule)),
-            _ => Ok(None),
-        }
+    fn schedule(&self) -> Result<Option<Schedule>> {
+        Ok(self.pipeline.look(|reader| reader.settings())?.backup_schedule())
     }
 
     async fn follow_schedule(&self) {
         loop {
             tokio::time::sleep(POLL).await;
             if self.may_write()
-                && let Err(problem) = self.run_if_due().await
+                && let Err(error) = self.run_if_due().await
             {
-                tracing::error!(error = problem.detail(), "scheduled backup failed, retrying");
+                tracing::error!(%error, "scheduled backup failed, retrying");
                 self.record_failure("scheduled");
             }
         }
@@ -319,7 +311,7 @@ impl Backups {
         self.node.record_event(EventKind::BackupFailed.as_str(), &cause);
     }
 
-    async fn run_if_due(&self) -> Result<(), ErrorResponse> {
+    async fn run_if_due(&self) -> Result<()> {
         let Some(schedule) = self.schedule()? else { return Ok(()) };
         let last = self.pipeline.look(|reader| reader.backup_run())?;
         let holder = self.node.node_id();
@@ -334,7 +326,7 @@ impl Backups {
             // The archive is about to begin, and needs a backup from after that.
             return Ok(());
         }
-        self.begin_tenure().await?;
+        self.begin_writer_term().await?;
         let number = last.number + 1;
         let run = Run { number, holder, begun: self.node.wall(), to: schedule.to.clone(), is_done: false };
         self.node.run_system(&SystemCommand::BeginBackup(run), deadline()).await?;
@@ -345,61 +337,64 @@ impl Backups {
         let backing_up = async {
             limited(STEP_LIMIT, &destination, self.own(&destination)).await??;
             // Otherwise, each retry for a broken destination would cost a snapshot.
-            limited(STEP_LIMIT, &destination, destination.probe(rand::random())).await?.map_err(failed)?;
+            limited(STEP_LIMIT, &destination, destination.probe(rand::random())).await??;
             let backup = self.write(&destination, Some(number)).await?;
             self.record(&backup, &schedule.to).await
         };
         let result = backing_up.await;
         // Also after a failure: the next run may need the space of the expired backups.
-        if let Err(problem) =
+        if let Err(error) =
             limited(STEP_LIMIT, &destination, self.prune(&destination, number, &schedule)).await.flatten()
         {
-            tracing::warn!(error = problem.detail(), "old backups not deleted");
+            tracing::warn!(%error, "old backups not deleted");
         }
         result
     }
 
     /// Fails if another server has begun a run after this one.
-    async fn check_holds(&self, run: Option<u64>) -> Result<(), ErrorResponse> {
+    async fn check_holds(&self, run: Option<u64>) -> Result<()> {
         let Some(number) = run else { return Ok(()) };
         self.node.read_point(ReadLevel::Linearizable, deadline()).await?;
         match self.pipeline.look(|reader| reader.backup_run())?.number == number {
             true => Ok(()),
-            false => Err(refused("another server has begun a later backup")),
+            false => Err(Error::Outdated("another server has begun a later backup".to_owned())),
         }
     }
 
-    async fn write(&self, destination: &Location, run: Option<u64>) -> Result<Backup, ErrorResponse> {
+    async fn write(&self, destination: &Location, run: Option<u64>) -> Result<Backup> {
         let _alone = self.writing.lock().await;
         let time_ms = self.node.wall();
-        let own = fs::metadata(self.node.state().dir()).await.map_err(BackupError::Local).map_err(failed)?;
+        let own = fs::metadata(self.node.state().dir()).await.map_err(BackupError::Local)?;
         let existing = limited(STEP_LIMIT, destination, destination.existing_part()).await?;
         let shares_disk = existing.is_some_and(|(_, device)| device == own.dev());
         let (mut source, meta) = match self.spool().await {
             Ok((file, meta)) => {
                 if shares_disk {
-                    let bytes = file.metadata().await.map_err(BackupError::Local).map_err(failed)?.len();
-                    self.node.state().check_room(bytes).map_err(|error| refused(error.to_string()))?;
+                    let bytes = file.metadata().await.map_err(BackupError::Local)?.len();
+                    self.node
+                        .state()
+                        .check_room(bytes)
+                        .map_err(|error| Error::DiskFull(error.to_string()))?;
                 }
                 (Source::File(file), meta)
             }
-            Err(problem) if problem.body().code != code::DISK_FULL => return Err(problem),
-            Err(problem) if shares_disk => {
-                let text =
-                    format!("{}. A backup to another disk or to S3 needs no room here", problem.detail());
-                return Err(ErrorResponse::new(507, code::DISK_FULL, text).retry_after(1000));
+            Err(Error::DiskFull(cause)) if shares_disk => {
+                return Err(Error::DiskFull(format!(
+                    "{cause}. A backup to another disk or to S3 needs no room here"
+                )));
             }
-            Err(_) => Source::tables(&self.node).await.map_err(failed)?,
+            Err(Error::DiskFull(_)) => Source::tables(&self.node).await?,
+            Err(error) => return Err(error),
         };
 
         let name = self.pipeline.look(|reader| reader.settings())?.cluster_name().map(str::to_owned);
         let mut upload =
             Upload::new(destination, self.manifest(&meta, time_ms, run)?).of_cluster(name, self.ancestry()?);
         let copying = async {
-            while limited(BLOCK_LIMIT, destination, source.copy_block(&mut upload)).await?.map_err(failed)? {
+            while limited(BLOCK_LIMIT, destination, source.copy_block(&mut upload)).await?? {
                 self.check_holds(run).await?;
             }
-            // Since the claim, another volume may have been mounted, or another tenure may have begun.
+            // Since the claim, another volume may have been mounted, or another writer's term may have begun.
             match run {
                 Some(_) => self.claim(destination).await,
                 None => {
@@ -408,13 +403,13 @@ impl Backups {
                 }
             }
         };
-        if let Err(problem) = copying.await {
+        if let Err(error) = copying.await {
             drop(source);
             // The first error is the useful one.
             let _ = limited(PROBE_LIMIT, destination, upload.abandon()).await;
-            return Err(problem);
+            return Err(error);
         }
-        let backup = limited(STEP_LIMIT, destination, upload.finish()).await?.map_err(failed)?;
+        let backup = limited(STEP_LIMIT, destination, upload.finish()).await??;
         tracing::info!(
             location = backup.location,
             revision = meta.revision,
@@ -429,14 +424,14 @@ impl Backups {
     }
 
     /// Writes a snapshot file, and checks it. An open file stays readable if the next snapshot replaces it.
-    pub(crate) async fn spool(&self) -> Result<(File, FlushMeta), ErrorResponse> {
+    pub(crate) async fn spool(&self) -> Result<(File, FlushMeta)> {
         let mut is_retry = false;
         loop {
             let (path, meta) = snapshot_file(&self.node).await?;
             let source = path.clone();
             match self.node.state().blocking().run(move || snapshot::open_verified(&source)).await.flatten() {
                 Ok(file) => return Ok((File::from_std(file), meta)),
-                Err(error) if is_retry => return Err(failed(BackupError::Local(error))),
+                Err(error) if is_retry => return Err(Error::Location(BackupError::Local(error))),
                 // An existing file was damaged, or the next snapshot has just replaced it.
                 Err(_) => drop(fs::remove_file(path).await),
             }
@@ -444,7 +439,7 @@ impl Backups {
         }
     }
 
-    fn manifest(&self, meta: &FlushMeta, time_ms: u64, run: Option<u64>) -> Result<Manifest, ErrorResponse> {
+    fn manifest(&self, meta: &FlushMeta, time_ms: u64, run: Option<u64>) -> Result<Manifest> {
         let versions = self.pipeline.look(|reader| Ok(reader.versions().clone()))?;
         let services = self.node.state().registry().iter().filter_map(|service| {
             Some((service.name().to_owned(), versions.of(service.name())?.version.min(service.version())))
@@ -460,7 +455,7 @@ impl Backups {
         })
     }
 
-    async fn record(&self, backup: &Backup, to: &str) -> Result<(), ErrorResponse> {
+    async fn record(&self, backup: &Backup, to: &str) -> Result<()> {
         let Manifest { run, time_ms: time, revision, .. } = backup.manifest;
         let record = Record { run, time, revision, bytes: backup.bytes, to: to.to_owned() };
         Ok(self.node.run_system(&SystemCommand::EndBackup(record), deadline()).await?)
@@ -468,61 +463,44 @@ impl Backups {
 }
 
 impl ProbeReader for Backups {
-    fn read_probe<'a>(&'a self, location: &'a str, id: u64) -> BoxFuture<'a, Result<(), String>> {
-        let reading = async move { self.open(location).await?.read_probe(id).await.map_err(failed) };
-        Box::pin(reading.map_err(|problem| problem.detail()))
+    fn read_probe<'a>(
+        &'a self,
+        location: &'a str,
+        id: u64,
+    ) -> BoxFuture<'a, std::result::Result<(), String>> {
+        let reading = async move { Ok(self.open(location).await?.read_probe(id).await?) };
+        Box::pin(reading.map_err(|error: Error| error.to_string()))
     }
 }
 
 /// Lists a location. One that does not exist yet is empty.
-async fn list(location: &Location, depth: Depth) -> Result<Listing, ErrorResponse> {
+async fn list(location: &Location, depth: Depth) -> Result<Listing> {
     match location.listing(depth).await {
         Err(BackupError::Missing(_)) => Ok(Listing::default()),
-        listed => listed.map_err(failed),
+        listed => listed.map_err(Error::Location),
     }
 }
 
 /// Limits the time of a step that uses the location.
-async fn limited<T>(
-    limit: Duration,
-    destination: &Location,
-    step: impl Future<Output = T>,
-) -> Result<T, ErrorResponse> {
-    tokio::time::timeout(limit, step).await.map_err(|_| failed(destination.timed_out(limit)))
-}
-
-fn refused(detail: impl Into<String>) -> ErrorResponse {
-    ErrorResponse::new(409, code::REFUSED, detail)
-}
-
-fn failed(error: BackupError) -> ErrorResponse {
-    match error {
-        BackupError::Invalid => ErrorResponse::bad_request(error.to_string()),
-        _ => refused(error.to_string()),
-    }
+async fn limited<T>(limit: Duration, destination: &Location, step: impl Future<Output = T>) -> Result<T> {
+    tokio::time::timeout(limit, step).await.map_err(|_| Error::Location(destination.timed_out(limit)))
 }
 
 /// Writes the node's state to a snapshot file in its data directory.
-pub(crate) async fn snapshot_file(node: &Node) -> Result<(PathBuf, FlushMeta), ErrorResponse> {
+pub(crate) async fn snapshot_file(node: &Node) -> Result<(PathBuf, FlushMeta)> {
     let status = node.status()?;
     if status.differs_at.is_some() {
-        let text = "the state of this server differs from the majority's, so its snapshot would be wrong; \
-                    use another server";
-        return Err(ErrorResponse::new(503, code::NOT_READY, text));
+        let text = "the state of this server differs from the majority's, so its snapshot would be wrong";
+        return Err(Error::WrongState(text.to_owned()));
     }
     if status.disk_low {
         let text = "the disk of this server has less free space than its reserve, so no snapshot was \
                     written; free some space there, or use another server";
-        return Err(ErrorResponse::new(507, code::DISK_FULL, text).retry_after(1000));
+        return Err(Error::DiskFull(text.to_owned()));
     }
-    node.state().snapshot_file().await.map_err(|e| match e.kind() {
-        io::ErrorKind::StorageFull => {
-            ErrorResponse::new(507, code::DISK_FULL, format!("cannot write the snapshot: {e}"))
-                .retry_after(1000)
-        }
-        io::ErrorKind::InvalidData => {
-            ErrorResponse::new(503, code::NOT_READY, format!("{e}; use another server"))
-        }
-        _ => ErrorResponse::new(500, code::FAILED, format!("cannot write the snapshot: {e}")),
+    node.state().snapshot_file().await.map_err(|error| match error.kind() {
+        io::ErrorKind::StorageFull => Error::DiskFull(format!("cannot write the snapshot: {error}")),
+        io::ErrorKind::InvalidData => Error::WrongState(error.to_string()),
+        _ => Error::Snapshot(error),
     })
 }

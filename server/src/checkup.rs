@@ -49,7 +49,7 @@ pub(crate) async fn report(
     report.health_causes = node.health_causes().into_iter().map(|cause| cause.name().to_owned()).collect();
     match inspected {
         Ok(missing_in) => report.backup_missing_in = missing_in,
-        Err(problem) => report.checkup.backup_error = Some(problem.detail()),
+        Err(error) => report.checkup.backup_error = Some(error.to_string()),
     }
     report.restore_error = verdict.error;
     report.unconfirmed_restore_of = backups.unconfirmed_restore()?;

@@ -41,6 +41,7 @@ pub struct Context<'a> {
     allowed_growth: u64,
     max_written: usize,
     extra_ids: u64,
+    skipped_ids: u64,
     is_atomic: bool,
     is_nearly_full: bool,
     pub(crate) emitted: &'a mut Emitted,
@@ -67,6 +68,7 @@ impl<'a> Context<'a> {
             allowed_growth: 0,
             max_written: usize::MAX,
             extra_ids: 0,
+            skipped_ids: 0,
             is_atomic: false,
             is_nearly_full: false,
             emitted,
@@ -78,6 +80,19 @@ impl<'a> Context<'a> {
     #[must_use]
     pub fn with_extra_ids(self, extra_ids: u64) -> Self {
         Self { extra_ids, ..self }
+    }
+
+    /// Sets [`Self::skipped_ids`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_skipped_ids(self, skipped_ids: u64) -> Self {
+        Self { skipped_ids, ..self }
+    }
+
+    /// During a restore: how far the base of the ids has just jumped.
+    #[doc(hidden)]
+    pub fn skipped_ids(&self) -> u64 {
+        self.skipped_ids
     }
 
     /// Sets [`Self::max_written`].
@@ -99,6 +114,14 @@ impl<'a> Context<'a> {
     #[must_use]
     pub fn with_nearly_full(self, is_nearly_full: bool) -> Self {
         Self { is_nearly_full, ..self }
+    }
+
+    /// This context, as if its revision were lower `by` that much. Only for [`restored`](crate::Service::restored):
+    /// no command has used the revisions that a restore skips, so they give further [ids](Self::new_id).
+    #[doc(hidden)]
+    pub fn earlier(&mut self, by: u64) -> Context<'_> {
+        let at = Moment { revision: self.at.revision - by, ..self.at };
+        Context { at, emitted: self.emitted, ..*self }
     }
 
     /// The revision of the current command. The commands of an atomic batch share one, so use

@@ -121,6 +121,10 @@ pub trait Service: Send + Sync + 'static {
     /// have ended by then. End everything else that clients of the old cluster hold, such as leases.
     fn restored(&self, _tables: &mut Tables<'_>, _context: &mut Context<'_>) {}
 
+    /// Called once after [`Self::restored`] if the new cluster is a clone. Its original keeps running, so
+    /// pause the work that both would otherwise do.
+    fn cloned(&self, _tables: &mut Tables<'_>, _context: &mut Context<'_>) {}
+
     /// The names that a command concerns, such as the name of a counter. A permission can be limited
     /// to names with a prefix. By default, every command needs a permission for the whole service.
     fn command_names<'a>(&self, _command: &'a Self::Command) -> Names<'a> {

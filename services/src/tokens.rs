@@ -32,9 +32,22 @@ pub(super) fn next(tables: &mut Tables<'_>, context: &Context<'_>) -> u64 {
 /// million tokens a second. So this passes the tokens of the old cluster, however old the backup is,
 /// and those of an earlier restore. If the clock is behind, the jump of the ids remains.
 pub(super) fn skip_to_clock(tables: &mut Tables<'_>, context: &Context<'_>) {
-    let by_clock = context.time().saturating_mul(1_000).saturating_sub(context.id(0));
     let last = tables.get(&LAST, &()).unwrap_or(0);
-    tables.put(&LAST, &(), &last.max(by_clock));
+    tables.put(&LAST, &(), &last.max(last_by_clock(context)));
+}
+
+/// Takes back the jump of the ids if it would put the tokens ahead of the clock. A later restore of an earlier state
+/// goes by the clock, and its tokens must still be larger. Call this before any new token is issued.
+pub(super) fn limit_to_clock(tables: &mut Tables<'_>, context: &Context<'_>) {
+    let by_clock = last_by_clock(context);
+    let last = tables.get(&LAST, &()).unwrap_or(0);
+    if by_clock > 0 && last > by_clock && last < by_clock + context.skipped_ids() {
+        tables.put(&LAST, &(), &by_clock);
+    }
+}
+
+fn last_by_clock(context: &Context<'_>) -> u64 {
+    context.time().saturating_mul(1_000).saturating_sub(context.id(0))
 }
 
 /// Returns the token for an attempt at a job. One from the sequence is a fence until [`end_attempt`].

@@ -99,6 +99,11 @@ impl Stored {
     }
 }
 
+/// A random id for a new cluster.
+pub fn new_cluster_id() -> String {
+    format!("{:032x}", rand::random::<u128>())
+}
+
 impl Identity {
     /// Reads the identity in `dir`; `None` if it has none.
     ///

@@ -642,7 +642,7 @@ fn applied_and_forked(commands: Vec<Command>, fork: Option<&Fork>) -> String {
     let before: Vec<String> = rows.iter().map(|(key, value)| row(key, value)).collect();
     text += &format!("rows\n{}rows that a restore writes\n", before.concat());
     let succession = Succession { predecessor: Some(identity().cluster_id), ..Succession::default() };
-    machine.succeed_at(&mut rows, succession, fork, 100_000).expect("an intact state");
+    machine.succeed_at(&mut rows, succession, fork, None, 100_000).expect("an intact state");
     text.extend(rows.iter().map(|(key, value)| row(key, value)).filter(|row| !before.contains(row)));
     text
 }

@@ -148,7 +148,7 @@ async fn the_backup_of_a_manual_restore_counts_only_until_the_owner_goes_on() {
 #[tokio::test]
 async fn a_record_counts_until_the_original_writes_and_a_failed_read_does_not_hide_it() {
     let (_dir, to) = destination();
-    let successor = async || to.recorded_successor(&id('a'), &[]).await.ok();
+    let successor = async || to.recorded_successor(&id('a')).await.ok();
     back_up(&to, 'a', 5, 1).await;
     // A directory in a file's place fails even for root.
     let other = format!("{to}/lineage-cccccccccccc/takeover.json");
@@ -166,4 +166,17 @@ async fn a_record_counts_until_the_original_writes_and_a_failed_read_does_not_hi
 fn the_fields_of_an_epoch_never_change() {
     let json = r#"{"number":3,"kind":"left","owner":"b","can_answer":true,"has_folder":true,"asks":true,"former":["a"],"settled":3,"challengers":[],"refused":["n"],"writer":{"token":7,"begun":8},"time_ms":9}"#;
     assert_eq!(serde_json::to_string(&serde_json::from_str::<Epoch>(json).unwrap()).unwrap(), json);
+}
+
+#[tokio::test]
+async fn a_replaced_cluster_that_has_long_outlived_its_successor_is_a_rival() {
+    let (_dir, to) = destination();
+    back_up(&to, 'a', 5, 1).await;
+    record(&to, 'b').await;
+    back_up(&to, 'b', 101, 2).await;
+    Epochs::new(&to, &id('a')).create(&epoch(1, "a", 'b')).await.unwrap();
+    back_up(&to, 'a', 9, 60_000).await;
+    assert_eq!(newest(&to).await, None);
+    back_up(&to, 'b', 102, 70_000).await;
+    assert_eq!(newest(&to).await, Some(102));
 }

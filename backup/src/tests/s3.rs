@@ -252,7 +252,7 @@ async fn a_forbidden_record_does_not_fail_the_search_for_successors() {
         .unwrap()
         .insert("/bucket/x/lineage-ffffffffffff/takeover.json".to_owned(), Vec::new());
     let to = open(&mock.url, &[]).unwrap();
-    assert!(to.recorded_successor(CLUSTER, &[]).await.unwrap().is_none());
+    assert!(to.recorded_successor(CLUSTER).await.unwrap().is_none());
 }
 
 #[tokio::test]

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use quorate_machine::delta::Command;
-use quorate_machine::provenance::Fork;
+use quorate_machine::provenance::{Fork, Replaced};
 use quorate_machine::versions::Versions;
 use quorate_service::Millis;
 use quorate_storage::raft_types::{NodeId, NodeInfo};
@@ -116,6 +116,9 @@ pub struct InitialCluster {
     /// The node id of the first member, once a member has created its replica. An extension too.
     #[serde(skip)]
     pub first_node_id: Option<NodeId>,
+    /// What a successor replaces. An extension too.
+    #[serde(skip)]
+    pub replaced: Option<Box<Replaced>>,
 }
 
 impl InitialCluster {

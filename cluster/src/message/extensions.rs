@@ -27,6 +27,8 @@ const QUESTION: u32 = 7;
 const IS_FINAL: u32 = 8;
 /// The tag of [`super::JoinRequest::former`].
 const FORMER: u32 = 9;
+/// The tag of [`super::bootstrap::InitialCluster::replaced`].
+const REPLACED: u32 = 10;
 
 pub(crate) fn encode_request(request: &Request) -> Vec<u8> {
     let mut record = codec::encode(request);
@@ -82,6 +84,7 @@ pub(crate) fn encode_answer(answer: &Answer) -> Vec<u8> {
         Ok(Reply::Standing(Standing::Member(Some(initial)))) => {
             codec::extend(&mut record, FORK, &initial.fork);
             codec::extend(&mut record, FIRST_NODE_ID, &initial.first_node_id);
+            codec::extend(&mut record, REPLACED, &initial.replaced);
         }
         _ => {}
     }
@@ -104,6 +107,7 @@ pub(crate) fn decode_answer(record: &[u8]) -> Result<Answer, CodecError> {
         Ok(Reply::Standing(Standing::Member(Some(initial)))) => {
             initial.fork = extension::<Answer, _>(record, FORK)?;
             initial.first_node_id = extension::<Answer, _>(record, FIRST_NODE_ID)?;
+            initial.replaced = extension::<Answer, _>(record, REPLACED)?;
         }
         _ => {}
     }

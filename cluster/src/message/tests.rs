@@ -309,6 +309,7 @@ fn the_messages_of_a_founding_keep_their_bytes() {
         commands: Vec::new(),
         fork: None,
         first_node_id: None,
+        replaced: None,
     };
     let (member, origin) = ((5_u8, "a", "u", "p", false), Some(("c", 9_u8)));
     assert_eq!(

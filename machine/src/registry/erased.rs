@@ -46,6 +46,8 @@ pub trait ErasedService: Send + Sync {
 
     /// [`Service::restored`].
     fn restored(&self, tables: &mut Tables<'_>, context: &mut Context<'_>);
+    /// See [`Service::cloned`].
+    fn cloned(&self, tables: &mut Tables<'_>, context: &mut Context<'_>);
 
     /// Applies an encoded command, and returns the encoded reply.
     ///
@@ -186,6 +188,10 @@ impl<S: Service> ErasedService for S {
 
     fn restored(&self, tables: &mut Tables<'_>, context: &mut Context<'_>) {
         Service::restored(self, tables, context);
+    }
+
+    fn cloned(&self, tables: &mut Tables<'_>, context: &mut Context<'_>) {
+        Service::cloned(self, tables, context);
     }
 
     fn apply(

@@ -11,7 +11,7 @@ import { PORT_FLAGS } from "./nodes";
 /** Below the ports of the other clusters. */
 const PORT = FIRST_PORT - 200;
 
-/** The only peer of a cluster, with `--restore-mode ask`. */
+/** The only peer of a cluster. */
 class Peer {
     readonly dir = mkdtempSync(join(tmpdir(), "quorate-"));
     private readonly options = { cwd: this.dir, env: { HOME: this.dir } };
@@ -25,7 +25,7 @@ class Peer {
     start(...flags: string[]): void {
         const line = "node --secret-file secret --peers 127.0.0.1 --data data --restore-from backups";
         const ports = PORT_FLAGS.map((flag, index) => `${flag}=${PORT + index}`);
-        const args = [...line.split(" "), "--restore-mode=ask", ...ports, ...flags];
+        const args = [...line.split(" "), ...ports, ...flags];
         this.node = spawn(BINARY, args, { ...this.options, stdio: "ignore" });
     }
 

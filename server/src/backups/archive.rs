@@ -14,16 +14,17 @@ use quorate_cluster::repeated::Repeated;
 use quorate_machine::SystemCommand;
 use quorate_machine::access::AccessCommand;
 use quorate_machine::archive::{Advance, End};
+use quorate_machine::backups::Record;
 use quorate_machine::delta::{ACCESS_SERVICE, Delta, EntryReader, SYSTEM_SERVICE};
-use quorate_policy::epochs::Tenure;
-use quorate_ports::ErrorResponse;
+use quorate_policy::epochs::WriterTerm;
 use quorate_service::codec;
 use quorate_storage::raft_types::Payload;
 use quorate_storage::state_machine::State;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::conflict::Occasion;
-use super::{Backups, PROBE_LIMIT, STEP_LIMIT, failed, limited};
+use super::error::{Error, Result};
+use super::{Backups, PROBE_LIMIT, STEP_LIMIT, limited};
 use crate::pipeline::deadline;
 
 const POLL: Duration = Duration::from_millis(500);
@@ -66,7 +67,7 @@ struct Claim {
     directory: Option<(u64, u64)>,
     has_rival: bool,
     /// The current one in the state, and that of the last epoch.
-    tenures: [Option<Tenure>; 2],
+    terms: [Option<WriterTerm>; 2],
 }
 
 /// The entries after the archive's end that were read from the log.
@@ -140,12 +141,12 @@ impl Pending {
     }
 
     /// Makes one attempt to write the part.
-    async fn write(&mut self) -> Result<(), ErrorResponse> {
+    async fn write(&mut self) -> Result<()> {
         let (bytes, short) = SMALL_PART;
         let limit = if self.attempts == 0 && self.bytes <= bytes { short } else { STEP_LIMIT };
         self.attempts += 1;
         let writing = self.archive.write(self.part, &self.entries);
-        limited(limit, self.archive.location(), writing).await?.map_err(failed)
+        limited(limit, self.archive.location(), writing).await?.map_err(Error::Location)
     }
 
     fn is_due(&self) -> bool {
@@ -189,7 +190,7 @@ impl Backups {
     }
 
     /// The time since the archive last had every change; `None` without an archive.
-    pub(crate) fn archive_age_ms(&self) -> Result<Option<u64>, ErrorResponse> {
+    pub(crate) fn archive_age_ms(&self) -> Result<Option<u64>> {
         let end = self.pipeline.look(|reader| reader.archive_end())?;
         Ok(end.map(|end| self.node.wall().abs_diff(end.time)))
     }
@@ -199,16 +200,16 @@ impl Backups {
         loop {
             self.node.elected_after(0).await;
             if timeout(POLL, self.until_writer()).await.is_ok() {
-                let begun = self.begin_tenure().await;
+                let begun = self.begin_writer_term().await;
                 sleep(POLL).await;
                 if begun.is_err() {
                     // The log takes no entries now, so the archive could not advance either.
                     continue;
                 }
             }
-            if let Err(problem) = self.archive(&mut pending, &mut last).await {
+            if let Err(error) = self.archive(&mut pending, &mut last).await {
                 if self.may_write() && failures.note().is_some() {
-                    tracing::error!(error = problem.detail(), "archive not written, retrying");
+                    tracing::error!(%error, "archive not written, retrying");
                     self.record_archive_failure("it cannot write the archive; its log has the error");
                 }
                 sleep(RETRY).await;
@@ -218,7 +219,7 @@ impl Backups {
         }
     }
 
-    /// Returns so soon that a tenure begins before nearly all writes of clients.
+    /// Returns so soon that a writer's term begins before nearly all writes of clients.
     async fn until_writer(&self) {
         while !self.may_write() {
             let is_urgent = self.schedule().is_ok_and(|schedule| schedule.is_some());
@@ -227,7 +228,7 @@ impl Backups {
     }
 
     /// Writes the parts that are due.
-    async fn archive(&self, slot: &mut Option<Pending>, last: &mut Last) -> Result<(), ErrorResponse> {
+    async fn archive(&self, slot: &mut Option<Pending>, last: &mut Last) -> Result<()> {
         loop {
             let (to, end) = self.archive_position()?;
             let earlier = slot.take();
@@ -241,6 +242,7 @@ impl Backups {
                     Pending { begun: late.begun, ..Pending::new(to, late.archive, end) }
                 }
                 Some(earlier) => Pending::new(to, earlier.archive, end),
+                None if !self.has_backup_in(&to, end)? => return Ok(()),
                 None => {
                     let destination = self.open(&to).await?;
                     // Old disks must notice their backups before they overtake them.
@@ -284,8 +286,11 @@ impl Backups {
 
     /// Writes the applied entries that the archive lacks, when the server stops. Nothing can commit the new
     /// end, so the next primary writes them again.
-    pub(crate) async fn archive_tail(&self) -> Result<(), ErrorResponse> {
+    pub(crate) async fn archive_tail(&self) -> Result<()> {
         let (Some(to), Some(mut end)) = self.archive_position()? else { return Ok(()) };
+        if !self.has_backup_in(&to, end)? {
+            return Ok(());
+        }
         let archive = Archive::new(&self.open(&to).await?, self.node.cluster_id());
         let mut claim = None;
         loop {
@@ -304,13 +309,13 @@ impl Backups {
     }
 
     /// Claims the location, unless the `held` claim is still valid. A listing for each part would cost too much.
-    async fn renew_claim(&self, archive: &Archive, held: &mut Option<Claim>) -> Result<(), ErrorResponse> {
+    async fn renew_claim(&self, archive: &Archive, held: &mut Option<Claim>) -> Result<()> {
         // The second round notices a mount during the first one.
         for _ in 0..2 {
             let directory = limited(STEP_LIMIT, archive.location(), archive.location().identity()).await?;
-            let writer = self.known.borrow().as_ref().and_then(|known| known.epoch.writer);
-            let tenures = [self.history()?.current(), writer];
-            let claim = Claim { directory, tenures, has_rival: self.verdict.borrow().has_rival };
+            let writer = self.locations.borrow().as_ref().and_then(|locations| locations.epoch.writer);
+            let terms = [self.current_writer_term()?, writer];
+            let claim = Claim { directory, terms, has_rival: self.verdict.borrow().has_rival };
             if *held == Some(claim) {
                 break;
             }
@@ -320,22 +325,27 @@ impl Backups {
         Ok(())
     }
 
-    /// The location of the archive, unless it is suspended, and its end.
-    fn archive_position(&self) -> Result<(Option<String>, Option<End>), ErrorResponse> {
-        match self.pipeline.look(|reader| Ok((reader.archive_destination()?, reader.archive_end()?)))? {
-            (Some(to), _) if self.is_suspended(&to)? => Ok((None, None)),
-            position => Ok(position),
-        }
+    /// The location of the archive, and its end.
+    fn archive_position(&self) -> Result<(Option<String>, Option<End>)> {
+        Ok(self.pipeline.look(|reader| Ok((reader.archive_destination()?, reader.archive_end()?)))?)
+    }
+
+    /// Parts without a backup are useless, and would keep a restore from taking the predecessor's backups.
+    fn has_backup_in(&self, to: &str, end: End) -> Result<bool> {
+        let (last, run) = self.pipeline.look(|reader| Ok((reader.last_backup()?, reader.backup_run()?)))?;
+        // The parts continue a requested backup only if it is not older than their beginning.
+        let is_base = |last: Record| last.to == to && (last.run.is_some() || last.revision >= end.revision);
+        Ok(run.is_done && run.to == to || last.is_some_and(is_base))
     }
 
     /// Runs [`Pending::read`] on another thread.
-    async fn fill(&self, mut pending: Pending) -> Result<(bool, Pending), ErrorResponse> {
+    async fn fill(&self, mut pending: Pending) -> Result<(bool, Pending)> {
         let state = self.node.state().clone();
         let reading = self.node.state().blocking().run(move || Ok((pending.read(&state)?, pending)));
-        reading.await.flatten().map_err(BackupError::Local).map_err(failed)
+        reading.await.flatten().map_err(BackupError::Local).map_err(Error::Location)
     }
 
-    async fn write_part(&self, pending: &mut Pending) -> Result<(), ErrorResponse> {
+    async fn write_part(&self, pending: &mut Pending) -> Result<()> {
         let checkpoints = self.node.checkpoints().borrow().clone();
         let hashes = checkpoints.iter().map(|checkpoint| (checkpoint.revision, checkpoint.hash));
         pending.entries.hashes =
@@ -363,7 +373,7 @@ impl Backups {
     }
 
     /// Begins the archive at the current entry: for the first time, or after a gap that follows `end`.
-    async fn skip(&self, end: Option<End>) -> Result<(), ErrorResponse> {
+    async fn skip(&self, end: Option<End>) -> Result<()> {
         let applied = self.node.state().applied().borrow().clone();
         let (index, revision) = (applied.log_id.map_or(0, |id| id.index), applied.revision);
         let to = End { index, revision, time: end.map_or_else(|| self.node.wall(), |end| end.time) };
@@ -379,7 +389,7 @@ impl Backups {
     }
 
     /// Returns false if a record of an earlier primary, or a new schedule, came first.
-    async fn advance(&self, advance: Advance) -> Result<bool, ErrorResponse> {
+    async fn advance(&self, advance: Advance) -> Result<bool> {
         match self.node.run_system(&SystemCommand::Archive(advance), deadline()).await {
             Err(error) if error.code == Code::BadRequest => Ok(false),
             done => Ok(done.map(|()| true)?),

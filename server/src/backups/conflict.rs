@@ -12,12 +12,12 @@ use quorate_backup::{BackupError, Line, LineageError, Location, Point, short_id}
 use quorate_cluster::node::ReadLevel;
 use quorate_machine::versions::VERSION_5;
 use quorate_machine::{BACKUP_CONFLICT, SystemCommand};
-use quorate_ports::ErrorResponse;
 use quorate_service::codec;
 use quorate_storage::fence::NODE;
 use quorate_storage::files;
 
-use super::{Backups, failed, refused};
+use super::Backups;
+use super::error::{Error, Result};
 use crate::pipeline::deadline;
 
 /// How many objects the setting or the file holds.
@@ -32,12 +32,8 @@ pub(super) enum Occasion {
 
 impl Backups {
     /// Fails if another cluster has written there under this id: the original of these disks, or a copy.
-    pub(super) async fn check_not_behind(
-        &self,
-        location: &Location,
-        occasion: Occasion,
-    ) -> Result<(), ErrorResponse> {
-        let line = location.objects_of(self.node.cluster_id()).await.map_err(failed)?;
+    pub(super) async fn check_not_behind(&self, location: &Location, occasion: Occasion) -> Result<()> {
+        let line = location.objects_of(self.node.cluster_id()).await?;
         self.check_line(location, &line, occasion).await
     }
 
@@ -47,7 +43,7 @@ impl Backups {
         location: &Location,
         line: &Line,
         occasion: Occasion,
-    ) -> Result<(), ErrorResponse> {
+    ) -> Result<()> {
         let end = line.end().revision;
         if self.has_foreign_object(line).await?
             || occasion == Occasion::Request && self.has_foreign_run(line).await?
@@ -57,14 +53,14 @@ impl Backups {
         self.check_history(location, line.scheduled_end()).await?;
         let own = self.pipeline.look(|reader| reader.last_backup())?.map(|last| last.time);
         if let Some((_, error)) = line.unread_end().filter(|(time, _)| Some(*time) != own) {
-            return Err(refused(format!(
+            return Err(Error::Conflict(format!(
                 "the newest backup may be further than this cluster, and cannot be read: {error}. If it stays \
                  unreadable, move it away"
             )));
         }
         // A requested backup must also work on a survivor that lags.
         if occasion == Occasion::Schedule && self.lags(end)? {
-            return Err(refused(format!(
+            return Err(Error::Conflict(format!(
                 "{location} has revision {end}, which this server lacks, and no majority confirms that the \
                  cluster has written it"
             )));
@@ -73,7 +69,7 @@ impl Backups {
     }
 
     /// Whether the line lies beyond this cluster, or has an object that once did.
-    pub(super) async fn has_foreign_object(&self, line: &Line) -> Result<bool, ErrorResponse> {
+    pub(super) async fn has_foreign_object(&self, line: &Line) -> Result<bool> {
         let _alone = self.noting.lock().await;
         let (shared, version) = self
             .pipeline
@@ -83,7 +79,7 @@ impl Backups {
         let (fs, path) = (Arc::clone(state.fs()), file.clone());
         let stored: Vec<Point> = match state.blocking().run(move || fs.read(&path)).await.flatten() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-            read => codec::decode(&read.map_err(BackupError::Local).map_err(failed)?).unwrap_or_default(),
+            read => codec::decode(&read.map_err(BackupError::Local)?).unwrap_or_default(),
         };
         let noted = shared.into_iter().map(|(revision, time_ms)| Point { revision, time_ms }).chain(stored);
         let (here, elsewhere): (Vec<_>, Vec<_>) = noted.partition(|it| line.points().any(|own| own == *it));
@@ -101,13 +97,13 @@ impl Backups {
         } else {
             let fs = Arc::clone(state.fs());
             let storing = move || files::write_with_parent(&*fs, &file, &codec::encode(&objects));
-            state.blocking().run(storing).await.flatten().map_err(BackupError::Local).map_err(failed)?;
+            state.blocking().run(storing).await.flatten().map_err(BackupError::Local)?;
         }
         Ok(true)
     }
 
-    pub(super) fn conflict(&self, location: &Location, end: u64) -> ErrorResponse {
-        refused(format!(
+    pub(super) fn conflict(&self, location: &Location, end: u64) -> Error {
+        Error::Conflict(format!(
             "{location} has revision {end} of this cluster, which these servers have not written. Either their disks \
              are old copies, or a copy writes there too. To get those writes, restore them. To go on without them, \
              choose another location, or move the folders with the id {} away",
@@ -116,34 +112,31 @@ impl Backups {
     }
 
     /// Whether the cluster, and not only this server, has not reached the revision.
-    async fn is_behind(&self, revision: u64) -> Result<bool, ErrorResponse> {
+    async fn is_behind(&self, revision: u64) -> Result<bool> {
         self.holds_for_cluster(|| self.lags(revision)).await
     }
 
     /// Whether the line has a run that the cluster has not begun. Old disks may have overtaken its revision
     /// unseen. A scheduled backup would show the contradiction, but a requested one has no number.
-    async fn has_foreign_run(&self, line: &Line) -> Result<bool, ErrorResponse> {
+    async fn has_foreign_run(&self, line: &Line) -> Result<bool> {
         let newest = line.backups.iter().filter_map(|backup| backup.manifest().run).max();
         let is_unknown = || self.pipeline.look(|reader| Ok(newest > Some(reader.backup_run()?.number)));
         self.holds_for_cluster(|| Ok(is_unknown()?)).await
     }
 
     /// Whether a condition on this server's state still holds when the server has caught up with a majority.
-    async fn holds_for_cluster(
-        &self,
-        condition: impl Fn() -> Result<bool, ErrorResponse>,
-    ) -> Result<bool, ErrorResponse> {
+    async fn holds_for_cluster(&self, condition: impl Fn() -> Result<bool>) -> Result<bool> {
         Ok(condition()?
             && self.node.read_point(ReadLevel::Linearizable, deadline()).await.is_ok()
             && condition()?)
     }
 
-    fn lags(&self, revision: u64) -> Result<bool, ErrorResponse> {
+    fn lags(&self, revision: u64) -> Result<bool> {
         Ok(self.pipeline.look(|reader| Ok(revision > reader.revision()))?)
     }
 
     /// Says why this cluster cannot have written all objects of its `line`.
-    pub(super) async fn contradiction(&self, line: &Line) -> Result<Option<LineageError>, ErrorResponse> {
+    pub(super) async fn contradiction(&self, line: &Line) -> Result<Option<LineageError>> {
         let end = line.end().revision;
         if self.is_behind(end).await? {
             let evidence = format!("it has revision {end}, which this cluster has not reached");

@@ -2,10 +2,10 @@
 
 use quorate_backup::{Archive, Location};
 use quorate_machine::backups::Schedule;
-use quorate_ports::ErrorResponse;
 
 use super::conflict::Occasion;
-use super::{Backups, failed, list};
+use super::error::{Error, Result};
+use super::{Backups, list};
 
 /// A run gives up after this many backups that it cannot delete. The credentials may allow no deletion at all.
 const MAX_FAILURES: usize = 16;
@@ -13,18 +13,13 @@ const MAX_FAILURES: usize = 16;
 impl Backups {
     /// Call this at the end of the run `own`. It only deletes runs before the newest complete one up to `own`,
     /// so even a server that has lost its run without noticing cannot delete the newest verified backup.
-    pub(super) async fn prune(
-        &self,
-        destination: &Location,
-        own: u64,
-        schedule: &Schedule,
-    ) -> Result<(), ErrorResponse> {
+    pub(super) async fn prune(&self, destination: &Location, own: u64, schedule: &Schedule) -> Result<()> {
         let cluster_id = self.node.cluster_id();
         let listing = list(destination, self.depth_for(destination)).await?;
         let Some(line) = listing.line(cluster_id) else { return Ok(()) };
         self.check_line(destination, line, Occasion::Schedule).await?;
         if let Some(cause) = self.contradiction(line).await? {
-            return Err(failed(destination.explain(cause)));
+            return Err(Error::Location(destination.explain(cause)));
         }
         let has_failed = !self.pipeline.look(|reader| reader.backup_run())?.is_done;
         if has_failed && line.backups.iter().any(|backup| backup.manifest().run >= Some(own)) {
@@ -57,7 +52,7 @@ impl Backups {
             }
             match entry.delete().await {
                 Ok(()) => tracing::info!(location = %entry.location(), "backup deleted"),
-                Err(error) if failures == MAX_FAILURES => return Err(failed(error)),
+                Err(error) if failures == MAX_FAILURES => return Err(Error::Location(error)),
                 Err(error) => {
                     failures += 1;
                     tracing::warn!(%error, "old backups not deleted");
@@ -75,7 +70,7 @@ impl Backups {
         let recorded =
             self.pipeline.look(|reader| reader.archive_end())?.map_or(u64::MAX, |end| end.revision);
         let through = oldest.unwrap_or(0).min(recorded);
-        let parts = Archive::new(destination, cluster_id).prune(through).await.map_err(failed)?;
+        let parts = Archive::new(destination, cluster_id).prune(through).await?;
         if parts > 0 {
             tracing::info!(parts, "old parts of the archive deleted");
         }

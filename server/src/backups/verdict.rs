@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use quorate_backup::{BackupError, Depth, Line, LineageError, Listing, Location, ManifestCache, short_id};
-use quorate_ports::ErrorResponse;
 use tokio::time::{Instant, sleep};
 
-use super::{Backups, POLL, PROBE_LIMIT, failed, limited};
+use super::error::{Error, Result};
+use super::{Backups, POLL, PROBE_LIMIT, limited};
 
 /// The time between two checks, unless the backups or their schedule change.
 pub(super) const PERIOD: Duration = Duration::from_secs(60);
@@ -47,7 +47,7 @@ impl Backups {
     }
 
     /// How far back a restore would go now; `None` without a location.
-    pub(crate) fn restore_age_ms(&self) -> Result<Option<u64>, ErrorResponse> {
+    pub(crate) fn restore_age_ms(&self) -> Result<Option<u64>> {
         let Verdict { error, restorable_ms, .. } = self.last_verdict();
         let Some(time) = restorable_ms else { return Ok(None) };
         // An intact archive has grown since the check.
@@ -63,10 +63,8 @@ impl Backups {
             sleep(POLL).await;
             let inputs =
                 self.pipeline.look(|reader| Ok((reader.settings()?.revision, reader.last_backup()?))).ok();
-            let inputs = inputs.map(|inputs| (inputs, self.former_homes()));
             if self.node.ready() && (inputs != checked || Instant::now() >= due) {
-                let (verdict, ()) =
-                    tokio::join!(self.check_within(PERIOD, &mut cache), self.leave_former_homes());
+                let verdict = self.check_within(PERIOD, &mut cache).await;
                 self.gap_after.send_replace(verdict.gap_after);
                 checked = inputs;
                 due = Instant::now() + PERIOD;
@@ -81,7 +79,7 @@ impl Backups {
 
     /// `limit` is the time limit for a listing.
     async fn check_within(&self, limit: Duration, cache: &mut ManifestCache) -> Verdict {
-        let failure = |problem: ErrorResponse| Verdict::failed(problem.detail());
+        let failure = |error: Error| Verdict::failed(error.to_string());
         let begun = Instant::now();
         let mut verdict = self.judge(limit, cache).await.unwrap_or_else(failure);
         // The primary may have replaced a backup during the listing.
@@ -94,7 +92,7 @@ impl Backups {
         verdict
     }
 
-    async fn judge(&self, limit: Duration, cache: &mut ManifestCache) -> Result<Verdict, ErrorResponse> {
+    async fn judge(&self, limit: Duration, cache: &mut ManifestCache) -> Result<Verdict> {
         let scheduled = self.schedule()?.map(|schedule| schedule.to);
         // A witness writes no backups, but as an empty peer it must read them.
         let from = self.restore_from.as_ref().or(scheduled.as_ref().filter(|_| !self.node.is_witness()));
@@ -108,7 +106,7 @@ impl Backups {
             Err(BackupError::Missing(_)) if location.dir().is_none() || self.restore_from.is_none() => {
                 Listing::default()
             }
-            listed => listed.map_err(failed)?,
+            listed => listed?,
         };
         *cache = ManifestCache::of(&listing);
         let own = listing.line(self.node.cluster_id());
@@ -118,8 +116,8 @@ impl Backups {
                 true => Err(self.conflict(&location, own.end().revision)),
                 false => self.check_history(&location, own.scheduled_end()).await,
             };
-            if let Err(problem) = checked {
-                return Ok(Verdict { has_rival: true, ..Verdict::failed(problem.detail()) });
+            if let Err(error) = checked {
+                return Ok(Verdict { has_rival: true, ..Verdict::failed(error.to_string()) });
             }
         }
         let contradiction = match own {
@@ -159,14 +157,14 @@ impl Backups {
     }
 
     /// Whether this cluster was restored from that line.
-    fn continues(&self, line: &Line) -> Result<bool, ErrorResponse> {
+    fn continues(&self, line: &Line) -> Result<bool> {
         let parent = self.ancestry()?.and_then(|ancestry| Some(ancestry.parent?.cluster_id));
         let original = self.provenance()?.fork.map(|fork| fork.original).or(parent);
         Ok(original.is_some_and(|original| short_id(&original) == line.id))
     }
 
     /// The revision up to which the schedule has written everything; `None` before the first backup.
-    pub(super) fn backed_up_revision(&self) -> Result<Option<u64>, ErrorResponse> {
+    pub(super) fn backed_up_revision(&self) -> Result<Option<u64>> {
         Ok(self.pipeline.look(|reader| {
             let Some(last) = reader.last_backup()? else { return Ok(None) };
             let run = reader.backup_run()?;

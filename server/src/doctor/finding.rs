@@ -325,7 +325,7 @@ pub(super) const SHARED_NAMES: Kind = Kind {
     severity: Severity::Warning,
     title: "names have both a counter and a register",
     cause: "Before cluster version 7, a name could get both kinds. `kv` and Redis clients see only the counter.",
-    fix: "For each name, delete the kind that you do not need: `quorate client delete --name NAME`, or \
+    fix: "For each name, delete the kind that you do not need: `quorate client delete --counter NAME`, or \
           `quorate client register delete --name NAME`",
 };
 
@@ -461,11 +461,12 @@ pub(super) const UNCONDITIONAL_WRITES: Kind = Kind {
 pub(super) const UNCONFIRMED_RESTORE: Kind = Kind {
     code: "unconfirmed_restore",
     severity: Severity::Warning,
-    title: "this cluster was restored, but has not replaced its original",
-    cause: "It has another CA, or has not won a challenge in the original's backup location. So it writes no \
-            backups there, and the original may still run.",
-    fix: "If the original is lost for good: `quorate cluster set replaces {names}`. For a copy that stays, start \
-            again with --clone-from.",
+    title: "this cluster was restored, but its original could still run",
+    cause: "It has not replaced the original in each of that cluster's backup locations. Old servers that read such \
+            a location would accept writes too.",
+    fix: "After `cluster restore`, run `quorate backup schedule` with the original's location. Otherwise give the \
+          servers access to that location, and keep the old servers off until then. If it is lost for good, with all \
+          servers of cluster {names}: `quorate cluster set fence-original off`.",
 };
 
 pub(super) const ARCHIVE_OLD: Kind = Kind {

@@ -368,7 +368,7 @@ pub(super) async fn settings(State(app): Shared, Extension(caller): Extension<Ca
     for (name, value) in &settings {
         Settings::check(name, value).map_err(ErrorResponse::bad_request)?;
         if name == REPLACES {
-            app.backups.check_replaces(value)?;
+            app.backups.check_replaces(value).await?;
         }
         if name == BACKUP_SCHEDULE
             && let Ok(Schedule { to, .. }) = value.parse()

@@ -227,7 +227,7 @@ fn add_restore(scrape: &mut Scrape, backups: &Backups) -> Result<(), ErrorRespon
     );
     scrape.gauge(
         "restore_unconfirmed",
-        "1 if the cluster was restored under another CA or without an epoch, and nobody has confirmed the loss of the original",
+        "1 if the cluster was restored, and has not replaced its original in all backup locations",
         backups.unconfirmed_restore()?.is_some(),
     );
     Ok(())

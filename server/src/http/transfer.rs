@@ -75,7 +75,7 @@ pub(super) async fn export(State(app): Shared, Extension(caller): Extension<Call
 }
 
 async fn send_keys(app: &App, prefix: String, sender: mpsc::Sender<Bytes>) -> Result<Summary, String> {
-    let (snapshot, _) = app.backups.spool().await.map_err(|problem| problem.detail())?;
+    let (snapshot, _) = app.backups.spool().await.map_err(|error| error.to_string())?;
     let (mut snapshot, runtime) = (snapshot.into_std().await, Handle::current());
     let writing = tokio::task::spawn_blocking(move || {
         let mut out = BufWriter::with_capacity(CHUNK_BYTES, Chunks { sender, runtime });

@@ -30,6 +30,11 @@ impl Catalog {
         Ok(Self { location, listing, named })
     }
 
+    /// For a location that has no object.
+    pub(super) fn empty(location: &Location) -> Self {
+        Self { location: location.clone(), listing: Listing::default(), named: None }
+    }
+
     /// Whether a person has named a backup that nothing here follows, such as a downloaded one.
     pub fn ends_with_named(&self) -> bool {
         self.named.as_ref().map(Stored::manifest).is_some_and(|named| {
@@ -83,6 +88,9 @@ impl Catalog {
 
     /// Rebuilds the state at a moment.
     pub async fn state_at(&self, moment: Moment, registry: &Registry) -> Result<Source, RestoreError> {
+        if moment == Moment::End {
+            self.check_not_left()?;
+        }
         let position = self.position(moment).await?;
         let history = self.history(&position.cluster_id)?;
         let mut state = history.state(position.revision, registry).await?;
@@ -98,8 +106,16 @@ impl Catalog {
         if let Some(error) = self.listing.unread_epoch.take() {
             return Err(error.into());
         }
+        self.check_not_left()?;
         self.position(Moment::End).await?;
         Ok(self)
+    }
+
+    fn check_not_left(&self) -> Result<(), BackupError> {
+        match self.listing.moved_to() {
+            Some(to) if self.named.is_none() => Err(self.location.explain(LineageError::Moved(to.clone()))),
+            _ => Ok(()),
+        }
     }
 
     fn warning(&self) -> Option<String> {

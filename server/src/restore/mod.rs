@@ -25,3 +25,4 @@ pub use self::history::{Entry, History};
 pub use self::moment::Moment;
 pub use self::peers::PeerBackups;
 pub use self::source::{Source, scratch};
+pub use crate::backups::stored_locations;

@@ -8,14 +8,12 @@ use futures_util::TryFutureExt as _;
 use futures_util::future::BoxFuture;
 use quorate_backup::{Ancestry, BackupError, Credentials, Depth, Epochs, Location, Position, Takeover};
 use quorate_cluster::message::bootstrap::Origin;
-use quorate_cluster::node::{Backups, Consent, LastState, Target};
+use quorate_cluster::node::{Backups, Consent, Found, LastState, Target};
 use quorate_machine::delta::{Command, SYSTEM_SERVICE};
 use quorate_machine::provenance::{Fork, Role};
-use quorate_machine::{BACKUP_CONTINUOUS, BACKUP_SCHEDULE, GAP, Reader, Registry, Settings, SystemCommand};
-use quorate_policy::epochs::Epoch;
-use quorate_service::tables::Damage;
-use quorate_service::{Service as _, codec};
-use quorate_services::locks::{Locks, blockers};
+use quorate_machine::{BACKUP_CONTINUOUS, BACKUP_SCHEDULE, GAP, Registry, Settings, SystemCommand};
+use quorate_policy::epochs::{Epoch, Trail};
+use quorate_service::codec;
 use quorate_storage::snapshot;
 use tokio::runtime::Handle;
 use tokio::sync::Mutex;
@@ -33,7 +31,7 @@ pub struct PeerBackups {
     /// It refers to `clone_from` if there is one.
     at: Option<Moment>,
     consent: Consent,
-    /// For the home of the original, if that is another location.
+    /// For the other backup locations of the original.
     credentials: Credentials,
     builder: Arc<Mutex<StateBuilder>>,
 }
@@ -67,11 +65,8 @@ impl PeerBackups {
         Self { consent, credentials, ..self }
     }
 
-    fn epochs(&self, location: &str, root: &str) -> Result<Epochs, BackupError> {
-        Ok(match self.restore_from.as_ref().filter(|own| own.is_named_by(location)) {
-            Some(own) => Epochs::new(own, root),
-            None => Epochs::new(&Location::open(location, &self.credentials)?, root),
-        })
+    fn epochs(&self, root: &str) -> Result<Epochs, String> {
+        Ok(Epochs::new(self.location(false)?, root))
     }
 
     fn location(&self, is_clone: bool) -> Result<&Location, String> {
@@ -87,30 +82,30 @@ impl PeerBackups {
         }
     }
 
-    async fn find_target(&self) -> Result<Option<Target>, String> {
+    async fn find_target(&self) -> Result<Found, String> {
         let depth = if self.at.is_some() { Depth::All } else { Depth::Recent };
         let Some(source) = &self.clone_from else {
             let location = self.location(false)?;
-            return match list(location, depth).await? {
-                Some(catalog) => {
-                    let at = self.at.filter(|at| !catalog.listing.has_used(&at.to_string()));
-                    target(&catalog, at, false).await.map(Some).map_err(with_way_out)
-                }
-                None if self.at.is_some() => {
-                    Err(format!("{location} has no backup. For an empty cluster, leave out --at"))
-                }
-                None => match location.find_misplaced().await {
-                    Some(found) => Err(format!(
-                        "{location} has no backup under its original name, but there is {found}. Name the folder \
-                         that contains the backups, and undo any renaming. For an empty cluster, name an empty folder"
-                    )),
-                    None => Ok(None),
-                },
-            };
+            let catalog = list(location, depth).await?;
+            if has_lines(&catalog) {
+                let at = self.at.filter(|at| !catalog.listing.has_used(&at.to_string()));
+                return target(&catalog, at, false).await.map_err(with_way_out);
+            }
+            if self.at.is_some() {
+                return Err(format!("{location} has no backup. For an empty cluster, leave out --at"));
+            }
+            return without_backups(catalog).await;
         };
         if let Some(own) = self.restore_from.as_ref().filter(|own| !own.is_named_by(&source.to_string()))
-            && let Some(catalog) = list(own, Depth::Recent).await?
+            && let catalog = list(own, Depth::Recent).await?
+            && (has_lines(&catalog) || !catalog.listing.epochs.is_empty())
         {
+            if !has_lines(&catalog) {
+                return Err(format!(
+                    "a cluster has used {own}, but has no backup there. If its volumes are only unmounted, mount them. \
+                     To make the clone anew, empty that location"
+                ));
+            }
             let head = catalog.lineage().map_err(with_way_out)?.head;
             if !head.backups.is_empty() && head.ancestry().is_none_or(|ancestry| ancestry.copy_of.is_none()) {
                 return Err(format!(
@@ -119,10 +114,13 @@ impl PeerBackups {
                     head.title()
                 ));
             }
-            return target(&catalog, None, false).await.map(Some).map_err(with_way_out);
+            return target(&catalog, None, false).await.map_err(with_way_out);
         }
-        let catalog = list(source, depth).await?.ok_or_else(|| format!("{source} has no backup to clone"))?;
-        target(&catalog, self.at, true).await.map(Some).map_err(with_way_out)
+        let catalog = list(source, depth).await?;
+        if !has_lines(&catalog) {
+            return Err(format!("{source} has no backup to clone"));
+        }
+        target(&catalog, self.at, true).await.map_err(with_way_out)
     }
 
     /// Runs `work` on another thread, because a replay blocks, and the node must answer probes meanwhile.
@@ -142,27 +140,51 @@ impl PeerBackups {
     }
 }
 
-/// Returns `None` if no cluster has written to the location.
-async fn list(location: &Location, depth: Depth) -> Result<Option<Catalog>, String> {
+async fn list(location: &Location, depth: Depth) -> Result<Catalog, String> {
     match Catalog::open(location, depth).await {
         Ok(catalog) if !location.is_named_by(&catalog.location.to_string()) => {
             Err(format!("{location} is one backup; name the location that contains it"))
         }
-        Ok(catalog) => Ok(Some(catalog).filter(|catalog| catalog.listing.lines().next().is_some())),
+        Ok(catalog) => Ok(catalog),
         // In S3, an empty path does not exist. A missing bucket is another error.
-        Err(BackupError::Missing(_)) if location.dir().is_none() => Ok(None),
+        Err(BackupError::Missing(_)) if location.dir().is_none() => Ok(Catalog::empty(location)),
         Err(BackupError::Missing(_)) => Err(format!("{location} does not exist; mount or create it")),
         Err(error) => Err(error.to_string()),
     }
 }
 
-async fn target(catalog: &Catalog, at: Option<Moment>, is_clone: bool) -> Result<Target, RestoreError> {
+fn has_lines(catalog: &Catalog) -> bool {
+    catalog.listing.lines().next().is_some()
+}
+
+/// Decides whether a location in which no backup is listed has never been used.
+async fn without_backups(Catalog { location, listing, .. }: Catalog) -> Result<Found, String> {
+    if let Some(found) = location.find_misplaced().await {
+        return Err(format!(
+            "{location} has no backup under its original name, but there is {found}. Name the folder that contains \
+             the backups, and undo any renaming. For an empty cluster, name an empty folder"
+        ));
+    }
+    if let Some(error) = listing.unread_epoch {
+        return Err(error.to_string());
+    }
+    if let Some((root, _)) = listing.epochs.into_iter().max_by_key(|(_, last)| last.time_ms) {
+        return Ok(Found::Epochs { root });
+    }
+    if location.dir().is_none() {
+        // With a wrong endpoint, a listing can be of another place than the objects.
+        location.probe(rand::random()).await.map_err(|error| error.to_string())?;
+    }
+    Ok(Found::Nothing)
+}
+
+async fn target(catalog: &Catalog, at: Option<Moment>, is_clone: bool) -> Result<Found, RestoreError> {
     let origin = |Position { cluster_id, revision }| Origin { cluster_id, revision };
     if !is_clone {
         // A successor records the end for good, and looks for revoked tokens up to there.
         catalog.lineage()?.head.check_end_known().map_err(|cause| catalog.location.explain(cause))?;
     }
-    Ok(Target {
+    Ok(Found::Backups(Target {
         location: catalog.location.to_string(),
         is_clone,
         origin: origin(catalog.position(at.unwrap_or(Moment::End)).await?),
@@ -170,7 +192,7 @@ async fn target(catalog: &Catalog, at: Option<Moment>, is_clone: bool) -> Result
         end: origin(catalog.lineage()?.end()),
         end_time: catalog.lineage()?.head.end().time_ms,
         first_revision: catalog.listing.highest_revision().saturating_add(GAP),
-    })
+    }))
 }
 
 fn schedule_commands(settings: &Settings) -> Vec<Command> {
@@ -228,6 +250,7 @@ impl StateBuilder {
             Ok(LastState {
                 authorities: reader.authority()?.map(|authority| authority.certificates).unwrap_or_default(),
                 root: reader.provenance()?.root(&last.cluster_id).to_owned(),
+                replaced: reader.provenance()?.replaced,
                 scheduled_to: reader.settings()?.backup_schedule().map(|schedule| schedule.to),
                 schedule: schedule_commands(&reader.settings()?),
                 ..LastState::default()
@@ -258,13 +281,27 @@ impl Backups for PeerBackups {
         self.consent.clone()
     }
 
-    fn last_epoch<'a>(
+    fn probe(&self) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move { self.location(false)?.probe(rand::random()).await.map_err(with_way_out) })
+    }
+
+    fn trail<'a>(
         &'a self,
-        location: &'a str,
         root: &'a str,
         assumed: &'a Epoch,
-    ) -> BoxFuture<'a, Result<Epoch, String>> {
-        Box::pin(async move { self.epochs(location, root)?.last(assumed).await }.map_err(with_way_out))
+        scheduled_to: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<Trail, String>> {
+        Box::pin(async move {
+            let epochs = self.epochs(root)?;
+            let last = epochs.last(assumed).await.map_err(with_way_out)?;
+            Ok(epochs.trail(last, scheduled_to, &self.credentials).await)
+        })
+    }
+
+    fn highest_revision<'a>(&'a self, location: &'a str) -> BoxFuture<'a, Result<u64, String>> {
+        let listing =
+            async move { Location::open(location, &self.credentials)?.listing(Depth::Recent).await };
+        Box::pin(listing.map_ok(|listing| listing.highest_revision()).map_err(with_way_out))
     }
 
     fn create_epoch<'a>(
@@ -273,10 +310,13 @@ impl Backups for PeerBackups {
         root: &'a str,
         epoch: &'a Epoch,
     ) -> BoxFuture<'a, Result<Epoch, String>> {
-        Box::pin(async move { self.epochs(location, root)?.create(epoch).await }.map_err(with_way_out))
+        Box::pin(async move {
+            let epochs = self.epochs(root)?.in_location(location, &self.credentials).map_err(with_way_out)?;
+            epochs.create(epoch).await.map_err(with_way_out)
+        })
     }
 
-    fn find(&self) -> BoxFuture<'_, Result<Option<Target>, String>> {
+    fn find(&self) -> BoxFuture<'_, Result<Found, String>> {
         Box::pin(self.find_target())
     }
 
@@ -301,14 +341,23 @@ impl Backups for PeerBackups {
         })
     }
 
-    fn ended_tokens<'a>(&'a self, target: &'a Target) -> BoxFuture<'a, Result<Vec<String>, String>> {
-        if target.origin == target.end {
+    fn ended_tokens<'a>(
+        &'a self,
+        target: &'a Target,
+        other: &'a [String],
+    ) -> BoxFuture<'a, Result<Vec<String>, String>> {
+        if target.origin == target.end && other.is_empty() {
             return Box::pin(async { Ok(Vec::new()) });
         }
         let origin = target.origin.clone();
+        let other = Vec::from_iter(other.iter().map(|location| Location::open(location, &self.credentials)));
         self.replaying(target.is_clone, async move |builder, catalog| {
             let state = builder.state(catalog, &origin).await?;
-            let ended = catalog.ended_tokens(&state, Discarded::StayRevoked, &builder.registry).await?;
+            let mut ended = catalog.ended_tokens(&state, Discarded::StayRevoked, &builder.registry).await?;
+            for location in other {
+                let catalog = Catalog::open(&location?, Depth::All).await?;
+                ended.extend(catalog.ended_tokens(&state, Discarded::StayRevoked, &builder.registry).await?);
+            }
             ended
                 .iter()
                 .for_each(|name| tracing::info!(name, "token left out: it was revoked or rotated later"));
@@ -346,11 +395,6 @@ impl Backups for PeerBackups {
             Ok(builder.state(catalog, &origin).await?.snapshot.clone())
         })
     }
-
-    fn carry_over(&self, old: &Reader<'_>) -> Result<Vec<Command>, Damage> {
-        let claims = old.view(Locks::NAME, blockers)?;
-        Ok(claims.iter().map(|claim| Command::sessionless(Locks::NAME, codec::encode(claim))).collect())
-    }
 }
 
 #[cfg(test)]
@@ -370,7 +414,7 @@ mod tests {
         let nested = dir.path().join("site/production");
         fs::create_dir_all(&nested).unwrap();
         fs::write(nested.join("manifest.json"), "of another program").unwrap();
-        assert!(peer.find_target().await.unwrap().is_none());
+        assert!(matches!(peer.find_target().await, Ok(Found::Nothing)));
 
         let manifest = Manifest { cluster_id: "0f".repeat(16), ..Manifest::default() };
         let backup = Upload::new(&open(nested), manifest).finish().await.unwrap().location;
@@ -391,7 +435,7 @@ mod tests {
         upload(1).finish().await.unwrap();
         let newest = upload(2).finish().await.unwrap().location;
         let peer = PeerBackups::new(Some(location), None, Some(Moment::Revision(1)), Registry::default());
-        assert_eq!(peer.find_target().await.unwrap().unwrap().end.revision, 2);
+        assert!(matches!(peer.find_target().await, Ok(Found::Backups(target)) if target.end.revision == 2));
 
         let manifest = format!("{newest}/manifest.json");
         fs::remove_file(&manifest).unwrap();

@@ -5,10 +5,11 @@ use std::path::Path;
 use quorate_backup::{Depth, Location};
 use quorate_cluster::founding::{remove_keys_on, secure_on, secure_with};
 use quorate_machine::delta::{Command, SYSTEM_SERVICE};
+use quorate_machine::provenance::Replaced;
 use quorate_machine::{FIRST_NODE_ID, Succession, SystemCommand, id_base};
 use quorate_service::codec;
 use quorate_storage::FORMAT_VERSION;
-use quorate_storage::identity::Identity;
+use quorate_storage::identity::{Identity, new_cluster_id};
 use quorate_storage::node_disk::{self, DiskError, Founding};
 use quorate_storage::offline::Restored;
 use quorate_storage::raft_types::NodeInfo;
@@ -47,15 +48,27 @@ impl Builder {
         snapshot: &Path,
         succession: Succession,
     ) -> Result<String, ServerError> {
+        let cluster_id = new_cluster_id();
+        self.restore_as(&cluster_id, snapshot, succession, None).await.map(|()| cluster_id)
+    }
+
+    /// Like [`Self::restore_cluster`], for a recovery. That needs the id first, and replaces the old cluster.
+    #[doc(hidden)]
+    pub async fn restore_as(
+        &self,
+        cluster_id: &str,
+        snapshot: &Path,
+        succession: Succession,
+        replaced: Option<Replaced>,
+    ) -> Result<(), ServerError> {
         node_disk::check_new_on(self.fs(), &self.data)?;
         let (registry, now) = (self.registry.clone(), self.host.clock.wall());
         let successor = Restored::load(&self.host.medium, &self.data, registry, snapshot)?
-            .succeed(succession, None, now)?;
+            .succeed(succession, None, replaced, now)?;
         let secured = self.secured || successor.was_secured;
         let info = self.clone().secured(secured).fixed_info()?;
-        let (identity, founding) = self.found(successor.node_id, info, secured)?;
-        successor.complete(&identity, founding).await?;
-        Ok(identity.cluster_id)
+        let (identity, founding) = self.found(cluster_id, successor.node_id, info, secured)?;
+        Ok(successor.complete(&identity, founding).await?)
     }
 
     /// Like [`Self::restore_cluster`], from the absolute path or the URL of a backup. For a backup location,
@@ -104,7 +117,7 @@ impl Builder {
         commands: Vec<Command>,
     ) -> Result<(), ServerError> {
         node_disk::check_new_on(self.fs(), &self.data)?;
-        let (identity, mut founding) = self.found(FIRST_NODE_ID, info, self.secured)?;
+        let (identity, mut founding) = self.found(&new_cluster_id(), FIRST_NODE_ID, info, self.secured)?;
         let versions = self.registry.versions().clone();
         let init = SystemCommand::Init { base: id_base(rand::random()), versions };
         founding.commands.insert(0, Command::sessionless(SYSTEM_SERVICE, codec::encode(&init)));
@@ -112,15 +125,16 @@ impl Builder {
         Ok(node_disk::create_on(&self.host.medium, &self.data, &identity, Some(founding)).await?)
     }
 
-    /// Chooses the id of a new cluster, and writes its keys if it is secured.
+    /// Writes the keys of a new cluster if it is secured.
     fn found(
         &self,
+        cluster_id: &str,
         node_id: u64,
         info: NodeInfo,
         secured: bool,
     ) -> Result<(Identity, Founding), ServerError> {
         let identity = Identity {
-            cluster_id: format!("{:032x}", rand::random::<u128>()),
+            cluster_id: cluster_id.to_owned(),
             node_id,
             name: info.name.clone(),
             format_version: FORMAT_VERSION,

@@ -128,7 +128,7 @@ impl Handle {
                 let allowed = ARCHIVE_TAIL.min((limit / 3 * 2).saturating_sub(begun.elapsed()));
                 let written = timeout(allowed, backups.archive_tail()).await;
                 if let Some(error) =
-                    written.map_or_else(|late| Some(late.to_string()), |it| Some(it.err()?.detail()))
+                    written.map_or_else(|late| Some(late.to_string()), |it| Some(it.err()?.to_string()))
                 {
                     tracing::warn!(target: LOG_TARGET, error, "last writes not archived");
                 }

@@ -78,8 +78,7 @@ impl Bound {
         let resolver = options.host.dial.resolver().inspect(|resolver| resolver.load(&options.data));
         let (url, peer, own) = (info.url.clone(), info.peer.clone(), info.clone());
         let node_options = options.node_options(info, peer_listener, handshakes);
-        let consent = &options.restore_check.consent;
-        let checking = check_not_replaced(options.fs(), &options.data, consent, &options.credentials);
+        let checking = check_not_replaced(options.fs(), &options.data, &options.credentials);
         let starting = async move {
             checking.await?;
             Node::start(node_options).await.map_err(ServerError::from)
@@ -107,7 +106,7 @@ impl Bound {
         pipeline.metrics().requests.log_from(options.slow_request);
         let backups =
             Backups::start(pipeline.clone(), options.credentials, options.restore_check, stop.subscribe());
-        backups.first_look().await;
+        backups.first_poll().await;
         let (followed, transcript) = (node.clone(), options.transcript);
         task::spawn_restarting("transcript", move || transcript.follow(followed.clone()));
         let (confirming, stopped) = (pipeline.clone(), stop.subscribe());

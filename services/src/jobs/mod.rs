@@ -40,6 +40,7 @@ mod query;
 pub(crate) mod rates;
 mod refusals;
 mod resize;
+mod restore;
 mod results;
 mod ring;
 mod stored;
@@ -247,9 +248,14 @@ impl Service for Jobs {
 
     fn restored(&self, tables: &mut Tables<'_>, context: &mut Context<'_>) {
         members::end_all(tables, context);
+        restore::end_at_most_once(tables, context);
         if tokens::is_shared(context) {
             tokens::skip_to_clock(tables, context);
         }
+    }
+
+    fn cloned(&self, tables: &mut Tables<'_>, _: &mut Context<'_>) {
+        restore::pause_all(tables);
     }
 
     fn holds_fence(&self, view: &View<'_>, token: u64) -> bool {

@@ -37,7 +37,6 @@ pub use self::answer::{
     Waiter,
 };
 #[doc(hidden)]
-pub use self::blockers::blockers;
 pub(crate) use self::claims::is_held;
 pub use self::command::{Acquire, COLLECT_MS, Command, DEFAULT_TTL_MS, MAX_WAIT_MS, Reply, SHARED};
 pub(crate) use self::leases::{attach, ended_leases, forget_ended, lease_deadline};
@@ -138,8 +137,16 @@ impl Service for Locks {
     }
 
     fn restored(&self, tables: &mut Tables<'_>, context: &mut Context<'_>) {
+        let blockers = blockers::of_grants(tables);
         expiry::end_all(tables, context);
+        tokens::limit_to_clock(tables, context);
         tokens::skip_to_clock(tables, context);
+        blockers::grant(tables, context, blockers);
+    }
+
+    fn cloned(&self, tables: &mut Tables<'_>, context: &mut Context<'_>) {
+        // The holders are clients of the original.
+        expiry::end_all(tables, context);
     }
 
     fn holds_fence(&self, view: &View<'_>, token: u64) -> bool {

@@ -233,8 +233,10 @@ fn a_restore_ends_all_leases_and_its_tokens_are_larger() {
     let waiter = cluster.lease(60_000);
     cluster.acquire(claim("x", waiter)).unwrap();
     cluster.replicas.restore(0);
-    cluster.assert_is_empty();
     assert!(!cluster.writes_with(token));
+    assert_eq!(cluster.acquire(Acquire::new("x")).unwrap_err(), "locked", "its holder may still work");
+    cluster.advance(60_000);
+    cluster.assert_is_empty();
     assert_eq!(cluster.send(&Command::RenewLease { lease }).unwrap_err(), "lease_ended");
     assert!(cluster.acquire(Acquire::new("x")).unwrap().unwrap() > token + GAP);
 }
@@ -246,10 +248,26 @@ fn a_second_restore_of_a_backup_gives_larger_tokens_than_the_first() {
         let (mut cluster, ..) = held();
         cluster.time = now;
         cluster.replicas.restore(now);
-        cluster.acquire(Acquire::new("x")).unwrap().unwrap()
+        cluster.acquire(Acquire::new("y")).unwrap().unwrap()
     });
     assert!(first > 1_000 * GAP, "the old cluster may have granted more locks than the gap");
     assert!(second >= first + 1_000_000 && second < 1 << 53, "{first}, then {second}");
+}
+
+#[test]
+fn a_return_to_the_first_state_gives_larger_tokens_than_a_chain_of_restores() {
+    const NOW: u64 = 1_800_000_000_000;
+    let token_after = |restores: &[u64]| {
+        let (mut cluster, ..) = held();
+        let tokens = restores.iter().map(|now| {
+            cluster.time = *now;
+            cluster.replicas.restore(*now);
+            cluster.acquire(Acquire::new(now.to_string())).unwrap().unwrap()
+        });
+        Vec::from_iter(tokens)
+    };
+    let tokens = [token_after(&[NOW, NOW + 1_000, NOW + 2_000]), token_after(&[NOW + 3_000])].concat();
+    assert!(tokens.is_sorted_by(|earlier, later| earlier < later), "{tokens:?}");
 }
 
 #[test]

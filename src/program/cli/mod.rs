@@ -343,8 +343,8 @@ fn dispatch(cli: Cli, services: Services) -> Result<Exit, CliError> {
             let settings = store.settings().ok().flatten().filter(|_| in_node);
             restore_check.is_only_stored = settings.as_ref().is_some_and(|settings| settings.omits_restore);
             restore_check.consent = settings.as_ref().map(Settings::consent).unwrap_or_default();
-            restore_check.consent.word =
-                config.pick("replaces", restore_check.consent.word.take(), crate::config::parsed)?;
+            restore_check.consent.confirmation =
+                config.pick("replaces", restore_check.consent.confirmation.take(), crate::config::parsed)?;
             // The node has already chosen between its flag and the settings.
             if let Some(bytes) = settings.as_ref().and_then(|settings| settings.memory).or(memory) {
                 quorate_storage::ram::Ram::set_limit(bytes);

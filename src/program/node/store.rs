@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use quorate_agent::node::members;
 use quorate_api::nodes::Node;
 use quorate_cluster::node::Consent;
-use quorate_policy::epochs::Word;
+use quorate_policy::epochs::Confirmation;
 use quorate_storage::fence::NODE;
 use quorate_storage::fs::Os;
 use quorate_tls::write_private;
@@ -58,7 +58,7 @@ pub(crate) struct Settings {
     pub(crate) asks: bool,
     /// The `--replaces` of the last start, for its server. The next start does not inherit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) replaces: Option<Word>,
+    pub(crate) replaces: Option<Confirmation>,
     /// The location that they clone, unless they have backups of their own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) clone_from: Option<String>,
@@ -75,7 +75,7 @@ fn asks_by_default() -> bool {
 
 impl Settings {
     pub(crate) fn consent(&self) -> Consent {
-        Consent { asks: self.asks, word: self.replaces.clone() }
+        Consent { asks: self.asks, confirmation: self.replaces.clone() }
     }
 }
 

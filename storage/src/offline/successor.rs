@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use openraft::storage::RaftLogStorage as _;
 use quorate_machine::delta::encode_entry;
-use quorate_machine::provenance::Fork;
+use quorate_machine::provenance::{Fork, Replaced};
 use quorate_machine::{ApplyError, Machine, Reader, Registry, Succession};
 use quorate_service::Millis;
 use quorate_service::tables::Rows as _;
@@ -88,9 +88,11 @@ impl Restored {
         mut self,
         succession: Succession,
         fork: Option<&Fork>,
+        replaced: Option<Replaced>,
         now: Millis,
     ) -> Result<Successor, DiskError> {
-        let node_id = self.machine.succeed_at(&mut self.rows, succession, fork, now).map_err(cannot_run)?;
+        let node_id =
+            self.machine.succeed_at(&mut self.rows, succession, fork, replaced, now).map_err(cannot_run)?;
         Ok(Successor { node_id, was_secured: self.reader().permissions() != 0, tables: self })
     }
 }

@@ -218,8 +218,7 @@ async fn the_archive_reaches_back_to_the_oldest_backup_that_is_kept() {
     cluster
         .until("the first part is deleted", async || sh(&cluster, &format!("! test -e {first}")).await.ok())
         .await;
-    sh(&cluster, "quorate backup schedule --off").await.expect(0);
-    assert_eq!(cluster.cluster_status().await.unwrap().settings["backup-continuous"], "off");
+    sh(&cluster, "quorate backup schedule --off").await.expect(0).complains(&["the archive has ended"]);
 }
 
 #[tokio::test]
@@ -274,7 +273,7 @@ async fn the_log_is_complete_although_backups_precede_and_follow_the_archive() {
     sh(&cluster, "quorate backup create store; quorate client add 1; ln -s store backups").await.expect(0);
     sh(&cluster, "quorate backup schedule --every 1h --to backups --continuous").await.expect(0);
     // The first scheduled backup deletes the parts before it.
-    cluster.until_logged("S1", "-1 revision=").await;
+    cluster.until_logged("S1", r#"-1" revision="#).await;
     until_archived(&cluster, write(&cluster, "add hits 1").await).await;
     let script = "quorate backup schedule --off; quorate client add 1; quorate backup create backups";
     sh(&cluster, script).await.expect(0);
@@ -322,4 +321,12 @@ async fn a_schedule_without_keep_has_the_retention_of_the_previous_one() {
         let resume = format!("quorate {off}; quorate backup schedule --every 1h --to backups");
         sh(&cluster, &resume).await.expect(0).says("keep 52w ");
     }
+}
+
+#[tokio::test]
+async fn finalize_adds_no_archive_that_was_turned_off() {
+    let cluster = super::at_version_6().await;
+    sh(&cluster, "quorate backup schedule --every 1h --to backups --continuous=false").await.expect(0);
+    assert!(!sh(&cluster, "quorate cluster upgrade finalize").await.expect(0).stderr.contains("archived"));
+    assert_eq!(cluster.cluster_status().await.unwrap().settings["backup-continuous"], "off");
 }

@@ -1,7 +1,7 @@
 //! Recoveries of a copied volume, beside the original. They look like those of a survivor that went down early.
 
+use quorate_harness::Cluster;
 use quorate_harness::cli::Run;
-use quorate_harness::{Cluster, ensure};
 
 use super::{begin_archive, sh, until_archived, write};
 
@@ -27,36 +27,19 @@ async fn start_copy(cluster: &Cluster) {
     cluster.wait_ready("copy").await;
 }
 
-async fn until_doctor_of_copy_says(cluster: &Cluster, text: &str) {
-    let says = async || {
-        let report = on_copy(cluster, "doctor --json").await.stdout;
-        ensure(report.contains(text), report)
-    };
-    cluster.until(&format!("the doctor says {text:?}"), says).await;
-}
-
 async fn has_takeover(cluster: &Cluster) -> Result<Run, String> {
     sh(cluster, "ls backups/lineage-*/takeover.json").await.ok()
 }
 
-/// Returns a stopped cluster that has archived a write which the recovered copy of S1 lacks.
-async fn recovered_behind_the_archive() -> Cluster {
+/// Returns a cluster that has archived a write which the copy of S1 lacks. Only S1 is stopped.
+async fn copied_behind_the_archive() -> Cluster {
     let mut cluster = Cluster::start(3).await;
     begin_archive(&cluster).await;
     cluster.equal_hashes().await;
     cluster.kill9("S1");
     copy_volume(&mut cluster).await;
     until_archived(&cluster, write(&cluster, "set hits 1").await).await;
-    cluster.kill9_all();
-    sh(&cluster, RECOVER).await.expect(0);
     cluster
-}
-
-/// Moves the wall clock of the copy beyond the time for which an archive must be silent.
-fn let_time_pass(cluster: &mut Cluster) {
-    let faults = cluster.compile_preload("tests/harness/scenarios/faults.c");
-    let env = [("LD_PRELOAD".to_owned(), faults), ("AHEAD_SECS".to_owned(), "300".to_owned())];
-    cluster.server_mut("copy").env.extend(env);
 }
 
 #[tokio::test]
@@ -78,37 +61,17 @@ async fn a_recovered_copy_stops_itself_and_not_the_original() {
 }
 
 #[tokio::test]
-async fn a_recovery_behind_the_archive_takes_the_location_when_that_is_silent() {
-    let mut cluster = recovered_behind_the_archive().await;
-    start_copy(&cluster).await;
-    until_doctor_of_copy_says(&cluster, "silent for 150 s").await;
-    // A deployment may repeat its schedule meanwhile.
-    on_copy(&cluster, "backup schedule --every 1h --to backups --continuous").await.expect(0);
-    assert!(has_takeover(&cluster).await.is_err());
-
-    cluster.kill9("copy");
-    let_time_pass(&mut cluster);
-    start_copy(&cluster).await;
-    cluster.until("the recovered cluster has the location", async || has_takeover(&cluster).await).await;
-}
-
-#[tokio::test]
-async fn a_recovery_needs_a_confirmation_if_its_original_has_written_since() {
-    let mut cluster = recovered_behind_the_archive().await;
-    restart_originals(&cluster).await;
-    until_archived(&cluster, write(&cluster, "set hits 2").await).await;
-    let original = cluster.own_status("S1").await.unwrap().cluster_id;
+async fn a_recovery_behind_the_archive_continues_the_backups_and_stops_its_original() {
+    let cluster = copied_behind_the_archive().await;
     cluster.kill9_all();
-
-    let_time_pass(&mut cluster);
+    sh(&cluster, RECOVER).await.expect(0);
     start_copy(&cluster).await;
-    let confirmation = format!("cluster set replaces {original}");
-    until_doctor_of_copy_says(&cluster, &confirmation).await;
-    assert!(has_takeover(&cluster).await.is_err());
-    sh(&cluster, "quorate export --from backups").await.expect(0).says(r#""value":2"#);
-
-    on_copy(&cluster, &confirmation).await.expect(0);
     cluster.until("the recovered cluster has the location", async || has_takeover(&cluster).await).await;
+    on_copy(&cluster, "client set hits 7").await.expect(0);
+    let has_write = async || sh(&cluster, "quorate export --from backups | grep ':7}'").await.ok();
+    cluster.until("it continues the archive", has_write).await;
+    cluster.server("S2").serve("", &[]);
+    cluster.server("S2").finish().await.fails(1, "restored as cluster");
 }
 
 #[tokio::test]

@@ -110,9 +110,9 @@ async fn old_disks_write_nothing_to_a_destination_that_the_cluster_has_left_sinc
 
 /// A return to snapshots from before `finalize` leaves a writer in the epochs that the cluster does not know.
 #[tokio::test]
-async fn a_cluster_without_tenures_keeps_writing_once_the_other_history_is_moved_away() {
+async fn a_cluster_without_writer_terms_keeps_writing_once_the_other_history_is_moved_away() {
     let cluster = at_version_5().await;
-    let schedule = "quorate backup schedule --every 1s --keep 100 --to backups";
+    let schedule = "quorate backup schedule --every 1s --keep 100 --to backups --continuous=false";
     let written =
         |count| format!("until [[ $(ls backups/*/manifest.json | wc -l) -ge {count} ]]; do sleep 0.1; done");
     roll_back(&cluster, &format!("quorate cluster upgrade finalize; {schedule}; {}", written(1))).await;
@@ -125,7 +125,9 @@ async fn a_cluster_without_tenures_keeps_writing_once_the_other_history_is_moved
 async fn begin_behind_and_unmount(cluster: &Cluster, schedule: &str) {
     sh(cluster, "mkdir store mount; ln -s store backups").await.expect(0);
     roll_back(cluster, &format!("{}; quorate backup create backups", adds(15))).await;
-    sh(cluster, &format!("quorate backup schedule {schedule} --to backups")).await.expect(0);
+    sh(cluster, &format!("quorate backup schedule {schedule} --to backups --continuous=false"))
+        .await
+        .expect(0);
     cluster.until_logged("S1", "have not written").await;
     sh(cluster, &format!("{}; ln -sfn mount backups", adds(20))).await.expect(0);
 }
@@ -226,15 +228,13 @@ async fn an_unreadable_backup_is_not_taken_for_a_missing_one() {
 }
 
 #[tokio::test]
-async fn a_confirmed_successor_needs_no_schedule_to_continue_the_backups() {
+async fn a_successor_that_went_back_in_time_continues_the_backups_from_its_schedule_on() {
     let cluster = rewound().await;
     on_successor(&cluster, "backup create backups").await.expect(0);
     sh(&cluster, "quorate export --from backups").await.fails(1, "several clusters");
-    let manifest = sh(&cluster, r#"cat "$(<first)/manifest.json""#).await.expect(0).json();
-    on_successor(&cluster, &format!("cluster set replaces {}", manifest["cluster_id"])).await.expect(0);
-    let newest = on_successor(&cluster, "backup create backups").await.expect(0).stdout;
-    sh(&cluster, "quorate backup verify backups").await.expect(0).says(newest.trim());
-    sh(&cluster, "quorate export --from backups").await.expect(0);
+    on_successor(&cluster, "backup schedule --every 1h --to backups").await.expect(0);
+    let is_restorable = async || sh(&cluster, "quorate backup verify backups").await.ok();
+    cluster.until("the location has one lineage", is_restorable).await;
 }
 
 #[tokio::test]

@@ -1,5 +1,7 @@
 //! Successors, rehearsals and clones, and the backups that they share with their original.
 
+mod consent;
+mod defaults;
 mod epochs;
 mod old_disks;
 
@@ -13,9 +15,10 @@ use serde_json::Value;
 use super::peers::{addresses, as_user, entries, findings, log_in, machines, new_secret, start, until_waits};
 use crate::history::pairs::{ALLOW, App, ONLY_DATA};
 
-fn word_in(text: &str) -> Option<String> {
-    let (_, rest) = text.rsplit_once("QUORATE_REPLACES=")?;
-    Some(rest.chars().take_while(|it| it.is_ascii_hexdigit() || *it == ':').collect())
+/// The last value of this setting in a message.
+fn value_in(text: &str, setting: &str) -> Option<String> {
+    let (_, rest) = text.rsplit_once(&format!("{setting}="))?;
+    Some(rest.chars().take_while(|it| it.is_ascii_alphanumeric() || *it == ':').collect())
 }
 
 /// A cluster of one node, with its own secret and its own backup location.
@@ -75,7 +78,7 @@ impl Site {
     }
 
     async fn schedule(&self, to: &str) -> Run {
-        self.run(&format!("backup schedule --every 1h --continuous --to {to}")).await
+        self.run(&format!("backup schedule --every 1h --to {to}")).await
     }
 
     /// Returns the revision.
@@ -87,6 +90,13 @@ impl Site {
 
     async fn balance(&self) -> i64 {
         self.run("client get balance").await.expect(0).parse()
+    }
+
+    /// Takes a lock for ten minutes, and returns its fencing token.
+    async fn lock(&self, name: &str) -> u64 {
+        let reply =
+            self.run(&format!("call locks acquire name={name} ttl_ms=600000 --json")).await.expect(0).json();
+        reply["token"].as_u64().expect("a token")
     }
 
     async fn has_token(&self) -> bool {
@@ -132,13 +142,22 @@ impl Site {
         restored
     }
 
-    /// Waits until the empty node asks for a person's word, and returns that.
-    async fn word(&self) -> String {
-        until("the node asks for a word", async || {
+    /// Waits until the empty node asks for a confirmation, and returns that.
+    async fn confirmation(&self) -> String {
+        until("the node asks for a confirmation", async || {
             let answer = self.node().admin("health --ready").await.stderr;
-            word_in(&answer).ok_or(answer)
+            value_in(&answer, "QUORATE_REPLACES").ok_or(answer)
         })
         .await
+    }
+
+    /// Restarts the empty node, and confirms the loss that it asks about.
+    async fn restore_with_confirmation(&self, flags: &[&str]) {
+        self.cluster.kill9_all();
+        self.start(flags);
+        let confirmation = self.confirmation().await;
+        self.cluster.kill9_all();
+        self.boot(&[flags, &["--replaces", &confirmation]].concat()).await;
     }
 
     fn take_secret_of(&self, other: &Self) {
@@ -147,30 +166,25 @@ impl Site {
 }
 
 #[tokio::test]
-async fn a_restore_under_another_ca_writes_to_the_backups_only_after_a_confirmation() {
+async fn a_restore_under_another_ca_needs_a_confirmation_that_a_live_original_voids() {
     let production = Site::production().await;
-    let original = production.id().await;
     let staging = Site::new().await;
-    staging.start(&["--restore-from", &production.backups, "--restore-mode", "ask"]);
-    assert!(staging.word().await.starts_with(&original));
+    staging.start(&["--restore-from", &production.backups]);
+    until_waits(staging.node(), "another CA").await;
+    let first = staging.confirmation().await;
+    assert!(first.starts_with(&production.id().await));
     staging.cluster.kill9_all();
-    staging.boot(&["--restore-from", &production.backups]).await;
-    staging.set(1).await;
-    assert!(staging.has_token().await && staging.finds("unconfirmed_restore").await);
-    staging.schedule(&production.backups).await.expect(0);
-    std::os::unix::fs::symlink(&production.backups, staging.cluster.dir().join("alias")).unwrap();
-    staging.run("backup create alias").await.fails(1, "is a copy");
-    staging.schedule("alias").await.fails(1, "is a copy");
-    assert!(production.folders(&staging.id().await[..12]).is_empty());
+    staging.start(&["--restore-from", &production.backups, "--replaces", &first]);
+    until_waits(staging.node(), "has answered").await;
 
     production.set(777).await;
     production.lose_disk().await;
-    production.run("export --from backups").await.expect(0).says(":777");
-    staging.run(&format!("cluster set replaces {}", "f".repeat(32))).await.fails(1, &original);
-    staging.run(&format!("cluster set replaces {original}")).await.expect(0);
-    staging.until_backed_up(&production.backups).await;
-    assert!(!staging.finds("unconfirmed_restore").await);
-    production.run("export --from backups").await.expect(0).says(r#""value":1}"#);
+    staging.cluster.kill9_all();
+    production.take_secret_of(&staging);
+    production.restore_with_confirmation(&["--restore-from", &production.backups]).await;
+    assert_eq!((production.balance().await, production.has_token().await), (777, true));
+    production.until_backed_up(&production.backups).await;
+    assert!(!production.finds("unconfirmed_restore").await);
 }
 
 /// After a rollback, a running node launches the old program.
@@ -192,6 +206,7 @@ async fn a_node_passes_its_server_only_flags_that_release_0_4_0_knows() {
 async fn a_clone_needs_its_own_secret_and_returns_from_its_own_backups() {
     let production = Site::production().await;
     production.run("jobs schedule add billing --every 1s").await.expect(0);
+    production.run("jobs submit hello").await.expect(0);
     production.app().await.store().await;
     let at = production.set(100).await.to_string();
     production.set(200).await;
@@ -228,6 +243,7 @@ async fn a_clone_needs_its_own_secret_and_returns_from_its_own_backups() {
         })
         .await;
     clone.run("backup schedule").await.expect(0).says("never");
+    assert_eq!(clone.run("jobs resume --json").await.expect(0).json()["changed"], true);
     until("its job schedule is paused", async || {
         let listed = clone.run("jobs schedule list --json").await.ok()?.json();
         ensure(listed["schedules"][0]["paused"] == true, listed)
@@ -253,7 +269,7 @@ async fn a_restore_goes_back_in_time_only_once_and_revives_no_token() {
     let at = site.set(100).await.to_string();
     site.run("token revoke app").await.expect(0);
     site.run("token create later --allow *=read").await.expect(0);
-    site.run(&format!("backup schedule --every 2h --continuous --to {}", site.backups)).await.expect(0);
+    site.run(&format!("backup schedule --every 2h --to {}", site.backups)).await.expect(0);
     let mistake = site.set(0).await;
     let flags = ["--restore-from", &site.backups, "--at", &at];
     site.lose_disk().await;
@@ -332,13 +348,13 @@ async fn a_node_with_only_itself_in_its_peers_does_not_restore_beside_a_live_mem
     rebuilt.start(&["--restore-from", &production.backups]);
     until_waits(rebuilt.node(), "has answered").await;
 
-    // A person's word does not overrule a member that answers, even if that cannot reach its home.
-    let word = rebuilt.word().await;
+    // A confirmation does not overrule a member that answers, even if that cannot reach its location.
+    let confirmation = rebuilt.confirmation().await;
     rebuilt.cluster.kill9_all();
     let volume = format!("{}-volume", production.backups);
     fs::rename(&production.backups, &volume).unwrap();
     fs::write(&production.backups, "no directory").unwrap();
-    rebuilt.start(&["--restore-from", &volume, "--replaces", &word]);
+    rebuilt.start(&["--restore-from", &volume, "--replaces", &confirmation]);
     until_waits(rebuilt.node(), &production.node().peer.address()).await;
     production.cluster.kill9_all();
     until_waits(rebuilt.node(), "150 s").await;
@@ -371,10 +387,11 @@ async fn the_old_machine_does_not_restore_beside_a_cluster_that_has_moved_away_f
     new.boot(&[]).await;
 
     fs::remove_file(&old.backups).and_then(|()| fs::rename(volume, &old.backups)).expect("a location");
-    // Any change of a setting makes the server try again.
-    new.run("cluster set stabilization 6s").await.expect(0);
+    // A start saves the wait for the next attempt.
+    new.node().stop(Signal::TERM).await.expect(0);
+    new.boot(&[]).await;
     old.start(&["--restore-from", &old.backups]);
-    until_waits(old.node(), "has changed its backup location").await;
+    until_waits(old.node(), "has later writes").await;
     // The setting has no effect, and stays accepted.
     new.run("cluster set call-former-peers off").await.expect(0);
 }
@@ -386,8 +403,10 @@ async fn the_schedule_of_a_rehearsal_writes_nothing_beside_a_cluster_that_answer
     site.run("backup create backups").await.expect(0);
     site.cluster.until_logged("S1", "epoch created").await;
     let rehearsal = site.restore_by_hand().await;
-    rehearsal.soon(&format!("backup schedule --every 1h --to {}", site.backups)).await;
-    rehearsal.until_logged("S1", "may still run").await;
+    rehearsal.soon("client get").await;
+    for request in ["schedule --every 1h --to", "create"] {
+        rehearsal.cli(&format!("backup {request} {}", site.backups)).await.fails(1, "still runs");
+    }
     assert!(site.folders(&rehearsal.own_status("S1").await.unwrap().cluster_id[..12]).is_empty());
     site.set(7).await;
     site.run("backup create backups").await.expect(0);
@@ -397,7 +416,7 @@ async fn the_schedule_of_a_rehearsal_writes_nothing_beside_a_cluster_that_answer
 }
 
 #[tokio::test]
-async fn a_successor_from_a_stale_mirror_does_not_write_beside_newer_backups() {
+async fn peers_with_a_stale_mirror_ask_before_they_lose_newer_backups() {
     let site = Site::production().await;
     site.node().stop(Signal::TERM).await.expect(0);
     let mirror = format!("{}-mirror", site.backups);
@@ -409,8 +428,9 @@ async fn a_successor_from_a_stale_mirror_does_not_write_beside_newer_backups() {
     })
     .await;
     site.lose_disk().await;
-    site.boot(&["--restore-from", &mirror]).await;
-    site.cluster.until_logged("S1", "that the restore did not see").await;
-    assert!(site.finds("backup_destination").await);
-    assert!(site.folders(&site.id().await[..12]).is_empty());
+    site.start(&["--restore-from", &mirror]);
+    until_waits(site.node(), "has later writes").await;
+    site.restore_with_confirmation(&["--restore-from", &mirror]).await;
+    assert_eq!(site.balance().await, 0);
+    site.until_backed_up(&site.backups).await;
 }

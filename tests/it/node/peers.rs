@@ -32,6 +32,10 @@ pub(super) fn command(cluster: &Cluster, name: &str, flags: &[&str]) -> Command 
     let mut command = cluster.server(name).node_with_ports(&["--name", name]);
     command.current_dir(cluster.dir()).args(flags);
     command.env("QUORATE_SECRET_FILE", "secret").env("QUORATE_PEERS", addresses(cluster, &ALL));
+    // Most tests need no person to confirm a loss. The node stores the mode.
+    if !cluster.server(name).data.join("node/settings.json").exists() {
+        command.env("QUORATE_RESTORE_MODE", "auto");
+    }
     command
 }
 

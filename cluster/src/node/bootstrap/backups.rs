@@ -4,12 +4,10 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use futures_util::future::BoxFuture;
-use quorate_machine::Reader;
 use quorate_machine::delta::Command;
-use quorate_machine::provenance::Fork;
-use quorate_policy::epochs::{Epoch, Word};
+use quorate_machine::provenance::{Fork, Replaced};
+use quorate_policy::epochs::{Confirmation, Epoch, Trail};
 use quorate_service::Millis;
-use quorate_service::tables::Damage;
 use quorate_storage::raft_types::NodeInfo;
 
 use crate::message::bootstrap::Origin;
@@ -22,15 +20,22 @@ pub trait Backups: Send + Sync {
     /// What a person has said about a restore.
     fn consent(&self) -> Consent;
 
-    /// Reads the last epoch of the family `root` in a location. Without one, it returns `assumed`.
-    fn last_epoch<'a>(
+    /// Checks that this peer can write to the location of `--restore-from`.
+    fn probe(&self) -> BoxFuture<'_, Result<(), String>>;
+
+    /// Reads the last epochs of the family `root`, beginning in that location. Without one there, `assumed`
+    /// stands for it.
+    fn trail<'a>(
         &'a self,
-        location: &'a str,
         root: &'a str,
         assumed: &'a Epoch,
-    ) -> BoxFuture<'a, Result<Epoch, String>>;
+        scheduled_to: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<Trail, String>>;
 
-    /// Tries to create an epoch there, and returns the one that has its number afterwards.
+    /// The highest revision in a location.
+    fn highest_revision<'a>(&'a self, location: &'a str) -> BoxFuture<'a, Result<u64, String>>;
+
+    /// Tries to create an epoch in a location, and returns the one that has its number afterwards.
     fn create_epoch<'a>(
         &'a self,
         location: &'a str,
@@ -38,14 +43,18 @@ pub trait Backups: Send + Sync {
         epoch: &'a Epoch,
     ) -> BoxFuture<'a, Result<Epoch, String>>;
 
-    /// Finds the state to begin with; `None` for an empty cluster.
-    fn find(&self) -> BoxFuture<'_, Result<Option<Target>, String>>;
+    /// Finds the state to begin with.
+    fn find(&self) -> BoxFuture<'_, Result<Found, String>>;
 
     /// Reads the last state of the original. This can take long.
     fn inspect<'a>(&'a self, target: &'a Target) -> BoxFuture<'a, Result<LastState, String>>;
 
-    /// Returns the names of the target's tokens that were revoked or rotated later.
-    fn ended_tokens<'a>(&'a self, target: &'a Target) -> BoxFuture<'a, Result<Vec<String>, String>>;
+    /// Returns the names of the target's tokens that were revoked or rotated later, also in the `other` locations.
+    fn ended_tokens<'a>(
+        &'a self,
+        target: &'a Target,
+        other: &'a [String],
+    ) -> BoxFuture<'a, Result<Vec<String>, String>>;
 
     /// Records in the location that the cluster `successor` begins at the target.
     fn record<'a>(&'a self, successor: &'a str, target: &'a Target) -> BoxFuture<'a, Result<(), String>>;
@@ -56,12 +65,6 @@ pub trait Backups: Send + Sync {
         origin: &'a Origin,
         fork: Option<&'a Fork>,
     ) -> BoxFuture<'a, Result<PathBuf, String>>;
-
-    /// Returns commands that the new cluster applies first, given the last state of the old one.
-    ///
-    /// # Errors
-    /// If a row cannot be read.
-    fn carry_over(&self, old: &Reader<'_>) -> Result<Vec<Command>, Damage>;
 }
 
 /// The flags that say whether a cluster may be replaced.
@@ -70,16 +73,30 @@ pub struct Consent {
     /// False only with `--restore-mode auto`.
     pub asks: bool,
     /// `--replaces`.
-    pub word: Option<Word>,
+    pub confirmation: Option<Confirmation>,
 }
 
 impl Default for Consent {
     fn default() -> Self {
-        Self { asks: true, word: None }
+        Self { asks: true, confirmation: None }
     }
 }
 
 /// What a listing of the location says.
+#[derive(Debug, Clone)]
+pub enum Found {
+    /// No cluster has used it.
+    Nothing,
+    /// A cluster has created epochs there, but no backup.
+    Epochs {
+        /// The end of the id that names their folder.
+        root: String,
+    },
+    /// A state to begin with.
+    Backups(Target),
+}
+
+/// The backups that the peers restore.
 #[derive(Debug, Clone)]
 pub struct Target {
     /// The path or URL.
@@ -114,6 +131,16 @@ pub struct LastState {
     pub root: String,
     /// The location of its schedule.
     pub scheduled_to: Option<String>,
+    /// What it has replaced, and has yet to fence. An earlier state does not know that.
+    pub replaced: Replaced,
     /// The commands that set its schedule and its archive; empty without a schedule.
     pub schedule: Vec<Command>,
+}
+
+/// The state that the peers would restore.
+#[derive(Clone, Copy)]
+pub(super) struct Restore<'a> {
+    pub(super) target: &'a Target,
+    pub(super) scheduled_to: Option<&'a str>,
+    pub(super) has_other_ca: bool,
 }

@@ -1,51 +1,48 @@
-//! The peer that bootstraps a successor first challenges the original in its home (design/identity.md).
+//! The peer that bootstraps a successor first challenges the original in its backup location (design/identity.md).
 //!
-//! Invariant: it bootstraps only under the id that the home's last epoch names as the owner, unless it could
-//! not write there throughout the wait.
+//! Invariant: it bootstraps only under the id that the last epoch there names as the owner.
 
 use std::time::Duration;
 
-use quorate_policy::epochs::{Epoch, Kind, Mandate, Party, Step, Stopwatch, Word, decide};
+use quorate_machine::provenance::Replaced;
+use quorate_policy::epochs::{Action, Challenger, Decision, Epoch, Purpose, Stopwatch};
+use quorate_storage::identity::new_cluster_id;
 use tokio::time::Instant;
 
 use super::Bootstrap;
-use super::backups::{Backups, Consent, LastState, Target};
+use super::backups::{Backups, Consent, Restore};
+use super::question::{Case, IF_IT_LIVES};
 use crate::message::bootstrap::InitialMember;
 
-pub(super) const IF_IT_LIVES: &str =
-    "To join it, list its members in --peers. For a separate cluster, use --clone-from";
-
-/// What one round leaves for the next.
+/// State kept between two rounds.
 pub(super) struct Challenge {
     /// The id of the cluster that this process would bootstrap.
     successor: String,
-    mandate: Mandate,
-    /// The home of the last round, and the word that was valid there.
-    last: Option<(String, Word)>,
-    /// Runs while the challenge is open.
+    /// The id that names the epochs, or its end.
+    root: String,
     open: Stopwatch<Instant>,
-    /// Runs while it cannot be created.
-    failing: Stopwatch<Instant>,
+    has_probed: bool,
 }
 
 impl Challenge {
-    pub(super) fn new() -> Self {
+    pub(super) fn of_restore(root: &str) -> Self {
         Self {
-            successor: format!("{:032x}", rand::random::<u128>()),
-            mandate: Mandate::Automatic,
-            last: None,
+            successor: new_cluster_id(),
+            root: root.to_owned(),
             open: Stopwatch::default(),
-            failing: Stopwatch::default(),
+            has_probed: false,
         }
     }
 
-    fn note(&mut self, home: &str, last: &Epoch) {
-        match self.last.replace((home.to_owned(), last.word())) {
-            Some((before, _)) if before != home => (self.open, self.failing) = Default::default(),
-            // This is an answer, even if these peers could not write their challenge.
-            Some((_, word)) if word != last.word() => self.mandate = Mandate::None,
-            _ => {}
-        }
+    /// An empty cluster has no ancestor. It uses the same epochs because its id ends with their `root`.
+    pub(super) fn of_empty_cluster(root: &str) -> Self {
+        let mut challenge = Self::of_restore(root);
+        challenge.successor.replace_range(challenge.successor.len() - root.len().., root);
+        challenge
+    }
+
+    pub(super) fn is_in(&self, root: &str) -> bool {
+        self.root == root
     }
 }
 
@@ -55,149 +52,110 @@ pub(super) enum Delay {
     Person(String),
 }
 
-/// The original has not answered.
-pub(super) struct Victory {
+/// A challenge that the original has not answered.
+pub(super) struct Unanswered {
+    pub(super) replaced: Replaced,
+    /// The locations that have writes which the peers' source lacks.
+    pub(super) further: Vec<String>,
     successor: String,
-    home: String,
     root: String,
-    /// The epoch that names the successor; `None` if the home cannot be written.
-    epoch: Option<Epoch>,
+    decision: Decision,
 }
 
-impl Victory {
+impl Unanswered {
     /// Replaces the original, and returns the id of its successor.
-    pub(super) async fn claim(self, backups: &dyn Backups, target: &Target) -> Result<String, String> {
-        let Self { successor, home, root, epoch } = self;
-        if let Some(epoch) = &epoch {
-            if backups.create_epoch(&home, &root, epoch).await?.owner != successor {
-                return Err(format!("another party has created epoch {} in {home}", epoch.number));
+    pub(super) async fn claim(&self, backups: &dyn Backups) -> Result<String, String> {
+        let Self { successor, root, decision: Decision { location, action, .. }, .. } = self;
+        if let Action::Replace(epoch) = action {
+            if backups.create_epoch(location, root, epoch).await?.owner != *successor {
+                return Err(format!(
+                    "another cluster or site has created epoch {} in {location}",
+                    epoch.number
+                ));
             }
-            tracing::warn!(home, epoch = epoch.number, successor, "cluster replaced");
+            tracing::warn!(location, epoch = epoch.number, successor, "cluster replaced");
         }
-        // Without the record of --at, a second loss before the first backup would undo the way back in time.
-        if target.at.is_some() || epoch.is_some_and(|epoch| epoch.has_folder) {
-            backups.record(&successor, target).await?;
-        }
-        Ok(successor)
+        Ok(successor.clone())
     }
 }
 
 impl Bootstrap {
-    /// Takes the next step. `evidence` is the result of [`Self::other_evidence`].
+    /// Takes the next step. `restore` is `None` for an empty cluster. `wait` is how long the challenge must stay
+    /// open, or why no time would be enough yet.
     pub(super) async fn challenge(
         &self,
         backups: &dyn Backups,
-        target: &Target,
+        restore: Option<Restore<'_>>,
         members: &[InitialMember],
-        original: &LastState,
-        evidence: Result<Duration, String>,
+        wait: Result<Duration, String>,
         challenge: &mut Challenge,
-    ) -> Result<Victory, Delay> {
-        let begun = Instant::now();
-        let waited = |watch: Stopwatch<Instant>| watch.waited(*evidence.as_ref().ok()?, begun);
-        let (home, last) = find_home(backups, target, original).await.map_err(Delay::Time)?;
-        challenge.note(&home, &last);
-        let Consent { asks, word } = backups.consent();
-        let party = Party {
-            cluster: challenge.successor.clone(),
-            names: members.iter().map(|member| format!("{:016x}", member.nonce.0 as u64)).collect(),
-            mandate: challenge.mandate,
-            word,
-            asks,
-            has_folder: home == target.location,
-            time_ms: self.options.clock.wall(),
-            server: None,
-        };
-        let root = &original.root;
-        let victory = |epoch| Victory {
-            successor: party.cluster.clone(),
-            home: home.clone(),
-            root: root.clone(),
-            epoch,
-        };
-        match decide(&last, &party, waited(challenge.open)) {
-            Step::Own => return Ok(victory(Some(last))),
-            Step::Create(next) if next.kind == Kind::Replaced => return Ok(victory(Some(next))),
-            Step::Create(next) => match backups.create_epoch(&home, root, &next).await {
-                Ok(created) if created == next => {
-                    tracing::info!(home, epoch = next.number, cluster = next.owner, "cluster challenged");
-                    (challenge.open, challenge.failing) = Default::default();
-                    challenge.open.note(&next, Instant::now());
-                }
-                Ok(_) => {}
-                Err(error) if waited(challenge.failing) == Some(last.settled) => {
-                    tracing::error!(error, "cannot challenge the cluster, restoring all the same");
-                    return Ok(victory(None));
-                }
-                Err(_) => challenge.failing.note(&last, begun),
-            },
-            Step::Wait => challenge.open.note(&last, Instant::now()),
-            Step::Ask(_) | Step::Stop => {
-                // Otherwise an outage of the home would give these peers a second try.
-                challenge.mandate = Mandate::None;
-                return Err(Delay::Person(self.question(&last, &party, target)));
+    ) -> Result<Unanswered, Delay> {
+        let Challenge { successor, root, open, has_probed } = challenge;
+        if !*has_probed {
+            backups.probe().await.map_err(|error| cannot_write(&error))?;
+            *has_probed = true;
+        }
+        let waited = wait.as_ref().ok().and_then(|wait| open.waited(*wait, Instant::now()));
+        let assumed = Epoch::assumed(restore.map_or("", |restore| &restore.target.end.cluster_id));
+        let scheduled_to = restore.and_then(|restore| restore.scheduled_to);
+        let trail = backups.trail(root, &assumed, scheduled_to).await.map_err(Delay::Time)?;
+        let mut further = Vec::new();
+        for location in trail.reached() {
+            let known = restore.map_or(0, |restore| restore.target.end.revision);
+            if backups.highest_revision(location).await.is_ok_and(|highest| highest > known) {
+                further.push(location.clone());
             }
         }
-        let waiting = || format!("cluster {} may still answer the challenge in {home}", last.owner);
-        Err(Delay::Time(evidence.err().unwrap_or_else(waiting)))
-    }
-
-    /// A restore under another CA challenges nobody. With `--restore-mode ask`, it still waits for a person.
-    pub(super) fn question_for_copy(&self, backups: &dyn Backups, target: &Target) -> Option<String> {
-        let Consent { asks, word } = backups.consent();
-        let last = Epoch::assumed(&target.end.cluster_id);
-        let party = Party { asks, time_ms: self.options.clock.wall(), ..Party::default() };
-        (asks && word != Some(last.word())).then(|| self.question(&last, &party, target))
-    }
-
-    /// Anybody who reaches the node can read this, so it names no location.
-    fn question(&self, last: &Epoch, party: &Party, target: &Target) -> String {
-        let was_answered = party.names.iter().any(|name| last.refused.contains(name));
-        let cause = match was_answered || !(party.asks || last.asks) {
-            _ if last.kind == Kind::Left => format!(
-                "cluster {} has changed its backup location, and may still run. Give --restore-from the new one",
-                last.owner
-            ),
-            true => format!("cluster {} has answered in its backup location. {IF_IT_LIVES}", last.owner),
-            false => {
-                format!("with --restore-mode ask, only a person can declare cluster {} lost", last.owner)
+        let misses_writes = !further.is_empty();
+        let Consent { asks, confirmation } = backups.consent();
+        let challenger = Challenger {
+            cluster: successor.clone(),
+            names: members.iter().map(|member| format!("{:016x}", member.nonce.0 as u64)).collect(),
+            purpose: Purpose::Restore {
+                is_doubtful: misses_writes || restore.is_some_and(|it| it.has_other_ca),
+            },
+            confirmation,
+            asks,
+            time_ms: self.options.clock.wall(),
+        };
+        let decision = challenger.decide(&trail, waited);
+        open.note(&decision, Instant::now());
+        let Decision { location, last, action, .. } = &decision;
+        match action {
+            Action::Replace(_) | Action::Own => {
+                let clusters = Vec::from_iter(decision.replaced().cloned());
+                let replaced = Replaced { clusters, locations: trail.locations().cloned().collect() };
+                return Ok(Unanswered {
+                    replaced,
+                    further,
+                    successor: successor.clone(),
+                    root: root.clone(),
+                    decision,
+                });
             }
-        };
-        let age = party.time_ms.saturating_sub(target.end_time) / 60_000;
-        let word = last.word();
-        let how = match Vec::from_iter(self.options.info.peer.split(['.', ':']))[..] {
-            [_, _, namespace, "svc", ..] => format!(
-                "`helm -n {namespace} upgrade RELEASE CHART --reuse-values --no-hooks --set-string \
-                 env.QUORATE_REPLACES={word}`, and delete the pods"
-            ),
-            // The log would double a backslash.
-            _ => format!(
-                "`(echo; echo QUORATE_REPLACES={word}) | sudo tee -a /etc/quorate/quorate.env && sudo systemctl \
-                 restart quorate-node`"
-            ),
-        };
-        format!(
-            "{cause}. Its backups end {age} min ago. If it is lost, restart all peers with QUORATE_REPLACES={word} \
-             to restore it, for example: {how}"
-        )
+            Action::Challenge(next) => {
+                let created = backups.create_epoch(location, root, next).await;
+                if created.map_err(|error| cannot_write(&error))? == *next {
+                    tracing::info!(location, epoch = next.number, cluster = next.owner, "cluster challenged");
+                }
+            }
+            Action::Wait => {}
+            Action::Ask | Action::Skip => {
+                let case = Case { challenger: &challenger, decision: &decision, restore, misses_writes };
+                return Err(Delay::Person(case.question(&self.options.info.peer)));
+            }
+        }
+        let waiting =
+            || format!("cluster {} may still answer the challenge in {location}. {IF_IT_LIVES}", last.owner);
+        Err(Delay::Time(wait.err().unwrap_or_else(waiting)))
     }
 }
 
-/// Returns the place where the original would answer, and the last epoch there. If these peers cannot read the
-/// destination of its schedule, that is the location from which they restore: it may be the same volume.
-async fn find_home(
-    backups: &dyn Backups,
-    target: &Target,
-    original: &LastState,
-) -> Result<(String, Epoch), String> {
-    let assumed = Epoch::assumed(&target.end.cluster_id);
-    let mut home = &target.location;
-    let mut last = backups.last_epoch(home, &original.root, &assumed).await?;
-    if let Some(to) = original.scheduled_to.as_ref().filter(|to| to.trim_end_matches('/') != home)
-        && let Ok(there) = backups.last_epoch(to, &original.root, &assumed).await
-        && there.kind != Kind::Assumed
-    {
-        (home, last) = (to, there);
-    }
-    Ok((home.clone(), last))
+/// A successor that cannot write now could stop a healthy original later, when it can.
+fn cannot_write(error: &str) -> Delay {
+    Delay::Time(format!(
+        "a restore must write to --restore-from, and to the old cluster's own location if it can read that: {error}. \
+         Give the peers write access there, or no access to a location that is lost. For a copy or a rehearsal, use \
+         --clone-from or `quorate cluster restore`, which only read"
+    ))
 }

@@ -105,6 +105,7 @@ mod tests {
             commands: Vec::new(),
             fork: None,
             first_node_id: Some(1),
+            replaced: None,
         };
         let empty = |nonce, is_cleared| Some(Stake::Empty { nonce: Nonce(nonce), is_cleared });
         let replica = |node_id, voters: [u64; 3]| Some(Stake::Replica { node_id, voters: voters.into() });

@@ -13,7 +13,8 @@ use quorate_storage::raft_types::NodeInfo;
 use tokio::time::Instant;
 
 use super::backups::{LastState, Target};
-use super::challenge::{Challenge, IF_IT_LIVES};
+use super::challenge::Challenge;
+use super::question::IF_IT_LIVES;
 use super::{ASK, Bootstrap};
 use crate::message::bootstrap::InitialMember;
 use crate::message::{Reply, Request};
@@ -36,11 +37,11 @@ impl Observation {
     pub(super) fn new(target: &Target, state: LastState, listed: Instant) -> Self {
         Self {
             cluster_id: target.end.cluster_id.clone(),
+            challenge: Challenge::of_restore(&state.root),
             state,
             revision: target.end.revision,
             silent_since: listed,
             has_lived: false,
-            challenge: Challenge::new(),
         }
     }
 
@@ -57,9 +58,15 @@ impl Observation {
 impl Bootstrap {
     /// Returns the fork, without its ended tokens.
     pub(super) fn fork(&self, target: &Target, original: &LastState) -> Result<Fork, String> {
-        let role = self.role(target, original)?;
+        if target.is_clone && self.authority().is_some_and(|own| original.authorities.contains(own)) {
+            return Err(
+                "a clone needs its own secret, but this is the original's. Replace it with the output of \
+                        `quorate node secret`"
+                    .to_owned(),
+            );
+        }
         Ok(Fork {
-            role,
+            role: if target.is_clone { Role::Clone } else { Role::Successor },
             original: target.end.cluster_id.clone(),
             original_end: target.end.revision,
             first_revision: target.first_revision,
@@ -69,16 +76,9 @@ impl Bootstrap {
         })
     }
 
-    fn role(&self, target: &Target, original: &LastState) -> Result<Role, String> {
-        let own = self.options.secret.as_ref().and_then(|secret| secret.keys().authorities.first());
-        if target.is_clone {
-            return match own.is_some_and(|own| original.authorities.contains(own)) {
-                true => Err("a clone needs its own secret, but this is the original's. Replace it with the output of \
-                             `quorate node secret`".to_owned()),
-                false => Ok(Role::Clone),
-            };
-        }
-        Ok(if own == original.authorities.first() { Role::Successor } else { Role::Unconfirmed })
+    /// The certificate of the CA in this node's secret.
+    pub(super) fn authority(&self) -> Option<&Vec<u8>> {
+        self.options.secret.as_ref()?.keys().authorities.first()
     }
 
     /// Returns how long the challenge must stay open. The error says why that would not be enough yet.

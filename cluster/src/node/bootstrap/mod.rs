@@ -16,6 +16,7 @@ mod clearance;
 mod holding;
 mod judge;
 mod loss;
+mod question;
 mod replica;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,6 +27,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::{self, BoxStream, StreamExt as _};
 use quorate_machine::provenance::Role;
+use quorate_policy::epochs::{LONG_WAIT, SHORT_WAIT};
 use quorate_storage::fence::NODE;
 use quorate_storage::node_disk::{self, DiskError};
 use quorate_storage::raft_types::NodeId;
@@ -34,8 +36,9 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use self::backoff::{Backoff, Rounds};
-pub use self::backups::{Backups, Consent, LastState, Target};
-use self::challenge::Delay;
+use self::backups::Restore;
+pub use self::backups::{Backups, Consent, Found, LastState, Target};
+use self::challenge::{Challenge, Delay};
 pub use self::holding::Holding;
 use self::judge::Agreement;
 use self::loss::Observation;
@@ -75,6 +78,13 @@ pub struct Bootstrap {
 
 /// The standing of each peer, or why it has not answered, in the order of their addresses.
 type Answers = Vec<Result<Standing, String>>;
+
+/// What this server knows of the cluster that it may replace.
+#[derive(Default)]
+struct Seen {
+    with_backups: Option<Observation>,
+    without_backups: Option<Challenge>,
+}
 
 impl Bootstrap {
     /// # Errors
@@ -148,7 +158,7 @@ impl Bootstrap {
 
     async fn enter(&self) -> Result<(), StartError> {
         let (mut own, mut rounds, mut backoff) = (self.begin_wait()?, Rounds::new(), Backoff::default());
-        let mut seen = None;
+        let mut seen = Seen::default();
         loop {
             if let Some(keyring) = &self.keyring {
                 keys::renew(keyring, &self.options.info, self.options.medium.blocking).await;
@@ -218,71 +228,83 @@ impl Bootstrap {
         &self,
         own: &mut Candidate,
         answers: Answers,
-        seen: &mut Option<Observation>,
+        seen: &mut Seen,
         backoff: &mut Backoff,
     ) -> Result<InitialCluster, String> {
         own.view = None;
         own.question = None;
         let candidates = judge::all_empty(own, answers)?;
         self.is_cleared.store(true, Ordering::Relaxed);
-        let target = match &self.backups {
+        let found = match &self.backups {
             Some(backups) => backups.find().await,
-            None => Ok(None),
+            None => Ok(Found::Nothing),
         };
         let listed = Instant::now();
-        let origin = target.clone().map(|target| target.map(|target| target.origin));
+        let origin = found.clone().map(|found| match found {
+            Found::Backups(target) => Some(target.origin),
+            Found::Nothing | Found::Epochs { .. } => None,
+        });
         let view =
             own.view.insert(View { waits: candidates.iter().map(|it| it.wait).collect(), origin }).clone();
         judge::may_bootstrap(own, &view, &candidates, Agreement::Cluster)?;
         backoff.check()?;
         let members = Vec::from_iter(candidates.iter().map(|candidate| candidate.member.clone()));
-        let Some((backups, target)) = self.backups.as_ref().zip(target?) else {
-            return Ok(self.initial_cluster(members, None));
+        let (backups, target) = match (self.backups.as_deref(), found?) {
+            (Some(backups), Found::Backups(target)) => (backups, target),
+            (Some(backups), Found::Epochs { root }) => {
+                seen.without_backups.take_if(|earlier| !earlier.is_in(&root));
+                let challenge =
+                    seen.without_backups.get_or_insert_with(|| Challenge::of_empty_cluster(&root));
+                // Nothing says who its voters were, so only a person is other evidence.
+                let wait = if backups.consent().confirmation.is_some() { SHORT_WAIT } else { LONG_WAIT };
+                let unanswered = self.challenge(backups, None, &members, Ok(wait), challenge).await;
+                let cluster_id = unanswered.map_err(|delay| announce(delay, own))?.claim(backups).await?;
+                return Ok(InitialCluster { cluster_id, ..self.initial_cluster(members, None) });
+            }
+            _ => return Ok(self.initial_cluster(members, None)),
         };
-        let seen = match seen.take().filter(|seen| seen.is_of(&target)) {
-            Some(earlier) => seen.insert(earlier),
+        let seen = match seen.with_backups.take().filter(|seen| seen.is_of(&target)) {
+            Some(earlier) => seen.with_backups.insert(earlier),
             None => {
                 tracing::info!(cluster = target.end.cluster_id, "reading the backups");
                 let state = backups.inspect(&target).await.inspect_err(|cause| backoff.record(cause))?;
-                seen.insert(Observation::new(&target, state, listed))
+                seen.with_backups.insert(Observation::new(&target, state, listed))
             }
         };
         let mut fork = self.fork(&target, &seen.state)?;
-        if let Some(question) =
-            self.question_for_copy(&**backups, &target).filter(|_| fork.role == Role::Unconfirmed)
-        {
-            return Err(own.question.insert(question).clone());
-        }
-        let mut victory = None;
-        if fork.role == Role::Successor {
-            // The challenge opens at once, so that both waits run together.
-            let evidence = self.other_evidence(&target, listed, &members, seen).await;
-            match self
-                .challenge(&**backups, &target, &members, &seen.state, evidence, &mut seen.challenge)
-                .await
-            {
-                Ok(won) => victory = Some(won),
-                Err(Delay::Time(reason)) => return Err(reason),
-                Err(Delay::Person(question)) => return Err(own.question.insert(question).clone()),
+        let mut initial = self.initial_cluster(members.clone(), Some(&target));
+        if fork.role == Role::Clone {
+            if fork.at.is_some() {
+                judge::may_bootstrap(own, &view, &candidates, Agreement::Revision)?;
             }
+            return Ok(InitialCluster { fork: Some(Box::new(fork)), ..initial });
         }
-        if fork.role == Role::Successor || fork.at.is_some() {
-            judge::may_bootstrap(own, &view, &candidates, Agreement::Revision)?;
-        }
-        if fork.role != Role::Clone {
-            fork.ended_tokens =
-                backups.ended_tokens(&target).await.inspect_err(|cause| backoff.record(cause))?;
-        }
-        let mut initial = self.initial_cluster(members, Some(&target));
+        // The challenge opens at once, so that both waits run together.
+        let wait = self.other_evidence(&target, listed, &members, seen).await;
+        let restore = Restore {
+            target: &target,
+            scheduled_to: seen.state.scheduled_to.as_deref(),
+            has_other_ca: self.authority() != seen.state.authorities.first(),
+        };
+        let unanswered = self.challenge(backups, Some(restore), &members, wait, &mut seen.challenge).await;
+        let unanswered = unanswered.map_err(|delay| announce(delay, own))?;
+        judge::may_bootstrap(own, &view, &candidates, Agreement::Revision)?;
+        fork.ended_tokens = backups
+            .ended_tokens(&target, &unanswered.further)
+            .await
+            .inspect_err(|cause| backoff.record(cause))?;
         // An earlier state may name a former destination, which the next restore would not read.
-        if fork.role != Role::Clone && target.origin != target.end {
+        if target.origin != target.end {
             initial.commands.extend(seen.state.schedule.iter().cloned());
         }
-        if let Some(victory) = victory {
-            initial.cluster_id =
-                victory.claim(&**backups, &target).await.inspect_err(|cause| backoff.record(cause))?;
-        }
-        Ok(InitialCluster { fork: Some(Box::new(fork)), ..initial })
+        initial.cluster_id = unanswered.claim(backups).await.inspect_err(|cause| backoff.record(cause))?;
+        // Without the record of --at, a second loss before the first backup would undo the way back in time.
+        backups.record(&initial.cluster_id, &target).await.inspect_err(|cause| backoff.record(cause))?;
+        let mut replaced = unanswered.replaced;
+        replaced.clusters.extend_from_slice(&seen.state.replaced.clusters);
+        replaced.locations.extend_from_slice(&seen.state.replaced.locations);
+        initial.replaced = Some(Box::new(replaced));
+        Ok(InitialCluster { fork: Some(Box::new(fork)), time: self.options.clock.wall(), ..initial })
     }
 
     /// Fails if the `members` among the peers belong to different clusters. Older builds do not say.
@@ -349,6 +371,14 @@ impl Bootstrap {
             }
         }
         Ok(Err(causes.join("; ")))
+    }
+}
+
+/// Returns the reason for the wait. The other peers repeat a question.
+fn announce(delay: Delay, own: &mut Candidate) -> String {
+    match delay {
+        Delay::Time(reason) => reason,
+        Delay::Person(question) => own.question.insert(question).clone(),
     }
 }
 

@@ -9,7 +9,7 @@ use quorate_machine::provenance::Role;
 use quorate_machine::{FIRST_NODE_ID, Settings, Succession, SystemCommand, id_base};
 use quorate_service::codec;
 use quorate_storage::FORMAT_VERSION;
-use quorate_storage::identity::Identity;
+use quorate_storage::identity::{Identity, new_cluster_id};
 use quorate_storage::node_disk::{self, Founding};
 use quorate_storage::offline::{Restored, Successor};
 use quorate_storage::raft_types::NodeId;
@@ -29,8 +29,8 @@ type Failure = Box<dyn Error + Send + Sync>;
 enum Contents {
     /// The first entries of an empty cluster.
     New,
-    /// Tables from the backups, and the commands that the cluster carries over.
-    Restored(Box<Successor>, Vec<Command>),
+    /// Tables from the backups.
+    Restored(Box<Successor>),
     /// Nothing. The replica votes for a member that has the tables, and gets a snapshot from it.
     Blank { first_node_id: NodeId },
 }
@@ -72,13 +72,14 @@ impl Bootstrap {
             ));
         }
         InitialCluster {
-            cluster_id: format!("{:032x}", rand::random::<u128>()),
+            cluster_id: new_cluster_id(),
             members,
             origin: target.map(|target| target.origin.clone()),
             time: clock.wall(),
             commands,
             fork: None,
             first_node_id: None,
+            replaced: None,
         }
     }
 
@@ -120,7 +121,7 @@ impl Bootstrap {
         };
         let first = match &contents {
             Contents::New => FIRST_NODE_ID,
-            Contents::Restored(successor, _) => successor.node_id,
+            Contents::Restored(successor) => successor.node_id,
             Contents::Blank { first_node_id } => *first_node_id,
         };
         let node_id = first + place as u64;
@@ -128,7 +129,7 @@ impl Bootstrap {
             BTreeMap::from_iter((first..).zip(initial.members.iter().map(|member| member.info.clone())));
         others.remove(&node_id);
         let commands = initial.commands.clone();
-        let mut founding = Founding { info: initial.members[place].info.clone(), others, commands };
+        let founding = Founding { info: initial.members[place].info.clone(), others, commands };
         let identity = Identity {
             cluster_id: initial.cluster_id.clone(),
             node_id,
@@ -145,10 +146,7 @@ impl Bootstrap {
         }
         match contents {
             Contents::New => node_disk::create_on(medium, dir, &identity, Some(founding)).await?,
-            Contents::Restored(successor, carried) => {
-                founding.commands.extend(carried);
-                successor.complete(&identity, founding).await?;
-            }
+            Contents::Restored(successor) => successor.complete(&identity, founding).await?,
             Contents::Blank { .. } => node_disk::create_on(medium, dir, &identity, None).await?,
         }
         Ok(node_id)
@@ -159,7 +157,7 @@ impl Bootstrap {
         let backups =
             self.backups.clone().ok_or("the peers restore a backup, but --restore-from is missing")?;
         tracing::info!(cluster = origin.cluster_id, revision = origin.revision, "restoring the backups");
-        let InitialCluster { fork, time, .. } = initial.clone();
+        let InitialCluster { fork, replaced, time, .. } = initial.clone();
         let snapshot = match (backups.fetch(origin, fork.as_deref()).await, initial.first_node_id) {
             // A running original may have pruned that backup since the first member has read it.
             (Err(error), Some(first_node_id)) => {
@@ -168,14 +166,6 @@ impl Bootstrap {
             }
             (fetched, _) => fetched?,
         };
-        if let Some(fork) = fork.as_ref().filter(|fork| fork.role == Role::Unconfirmed) {
-            let hint = format!(
-                "clients need the output of `quorate node ca`. This cluster writes nothing to the original's backups. \
-                 If the original is lost for good: quorate cluster set replaces {}",
-                fork.original
-            );
-            tracing::warn!(hint, "the lost cluster had another CA than the secret");
-        }
         let is_clone = fork.as_ref().is_some_and(|fork| fork.role == Role::Clone);
         let succession = Succession {
             predecessor: Some(origin.cluster_id.clone()),
@@ -187,8 +177,8 @@ impl Bootstrap {
         let registry = self.options.registry.clone();
         let load = move || {
             let restored = Restored::load(&medium, &dir, registry, &snapshot)?;
-            let carried = if is_clone { Vec::new() } else { backups.carry_over(&restored.reader())? };
-            Ok(Contents::Restored(Box::new(restored.succeed(succession, fork.as_deref(), time)?), carried))
+            let successor = restored.succeed(succession, fork.as_deref(), replaced.map(|it| *it), time)?;
+            Ok(Contents::Restored(Box::new(successor)))
         };
         self.options.medium.blocking.run(load).await?
     }

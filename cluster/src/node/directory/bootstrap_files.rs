@@ -21,6 +21,8 @@ const INITIAL_CLUSTER: &str = "charter";
 const FORK: u32 = 1;
 /// The tag of the extension with [`InitialCluster::first_node_id`].
 const FIRST_NODE_ID: u32 = 2;
+/// The tag of the extension with [`InitialCluster::replaced`].
+const REPLACED: u32 = 3;
 
 pub(crate) struct BootstrapFiles<'a> {
     fs: &'a dyn FileSystem,
@@ -66,6 +68,7 @@ impl<'a> BootstrapFiles<'a> {
         let mut record = codec::encode(initial);
         codec::extend(&mut record, FORK, &initial.fork);
         codec::extend(&mut record, FIRST_NODE_ID, &initial.first_node_id);
+        codec::extend(&mut record, REPLACED, &initial.replaced);
         files::write_atomically(self.fs, &self.path(INITIAL_CLUSTER), &record)
     }
 
@@ -73,6 +76,12 @@ impl<'a> BootstrapFiles<'a> {
         let record = self.fs.read(&self.path(INITIAL_CLUSTER)).ok()?;
         let (initial, fork) = codec::decode_extended::<InitialCluster, Option<_>>(&record, FORK).ok()?;
         let (_, first) = codec::decode_extended::<InitialCluster, Option<_>>(&record, FIRST_NODE_ID).ok()?;
-        Some(InitialCluster { fork: fork.flatten(), first_node_id: first.flatten(), ..initial })
+        let (_, replaced) = codec::decode_extended::<InitialCluster, Option<_>>(&record, REPLACED).ok()?;
+        Some(InitialCluster {
+            fork: fork.flatten(),
+            first_node_id: first.flatten(),
+            replaced: replaced.flatten(),
+            ..initial
+        })
     }
 }

@@ -16,6 +16,7 @@ async fn a_place_is_offered_to_its_nonce_until_the_voters_change() {
         commands: Vec::new(),
         fork: None,
         first_node_id: None,
+        replaced: None,
     };
     let state = node.state();
     let files = BootstrapFiles::of(&**state.fs(), state.dir());

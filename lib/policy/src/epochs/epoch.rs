@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Party, Tenure};
+use super::{Server, WriterTerm};
 
 /// The most names in a list of challengers. A further one replaces the oldest.
 const MAX_NAMES: usize = 128;
@@ -20,24 +20,31 @@ pub struct Epoch {
     pub kind: Kind,
     /// The id of the real cluster.
     pub owner: String,
-    /// Whether the owner has created an epoch. Otherwise it may run a release that cannot answer.
+    /// Whether the owner has created an epoch. Otherwise it does not poll this location.
     pub can_answer: bool,
-    /// Whether the owner has had a folder here. Only then does the lack of one show a person's act.
+    /// Unused. Release 0.6.0 cannot parse an epoch without it.
     pub has_folder: bool,
-    /// Whether the owner has `--restore-mode ask`, or has left.
+    /// False only if the owner has `--restore-mode auto`, and has not left.
     pub asks: bool,
     /// The ids of the replaced clusters, the most recent owner last.
     pub former: Vec<String>,
     /// The number of the last epoch that is no challenge.
     pub settled: u64,
-    /// The [names](Party::names) of those who challenge now, or who have just won.
+    /// The [names](super::Challenger::names) of those who challenge now, or who have just won.
     pub challengers: Vec<String>,
     /// The names of those whose challenge has failed.
     pub refused: Vec<String>,
     /// The owner's last primary that has written here; absent before cluster version 6.
-    pub writer: Option<Tenure>,
+    pub writer: Option<WriterTerm>,
     /// Its creator's wall clock, in milliseconds since 1970. It only times the next renewal.
     pub time_ms: u64,
+    /// The owner's new backup location, if it has left.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moved_to: Option<String>,
+    /// Whether the owner has taken this very location from another cluster. An empty one may be a mount point
+    /// without its volume.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub was_taken: bool,
 }
 
 /// Why an epoch was created.
@@ -49,7 +56,7 @@ pub enum Kind {
     Assumed,
     /// The owner has a quorum.
     Alive,
-    /// The owner has another home from now on, and answers here no more.
+    /// The owner has another backup location from now on, and answers here no more.
     Left,
     /// Somebody takes the owner for lost.
     Challenge,
@@ -71,6 +78,8 @@ impl Epoch {
             kind: Kind::Assumed,
             challengers: Vec::new(),
             writer: None,
+            moved_to: None,
+            was_taken: false,
             ..self.clone()
         }
     }
@@ -80,67 +89,81 @@ impl Epoch {
         self.former.iter().any(|former| former == cluster)
     }
 
-    /// The word that permits a challenge now.
-    pub fn word(&self) -> Word {
-        Word { cluster: self.owner.clone(), epoch: self.settled }
+    /// Whether this epoch says what the cluster is. Otherwise the other folders of the location decide.
+    pub fn governs(&self, cluster: &str) -> bool {
+        self.has_replaced(cluster) || self.owner == cluster && self.kind != Kind::Assumed
     }
 
-    /// Any later epoch but a challenge voids a word.
-    pub fn accepts(&self, word: &Word) -> bool {
-        word.cluster == self.owner && (self.settled..=self.number).contains(&word.epoch)
+    /// Whether the owner answers in another location.
+    pub fn has_left(&self) -> bool {
+        self.kind == Kind::Left || self.moved_to.is_some()
     }
 
-    /// The epoch with which the owner leaves. Its silence here then proves nothing, so only a word replaces it.
-    pub fn left(&self, owner: &Party) -> Self {
-        Self { kind: Kind::Left, asks: true, has_folder: false, ..self.alive(owner) }
+    /// The confirmation that permits a challenge now.
+    pub fn confirmation(&self) -> Confirmation {
+        Confirmation { cluster: self.owner.clone(), epoch: self.settled }
     }
 
-    /// The epoch that a primary of the owner takes before its first upload. Before cluster version 6, it has no tenure.
-    pub fn written_by(&self, owner: &Party, writer: Option<Tenure>) -> Self {
+    /// Any later epoch but a challenge voids a confirmation.
+    pub fn accepts(&self, confirmation: &Confirmation) -> bool {
+        confirmation.cluster == self.owner && (self.settled..=self.number).contains(&confirmation.epoch)
+    }
+
+    /// The epoch that a primary of the owner takes before its first upload.
+    pub fn written_by(&self, owner: &Server, writer: Option<WriterTerm>) -> Self {
         Self { writer, ..self.alive(owner) }
     }
 
-    pub(super) fn alive(&self, owner: &Party) -> Self {
-        assert_eq!(self.owner, owner.cluster, "only the owner can show that it lives");
-        let is_primary = owner.server.as_ref().is_some_and(|server| server.is_primary);
-        Self {
-            asks: if is_primary || !self.can_answer { owner.asks } else { self.asks },
-            has_folder: self.has_folder || owner.has_folder,
-            ..self.settled_by(owner, Kind::Alive)
-        }
+    /// The owner's silence here then proves nothing, so only a confirmation replaces it.
+    pub(super) fn left(&self, owner: &Server, to: &str) -> Self {
+        Self { kind: Kind::Left, asks: true, moved_to: Some(to.to_owned()), ..self.alive(owner) }
     }
 
-    pub(super) fn challenged(&self, by: &Party) -> Self {
+    pub(super) fn alive(&self, owner: &Server) -> Self {
+        let asks = if owner.is_primary || !self.can_answer { owner.asks } else { self.asks };
+        Self { asks, ..self.settled_as(Kind::Alive, owner.time_ms) }
+    }
+
+    pub(super) fn challenged(&self, names: &[String], time_ms: u64) -> Self {
         Self {
             number: self.number + 1,
             kind: Kind::Challenge,
-            challengers: newest(self.open_challengers(), &by.names),
-            time_ms: by.time_ms,
+            challengers: newest(self.open_challengers(), names),
+            time_ms,
             ..self.clone()
         }
     }
 
-    pub(super) fn replaced(&self, by: &Party) -> Self {
-        assert_ne!(self.owner, by.cluster, "a cluster cannot replace itself");
-        assert!(self.kind == Kind::Challenge || by.server.is_some(), "a replacement needs a challenge");
-        let mut next = self.settled_by(by, Kind::Replaced);
-        next.former.retain(|former| *former != by.cluster);
+    /// An owner that does not poll here is not listed as former. If it goes on, its later backups must count.
+    pub(super) fn replaced(&self, successor: &str, asks: bool, time_ms: u64) -> Self {
+        assert_ne!(self.owner, successor, "a cluster cannot replace itself");
+        assert!(!self.has_replaced(successor), "a replaced cluster cannot return");
+        let mut next = self.settled_as(Kind::Replaced, time_ms);
         next.former.extend(self.can_answer.then(|| self.owner.clone()));
-        next.refused.retain(|name| !by.names.contains(name));
-        Self { challengers: by.names.clone(), asks: by.asks, has_folder: by.has_folder, writer: None, ..next }
+        // A challenger that crashes now must still find the location to which the owner has moved.
+        let moved_to = self.moved_to.clone();
+        Self {
+            owner: successor.to_owned(),
+            asks,
+            has_folder: false,
+            writer: None,
+            moved_to,
+            was_taken: true,
+            ..next
+        }
     }
 
-    /// Ends any open challenge, in favour of `winner`.
-    fn settled_by(&self, winner: &Party, kind: Kind) -> Self {
+    /// Ends any open challenge.
+    fn settled_as(&self, kind: Kind, time_ms: u64) -> Self {
         Self {
             number: self.number + 1,
             settled: self.number + 1,
             kind,
-            owner: winner.cluster.clone(),
             can_answer: true,
             challengers: Vec::new(),
             refused: newest(&self.refused, self.open_challengers()),
-            time_ms: winner.time_ms,
+            time_ms,
+            moved_to: None,
             ..self.clone()
         }
     }
@@ -157,18 +180,20 @@ fn newest(old: &[String], new: &[String]) -> Vec<String> {
 
 /// A person's statement that the cluster which owned an epoch is lost: `ID:EPOCH`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Word {
-    cluster: String,
-    epoch: u64,
+pub struct Confirmation {
+    /// The id of that cluster.
+    pub cluster: String,
+    /// The number of that epoch.
+    pub epoch: u64,
 }
 
-impl fmt::Display for Word {
+impl fmt::Display for Confirmation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}", self.cluster, self.epoch)
     }
 }
 
-impl FromStr for Word {
+impl FromStr for Confirmation {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {

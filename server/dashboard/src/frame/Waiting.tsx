@@ -8,8 +8,8 @@ import { Note } from "../ui/Note";
 export interface Question {
     /** Why they do not restore it by themselves. */
     cause: string;
-    /** How long ago the backups end. */
-    minutes: number;
+    /** Which state would return, in sentences. */
+    outcome: string;
     /** `QUORATE_REPLACES=ID:EPOCH` */
     setting: string;
     /** For systemd or Helm. */
@@ -20,15 +20,19 @@ export interface Question {
 export function questionIn(error: unknown): Question | undefined {
     if (!hasCode(error, "not_ready")) return undefined;
     const text = error.message;
-    const parts = /peers; (.*)\. Its backups end (\d+) min ago.*?(QUORATE_REPLACES=\w+:\d+)/.exec(text);
+    const parts =
+        /peers; (.*?)\. (Its? (?:backups end|has no backup).*) If it is lost.*?(QUORATE_REPLACES=\w+:\d+)/.exec(
+            text,
+        );
     if (!parts) return undefined;
     const command = /for example: `(.*?)`/.exec(text)?.[1];
-    const [, cause = "", minutes, setting = ""] = parts;
-    return { cause, minutes: Number(minutes), setting, command };
+    const [, cause = "", sentences = "", setting = ""] = parts;
+    const outcome = sentences.replace(/(\d+) min ago/, (_, minutes) => `${age(Number(minutes))} ago`);
+    return { cause, outcome, setting, command };
 }
 
 export function Waiting({ question }: { question: Question }) {
-    const { cause, minutes, setting, command } = question;
+    const { cause, outcome, setting, command } = question;
     // A starting server makes the browser reload every 2 s, which would undo a selection of the command.
     useEffect(() => window.stop(), [question]);
     return (
@@ -36,9 +40,7 @@ export function Waiting({ question }: { question: Question }) {
             <div class="card">
                 <h1>The peers wait for your decision</h1>
                 <p>All peers are empty, and have not restored the cluster: {cause}.</p>
-                <Note tone="warn">
-                    The backups end <strong>{age(minutes)} ago</strong>. A restore loses all later writes.
-                </Note>
+                <Note tone="warn">{outcome} All later writes are lost.</Note>
                 <p>
                     If the cluster is really lost, restart all peers with <code>{setting}</code>.
                 </p>

@@ -194,6 +194,8 @@ Settings:
   cluster-name         a name for people: 1 to 64 letters, digits, -, _ or . [default: none]
   event-retention      minimum time to keep events, so that watches can resume, 0s to 24h
                        [default: 20s]
+  fence-original       whether a restored cluster stops its original in each backup location that it
+                       reaches: on or off. The cluster sets done when it has [default: on]
   idempotency-ttl      how long idempotency keys last, 1m to 30d [default: 24h]
   limit-by-memory      whether the cluster rejects new data before the servers run out of memory:
                        on or off [default: on]
@@ -208,7 +210,7 @@ Settings:
                        as cache,locks [default: none]
   remove-after         how long a dead voter keeps its vote if no server can replace it, or never.
                        At least three voters always remain [default: 24h]
-  replaces             id of the lost cluster, to confirm a restore [default: none]
+  replaces             deprecated: it only accepts the id of a cluster that was already replaced
   restart              whether managers restart dead servers: always or never [default: always]
   stabilization        how long a server must be dead or ready before a manager changes its
                        membership, 100ms to 1h [default: 5s]

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use clap::Args;
 use quorate_cluster::node::Backups;
 use quorate_machine::Registry;
-use quorate_policy::epochs::Word;
+use quorate_policy::epochs::Confirmation;
 use quorate_server::restore::{Moment, PeerBackups};
 use quorate_tls::{ClusterSecret, Keyring};
 
@@ -40,9 +40,9 @@ pub(super) struct PeerFlags {
     /// not answer in its backup location. The node stores it [default: ask]
     #[arg(long, value_name = "MODE", value_parser = asks)]
     restore_mode: Option<bool>,
-    /// Declare this cluster lost, as a waiting or replaced node prints it. Each value works only once
+    /// Declare this cluster lost, as a waiting node prints it. Each value works only once
     #[arg(long, value_name = "ID:EPOCH")]
-    replaces: Option<Word>,
+    replaces: Option<Confirmation>,
     /// If all --peers are empty, create a separate cluster from this backup location, without its
     /// tokens or backup schedule. The clone needs its own secret, and only reads DEST
     #[arg(long, value_name = "DEST")]
@@ -55,7 +55,8 @@ pub(super) struct PeerFlags {
     #[arg(long, value_name = "HOST[:PORT],…", value_delimiter = ',')]
     confirm_move: Vec<String>,
     /// If all other voters of the cluster ID are empty, continue with the data of NAME at REVISION.
-    /// This can lose acknowledged writes. `quorate doctor` prints the value
+    /// This can lose acknowledged writes. `quorate doctor` prints the value, and so does a replaced
+    /// node. Append :ignore-backups if the backups are lost too
     #[arg(long, value_name = "ID:NAME:REVISION")]
     recover: Option<recovery::Request>,
 }
@@ -93,7 +94,7 @@ impl PeerFlags {
         Ok(config.pick("restore-mode", self.restore_mode, asks)?)
     }
 
-    pub(super) fn replaces(&self, config: &Config) -> Result<Option<Word>, CliError> {
+    pub(super) fn replaces(&self, config: &Config) -> Result<Option<Confirmation>, CliError> {
         Ok(config.pick("replaces", self.replaces.clone(), config::parsed)?)
     }
 

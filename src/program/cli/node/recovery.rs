@@ -2,8 +2,9 @@
 //!
 //! Invariant: the setting changes only the replica that it names, and only while all other voters answer that
 //! they are empty. It cannot match once that replica has continued, under a new id or beyond the revision.
-
-mod challenge;
+//!
+//! On replaced disks, the number in the setting is that of the successor's epoch, and a later epoch voids it. The
+//! other voters of such a cluster never start again, so they need not be empty.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -12,25 +13,23 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use quorate_backup::{Epochs, Location};
 use quorate_client::internals::is_cluster_id;
-use quorate_cluster::clock::{Clock as _, SystemClock};
 use quorate_cluster::node::Holding;
 use quorate_machine::Registry;
-use quorate_policy::epochs::{Mandate, Party};
+use quorate_policy::epochs::{Confirmation, Locations};
+use quorate_server::restore::stored_locations;
+use quorate_storage::fs::Os;
 use quorate_storage::identity::{Identity, valid_name};
 use quorate_storage::offline::{Exchange, Inspection};
-use quorate_tls::ClusterSecret;
+use quorate_tls::{ClusterSecret, Keyring};
 use tokio::sync::oneshot;
 
-use self::challenge::Challenge;
 use super::unusable;
 use super::waiting::{PULSE, until_stopped, use_for_temporary_files};
 use crate::cli::authority::open_keys;
 use crate::cli::connect::runtime;
 use crate::cli::output::CliError;
-use crate::cli::recover::{Comparison, Survivor, replace};
-use crate::cli::source;
+use crate::cli::recover::{Comparison, Survivor, Terms, replace};
 use crate::node::store::{Settings, Store};
 use crate::server::args::ServerArgs;
 
@@ -45,7 +44,7 @@ const IGNORE_BACKUPS: &str = ":ignore-backups";
 pub(super) struct Request {
     cluster_id: String,
     survivor: String,
-    /// The survivor's revision when a person decided to recover.
+    /// The survivor's revision when a person decided to recover, or the epoch of its successor.
     revision: u64,
     ignores_backups: bool,
 }
@@ -125,23 +124,55 @@ struct Recovery {
 impl Recovery {
     async fn run(self) -> Result<(), CliError> {
         let Self { request, settings, data, registry } = &self;
-        if settings.witness || !settings.founds {
+        let replaced_by = stored_locations(&Os, data, &request.cluster_id).filter(Locations::is_replaced);
+        if settings.witness || !settings.founds && replaced_by.is_none() {
             return Err(CliError::failed("it needs a data server with --peers; use `quorate recover apply`"));
         }
+        let secret = Keyring::open(data).map_err(CliError::failed)?.map(|keys| ClusterSecret::of(&keys));
+        let mut terms = Terms { consent: settings.consent(), ignores_backups: request.ignores_backups };
+        let (found, survivor) = match replaced_by {
+            Some(Locations { epoch, .. }) => {
+                terms.consent.confirmation =
+                    Some(Confirmation { cluster: epoch.owner, epoch: request.revision });
+                self.inspect().await?
+            }
+            None => self.check_lost_majority().await?,
+        };
+        let replaced = replace(data, found, &survivor, secret, registry, &terms).await?;
+        tracing::warn!(
+            cluster = replaced.cluster_id,
+            lost_cluster = survivor.cluster_id,
+            revision = survivor.revision,
+            old_files = %replaced.kept_in.display(),
+            hint = "restart the clients, and check `quorate token list`",
+            "cluster recovered, writes after this revision are lost"
+        );
+        Ok(())
+    }
+
+    async fn inspect(&self) -> Result<(Inspection, Survivor), CliError> {
+        let data = &self.data;
+        use_for_temporary_files(&Store::of(data).restore_dir()).map_err(unusable(data))?;
+        let found = Inspection::of(data, self.registry.clone()).await.map_err(CliError::failed)?;
+        let survivor = Survivor::stopped(data, &found)?;
+        Ok((found, survivor))
+    }
+
+    /// Checks that this server has the last data of its cluster.
+    async fn check_lost_majority(&self) -> Result<(Inspection, Survivor), CliError> {
+        let Self { request, settings, data, .. } = self;
         let secret = ClusterSecret::of(&open_keys(data)?);
         let mut others = BTreeSet::from_iter(settings.join.iter().cloned());
         // Before the inspection, which copies the whole directory.
         self.check_peers(&secret, &others, &BTreeSet::new()).await?;
 
-        use_for_temporary_files(&Store::of(data).restore_dir()).map_err(unusable(data))?;
-        let found = Inspection::of(data, registry.clone()).await.map_err(CliError::failed)?;
+        let (found, survivor) = self.inspect().await?;
         if found.committed.revision > request.revision {
             return Err(CliError::failed(format!(
                 "the cluster has continued after revision {}. If it is lost again, ask `quorate doctor` for a new value",
                 request.revision
             )));
         }
-        let survivor = Survivor::stopped(data, &found)?;
         if survivor.has_quorum(|id| id == survivor.node_id && survivor.defect.is_none()) {
             return Err(CliError::failed("this server is a majority by itself"));
         }
@@ -157,45 +188,7 @@ impl Recovery {
         if !request.ignores_backups {
             self.check_backups(&survivor).await?;
         }
-
-        let challenge = match self.home(&survivor) {
-            Some(home) => {
-                let epochs = Epochs::new(&home, found.provenance.root(&survivor.cluster_id));
-                Challenge::hold(epochs, &survivor.cluster_id, self.party()).await?
-            }
-            None => None,
-        };
-        let claim = async |successor: &str| match challenge {
-            Some(challenge) => challenge.claim(successor).await,
-            None => Ok(()),
-        };
-        let replaced = replace(data, found, &survivor, Some(secret), registry, claim).await?;
-        tracing::warn!(
-            cluster = replaced.cluster_id,
-            lost_cluster = survivor.cluster_id,
-            revision = survivor.revision,
-            old_files = %replaced.kept_in.display(),
-            hint = "restart the clients, and check `quorate token list`",
-            "cluster recovered, writes after this revision are lost"
-        );
-        Ok(())
-    }
-
-    fn home(&self, survivor: &Survivor) -> Option<Location> {
-        let scheduled = survivor.settings.backup_schedule().map(|schedule| schedule.to);
-        source::location(scheduled.as_ref().or(self.settings.restore_from.as_ref())?).ok()
-    }
-
-    /// The successor has no id yet.
-    fn party(&self) -> Party {
-        let Request { survivor, revision, .. } = &self.request;
-        Party {
-            names: vec![format!("{survivor}:{revision}")],
-            mandate: Mandate::Person,
-            asks: self.settings.asks,
-            time_ms: SystemClock.wall(),
-            ..Party::default()
-        }
+        Ok((found, survivor))
     }
 
     /// Succeeds when none of the `peers` answers with data, and all `voters` among them answer without.
@@ -233,7 +226,7 @@ impl Recovery {
     }
 
     async fn check_backups(&self, survivor: &Survivor) -> Result<(), CliError> {
-        let scheduled = survivor.settings.backup_schedule().map(|schedule| schedule.to);
+        let scheduled = survivor.scheduled_to();
         for location in BTreeSet::from_iter(scheduled.iter().chain(&self.settings.restore_from)) {
             let unreadable = |cause: &str| {
                 CliError::failed(format!(

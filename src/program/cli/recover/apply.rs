@@ -1,11 +1,13 @@
-//! `quorate recover apply`: checks a person's word that the majority is lost, and recovers a survivor.
+//! `quorate recover apply`: checks a person's statement that the majority is lost, and recovers a survivor.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use quorate_cluster::node::Consent;
 use quorate_machine::{Registry, Succession};
+use quorate_policy::epochs::Confirmation;
 use quorate_resolver::Resolver;
 use quorate_server::Server;
 use quorate_server::restore::scratch;
@@ -16,6 +18,7 @@ use quorate_text::shell;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
+use super::challenge::Terms;
 use super::replace::{self, Replaced};
 use super::survivor::Survivor;
 use crate::cli::founding::login;
@@ -45,12 +48,19 @@ pub(super) struct Flags {
     /// Data directory of the server that `quorate recover plan` recommends (required)
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    /// Servers that will never run with their data again (required, except with --drill)
+    /// Servers that will never run with their data again (required, except with --drill or --replaces)
     #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
     destroyed: Vec<String>,
     /// Accept the loss of writes that only the other servers had
     #[arg(long, required_unless_present = "drill")]
     accept_loss: bool,
+    /// Return to these disks although a restore has replaced them, and lose all writes of that cluster.
+    /// `quorate recover plan` prints the value
+    #[arg(long, value_name = "ID:EPOCH")]
+    replaces: Option<Confirmation>,
+    /// Go on although the backup location cannot be used, because it is lost too
+    #[arg(long)]
+    ignore_backups: bool,
     /// Recover and start a temporary copy. Changes nothing, and contacts no other server
     #[arg(long)]
     drill: bool,
@@ -62,10 +72,17 @@ pub(super) async fn run(flags: Flags, config: &Config, registry: &Registry) -> R
     if flags.drill {
         return drill(dir, registry).await;
     }
-    write_for_owner(dir, recover(dir, &flags.destroyed, registry)).await
+    let consent = Consent { confirmation: flags.replaces, ..Consent::default() };
+    let terms = Terms { consent, ignores_backups: flags.ignore_backups };
+    write_for_owner(dir, recover(dir, &flags.destroyed, &terms, registry)).await
 }
 
-async fn recover(dir: &Path, destroyed: &[String], registry: &Registry) -> Result<(), CliError> {
+async fn recover(
+    dir: &Path,
+    destroyed: &[String],
+    terms: &Terms,
+    registry: &Registry,
+) -> Result<(), CliError> {
     let failed = replace::failed(dir);
     // On a volume that root owns, the files show who runs the server.
     let owner = dir.join(identity::FILE).metadata().or_else(|_| dir.metadata()).map_err(failed)?.uid();
@@ -89,16 +106,24 @@ async fn recover(dir: &Path, destroyed: &[String], registry: &Registry) -> Resul
     let own = replace::own_info(dir, &found)?;
     let membership = found.membership.membership();
     let others: Vec<_> = membership.nodes().filter(|(_, info)| info.name != own.name).collect();
-    if others.is_empty() && survivor.defect.is_none() && OldCluster::read(dir).map_err(failed)?.is_some() {
+    // The other servers of a replaced cluster never start again, whatever they hold.
+    let is_return = survivor.replaced_by.is_some();
+    if !is_return
+        && others.is_empty()
+        && survivor.defect.is_none()
+        && OldCluster::read(dir).map_err(failed)?.is_some()
+    {
         return Ok(Output::line(&format!(
             "{} was recovered already. Start it, and run `quorate recover verify`.",
             own.name
         ))?);
     }
-    check_destroyed(&survivor, &others, destroyed).await?;
+    if !is_return {
+        check_destroyed(&survivor, &others, destroyed).await?;
+    }
 
     let Replaced { cluster_id, kept_in } =
-        replace::replace(dir, found, &survivor, None, registry, async |_| Ok(())).await?;
+        replace::replace(dir, found, &survivor, None, registry, terms).await?;
     let done = format!(
         "{} is now the only member of cluster {cluster_id}.\nIt continues cluster {} after revision {}.\nThe old files are in {}.",
         own.name,

@@ -2,6 +2,7 @@
 
 mod apply;
 mod backups;
+mod challenge;
 mod plan;
 mod replace;
 mod survivor;
@@ -14,6 +15,7 @@ use clap::{Args, Subcommand};
 use quorate_machine::Registry;
 
 pub(super) use self::backups::Comparison;
+pub(super) use self::challenge::Terms;
 pub(super) use self::replace::replace;
 pub(super) use self::survivor::Survivor;
 use super::connect::runtime;

@@ -8,6 +8,7 @@ use clap::Args;
 use futures_util::future::{join, join_all};
 use quorate_client::Client;
 use quorate_machine::Registry;
+use quorate_policy::epochs::Locations;
 use quorate_storage::node_disk::DiskError;
 use quorate_storage::offline::Inspection;
 use quorate_text::shell;
@@ -85,9 +86,10 @@ pub(super) async fn run(flags: Flags, config: &Config, registry: &Registry) -> R
     let lost = best.members.iter().filter(|(id, name)| !remains(*id) && *name != best.name);
     let destroyed = Vec::from_iter(lost.map(|(_, name)| name.as_str()).collect::<BTreeSet<_>>());
     let newest = servers.iter().max_by_key(|server| server.membership).unwrap_or(best);
-    let survivor = Some(best).filter(|_| !newest.has_quorum(remains));
-    let backups = match survivor.and_then(|best| best.settings.backup_schedule()) {
-        Some(schedule) => Some(compare_backups(best, &schedule.to).await),
+    let is_needed = best.replaced_by.is_some() || !newest.has_quorum(remains);
+    let survivor = is_needed.then_some(best);
+    let backups = match survivor.filter(|best| best.replaced_by.is_none()).and_then(Survivor::scheduled_to) {
+        Some(to) => Some(compare_backups(best, &to).await),
         None => None,
     };
     let plan = Plan { servers: &servers, survivor, destroyed, backups };
@@ -187,7 +189,13 @@ impl Plan<'_> {
         let (name, destroyed) = (&best.name, self.destroyed.join(","));
         let dir = best.dir.as_deref().map(Path::new).or(own_dir).map_or("DIR".to_owned(), shell::path);
         let mut command = format!("  quorate recover apply --data {dir} --accept-loss");
-        if !destroyed.is_empty() {
+        if let Some(Locations { epoch, .. }) = &best.replaced_by {
+            lines.push(format!(
+                "Cluster {} has replaced this one. A recovery stops it, and loses all its writes.",
+                epoch.owner
+            ));
+            command += &format!(" --replaces {}", epoch.confirmation());
+        } else if !destroyed.is_empty() {
             lines.push(format!(
                 "No majority remains. Lost: {destroyed}. If you can bring them back, do that instead."
             ));

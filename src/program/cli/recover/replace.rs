@@ -4,17 +4,21 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use quorate_backup::Depth;
 use quorate_cluster::clock::{Clock as _, SystemClock};
 use quorate_cluster::node::CopyMark;
 use quorate_machine::{Registry, Succession};
 use quorate_server::Server;
+use quorate_server::restore::{Catalog, Source};
 use quorate_storage::fs::Os;
 use quorate_storage::offline::{Exchange, Inspection, OldCluster};
 use quorate_storage::raft_types::NodeInfo;
 use quorate_tls::ClusterSecret;
 
+use super::challenge::{Claim, Terms};
 use super::survivor::Survivor;
-use crate::cli::output::CliError;
+use crate::cli::output::{CliError, Output};
+use crate::cli::source;
 
 /// A finished recovery.
 pub(in crate::cli) struct Replaced {
@@ -36,17 +40,17 @@ pub(super) fn own_info(dir: &Path, found: &Inspection) -> Result<NodeInfo, CliEr
     })
 }
 
-/// Without a `secret`, a secured cluster gets a new CA. `confirm` gets the id of the new cluster, and is the last
-/// step that can leave the survivor as it is.
+/// Without a `secret`, a secured cluster gets a new CA.
 pub(in crate::cli) async fn replace(
     dir: &Path,
     found: Inspection,
     survivor: &Survivor,
     secret: Option<ClusterSecret>,
     registry: &Registry,
-    confirm: impl AsyncFnOnce(&str) -> Result<(), CliError>,
+    terms: &Terms,
 ) -> Result<Replaced, CliError> {
     let own = own_info(dir, &found)?;
+    let claim = Claim::win(survivor, terms).await?;
     let exchange = Exchange::new(dir);
     let server = Server::builder(&own.name, exchange.prepare().map_err(failed(dir))?)
         .services(registry.clone())
@@ -56,8 +60,25 @@ pub(in crate::cli) async fn replace(
     let succession =
         Succession { predecessor: Some(survivor.cluster_id.clone()), keep_tokens: true, keep_schedule: true };
     let snapshot = found.snapshot().await.map_err(failed(dir))?;
-    let cluster_id = server.restore_cluster(&snapshot, succession).await.map_err(CliError::failed)?;
-    if let Err(refusal) = confirm(&cluster_id).await {
+    let mut state = Source::of_file(&snapshot, &survivor.name)?;
+    state.backup.manifest.cluster_id.clone_from(&survivor.cluster_id);
+    // The survivor may not know all tokens that its cluster, or a successor, has revoked.
+    for location in claim.reached.iter().filter(|_| !terms.ignores_backups) {
+        let location = source::location(location)?;
+        let reading =
+            async { Catalog::open(&location, Depth::All).await?.without_ended_tokens(state, registry).await };
+        state = reading.await.map_err(|error| {
+            CliError::failed(format!(
+                "cannot find the revoked tokens: {error}. To go on without, ignore the backups as `--help` describes"
+            ))
+        })?;
+    }
+    state.notes.iter().for_each(|note| Output::note(note));
+    let cluster_id = claim.cluster_id.clone();
+    let restoring = server.restore_as(&cluster_id, &state.snapshot, succession, Some(claim.replaced.clone()));
+    restoring.await.map_err(CliError::failed)?;
+    // This is the last step that can leave the survivor as it is.
+    if let Err(refusal) = claim.complete().await {
         exchange.prepare().map_err(failed(dir))?;
         return Err(refusal);
     }

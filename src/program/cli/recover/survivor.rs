@@ -6,7 +6,10 @@ use std::path::Path;
 use quorate_api::cluster::DetailedStatus;
 use quorate_api::status::{Checkpoint, OwnStatus, Role, ServerState};
 use quorate_machine::Settings;
+use quorate_policy::epochs::Locations;
 use quorate_policy::quorum::Quorum;
+use quorate_server::restore::stored_locations;
+use quorate_storage::fs::Os;
 use quorate_storage::offline::{Inspection, Tail};
 use quorate_storage::raft_types::{NodeId, term_of};
 use serde::Serialize;
@@ -23,6 +26,15 @@ pub(in crate::cli) struct Survivor {
     /// The settings of its cluster.
     #[serde(skip)]
     pub(in crate::cli) settings: Settings,
+    /// The id that names the epochs of its cluster.
+    #[serde(skip)]
+    pub(super) root: String,
+    /// The backup location that it has polled last.
+    #[serde(skip)]
+    pub(super) polled: Option<String>,
+    /// What it has read of its successor, if its cluster was replaced.
+    #[serde(skip)]
+    pub(in crate::cli) replaced_by: Option<Locations>,
     /// Its data directory; `None` if the server is running and was asked.
     pub(super) dir: Option<String>,
     pub(super) witness: bool,
@@ -78,7 +90,11 @@ impl Survivor {
             )));
         }
         let (identity, membership) = (found.identity.clone(), found.membership.membership());
+        let locations = stored_locations(&Os, dir, &identity.cluster_id);
         Ok(Self {
+            root: found.provenance.root(&identity.cluster_id).to_owned(),
+            polled: locations.as_ref().map(|locations| locations.current.clone()),
+            replaced_by: locations.filter(Locations::is_replaced),
             name: identity.name,
             node_id: identity.node_id,
             cluster_id: identity.cluster_id,
@@ -109,6 +125,16 @@ impl Survivor {
         })
     }
 
+    pub(in crate::cli) fn scheduled_to(&self) -> Option<String> {
+        self.settings.backup_schedule().map(|schedule| schedule.to)
+    }
+
+    /// The location in which its cluster, or the successor of that, would answer a challenge.
+    pub(super) fn backup_location(&self) -> Option<String> {
+        let of_successor = self.replaced_by.as_ref().map(|locations| locations.current.clone());
+        of_successor.or_else(|| self.scheduled_to()).or_else(|| self.polled.clone())
+    }
+
     pub(super) fn running(own: OwnStatus, cluster: &DetailedStatus) -> Self {
         let (server, members) = (own.server, cluster.servers.iter());
         let voters = members.clone().filter(|member| member.voter == Some(true));
@@ -117,6 +143,9 @@ impl Survivor {
             node_id: server.node_id.unwrap_or_default(),
             cluster_id: own.cluster_id,
             settings: Settings { revision: 0, values: cluster.settings.clone() },
+            root: String::new(),
+            polled: None,
+            replaced_by: None,
             dir: None,
             witness: server.role == Some(Role::Witness),
             defect: server.term.and_then(absurd),

@@ -29,7 +29,8 @@ pub(super) async fn run(old: &Path) {
 /// Launches nodes of the release, with a schedule and an archive in the new directory `location`.
 async fn launch(old: &Path, location: &str, every: &str) -> Cluster {
     fs::create_dir(location).expect("a new directory");
-    let mut cluster = Cluster::with(Setup { program: Some(old.into()), ..site::setup(location) }).await;
+    let mut cluster =
+        Cluster::with(Setup { program: Some(old.into()), ..site::setup(location, "auto") }).await;
     // The operator's commands come from this build.
     cluster.setup.program = None;
     cluster.soon(&format!("backup schedule --every {every} --continuous --to {location}")).await;
@@ -117,8 +118,6 @@ async fn upgrade_beside_backups(old: &Path) {
     let sum: i64 = cluster.soon("client get load").await.parse();
     lose_and_restore(&mut cluster, &location, 100, &new).await;
     assert_eq!(cluster.soon("client get load").await.parse::<i64>(), sum);
-    // A location is not restorable while a successor has an archive there, but no backup yet.
-    until_restorable(&cluster, &location, 0).await;
     cluster.run(&["backup", "verify", &location]).await.expect(0);
     ok!("the peers have restored every add");
 }
@@ -172,7 +171,7 @@ impl Nodes {
     }
 
     async fn answers_second_site(&self) {
-        let second = second_site(&self.cluster, site::setup(&self.location)).await;
+        let second = second_site(&self.cluster, site::setup(&self.location, "auto")).await;
         start(&second).await;
         until_answered(&second, &self.id).await;
         self.still_serve().await;

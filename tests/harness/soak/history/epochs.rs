@@ -65,7 +65,7 @@ async fn replace_twice(s3: &Port, store: Store) {
     let asks = store == Store::ObjectLock;
     let setup = |endpoint: &str| -> Setup {
         let mode = if asks { "ask" } else { "auto" };
-        with_s3(site::setup(LOCATION).flags(&["--restore-mode", mode]), endpoint)
+        with_s3(site::setup(LOCATION, mode), endpoint)
     };
     let endpoint = format!("http://{}", s3.address());
     let mut near = Cluster::with(setup(&endpoint)).await;

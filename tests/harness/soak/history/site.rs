@@ -5,8 +5,8 @@ use std::fs;
 use quorate_harness::{Cluster, Setup, cli, ensure};
 use serde_json::Value;
 
-pub(super) fn setup(location: &str) -> Setup {
-    Setup { has_secret: true, ..Setup::nodes(3).flags(&["--restore-from", location]) }
+pub(super) fn setup(location: &str, mode: &str) -> Setup {
+    Setup { has_secret: true, ..Setup::nodes(3).flags(&["--restore-from", location, "--restore-mode", mode]) }
 }
 
 /// The value of `--peers`.

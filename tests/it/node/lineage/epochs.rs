@@ -1,12 +1,14 @@
-//! Which cluster is the real one, with the bare `--restore-from` and with `--restore-mode ask`.
+//! Which cluster is the real one, with `--restore-mode auto` and with `ask`.
 
 use std::fs;
 use std::os::unix::fs::symlink;
+use std::path::Path;
 
+use quorate_api::cluster::DetailedStatus;
 use quorate_harness::cli::{self, Run};
 use quorate_harness::{Cluster, Signal, ensure, until};
 
-use super::{Site, word_in};
+use super::{Site, value_in};
 use crate::node::ALL;
 use crate::node::peers::{addresses, command, entries, start, until_waits};
 
@@ -38,7 +40,7 @@ in_both_modes! {
 
 impl Site {
     /// A stopped cluster with the balance 100 in its archive. Its schedule writes through [`Self::uplink`].
-    async fn archived(mode: &str) -> Self {
+    pub(super) async fn archived(mode: &str) -> Self {
         let site = Self::new().await;
         site.connect();
         site.boot(&["--restore-from", &site.uplink(), "--restore-mode", mode]).await;
@@ -50,15 +52,15 @@ impl Site {
     }
 
     /// A link to the backup location.
-    fn uplink(&self) -> String {
+    pub(super) fn uplink(&self) -> String {
         format!("{}-uplink", self.backups)
     }
 
-    fn connect(&self) {
+    pub(super) fn connect(&self) {
         self.point_uplink_at(&self.backups);
     }
 
-    fn cut_uplink(&self) {
+    pub(super) fn cut_uplink(&self) {
         self.point_uplink_at("/dev/null");
     }
 
@@ -67,13 +69,13 @@ impl Site {
         symlink(target, &link).and_then(|()| fs::rename(&link, self.uplink())).expect("a link");
     }
 
-    async fn stop(&self) {
+    pub(super) async fn stop(&self) {
         self.node().stop(Signal::TERM).await.expect(0);
     }
 
     /// Starts the cluster at another address, which its backups do not know. To this site, which is empty
     /// afterwards, it is then like a cluster with the same addresses on another network.
-    async fn hide_cluster(&self) -> Self {
+    pub(super) async fn hide_cluster(&self) -> Self {
         let hidden = Self::new().await;
         hidden.take_secret_of(self);
         fs::rename(&self.node().data, &hidden.node().data).expect("a directory");
@@ -81,24 +83,30 @@ impl Site {
         hidden
     }
 
-    /// Restores with the bare flag, and with a person's word if the original has asked for that.
-    async fn restore(&self, from: &str, mode: &str) {
+    /// Restores with `auto`, and with a confirmation if the original has asked for that.
+    pub(super) async fn restore(&self, from: &str, mode: &str) {
         self.start(&["--restore-from", from]);
         if mode == "ask" {
-            let word = self.word().await;
+            let confirmation = self.confirmation().await;
             self.stop().await;
-            self.start(&["--restore-from", from, "--replaces", &word]);
+            self.start(&["--restore-from", from, "--replaces", &confirmation]);
         }
         self.until_ready().await;
     }
 
-    async fn refuses_to_start(&self, flags: &[&str]) -> Run {
+    pub(super) async fn refuses_to_start(&self, flags: &[&str]) -> Run {
         let peers = addresses(&self.cluster, &["S1"]);
         cli::run(command(&self.cluster, "S1", &[&["--peers", &peers], flags].concat())).await.expect(1)
     }
 
+    /// The value that the replaced node prints for a return to its disk.
+    pub(super) async fn way_back(&self, flags: &[&str]) -> String {
+        let refusal = self.refuses_to_start(flags).await.text();
+        value_in(&refusal, "QUORATE_RECOVER").expect(&refusal)
+    }
+
     /// Puts the data directory aside as `old`, and the one that was put aside as `new` in its place.
-    fn swap_disk(&self, old: &str, new: &str) {
+    pub(super) fn swap_disk(&self, old: &str, new: &str) {
         let [old, new] = [old, new].map(|name| self.cluster.dir().join(name));
         fs::rename(&self.node().data, old).expect("a directory");
         if new.exists() {
@@ -106,13 +114,13 @@ impl Site {
         }
     }
 
-    async fn is_restorable_with(&self, balance: i64) {
+    pub(super) async fn is_restorable_with(&self, balance: i64) {
         self.run("backup verify backups --restorable").await.expect(0);
         self.run("export --from backups").await.expect(0).says(&format!(r#""value":{balance}}}"#));
     }
 
     /// A node that has run for a while relaunches its server in vain, and does not exit.
-    async fn until_replaced(&self) {
+    pub(super) async fn until_replaced(&self) {
         self.cluster.until_logged("S1", "restored as cluster").await;
         self.cluster
             .until("its server has ended", async || ensure(self.node().server_pid().is_none(), "it runs"))
@@ -129,7 +137,8 @@ async fn a_cut_off_site_stops_when_its_uplink_returns(mode: &str) {
     let site = Site::archived(mode).await;
     site.cut_uplink();
     let old = site.hide_cluster().await;
-    site.restore(&site.backups, mode).await;
+    // The peers cannot read the location under the name in the schedule, so they ask in both modes.
+    site.restore_with_confirmation(&["--restore-from", &site.backups]).await;
     old.set(1_000).await;
     site.connect();
     old.until_replaced().await;
@@ -148,16 +157,16 @@ async fn a_second_site_waits_beside_idle_production_and_while_that_is_off(mode: 
     let second = Site::archived(mode).await;
     let production = second.hide_cluster().await;
     second.start(&["--restore-from", &second.uplink()]);
-    let first_word = second.word().await;
+    let first = second.confirmation().await;
     second.stop().await;
-    second.start(&["--restore-from", &second.uplink(), "--replaces", &first_word]);
-    assert_ne!(second.word().await, first_word, "an answer voids a word");
+    second.start(&["--restore-from", &second.uplink(), "--replaces", &first]);
+    assert_ne!(second.confirmation().await, first, "an answer voids a confirmation");
 
     production.stop().await;
     let epochs = second.epochs();
     second.stop().await;
-    second.start(&["--restore-from", &second.uplink(), "--replaces", &first_word]);
-    second.word().await;
+    second.start(&["--restore-from", &second.uplink(), "--replaces", &first]);
+    second.confirmation().await;
     assert_eq!(second.epochs(), epochs, "it has challenged again");
     production.boot(&[]).await;
     assert_eq!(production.balance().await, 100);
@@ -168,18 +177,18 @@ async fn a_boot_without_the_volumes_leaves_no_stale_successor(mode: &str) {
     site.swap_disk("volume", "mount point");
     site.start(&["--restore-from", &site.uplink(), "--restore-mode", mode]);
     if mode == "ask" {
-        site.word().await;
+        site.confirmation().await;
         site.stop().await;
     } else {
         site.until_ready().await;
-        let successor = site.id().await;
         site.stop().await;
-        site.folders(&successor[..12])
-            .iter()
-            .for_each(|folder| fs::remove_dir_all(folder).expect("a folder"));
     }
     site.swap_disk("mount point", "volume");
-    site.boot(&[]).await;
+    match mode {
+        "ask" => site.boot(&[]).await,
+        _ => site.boot(&["--recover", &site.way_back(&[]).await]).await,
+    }
+    site.until_backed_up(&site.backups).await;
     let original = site.id().await;
     site.set(1_111).await;
     site.stop().await;
@@ -201,24 +210,17 @@ async fn a_restore_from_a_mirror_stops_the_old_region_after_a_confirmation(mode:
     site.cut_uplink();
     let old = site.hide_cluster().await;
     let original = old.id().await;
-    site.restore(&mirror, mode).await;
+    site.restore_with_confirmation(&["--restore-from", &mirror]).await;
     site.schedule(&mirror).await.expect(0);
     site.until_backed_up(&mirror).await;
+    site.run(&format!("cluster set replaces {original}")).await.expect(0);
     assert!(site.finds("unconfirmed_restore").await);
-    // Under `ask`, the word for the restore is that confirmation. A sign of life in the old location would void it.
-    old.cluster.pause("S1");
-    let before = site.epochs();
     site.connect();
-    // Any setting saves the wait for the next attempt.
-    let setting = if mode == "auto" { format!("replaces {original}") } else { "stabilization 6s".to_owned() };
-    site.run(&format!("cluster set {setting}")).await.expect(0);
-    let is_confirmed = async || ensure(!site.finds("unconfirmed_restore").await, "it is unconfirmed");
-    site.cluster.until("the successor owns its home", is_confirmed).await;
-    site.cluster
-        .until("the old location has a new epoch", async || ensure(site.epochs() > before, before))
-        .await;
-    old.cluster.resume("S1");
     old.until_replaced().await;
+    let is_fenced =
+        |status: &DetailedStatus| status.settings.get("fence-original").is_some_and(|it| it == "done");
+    site.node().until_status("it has fenced its original", is_fenced).await;
+    assert!(!site.finds("unconfirmed_restore").await);
 }
 
 async fn of_two_empty_sites_one_restores(mode: &str) {
@@ -228,18 +230,23 @@ async fn of_two_empty_sites_one_restores(mode: &str) {
     far.take_secret_of(&near);
     far.start(&["--restore-from", &near.uplink()]);
     if mode == "ask" {
-        let word = far.word().await;
+        let confirmation = far.confirmation().await;
         far.stop().await;
-        far.start(&["--restore-from", &near.uplink(), "--replaces", &word]);
+        far.start(&["--restore-from", &near.uplink(), "--replaces", &confirmation]);
     }
     far.cluster.until_logged("S1", "cluster challenged").await;
     near.restore(&near.uplink(), mode).await;
-    assert!(far.word().await.starts_with(&near.id().await));
+    assert!(far.confirmation().await.starts_with(&near.id().await));
 }
 
 async fn backups_of_other_clusters_do_not_keep_production_from_starting(mode: &str) {
     let site = Site::archived(mode).await;
-    site.restore_by_hand().await.soon(&format!("backup create {}", site.backups)).await;
+    // Release 0.6.0 wrote a rehearsal's backup beside those of its original.
+    let elsewhere = site.cluster.dir().join("elsewhere");
+    site.restore_by_hand().await.soon(&format!("backup create {}", elsewhere.display())).await;
+    let backup = entries(&elsewhere).remove(0);
+    fs::rename(&backup, Path::new(&site.backups).join(backup.file_name().expect("a name")))
+        .expect("a backup");
     site.boot(&[]).await;
     site.set(200).await;
     site.stop().await;
@@ -255,23 +262,32 @@ async fn backups_of_other_clusters_do_not_keep_production_from_starting(mode: &s
 }
 
 #[tokio::test]
-async fn a_word_returns_to_old_disks_once_the_successor_is_stopped_and_deletes_nothing() {
+async fn a_return_to_old_disks_is_a_recovery_that_needs_a_stopped_successor_and_deletes_nothing() {
     let site = Site::archived("auto").await;
+    site.boot(&[]).await;
+    site.run("token create app --allow *=read").await.expect(0);
+    let original = site.id().await;
+    site.stop().await;
     site.swap_disk("old", "new");
     site.restore(&site.uplink(), "auto").await;
     site.until_backed_up(&site.backups).await;
     site.set(101).await;
+    site.run("token revoke app").await.expect(0);
+    let token = site.lock("x").await;
     site.stop().await;
     let successor = site.hide_cluster().await;
     let id = successor.id().await;
     fs::rename(site.cluster.dir().join("old"), &site.node().data).unwrap();
-    let first = word_in(&site.refuses_to_start(&[]).await.text()).expect("a word");
-    let second = word_in(&site.refuses_to_start(&["--replaces", &first]).await.text()).expect("a word");
+    let first = site.way_back(&[]).await;
+    let second = site.way_back(&["--recover", &first]).await;
 
     successor.stop().await;
     let written = site.folders(&id[..12]);
-    site.refuses_to_start(&["--replaces", &first]).await;
-    site.boot(&["--replaces", &second]).await;
+    site.refuses_to_start(&["--recover", &first]).await;
+    site.boot(&["--recover", &second]).await;
+    assert!(![&original, &id].contains(&&site.id().await));
+    assert!(site.lock("x").await > token && !site.has_token().await);
+    site.until_backed_up(&site.backups).await;
     site.is_restorable_with(100).await;
     assert_eq!(site.folders(&id[..12]), written);
     successor.refuses_to_start(&[]).await;
@@ -296,7 +312,7 @@ async fn a_damaged_epoch_fails_the_checks_of_a_restore_because_the_peers_would_w
 }
 
 #[tokio::test]
-async fn a_cluster_keeps_its_home_without_a_schedule_and_does_not_return_to_one_that_has_replaced_it() {
+async fn a_cluster_keeps_its_location_without_a_schedule_and_does_not_return_to_one_that_has_replaced_it() {
     let twin = Site::new().await;
     twin.boot(&[]).await;
     twin.schedule(&twin.backups).await.expect(0);
@@ -308,10 +324,16 @@ async fn a_cluster_keeps_its_home_without_a_schedule_and_does_not_return_to_one_
     until_waits(twin.node(), "has answered").await;
 
     production.schedule(&production.backups).await.expect(0);
-    until_waits(twin.node(), "has changed its backup location").await;
-    let word = twin.word().await;
+    production.until_backed_up(&production.backups).await;
+    until_waits(twin.node(), "has later writes").await;
+    // The peers cannot reach the new location, and the cluster no longer answers in the old one.
+    production.stop().await;
+    let hidden = production.cluster.dir().join("hidden");
+    fs::rename(&production.backups, &hidden).unwrap();
+    twin.restore_with_confirmation(&["--restore-from", &twin.backups]).await;
     twin.stop().await;
-    twin.boot(&["--restore-from", &twin.backups, "--replaces", &word]).await;
+    fs::rename(hidden, &production.backups).unwrap();
+    production.boot(&[]).await;
     production.schedule(&twin.backups).await.fails(1, "has replaced this one");
     production.set(1).await;
 }
@@ -334,7 +356,7 @@ async fn a_successor_returns_to_a_destination_that_its_original_has_left() {
 }
 
 #[tokio::test]
-async fn all_peers_print_the_word_and_it_works_only_once() {
+async fn all_peers_print_the_confirmation_and_it_works_only_once() {
     let site = Site::new().await;
     let flags = ["--restore-from", &site.backups, "--restore-mode", "ask"];
     let start_empty = |more: &[&str]| {
@@ -346,16 +368,16 @@ async fn all_peers_print_the_word_and_it_works_only_once() {
     site.until_ready().await;
     site.run("backup create backups").await.expect(0);
     start_empty(&[]);
-    let word = site.word().await;
+    let confirmation = site.confirmation().await;
     for name in ALL {
-        until_waits(site.cluster.server(name), &word).await;
+        until_waits(site.cluster.server(name), &confirmation).await;
     }
-    site.node().admin("doctor").await.fails(1, &word);
-    start_empty(&["--replaces", &word]);
+    site.node().admin("doctor").await.fails(1, &confirmation);
+    start_empty(&["--replaces", &confirmation]);
     site.until_ready().await;
     let successor = site.id().await;
-    start_empty(&["--replaces", &word]);
-    assert!(site.word().await.starts_with(&successor));
+    start_empty(&["--replaces", &confirmation]);
+    assert!(site.confirmation().await.starts_with(&successor));
     for wrong in [["--replaces", &successor], ["--restore-mode", "yes"]] {
         cli::run(command(&site.cluster, "S1", &wrong)).await.expect(2);
     }
@@ -368,35 +390,18 @@ async fn a_cut_off_site_that_has_changed_its_destination_stops_when_it_reaches_t
     let production = twin.hide_cluster().await;
     production.schedule(&production.backups).await.expect(0);
     production.until_backed_up(&production.backups).await;
-    twin.restore(&twin.backups, "auto").await;
+    twin.restore_with_confirmation(&["--restore-from", &twin.backups]).await;
 
-    // A server that joins does not take its --restore-from for the home.
+    // A server that joins does not take its --restore-from for its location.
     let peers = addresses(&production.cluster, &["S1", "S2"]);
     start(&production.cluster, &["S2"], &["--peers", &peers, "--restore-from", &twin.backups]);
     production.cluster.server("S2").soon("health --ready").await;
 
     twin.connect();
-    // Any setting saves the wait for the next attempt. The server may stop before it replies.
-    production.run("cluster set stabilization 6s --timeout 5s").await;
+    // A start saves the wait for the next attempt.
+    production.cluster.kill9("S1");
+    production.start(&[]);
     production.cluster.until_logged("S1", "restored as cluster").await;
-}
-
-#[tokio::test]
-async fn disks_that_never_created_an_epoch_also_return_when_the_folders_are_moved() {
-    let site = Site::archived("auto").await;
-    fs::remove_dir_all(&site.folders("epochs-")[0]).unwrap();
-    fs::remove_file(site.node().data.join("node/epoch")).unwrap();
-    site.swap_disk("volume", "mount point");
-    site.restore(&site.uplink(), "auto").await;
-    let successor = site.id().await;
-    site.stop().await;
-    site.folders(&successor[..12]).iter().try_for_each(fs::remove_dir_all).unwrap();
-    site.swap_disk("mount point", "volume");
-    site.boot(&[]).await;
-    site.cluster.until_logged("S1", "kind=Replaced").await;
-    site.stop().await;
-    site.swap_disk("volume", "mount point");
-    site.refuses_to_start(&[]).await;
 }
 
 #[tokio::test]

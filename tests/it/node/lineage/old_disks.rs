@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use quorate_harness::{Signal, cli, ensure};
 
-use super::{Site, word_in};
+use super::{Site, value_in};
 use crate::node::peers::{addresses, command, entries, start};
 use crate::node::{ALL, until_settled};
 
@@ -54,7 +54,9 @@ async fn an_old_disk_does_not_start_beside_its_successor() {
     cli::run(command(&site.cluster, "S2", &flags)).await.fails(1, &successor[..12]);
 
     site.folders(&successor[..12]).iter().for_each(|folder| fs::remove_dir_all(folder).unwrap());
-    start(&site.cluster, &["S2"], &flags);
+    let refusal = cli::run(command(&site.cluster, "S2", &flags)).await.expect(1).text();
+    let way_back = value_in(&refusal, "QUORATE_RECOVER").unwrap();
+    start(&site.cluster, &["S2"], &[&flags[..], &["--recover", &way_back]].concat());
     old.soon("health --ready").await;
 }
 
@@ -96,7 +98,7 @@ async fn a_survivor_without_a_quorum_does_not_answer_and_stops_for_the_successor
     let restored = site.restore_by_hand().await;
     restored.soon(&format!("backup schedule --every 1h --to {}", site.backups)).await;
     site.cluster.until_logged("S1", "restored as cluster").await;
-    cli::run(command(&site.cluster, "S2", &[])).await.fails(1, "QUORATE_REPLACES=");
+    cli::run(command(&site.cluster, "S2", &[])).await.fails(1, "QUORATE_RECOVER=");
 }
 
 #[tokio::test]
@@ -120,39 +122,36 @@ async fn an_old_disk_stops_for_a_successor_without_a_schedule() {
 
 /// Release 0.5.0 leaves only the record of the successor.
 #[tokio::test]
-async fn a_record_without_epochs_stops_old_disks_until_a_person_overrules_it() {
-    tokio::join!(check_record_stops(true), check_record_stops(false));
+async fn a_record_stops_old_disks_only_without_epochs() {
+    tokio::join!(check_record(true), check_record(false));
 }
 
-async fn check_record_stops(was_upgraded: bool) {
+async fn check_record(has_epochs: bool) {
     let site = Site::production().await;
     let old = site.cluster.dir().join("old");
     site.node().stop(Signal::TERM).await.expect(0);
     fs::rename(&site.node().data, &old).expect("a directory");
     let epochs = || entries(&site.folders("epochs-")[0]);
-    let kept = if was_upgraded { epochs() } else { Vec::new() };
+    let kept = if has_epochs { epochs() } else { Vec::new() };
     site.boot(&["--restore-from", &site.backups]).await;
     let successor = site.id().await;
     site.lose_disk().await;
     let unknown = epochs().into_iter().filter(|epoch| !kept.contains(epoch));
     unknown
-        .chain((!was_upgraded).then(|| old.join("node/epoch")))
+        .chain((!has_epochs).then(|| old.join("node/epoch")))
         .try_for_each(fs::remove_file)
         .expect("files");
     fs::rename(&old, &site.node().data).expect("a directory");
-
-    let peers = addresses(&site.cluster, &["S1"]);
-    let refusal = cli::run(command(&site.cluster, "S1", &["--peers", &peers])).await.expect(1).text();
-    let word = word_in(&refusal).filter(|word| word.starts_with(&successor)).expect(&refusal);
-    if was_upgraded {
-        return site.boot(&["--replaces", &word]).await;
+    if has_epochs {
+        return site.boot(&[]).await;
     }
-    site.folders(&successor[..12]).iter().try_for_each(fs::remove_dir_all).expect("folders");
-    site.boot(&[]).await;
+    site.refuses_to_start(&[]).await.complains(&[&successor]);
+    site.boot(&["--recover", &site.way_back(&[]).await]).await;
+    site.until_backed_up(&site.backups).await;
 }
 
 #[tokio::test]
-async fn a_manual_restore_that_does_not_own_its_home_is_a_finding_until_it_is_confirmed() {
+async fn a_manual_restore_that_does_not_own_its_location_is_a_finding_until_it_has_a_schedule() {
     let site = Site::production().await;
     let original = site.id().await;
     site.lose_disk().await;
@@ -161,8 +160,10 @@ async fn a_manual_restore_that_does_not_own_its_home_is_a_finding_until_it_is_co
     restored.server_mut("S1").flags.push(format!("--restore-from={}", site.backups));
     restored.restart("S1").await;
     restored.cli("doctor").await.says("unconfirmed_restore");
-    restored.soon(&format!("cluster set replaces {original}")).await;
-    restored.until_logged("S1", "lineage recorded").await;
+    restored.cli(&format!("cluster set replaces {original}")).await.fails(1, "backup schedule");
+    restored.soon(&format!("backup schedule --every 1h --to {}", site.backups)).await;
+    restored.until_logged("S1", "backup written").await;
+    assert!(!restored.cli("doctor").await.stdout.contains("unconfirmed_restore"));
 }
 
 #[tokio::test]
@@ -172,7 +173,7 @@ async fn an_old_disk_does_not_start_beside_a_cluster_from_its_snapshot_file() {
     site.node().stop(Signal::TERM).await.expect(0);
     let restored = Site::restore_by_hand_from(file.trim()).await;
     restored.soon(&format!("backup schedule --every 1h --to {}", site.backups)).await;
-    restored.until_logged("S1", "kind=Replaced").await;
+    restored.until_logged("S1", "cluster replaced").await;
     let peers = addresses(&site.cluster, &["S1"]);
     cli::run(command(&site.cluster, "S1", &["--peers", &peers])).await.fails(1, "restored as cluster");
 }

@@ -9,12 +9,10 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, ready};
 use quorate_cluster::message::bootstrap::Origin;
-use quorate_cluster::node::{Backups, Consent, LastState, Target};
-use quorate_machine::delta::Command;
+use quorate_cluster::node::{Backups, Consent, Found, LastState, Target};
+use quorate_machine::GAP;
 use quorate_machine::provenance::Fork;
-use quorate_machine::{GAP, Reader};
-use quorate_policy::epochs::Epoch;
-use quorate_service::tables::Damage;
+use quorate_policy::epochs::{Epoch, Trail};
 use quorate_storage::files;
 use quorate_storage::raft_types::NodeInfo;
 
@@ -34,6 +32,17 @@ pub(super) struct Bucket {
 }
 
 impl Bucket {
+    /// A copy without known voters or an archive that grows. Only the epochs can show that the original lives.
+    pub(super) fn without_signs_of_life(&self) -> Arc<Self> {
+        Arc::new(Self {
+            origin: self.origin.clone(),
+            snapshot: self.snapshot.clone(),
+            voters: Vec::new(),
+            lost: OnceLock::from(Duration::ZERO),
+            epochs: Mutex::default(),
+        })
+    }
+
     pub(super) fn last_epoch(&self) -> Epoch {
         let last = self.epochs.lock().expect("the epochs").last().cloned();
         last.unwrap_or_else(|| Epoch::assumed(&self.origin.cluster_id))
@@ -64,13 +73,21 @@ impl Backups for RestoreFrom {
         Consent { asks: false, ..Consent::default() }
     }
 
-    fn last_epoch<'a>(
+    fn probe(&self) -> BoxFuture<'_, Result<(), String>> {
+        ready(Ok(())).boxed()
+    }
+
+    fn trail<'a>(
         &'a self,
         _: &'a str,
-        _: &'a str,
         _: &'a Epoch,
-    ) -> BoxFuture<'a, Result<Epoch, String>> {
-        ready(Ok(self.bucket.last_epoch())).boxed()
+        _: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<Trail, String>> {
+        ready(Ok(Trail::new(LOCATION, self.bucket.last_epoch(), None))).boxed()
+    }
+
+    fn highest_revision<'a>(&'a self, _: &'a str) -> BoxFuture<'a, Result<u64, String>> {
+        ready(Ok(self.bucket.origin.revision)).boxed()
     }
 
     fn create_epoch<'a>(
@@ -85,12 +102,12 @@ impl Backups for RestoreFrom {
             .boxed()
     }
 
-    fn find(&self) -> BoxFuture<'_, Result<Option<Target>, String>> {
+    fn find(&self) -> BoxFuture<'_, Result<Found, String>> {
         let origin = self.bucket.origin.clone();
         let minutes = self.bucket.lost.get().copied().unwrap_or_else(world::now).as_secs() / 60;
         let end = Origin { revision: origin.revision + minutes, ..origin.clone() };
         let first_revision = end.revision + GAP;
-        ready(Ok(Some(Target {
+        ready(Ok(Found::Backups(Target {
             location: LOCATION.to_owned(),
             is_clone: false,
             origin,
@@ -114,7 +131,11 @@ impl Backups for RestoreFrom {
         .boxed()
     }
 
-    fn ended_tokens<'a>(&'a self, _: &'a Target) -> BoxFuture<'a, Result<Vec<String>, String>> {
+    fn ended_tokens<'a>(
+        &'a self,
+        _: &'a Target,
+        _: &'a [String],
+    ) -> BoxFuture<'a, Result<Vec<String>, String>> {
         ready(Ok(Vec::new())).boxed()
     }
 
@@ -127,9 +148,5 @@ impl Backups for RestoreFrom {
         let written =
             files::write_atomically(&*self.machine.disk.fs(), Path::new(DOWNLOAD), &self.bucket.snapshot);
         ready(written.map(|()| DOWNLOAD.into()).map_err(|error| error.to_string())).boxed()
-    }
-
-    fn carry_over(&self, _: &Reader<'_>) -> Result<Vec<Command>, Damage> {
-        Ok(Vec::new())
     }
 }

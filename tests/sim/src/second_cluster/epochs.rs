@@ -1,15 +1,12 @@
 //! Empty sites challenge an idle original that they cannot reach.
 //!
-//! The peers run the product's bootstrap. A server's own look at its home does real I/O, so the operator calls
-//! `decide` for the original.
+//! The peers run the product's bootstrap. A server's own poll does real I/O, so the operator calls
+//! `Locations::decide` for the original.
 
-use std::sync::{Arc, Mutex, OnceLock};
-use std::time::Duration;
-
-use quorate_policy::epochs::{POLL, Party, SHORT_WAIT, Server, Step, decide};
+use quorate_policy::epochs::{Contents, Locations, Observation, POLL, SHORT_WAIT, Server, Step};
 use tokio::time::sleep;
 
-use super::bucket::Bucket;
+use super::bucket::{Bucket, LOCATION};
 use super::{BOUND, Operator};
 use crate::faults;
 use crate::world::{Broken, pick};
@@ -19,14 +16,7 @@ const STOPPED: &str = "replaced means stopped";
 
 impl Operator {
     pub(super) async fn challenge(&mut self, backups: &Bucket) -> Result<(), Broken> {
-        // Without known voters or an archive that grows, only the epochs show that the original lives.
-        let bucket = Arc::new(Bucket {
-            origin: backups.origin.clone(),
-            snapshot: backups.snapshot.clone(),
-            voters: Vec::new(),
-            lost: OnceLock::from(Duration::ZERO),
-            epochs: Mutex::default(),
-        });
+        let bucket = backups.without_signs_of_life();
         answer(&bucket);
         faults::tell(None, "a second site starts beside the idle original");
         self.restore(self.second, &bucket, false);
@@ -59,14 +49,11 @@ impl Operator {
     }
 }
 
-/// One look of the original at its home.
+/// One poll of the original.
 fn answer(bucket: &Bucket) -> Step {
-    let original = Party {
-        cluster: bucket.origin.cluster_id.clone(),
-        server: Some(Server::default()),
-        ..Party::default()
-    };
-    let step = decide(&bucket.last_epoch(), &original, None);
+    let contents = Contents::default();
+    let seen = Observation { location: LOCATION.to_owned(), last: bucket.last_epoch(), contents };
+    let step = Locations::new(&bucket.origin.cluster_id, "", LOCATION, &[]).decide(&seen, &Server::default());
     if let Step::Create(next) = &step {
         bucket.create_epoch(next);
     }

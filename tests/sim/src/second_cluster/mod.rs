@@ -3,7 +3,7 @@
 //! The rules:
 //!
 //! - The original keeps its members and its writes, and commits again after each restart.
-//! - While it lives, a restored cluster knows that it must not write to the original's backups.
+//! - Without a person, peers with another secret restore nothing.
 //! - Once it is lost, a restore succeeds it.
 
 mod bucket;
@@ -155,18 +155,17 @@ impl Operator {
 
     async fn rehearse(&mut self, bucket: &Arc<Bucket>) -> Result<(), Broken> {
         faults::tell(None, "a cluster with another secret restores the backups");
-        self.restore(self.second, bucket, true);
+        self.restore(self.second, &bucket.without_signs_of_life(), true);
         sleep(Duration::from_millis(self.rng.random_range(0..700))).await;
         pick(&mut self.rng, self.second).cut_power();
         self.start(self.second);
-        until_ready(self.second, BOUND).await?;
-        if let Some(machine) = self.second.iter().find(|machine| may_write(machine)) {
-            return Err(Broken::new(
-                HARMLESS,
-                format!("{} may write to the original's backups", machine.name()),
-            ));
+        sleep(SILENCE).await;
+        match self.second.iter().find(|machine| machine.node().is_some()) {
+            Some(machine) => {
+                Err(Broken::new(HARMLESS, format!("{} has replaced the original", machine.name())))
+            }
+            None => Ok(()),
         }
-        add(self.second, self.value + 1).await
     }
 
     /// The original creates no epochs here, as with release 0.5.0.
@@ -192,8 +191,8 @@ impl Operator {
         self.original.iter().filter(|other| other.host != rebuilt.host).for_each(|other| other.cut_power());
         bucket.lost.get_or_init(world::now);
         until_ready(&[rebuilt], SILENCE + BOUND).await?;
-        if !may_write(rebuilt) {
-            return Err(Broken::new("liveness", "the successor may not write backups"));
+        if !has_replaced_original(rebuilt) {
+            return Err(Broken::new("liveness", "the successor would not fence the original"));
         }
         add(&[rebuilt], self.value + 1).await
     }
@@ -227,8 +226,8 @@ async fn until_ready(machines: &[&Machine], limit: Duration) -> Result<(), Broke
     Ok(())
 }
 
-fn may_write(machine: &Machine) -> bool {
+fn has_replaced_original(machine: &Machine) -> bool {
     let provenance = machine.inspect(|node| node.state().read(|reader| reader.provenance()));
     let provenance = provenance.expect("a running server").expect("a state").expect("intact rows");
-    provenance.copy_of().is_none_or(|original| !original.locations.iter().any(|it| it == LOCATION))
+    provenance.is_confirmed() && provenance.replaced.locations == [LOCATION]
 }

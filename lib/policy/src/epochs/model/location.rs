@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::world::{Id, Place, SITES, id_of, name};
-use crate::epochs::Epoch;
+use crate::epochs::{Contents, Epoch};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(super) struct Location {
@@ -47,22 +47,16 @@ impl Location {
         }
     }
 
-    /// `with_record` in `server/src/backups/way_back.rs`.
-    pub(super) fn with_record(&self, mut last: Epoch, cluster: Id) -> Epoch {
+    /// `Location::contents`.
+    pub(super) fn contents(&self, cluster: Id, mut ancestors: impl Iterator<Item = Id>) -> Contents {
         let is_successor = |other: &Id| {
             self.lines[*other].record.is_some_and(|record| record.replaces == cluster && !record.has_grown)
-                && !(last.owner == name(cluster) && last.has_replaced(name(*other)))
         };
-        if !last.has_replaced(name(cluster))
-            && let Some(successor) = (0..SITES).find(is_successor)
-        {
-            if last.owner == name(cluster) {
-                let owner = name(successor).to_owned();
-                last = Epoch { owner, can_answer: true, has_folder: true, ..last.assumed_at(last.number) };
-            }
-            last.former.insert(0, name(cluster).to_owned());
+        Contents {
+            has_own_folders: self.has_folder(cluster),
+            ancestor: ancestors.find(|ancestor| self.has_folder(*ancestor)).map(|it| name(it).to_owned()),
+            recorded_successor: (0..SITES).find(is_successor).map(|it| name(it).to_owned()),
         }
-        last
     }
 
     /// `Listing::lineage`: the cluster that a restore continues; `None` if the lines form no chain.

@@ -1,8 +1,8 @@
-//! Exhaustive models of the epochs. They call the product's pure functions, and mirror their callers.
+//! Exhaustive models of the epochs. They supply reads, creates and faults to the product's pure functions.
 //!
 //! | module | searches |
 //! |---|---|
-//! | [`home`] | one location: restores, recoveries, the way back, late objects and expiry |
+//! | [`one_location`] | restores, recoveries, the return to old disks, late objects and expiry |
 //! | [`moves`] | changes of the destination, and a mirror that lags |
 //! | [`timers`] | the race between the owner's polls and a challenger's wait |
 //! | [`writer`] | old and running copies of a cluster's disks |
@@ -15,11 +15,11 @@
 
 #![expect(clippy::print_stdout, reason = "the numbers of states and the traces are results")]
 
-mod callers;
-mod home;
 mod location;
 mod moves;
+mod one_location;
 mod search;
+mod sites;
 mod timers;
 mod world;
 mod writer;
@@ -35,19 +35,18 @@ enum Rule {
     OwnerAnswers,
     FormerOwnerStops,
     ChallengerWaits,
-    LaterEpochVoidsWord,
+    LaterEpochVoidsConfirmation,
     OneChallengeEach,
     OwnerPublishesAsk,
     OwnerRenews,
-    RecoveryChallenges,
-    OnlyKnownFolderCountsAsMoved,
+    SuccessorFences,
     ReaderFollowsEpochs,
     RewindIsRecorded,
 
     OwnerNotesMove,
-    FormerHomeStopsOwner,
+    FormerLocationStopsOwner,
     PeersFollowSchedule,
-    RecoveryHeedsMove,
+    EpochNamesNewLocation,
 
     WaitOutlastsPolls,
     WaitBeginsAtChallenge,
@@ -55,7 +54,7 @@ enum Rule {
 
     WriterTakesEpoch,
     WriterIsFromOwnHistory,
-    ObjectsEndWithTenure,
+    ObjectsEndWithTerm,
     ClaimFollowsRead,
     AnswerKeepsWriter,
 }
@@ -66,14 +65,10 @@ enum Rule {
 enum Limit {
     /// A cluster that cannot answer is replaced: it is cut off, too slow, or has booted without its volumes.
     CannotAnswer,
-    /// A replaced cluster serves while it cannot read the home.
-    UnreadableHome,
-    /// Peers that cannot write to the home restore all the same.
-    UnwritableHome,
+    /// A replaced cluster serves until its successor has reached one of its locations, and it has read that.
+    UnreachableLocation,
     /// A cluster can be replaced in a former destination until it has noted its move there.
     UnnotedMove,
-    /// A cluster that has never had a schedule or `--restore-from` neither answers nor stops.
-    NoHome,
     /// A manual restore serves beside old disks until it owns the location.
     ManualRestore,
     /// A cluster of release 0.5.0 or earlier neither answers nor stops.
@@ -82,23 +77,19 @@ enum Limit {
     IgnoredCondition,
     /// Exact copies run beside their original. Each can finish an upload after the other has taken the epoch.
     ExactCopies,
-    /// A word in a former destination does not stop the cluster that has left it.
-    WordInFormerHome,
     /// The last epoch expires while its owner is away. With it go `ask` and the former owners.
     ExpiryWithoutOwner,
-    /// Until the peers have written their record, old disks take its absence for moved folders.
-    RecordFollowsEpoch,
     /// A cluster with two locations gets a successor in each. Neither reads the epochs of the other.
-    SuccessorInEachHome,
+    SuccessorInEachLocation,
     /// A cluster owns one location and is replaced in another. If its rival fares alike, neither serves.
     BothStop,
-    /// Peers miss the reply to their victory, and then find another home. None serves until a person acts.
-    WinnerChangesHome,
-    /// Each location counts from 1, so a void word is valid again when another location reaches its number.
-    WordFitsOtherHome,
-    /// Clients can write before a new primary has logged its token, so old disks prolong the last tenure.
+    /// Peers miss the reply to their last epoch, and then find another location. None serves until a person acts.
+    WinnerChangesLocation,
+    /// Each location counts from 1, so a void confirmation is valid again when another location reaches its number.
+    ConfirmationFitsOtherLocation,
+    /// Clients can write before a new primary has logged its token, so old disks prolong the last writer's term.
     WritesBeforeToken,
-    /// A history that has dropped tenures accepts any unknown writer whose objects are older than the rest.
+    /// A history that has dropped terms accepts any unknown writer whose objects are older than the rest.
     TruncatedHistory,
 }
 

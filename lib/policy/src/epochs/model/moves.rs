@@ -1,12 +1,12 @@
 //! Scenarios with a second location: a change of the destination, or a mirror that lags.
 
-use super::search::Action::{Confirm, CutOff, GiveWord, MoveFolders, Replicate, RestoreFrom, Schedule};
+use super::search::Action::{Confirm, CutOff, Replicate, RestoreFrom, Schedule};
 use super::search::{NO_OUTAGE, NO_SPLIT, PERMITTED, Scenario, UNANSWERED};
 use super::world::{FIRST, MIRROR, ORIGINAL, Origin, SECOND};
 use super::{Limit, Rule, Without};
 
 const MOVE: Scenario = Scenario {
-    name: "moves, a restore, and the way back",
+    name: "moves, and a restore",
     sites: &[(Origin::Original, None), (Origin::Restore, Some(FIRST))],
     mishaps: &[
         Schedule(SECOND),
@@ -14,8 +14,7 @@ const MOVE: Scenario = Scenario {
         RestoreFrom(SECOND),
         CutOff(FIRST),
         CutOff(SECOND),
-        GiveWord,
-        MoveFolders,
+        Confirm,
     ],
     max_mishaps: 3,
     periods: 0,
@@ -34,7 +33,7 @@ const TWO_RESTORES: Scenario = Scenario {
 const MANUAL: Scenario = Scenario {
     name: "moves, and a manual restore",
     sites: &[(Origin::Original, None), (Origin::Manual, None)],
-    mishaps: &[Schedule(SECOND), Schedule(FIRST), CutOff(FIRST), Confirm, GiveWord],
+    mishaps: &[Schedule(SECOND), Schedule(FIRST), CutOff(FIRST), CutOff(SECOND)],
     max_mishaps: 3,
     ..MOVE
 };
@@ -50,7 +49,7 @@ const RECOVERY: Scenario = Scenario {
 const LAGGING_MIRROR: Scenario = Scenario {
     name: "a restore from a mirror that lags",
     sites: &[(Origin::Original, None), (Origin::Restore, Some(MIRROR))],
-    mishaps: &[Replicate, Schedule(SECOND), Schedule(MIRROR), CutOff(FIRST), GiveWord],
+    mishaps: &[Replicate, Schedule(SECOND), Schedule(MIRROR), CutOff(FIRST), Confirm],
     max_mishaps: 2,
     periods: 0,
     goal: |world| world.is_in_charge(1, FIRST) && !world.sites[ORIGINAL].serves(),
@@ -58,10 +57,10 @@ const LAGGING_MIRROR: Scenario = Scenario {
 
 // These cases need longer histories, so their searches have fewer kinds of mishaps.
 const LONG_MOVE: Scenario =
-    Scenario { mishaps: &[Schedule(SECOND), CutOff(SECOND), GiveWord], max_mishaps: 4, ..MOVE };
+    Scenario { mishaps: &[Schedule(SECOND), CutOff(SECOND), Confirm], max_mishaps: 4, ..MOVE };
 const MOVE_BACK: Scenario = Scenario { mishaps: &[Schedule(SECOND), Schedule(FIRST), CutOff(FIRST)], ..MOVE };
-const STALE_WORD: Scenario = Scenario {
-    mishaps: &[Schedule(SECOND), RestoreFrom(SECOND), CutOff(SECOND), GiveWord],
+const STALE_CONFIRMATION: Scenario = Scenario {
+    mishaps: &[Schedule(SECOND), RestoreFrom(SECOND), CutOff(SECOND), Confirm],
     max_mishaps: 4,
     ..MOVE
 };
@@ -102,9 +101,10 @@ fn a_mirror_keeps_the_invariants() {
 fn each_rule_is_needed() {
     for (rule, scenario, invariant) in [
         (Rule::OwnerNotesMove, MOVE, NO_SPLIT),
-        (Rule::FormerHomeStopsOwner, MOVE, NO_SPLIT),
-        (Rule::PeersFollowSchedule, LAGGING_MIRROR, NO_SPLIT),
-        (Rule::RecoveryHeedsMove, RECOVERY, NO_SPLIT),
+        (Rule::FormerLocationStopsOwner, MOVE, NO_SPLIT),
+        (Rule::SuccessorFences, LAGGING_MIRROR, NO_SPLIT),
+        (Rule::PeersFollowSchedule, LAGGING_MIRROR, UNANSWERED),
+        (Rule::EpochNamesNewLocation, MOVE, NO_SPLIT),
     ] {
         scenario.assert_breaks(Without::Rule(rule), invariant);
     }
@@ -114,12 +114,11 @@ fn each_rule_is_needed() {
 fn each_limit_is_real() {
     for (limit, scenario, invariant) in [
         (Limit::UnnotedMove, MOVE, UNANSWERED),
-        (Limit::WordInFormerHome, MOVE, NO_SPLIT),
-        (Limit::UnwritableHome, LAGGING_MIRROR, NO_SPLIT),
-        (Limit::SuccessorInEachHome, TWO_RESTORES, NO_SPLIT),
-        (Limit::BothStop, MANUAL, NO_OUTAGE),
-        (Limit::WinnerChangesHome, WINNER_MOVES, NO_OUTAGE),
-        (Limit::WordFitsOtherHome, STALE_WORD, PERMITTED),
+        (Limit::UnreachableLocation, LAGGING_MIRROR, NO_SPLIT),
+        (Limit::SuccessorInEachLocation, TWO_RESTORES, NO_SPLIT),
+        (Limit::BothStop, Scenario { max_mishaps: 5, ..MANUAL }, NO_OUTAGE),
+        (Limit::WinnerChangesLocation, WINNER_MOVES, NO_OUTAGE),
+        (Limit::ConfirmationFitsOtherLocation, STALE_CONFIRMATION, PERMITTED),
     ] {
         scenario.assert_breaks(Without::Limit(limit), invariant);
     }

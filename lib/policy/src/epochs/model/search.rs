@@ -1,20 +1,20 @@
-//! Searches all orders of the [callers](super::callers)' steps, of faults, and of a person's acts.
+//! Searches all orders of the [sites](super::sites)' steps, of faults, and of a person's acts.
 //!
-//! A world is *at rest* if no caller has anything left to do. What holds at rest holds for good, until the
+//! A world is *at rest* if no site has anything left to do. What holds at rest holds for good, until the
 //! next fault or act.
 
 use std::sync::Arc;
 
 use stateright::{Model, Property};
 
-use super::callers::Caller;
-use super::location::{Line, Location};
+use super::location::Location;
+use super::sites::Turn;
 use super::world::{
-    FIRST, Id, Known, Link, MIRROR, Memory, ORIGINAL, Origin, PLACES, Phase, Place, SITES, Site, World,
-    id_of, name,
+    FIRST, Id, Link, MIRROR, ORIGINAL, Origin, PLACES, Phase, Place, SITES, Site, World, id_of, name,
 };
 use super::{Limit, Rule, Without, assert_breaks, assert_holds};
-use crate::epochs::{Epoch, Kind, RENEWAL};
+use crate::epochs::server::RENEWAL;
+use crate::epochs::{Epoch, Kind, Locations};
 
 pub(super) const NO_SPLIT: &str = "at rest, at most one cluster serves";
 pub(super) const NO_OUTAGE: &str = "at rest, a cluster serves if all links are up";
@@ -31,7 +31,7 @@ const LIFETIME: u32 = 2;
 #[derive(Clone, Copy)]
 pub(super) struct Scenario {
     pub(super) name: &'static str,
-    /// The origin of each site, and its `--restore-from`. The original backs up to the first home.
+    /// The origin of each site, and its `--restore-from`. The original backs up to the first location.
     pub(super) sites: &'static [(Origin, Option<Place>)],
     /// The faults and acts that can hit each site.
     pub(super) mishaps: &'static [Action],
@@ -57,9 +57,9 @@ impl Scenario {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Action {
-    // The callers take these steps by themselves.
-    Look,
-    Leave(Place),
+    // The sites take these steps by themselves.
+    Poll(Place),
+    Challenge,
     Create,
     EndWait,
 
@@ -75,13 +75,10 @@ pub(super) enum Action {
     DenyWrites(Place),
     Elect,
     RestartPeers,
-    GiveWord,
-    /// `cluster set replaces`.
     Confirm,
-    MoveFolders,
     Schedule(Place),
     RestoreFrom(Place),
-    /// The mirror catches up with the first home.
+    /// The mirror catches up with the first location.
     Replicate,
 }
 
@@ -91,16 +88,18 @@ pub(super) struct Search {
 }
 
 impl Search {
-    fn steps(site: &Site) -> impl Iterator<Item = Action> {
-        let leaving = site.known.as_ref().filter(|_| site.serves()).map(|known| known.leaving);
-        let former = (0..PLACES).filter(move |place| leaving.is_some_and(|leaving| leaving[*place]));
-        let is_idle = site.pending.is_none();
-        let reads = [Action::Look, Action::EndWait].into_iter().chain(former.map(Action::Leave));
-        reads.filter(move |_| is_idle).chain((!is_idle).then_some(Action::Create))
+    fn steps(site: &Site) -> Vec<Action> {
+        if site.pending.is_some() {
+            return vec![Action::Create];
+        }
+        let polls = (0..PLACES).filter(|place| site.serves() && site.polls(*place)).map(Action::Poll);
+        polls
+            .chain([Action::Challenge, Action::EndWait].into_iter().filter(|_| site.is_challenging()))
+            .collect()
     }
 
     fn is_idle(&self, world: &World, at: Id) -> bool {
-        Self::steps(&world.sites[at]).all(|step| self.next_state(world, (at, step)).is_none())
+        Self::steps(&world.sites[at]).into_iter().all(|step| self.next_state(world, (at, step)).is_none())
     }
 
     fn is_at_rest(&self, world: &World) -> bool {
@@ -110,21 +109,31 @@ impl Search {
     /// Whether the action is worth a try. [`Self::apply`] may still find that it changes nothing.
     fn is_possible(&self, world: &World, at: Id, action: Action) -> bool {
         let site = &world.sites[at];
-        let is_on = !matches!(site.phase, Phase::Off | Phase::Refused);
-        let are_peers = site.phase == Phase::Challenging && site.origin != Origin::Recovery;
+        let is_waiting = site.phase == Phase::Challenging && site.pending.is_none();
         match action {
-            Action::Look | Action::Leave(_) | Action::Create | Action::EndWait => true,
+            Action::Poll(_) | Action::Challenge | Action::Create | Action::EndWait => true,
             Action::Start => site.phase == Phase::Off,
             Action::BackUp | Action::Elect => site.serves() && site.pending.is_none(),
             Action::Reconnect => site.links != [Link::Up; PLACES],
             Action::Sleep => at == ORIGINAL && world.clock < self.scenario.periods,
-            Action::CutOff(place) => is_on && site.links[place] == Link::Up,
+            Action::CutOff(place) => {
+                !matches!(site.phase, Phase::Off | Phase::Replaced) && site.links[place] == Link::Up
+            }
             Action::DenyWrites(place) => site.phase == Phase::Challenging && site.links[place] == Link::Up,
-            Action::RestartPeers | Action::RestoreFrom(_) => are_peers && site.pending.is_none(),
-            Action::GiveWord => site.pending.is_none() && (are_peers || site.known.is_some()),
-            Action::Confirm => site.serves() && site.parent.is_some(),
-            Action::MoveFolders => site.phase == Phase::Replaced,
-            Action::Schedule(_) => site.serves() && (site.known.is_some() || site.home().is_none()),
+            Action::RestartPeers => is_waiting,
+            // Nobody is asked while a challenge is open.
+            Action::Confirm => {
+                let mut open =
+                    world.locations.iter().flat_map(|it| &it.last).filter(|it| it.kind == Kind::Challenge);
+                is_waiting && !open.any(|last| last.challengers.iter().any(|it| id_of(it) == at))
+            }
+            Action::RestoreFrom(_) => is_waiting && site.origin != Origin::Recovery,
+            Action::Schedule(to) => {
+                site.serves()
+                    && site.request.is_none()
+                    && site.pending.is_none()
+                    && site.links[to] == Link::Up
+            }
             Action::Replicate => at == ORIGINAL,
         }
     }
@@ -132,91 +141,92 @@ impl Search {
     fn apply(&self, world: &mut World, at: Id, action: Action) -> Option<()> {
         let site = &mut world.sites[at];
         match action {
-            Action::Look => self.caller(world, at).look()?,
-            Action::Leave(former) => self.caller(world, at).leave(former)?,
+            Action::Poll(place) => self.turn(world, at).poll(place)?,
+            Action::Challenge => {
+                let were_peers = site.phase == Phase::Challenging && site.origin == Origin::Restore;
+                self.turn(world, at).challenge()?;
+                if were_peers && world.sites[at].serves() && Self::has_ignored_original(world, at) {
+                    world.broken = Some(UNANSWERED);
+                }
+            }
             Action::Create => self.create(world, at)?,
             Action::EndWait => self.end_wait(world, at)?,
             Action::Start if site.origin == Origin::Manual => {
                 site.parent = Some(world.locations[FIRST].head()?);
-                site.phase = Phase::Serving;
-                site.excuse = Some(Limit::ManualRestore);
+                self.turn(world, at).serve(Vec::new(), Vec::new())?;
             }
             Action::Start => site.phase = Phase::Challenging,
-            Action::BackUp => self.caller(world, at).back_up()?,
+            Action::BackUp => self.turn(world, at).back_up()?,
             Action::Reconnect => site.links = Default::default(),
             Action::Sleep => self.sleep(world)?,
             Action::CutOff(place) => site.links[place] = Link::Down,
             Action::DenyWrites(place) => site.links[place] = Link::ReadOnly,
-            Action::Elect => self.caller(world, at).elect()?,
-            Action::RestartPeers => site.memory = Memory::default(),
-            Action::GiveWord => {
-                let place = site.place()?;
+            Action::Elect => self.turn(world, at).elect()?,
+            Action::RestartPeers => site.forget_challenge(),
+            Action::Confirm => {
+                let place = site.challenged?;
                 let last = world.locations[place].last.as_ref().filter(|last| last.owner != name(at))?;
-                site.word = Some((last.word(), place));
-                site.memory = Memory::default();
+                site.confirmation = Some((last.confirmation(), place));
+                site.forget_challenge();
             }
-            Action::Confirm => site.is_confirmed = true,
-            Action::MoveFolders => {
-                let place = site.place()?;
-                let owner =
-                    world.owner(place).filter(|it| *it != at && world.locations[place].has_folder(*it))?;
-                world.locations[place].lines[owner] = Line::default();
-                world.facts[place].is_vacated = true;
-            }
-            Action::Schedule(place) => site.schedule = Some(place),
+            Action::Schedule(place) => site.request = Some(place),
             Action::RestoreFrom(place) => {
                 site.restore_from = Some(place);
-                site.memory = Memory::default();
+                site.forget_challenge();
             }
             Action::Replicate => {
-                // Replication ends when somebody uses the mirror as a home.
-                let is_used = |site: &Site| site.place() == Some(MIRROR) || site.schedule == Some(MIRROR);
+                // Replication ends when somebody writes to the mirror.
+                let is_used = |site: &Site| site.challenged == Some(MIRROR) || site.polls(MIRROR);
+                let is_written = world
+                    .sites
+                    .iter()
+                    .any(|site| is_used(site) || site.restore_from == Some(MIRROR) && site.serves());
                 world.locations[MIRROR] = world.locations[FIRST].clone();
-                return (!world.sites.iter().any(is_used)).then_some(());
+                return (!is_written).then_some(());
             }
         }
         Some(())
     }
 
-    fn caller<'a>(&self, world: &'a mut World, at: Id) -> Caller<'a> {
-        Caller { world, at, without: self.without }
+    /// Whether the original answers in the location of the restored schedule, which the site can read.
+    fn has_ignored_original(world: &World, at: Id) -> bool {
+        let site = &world.sites[at];
+        site.schedule.is_some_and(|to| {
+            world.locations[to].last.as_ref().is_some_and(|last| !last.has_left())
+                && site.links[to] == Link::Up
+                && world.is_in_charge(ORIGINAL, to)
+                && world.sites[ORIGINAL].current() == Some(to)
+        })
+    }
+
+    fn turn<'a>(&self, world: &'a mut World, at: Id) -> Turn<'a> {
+        Turn { world, at, without: self.without }
     }
 
     fn create(&self, world: &mut World, at: Id) -> Option<()> {
         let (place, next) = world.sites[at].pending.take()?;
         let last = world.locations[place].last.clone();
         let number = last.as_ref().map_or(0, |last| last.number);
-        let is_free = next.number > number;
-        // If the store ignores the condition, two creators can both find the number free, and both read
-        // their own object back.
-        let is_tie = next.number == number && !self.without.excuses(Limit::IgnoredCondition);
-        if is_free {
-            self.observe(world, at, place, last.as_deref(), &next);
+        if next.number > number {
+            if let Some(last) = last.filter(|_| next.kind != Kind::Challenge) {
+                self.check_epoch(world, at, place, &last, &next);
+            }
+            world.locations[place].last = Some(next);
+        } else if next.number == number && !self.without.excuses(Limit::IgnoredCondition) {
+            // Two creators can then both find the number free, and both read their own object back.
+            world.locations[place].last = Some(next);
         }
-        if is_free || is_tie {
-            world.locations[place].last = Some(Arc::clone(&next));
-        }
-        self.caller(world, at).finish_create(place, &next, is_free || is_tie);
         Some(())
     }
 
-    /// Checks an epoch against the facts, and updates them.
-    fn observe(&self, world: &mut World, at: Id, place: Place, last: Option<&Epoch>, next: &Epoch) {
-        if next.kind == Kind::Challenge {
-            return;
-        }
-        let Some(last) = last else { return };
+    /// Checks an epoch that is no challenge against the facts, and updates them.
+    fn check_epoch(&self, world: &mut World, at: Id, place: Place, last: &Epoch, next: &Epoch) {
         if next.kind == Kind::Replaced {
             world.broken = world.broken.or(self.broken_by_replacement(world, at, place, last));
-            world.sites[at].excuse = self.excuse_of_successor(world, at, place, id_of(&last.owner));
-            world.facts[place].is_vacated = false;
         }
         let facts = &mut world.facts[place];
         for challenger in last.challengers.iter().filter(|_| last.kind == Kind::Challenge) {
-            let site = id_of(challenger);
-            // A cluster does not inherit the try of its peers.
-            facts.was_answered[site] |=
-                challenger == name(site) || world.sites[site].phase == Phase::Challenging;
+            facts.was_answered[id_of(challenger)] = true;
         }
         facts.was_answered[at] = false;
         facts.was_silent = false;
@@ -232,83 +242,54 @@ impl Search {
         let site = &world.sites[at];
         let owner = id_of(&last.owner);
         let facts = &world.facts[place];
-        let has_word = site.word.as_ref().is_some_and(|(word, given_for)| {
+        let has_person =
+            matches!(site.origin, Origin::Recovery) && owner == ORIGINAL || site.request.is_some();
+        if site.serves() && site.replaced[owner] {
+            let was_asked = has_person || site.confirmation.is_some();
+            return (world.sites[owner].asks && site.parent == Some(owner) && !was_asked)
+                .then_some(PERMITTED);
+        }
+        let is_confirmed = site.confirmation.as_ref().is_some_and(|(confirmation, given_for)| {
             if *given_for == place {
-                *word == last.word()
+                *confirmation == last.confirmation()
             } else {
-                last.accepts(word) && self.without.excuses(Limit::WordFitsOtherHome)
+                last.accepts(confirmation) && self.without.excuses(Limit::ConfirmationFitsOtherLocation)
             }
         });
-        if site.serves() && (has_word || site.is_confirmed && site.parent == Some(owner)) {
-            return None;
-        }
-        let is_recovery = site.origin == Origin::Recovery && site.phase == Phase::Challenging;
-        let has_person = is_recovery || site.is_confirmed || facts.is_vacated;
-        let needs_person = world.sites[owner].asks || site.phase == Phase::Replaced;
+        let needs_person = world.sites[owner].asks || site.origin == Origin::Recovery;
         if !facts.was_silent {
             Some(UNANSWERED)
-        } else if !has_word && (facts.was_answered[at] || needs_person && !has_person) {
+        } else if !is_confirmed && (facts.was_answered[at] && !site.serves() || needs_person && !has_person) {
             Some(PERMITTED)
         } else {
             None
         }
     }
 
-    /// Why the site may serve beside another cluster, after it has replaced `owner` in this location.
-    fn excuse_of_successor(&self, world: &World, at: Id, place: Place, owner: Id) -> Option<Limit> {
-        let site = &world.sites[at];
-        let replaced = &world.sites[owner];
-        let has_successor_elsewhere = (0..PLACES).filter(|other| *other != place).any(|other| {
-            let last = world.locations[other].last.as_ref();
-            last.is_some_and(|last| last.has_replaced(name(owner)) && last.owner != name(at))
-        });
-        if replaced.origin == Origin::OldRelease {
-            Some(Limit::OldRelease)
-        } else if has_successor_elsewhere {
-            Some(Limit::SuccessorInEachHome)
-        } else if !replaced.watches(place) {
-            let has_word = site.word.is_some() || site.is_confirmed;
-            site.excuse.or(has_word.then_some(Limit::WordInFormerHome))
-        } else {
-            replaced.excuse
-        }
-    }
-
     /// A wait ends only if the owner cannot answer, or has nothing left to do.
     fn end_wait(&self, world: &mut World, at: Id) -> Option<()> {
-        let place = world.sites[at].place()?;
+        let place = world.sites[at].challenged?;
         let last = world.locations[place].last.clone().filter(|last| last.kind == Kind::Challenge)?;
         if !last.challengers.iter().any(|challenger| id_of(challenger) == at) {
             return None;
         }
         let owner = id_of(&last.owner);
         let site = &world.sites[owner];
-        let limit = if site.origin == Origin::OldRelease {
-            Some(Limit::OldRelease)
-        } else if site.links[place] != Link::Up {
-            Some(Limit::CannotAnswer)
+        let limit = if site.links[place] == Link::Up {
+            (site.current() != Some(place)).then_some(Limit::UnnotedMove)
         } else {
-            (site.home() != Some(place) || site.place() != Some(place)).then_some(Limit::UnnotedMove)
+            Some(Limit::CannotAnswer)
         };
-        // A replacement in a location that the owner does not watch cannot stop it. `NO_SPLIT` judges that.
-        let is_absent = !site.serves() || !site.watches(place);
-        if !is_absent && limit.is_none() && !self.has_ignored(world, owner) {
+        // A replacement in a location that the owner does not poll cannot stop it. `NO_SPLIT` judges that.
+        let is_absent = !site.serves() || !site.polls(place);
+        let has_ignored =
+            || site.pending.is_none() && self.next_state(world, (owner, Action::Poll(place))).is_none();
+        if !is_absent && limit.is_none() && !has_ignored() {
             return None;
         }
-        let facts = &mut world.facts[place];
-        facts.was_silent |= is_absent || limit.is_some_and(|limit| self.without.excuses(limit));
-        let lacks_record = matches!(site.origin, Origin::Restore | Origin::Rewind)
-            && last.has_folder
-            && !world.locations[place].has_folder(owner);
-        facts.is_vacated |= lacks_record
-            && world.sites[at].phase == Phase::Replaced
-            && self.without.excuses(Limit::RecordFollowsEpoch);
-        world.sites[at].memory.waited = Some(last.settled);
+        world.facts[place].was_silent |= is_absent || limit.is_some_and(|limit| self.without.excuses(limit));
+        world.sites[at].has_waited = true;
         Some(())
-    }
-
-    fn has_ignored(&self, world: &World, owner: Id) -> bool {
-        world.sites[owner].pending.is_none() && self.next_state(world, (owner, Action::Look)).is_none()
     }
 
     fn sleep(&self, world: &mut World) -> Option<()> {
@@ -322,38 +303,51 @@ impl Search {
             let Some(last) = location.last.take_if(|last| expiry_ms(last) <= now_ms) else { continue };
             let owner = &world.sites[id_of(&last.owner)];
             let is_away = !owner.serves() || owner.links[place] != Link::Up;
-            if is_away && owner.watches(place) && self.without.excuses(Limit::ExpiryWithoutOwner) {
+            let is_expected = owner.polls(place) || owner.phase == Phase::Challenging;
+            if is_away && is_expected && self.without.excuses(Limit::ExpiryWithoutOwner) {
                 return None;
             }
-            if !owner.watches(place) {
-                // The backups in a former home are older than its last epoch.
+            if !owner.polls(place) {
+                // The backups in a former location are older than its last epoch.
                 *location = Location::default();
             }
         }
         Some(())
     }
 
-    /// Whether the site serves, and no limit lets it serve beside another cluster.
-    fn is_rival(&self, site: &Site) -> bool {
-        let is_blind = (0..PLACES).any(|place| site.watches(place) && site.links[place] == Link::Down);
-        let limits = match site.home() {
-            None => [Some(Limit::NoHome), None],
-            Some(_) => [site.excuse, is_blind.then_some(Limit::UnreadableHome)],
+    /// Whether both sites serve, and no limit lets them.
+    fn are_rivals(&self, world: &World, pair: [Id; 2]) -> bool {
+        let sites = pair.map(|at| &world.sites[at]);
+        let is_taken = |location: &Location| {
+            location.has_folder(ORIGINAL)
+                && location.last.as_ref().is_some_and(|it| it.has_replaced(name(ORIGINAL)))
         };
-        site.serves() && !limits.into_iter().flatten().any(|limit| self.without.excuses(limit))
+        let is_rehearsal =
+            |at: Id| world.sites[at].origin == Origin::Manual && !world.locations.iter().any(is_taken);
+        let is_blind =
+            |site: &Site| (0..PLACES).any(|place| site.polls(place) && site.links[place] != Link::Up);
+        let has_won_elsewhere = |at: Id| (0..PLACES).any(|place| world.owner(place) == Some(at));
+        let is_blind_recovery = |at: Id| world.sites[at].origin == Origin::Recovery && !has_won_elsewhere(at);
+        let are_successors = !pair.contains(&ORIGINAL)
+            && (pair.into_iter().all(has_won_elsewhere) || pair.into_iter().any(is_blind_recovery));
+        let limits = [
+            (Limit::UnreachableLocation, sites.into_iter().any(is_blind)),
+            (Limit::ManualRestore, pair.into_iter().any(is_rehearsal)),
+            (Limit::OldRelease, sites.iter().any(|site| site.origin == Origin::OldRelease)),
+            (Limit::SuccessorInEachLocation, are_successors),
+        ];
+        sites.iter().all(|site| site.serves())
+            && !limits.into_iter().any(|(limit, applies)| applies && self.without.excuses(limit))
     }
 
+    /// Whether a person knows what to do about an outage, or a limit excuses it.
     fn explains_outage(&self, world: &World, at: Id) -> bool {
         let site = &world.sites[at];
         let mut epochs = world.locations.iter().flat_map(|location| &location.last);
         let is_idle_owner = epochs.any(|last| last.owner == name(at) && last.kind != Kind::Left);
         let limit = match site.phase {
             Phase::Replaced if is_idle_owner => Some(Limit::BothStop),
-            Phase::Challenging
-                if is_idle_owner && site.place().and_then(|it| world.owner(it)) != Some(at) =>
-            {
-                Some(Limit::WinnerChangesHome)
-            }
+            Phase::Challenging if is_idle_owner => Some(Limit::WinnerChangesLocation),
             _ => None,
         };
         site.links != [Link::Up; PLACES] || limit.is_some_and(|limit| self.without.excuses(limit))
@@ -371,7 +365,6 @@ impl Search {
         let site = &world.sites[owner];
         let has_rewound = site.origin == Origin::Rewind && site.serves() && site.restore_from == Some(place);
         !has_rewound
-            || world.facts[place].is_vacated
             || location.head().is_none_or(|head| Some(head) != site.parent || location.is_rewound(head))
     }
 
@@ -390,11 +383,11 @@ impl Search {
         original.schedule = Some(FIRST);
         if original.origin == Origin::Original {
             original.asks = asks;
-            original.memory.has_folder = true;
-            let party = self.caller(&mut world, ORIGINAL).server();
-            let epoch = Arc::new(Epoch::assumed(name(ORIGINAL)).alive(&party));
-            world.locations[FIRST].last = Some(Arc::clone(&epoch));
-            world.sites[ORIGINAL].known = Some(Known { home: FIRST, epoch, leaving: Default::default() });
+            let epoch = Epoch::assumed(name(ORIGINAL)).alive(&self.turn(&mut world, ORIGINAL).server());
+            let locations =
+                Locations { epoch: epoch.clone(), ..Locations::new(name(ORIGINAL), "", name(FIRST), &[]) };
+            world.locations[FIRST].last = Some(Arc::new(epoch));
+            world.sites[ORIGINAL].locations = Some(Arc::new(locations));
         }
         world.locations[FIRST].add_backup(ORIGINAL, FIRST);
         if self.scenario.mishaps.contains(&Action::Replicate) {
@@ -408,7 +401,7 @@ impl Model for Search {
     type State = World;
     type Action = (Id, Action);
 
-    /// The original has `--restore-mode ask`, or not. The other sites have the bare flag.
+    /// The original has `--restore-mode ask` or `auto`. The other sites have `auto`.
     fn init_states(&self) -> Vec<World> {
         vec![self.initial(false), self.initial(true)]
     }
@@ -418,7 +411,7 @@ impl Model for Search {
         for at in 0..sites.len() {
             let free = [Action::Start, Action::BackUp, Action::Reconnect, Action::Sleep];
             let mishaps = mishaps.iter().copied().filter(|_| world.mishaps < max_mishaps);
-            let all = Self::steps(&world.sites[at]).chain(free).chain(mishaps);
+            let all = Self::steps(&world.sites[at]).into_iter().chain(free).chain(mishaps);
             actions.extend(all.filter(|it| self.is_possible(world, at, *it)).map(|it| (at, it)));
         }
     }
@@ -433,7 +426,7 @@ impl Model for Search {
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
             Property::always(NO_SPLIT, |search: &Self, world: &World| {
-                world.sites.iter().filter(|site| search.is_rival(site)).count() <= 1
+                ![[0, 1], [0, 2], [1, 2]].into_iter().any(|pair| search.are_rivals(world, pair))
                     || !search.is_at_rest(world)
             }),
             Property::always(NO_OUTAGE, |search: &Self, world: &World| {

@@ -1,7 +1,7 @@
 //! Shows in discrete time that no wait ends while the owner can answer.
 //!
-//! The owner has one server, which is the slowest case. It repeats `follow_epochs` of
-//! `server/src/backups/home.rs`: it sleeps for [`POLL`], and then reads, asks its quorum, and creates. The
+//! The owner has one server, which is the slowest case. It repeats `follow_current_location` of
+//! `server/src/backups/poll.rs`: it sleeps for [`POLL`], and then reads, asks its quorum, and creates. The
 //! challengers are as fast as possible: they look at any instant, and their requests take no time.
 
 use std::time::Duration;
@@ -9,9 +9,8 @@ use std::time::Duration;
 use stateright::{Model, Property};
 
 use super::{Limit, Rule, Without, assert_breaks, assert_holds};
-use crate::epochs::{
-    Epoch, Kind, LONG_WAIT, Mandate, POLL, Party, SHORT_WAIT, Server, Step, Stopwatch, decide,
-};
+use crate::epochs::tests::{answer, peers};
+use crate::epochs::{self, Epoch, Kind, LONG_WAIT, POLL, SHORT_WAIT, Stopwatch, Trail};
 
 const ANSWERED: &str = "an owner that can answer is not replaced";
 
@@ -58,8 +57,8 @@ struct World {
     owner: Owner,
     /// The time at which the owner's sleep ends, or by which its round does.
     deadline: Duration,
-    /// The contents of the [`Stopwatch`] of each challenger that has begun.
-    watches: Vec<Option<(u64, Duration)>>,
+    /// The stopwatch of each challenger that has begun.
+    watches: Vec<Stopwatch<Duration>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -79,11 +78,6 @@ enum Action {
     ChallengerLooks(usize),
 }
 
-fn owner() -> Party {
-    let server = Some(Server { is_primary: true, lost: None });
-    Party { cluster: "owner".to_owned(), server, ..Party::default() }
-}
-
 impl World {
     fn last(&self) -> &Epoch {
         self.epochs.last().unwrap()
@@ -92,37 +86,28 @@ impl World {
     /// `Epochs::last_since`, which in S3 stops at the first new challenge.
     fn read(&mut self) -> Option<Epoch> {
         self.known = self.epochs.len().min(self.known + 1);
-        match decide(&self.epochs[self.known - 1], &owner(), None) {
-            Step::Create(next) => Some(next),
-            _ => None,
-        }
+        answer(&self.epochs[self.known - 1], "owner")
     }
 }
 
 impl Timers {
     fn look(&self, world: &mut World, at: usize) {
-        let mut watch = Stopwatch(world.watches.get(at).copied().flatten());
-        if self.without.lacks(Rule::WaitBeginsAtChallenge) {
-            watch.note(world.last(), Duration::ZERO);
-        }
+        world.watches.resize(world.watches.len().max(at + 1), Stopwatch::default());
         let wait = match self.without {
             Without::Rule(Rule::WaitOutlastsPolls) => 2 * POLL,
             Without::Rule(Rule::WaitIsLongAfterOutage) => SHORT_WAIT,
             _ => self.wait,
         };
-        let name = at.to_string();
-        let party = Party {
-            cluster: name.clone(),
-            names: vec![name],
-            mandate: Mandate::Automatic,
-            ..Party::default()
-        };
-        if let Step::Create(next) = decide(world.last(), &party, watch.waited(wait, world.now)) {
-            world.epochs.push(next);
+        let began = if self.without.lacks(Rule::WaitBeginsAtChallenge) { Duration::ZERO } else { world.now };
+        // The second round begins the wait in the instant of the challenge.
+        for _ in 0..2 {
+            let trail = Trail::new("", world.last().clone(), None);
+            let decision = peers(&at.to_string()).decide(&trail, world.watches[at].waited(wait, world.now));
+            world.watches[at].note(&decision, began);
+            if let epochs::Action::Challenge(next) | epochs::Action::Replace(next) = decision.action {
+                world.epochs.push(next);
+            }
         }
-        watch.note(world.last(), world.now);
-        world.watches.resize(world.watches.len().max(at + 1), None);
-        world.watches[at] = watch.0;
     }
 
     #[track_caller]
@@ -138,7 +123,7 @@ impl Model for Timers {
     fn init_states(&self) -> Vec<World> {
         vec![World {
             now: Duration::ZERO,
-            epochs: vec![Epoch::assumed("owner").alive(&owner())],
+            epochs: Vec::from_iter(answer(&Epoch::assumed("owner"), "owner")),
             known: 1,
             owner: Owner::Reading,
             deadline: self.round,
@@ -172,7 +157,7 @@ impl Model for Timers {
             Action::OwnerReads => world.owner = Owner::Finishing(world.read()),
             Action::OwnerFinishes => {
                 if let Owner::Finishing(Some(next)) = std::mem::replace(&mut world.owner, Owner::Sleeping) {
-                    // A create returns the epoch with that number, even if another party created it.
+                    // A create returns the epoch with that number, even if a challenger created it.
                     world.known += 1;
                     if world.known > world.epochs.len() {
                         world.epochs.push(next);

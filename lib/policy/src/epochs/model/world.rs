@@ -3,10 +3,10 @@
 //! A site stands for all servers of one cluster. A site that is cut off for good stands for a lost one.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use super::Limit;
 use super::location::Location;
-use crate::epochs::{Epoch, Word};
+use crate::epochs::{Confirmation, Epoch, Locations, Stopwatch};
 
 /// The index of a site, and of the cluster that it has or will bootstrap.
 pub(super) type Id = usize;
@@ -16,13 +16,14 @@ pub(super) const ORIGINAL: Id = 0;
 /// The index of a location.
 pub(super) type Place = usize;
 pub(super) const PLACES: usize = 3;
-/// The original's first home.
+/// The original's first location.
 pub(super) const FIRST: Place = 0;
 /// An empty location.
 pub(super) const SECOND: Place = 1;
-/// A copy of the first home, which lags.
+/// A copy of the first location, which lags.
 pub(super) const MIRROR: Place = 2;
 
+/// The id of a cluster, or the path of a location.
 pub(super) fn name(cluster: Id) -> &'static str {
     ["0", "1", "2"][cluster]
 }
@@ -32,7 +33,7 @@ pub(super) fn nonce(site: Id) -> &'static str {
     ["nonce 0", "nonce 1", "nonce 2"][site]
 }
 
-/// The site with this name or nonce.
+/// The site or the location with this name or nonce.
 pub(super) fn id_of(name: &str) -> Id {
     name[name.len() - 1..].parse().unwrap()
 }
@@ -57,8 +58,6 @@ pub(super) struct Facts {
     pub(super) was_silent: bool,
     /// The sites that have had their try.
     pub(super) was_answered: [bool; SITES],
-    /// Whether a person has moved the owner's folders away.
-    pub(super) is_vacated: bool,
 }
 
 /// Where a site gets its cluster from.
@@ -76,7 +75,8 @@ pub(super) enum Origin {
     Rewind,
     /// `cluster restore`.
     Manual,
-    /// `--recover` on a disk that the original has left behind in its first home.
+    /// `--recover` on a disk that the original has left behind in its first location. With a confirmation, that is
+    /// a return to replaced disks.
     Recovery,
 }
 
@@ -87,10 +87,8 @@ pub(super) enum Phase {
     /// Its peers or its survivor have no cluster yet.
     Challenging,
     Serving,
-    /// Its disks have the mark of a replaced cluster. A supervisor keeps restarting it.
+    /// Its disks have the mark of a replaced cluster.
     Replaced,
-    /// Its `--recover` was refused.
-    Refused,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
@@ -110,39 +108,22 @@ pub(super) struct Site {
     pub(super) restore_from: Option<Place>,
     pub(super) schedule: Option<Place>,
     /// `QUORATE_REPLACES`, and the location for which a person has given it.
-    pub(super) word: Option<(Word, Place)>,
+    pub(super) confirmation: Option<(Confirmation, Place)>,
     /// The cluster whose state it restores.
     pub(super) parent: Option<Id>,
-    /// Whether a person has run `cluster set replaces`.
-    pub(super) is_confirmed: bool,
-    pub(super) known: Option<Known>,
-    pub(super) memory: Memory,
+    /// The clusters that were declared lost with the consent that created it.
+    pub(super) replaced: [bool; SITES],
+    /// The file `DIR/node/epoch`.
+    pub(super) locations: Option<Arc<Locations>>,
+    /// The location of a `backup schedule` that is under way.
+    pub(super) request: Option<Place>,
+    /// The location of its last step in a challenge.
+    pub(super) challenged: Option<Place>,
+    pub(super) watch: Stopwatch<Duration>,
+    /// Whether the wait of that stopwatch has passed.
+    pub(super) has_waited: bool,
     /// The create that it has sent. That can arrive long after its sender was cut off.
     pub(super) pending: Option<(Place, Arc<Epoch>)>,
-    /// Why it may serve beside another cluster. Only the checks know that.
-    pub(super) excuse: Option<Limit>,
-}
-
-/// The file `DIR/node/epoch`.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(super) struct Known {
-    pub(super) home: Place,
-    pub(super) epoch: Arc<Epoch>,
-    /// The former homes in which the cluster has yet to say that it has left.
-    pub(super) leaving: [bool; PLACES],
-}
-
-/// What a restart forgets.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub(super) struct Memory {
-    /// The argument `waited` of `decide`.
-    pub(super) waited: Option<u64>,
-    /// Whether a server has written its cluster's record.
-    pub(super) has_folder: bool,
-    /// The home of the peers' last round, and the word that was valid there.
-    pub(super) seen: Option<(Place, Word)>,
-    /// Whether the peers have lost their mandate.
-    pub(super) has_tried: bool,
 }
 
 impl Site {
@@ -150,28 +131,26 @@ impl Site {
         self.phase == Phase::Serving
     }
 
-    pub(super) fn home(&self) -> Option<Place> {
-        self.schedule.or(self.restore_from)
+    pub(super) fn is_challenging(&self) -> bool {
+        self.phase == Phase::Challenging || self.serves() && self.request.is_some()
     }
 
-    /// The location in which it has looked last.
-    pub(super) fn place(&self) -> Option<Place> {
-        let seen = self.memory.seen.as_ref().map(|(place, _)| *place);
-        self.known.as_ref().map(|known| known.home).or(seen)
+    pub(super) fn current(&self) -> Option<Place> {
+        self.locations.as_ref().map(|locations| id_of(&locations.current))
     }
 
-    /// Whether it still looks there: in its home, or in one that it is leaving.
-    pub(super) fn watches(&self, place: Place) -> bool {
-        match &self.known {
-            Some(known) => known.home == place || known.leaving[place],
-            None => self.home() == Some(place),
-        }
+    /// Whether it still polls there.
+    pub(super) fn polls(&self, place: Place) -> bool {
+        let is_former =
+            |locations: &Arc<Locations>| locations.former.iter().any(|it| it.location == name(place));
+        self.current() == Some(place) || self.locations.as_ref().is_some_and(is_former)
     }
-}
 
-impl Known {
-    pub(super) fn is_owner(&self, cluster: Id) -> bool {
-        self.epoch.owner == name(cluster) && self.epoch.can_answer
+    pub(super) fn forget_challenge(&mut self) {
+        self.request = None;
+        self.challenged = None;
+        self.watch = Stopwatch::default();
+        self.has_waited = false;
     }
 }
 

@@ -7,7 +7,7 @@
 use stateright::{Model, Property};
 
 use super::{Limit, Rule, Without, assert_breaks, assert_holds};
-use crate::epochs::{Epoch, History, Kind, Mandate, Party, Server, Step, Tenure, decide};
+use crate::epochs::{Epoch, History, Kind, Server, WriterTerm};
 
 const ONE_HISTORY: &str = "the objects come from one history";
 const QUIET: &str = "a cluster without a running copy finds no conflict";
@@ -22,7 +22,7 @@ const MAX_EPOCHS: u64 = 5;
 struct Writers {
     /// Whether the original goes on after its copy has started.
     run_together: bool,
-    /// How many tenures a state keeps.
+    /// How many terms a state keeps.
     kept: usize,
     max_revision: u64,
     without: Without,
@@ -47,8 +47,10 @@ struct World {
 struct Disks {
     runs: bool,
     revision: u64,
-    /// All tenures, also those that the state has dropped.
-    tenures: Vec<Tenure>,
+    /// All terms, also those that the state has dropped.
+    terms: Vec<WriterTerm>,
+    /// The revision of its last recorded upload.
+    backed_up: Option<u64>,
     /// Whether its present primary has logged a token.
     has_token: bool,
     /// A former primary can still finish its upload.
@@ -65,11 +67,13 @@ struct Upload {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Action {
     Write,
-    BeginTenure,
+    BeginTerm,
     ReadContents,
     Claim,
     Create,
     FinishUpload,
+    /// The cluster logs how far its uploads have got.
+    Record,
     CopyDisks,
     StartCopy,
     /// Empty peers challenge the cluster, and it answers.
@@ -78,22 +82,17 @@ enum Action {
     Leave,
 }
 
-fn server() -> Party {
-    let server = Some(Server { is_primary: true, lost: None });
-    Party { cluster: "cluster".to_owned(), server, ..Party::default() }
-}
-
 impl Writers {
     fn history(&self, disks: &Disks) -> History {
-        let tenures = disks.tenures[disks.tenures.len().saturating_sub(self.kept)..].to_vec();
-        History { is_truncated: tenures.len() == self.kept, tenures }
+        let terms = disks.terms[disks.terms.len().saturating_sub(self.kept)..].to_vec();
+        History { is_truncated: terms.len() == self.kept, terms, backed_up: disks.backed_up }
     }
 
-    fn includes(&self, history: &History, writer: Option<Tenure>, end: Option<u64>) -> bool {
-        let is_own = writer.is_none_or(|writer| history.tenures.contains(&writer));
+    fn includes(&self, history: &History, writer: Option<WriterTerm>, end: Option<u64>) -> bool {
+        let is_own = writer.is_none_or(|writer| history.terms.contains(&writer));
         match self.without {
             Without::Rule(Rule::WriterIsFromOwnHistory) if !is_own => true,
-            Without::Rule(Rule::ObjectsEndWithTenure) if is_own => true,
+            Without::Rule(Rule::ObjectsEndWithTerm) if is_own => true,
             _ => history.includes(writer, end),
         }
     }
@@ -110,14 +109,14 @@ impl Writers {
             return Some(());
         }
         let has_diverged = world.ends[1 - at] > world.fork;
-        let has_outlived = history.is_truncated && end < Some(history.tenures[0].begun);
+        let has_outlived = history.is_truncated && end < Some(history.terms[0].begun);
         if has_diverged && has_outlived && self.without.excuses(Limit::TruncatedHistory) {
             return None;
         }
         if writer == history.current() || self.without.lacks(Rule::WriterTakesEpoch) {
             disks.upload.as_mut()?.is_claimed = true;
         } else {
-            disks.pending = Some(world.last.written_by(&server(), history.current()));
+            disks.pending = Some(world.last.written_by(&Server::default(), history.current()));
         }
         Some(())
     }
@@ -131,12 +130,7 @@ impl Writers {
     }
 
     fn answer(&self, world: &mut World) {
-        let peers = Party { names: vec!["peers".to_owned()], mandate: Mandate::Person, ..Party::default() };
-        for party in [peers, server()] {
-            if let Step::Create(next) = decide(&world.last, &party, None) {
-                world.last = next;
-            }
-        }
+        world.last = world.last.challenged(&["peers".to_owned()], 0).alive(&Server::default());
         world.last.writer.take_if(|_| self.without.lacks(Rule::AnswerKeepsWriter));
     }
 
@@ -157,7 +151,8 @@ impl Model for Writers {
     type Action = (usize, Action);
 
     fn init_states(&self) -> Vec<World> {
-        let mut world = World { last: Epoch::assumed("cluster").alive(&server()), ..World::default() };
+        let mut world =
+            World { last: Epoch::assumed("cluster").alive(&Server::default()), ..World::default() };
         world.disks[ORIGINAL].runs = true;
         vec![world]
     }
@@ -170,11 +165,12 @@ impl Model for Writers {
             let is_race = Self::would_race(world, at) && self.without.excuses(Limit::ExactCopies);
             let possible = [
                 (Action::Write, has_room && may_write),
-                (Action::BeginTenure, has_room),
+                (Action::BeginTerm, has_room),
                 (Action::ReadContents, disks.has_token && is_claimed.is_none()),
                 (Action::Claim, is_claimed == Some(false) && disks.pending.is_none() && !is_race),
                 (Action::Create, disks.pending.is_some() && world.last.number < MAX_EPOCHS),
                 (Action::FinishUpload, is_claimed == Some(true)),
+                (Action::Record, disks.backed_up < world.ends[at]),
                 (Action::CopyDisks, world.fork.is_none()),
                 (Action::StartCopy, world.fork.is_some() && !world.disks[COPY].runs),
                 (Action::Answer, !self.run_together && world.last.refused.is_empty()),
@@ -189,9 +185,9 @@ impl Model for Writers {
         let disks = &mut world.disks[at];
         match action {
             Action::Write => disks.revision += 1,
-            Action::BeginTenure => {
+            Action::BeginTerm => {
                 disks.revision += 1;
-                disks.tenures.push(Tenure { token: at as u64, begun: disks.revision });
+                disks.terms.push(WriterTerm { token: at as u64, begun: disks.revision });
                 disks.has_token = true;
             }
             Action::ReadContents => {
@@ -204,10 +200,12 @@ impl Model for Writers {
                 let revision = if self.without.lacks(Rule::ClaimFollowsRead) { disks.revision } else { read };
                 world.ends[at] = world.ends[at].max(Some(revision));
             }
+            Action::Record => disks.backed_up = world.ends[at],
             Action::CopyDisks => {
                 world.fork = Some(disks.revision);
-                let tenures = disks.tenures.clone();
-                world.disks[COPY] = Disks { revision: disks.revision, tenures, ..Disks::default() };
+                let terms = disks.terms.clone();
+                world.disks[COPY] =
+                    Disks { revision: disks.revision, terms, backed_up: disks.backed_up, ..Disks::default() };
             }
             Action::StartCopy => {
                 if !self.run_together {
@@ -217,7 +215,7 @@ impl Model for Writers {
             }
             Action::Answer => self.answer(&mut world),
             Action::Leave => {
-                world.last = world.last.left(&server());
+                world.last = world.last.left(&Server::default(), "elsewhere");
                 disks.upload = None;
                 disks.has_token = false;
                 // Its later writes go elsewhere.
@@ -255,7 +253,7 @@ fn each_rule_is_needed() {
     for (rule, invariant) in [
         (Rule::WriterTakesEpoch, ONE_HISTORY),
         (Rule::WriterIsFromOwnHistory, ONE_HISTORY),
-        (Rule::ObjectsEndWithTenure, ONE_HISTORY),
+        (Rule::ObjectsEndWithTerm, ONE_HISTORY),
         (Rule::AnswerKeepsWriter, ONE_HISTORY),
         (Rule::ClaimFollowsRead, QUIET),
     ] {

@@ -1,36 +1,32 @@
 //! Scenarios with one location.
 
-use super::search::Action::{
-    Confirm, CutOff, DenyWrites, Elect, GiveWord, MoveFolders, RestartPeers, Schedule,
-};
+use super::search::Action::{Confirm, CutOff, DenyWrites, Elect, RestartPeers, Schedule};
 use super::search::{NEWEST, NO_SPLIT, PERMITTED, Scenario, UNANSWERED};
 use super::world::{FIRST, Id, ORIGINAL, Origin, World, name};
 use super::{Limit, Rule, Without};
 
+const RESTORE: Scenario = Scenario {
+    name: "a restore",
+    sites: &[(Origin::Original, None), (Origin::Restore, Some(FIRST))],
+    mishaps: &[CutOff(FIRST), DenyWrites(FIRST), Elect, Confirm, RestartPeers],
+    max_mishaps: 4,
+    periods: 0,
+    goal: |world| world.sites[ORIGINAL].asks && world.is_in_charge(1, FIRST),
+};
+
 const TWO_RESTORES: Scenario = Scenario {
     name: "two sites restore, one with --at",
     sites: &[(Origin::Original, None), (Origin::Restore, Some(FIRST)), (Origin::Rewind, Some(FIRST))],
-    mishaps: &[CutOff(FIRST), DenyWrites(FIRST), GiveWord, RestartPeers],
+    mishaps: &[CutOff(FIRST), DenyWrites(FIRST), Confirm, RestartPeers],
     max_mishaps: 2,
     periods: 0,
     goal: |world| world.is_in_charge(2, FIRST) && has_replaced(world, 1),
 };
 
-const WAY_BACK: Scenario = Scenario {
-    name: "a restore, and the way back",
-    sites: &[(Origin::Original, None), (Origin::Restore, Some(FIRST))],
-    mishaps: &[CutOff(FIRST), DenyWrites(FIRST), Elect, GiveWord, MoveFolders, RestartPeers, Confirm],
-    max_mishaps: 4,
-    periods: 0,
-    goal: |world| {
-        world.is_in_charge(ORIGINAL, FIRST) && has_replaced(world, 1) && world.sites[ORIGINAL].word.is_none()
-    },
-};
-
 const MANUAL: Scenario = Scenario {
     name: "a manual restore",
     sites: &[(Origin::Original, None), (Origin::Manual, None)],
-    mishaps: &[CutOff(FIRST), Schedule(FIRST), Confirm, GiveWord, MoveFolders],
+    mishaps: &[CutOff(FIRST), Schedule(FIRST)],
     max_mishaps: 5,
     periods: 0,
     goal: |world| world.is_in_charge(1, FIRST),
@@ -43,21 +39,21 @@ const REHEARSAL: Scenario = Scenario {
 };
 
 const RECOVERY: Scenario = Scenario {
-    name: "a recovery beside a restore",
+    name: "a recovery beside a restore, or a return to old disks after it",
     sites: &[(Origin::Original, None), (Origin::Recovery, None), (Origin::Restore, Some(FIRST))],
-    mishaps: &[CutOff(FIRST), DenyWrites(FIRST)],
-    max_mishaps: 1,
+    mishaps: &[CutOff(FIRST), Confirm],
+    max_mishaps: 2,
     periods: 0,
-    goal: |world| world.sites[ORIGINAL].asks && world.is_in_charge(1, FIRST),
+    goal: |world| world.is_in_charge(1, FIRST) && has_replaced(world, 2),
 };
 
 const EXPIRY: Scenario = Scenario {
     name: "a lifecycle rule",
-    sites: &[(Origin::Original, None), (Origin::Restore, Some(FIRST))],
-    mishaps: &[CutOff(FIRST), GiveWord],
+    mishaps: &[CutOff(FIRST), Confirm],
     max_mishaps: 3,
     periods: 3,
     goal: |world| world.clock == 3 && world.sites[ORIGINAL].asks && world.is_in_charge(1, FIRST),
+    ..RESTORE
 };
 
 const OLD_RELEASE: Scenario = Scenario {
@@ -75,13 +71,9 @@ fn has_replaced(world: &World, cluster: Id) -> bool {
 
 #[test]
 fn restores_keep_the_invariants() {
+    RESTORE.assert_holds();
     TWO_RESTORES.assert_holds();
     OLD_RELEASE.assert_holds();
-}
-
-#[test]
-fn the_way_back_keeps_the_invariants() {
-    WAY_BACK.assert_holds();
 }
 
 #[test]
@@ -103,16 +95,15 @@ fn expiry_keeps_the_invariants() {
 #[test]
 fn each_rule_is_needed() {
     for (rule, scenario, invariant) in [
-        (Rule::OwnerAnswers, WAY_BACK, UNANSWERED),
-        (Rule::FormerOwnerStops, WAY_BACK, NO_SPLIT),
-        (Rule::ChallengerWaits, WAY_BACK, UNANSWERED),
-        (Rule::LaterEpochVoidsWord, WAY_BACK, PERMITTED),
-        (Rule::OneChallengeEach, WAY_BACK, PERMITTED),
-        (Rule::OwnerPublishesAsk, WAY_BACK, PERMITTED),
+        (Rule::OwnerAnswers, RESTORE, UNANSWERED),
+        (Rule::FormerOwnerStops, RESTORE, NO_SPLIT),
+        (Rule::ChallengerWaits, RESTORE, UNANSWERED),
+        (Rule::LaterEpochVoidsConfirmation, RESTORE, PERMITTED),
+        (Rule::OneChallengeEach, RESTORE, PERMITTED),
+        (Rule::OwnerPublishesAsk, RESTORE, PERMITTED),
         (Rule::OwnerRenews, EXPIRY, PERMITTED),
-        (Rule::RecoveryChallenges, RECOVERY, NO_SPLIT),
-        (Rule::OnlyKnownFolderCountsAsMoved, MANUAL, PERMITTED),
-        (Rule::ReaderFollowsEpochs, WAY_BACK, NEWEST),
+        (Rule::SuccessorFences, RECOVERY, NO_SPLIT),
+        (Rule::ReaderFollowsEpochs, RESTORE, NEWEST),
         (Rule::RewindIsRecorded, TWO_RESTORES, NEWEST),
     ] {
         scenario.assert_breaks(Without::Rule(rule), invariant);
@@ -122,14 +113,11 @@ fn each_rule_is_needed() {
 #[test]
 fn each_limit_is_real() {
     for (limit, scenario, invariant) in [
-        (Limit::CannotAnswer, WAY_BACK, UNANSWERED),
-        (Limit::UnreadableHome, WAY_BACK, NO_SPLIT),
-        (Limit::UnwritableHome, WAY_BACK, NO_SPLIT),
-        (Limit::NoHome, MANUAL, NO_SPLIT),
+        (Limit::CannotAnswer, RESTORE, UNANSWERED),
+        (Limit::UnreachableLocation, RESTORE, NO_SPLIT),
         (Limit::ManualRestore, MANUAL, NO_SPLIT),
         (Limit::OldRelease, OLD_RELEASE, NO_SPLIT),
         (Limit::IgnoredCondition, TWO_RESTORES, NO_SPLIT),
-        (Limit::RecordFollowsEpoch, WAY_BACK, PERMITTED),
         (Limit::ExpiryWithoutOwner, EXPIRY, PERMITTED),
         (Limit::ExpiryWithoutOwner, EXPIRY, NO_SPLIT),
     ] {

@@ -1,0 +1,210 @@
+//! A recovery first challenges the survivor's cluster in its backup location (design/identity.md). A return to
+//! replaced disks challenges their successor there.
+//!
+//! Invariant: if the location can be read, the recovery goes on only under the id that its last epoch names.
+//! Otherwise the new cluster fences the old one as soon as it reaches the location.
+
+use quorate_backup::{BackupError, Epochs, Location};
+use quorate_cluster::clock::{Clock as _, SystemClock};
+use quorate_cluster::node::Consent;
+use quorate_machine::provenance::Replaced;
+use quorate_policy::epochs::{Action, Challenger, Decision, Epoch, Purpose, Trail};
+use quorate_storage::identity::new_cluster_id;
+
+use super::survivor::Survivor;
+use crate::cli::output::CliError;
+use crate::config;
+
+/// What a person has said about a recovery.
+#[derive(Debug, Clone, Default)]
+pub(in crate::cli) struct Terms {
+    pub(in crate::cli) consent: Consent,
+    /// Whether the backups are lost too, so that a location that fails must not stop the recovery.
+    pub(in crate::cli) ignores_backups: bool,
+}
+
+/// The right to create the new cluster.
+pub(super) struct Claim {
+    pub(super) cluster_id: String,
+    pub(super) replaced: Replaced,
+    /// The locations in which it has found epochs.
+    pub(super) reached: Vec<String>,
+    /// The epoch that makes it the owner, and where.
+    epoch: Option<(Epochs, Epoch)>,
+}
+
+impl Claim {
+    /// Challenges the owner of the survivor's location, and waits. Fails if that cluster answers.
+    pub(super) async fn win(survivor: &Survivor, terms: &Terms) -> Result<Self, CliError> {
+        let mut claim = Self {
+            cluster_id: new_cluster_id(),
+            replaced: Replaced::default(),
+            reached: Vec::new(),
+            epoch: None,
+        };
+        let Some(location) = survivor.backup_location() else { return Ok(claim) };
+        let challenger = Challenger {
+            cluster: claim.cluster_id.clone(),
+            names: vec![format!("{}:{}", survivor.name, survivor.revision)],
+            purpose: Purpose::Recover { lost: survivor.cluster_id.clone() },
+            confirmation: terms.consent.confirmation.clone(),
+            asks: terms.consent.asks,
+            time_ms: SystemClock.wall(),
+        };
+        let credentials = config::backup_credentials();
+        let epochs = Location::open(&location, &credentials).map(|it| Epochs::new(&it, &survivor.root));
+        let mut was_read = false;
+        let challenging = async {
+            let epochs = epochs?;
+            epochs.last(&Epoch::default()).await?;
+            was_read = true;
+            let (decision, trail) =
+                epochs.challenge(&challenger, &survivor.cluster_id, &[], &credentials).await?;
+            Ok::<_, BackupError>((epochs.in_location(&decision.location, &credentials)?, decision, trail))
+        };
+        let (decision, trail) = match challenging.await {
+            Ok((epochs, decision, trail)) => {
+                if let Action::Replace(next) = &decision.action {
+                    claim.reached = std::iter::once(&location).chain(trail.reached()).cloned().collect();
+                    claim.epoch = Some((epochs, next.clone()));
+                }
+                (decision, trail)
+            }
+            Err(error) if !terms.ignores_backups && (was_read || survivor.replaced_by.is_some()) => {
+                return Err(CliError::failed(format!(
+                    "the other cluster could not be stopped: {error}. To rehearse, use `quorate recover apply \
+                     --drill`. If the backups are lost too, ignore them as `--help` describes"
+                )));
+            }
+            Err(error) => {
+                tracing::warn!(%error, "no challenge; the new cluster stops the old one when it reaches the location");
+                // What the survivor has last read there must do.
+                let last = survivor
+                    .replaced_by
+                    .as_ref()
+                    .map_or_else(|| Epoch::assumed(&survivor.cluster_id), |it| it.epoch.clone());
+                let trail = Trail::new(&location, last, None);
+                (challenger.decide(&trail, None), trail)
+            }
+        };
+        if decision.action == Action::Ask {
+            return Err(refusal(&decision, survivor, &challenger));
+        }
+        claim.replaced.clusters.extend((decision.action != Action::Skip).then_some(decision.last.owner));
+        claim.replaced.locations.extend(trail.locations().chain(&survivor.scheduled_to()).cloned());
+        Ok(claim)
+    }
+
+    /// Makes the new cluster the owner. Fails if an answer, or another challenger, comes first.
+    pub(super) async fn complete(&self) -> Result<(), CliError> {
+        let Some((epochs, next)) = &self.epoch else { return Ok(()) };
+        if epochs.create(next).await?.owner != self.cluster_id {
+            let location = epochs.location();
+            return Err(CliError::failed(format!(
+                "another cluster or site has created epoch {} in {location}",
+                next.number
+            )));
+        }
+        Ok(())
+    }
+}
+
+fn refusal(
+    Decision { location, last, .. }: &Decision,
+    survivor: &Survivor,
+    challenger: &Challenger,
+) -> CliError {
+    let owner = &last.owner;
+    let cause = if challenger.names.iter().any(|name| last.refused.contains(name)) {
+        format!("cluster {owner} has answered in {location}, so it has a quorum")
+    } else if *owner == survivor.cluster_id {
+        "the cluster has continued with another backup location".to_owned()
+    } else {
+        format!("in {location}, cluster {owner} has replaced this one")
+    };
+    CliError::failed(format!(
+        "{cause}. To lose all its later writes, stop it, and run `quorate recover apply` with --replaces {}. A replaced \
+         node also takes {} as the number in QUORATE_RECOVER",
+        last.confirmation(),
+        last.settled
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_policy::epochs::{Locations, Observation, Server, Step};
+
+    use super::*;
+    use crate::cli::source;
+
+    const LOST: &str = "0123456789abcdef0123456789abcdef";
+
+    struct Site {
+        dir: tempfile::TempDir,
+        epochs: Epochs,
+    }
+
+    impl Site {
+        async fn new() -> Self {
+            let dir = tempfile::tempdir().unwrap();
+            let epochs = Epochs::new(&source::location(dir.path().to_str().unwrap()).unwrap(), LOST);
+            let site = Self { dir, epochs };
+            site.answer(LOST).await;
+            site
+        }
+
+        fn location(&self) -> String {
+            self.dir.path().display().to_string()
+        }
+
+        /// A server of this cluster creates the epoch that it owes.
+        async fn answer(&self, cluster: &str) {
+            let seen = Observation {
+                location: self.location(),
+                last: self.last().await,
+                contents: Default::default(),
+            };
+            let step = Locations::new(cluster, LOST, &seen.location, &[]).decide(&seen, &Server::default());
+            let Step::Create(next) = step else { panic!("{step:?}") };
+            self.epochs.create(&next).await.unwrap();
+        }
+
+        async fn last(&self) -> Epoch {
+            self.epochs.last(&Epoch::assumed(LOST)).await.unwrap()
+        }
+
+        async fn win(&self, name: &str, terms: &Terms) -> Result<Claim, CliError> {
+            let survivor = Survivor {
+                name: name.to_owned(),
+                cluster_id: LOST.to_owned(),
+                root: LOST.to_owned(),
+                polled: Some(self.location()),
+                ..Survivor::default()
+            };
+            Claim::win(&survivor, terms).await
+        }
+    }
+
+    #[tokio::test]
+    async fn an_answer_after_the_wait_ends_the_recovery() {
+        let site = Site::new().await;
+        let claim = site.win("S1", &Terms::default()).await.unwrap();
+        site.answer(LOST).await;
+        assert!(claim.complete().await.is_err());
+        assert_eq!(site.last().await.owner, LOST);
+    }
+
+    #[tokio::test]
+    async fn only_the_same_request_goes_on_after_a_crash_and_only_until_its_cluster_has_run() {
+        let (site, terms) = (Site::new().await, Terms::default());
+        let first = site.win("S1", &terms).await.unwrap();
+        first.complete().await.unwrap();
+        assert!(site.win("S2", &terms).await.is_err());
+        let second = site.win("S1", &terms).await.unwrap();
+        second.complete().await.unwrap();
+        assert_eq!(site.last().await.former, [LOST, &first.cluster_id]);
+        site.answer(&second.cluster_id).await;
+        let refusal = site.win("S1", &terms).await.err().unwrap().message;
+        assert!(refusal.contains(&site.last().await.confirmation().to_string()), "{refusal}");
+    }
+}
