@@ -79,6 +79,16 @@ test("an edit of the value keeps the deadline, and one of the TTL replaces it", 
     expect(await deadline()).toBeUndefined();
 });
 
+test("a new TTL alone keeps the kind of a key", async ({ page, cluster }) => {
+    await post(page, cluster, "register/set", { name: "digits", text: "4711" });
+    await open(page, cluster.url(), "data?prefix=digits");
+    await edit(page, "digits", "4711");
+    await field(page, "TTL").fill("1h");
+    await confirm(page, "Save");
+    const register = await post(page, cluster, "keys/get", { register: "digits" });
+    expect(register).toMatchObject({ value: "4711", ttl_ms: expect.any(Number) });
+});
+
 test("an edit keeps the lease, and a key that vanishes returns with a TTL", async ({ page, cluster }) => {
     const { lease } = await post(page, cluster, "locks/acquire", { name: "kept", ttl_ms: HOUR_MS });
     await post(page, cluster, "kv/set", { key: "kept/leased", value: "a", lease });

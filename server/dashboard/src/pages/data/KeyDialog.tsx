@@ -7,7 +7,7 @@ import { Dialog } from "../../ui/Dialog";
 import { ErrorNote, Note } from "../../ui/Note";
 import { visible } from "../../ui/UserText";
 import { formatOf, parseTtl, parseValue, ttlText, valueText } from "./input";
-import { deleteKey, type Key, type Kind, kindOf, readKey, setKey } from "./keys";
+import { deleteKey, type Key, type Kind, kindOf, readKey, setExpiry, setKey } from "./keys";
 import { KeyValue } from "./KeyValue";
 
 /** For a new key, `name` is the beginning of its name. */
@@ -51,10 +51,12 @@ function Form({ to, kind, first, onClose }: Props & { first: Key }) {
     const keepsExpiry = exists && form.ttl === undefined;
     const subject = `the ${kind} ${visible(form.name)}`;
 
-    const write = () =>
-        to === "delete"
-            ? deleteKey(kind, seen)
-            : setKey(kind, seen, parseValue(format, form.value), keepsExpiry ? "keep" : parseTtl(shown.ttl));
+    const write = () => {
+        if (to === "delete") return deleteKey(kind, seen);
+        const ttl = keepsExpiry ? "keep" : parseTtl(shown.ttl);
+        if (exists && form.value === valueText(format, seen.value)) return setExpiry(kind, seen, ttl);
+        return setKey(kind, seen, parseValue(format, form.value), ttl);
+    };
     const run = async () => {
         if (await write().run()) return;
         setLatest(await readKey(kind, form.name));

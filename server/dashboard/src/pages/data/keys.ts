@@ -82,6 +82,15 @@ export function setKey(kind: Kind, seen: Key, value: Value, ttl: number | "keep"
     return { args: repeat(seen).args, run: async () => repeat(await readKey(kind, name)).run() };
 }
 
+/** Like `setKey`, for a value that the user has not edited. A `set` could change its kind. */
+export function setExpiry(kind: Kind, seen: Key, ttl: number | "keep" | undefined): Write {
+    const key = { [kind === "key" ? kindOf(seen.value) : kind]: seen.name };
+    if (ttl === "keep") return transaction(kind, seen, [{ get: key }]);
+    return transaction(kind, seen, [
+        ttl === undefined ? { persist: key } : { expire: { ...key, ttl_ms: ttl } },
+    ]);
+}
+
 /** Deletes the key if it is still as `seen`. */
 export function deleteKey(kind: Kind, seen: Key): Write {
     const { name, mod_revision } = seen;
