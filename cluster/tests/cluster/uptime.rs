@@ -149,6 +149,27 @@ async fn keys_count_a_night_without_servers_whatever_one_clock_shows() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn the_last_report_of_a_dead_voter_gives_no_wrong_clock_a_majority() {
+    let cluster = start(options(3)).await;
+    cluster.clock("S3").set_offset(3_600_000);
+    sleep(GAP).await;
+    cluster.kill("S3").await;
+    sleep(2 * GAP).await;
+    for _ in 0..10 {
+        let rebooted = cluster.primary_node().await.name().to_owned();
+        check_key_time(&cluster, async || {
+            cluster.kill(&rebooted).await;
+            cluster.clock(&rebooted).set_offset(3_600_000);
+            cluster.start_each(std::slice::from_ref(&rebooted)).await;
+        })
+        .await;
+        cluster.clock(&rebooted).set_offset(0);
+        sleep(2 * GAP).await;
+    }
+    cluster.finish().await;
+}
+
 /// Otherwise it would show a key for up to 2 s after its deadline, as on a full disk.
 #[tokio::test(start_paused = true)]
 async fn the_first_read_after_a_restart_has_the_running_uptime() {

@@ -23,6 +23,8 @@ use crate::transport::lane::CallError;
 
 /// Time limit for a report, with the opening of the connection.
 pub(crate) const PATIENCE: Duration = Duration::from_millis(1_500);
+/// For how many milliseconds a report says what its sender's wall clock shows. A failover takes far less.
+const MAX_CLOCK_AGE: Millis = 10_000;
 
 /// The last answer of another voter.
 #[derive(Debug, Clone)]
@@ -63,11 +65,12 @@ impl Reports {
     }
 
     /// Estimates the voters' wall clocks from their last reports. That includes a primary that has just died,
-    /// whose clock decides between the other two.
+    /// whose clock decides between the other two. An older report may be of a clock that was corrected since.
     pub(crate) fn clocks(&self) -> Clocks {
         let estimate = |(id, contact): (&NodeId, &Contact)| {
             let since_answer = contact.answered.elapsed().as_millis() as Millis;
-            Some((*id, contact.report.wall_ms?.saturating_add(since_answer)))
+            let wall = contact.report.wall_ms?.saturating_add(since_answer);
+            (since_answer < MAX_CLOCK_AGE).then_some((*id, wall))
         };
         let mut walls = BTreeMap::from_iter(lock(&self.contacts).iter().filter_map(estimate));
         walls.insert(self.core.id, self.clock.wall());
