@@ -113,7 +113,9 @@ impl Key {
     }
 
     pub(crate) fn to_write(&self, need: &mut dyn FnMut(Need<'_>)) {
-        self.kind.owners().iter().for_each(|owner| need(Need::write(owner, Names::Prefix(&self.name))));
+        // A counter beside a register hides it.
+        let kind = if self.is_shared { Kind::Any } else { self.kind };
+        kind.owners().iter().for_each(|owner| need(Need::write(owner, Names::Prefix(&self.name))));
     }
 }
 
@@ -238,5 +240,19 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for WithoutKey<A> {
 
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, A::Error> {
         self.object.next_value_seed(seed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_write_beside_the_other_kind_needs_the_permissions_for_both() {
+        for (is_shared, expected) in [(false, &["counter"][..]), (true, &["counter", "register"])] {
+            let mut services = Vec::new();
+            Key { is_shared, ..Key::counter("mode") }.to_write(&mut |need| services.push(need.service));
+            assert_eq!(services, expected);
+        }
     }
 }
