@@ -325,7 +325,7 @@ pub(super) const SHARED_NAMES: Kind = Kind {
     severity: Severity::Warning,
     title: "names have both a counter and a register",
     cause: "Before cluster version 7, a name could get both kinds. `kv` and Redis clients see only the counter.",
-    fix: "For each name, delete the kind that you do not need: `quorate client delete --name NAME`, or \
+    fix: "For each name, delete the kind that you do not need: `quorate client delete --counter NAME`, or \
           `quorate client register delete --name NAME`",
 };
 
