@@ -274,7 +274,7 @@ async fn the_log_is_complete_although_backups_precede_and_follow_the_archive() {
     sh(&cluster, "quorate backup create store; quorate client add 1; ln -s store backups").await.expect(0);
     sh(&cluster, "quorate backup schedule --every 1h --to backups --continuous").await.expect(0);
     // The first scheduled backup deletes the parts before it.
-    cluster.until_logged("S1", "-1 revision=").await;
+    cluster.until_logged("S1", r#"-1" revision="#).await;
     until_archived(&cluster, write(&cluster, "add hits 1").await).await;
     let script = "quorate backup schedule --off; quorate client add 1; quorate backup create backups";
     sh(&cluster, script).await.expect(0);

@@ -483,7 +483,8 @@ async fn a_follower_knows_the_time_to_live_and_the_number_of_copies() {
     let primary = cluster.primary().await;
     let followers: Vec<String> = cluster.names().into_iter().filter(|name| *name != primary).collect();
     let mut redis = Redis::to(&cluster, &followers[0]).await;
-    assert_eq!(redis.say("SET k v PX 1000000").await, "+OK");
+    // With a near deadline, the primary logs its uptime every few seconds.
+    assert_eq!(redis.say("SET k v PX 1000000000").await, "+OK");
     let revision = async || cluster.status(&primary).await.expect("a status")["revision"].as_u64();
     let (before, first) = (revision().await, redis.say("PTTL k").await);
     let falls = async || match redis.say("PTTL k").await {
