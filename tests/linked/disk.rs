@@ -27,7 +27,7 @@ use quorate_machine::delta::{
     encode_entry_with, encode_entry_with_uptime,
 };
 use quorate_machine::detectors::{Addresses, Update};
-use quorate_machine::provenance::{self, Fork};
+use quorate_machine::provenance::{self, Fork, Replaced};
 use quorate_machine::versions::{
     ServiceVersion, VERSION_3, VERSION_4, VERSION_5, VERSION_6, VERSION_7, Versions,
 };
@@ -642,7 +642,8 @@ fn applied_and_forked(commands: Vec<Command>, fork: Option<&Fork>) -> String {
     let before: Vec<String> = rows.iter().map(|(key, value)| row(key, value)).collect();
     text += &format!("rows\n{}rows that a restore writes\n", before.concat());
     let succession = Succession { predecessor: Some(identity().cluster_id), ..Succession::default() };
-    machine.succeed_at(&mut rows, succession, fork, None, 100_000).expect("an intact state");
+    let replaced = fork.map(|fork| Replaced { clusters: Vec::new(), locations: fork.locations.clone() });
+    machine.succeed_at(&mut rows, succession, fork, replaced, 100_000).expect("an intact state");
     text.extend(rows.iter().map(|(key, value)| row(key, value)).filter(|row| !before.contains(row)));
     text
 }

@@ -27,13 +27,14 @@ use super::error::{Error, Result};
 use super::{Backups, PROBE_LIMIT, STEP_LIMIT, limited};
 use crate::pipeline::deadline;
 
-const POLL: Duration = Duration::from_millis(500);
+const POLL: Duration = Duration::from_millis(100);
 /// The time between two parts while data changes.
 const BUSY: Duration = Duration::from_secs(5);
 /// The same while nothing changes. These parts show that the location still works.
 const IDLE: Duration = Duration::from_secs(60);
-/// How long a caller waits for an urgent part. Clients give a request 5 s by default.
-const URGENT_LIMIT: Duration = Duration::from_secs(3);
+/// How long a caller waits for an urgent part. After 1 s, a client tries the next server, and the reply to a
+/// rotation would be lost.
+const URGENT_LIMIT: Duration = Duration::from_millis(700);
 /// The pause after a failure.
 const RETRY: Duration = Duration::from_secs(2);
 /// How often the same part is tried before it gets later entries, and so another name. A failed write may have
@@ -176,7 +177,8 @@ impl Backups {
     /// Waits briefly until the archive has this revision. Returns whether the schedule has not written it.
     pub(crate) async fn lacks_after_wait(&self, revision: u64) -> bool {
         if matches!(self.schedule(), Ok(None)) {
-            return false;
+            // Peers would restore the backups of an earlier schedule.
+            return self.restore_from.is_some() && self.status().is_ok_and(|status| status.age_ms.is_some());
         }
         let mut applied = self.node.state().applied();
         let waiting = async {
@@ -223,7 +225,7 @@ impl Backups {
     async fn until_writer(&self) {
         while !self.may_write() {
             let is_urgent = self.schedule().is_ok_and(|schedule| schedule.is_some());
-            sleep(if is_urgent { POLL / 100 } else { POLL }).await;
+            sleep(if is_urgent { POLL / 20 } else { POLL }).await;
         }
     }
 

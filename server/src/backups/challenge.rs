@@ -33,7 +33,7 @@ impl Backups {
             ))
         };
         // A single backup makes nobody the owner, so it needs a challenge only where an original may answer.
-        if occasion == Occasion::Request && (last.kind == Kind::Assumed || !ancestors.contains(owner)) {
+        if occasion == Occasion::Request && last.kind == Kind::Assumed {
             return Ok(false);
         }
         let challenger = Challenger {

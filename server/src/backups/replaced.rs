@@ -94,8 +94,9 @@ pub(super) fn reason_to_stop(locations: &Locations, name: &str, data: &Path) -> 
     format!(
         "this server's cluster was restored as cluster {} in {current}. Both would accept writes, so this server \
          stops. To join that cluster, move {data} away; it may have writes that the backups lack. To return to these \
-         disks, and lose all writes of that cluster, stop it, and run `quorate recover plan {data}`. Or start one of \
-         the old nodes with QUORATE_RECOVER={cluster_id}:{name}:{}, and the others with empty directories",
+         disks, and lose all writes of that cluster, stop it, and compare all old directories with `quorate recover \
+         plan DIR…`. If this one has the newest log, start its node with \
+         QUORATE_RECOVER={cluster_id}:{name}:{}, and the others with new, empty directories",
         epoch.owner,
         epoch.settled,
         data = data.display(),

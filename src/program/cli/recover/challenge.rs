@@ -1,10 +1,10 @@
 //! A recovery first challenges the survivor's cluster in its backup location (design/identity.md). A return to
 //! replaced disks challenges their successor there.
 //!
-//! Invariant: if the location can be read, the recovery goes on only under the id that its last epoch names.
-//! Otherwise the new cluster fences the old one as soon as it reaches the location.
+//! Invariant: the recovery goes on only if the other cluster could have answered, unless a person has declared the
+//! backups lost. The new cluster then fences it as soon as it reaches the location.
 
-use quorate_backup::{BackupError, Epochs, Location};
+use quorate_backup::{Epochs, Location};
 use quorate_cluster::clock::{Clock as _, SystemClock};
 use quorate_cluster::node::Consent;
 use quorate_machine::provenance::Replaced;
@@ -53,14 +53,22 @@ impl Claim {
         };
         let credentials = config::backup_credentials();
         let epochs = Location::open(&location, &credentials).map(|it| Epochs::new(&it, &survivor.root));
-        let mut was_read = false;
         let challenging = async {
             let epochs = epochs?;
-            epochs.last(&Epoch::default()).await?;
-            was_read = true;
+            if survivor.replaced_by.is_some() && !terms.ignores_backups {
+                check_is_newest(survivor, epochs.location()).await?;
+            }
             let (decision, trail) =
                 epochs.challenge(&challenger, &survivor.cluster_id, &[], &credentials).await?;
-            Ok::<_, BackupError>((epochs.in_location(&decision.location, &credentials)?, decision, trail))
+            if survivor.replaced_by.is_some() && decision.action == Action::Skip {
+                return Err(CliError::failed(format!(
+                    "{location} has no epoch of the successor. Is it mounted?"
+                )));
+            }
+            if decision.is_partly_blind && !terms.ignores_backups {
+                return Err(CliError::failed("it has moved to a backup location that cannot be read"));
+            }
+            Ok((epochs.in_location(&decision.location, &credentials)?, decision, trail))
         };
         let (decision, trail) = match challenging.await {
             Ok((epochs, decision, trail)) => {
@@ -70,20 +78,21 @@ impl Claim {
                 }
                 (decision, trail)
             }
-            Err(error) if !terms.ignores_backups && (was_read || survivor.replaced_by.is_some()) => {
+            Err(error) if !terms.ignores_backups => {
                 return Err(CliError::failed(format!(
-                    "the other cluster could not be stopped: {error}. To rehearse, use `quorate recover apply \
-                     --drill`. If the backups are lost too, ignore them as `--help` describes"
+                    "the recovery cannot rule out another cluster: {}. This command needs the servers' access to the \
+                     backups. If those are lost too, ignore them as `--help` describes",
+                    error.message.trim_end_matches('.')
                 )));
             }
-            Err(error) => {
-                tracing::warn!(%error, "no challenge; the new cluster stops the old one when it reaches the location");
+            Err(_) => {
                 // What the survivor has last read there must do.
-                let last = survivor
-                    .replaced_by
-                    .as_ref()
-                    .map_or_else(|| Epoch::assumed(&survivor.cluster_id), |it| it.epoch.clone());
-                let trail = Trail::new(&location, last, None);
+                let stored = survivor.replaced_by.as_ref().map(|locations| locations.epoch.clone());
+                let trail = Trail::new(
+                    &location,
+                    stored.unwrap_or_else(|| Epoch::assumed(&survivor.cluster_id)),
+                    None,
+                );
                 (challenger.decide(&trail, None), trail)
             }
         };
@@ -107,6 +116,18 @@ impl Claim {
         }
         Ok(())
     }
+}
+
+/// Any replaced server prints a way back, also one that had fallen behind.
+async fn check_is_newest(survivor: &Survivor, location: &Location) -> Result<(), CliError> {
+    let archived = location.objects_of(&survivor.cluster_id).await?.end().revision;
+    if archived > survivor.revision {
+        return Err(CliError::failed(format!(
+            "the old cluster has backed up revision {archived}, but {} has only {}. Return to another of its servers",
+            survivor.name, survivor.revision
+        )));
+    }
+    Ok(())
 }
 
 fn refusal(
