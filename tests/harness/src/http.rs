@@ -8,6 +8,8 @@ use reqwest::header::AUTHORIZATION;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
+use crate::wait::{ensure, until};
+
 /// Longer than a server needs for its slowest reply.
 const TIMEOUT: Duration = Duration::from_secs(7);
 
@@ -158,10 +160,14 @@ impl Http {
         Self::send(self.client.post(url).json(body)).await
     }
 
-    /// Opens a session on the server at `url`.
+    /// Opens a session on the server at `url`. On a busy machine, an election may come in between.
     pub async fn session(&self, url: &str, ttl_ms: u64) -> u64 {
-        let reply = self.post(&format!("{url}/v1/sessions"), &json!({"ttl_ms": ttl_ms})).await;
-        let reply = reply.expect("a session");
+        let reply = until("a session is open", async || {
+            let reply = self.post(&format!("{url}/v1/sessions"), &json!({"ttl_ms": ttl_ms})).await;
+            let reply = reply.expect("a session");
+            ensure(reply.status != 503, &reply).map(|()| reply)
+        })
+        .await;
         assert_eq!(reply.status, 201, "{reply:?}");
         reply.json()["session"].as_u64().expect("a session's number")
     }
