@@ -84,7 +84,7 @@ export function setKey(kind: Kind, seen: Key, value: Value, ttl: number | "keep"
 
 /** Like `setKey`, for a value that the user has not edited. A `set` could change its kind. */
 export function setExpiry(kind: Kind, seen: Key, ttl: number | "keep" | undefined): Write {
-    const key = { [kind === "key" ? kindOf(seen.value) : kind]: seen.name };
+    const key = selector(kind, seen);
     if (ttl === "keep") return transaction(kind, seen, [{ get: key }]);
     return transaction(kind, seen, [
         ttl === undefined ? { persist: key } : { expire: { ...key, ttl_ms: ttl } },
@@ -104,8 +104,14 @@ export function deleteKey(kind: Kind, seen: Key): Write {
     return transaction(kind, seen, deletes);
 }
 
-function transaction(kind: Kind, { name, value, mod_revision }: Key, then: Fields[]): Write {
-    const key = { [kind === "key" ? kindOf(value) : kind]: name };
+/** Names the key in a transaction. Without revisions, those do not know the kind `key` either. */
+function selector(kind: Kind, { name, value, mod_revision }: Key): Fields {
+    return { [kind === "key" && mod_revision === undefined ? kindOf(value) : kind]: name };
+}
+
+function transaction(kind: Kind, seen: Key, then: Fields[]): Write {
+    const { name, value, mod_revision } = seen;
+    const key = selector(kind, seen);
     let conditions: Fields[];
     if (value === undefined) conditions = [{ absent: key }];
     else if (mod_revision !== undefined) conditions = [{ mod_revision: { ...key, value: mod_revision } }];
