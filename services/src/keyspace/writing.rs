@@ -7,6 +7,7 @@ use super::flush::Flush;
 use super::meter::Meter;
 use super::transaction::Stamped;
 use crate::expiry::End;
+use crate::revisions;
 use crate::strings::{Name, Row};
 
 /// The tables, for one command. After a refusal, the caller must discard its writes.
@@ -71,12 +72,15 @@ impl Keyspace for Writing<'_, '_, '_> {
             Some(Deadline { uptime, unix: None }) => Some(End::At(uptime)),
             Some(Deadline { uptime, unix: Some(unix) }) => Some(End::Dated { deadline: uptime, unix }),
         };
+        // `SET` replaces both kinds. Otherwise a register that the counter hides would outlast the TTL.
+        let sets_ttl = matches!(value, Value::Bytes(_)) && expiry != Expiry::Keep && end.is_some();
         let value = match value.number() {
             Some(number) => {
                 row.value().filter(|old| old.number() == Some(number)).unwrap_or(Value::Number(number))
             }
             None => value,
         };
+        let row = if sets_ttl && revisions::exist(self.tables) { row.with_hidden(self.tables) } else { row };
         self.write(row, Some(value), end)
     }
 

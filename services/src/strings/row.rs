@@ -76,6 +76,14 @@ impl Row<'_> {
         }
     }
 
+    /// Lets the next write also remove a register that the counter hides.
+    pub(crate) fn with_hidden(mut self, tables: &impl Extended) -> Self {
+        if let Self::Named(Named { name, register: register @ None, .. }) = &mut self {
+            *register = Some(Slot::read(tables, name));
+        }
+        self
+    }
+
     /// As [`Named::write`].
     pub(crate) fn write(
         self,

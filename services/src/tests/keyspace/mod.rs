@@ -139,3 +139,13 @@ fn an_absolute_expiry_goes_by_the_wall_clock_while_the_logged_time_is_ahead() {
     let Ok(Reply::Array(replies)) = reply(results[1].clone()) else { panic!("{results:?}") };
     assert_eq!(replies[1], Reply::Integer(5_000));
 }
+
+#[test]
+fn the_ttl_of_a_set_ends_a_name_with_both_kinds() {
+    let mut cluster = Cluster::new();
+    assert_eq!(cluster.post("register", "set", r#"{"value":"off"}"#), None);
+    assert_eq!(cluster.post("counter", "add", r#"{"amount":1}"#), None);
+    cluster.say("SET default 9 PX 300");
+    cluster.time += 300;
+    assert_eq!(cluster.say("GET default"), Reply::Null);
+}
