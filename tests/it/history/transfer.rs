@@ -122,6 +122,15 @@ async fn for_an_import_a_name_exists_whichever_kind_it_has() {
 }
 
 #[tokio::test]
+async fn a_listed_key_that_has_expired_since_is_not_imported() {
+    let cluster = Cluster::start(1).await;
+    let run = async |script: &str| sh(&cluster, script).await.expect(0);
+    run("until grep -qs code list; do quorate kv set code x --ttl 2s; quorate kv list --values --json >list; done").await;
+    run("while quorate kv get code; do sleep 0.2; done; quorate import list").await.says("created 0,");
+    cluster.cli("kv get code").await.expect(1);
+}
+
+#[tokio::test]
 async fn an_import_gives_a_name_both_kinds_only_if_it_writes_both() {
     let cluster = Cluster::start(1).await;
     let counters = ["free", "taken"].map(|name| json!({"counter": name, "value": 1}));

@@ -9,6 +9,7 @@ use std::time::Duration;
 use clap::Args;
 use quorate_agent::process::signals;
 use quorate_client::{Client, Kv};
+use quorate_cluster::clock::{Clock as _, SystemClock};
 use quorate_services::keys::Value;
 use quorate_services::kv::Row;
 use serde_json::json;
@@ -62,13 +63,16 @@ pub(super) async fn get(kv: &Kv, key: &str, default: Option<&OsStr>, json: bool)
 
 pub(super) async fn list(kv: &Kv, prefix: &str, values: bool, json: bool) -> Result<(), CliError> {
     let mut list = kv.list(prefix);
+    // A row may have waited for a slow reader. An earlier time can only shorten its TTL.
+    let asked_ms = SystemClock.wall();
     while let Some(row) = list.next().await? {
         let Row { key, value: Some(value), mod_revision, ttl_ms, lease, .. } = row else { continue };
         let line = match (json, values) {
             (true, true) => {
                 let mut line = with_revision(json!({"key": key, "value": value}), mod_revision);
-                // Without them, an import of these lines would make the key permanent.
-                for (field, number) in [("ttl_ms", ttl_ms), ("lease", lease)] {
+                // Without them, an import of these lines would prolong the key.
+                let as_of_ms = ttl_ms.map(|_| asked_ms);
+                for (field, number) in [("ttl_ms", ttl_ms), ("as_of_ms", as_of_ms), ("lease", lease)] {
                     if let Some(number) = number {
                         line[field] = number.into();
                     }
