@@ -141,6 +141,8 @@ pub struct Machine {
     revision: u64,
     clocks: Clocks,
     key_clock: KeyClock,
+    /// See [`Basis::restored_at`](quorate_service::tables::Basis::restored_at).
+    restored_at: Option<u64>,
     /// A copy of its row.
     slew: Slew,
     /// The ids of sessions, members, jobs and fencing tokens are above this number. A copy of its
@@ -208,6 +210,7 @@ impl Machine {
             revision,
             clocks,
             key_clock,
+            restored_at: None,
             slew: Slew::default(),
             id_base: 0,
             extra_ids: 0,
@@ -247,6 +250,7 @@ impl Machine {
         reader::view(rows, &self.scratch, system::NAMESPACE, |view| {
             (self.id_base, self.versions) = (system::read_id_base(view), Versions::read(view));
             self.extra_ids = view.get(&system::EXTRA_IDS, &()).unwrap_or(0);
+            self.restored_at = view.get(&system::RESTORED_AT, &());
             self.slew = view.get(&slew::LAST, &()).unwrap_or_default();
             let settings = Settings::read(view);
             (self.share, self.max_state_size) = (settings.principal_share(), settings.max_state_size());

@@ -9,6 +9,7 @@ use quorate_service::tables::Rows;
 use crate::panics::Callback;
 use crate::provenance::{self, Fork, ManualFork};
 use crate::system::Predecessor;
+use crate::versions::VERSION_7;
 use crate::{
     ApplyError, Machine, absences, access, archive, backups, detectors, events, sessions, settings, system,
 };
@@ -78,11 +79,15 @@ impl Machine {
         let revision = least + if self.time() == 0 { 0 } else { age * 1_000 };
         self.revision = revision;
         // What would have expired in the old cluster must be gone. With an origin, the first primary measures that
-        // as an outage, by a quorum's clocks. Otherwise the age counts as uptime, by this one clock.
+        // as an outage, by a quorum's clocks. Otherwise the age counts as uptime.
         let outage = if self.key_clock.origin.is_some() { 0 } else { age };
         self.advance_clocks(rows, now, Some(self.uptime() + outage))?;
 
+        let has_revisions = self.versions.cluster >= VERSION_7;
         let node_id = self.change(rows, system::NAMESPACE, |tables| {
+            if !has_revisions {
+                tables.put(&system::RESTORED_AT, &(), &revision);
+            }
             provenance::begin(tables, fork, manual_fork, keep_tokens);
             tables.put(&system::PREDECESSOR, &(), &predecessor);
             absences::clear(tables);

@@ -17,6 +17,8 @@ const NODE_IDS: Table<(), u64> = Table::new("node_ids");
 const ID_BASE: Table<(), u64> = Table::new("id_base");
 /// How far atomic batches have moved new ids ahead of the revision. Absent before the first one.
 pub(super) const EXTRA_IDS: Table<(), u64> = Table::new("extra_ids");
+/// The first revision after the last restore of a state whose keys have no revisions.
+pub(super) const RESTORED_AT: Table<(), u64> = Table::new("restored_at");
 
 /// A command to the built-in service "system". New variants must be appended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -65,7 +65,11 @@ impl Machine {
     }
 
     pub(super) fn basis(&self) -> Basis {
-        Basis { cluster_version: self.versions.cluster, downtime: self.key_clock.downtime }
+        Basis {
+            cluster_version: self.versions.cluster,
+            downtime: self.key_clock.downtime,
+            restored_at: self.restored_at,
+        }
     }
 
     pub(super) fn advance_key_clock(&mut self, rows: &mut dyn Rows, logged: KeyClock) -> Result<(), Damage> {

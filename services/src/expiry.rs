@@ -123,8 +123,8 @@ impl Extras {
         self.ending.map(|ending| ending.end)
     }
 
-    pub(super) fn revision(self) -> u64 {
-        self.stamp.unwrap_or(revisions::UNSTAMPED)
+    pub(super) fn revision(self, tables: &impl Timed) -> u64 {
+        self.stamp.unwrap_or_else(|| revisions::of_unstamped(tables))
     }
 
     fn encode(self, record: &mut Vec<u8>) {
@@ -195,6 +195,8 @@ pub(super) struct Slot<'a, V> {
     /// The row, which may have expired.
     stored: Option<V>,
     extras: Extras,
+    /// That of the row, or 0.
+    revision: u64,
     has_expired: bool,
 }
 
@@ -202,8 +204,15 @@ impl<'a, V: Content> Slot<'a, V> {
     #[inline]
     pub(super) fn read(tables: &impl Extended, name: &'a String) -> Self {
         let (stored, extras) = tables.get_record(&V::TABLE, name, V::decode).unzip();
+        let revision = extras.map_or(0, |extras| extras.revision(tables));
         let extras = extras.unwrap_or_default();
-        Self { name, stored, extras, has_expired: extras.end().is_some_and(|end| end.has_come(tables)) }
+        Self {
+            name,
+            stored,
+            extras,
+            revision,
+            has_expired: extras.end().is_some_and(|end| end.has_come(tables)),
+        }
     }
 
     /// The value; `None` if the key is absent.
@@ -227,7 +236,12 @@ impl<'a, V: Content> Slot<'a, V> {
 
     /// Like [`Self::revision`], also for a row that has expired.
     pub(super) fn row_revision(&self) -> u64 {
-        if self.stored.is_some() { self.extras.revision() } else { 0 }
+        self.revision
+    }
+
+    #[inline]
+    fn next_stamp(&self, context: &mut Context<'_>) -> Option<u64> {
+        revisions::stamp(context, self.extras.stamp.unwrap_or(u64::from(self.stored.is_some())))
     }
 
     /// How many bytes were read.
@@ -247,7 +261,7 @@ impl<'a, V: Content> Slot<'a, V> {
         match value {
             Some(value) => {
                 let ending = end.map(|end| Ending::after(self.extras.ending, end, context));
-                let stamp = revisions::stamp(context, self.row_revision());
+                let stamp = self.next_stamp(context);
                 self.store(tables, value, Extras { ending, stamp });
             }
             None if self.stored.is_some() => self.erase(tables, context),
@@ -266,7 +280,7 @@ impl<'a, V: Content> Slot<'a, V> {
     /// Gives a key that exists the revision of this command, and changes nothing else.
     pub(super) fn touch(self, tables: &mut Tables<'_>, context: &mut Context<'_>) {
         if let Some(value) = self.value() {
-            let stamp = revisions::stamp(context, self.row_revision());
+            let stamp = self.next_stamp(context);
             self.store(tables, value, Extras { stamp, ..self.extras });
         }
     }

@@ -12,9 +12,6 @@ use quorate_service::{Context, Readable, Table, Tables, Timed};
 /// The first cluster version in which rows get stamps.
 pub(super) const SINCE: u32 = 7;
 
-/// The revision of a key that was last written before that version. An upgraded cluster has no stamp that low.
-pub(super) const UNSTAMPED: u64 = 1;
-
 /// The namespace of the slots. They do not count as data, so that each delete makes room.
 pub(super) const NAMESPACE: &str = "quorate-removals";
 /// A row for each slot would take as much memory as the first 4,096 deletes free.
@@ -30,8 +27,14 @@ pub(super) fn exist(tables: &impl Timed) -> bool {
     tables.basis().cluster_version >= SINCE
 }
 
-/// Returns the stamp for a write, and lets a full state take it. `previous` is the revision of the row that
-/// the write replaces, or 0.
+/// The revision of a key that was last written before that version. All stamps are higher. It differs after a
+/// restore, because the old cluster may have shown a later value with the same revision.
+pub(super) fn of_unstamped(tables: &impl Timed) -> u64 {
+    tables.basis().restored_at.unwrap_or(1)
+}
+
+/// Returns the stamp for a write, and lets a full state take it. `previous` is the stamp of the row that
+/// the write replaces: 1 if that has none, and 0 without a row.
 #[inline]
 pub(super) fn stamp(context: &mut Context<'_>, previous: u64) -> Option<u64> {
     if context.cluster_version() < SINCE {

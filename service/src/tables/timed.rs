@@ -74,6 +74,8 @@ pub struct Basis {
     pub cluster_version: u32,
     /// The logged sum of all outages since cluster version 7.
     pub downtime: Millis,
+    /// The cluster's first revision, if it was restored from a state before cluster version 7.
+    pub restored_at: Option<u64>,
 }
 
 /// The primary's clocks during a read. They may be ahead of the logged ones.

@@ -135,7 +135,7 @@ pub fn list(view: &View<'_>, listing: &Listing) -> Result<Page, Refusal> {
     }
     let covered = both.into_iter().take_while(|(key, _)| next.as_ref().is_none_or(|last| key <= last));
     let mut keys = Vec::from_iter(covered.map(|(key, (number, bytes, extras))| {
-        Row::new(key, number, bytes).with_details(view, extras.revision(), extras.end())
+        Row::new(key, number, bytes).with_details(view, extras.revision(view), extras.end())
     }));
     if keys.len() > listing.limit as usize {
         keys.truncate(listing.limit as usize);

@@ -59,6 +59,22 @@ fn an_old_key_has_a_fixed_revision_until_it_is_written() {
 }
 
 #[test]
+fn an_old_key_has_another_revision_after_a_restore_to_before_finalize() {
+    let [mut original, mut restored] = [(); 2].map(|()| Cluster::at_version_6());
+    original.set(json!({"register": "k", "value": "later"}));
+    original.finalize();
+    restored.set(json!({"register": "k", "value": "earlier"}));
+    restored.replicas.restore(0);
+    restored.finalize();
+    let mut set_if = |seen: Value| {
+        let set = json!({"key": "k", "value": "new", "if_revision": seen["mod_revision"]});
+        restored.post(kv::Kv::NAME, "set", set).map(drop)
+    };
+    assert_eq!(set_if(original.get("k")), Err("compare_failed".to_owned()));
+    assert_eq!(set_if(json!({"mod_revision": 1_000_000_001})), Ok(()));
+}
+
+#[test]
 fn a_register_that_appears_from_behind_its_counter_has_a_new_revision() {
     let mut cluster = Cluster::at_version_6();
     for name in ["deleted", "expired", "kept", "default"] {
