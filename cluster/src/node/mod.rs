@@ -58,7 +58,7 @@ use quorate_tls::{ClusterSecret, Keyring, Role, Subject};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-pub use self::bootstrap::{Backups, Bootstrap, Consent, Holding, LastState, Target};
+pub use self::bootstrap::{Backups, Bootstrap, Consent, Holding, LastState, Target, majority_time};
 use self::consensus::fencing::Fencing;
 use self::consensus::follower::Follower;
 use self::consensus::leadership::Leadership;

@@ -39,6 +39,14 @@ pub(crate) fn start(cluster: &Cluster, names: &[&str], flags: &[&str]) {
     names.iter().for_each(|name| cluster.server(name).start(command(cluster, name, flags)));
 }
 
+/// Like [`start`], with a wall clock that is two hours ahead.
+pub(super) fn start_ahead(cluster: &Cluster, name: &str, flags: &[&str]) {
+    let mut command = command(cluster, name, flags);
+    command.env("LD_PRELOAD", cluster.compile_preload("tests/harness/scenarios/faults.c"));
+    command.env("AHEAD_SECS", "7200");
+    cluster.server(name).start(command);
+}
+
 /// Runs a command of a user who has only logged in.
 pub(crate) async fn as_user(cluster: &Cluster, line: &str) -> Run {
     let mut command = cli::quorate_command();

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use quorate_harness::{Cluster, Signal, cli, ensure, until};
 use serde_json::Value;
 
-use super::peers::{as_user, log_in, machines, start, until_archived};
+use super::peers::{as_user, log_in, machines, start, start_ahead, until_archived};
 use super::{ALL, until_settled};
 
 const LOST: [&str; 2] = ["S2", "S3"];
@@ -92,6 +92,22 @@ async fn the_doctors_step_recovers_once_and_keeps_the_ca_and_the_tokens() {
     start(&cluster, &LOST, &flags);
     restart(&cluster, "S1", &flags).await;
     assert_eq!(id(&cluster).await, recovered);
+}
+
+#[tokio::test]
+async fn a_survivor_whose_clock_is_ahead_expires_no_key() {
+    let (cluster, lost) = cluster_with_data().await;
+    as_user(&cluster, "kv set session x --ttl 1h").await.expect(0);
+    as_user(&cluster, "client add 1 --copies all").await.expect(0);
+    swap_disks(&cluster, "old", None);
+    let request = doctors_value(&cluster).await;
+    cluster.kill9("S1");
+    start_ahead(&cluster, "S1", &["--recover", &request]);
+    cluster.server("S1").until_says("clock differs").await;
+    cluster.kill9("S1");
+    start(&cluster, &["S1"], &["--recover", &request]);
+    assert_ne!(until_settled(cluster.server("S1")).await.cluster_id, Some(lost));
+    as_user(&cluster, "kv get session").await.expect(0);
 }
 
 #[tokio::test]

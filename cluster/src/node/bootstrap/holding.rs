@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
+use quorate_service::Millis;
 use quorate_tls::rustls::time_provider::DefaultTimeProvider;
 use quorate_tls::{ClusterSecret, Role};
 
+use super::clocks::wall_in;
 use super::{ASK, standing_in};
 use crate::message::Request;
 use crate::message::bootstrap::{Nonce, Standing};
@@ -17,7 +19,10 @@ use crate::transport::tls::{Handshakes, TlsDial};
 #[derive(Debug)]
 pub enum Holding {
     /// It has no replica, and is not about to get one.
-    Nothing,
+    Nothing {
+        /// Its wall clock, if it has told it.
+        wall_ms: Option<Millis>,
+    },
     /// It has a replica of any cluster with this CA.
     Replica,
     /// Why that is not known.
@@ -34,7 +39,9 @@ impl Holding {
         let dial = Arc::new(TlsDial::new(Arc::new(TcpDial), keyring, Handshakes::default()));
         let lane = Lane::new(dial, peer.to_owned(), Route { cluster: NO_CLUSTER, from: 0, to: 0 });
         match standing_in(lane.call(&Request::Standing(Nonce(rand::random())), ASK).await, peer) {
-            Ok(Standing::Empty(_)) => Self::Nothing,
+            Ok(Standing::Empty(_)) => {
+                Self::Nothing { wall_ms: wall_in(lane.call(&Request::Health, ASK).await) }
+            }
             Ok(Standing::Member(_)) => Self::Replica,
             Ok(Standing::Entering) => Self::Unknown(format!("{peer} is joining a cluster")),
             Err(cause) => Self::Unknown(cause),

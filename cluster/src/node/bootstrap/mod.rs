@@ -13,6 +13,7 @@ mod backoff;
 mod backups;
 mod challenge;
 mod clearance;
+mod clocks;
 mod holding;
 mod judge;
 mod loss;
@@ -26,6 +27,8 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::{self, BoxStream, StreamExt as _};
 use quorate_machine::provenance::Role;
+use quorate_policy::health::Report;
+use quorate_service::Millis;
 use quorate_storage::fence::NODE;
 use quorate_storage::node_disk::{self, DiskError};
 use quorate_storage::raft_types::NodeId;
@@ -36,6 +39,7 @@ use tokio::time::Instant;
 use self::backoff::{Backoff, Rounds};
 pub use self::backups::{Backups, Consent, LastState, Target};
 use self::challenge::Delay;
+pub use self::clocks::majority_time;
 pub use self::holding::Holding;
 use self::judge::Agreement;
 use self::loss::Observation;
@@ -44,6 +48,7 @@ use super::directory::join::{self, Proof};
 use super::directory::open::StartError;
 use super::options::NodeOptions;
 use super::security::keys;
+use crate::clock::Clock;
 use crate::error::{Code, NodeError};
 use crate::message::bootstrap::{
     Candidate, InitialCluster, InitialMember, Nonce, Stake, Standing, View, WaitId,
@@ -134,6 +139,7 @@ impl Bootstrap {
                 standing: self.standing.subscribe(),
                 nonce: self.member.nonce,
                 is_cleared: Arc::clone(&self.is_cleared),
+                clock: Arc::clone(&self.options.clock),
             };
             let (_running, stop) = watch::channel(false);
             tokio::select! {
@@ -206,6 +212,15 @@ impl Bootstrap {
             return Ok(self.standing.borrow().clone());
         }
         standing_in(self.call(peer, &Request::Standing(nonce)).await, peer)
+    }
+
+    /// The time by a majority of the peers' clocks.
+    async fn time(&self) -> Millis {
+        let others = self.options.join.iter().filter(|peer| **peer != self.options.info.peer);
+        let answers = join_all(others.map(|peer| self.call(peer, &Request::Health))).await;
+        let own = self.options.clock.wall();
+        let walls = Vec::from_iter(answers.into_iter().filter_map(clocks::wall_in).chain([own]));
+        majority_time(&walls).unwrap_or(own)
     }
 
     async fn call(&self, peer: &str, request: &Request) -> Result<Reply, CallError> {
@@ -282,7 +297,7 @@ impl Bootstrap {
             initial.cluster_id =
                 victory.claim(&**backups, &target).await.inspect_err(|cause| backoff.record(cause))?;
         }
-        Ok(InitialCluster { fork: Some(Box::new(fork)), ..initial })
+        Ok(InitialCluster { fork: Some(Box::new(fork)), time: self.time().await, ..initial })
     }
 
     /// Fails if the `members` among the peers belong to different clusters. Older builds do not say.
@@ -383,6 +398,7 @@ struct Answering {
     standing: watch::Receiver<Standing>,
     nonce: Nonce,
     is_cleared: Arc<AtomicBool>,
+    clock: Arc<dyn Clock>,
 }
 
 fn no_replica() -> NodeError {
@@ -401,6 +417,9 @@ impl Handler for Answering {
                 nonce: self.nonce,
                 is_cleared: self.is_cleared.load(Ordering::Relaxed),
             })),
+            Request::Health => {
+                Ok(Reply::Health(Box::new(Report { wall_ms: Some(self.clock.wall()), ..Report::default() })))
+            }
             Request::Hello(_) => Ok(Reply::Hello(Hello::of(NO_CLUSTER))),
             _ => Err(no_replica()),
         }))

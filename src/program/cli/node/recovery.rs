@@ -15,7 +15,7 @@ use futures_util::future::join_all;
 use quorate_backup::{Epochs, Location};
 use quorate_client::internals::is_cluster_id;
 use quorate_cluster::clock::{Clock as _, SystemClock};
-use quorate_cluster::node::Holding;
+use quorate_cluster::node::{Holding, majority_time};
 use quorate_machine::Registry;
 use quorate_policy::epochs::{Mandate, Party};
 use quorate_storage::identity::{Identity, valid_name};
@@ -36,6 +36,9 @@ use crate::server::args::ServerArgs;
 
 /// How long the survivor waits for the other voters. They may be restarting with the same setting.
 const ANSWER_LIMIT: Duration = Duration::from_secs(60);
+
+/// The peers' answers can be 4 s old.
+const MAX_CLOCK_OFFSET_MS: u64 = 5_000;
 
 /// The optional end of the value, for backups that are lost too.
 const IGNORE_BACKUPS: &str = ":ignore-backups";
@@ -212,15 +215,17 @@ impl Recovery {
         loop {
             let answers = join_all(peers.iter().map(|peer| Holding::ask(peer, secret, name))).await;
             let mut silent = Vec::new();
+            let mut walls = Vec::new();
             for (peer, answer) in peers.iter().zip(answers) {
                 match answer {
                     Holding::Replica => return Err(CliError::failed(format!("{peer} still has its data"))),
                     Holding::Unknown(cause) if voters.contains(*peer) => silent.push(cause),
-                    Holding::Unknown(_) | Holding::Nothing => {}
+                    Holding::Unknown(_) => {}
+                    Holding::Nothing { wall_ms } => walls.extend(wall_ms),
                 }
             }
             if silent.is_empty() {
-                return Ok(());
+                return check_clock(walls);
             }
             if begun.elapsed() >= ANSWER_LIMIT {
                 let silent = silent.join("; ");
@@ -257,6 +262,21 @@ impl Recovery {
         }
         Ok(())
     }
+}
+
+/// As the only voter of the new cluster, the survivor decides which TTLs have ended. `walls` are the peers' clocks.
+fn check_clock(mut walls: Vec<u64>) -> Result<(), CliError> {
+    let own = SystemClock.wall();
+    walls.push(own);
+    let offset = majority_time(&walls).map_or(0, |time| time.abs_diff(own));
+    if offset > MAX_CLOCK_OFFSET_MS {
+        return Err(CliError::failed(format!(
+            "this machine's clock differs by {} s from its peers', so keys would expire at the wrong time. Correct \
+             the clocks",
+            offset / 1000
+        )));
+    }
+    Ok(())
 }
 
 #[cfg(test)]
