@@ -13,6 +13,7 @@ mod backoff;
 mod backups;
 mod challenge;
 mod clearance;
+mod clocks;
 mod holding;
 mod judge;
 mod loss;
@@ -28,6 +29,8 @@ use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::{self, BoxStream, StreamExt as _};
 use quorate_machine::provenance::Role;
 use quorate_policy::epochs::{LONG_WAIT, SHORT_WAIT};
+use quorate_policy::health::Report;
+use quorate_service::Millis;
 use quorate_storage::fence::NODE;
 use quorate_storage::node_disk::{self, DiskError};
 use quorate_storage::raft_types::NodeId;
@@ -39,6 +42,7 @@ use self::backoff::{Backoff, Rounds};
 use self::backups::Restore;
 pub use self::backups::{Backups, Consent, Found, LastState, Target};
 use self::challenge::{Challenge, Delay};
+pub use self::clocks::majority_time;
 pub use self::holding::Holding;
 use self::judge::Agreement;
 use self::loss::Observation;
@@ -47,6 +51,7 @@ use super::directory::join::{self, Proof};
 use super::directory::open::StartError;
 use super::options::NodeOptions;
 use super::security::keys;
+use crate::clock::Clock;
 use crate::error::{Code, NodeError};
 use crate::message::bootstrap::{
     Candidate, InitialCluster, InitialMember, Nonce, Stake, Standing, View, WaitId,
@@ -144,6 +149,7 @@ impl Bootstrap {
                 standing: self.standing.subscribe(),
                 nonce: self.member.nonce,
                 is_cleared: Arc::clone(&self.is_cleared),
+                clock: Arc::clone(&self.options.clock),
             };
             let (_running, stop) = watch::channel(false);
             tokio::select! {
@@ -218,6 +224,15 @@ impl Bootstrap {
         standing_in(self.call(peer, &Request::Standing(nonce)).await, peer)
     }
 
+    /// The time by a majority of the peers' clocks.
+    async fn time(&self) -> Millis {
+        let others = self.options.join.iter().filter(|peer| **peer != self.options.info.peer);
+        let answers = join_all(others.map(|peer| self.call(peer, &Request::Health))).await;
+        let own = self.options.clock.wall();
+        let walls = Vec::from_iter(answers.into_iter().filter_map(clocks::wall_in).chain([own]));
+        majority_time(&walls).unwrap_or(own)
+    }
+
     async fn call(&self, peer: &str, request: &Request) -> Result<Reply, CallError> {
         let route = Route { cluster: NO_CLUSTER, from: 0, to: 0 };
         Lane::new(Arc::clone(&self.dial), peer.to_owned(), route).call(request, ASK).await
@@ -277,7 +292,7 @@ impl Bootstrap {
             if fork.at.is_some() {
                 judge::may_bootstrap(own, &view, &candidates, Agreement::Revision)?;
             }
-            return Ok(InitialCluster { fork: Some(Box::new(fork)), ..initial });
+            return Ok(InitialCluster { fork: Some(Box::new(fork)), time: self.time().await, ..initial });
         }
         // The challenge opens at once, so that both waits run together.
         let wait = self.other_evidence(&target, listed, &members, seen).await;
@@ -304,7 +319,7 @@ impl Bootstrap {
         replaced.clusters.extend_from_slice(&seen.state.replaced.clusters);
         replaced.locations.extend_from_slice(&seen.state.replaced.locations);
         initial.replaced = Some(Box::new(replaced));
-        Ok(InitialCluster { fork: Some(Box::new(fork)), time: self.options.clock.wall(), ..initial })
+        Ok(InitialCluster { fork: Some(Box::new(fork)), time: self.time().await, ..initial })
     }
 
     /// Fails if the `members` among the peers belong to different clusters. Older builds do not say.
@@ -413,6 +428,7 @@ struct Answering {
     standing: watch::Receiver<Standing>,
     nonce: Nonce,
     is_cleared: Arc<AtomicBool>,
+    clock: Arc<dyn Clock>,
 }
 
 fn no_replica() -> NodeError {
@@ -431,6 +447,9 @@ impl Handler for Answering {
                 nonce: self.nonce,
                 is_cleared: self.is_cleared.load(Ordering::Relaxed),
             })),
+            Request::Health => {
+                Ok(Reply::Health(Box::new(Report { wall_ms: Some(self.clock.wall()), ..Report::default() })))
+            }
             Request::Hello(_) => Ok(Reply::Hello(Hello::of(NO_CLUSTER))),
             _ => Err(no_replica()),
         }))
