@@ -130,11 +130,16 @@ impl Epochs {
         Ok(Observation { location: self.location.to_string(), last, contents })
     }
 
+    /// The spelling by which the cluster knows this location.
+    pub fn name(&self, last: &Epoch, scheduled_to: Option<&str>) -> String {
+        let known =
+            scheduled_to.into_iter().chain(last.location.as_deref()).find(|it| self.location.is_named_by(it));
+        known.map_or_else(|| self.location.to_string(), str::to_owned)
+    }
+
     /// Reads the last epochs of the locations to which the `last` one here, and the schedule, point.
     pub async fn trail(&self, last: Epoch, scheduled_to: Option<&str>, credentials: &Credentials) -> Trail {
-        // The cluster knows this location by the name in its schedule.
-        let own = scheduled_to.filter(|to| self.location.is_named_by(to));
-        let mut trail = Trail::new(own.unwrap_or(&self.location.to_string()), last, scheduled_to);
+        let mut trail = Trail::new(&self.name(&last, scheduled_to), last, scheduled_to);
         while let Some(location) = trail.unread() {
             let reading = async { self.in_location(&location, credentials)?.last(&Epoch::default()).await };
             let last = reading.await.ok();

@@ -45,11 +45,13 @@ impl Backups {
             asks: true,
             time_ms: self.node.wall(),
         };
-        match challenger.decide(&Trail::new(&location.to_string(), last.clone(), None), None).action {
+        let decision = challenger.decide(&Trail::new(&epochs.name(&last, None), last.clone(), None), None);
+        match decision.action {
             Action::Own | Action::Skip => return Ok(false),
             Action::Ask if last.has_replaced(id) => return Err(refusal("which has replaced this one there")),
             Action::Ask => {
-                return Err(refusal("which has moved to another location, and would not answer there"));
+                let other = decision.last.moved_to.as_deref().unwrap_or("another location");
+                return Err(refusal(&format!("which uses {other}, and would not answer a challenge there")));
             }
             Action::Challenge(_) | Action::Wait | Action::Replace(_) => {}
         }

@@ -98,7 +98,7 @@ pub(super) fn reason_to_stop(locations: &Locations, name: &str, data: &Path) -> 
          plan DIR…`. If this one has the newest log, start its node with \
          QUORATE_RECOVER={cluster_id}:{name}:{}, and the others with new, empty directories",
         epoch.owner,
-        epoch.settled,
+        epoch.confirmation(current).number,
         data = data.display(),
     )
 }

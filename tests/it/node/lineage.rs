@@ -4,6 +4,7 @@ mod consent;
 mod defaults;
 mod epochs;
 mod old_disks;
+mod replicas;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,14 +13,10 @@ use quorate_harness::cli::{self, Run};
 use quorate_harness::{Cluster, Server, Setup, Signal, ensure, until};
 use serde_json::Value;
 
-use super::peers::{addresses, as_user, entries, findings, log_in, machines, new_secret, start, until_waits};
+use super::peers::{
+    addresses, as_user, confirmation, entries, findings, log_in, machines, new_secret, start, until_waits,
+};
 use crate::history::pairs::{ALLOW, App, ONLY_DATA};
-
-/// The last value of this setting in a message.
-fn value_in(text: &str, setting: &str) -> Option<String> {
-    let (_, rest) = text.rsplit_once(&format!("{setting}="))?;
-    Some(rest.chars().take_while(|it| it.is_ascii_alphanumeric() || *it == ':').collect())
-}
 
 /// A cluster of one node, with its own secret and its own backup location.
 struct Site {
@@ -142,13 +139,8 @@ impl Site {
         restored
     }
 
-    /// Waits until the empty node asks for a confirmation, and returns that.
     async fn confirmation(&self) -> String {
-        until("the node asks for a confirmation", async || {
-            let answer = self.node().admin("health --ready").await.stderr;
-            value_in(&answer, "QUORATE_REPLACES").ok_or(answer)
-        })
-        .await
+        confirmation(self.node()).await
     }
 
     /// Restarts the empty node, and confirms the loss that it asks about.
@@ -419,8 +411,7 @@ async fn the_schedule_of_a_rehearsal_writes_nothing_beside_a_cluster_that_answer
 async fn peers_with_a_stale_mirror_ask_before_they_lose_newer_backups() {
     let site = Site::production().await;
     site.node().stop(Signal::TERM).await.expect(0);
-    let mirror = format!("{}-mirror", site.backups);
-    assert!(cli::command("cp").args(["-a", &site.backups, &mirror]).status().unwrap().success());
+    let mirror = site.replicate();
     site.boot(&["--restore-from", &mirror]).await;
     site.set(777).await;
     until("the doctor sees that the mirror is behind", async || {

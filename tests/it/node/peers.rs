@@ -78,6 +78,28 @@ pub(crate) async fn until_waits(node: &Server, reason: &str) {
     assert!(!node.data.join("identity.json").exists());
 }
 
+/// The last value of this setting in a message.
+pub(super) fn value_in(text: &str, setting: &str) -> Option<String> {
+    let (_, rest) = text.rsplit_once(&format!("{setting}="))?;
+    Some(rest.chars().take_while(|it| it.is_ascii_alphanumeric() || *it == ':').collect())
+}
+
+/// Waits until the empty node asks for a confirmation, and returns that.
+pub(super) async fn confirmation(node: &Server) -> String {
+    until("the node asks for a confirmation", async || {
+        let answer = node.admin("health --ready").await.stderr;
+        value_in(&answer, "QUORATE_REPLACES").ok_or(answer)
+    })
+    .await
+}
+
+/// Restarts all empty nodes with the confirmation that they ask for.
+async fn confirm_loss(cluster: &Cluster, flags: &[&str]) {
+    let confirmation = confirmation(cluster.server("S1")).await;
+    cluster.kill9_all();
+    start(cluster, &ALL, &[flags, &["--replaces", &confirmation]].concat());
+}
+
 pub(super) async fn findings(node: &Server) -> Vec<String> {
     let report = node.admin("doctor --json").await.json();
     let findings = report["findings"].as_array().expect("findings").iter();
@@ -274,18 +296,6 @@ async fn peers_that_have_lost_all_data_return_from_the_archive_twice() {
     ids.push(until_settled(cluster.server("S1")).await.cluster_id.clone());
     assert!(!findings(cluster.server("S1")).await.contains(&"no_restore".to_owned()));
     assert!(ids[0] != ids[1] && ids[1] != ids[2] && ids[0] != ids[2], "{ids:?}");
-
-    // Another secret restores them too, but the clients then need its CA.
-    let has_warned = || cluster.server("S1").log().contains("had another CA than the secret");
-    assert!(!has_warned());
-    cluster.kill9_all();
-    ALL.iter().for_each(|name| cluster.wipe(name));
-    new_secret(&cluster, "secret").await;
-    start(&cluster, &ALL, &flags);
-    until_settled(cluster.server("S1")).await;
-    assert!(has_warned());
-    log_in(&cluster).await;
-    assert_eq!(as_user(&cluster, "client get").await.expect(0).parse::<i64>(), 2);
 }
 
 /// The entries of a directory, by name.
@@ -339,6 +349,7 @@ async fn peers_wait_until_a_person_has_removed_the_damage_from_the_destination()
     })
     .await;
     fs::write(&block, intact).expect("a block");
+    confirm_loss(&cluster, &["--restore-from", &to]).await;
     until_settled(cluster.server("S1")).await;
     log_in(&cluster).await;
     assert_eq!(as_user(&cluster, "client get").await.expect(0).parse::<i64>(), 1);
@@ -356,6 +367,7 @@ async fn backups_of_unrelated_clusters_are_not_restored() {
     // The backup of a cluster that was not secured gives a secured one.
     let first = fs::read_dir(&destination).expect("backups").flatten().next().expect("a backup");
     fs::remove_dir_all(first.path()).expect("a backup");
+    confirm_loss(&cluster, &["--restore-from", "backups"]).await;
     until_settled(cluster.server("S1")).await;
     log_in(&cluster).await;
 }

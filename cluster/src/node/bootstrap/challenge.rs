@@ -123,8 +123,10 @@ impl Bootstrap {
         let Decision { location, last, action, .. } = &decision;
         match action {
             Action::Replace(_) | Action::Own => {
-                let clusters = Vec::from_iter(decision.replaced().cloned());
-                let replaced = Replaced { clusters, locations: trail.locations().cloned().collect() };
+                let replaced = Replaced {
+                    clusters: decision.replaced(),
+                    locations: trail.locations().cloned().collect(),
+                };
                 return Ok(Unanswered {
                     replaced,
                     further,

@@ -21,7 +21,7 @@ pub(super) struct Case<'a> {
 impl Case<'_> {
     /// `peer` is the address of this node, which shows whether it is a pod.
     pub(super) fn question(&self, peer: &str) -> String {
-        let confirmation = self.decision.last.confirmation();
+        let confirmation = self.decision.confirmation();
         let how = match Vec::from_iter(peer.split(['.', ':']))[..] {
             [_, _, namespace, "svc", ..] => format!(
                 "`helm -n {namespace} upgrade RELEASE CHART --reuse-values --no-hooks --set-string \
@@ -67,6 +67,11 @@ impl Case<'_> {
             Some(restore) => self.restored_state(restore.target),
             None => vec!["It has no backup in --restore-from, so nothing would be restored".to_owned()],
         };
+        for rival in &self.decision.rivals {
+            sentences.push(format!(
+                "Cluster {rival} owns one of its backup locations. A confirmation stops it too, without a challenge"
+            ));
+        }
         if self.misses_writes {
             sentences.push(
                 "Another backup location has later writes. To keep them, give --restore-from the location of the \

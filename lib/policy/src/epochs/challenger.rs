@@ -6,6 +6,7 @@
 use std::ops::Add;
 use std::time::Duration;
 
+use super::epoch::replacing;
 use super::{Confirmation, Epoch, Kind, Trail};
 
 /// Empty peers, a survivor, or a manually restored cluster.
@@ -56,16 +57,24 @@ pub struct Decision {
     pub action: Action,
     /// Whether the owner may also answer in a location that cannot be read.
     pub is_partly_blind: bool,
+    /// Other clusters that own one of its locations. A confirmation replaces them too.
+    pub rivals: Vec<String>,
 }
 
 impl Decision {
-    /// The id of the owner that the challenger replaces with this step, or has replaced.
-    pub fn replaced(&self) -> Option<&String> {
-        match self.action {
+    /// The ids of the clusters that the challenger replaces with this step, or has replaced.
+    pub fn replaced(&self) -> Vec<String> {
+        let owner = match self.action {
             Action::Replace(_) => Some(&self.last.owner),
             Action::Own => self.last.former.last(),
-            Action::Challenge(_) | Action::Wait | Action::Ask | Action::Skip => None,
-        }
+            Action::Challenge(_) | Action::Wait | Action::Ask | Action::Skip => return Vec::new(),
+        };
+        owner.into_iter().chain(&self.rivals).cloned().collect()
+    }
+
+    /// The confirmation that permits a challenge.
+    pub fn confirmation(&self) -> Confirmation {
+        self.last.confirmation(&self.location)
     }
 }
 
@@ -80,7 +89,7 @@ pub enum Action {
     Replace(Epoch),
     /// Its cluster is the owner already.
     Own,
-    /// It waits for a person, who may give the [confirmation](Epoch::confirmation).
+    /// It waits for a person, who may give the [confirmation](Decision::confirmation).
     Ask,
     /// It goes on without an epoch, because the cluster that it replaces does not poll this location, or was
     /// declared lost before.
@@ -96,12 +105,19 @@ impl Challenger {
         Decision {
             location: location.clone(),
             last: last.clone(),
-            action: self.action(trail, last, has_waited),
+            action: self.action(trail, has_waited),
+            rivals: self.rivals(trail),
             is_partly_blind: trail.unreached().is_some(),
         }
     }
 
-    fn action(&self, trail: &Trail, last: &Epoch, has_waited: bool) -> Action {
+    fn rivals(&self, trail: &Trail) -> Vec<String> {
+        trail.rivals().filter(|rival| **rival != self.cluster).cloned().collect()
+    }
+
+    fn action(&self, trail: &Trail, has_waited: bool) -> Action {
+        let (source, first) = trail.first();
+        let (location, last) = trail.end();
         if last.owner == self.cluster {
             return Action::Own;
         }
@@ -113,19 +129,20 @@ impl Challenger {
         // Whether it gets one challenge without a confirmation.
         let may_try = match &self.purpose {
             Purpose::Restore { is_doubtful } => {
-                !(self.asks || last.asks || *is_doubtful || trail.unreached().is_some())
+                let is_simple = trail.unreached().is_none() && self.rivals(trail).is_empty();
+                is_simple && !(self.asks || last.asks || *is_doubtful)
             }
             // Replaced disks know only their own location, which the successor may have left since.
-            Purpose::Recover { lost } if last.has_replaced(lost) || trail.first().has_replaced(lost) => {
+            Purpose::Recover { lost } if last.has_replaced(lost) || first.has_replaced(lost) => {
                 self.confirmation.as_ref().is_some_and(|confirmation| {
-                    trail.first().accepts(confirmation) && confirmation.cluster == last.owner
+                    first.accepts(confirmation, source) && confirmation.cluster == last.owner
                 })
             }
             Purpose::Recover { lost } if last.owner != *lost || !last.can_answer => return Action::Skip,
             Purpose::BackUp { replaced } if replaced.contains(&last.owner) => return Action::Skip,
-            Purpose::Recover { .. } | Purpose::BackUp { .. } => !trail.first().has_left(),
+            Purpose::Recover { .. } | Purpose::BackUp { .. } => !first.has_left(),
         };
-        let is_confirmed = self.confirmation.as_ref().is_some_and(|confirmation| last.accepts(confirmation));
+        let is_confirmed = self.confirmation.as_ref().is_some_and(|it| last.accepts(it, location));
         // A challenger that has won, and then crashed before its cluster existed, needs no second confirmation.
         let has_consent = self.confirmation.is_some() || matches!(self.purpose, Purpose::Recover { .. });
         let continues = has_consent && is_challenger;
@@ -134,7 +151,8 @@ impl Challenger {
         } else if last.kind != Kind::Challenge || !is_challenger {
             Action::Challenge(last.challenged(&self.names, self.time_ms))
         } else if has_waited {
-            let mut next = last.replaced(&self.cluster, self.asks, self.time_ms);
+            let next = last.replaced(&self.cluster, self.asks, self.time_ms);
+            let mut next = self.rivals(trail).iter().fold(next, |next, rival| replacing(next, rival));
             next.refused.retain(|name| !self.names.contains(name));
             Action::Replace(Epoch { challengers: self.names.clone(), ..next })
         } else {

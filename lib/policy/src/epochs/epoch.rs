@@ -2,6 +2,7 @@
 //! nobody reads an older one.
 
 use std::fmt;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
@@ -10,6 +11,8 @@ use super::{Server, WriterTerm};
 
 /// The most names in a list of challengers. A further one replaces the oldest.
 const MAX_NAMES: usize = 128;
+/// The last four digits of a confirmation stand for its location.
+const TAGS: u64 = 10_000;
 
 /// Invariant: the owner is not among the former owners.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -38,7 +41,11 @@ pub struct Epoch {
     pub writer: Option<WriterTerm>,
     /// Its creator's wall clock, in milliseconds since 1970. It only times the next renewal.
     pub time_ms: u64,
-    /// The owner's new backup location, if it has left.
+    /// Its creator's name for the location. It shows that another location has only a copy. Absent up to
+    /// release 0.6.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub location: Option<String>,
+    /// The location in which the owner answers, if that is another one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moved_to: Option<String>,
     /// Whether the owner has taken this very location from another cluster. An empty one may be a mount point
@@ -78,6 +85,7 @@ impl Epoch {
             kind: Kind::Assumed,
             challengers: Vec::new(),
             writer: None,
+            location: None,
             moved_to: None,
             was_taken: false,
             ..self.clone()
@@ -99,14 +107,27 @@ impl Epoch {
         self.kind == Kind::Left || self.moved_to.is_some()
     }
 
-    /// The confirmation that permits a challenge now.
-    pub fn confirmation(&self) -> Confirmation {
-        Confirmation { cluster: self.owner.clone(), epoch: self.settled }
+    /// The confirmation that permits a challenge in this location now.
+    pub fn confirmation(&self, location: &str) -> Confirmation {
+        Confirmation { cluster: self.owner.clone(), number: self.settled * TAGS + tag(location) }
     }
 
-    /// Any later epoch but a challenge voids a confirmation.
-    pub fn accepts(&self, confirmation: &Confirmation) -> bool {
-        confirmation.cluster == self.owner && (self.settled..=self.number).contains(&confirmation.epoch)
+    /// Any later epoch but a challenge voids a confirmation. It is void in other locations too, because a
+    /// replica has the same epochs as its source.
+    pub fn accepts(&self, confirmation: &Confirmation, location: &str) -> bool {
+        confirmation.cluster == self.owner
+            && confirmation.number % TAGS == tag(location)
+            && (self.settled..=self.number).contains(&(confirmation.number / TAGS))
+    }
+
+    /// What this epoch means to a challenger that has read it in `location`. The owner does not poll a copy.
+    pub(super) fn read_in(mut self, location: &str) -> Self {
+        if let Some(source) = self.location.replace(location.to_owned())
+            && source != location
+        {
+            self.moved_to.get_or_insert(source);
+        }
+        self
     }
 
     /// The epoch that a primary of the owner takes before its first upload.
@@ -173,6 +194,18 @@ impl Epoch {
     }
 }
 
+fn tag(location: &str) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::new().hash_one(location) % TAGS
+}
+
+/// Lists `cluster` as replaced, before all that have owned the location.
+pub(super) fn replacing(mut epoch: Epoch, cluster: &str) -> Epoch {
+    if !epoch.has_replaced(cluster) {
+        epoch.former.insert(0, cluster.to_owned());
+    }
+    epoch
+}
+
 fn newest(old: &[String], new: &[String]) -> Vec<String> {
     let mut all = Vec::from_iter(old.iter().filter(|name| !new.contains(name)).chain(new).cloned());
     all.split_off(all.len().saturating_sub(MAX_NAMES))
@@ -183,13 +216,14 @@ fn newest(old: &[String], new: &[String]) -> Vec<String> {
 pub struct Confirmation {
     /// The id of that cluster.
     pub cluster: String,
-    /// The number of that epoch.
-    pub epoch: u64,
+    /// The number of that epoch, followed by four digits for its location.
+    #[serde(rename = "epoch")]
+    pub number: u64,
 }
 
 impl fmt::Display for Confirmation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", self.cluster, self.epoch)
+        write!(f, "{}:{}", self.cluster, self.number)
     }
 }
 
@@ -200,6 +234,6 @@ impl FromStr for Confirmation {
         const EXPECTED: &str = "expected ID:EPOCH, as the log of a waiting node prints it";
         let is_id = |id: &str| id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
         let (id, epoch) = text.split_once(':').filter(|(id, _)| is_id(id)).ok_or(EXPECTED)?;
-        Ok(Self { cluster: id.to_ascii_lowercase(), epoch: epoch.parse().map_err(|_| EXPECTED)? })
+        Ok(Self { cluster: id.to_ascii_lowercase(), number: epoch.parse().map_err(|_| EXPECTED)? })
     }
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::epoch::replacing;
 use super::{Confirmation, Epoch, Kind};
 
 /// The age at which the owner repeats its epoch, so that lifecycle rules always leave one.
@@ -116,11 +117,12 @@ impl Locations {
 
     /// Whether the cluster has taken each of these locations from its original.
     pub fn has_fenced(&self, unfenced: &[String]) -> bool {
-        let is_open = |location: &String| {
-            *location == self.current && !(self.is_owner() && self.epoch.was_taken)
-                || self.former.iter().any(|former| former.location == *location)
-        };
-        !unfenced.iter().any(is_open) && self.former.iter().all(|former| former.was_owner)
+        let is_open = |former: &FormerLocation| !former.was_owner || unfenced.contains(&former.location);
+        !self.must_take_current(unfenced) && !self.former.iter().any(is_open)
+    }
+
+    fn must_take_current(&self, unfenced: &[String]) -> bool {
+        unfenced.contains(&self.current) && !(self.is_owner() && self.epoch.was_taken)
     }
 
     /// Follows a change of the schedule. The old location is often unreachable then, so leaving it can take long.
@@ -141,6 +143,13 @@ impl Locations {
     /// Takes in what the server has read in one of its locations, and says what to do there. The locations are
     /// polled one by one, so that a former one that hangs cannot delay an answer in the current one.
     pub fn decide(&mut self, seen: &Observation, server: &Server) -> Step {
+        match self.step(seen, server) {
+            Step::Create(next) => Step::Create(Epoch { location: Some(seen.location.clone()), ..next }),
+            step => step,
+        }
+    }
+
+    fn step(&mut self, seen: &Observation, server: &Server) -> Step {
         if self.is_replaced() {
             return self.decide_replaced(seen);
         }
@@ -162,8 +171,10 @@ impl Locations {
             return Step::Create(last.replaced(&self.cluster_id, server.asks, server.time_ms));
         }
         let is_owner = last.owner == self.cluster_id;
-        if is_current {
-            if !is_owner || !owes_epoch(&last, server) {
+        // A successor answers in the replica that it came from, until it reaches the location of its schedule.
+        let stays = is_owner && last.was_taken && self.must_take_current(&server.unfenced);
+        if is_current || stays {
+            if !is_owner || !owes_epoch(&last, &seen.location, server) {
                 return Step::Idle;
             }
             // A replaced cluster may be about to move here too.
@@ -235,20 +246,14 @@ impl Observation {
 }
 
 /// Whether the owner must show that it lives.
-fn owes_epoch(last: &Epoch, owner: &Server) -> bool {
-    let is_outdated =
-        last.asks != owner.asks || Duration::from_millis(owner.time_ms.abs_diff(last.time_ms)) >= RENEWAL;
+fn owes_epoch(last: &Epoch, location: &str, owner: &Server) -> bool {
+    let is_outdated = last.asks != owner.asks
+        || last.location.as_deref() != Some(location)
+        || Duration::from_millis(owner.time_ms.abs_diff(last.time_ms)) >= RENEWAL;
     !matches!(last.kind, Kind::Alive | Kind::Replaced)
         // The challengers that have won could otherwise challenge again without a new confirmation.
         || !last.challengers.is_empty()
         || last.has_left()
-        || owner.confirmation.as_ref().is_some_and(|confirmation| last.accepts(confirmation))
+        || owner.confirmation.as_ref().is_some_and(|confirmation| last.accepts(confirmation, location))
         || owner.is_primary && is_outdated
-}
-
-fn replacing(mut epoch: Epoch, cluster: &str) -> Epoch {
-    if !epoch.has_replaced(cluster) {
-        epoch.former.insert(0, cluster.to_owned());
-    }
-    epoch
 }

@@ -73,7 +73,7 @@ fn only_the_primary_renews_an_epoch_or_changes_the_mode() {
 
 #[test]
 fn peers_that_crash_after_their_epoch_need_no_second_confirmation_until_their_cluster_has_run() {
-    let site = Challenger { asks: true, confirmation: Some(first().confirmation()), ..peers("y") };
+    let site = Challenger { asks: true, confirmation: Some(first().confirmation("here")), ..peers("y") };
     let won = next(&next(&first(), &site), &site);
     let restarted = Challenger { cluster: "z".to_owned(), ..site.clone() };
     assert_eq!(next(&next(&won, &restarted), &restarted).former, ["x", "y"]);
@@ -84,7 +84,7 @@ fn peers_that_crash_after_their_epoch_need_no_second_confirmation_until_their_cl
 
 #[test]
 fn a_cluster_voids_a_confirmation_of_its_own_loss_that_is_left_in_its_settings() {
-    let confirmation = Some(first().confirmation());
+    let confirmation = Some(first().confirmation("here"));
     let server = Server { confirmation: confirmation.clone(), ..Server::default() };
     let last = owed(&first(), "x", &server).unwrap();
     assert_eq!(owed(&last, "x", &server), None);
@@ -94,7 +94,7 @@ fn a_cluster_voids_a_confirmation_of_its_own_loss_that_is_left_in_its_settings()
 #[test]
 fn a_location_that_the_owner_has_left_needs_a_confirmation_until_it_returns() {
     let left = first().left(&Server::default(), "there");
-    let challenged = next(&left, &Challenger { confirmation: Some(left.confirmation()), ..peers("y") });
+    let challenged = next(&left, &Challenger { confirmation: Some(left.confirmation("here")), ..peers("y") });
     for last in [&left, &challenged] {
         assert_eq!(decide(last, &peers("z")).action, Action::Ask);
     }
@@ -104,7 +104,7 @@ fn a_location_that_the_owner_has_left_needs_a_confirmation_until_it_returns() {
 #[test]
 fn an_old_backup_does_not_lead_to_a_location_that_the_owner_has_left() {
     let mut trail = Trail::new("here", first(), Some("old"));
-    trail.add(trail.unread().unwrap(), Some(first().left(&Server::default(), "here")));
+    trail.add(trail.unread().unwrap(), Some(first().read_in("old").left(&Server::default(), "here")));
     assert_eq!((trail.unread(), &*peers("y").decide(&trail, None).location), (None, "here"));
 }
 
@@ -164,7 +164,10 @@ fn an_answer_restarts_the_stopwatch_and_a_second_challenger_does_not() {
 #[test]
 fn a_confirmation_needs_a_whole_id_and_an_epoch() {
     let id = "0f".repeat(16);
-    assert_eq!(format!("{}:0", id.to_uppercase()).parse(), Ok(Epoch::assumed(&id).confirmation()));
+    assert_eq!(
+        format!("{}:7", id.to_uppercase()).parse(),
+        Ok(Confirmation { cluster: id.clone(), number: 7 })
+    );
     for text in ["", "ID", "ID:", "0f0f:7", "ID:-1", "ID:7:8", "ID:18446744073709551616"] {
         assert!(text.replace("ID", &id).parse::<Confirmation>().is_err(), "{text}");
     }

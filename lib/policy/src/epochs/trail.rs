@@ -1,7 +1,7 @@
 //! Finds the location in which a cluster would answer a challenge.
 //!
 //! Backups can be older than a change of the schedule, or can be a replica in another region. So a challenger
-//! follows the schedule in the backups, and then each move that an epoch names.
+//! follows the schedule in the backups, each move that an epoch names, and each copy to its source.
 
 use super::{Epoch, Kind};
 
@@ -21,7 +21,7 @@ impl Trail {
     /// `scheduled_to` is the location of the schedule in the state that the challenger restores.
     pub fn new(location: &str, last: Epoch, scheduled_to: Option<&str>) -> Self {
         Self {
-            first: (location.to_owned(), last),
+            first: (location.to_owned(), last.read_in(location)),
             scheduled_to: scheduled_to.map(str::to_owned),
             later: Vec::new(),
         }
@@ -43,7 +43,8 @@ impl Trail {
     /// `last` is `None` if the location cannot be read.
     pub fn add(&mut self, location: String, last: Option<Epoch>) {
         // An empty location may be a mount point without its volume.
-        self.later.push((location, last.filter(|last| last.kind != Kind::Assumed)));
+        let last = last.filter(|last| last.kind != Kind::Assumed).map(|last| last.read_in(&location));
+        self.later.push((location, last));
     }
 
     /// All locations. A successor must fence the cluster in each.
@@ -56,13 +57,21 @@ impl Trail {
         self.epochs().skip(1).map(|(location, _)| location)
     }
 
-    pub(super) fn first(&self) -> &Epoch {
-        &self.first.1
+    pub(super) fn first(&self) -> (&String, &Epoch) {
+        (&self.first.0, &self.first.1)
+    }
+
+    /// The owners of other locations that the epoch at the [end](Self::end) does not know, such as the cluster of
+    /// an earlier attempt at a failover.
+    pub(super) fn rivals(&self) -> impl Iterator<Item = &String> {
+        let (_, end) = self.end();
+        let is_rival = |it: &&Epoch| it.can_answer && it.owner != end.owner && !end.has_replaced(&it.owner);
+        self.epochs().map(|(_, epoch)| epoch).filter(is_rival).map(|epoch| &epoch.owner)
     }
 
     /// The last location that the cluster is known to have reached, and the epoch there.
     pub(super) fn end(&self) -> (&String, &Epoch) {
-        let mut end = (&self.first.0, &self.first.1);
+        let mut end = self.first();
         for (location, epoch) in self.epochs().skip(1) {
             // An old backup can name a location that the cluster has left for an earlier one of the trail.
             let mut earlier = self.locations().take_while(|earlier| *earlier != location);
@@ -82,6 +91,6 @@ impl Trail {
 
     fn epochs(&self) -> impl Iterator<Item = (&String, &Epoch)> {
         let later = self.later.iter().filter_map(|(location, epoch)| Some((location, epoch.as_ref()?)));
-        std::iter::once((&self.first.0, &self.first.1)).chain(later)
+        std::iter::once(self.first()).chain(later)
     }
 }

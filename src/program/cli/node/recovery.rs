@@ -137,7 +137,7 @@ impl Recovery {
         let (found, survivor) = match replaced_by {
             Some(Locations { epoch, .. }) => {
                 terms.consent.confirmation =
-                    Some(Confirmation { cluster: epoch.owner, epoch: request.revision });
+                    Some(Confirmation { cluster: epoch.owner, number: request.revision });
                 self.inspect().await?
             }
             None => self.check_lost_majority().await?,

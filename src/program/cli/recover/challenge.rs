@@ -130,11 +130,8 @@ async fn check_is_newest(survivor: &Survivor, location: &Location) -> Result<(),
     Ok(())
 }
 
-fn refusal(
-    Decision { location, last, .. }: &Decision,
-    survivor: &Survivor,
-    challenger: &Challenger,
-) -> CliError {
+fn refusal(decision: &Decision, survivor: &Survivor, challenger: &Challenger) -> CliError {
+    let Decision { location, last, .. } = decision;
     let owner = &last.owner;
     let cause = if challenger.names.iter().any(|name| last.refused.contains(name)) {
         format!("cluster {owner} has answered in {location}, so it has a quorum")
@@ -146,8 +143,8 @@ fn refusal(
     CliError::failed(format!(
         "{cause}. To lose all its later writes, stop it, and run `quorate recover apply` with --replaces {}. A replaced \
          node also takes {} as the number in QUORATE_RECOVER",
-        last.confirmation(),
-        last.settled
+        decision.confirmation(),
+        decision.confirmation().number
     ))
 }
 
@@ -216,6 +213,18 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_cluster_that_would_answer_in_an_unreadable_location_stops_the_recovery() {
+        let site = Site::new().await;
+        let left =
+            Epoch { number: 2, settled: 2, moved_to: Some("/dev/null".to_owned()), ..site.last().await };
+        site.epochs.create(&left).await.unwrap();
+        let mut terms = Terms::default();
+        terms.consent.confirmation = Some(left.confirmation(&site.location()));
+        assert!(site.win("S1", &terms).await.is_err());
+        assert!(site.win("S1", &Terms { ignores_backups: true, ..terms }).await.is_ok());
+    }
+
+    #[tokio::test]
     async fn only_the_same_request_goes_on_after_a_crash_and_only_until_its_cluster_has_run() {
         let (site, terms) = (Site::new().await, Terms::default());
         let first = site.win("S1", &terms).await.unwrap();
@@ -226,6 +235,6 @@ mod tests {
         assert_eq!(site.last().await.former, [LOST, &first.cluster_id]);
         site.answer(&second.cluster_id).await;
         let refusal = site.win("S1", &terms).await.err().unwrap().message;
-        assert!(refusal.contains(&site.last().await.confirmation().to_string()), "{refusal}");
+        assert!(refusal.contains(&site.last().await.confirmation(&site.location()).to_string()), "{refusal}");
     }
 }

@@ -189,12 +189,12 @@ impl Plan<'_> {
         let (name, destroyed) = (&best.name, self.destroyed.join(","));
         let dir = best.dir.as_deref().map(Path::new).or(own_dir).map_or("DIR".to_owned(), shell::path);
         let mut command = format!("  quorate recover apply --data {dir} --accept-loss");
-        if let Some(Locations { epoch, .. }) = &best.replaced_by {
+        if let Some(Locations { epoch, current, .. }) = &best.replaced_by {
             lines.push(format!(
                 "Cluster {} has replaced this one. A recovery stops it, and loses all its writes.",
                 epoch.owner
             ));
-            command += &format!(" --replaces {}", epoch.confirmation());
+            command += &format!(" --replaces {}", epoch.confirmation(current));
         } else if !destroyed.is_empty() {
             lines.push(format!(
                 "No majority remains. Lost: {destroyed}. If you can bring them back, do that instead."

@@ -5,7 +5,8 @@ use std::fs;
 use quorate_harness::{cli, ensure, until};
 
 use super::Site;
-use crate::node::peers::until_waits;
+use crate::node::peers::{start, start_ahead, until_archived, until_waits};
+use crate::node::{ALL, until_settled};
 
 #[tokio::test]
 async fn production_goes_on_when_its_schedule_moves_to_the_location_of_a_deleted_rehearsal() {
@@ -174,8 +175,7 @@ async fn no_restore_takes_a_location_that_its_cluster_has_left_for_the_newest() 
 #[tokio::test]
 async fn a_restore_to_an_earlier_moment_still_fences_the_lost_region() {
     let site = Site::archived("ask").await;
-    let replica = format!("{}-replica", site.backups);
-    cli::blocking(cli::command("cp").args(["-a", &site.backups, &replica])).expect(0);
+    let replica = site.replicate();
     let log = site.run("backup log backups --prefix balance").await.expect(0).stdout;
     let at = log.split('\t').next().unwrap();
     site.cut_uplink();
@@ -188,4 +188,72 @@ async fn a_restore_to_an_earlier_moment_still_fences_the_lost_region() {
     assert!(site.finds("unconfirmed_restore").await);
     site.connect();
     old.until_replaced().await;
+}
+
+#[tokio::test]
+async fn a_return_fails_on_disks_that_lag_and_without_the_successors_epoch() {
+    let site = Site::archived("auto").await;
+    let lagging = site.cluster.dir().join("lagging");
+    cli::blocking(cli::command("cp").arg("-a").args([&site.node().data, &lagging])).expect(0);
+    site.boot(&[]).await;
+    site.set(1_100).await;
+    site.stop().await;
+    site.swap_disk("old", "new");
+    site.restore(&site.uplink(), "auto").await;
+    site.stop().await;
+
+    site.swap_disk("new", "lagging");
+    site.refuses_to_start(&["--recover", &site.way_back(&[]).await]).await.complains(&["has backed up"]);
+    site.swap_disk("lagging", "old");
+    let request = site.way_back(&[]).await;
+    let volume = site.cluster.dir().join("volume");
+    fs::rename(&site.backups, volume).and_then(|()| fs::create_dir(&site.backups)).unwrap();
+    site.refuses_to_start(&["--recover", &request]).await.complains(&["Is it mounted?"]);
+}
+
+#[tokio::test]
+async fn a_recovery_needs_the_backup_location_and_revives_no_token_that_was_revoked_there() {
+    let site = Site::new().await;
+    site.connect();
+    start(&site.cluster, &ALL, &[]);
+    site.until_ready().await;
+    until_settled(site.node()).await;
+    site.run("token create app --allow *=read").await.expect(0);
+    site.schedule(&site.uplink()).await.expect(0);
+    site.until_backed_up(&site.backups).await;
+    site.run("client add 1 --copies all").await.expect(0);
+    site.stop().await;
+    site.cluster.server("S2").soon("token revoke app").await;
+    let added = site.cluster.server("S2").soon("client add 1 --json").await.json();
+    until_archived(&site.cluster, added["revision"].as_u64().unwrap()).await;
+    site.cluster.kill9_all();
+
+    let apply =
+        format!("recover apply --data {} --accept-loss --destroyed S2,S3", site.node().data.display());
+    site.cut_uplink();
+    site.run(&apply).await.fails(1, "cannot rule out another cluster");
+    site.connect();
+    site.run(&apply).await.expect(0).complains(&["the token app is left out"]);
+}
+
+#[tokio::test]
+async fn peers_restore_at_the_time_of_their_majority() {
+    let site = Site::new().await;
+    let flags = ["--restore-from", &site.backups, "--restore-mode", "ask"];
+    start(&site.cluster, &ALL, &flags);
+    site.until_ready().await;
+    site.run("backup create backups").await.expect(0);
+    site.cluster.kill9_all();
+    ALL.iter().for_each(|name| site.cluster.wipe(name));
+    start(&site.cluster, &ALL, &flags);
+    let confirmation = site.confirmation().await;
+    let has_read = |name: &&str| site.cluster.server(name).log().contains("reading the backups");
+    let founder = ALL.into_iter().find(has_read).unwrap();
+    site.cluster.kill9_all();
+    let flags = [&flags[..], &["--replaces", &confirmation]].concat();
+    start_ahead(&site.cluster, founder, &flags);
+    start(&site.cluster, &Vec::from_iter(ALL.into_iter().filter(|name| *name != founder)), &flags);
+    site.until_ready().await;
+    // A restore skips a revision for each microsecond of the backup's age.
+    assert!(site.set(1).await < 1_000_000_000 + 3_600_000_000);
 }

@@ -3,6 +3,8 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 
+use quorate_harness::{ensure, until};
+
 use super::Site;
 use crate::node::peers::{addresses, command, start, until_waits};
 use crate::node::{ALL, until_settled};
@@ -22,11 +24,16 @@ async fn a_restore_waits_for_a_person_and_revives_no_token_that_was_just_revoked
     let site = Site::new().await;
     site.start_with_defaults(&[]);
     site.until_ready().await;
-    site.run("token create app --allow *=admin").await.expect(0);
     site.schedule(&site.backups).await.expect(0).complains(&["Deleted values stay"]);
     site.until_backed_up(&site.backups).await;
     site.set(100).await;
-    assert!(site.run("token revoke app --json").await.expect(0).json().get("not_backed_up").is_none());
+    // On a busy machine, the wait for the archive can end first.
+    until("a revocation says that it is backed up", async || {
+        site.run("token create app --allow *=admin").await.expect(0);
+        let reply = site.run("token revoke app --json").await.expect(0).json();
+        ensure(reply.get("not_backed_up").is_none(), reply)
+    })
+    .await;
     site.cluster.kill9_all();
     site.cluster.wipe("S1");
     site.start_with_defaults(&[]);

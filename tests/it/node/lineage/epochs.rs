@@ -8,9 +8,9 @@ use quorate_api::cluster::DetailedStatus;
 use quorate_harness::cli::{self, Run};
 use quorate_harness::{Cluster, Signal, ensure, until};
 
-use super::{Site, value_in};
+use super::Site;
 use crate::node::ALL;
-use crate::node::peers::{addresses, command, entries, start, until_waits};
+use crate::node::peers::{addresses, command, entries, start, until_waits, value_in};
 
 /// Runs each story as two tests.
 macro_rules! in_both_modes {
@@ -205,8 +205,7 @@ async fn a_boot_without_the_volumes_leaves_no_stale_successor(mode: &str) {
 
 async fn a_restore_from_a_mirror_stops_the_old_region_after_a_confirmation(mode: &str) {
     let site = Site::archived(mode).await;
-    let mirror = format!("{}-mirror", site.backups);
-    cli::blocking(cli::command("cp").args(["-a", &site.backups, &mirror])).expect(0);
+    let mirror = site.replicate();
     site.cut_uplink();
     let old = site.hide_cluster().await;
     let original = old.id().await;

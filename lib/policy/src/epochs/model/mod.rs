@@ -85,8 +85,6 @@ enum Limit {
     BothStop,
     /// Peers miss the reply to their last epoch, and then find another location. None serves until a person acts.
     WinnerChangesLocation,
-    /// Each location counts from 1, so a void confirmation is valid again when another location reaches its number.
-    ConfirmationFitsOtherLocation,
     /// Clients can write before a new primary has logged its token, so old disks prolong the last writer's term.
     WritesBeforeToken,
     /// A history that has dropped terms accepts any unknown writer whose objects are older than the rest.

@@ -1,7 +1,7 @@
 //! Scenarios with a second location: a change of the destination, or a mirror that lags.
 
 use super::search::Action::{Confirm, CutOff, Replicate, RestoreFrom, Schedule};
-use super::search::{NO_OUTAGE, NO_SPLIT, PERMITTED, Scenario, UNANSWERED};
+use super::search::{NO_OUTAGE, NO_SPLIT, Scenario, UNANSWERED};
 use super::world::{FIRST, MIRROR, ORIGINAL, Origin, SECOND};
 use super::{Limit, Rule, Without};
 
@@ -56,8 +56,6 @@ const LAGGING_MIRROR: Scenario = Scenario {
 };
 
 // These cases need longer histories, so their searches have fewer kinds of mishaps.
-const LONG_MOVE: Scenario =
-    Scenario { mishaps: &[Schedule(SECOND), CutOff(SECOND), Confirm], max_mishaps: 4, ..MOVE };
 const MOVE_BACK: Scenario = Scenario { mishaps: &[Schedule(SECOND), Schedule(FIRST), CutOff(FIRST)], ..MOVE };
 const STALE_CONFIRMATION: Scenario = Scenario {
     mishaps: &[Schedule(SECOND), RestoreFrom(SECOND), CutOff(SECOND), Confirm],
@@ -74,7 +72,7 @@ const WINNER_MOVES: Scenario = Scenario {
 fn moves_keep_the_invariants() {
     MOVE.assert_holds();
     MOVE_BACK.assert_holds();
-    LONG_MOVE.assert_holds();
+    STALE_CONFIRMATION.assert_holds();
 }
 
 #[test]
@@ -118,7 +116,6 @@ fn each_limit_is_real() {
         (Limit::SuccessorInEachLocation, TWO_RESTORES, NO_SPLIT),
         (Limit::BothStop, Scenario { max_mishaps: 5, ..MANUAL }, NO_OUTAGE),
         (Limit::WinnerChangesLocation, WINNER_MOVES, NO_OUTAGE),
-        (Limit::ConfirmationFitsOtherLocation, STALE_CONFIRMATION, PERMITTED),
     ] {
         scenario.assert_breaks(Without::Limit(limit), invariant);
     }

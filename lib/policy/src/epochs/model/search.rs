@@ -166,7 +166,7 @@ impl Search {
             Action::Confirm => {
                 let place = site.challenged?;
                 let last = world.locations[place].last.as_ref().filter(|last| last.owner != name(at))?;
-                site.confirmation = Some((last.confirmation(), place));
+                site.confirmation = Some(last.confirmation(name(place)));
                 site.forget_challenge();
             }
             Action::Schedule(place) => site.request = Some(place),
@@ -249,13 +249,7 @@ impl Search {
             return (world.sites[owner].asks && site.parent == Some(owner) && !was_asked)
                 .then_some(PERMITTED);
         }
-        let is_confirmed = site.confirmation.as_ref().is_some_and(|(confirmation, given_for)| {
-            if *given_for == place {
-                *confirmation == last.confirmation()
-            } else {
-                last.accepts(confirmation) && self.without.excuses(Limit::ConfirmationFitsOtherLocation)
-            }
-        });
+        let is_confirmed = site.confirmation == Some(last.confirmation(name(place)));
         let needs_person = world.sites[owner].asks || site.origin == Origin::Recovery;
         if !facts.was_silent {
             Some(UNANSWERED)
@@ -384,6 +378,7 @@ impl Search {
         if original.origin == Origin::Original {
             original.asks = asks;
             let epoch = Epoch::assumed(name(ORIGINAL)).alive(&self.turn(&mut world, ORIGINAL).server());
+            let epoch = epoch.read_in(name(FIRST));
             let locations =
                 Locations { epoch: epoch.clone(), ..Locations::new(name(ORIGINAL), "", name(FIRST), &[]) };
             world.locations[FIRST].last = Some(Arc::new(epoch));

@@ -79,11 +79,9 @@ impl Turn<'_> {
             purpose,
             confirmation: match self.without {
                 Without::Rule(Rule::LaterEpochVoidsConfirmation) => {
-                    site.confirmation.as_ref().map(|_| trail.end().1.confirmation())
+                    site.confirmation.as_ref().map(|_| trail.end().1.confirmation(trail.end().0))
                 }
-                _ => {
-                    site.confirmation.clone().map(|(confirmation, _)| confirmation).filter(|_| !site.serves())
-                }
+                _ => site.confirmation.clone().filter(|_| !site.serves()),
             },
             asks: site.asks,
             time_ms: self.time_ms(),
@@ -95,8 +93,7 @@ impl Turn<'_> {
         self.site().watch.note(&decision, Duration::ZERO);
         self.site().has_waited &= self.site().watch == site.watch;
         self.site().challenged = Some(place);
-        let clusters =
-            decision.replaced().map(|id| id_of(id)).into_iter().chain(self.site().parent).collect();
+        let clusters = decision.replaced().iter().map(|id| id_of(id)).chain(self.site().parent).collect();
         let places = trail.locations().map(|location| id_of(location)).collect();
         match (decision.action, site.request) {
             (Action::Challenge(next) | Action::Replace(next), _) => self.send(place, next),
@@ -117,8 +114,11 @@ impl Turn<'_> {
         if self.site().links[source] != Link::Up {
             return None;
         }
-        scheduled_to.take_if(|_| self.without.lacks(Rule::PeersFollowSchedule));
-        let last = self.read(source, &Epoch::assumed(name(parent)))?;
+        let mut last = self.read(source, &Epoch::assumed(name(parent)))?;
+        if self.without.lacks(Rule::PeersFollowSchedule) {
+            scheduled_to = None;
+            last.location = None;
+        }
         Some(self.trail(source, last, scheduled_to))
     }
 
@@ -140,9 +140,10 @@ impl Turn<'_> {
         site.phase = Phase::Serving;
         site.replaced = std::array::from_fn(|other| inherited[other] || replaced.contains(&other));
         site.forget_challenge();
-        let unfenced = Vec::from_iter(unfenced.into_iter().map(|place| name(place).to_owned()));
+        site.unfenced = Vec::from_iter(unfenced.into_iter().map(|place| name(place).to_owned()));
         let current = site.schedule.or(site.restore_from);
-        site.locations = current.map(|current| Arc::new(Locations::new(id, "", name(current), &unfenced)));
+        site.locations =
+            current.map(|current| Arc::new(Locations::new(id, "", name(current), &site.unfenced)));
         if let (Some(source), Origin::Restore | Origin::Rewind) = (site.restore_from, site.origin) {
             self.record(source);
         }
@@ -215,7 +216,7 @@ impl Turn<'_> {
         let replaced = (0..site.replaced.len()).filter(|other| site.replaced[*other]);
         Server {
             replaced: replaced.map(|other| name(other).to_owned()).collect(),
-            unfenced: Vec::new(),
+            unfenced: site.unfenced.clone(),
             is_primary: true,
             asks: site.asks,
             confirmation: None,

@@ -107,12 +107,14 @@ pub(super) struct Site {
     pub(super) asks: bool,
     pub(super) restore_from: Option<Place>,
     pub(super) schedule: Option<Place>,
-    /// `QUORATE_REPLACES`, and the location for which a person has given it.
-    pub(super) confirmation: Option<(Confirmation, Place)>,
+    /// `QUORATE_REPLACES`.
+    pub(super) confirmation: Option<Confirmation>,
     /// The cluster whose state it restores.
     pub(super) parent: Option<Id>,
     /// The clusters that were declared lost with the consent that created it.
     pub(super) replaced: [bool; SITES],
+    /// Their locations.
+    pub(super) unfenced: Vec<String>,
     /// The file `DIR/node/epoch`.
     pub(super) locations: Option<Arc<Locations>>,
     /// The location of a `backup schedule` that is under way.
