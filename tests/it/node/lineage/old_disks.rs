@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use quorate_harness::{Signal, cli, ensure};
 
-use super::{Site, value_in};
+use super::Site;
+use crate::node::peers::value_in;
 use crate::node::peers::{addresses, command, entries, start};
 use crate::node::{ALL, until_settled};
 
