@@ -341,11 +341,13 @@ async fn a_node_with_only_itself_in_its_peers_does_not_restore_beside_a_live_mem
     until_waits(rebuilt.node(), "has answered").await;
 
     // A confirmation does not overrule a member that answers, even if that cannot reach its location.
-    let confirmation = rebuilt.confirmation().await;
     rebuilt.cluster.kill9_all();
     let volume = format!("{}-volume", production.backups);
     fs::rename(&production.backups, &volume).unwrap();
     fs::write(&production.backups, "no directory").unwrap();
+    rebuilt.start(&["--restore-from", &volume]);
+    let confirmation = rebuilt.confirmation().await;
+    rebuilt.cluster.kill9_all();
     rebuilt.start(&["--restore-from", &volume, "--replaces", &confirmation]);
     until_waits(rebuilt.node(), &production.node().peer.address()).await;
     production.cluster.kill9_all();

@@ -34,7 +34,7 @@ async fn a_manual_restore_blocks_held_locks_and_ends_at_most_once_jobs() {
     for (id, state) in [(once, "dead"), (later, "delayed"), (plain, "ready")] {
         assert_eq!(restored.soon(&format!("jobs status {id} --json")).await.json()["state"], state);
     }
-    assert_eq!(restored.cli("call locks acquire name=x --json").await.json()["code"], "locked");
+    restored.cli("call locks acquire name=x --json").await.fails(1, "locked");
 }
 
 #[tokio::test]
@@ -224,7 +224,7 @@ async fn a_recovery_needs_the_backup_location_and_revives_no_token_that_was_revo
     site.run("client add 1 --copies all").await.expect(0);
     site.stop().await;
     site.cluster.server("S2").soon("token revoke app").await;
-    let added = site.cluster.server("S2").soon("client add 1 --json").await.json();
+    let added = site.run(&format!("client add 1 --json --servers {}", site.cluster.url("S2"))).await.expect(0).json();
     until_archived(&site.cluster, added["revision"].as_u64().unwrap()).await;
     site.cluster.kill9_all();
 
