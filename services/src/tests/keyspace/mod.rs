@@ -143,7 +143,7 @@ fn an_absolute_expiry_goes_by_the_wall_clock_while_the_logged_time_is_ahead() {
 #[test]
 fn the_ttl_of_a_set_ends_a_name_with_both_kinds() {
     let mut cluster = Cluster::new();
-    assert_eq!(cluster.post("register", "set", r#"{"value":"off"}"#), None);
+    assert_eq!(cluster.post("register", "set", r#"{"text":"off"}"#), None);
     assert_eq!(cluster.post("counter", "add", r#"{"amount":1}"#), None);
     cluster.say("SET default 9 PX 300");
     cluster.time += 300;
