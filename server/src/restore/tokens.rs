@@ -51,6 +51,25 @@ impl Tokens {
 }
 
 impl Source {
+    /// Removes these tokens, and notes each.
+    pub fn without_tokens(
+        mut self,
+        ended: BTreeSet<String>,
+        registry: &Registry,
+    ) -> Result<Self, RestoreError> {
+        if ended.is_empty() {
+            return Ok(self);
+        }
+        let mut replay = self.load(registry)?;
+        for name in ended {
+            replay.end_token(&name).map_err(RestoreError::Replay)?;
+            self.notes.push(format!(
+                "the token {name} is left out, because it was revoked, rotated or restricted later"
+            ));
+        }
+        self.replaced_by(replay)
+    }
+
     /// The schedules that pause after a restore, because their authors' tokens are missing. `None` if the cluster
     /// is not secured.
     pub fn stopping_schedules(
@@ -69,21 +88,20 @@ impl Catalog {
     /// Removes the tokens that its cluster or a successor has ended later from `state`, and notes each.
     pub async fn without_ended_tokens(
         &self,
-        mut state: Source,
+        state: Source,
         registry: &Registry,
     ) -> Result<Source, RestoreError> {
-        let ended = self.ended_tokens(&state, Discarded::Return, registry).await?;
-        if ended.is_empty() {
-            return Ok(state);
-        }
-        let mut replay = state.load(registry)?;
-        for name in ended {
-            replay.end_token(&name).map_err(RestoreError::Replay)?;
-            state.notes.push(format!(
-                "the token {name} is left out, because it was revoked, rotated or restricted later"
-            ));
-        }
-        state.replaced_by(replay)
+        let ended = self.tokens_to_leave_out(&state, registry).await?;
+        state.without_tokens(ended, registry)
+    }
+
+    /// The names of the tokens that [`Self::without_ended_tokens`] removes.
+    pub async fn tokens_to_leave_out(
+        &self,
+        state: &Source,
+        registry: &Registry,
+    ) -> Result<BTreeSet<String>, RestoreError> {
+        self.ended_tokens(state, Discarded::Return, registry).await
     }
 
     pub(super) async fn ended_tokens(

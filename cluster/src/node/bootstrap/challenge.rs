@@ -22,6 +22,8 @@ pub(super) struct Challenge {
     root: String,
     open: Stopwatch<Instant>,
     has_probed: bool,
+    /// Whether the confirmation has failed while all locations could be read. It must not act when one fails again.
+    is_confirmation_void: bool,
 }
 
 impl Challenge {
@@ -31,6 +33,7 @@ impl Challenge {
             root: root.to_owned(),
             open: Stopwatch::default(),
             has_probed: false,
+            is_confirmation_void: false,
         }
     }
 
@@ -90,7 +93,7 @@ impl Bootstrap {
         wait: Result<Duration, String>,
         challenge: &mut Challenge,
     ) -> Result<Unanswered, Delay> {
-        let Challenge { successor, root, open, has_probed } = challenge;
+        let Challenge { successor, root, open, has_probed, is_confirmation_void } = challenge;
         if !*has_probed {
             backups.probe().await.map_err(|error| cannot_write(&error))?;
             *has_probed = true;
@@ -114,7 +117,7 @@ impl Bootstrap {
             purpose: Purpose::Restore {
                 is_doubtful: misses_writes || restore.is_some_and(|it| it.has_other_ca),
             },
-            confirmation,
+            confirmation: confirmation.filter(|_| !*is_confirmation_void),
             asks,
             time_ms: self.options.clock.wall(),
         };
@@ -143,6 +146,7 @@ impl Bootstrap {
             }
             Action::Wait => {}
             Action::Ask | Action::Skip => {
+                *is_confirmation_void |= !decision.is_partly_blind && trail.reached().next().is_some();
                 let case = Case { challenger: &challenger, decision: &decision, restore, misses_writes };
                 return Err(Delay::Person(case.question(&self.options.info.peer)));
             }

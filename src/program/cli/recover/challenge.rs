@@ -60,9 +60,11 @@ impl Claim {
             }
             let (decision, trail) =
                 epochs.challenge(&challenger, &survivor.cluster_id, &[], &credentials).await?;
-            if survivor.replaced_by.is_some() && decision.action == Action::Skip {
+            let lacks_successor = survivor.replaced_by.is_some() && decision.action == Action::Skip;
+            if lacks_successor || survivor.knows_epoch_in(&location) && !decision.last.can_answer {
                 return Err(CliError::failed(format!(
-                    "{location} has no epoch of the successor. Is it mounted?"
+                    "{location} lacks an epoch that {} has read there. Is it mounted?",
+                    survivor.name
                 )));
             }
             if decision.is_partly_blind && !terms.ignores_backups {
@@ -196,7 +198,7 @@ mod tests {
                 name: name.to_owned(),
                 cluster_id: LOST.to_owned(),
                 root: LOST.to_owned(),
-                polled: Some(self.location()),
+                polled: Some((self.location(), Epoch { can_answer: true, ..Epoch::assumed(LOST) })),
                 ..Survivor::default()
             };
             Claim::win(&survivor, terms).await
@@ -222,6 +224,16 @@ mod tests {
         terms.consent.confirmation = Some(left.confirmation(&site.location()));
         assert!(site.win("S1", &terms).await.is_err());
         assert!(site.win("S1", &Terms { ignores_backups: true, ..terms }).await.is_ok());
+    }
+
+    #[tokio::test]
+    async fn a_location_that_has_lost_its_epochs_stops_the_recovery() {
+        let site = Site::new().await;
+        std::fs::remove_dir_all(&site.dir).unwrap();
+        std::fs::create_dir(&site.dir).unwrap();
+        let refusal = site.win("S1", &Terms::default()).await.err().unwrap().message;
+        assert!(refusal.contains("Is it mounted?"), "{refusal}");
+        assert!(site.win("S1", &Terms { ignores_backups: true, ..Terms::default() }).await.is_ok());
     }
 
     #[tokio::test]

@@ -63,15 +63,21 @@ pub(in crate::cli) async fn replace(
     let mut state = Source::of_file(&snapshot, &survivor.name)?;
     state.backup.manifest.cluster_id.clone_from(&survivor.cluster_id);
     // The survivor may not know all tokens that its cluster, or a successor, has revoked.
-    for location in claim.reached.iter().filter(|_| !terms.ignores_backups) {
+    for location in &claim.reached {
         let location = source::location(location)?;
         let reading =
-            async { Catalog::open(&location, Depth::All).await?.without_ended_tokens(state, registry).await };
-        state = reading.await.map_err(|error| {
-            CliError::failed(format!(
-                "cannot find the revoked tokens: {error}. To go on without, ignore the backups as `--help` describes"
-            ))
-        })?;
+            async { Catalog::open(&location, Depth::All).await?.tokens_to_leave_out(&state, registry).await };
+        match reading.await {
+            Ok(ended) => state = state.without_tokens(ended, registry)?,
+            Err(error) if terms.ignores_backups => {
+                Output::note(&format!("revoked tokens may return: {error}"))
+            }
+            Err(error) => {
+                return Err(CliError::failed(format!(
+                    "cannot find the revoked tokens: {error}. To go on without, ignore the backups as `--help` describes"
+                )));
+            }
+        }
     }
     state.notes.iter().for_each(|note| Output::note(note));
     let cluster_id = claim.cluster_id.clone();

@@ -6,7 +6,7 @@ use std::path::Path;
 use quorate_api::cluster::DetailedStatus;
 use quorate_api::status::{Checkpoint, OwnStatus, Role, ServerState};
 use quorate_machine::Settings;
-use quorate_policy::epochs::Locations;
+use quorate_policy::epochs::{Epoch, Locations};
 use quorate_policy::quorum::Quorum;
 use quorate_server::restore::stored_locations;
 use quorate_storage::fs::Os;
@@ -29,9 +29,9 @@ pub(in crate::cli) struct Survivor {
     /// The id that names the epochs of its cluster.
     #[serde(skip)]
     pub(super) root: String,
-    /// The backup location that it has polled last.
+    /// The backup location that it has polled last, and the epoch that it has read there.
     #[serde(skip)]
-    pub(super) polled: Option<String>,
+    pub(super) polled: Option<(String, Epoch)>,
     /// What it has read of its successor, if its cluster was replaced.
     #[serde(skip)]
     pub(in crate::cli) replaced_by: Option<Locations>,
@@ -93,7 +93,7 @@ impl Survivor {
         let locations = stored_locations(&Os, dir, &identity.cluster_id);
         Ok(Self {
             root: found.provenance.root(&identity.cluster_id).to_owned(),
-            polled: locations.as_ref().map(|locations| locations.current.clone()),
+            polled: locations.as_ref().map(|it| (it.current.clone(), it.epoch.clone())),
             replaced_by: locations.filter(Locations::is_replaced),
             name: identity.name,
             node_id: identity.node_id,
@@ -132,7 +132,12 @@ impl Survivor {
     /// The location in which its cluster, or the successor of that, would answer a challenge.
     pub(super) fn backup_location(&self) -> Option<String> {
         let of_successor = self.replaced_by.as_ref().map(|locations| locations.current.clone());
-        of_successor.or_else(|| self.scheduled_to()).or_else(|| self.polled.clone())
+        of_successor.or_else(|| self.scheduled_to()).or_else(|| Some(self.polled.clone()?.0))
+    }
+
+    /// Whether it has read an epoch in this location.
+    pub(super) fn knows_epoch_in(&self, location: &str) -> bool {
+        self.polled.as_ref().is_some_and(|(polled, epoch)| polled == location && epoch.can_answer)
     }
 
     pub(super) fn running(own: OwnStatus, cluster: &DetailedStatus) -> Self {

@@ -157,6 +157,20 @@ async fn a_return_follows_a_successor_that_has_moved_and_revives_none_of_its_rev
 }
 
 #[tokio::test]
+async fn a_return_that_may_ignore_the_backups_still_reads_them_for_revoked_tokens() {
+    let site = Site::production().await;
+    site.stop().await;
+    site.swap_disk("old", "new");
+    site.restore(&site.backups, "auto").await;
+    site.until_backed_up(&site.backups).await;
+    site.run("token revoke app").await.expect(0);
+    site.stop().await;
+    site.swap_disk("new", "old");
+    site.boot(&["--recover", &format!("{}:ignore-backups", site.way_back(&[]).await)]).await;
+    assert!(!site.has_token().await);
+}
+
+#[tokio::test]
 async fn no_restore_takes_a_location_that_its_cluster_has_left_for_the_newest() {
     let site = Site::production().await;
     let moved = format!("{}-moved", site.backups);
@@ -224,7 +238,8 @@ async fn a_recovery_needs_the_backup_location_and_revives_no_token_that_was_revo
     site.run("client add 1 --copies all").await.expect(0);
     site.stop().await;
     site.cluster.server("S2").soon("token revoke app").await;
-    let added = site.run(&format!("client add 1 --json --servers {}", site.cluster.url("S2"))).await.expect(0).json();
+    let added =
+        site.run(&format!("client add 1 --json --servers {}", site.cluster.url("S2"))).await.expect(0).json();
     until_archived(&site.cluster, added["revision"].as_u64().unwrap()).await;
     site.cluster.kill9_all();
 

@@ -29,6 +29,22 @@ async fn a_confirmation_for_a_replica_is_void_in_its_source() {
 }
 
 #[tokio::test]
+async fn a_confirmation_for_a_replica_stays_void_when_its_source_fails_again() {
+    let site = Site::archived("ask").await;
+    let replica = site.replicate();
+    site.cluster.wipe("S1");
+    site.cut_uplink();
+    site.start(&["--restore-from", &replica]);
+    let confirmation = site.confirmation().await;
+    site.cluster.kill9_all();
+    site.connect();
+    site.start(&["--restore-from", &replica, "--replaces", &confirmation]);
+    until_waits(site.node(), "only a person").await;
+    site.cut_uplink();
+    until_waits(site.node(), "which cannot be read").await;
+}
+
+#[tokio::test]
 async fn a_restore_from_a_replica_fences_an_original_that_has_no_schedule() {
     let site = Site::new().await;
     site.connect();
