@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::sync::LazyLock;
 
+use quorate_harness::cli;
 use regex::Regex;
 
 use super::{SOURCES, pages, read, root};
@@ -29,7 +30,6 @@ fn has_anchor(page: &Path, wanted: &str) -> bool {
     let text = prose(&read(page));
     let mut headings = text.lines().filter_map(|line| line.strip_prefix('#'));
     headings.any(|heading| anchor(heading.trim_start_matches('#')) == wanted)
-        || text.contains(&format!("<a id=\"{wanted}\">"))
 }
 
 #[test]
@@ -51,23 +51,18 @@ fn no_link_is_broken() {
     assert!(broken.is_empty(), "{broken:#?}");
 }
 
-/// The redirects of `book.toml`: an old page, its anchor or "", and the link that replaces them.
-fn redirects() -> Vec<[String; 3]> {
-    let line = Regex::new(r#"(?m)^"/(.+?)\.html#?(.*?)" = "(.+)"$"#).expect("a pattern");
-    let config = read(&root().join("docs/book/book.toml"));
-    let found = line.captures_iter(&config);
-    found.map(|it| [format!("{}.md", &it[1]), it[2].to_owned(), it[3].replace(".html", ".md")]).collect()
-}
-
-/// The built book follows the redirect. A reader of the sources finds a stub with the same link.
 #[test]
-fn a_merged_page_leads_to_its_new_place() {
-    let redirects = redirects();
-    assert!(!redirects.is_empty());
-    for [name, anchor, link] in redirects {
-        let stub = root().join(SOURCES).join(&name);
-        assert!(read(&stub).contains(&format!("]({link})")), "{name} has no link to {link}");
-        assert!(anchor.is_empty() || has_anchor(&stub, &anchor), "{name} lacks #{anchor}");
+fn messages_and_alerts_name_only_pages_that_exist() {
+    let folders = "design|guides|operations|reference";
+    let link = format!(r"\b({folders})/[a-z-]+\.md(#[a-z0-9-]+)?");
+    let mut grep = cli::command("grep");
+    grep.current_dir(root()).args(["-rhoE", &link]);
+    grep.args(["agent", "api", "backup", "client/src", "cluster", "deploy", "lib", "server/src", "src"]);
+    let found = cli::blocking(&mut grep).expect(0).stdout;
+    for link in found.lines() {
+        let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
+        let page = root().join(SOURCES).join(file);
+        assert!(page.exists() && (anchor.is_empty() || has_anchor(&page, anchor)), "{link}");
     }
 }
 
@@ -75,13 +70,11 @@ fn a_merged_page_leads_to_its_new_place() {
 fn the_summary_lists_every_page() {
     let sources = root().join(SOURCES);
     let summary = read(&sources.join("SUMMARY.md"));
-    let redirects = redirects();
     for page in pages() {
         let Ok(name) = page.strip_prefix(&sources) else { continue };
         let name = name.display().to_string();
-        let is_stub = redirects.iter().any(|[old, anchor, _]| *old == name && anchor.is_empty());
         assert!(
-            name == "SUMMARY.md" || is_stub || summary.contains(&format!("({name})")),
+            name == "SUMMARY.md" || summary.contains(&format!("({name})")),
             "SUMMARY.md does not list {name}"
         );
     }
