@@ -20,8 +20,6 @@ image:
   repository: quorate
   # The default is the chart's appVersion.
   tag: ""
-  # Quorate's version in the image, if the tag does not begin with it. Otherwise the chart assumes 0.4.0.
-  version: ""
   pullPolicy: IfNotPresent
   pullSecrets: []
 

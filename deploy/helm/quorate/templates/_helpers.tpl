@@ -79,21 +79,6 @@ tolerations: {{ toJson . }}
 {{- end }}
 {{- end }}
 
-{{/* Not empty if the image may be that of 0.4.0, whose program lacks the newer flags and `cluster resize`. */}}
-{{- define "quorate.oldImage" -}}
-{{- $image := .Values.image }}
-{{- if $image.version }}
-{{- if regexMatch `^v?0\.[0-4]($|\D)` $image.version }}old{{ end }}
-{{- /* A tag such as 1.2 may be the user's own number for an image of 0.4.0. */}}
-{{- else if and $image.tag (not (regexMatch `^v?0\.([5-9]|\d\d)($|\D)` (toString $image.tag))) }}old{{ end }}
-{{- end }}
-
-{{/* Not empty if the image is that of 0.6.0 or later. */}}
-{{- define "quorate.canAsk" -}}
-{{- $version := .Values.image.version | default .Values.image.tag | default "" | toString }}
-{{- if not (or (include "quorate.oldImage" .) (regexMatch `^v?0\.5($|\D)` $version)) }}yes{{ end }}
-{{- end }}
-
 {{- define "quorate.restoreMode" -}}
 {{- $named := and .Values.backups.asksByDefault .Values.backups.restoreMode }}
 {{- (.Values.env | default dict).QUORATE_RESTORE_MODE | default $named | default "ask" }}
@@ -106,15 +91,15 @@ imagePullPolicy: {{ .Values.image.pullPolicy }}
 securityContext: {{ mergeOverwrite $context (.Values.securityContext | default dict) | toJson }}
 {{- end }}
 
-{{/* Takes the root, the defaults, the user's fields, and flags. */}}
+{{/* Takes the defaults, the user's fields, and flags. */}}
 {{- define "quorate.probe" -}}
-{{- $fields := index . 2 | default dict }}
+{{- $fields := index . 1 | default dict }}
 {{- $command := concat (list "quorate" "health") (last .) }}
-{{- if and $fields.timeoutSeconds (not (include "quorate.oldImage" (first .))) }}
+{{- if $fields.timeoutSeconds }}
 {{- /* The command may make two requests in the probe's time. */}}
 {{- $command = append $command (printf "--timeout=%dms" (mul $fields.timeoutSeconds 450)) }}
 {{- end }}
-{{- merge (mergeOverwrite (index . 1) $fields) (dict "exec" (dict "command" $command)) | toJson }}
+{{- merge (mergeOverwrite (first .) $fields) (dict "exec" (dict "command" $command)) | toJson }}
 {{- end }}
 
 {{- define "quorate.secretVolume" -}}

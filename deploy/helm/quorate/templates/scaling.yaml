@@ -1,7 +1,7 @@
 {{- /* If `replicas` changes, jobs change the voters. A node never does that because of its --peers. */}}
 {{- $name := include "quorate.name" . }}
 {{- $replicas := int .Values.replicas }}
-{{- if and $replicas (not (include "quorate.oldImage" .)) }}
+{{- if $replicas }}
 {{- $previous := include "quorate.previousNodes" . | int | default $replicas }}
 {{- $resize := list "cluster" "resize" (toString $replicas) "--wait=4m" }}
 {{- $attempt := list "cluster" "resize" (toString $replicas) "--wait=1m" "--best-effort" }}

@@ -11,9 +11,6 @@
 {{- if and .Values.at (not (or $clone.from $restores)) }}
 {{- fail "`at` needs clone.from, or backups.destination with backups.restore" }}
 {{- end }}
-{{- if and (include "quorate.oldImage" .) (or $clone.from .Values.at .Values.clusterName .Values.confirmMove .Values.argocd .Values.previousReplicas) }}
-{{- fail "clone.from, at, clusterName, confirmMove, argocd and previousReplicas need an image of 0.5.0 or later. If its tag does not begin with its version, set image.version" }}
-{{- end }}
 {{- $nodes := include "quorate.nodes" . }}
 {{- $peers := include "quorate.hosts" (list . (max (int $nodes) 1)) }}
 apiVersion: apps/v1
@@ -91,10 +88,8 @@ spec:
             {{- $service := printf "%s.%s" $name .Release.Namespace }}
             {{- $hosts := printf "%s,%s,%s.svc,%s.svc.%s" $name $service $service $service .Values.clusterDomain }}
             {{- $env := dict "QUORATE_METRICS_OPEN" .Values.monitoring.enabled }}
-            {{- if not (include "quorate.oldImage" .) }}
             {{- /* Without their flags, these remove the stored locations. */}}
             {{- $env = merge $env (dict "QUORATE_RESTORE_FROM" "none" "QUORATE_CLONE_FROM" "none") }}
-            {{- end }}
             {{- /* A node stores the mode, so the default must be named too. */}}
             {{- $_ := set $env "QUORATE_RESTORE_MODE" (include "quorate.restoreMode" .) }}
             {{- $env = mergeOverwrite $env .Values.env }}
@@ -102,7 +97,7 @@ spec:
             {{- range $key, $value := set $env "QUORATE_ALLOW_HOST" $hosts }}
             - {name: {{ $key | quote }}, value: {{ kindIs "string" $value | ternary $value (toJson $value) | quote }}}
             {{- end }}
-            {{- if and (include "quorate.canAsk" .) (not (hasKey $env "QUORATE_MEMORY")) }}
+            {{- if not (hasKey $env "QUORATE_MEMORY") }}
             {{- /* Without a limit, Kubernetes passes what the machine leaves to pods. */}}
             - {name: QUORATE_MEMORY, valueFrom: {resourceFieldRef: {resource: limits.memory}}}
             {{- end }}
@@ -120,14 +115,13 @@ spec:
             {{- end }}
           # A node is alive while it waits for its peers, or replays its log. It restarts a server that
           # hangs for a minute, so this is only the last resort.
-          livenessProbe: {{ include "quorate.probe" (list . (dict "periodSeconds" 10 "timeoutSeconds" 8 "failureThreshold" 18) .Values.livenessProbe list) }}
-          readinessProbe: {{ include "quorate.probe" (list . (dict "periodSeconds" 3 "timeoutSeconds" 5) .Values.readinessProbe (list "--ready")) }}
+          livenessProbe: {{ include "quorate.probe" (list (dict "periodSeconds" 10 "timeoutSeconds" 8 "failureThreshold" 18) .Values.livenessProbe list) }}
+          readinessProbe: {{ include "quorate.probe" (list (dict "periodSeconds" 3 "timeoutSeconds" 5) .Values.readinessProbe (list "--ready")) }}
           # A rolling update ignores the disruption budget, and stops a pod even if another one is down.
           lifecycle:
             preStop:
               exec:
-                {{- $reserve := empty (include "quorate.oldImage" .) | ternary " --reserve," "" }}
-                command: [quorate, cluster, safe-to-stop,{{ $reserve }} --wait={{ int .Values.safeToStopSeconds }}s, --linger=3s]
+                command: [quorate, cluster, safe-to-stop, --reserve, --wait={{ int .Values.safeToStopSeconds }}s, --linger=3s]
           resources: {{ toJson .Values.resources }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/quorate}

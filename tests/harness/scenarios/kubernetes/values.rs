@@ -50,34 +50,13 @@ pub(super) async fn check(api: &Api) {
     ok!("a rollback and a reverted commit have their jobs");
 
     let render = "helm template $CHART --set secret.existing=given,readinessProbe.timeoutSeconds=9";
-    for (image, is_new) in [
-        ("tag=", true),
-        ("tag=0.5.0-arm64", true),
-        ("tag=prod,image.version=0.5.0", true),
-        ("tag=prod,image.version=1.0.0", true),
-        ("tag=0.5.0,image.version=0.4.0", false),
-        ("tag=1.0.0", false),
-        ("tag=0.4.0", false),
-        ("tag=prod", false),
-    ] {
-        let manifest = api.run(&format!("{render},image.{image}")).await.expect(0).stdout;
-        assert!(!manifest.contains("rollback"), "kubectl would run these hooks at once");
-        for words in ["--reserve", r#""--ready","--timeout"#] {
-            assert_eq!(manifest.contains(words), is_new, "{image}: {words}");
-        }
-        for value in ["previousReplicas=5", "argocd=true"] {
-            let scaled = api.run(&format!("{render},image.{image},{value}")).await;
-            if is_new {
-                scaled.expect(0).says(r#""resize""#);
-            } else {
-                refused("0.5.0 or later", scaled);
-            }
-        }
+    let manifest = api.run(&format!("{render},image.tag=prod")).await.expect(0);
+    let manifest = manifest.says("--reserve").says(r#""--ready","--timeout"#).stdout;
+    assert!(!manifest.contains("rollback"), "kubectl would run these hooks at once");
+    for value in ["previousReplicas=5", "argocd=true"] {
+        api.run(&format!("{render},image.tag=prod,{value}")).await.expect(0).says(r#""resize""#);
     }
-    refused("0.5.0 or later", api.run(&format!("{render},image.tag=0.4.0,clusterName=a")).await);
-    let old = "helm upgrade least $CHART --dry-run=server --reuse-values --set image.tag=0.4.0,replicas=5";
-    assert!(!api.run(old).await.expect(0).stdout.contains(r#""resize""#));
-    ok!("an image that may be that of 0.4.0 gets no command that it lacks");
+    ok!("an image with any tag gets the permit and the scaling jobs");
 
     restore_modes(api).await;
 

@@ -120,7 +120,7 @@ async fn install(release: &Path) -> ClientBuilder {
 async fn upgrade(load: &Load) {
     step!("Upgrade the chart and the image under load");
     progress(load).await;
-    helm_upgrade(&format!("--set image.tag=new,image.version=0.5,networkPolicy.enabled=true {PROBES}")).await;
+    helm_upgrade(&format!("--set image.tag=new,networkPolicy.enabled=true {PROBES}")).await;
     voters(3).await;
     sh("kubectl exec quorate-0 -- quorate cluster upgrade finalize --timeout 60s").await.expect(0);
     progress(load).await;
@@ -207,7 +207,7 @@ async fn clone(site: &Site, value: i64) {
     site.share_backups("staging").await;
     let install = format!(
         "helm install quorate $CHART -n staging --values values.json {PROBES} --wait --timeout 15m \
-         --set image.tag=new,image.version=0.5,replicas=1,clone.from={BACKUPS},clusterName=staging"
+         --set image.tag=new,replicas=1,clone.from={BACKUPS},clusterName=staging"
     );
     refused("its own destination", sh(&install).await);
     sh(&format!("{install} --set backups.destination=")).await.expect(0);
@@ -229,7 +229,7 @@ async fn other_user() {
     step!("Run a single node with a user id as OpenShift assigns it");
     let run = format!(
         "helm install single $CHART -n staging --values values.json {PROBES} --wait --timeout 15m \
-         --set image.tag=new,image.version=0.5,replicas=1,backups.destination=,backups.claim=,openshift=true \
+         --set image.tag=new,replicas=1,backups.destination=,backups.claim=,openshift=true \
          --set podSecurityContext.runAsUser=1000660000,podSecurityContext.fsGroup=1000660000
         helm uninstall single -n staging; kubectl wait -n staging --for delete pods --all --timeout 15m"
     );
