@@ -5,8 +5,6 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use quorate_machine::Registry;
-#[doc(hidden)]
-pub use quorate_program::cli::server_args;
 use quorate_program::server::{Hooks, Services};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 

@@ -157,10 +157,6 @@ pub mod internals {
     pub use crate::transport::Execute;
 }
 
-/// The former name of [`MemberStatus`].
-#[deprecated(since = "0.2.0", note = "use `MemberStatus`")]
-pub type ServerStatus = MemberStatus;
-
 /// The result of a request.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 

@@ -24,8 +24,6 @@ mod metrics;
 #[cfg_attr(not(feature = "scripts"), allow(dead_code, reason = "only scripts use some of its methods"))]
 mod panics;
 mod pipeline;
-#[doc(hidden)]
-pub mod ports;
 mod redis;
 #[doc(hidden)]
 pub mod restore;

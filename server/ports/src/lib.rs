@@ -18,7 +18,6 @@ mod caller;
 pub mod client;
 mod close;
 mod cluster_header;
-mod deprecated;
 mod http2;
 pub mod idempotency;
 pub mod identity;

@@ -50,8 +50,7 @@ pub(crate) mod output;
 mod profile;
 mod recover;
 mod rows;
-#[doc(hidden)]
-pub mod server_args;
+mod server_args;
 mod sessions;
 mod source;
 mod status;

@@ -15,18 +15,6 @@ use super::log_flags::LogFlags;
 use crate::config::{self, Config, ConfigError};
 use crate::server::{args, cores};
 
-/// The former path of [`args::ServerArgs`].
-#[deprecated(since = "0.2.0", note = "use `quorate::server::args::ServerArgs`")]
-pub type ServerArgs = args::ServerArgs;
-
-/// The former path of [`args::InitArgs`].
-#[deprecated(since = "0.2.0", note = "use `quorate::server::args::InitArgs`")]
-pub type InitArgs = args::InitArgs;
-
-/// The former path of [`args::Role`].
-#[deprecated(since = "0.2.0", note = "use `quorate::server::args::Role`")]
-pub type Role = args::Role;
-
 // Headings in the help.
 const DISK: &str = "Disk";
 const SECURED: &str = "Secured clusters";

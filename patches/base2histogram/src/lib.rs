@@ -1,1 +1,0 @@
-//! Keeps programs building whose `[patch.crates-io]` names this folder. They can delete that line.
