@@ -93,6 +93,12 @@ pub(super) async fn confirmation(node: &Server) -> String {
     .await
 }
 
+/// Kills the only server of `lost`, and gives its peer address to `name`. Elsewhere, a restore would wait for minutes.
+fn take_over_machine(cluster: &mut Cluster, name: &str, lost: &mut Cluster) {
+    lost.kill9_all();
+    std::mem::swap(&mut cluster.server_mut(name).peer, &mut lost.server_mut("S1").peer);
+}
+
 /// Restarts all empty nodes with the confirmation that they ask for.
 async fn confirm_loss(cluster: &Cluster, flags: &[&str]) {
     let confirmation = confirmation(cluster.server("S1")).await;
@@ -306,7 +312,7 @@ pub(super) fn entries(dir: &Path) -> Vec<PathBuf> {
 
 #[tokio::test]
 async fn peers_wait_until_a_person_has_removed_the_damage_from_the_destination() {
-    let (cluster, lost) = (machines().await, Cluster::start(1).await);
+    let (mut cluster, mut lost) = (machines().await, Cluster::start(1).await);
     let destination = lost.dir().join("backups");
     let to = destination.to_string_lossy();
     lost.run(&["backup", "schedule", "--every", "1h", "--to", &to, "--continuous"]).await.expect(0);
@@ -327,7 +333,7 @@ async fn peers_wait_until_a_person_has_removed_the_damage_from_the_destination()
     let kept = parts().len();
     add().await;
     add().await;
-    lost.kill9_all();
+    take_over_machine(&mut cluster, "S1", &mut lost);
     let (old, parts) = (entries(&destination).remove(0), parts().split_off(kept));
 
     let (aside, block) = (lost.dir().join("aside"), entries(&old).remove(0));
@@ -357,10 +363,12 @@ async fn peers_wait_until_a_person_has_removed_the_damage_from_the_destination()
 
 #[tokio::test]
 async fn backups_of_unrelated_clusters_are_not_restored() {
-    let cluster = machines().await;
+    let mut cluster = machines().await;
     let destination = cluster.dir().join("backups");
-    for _ in 0..2 {
-        Cluster::start(1).await.run(&["backup", "create", &destination.to_string_lossy()]).await.expect(0);
+    for name in ["S1", "S2"] {
+        let mut lost = Cluster::start(1).await;
+        lost.run(&["backup", "create", &destination.to_string_lossy()]).await.expect(0);
+        take_over_machine(&mut cluster, name, &mut lost);
     }
     start(&cluster, &ALL, &["--restore-from", "backups"]);
     until_waits(cluster.server("S1"), "does not continue").await;

@@ -268,6 +268,11 @@ async fn peers_restore_at_the_time_of_their_majority() {
     let flags = [&flags[..], &["--replaces", &confirmation]].concat();
     start_ahead(&site.cluster, founder, &flags);
     start(&site.cluster, &Vec::from_iter(ALL.into_iter().filter(|name| *name != founder)), &flags);
+    // A node whose clock is ahead refuses the short-lived certificate of a login.
+    let has_joined = |name: &&str| site.cluster.server(name).data.join("identity.json").exists();
+    until("all peers have a replica", async || ensure(ALL.iter().all(has_joined), "not yet")).await;
+    site.cluster.kill9(founder);
+    start(&site.cluster, &[founder], &flags);
     site.until_ready().await;
     // A restore skips a revision for each microsecond of the backup's age.
     assert!(site.set(1).await < 1_000_000_000 + 3_600_000_000);
