@@ -19,7 +19,8 @@ use quorate_storage::raft_types::NodeInfo;
 use crate::cluster::Machine;
 use crate::world;
 
-pub(super) const LOCATION: &str = "s3://bucket";
+/// No server can open it, so a successor that fences its original tries no real network.
+pub(super) const LOCATION: &str = "simulated://bucket";
 const DOWNLOAD: &str = "/snapshot";
 
 pub(super) struct Bucket {
