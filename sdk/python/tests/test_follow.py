@@ -5,12 +5,12 @@ import asyncio
 import pytest
 
 import quorate
-from support import patient, problem, until
+from support import patient
 
 
 def test_a_follower_gets_long_values_and_no_delete_for_a_change_of_kind(client, name):
     key = f"{name}/a"
-    changes = client.follow(f"{name}/")
+    changes = client.kv.follow(f"{name}/")
     assert next(changes) == {}
     client.limit(key, rate=1).take()
     client.register(key).set("x" * 2000)
@@ -26,7 +26,7 @@ def test_a_follower_gets_long_values_and_no_delete_for_a_change_of_kind(client, 
 def test_a_follower_sees_the_counter_of_a_name_with_both_kinds(client):
     key = "default"
     client.kv.set(key, 3)
-    changes = client.follow(key)
+    changes = client.kv.follow(key)
     assert next(changes) == {key: "3"}
     client.register(key).set("")
     client.counter(key).add()
@@ -37,25 +37,9 @@ def test_a_follower_sees_the_counter_of_a_name_with_both_kinds(client):
     assert next(changes) == {key: None}
 
 
-@pytest.mark.parametrize("answer", [problem(410, "compacted"), problem(503, "no_primary")])
-def test_a_follower_lists_again_if_the_watch_fails(proxy, client, name, pool, answer):
-    gone, kept, new = (f"{name}/{last}" for last in ("gone", "kept", "new"))
-    client.register(gone).set("a")
-    client.counter(kept).set(1)
-    proxy.intercept = lambda request: answer if request.path.startswith("/v1/watch") else None
-    with quorate.Client(proxy.url, timeout=2) as other:
-        changes = other.follow(f"{name}/")
-        assert next(changes) == {gone: "a", kept: "1"}
-        client.transaction(then=[{"delete": {"register": gone}}, {"set": {"register": new, "value": "b"}}])
-        waiting = pool.submit(next, changes)
-        until(waiting.done)
-        assert waiting.result() == {gone: None, new: "b"}
-
-
 def test_a_follower_fails_if_a_retry_cannot_help(proxy, name):
     with patient(quorate.Client, proxy) as client:
-        changes = client.follow(name)
-        assert next(changes) == {}
+        changes = client.kv.follow(name)
         with pytest.raises(quorate.RefusedError) as raised:
             next(changes)
     assert raised.value.code == "forbidden"
@@ -65,7 +49,7 @@ def test_an_async_follower_ends_with_its_client(quorate_cluster, name):
     async def main():
         seen = []
         client = quorate.AsyncClient(quorate_cluster.servers)
-        async for changes in client.follow(name):
+        async for changes in client.kv.follow(name):
             seen.append(changes)
             await (client.close() if changes else client.counter(name).add())
         return seen

@@ -6,7 +6,7 @@ import pytest
 import quorate
 from quorate._core import timer
 from quorate._engine import hold
-from support import claims, patient, problem, refusal, until
+from support import claims, patient, refusal, until
 
 
 def test_a_lock_excludes_threads_of_the_same_client(client, name, pool):
@@ -117,12 +117,6 @@ def test_a_waiter_collects_its_grant(proxy, client, name, pool):
         waiter.result()
         assert lock.client.counter(name).add() == 1
     assert ("POST", "/v1/quorate-locks/collect") in proxy.requests
-
-
-def test_a_cluster_without_enqueue_gets_acquire(proxy, name):
-    proxy.on_batch = lambda items, forward: problem(404, "not_found") if "enqueue" in str(items) else forward()
-    with patient(quorate.Client, proxy) as client, client.lock(name, ttl=60) as lock:
-        assert not lock.lost
 
 
 def test_a_list_without_a_limit_has_all_leases(client: quorate.Client) -> None:

@@ -42,8 +42,8 @@ def test_the_clusters_ca_is_valid_at_any_address(secured, files, name):
         assert token.strip() not in repr(client) + repr(vars(client)) + repr(client._caller.bridges.cluster)
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-be"])
-def test_the_environment_names_files_in_any_encoding(secured, files, encoding, tmp_path, monkeypatch):
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
+def test_the_environment_names_files_with_or_without_a_mark(secured, files, encoding, tmp_path, monkeypatch):
     monkeypatch.setenv("QUORATE_SERVERS", f" {secured.servers[0]}, ")
     for variable, file in zip(["QUORATE_CA", "QUORATE_TOKEN_FILE"], files, strict=True):
         (tmp_path / variable).write_text(file.read_text(), encoding=encoding, newline="\r\n")
@@ -53,6 +53,13 @@ def test_the_environment_names_files_in_any_encoding(secured, files, encoding, t
     assert len(access.tls.get_ca_certs()) == 1
     unsecured = find_access("http://127.0.0.1:1", None, None)
     assert (unsecured.token, unsecured.tls) == (None, None)
+
+
+def test_a_file_in_another_encoding_is_refused(tmp_path, monkeypatch):
+    (tmp_path / "token").write_text("abc", encoding="utf-16")
+    monkeypatch.setenv("QUORATE_TOKEN_FILE", str(tmp_path / "token"))
+    with pytest.raises(ValueError, match="save the file as UTF-8"):
+        find_access("https://127.0.0.1:1", None, None)
 
 
 def test_the_login_is_used_only_for_its_cluster(secured, files, login, name):

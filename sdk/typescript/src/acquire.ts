@@ -99,18 +99,11 @@ async function claim(wait: Wait, lease: Lease): Promise<number> {
     }
 }
 
-async function enqueue(wait: Wait, lease: Lease): Promise<Replies["locks_acquire"]> {
+function enqueue(wait: Wait, lease: Lease): Promise<Replies["locks_acquire"]> {
     const { connection, name, deadline, signal, shared, permits, value } = wait;
     const wait_ms = Math.ceil(Math.min(msUntil(deadline), WAIT_MAX_MS));
     const fields = { name, lease: lease.id, permits: shared ? SHARED_PERMITS : permits, value, wait_ms };
-    try {
-        if (wait_ms > 0) return await connection.command("quorate-locks", "enqueue", fields, { signal });
-    } catch (error) {
-        // Before cluster version 4, there is only `acquire`, whose grant needs no collection.
-        if (!(error instanceof RefusedError) || error.refusal || ![400, 404].includes(error.status))
-            throw error;
-    }
-    return connection.command("quorate-locks", "acquire", fields, { signal });
+    return connection.command("quorate-locks", wait_ms > 0 ? "enqueue" : "acquire", fields, { signal });
 }
 
 /** Returns the fencing token, or `null` if the claim has ended without one. */

@@ -16,10 +16,10 @@ export function toItem(command: BatchCommand): string {
     throw new TypeError("expected a command such as { counter: { add: { amount: 1 } } }");
 }
 
-/** The field that fences an item, with its comma. Servers before cluster version 4 read no list. */
+/** The field that fences an item, with its comma. */
 export function fenceField(fences: readonly number[]): string {
     if (fences.length === 0) return "";
-    return `,"Quorate-Fence":${JSON.stringify(fences.length === 1 ? fences[0] : fences)}`;
+    return `,"Quorate-Fence":${JSON.stringify(fences)}`;
 }
 
 export function atomicRequest(

@@ -14,7 +14,6 @@ import {
 import { LockElection } from "./election.js";
 import { Endings } from "./endings.js";
 import { redact } from "./errors.js";
-import { followKeys, type FollowOptions, type KeyChanges } from "./follow.js";
 import { Http, type Params, withParams } from "./http.js";
 import { FENCES_MAX } from "./inherited.js";
 import { type Fields, type Json, toJson } from "./json.js";
@@ -258,18 +257,6 @@ export class Client {
         const request = { method: "GET", path: "/v1/cluster/overview" };
         const slowUntil = performance.now() + OVERVIEW_MS;
         return this.#connection.request(request, { effect: "none", slowUntil }, options);
-    }
-
-    /**
-     * Yields all keys with this prefix as one map, which may be empty, and then a map for each change. A
-     * counter's value is its digits. After the first map, it waits through any outage, and then yields all
-     * differences at once. `kv.follow` keeps the changes of a transaction together; this also works with
-     * servers before 0.6.0.
-     */
-    follow(prefix: string, options: FollowOptions = {}): AsyncGenerator<KeyChanges, void> {
-        if (typeof prefix !== "string") throw new TypeError('expected a prefix such as "config/"');
-        checkOptions(options, ["signal"]);
-        return followKeys(this.#connection, prefix, options);
     }
 
     /** Yields the events of any service, each once. Once it has connected, it outlasts any outage. */

@@ -127,7 +127,7 @@ export class Endings {
 
 /** Makes reading `result` throw if it was not stored. A caller who only needs the state gets no error. */
 export function guardResult(job: JobRecord): JobRecord {
-    // During an upgrade, an older server returns the placeholder itself.
+    // A server of release 0.6.0 returns the placeholder itself.
     if (job.result?.startsWith(PLACEHOLDER)) job.result_error = job.result.slice(PLACEHOLDER.length);
     if (job.result_error === undefined) return job;
     const cause = `job ${job.id} is done, but its result was not stored: ${job.result_error}`;

@@ -24,7 +24,7 @@ const FETCH = {
     // Otherwise, a browser makes a request wait for an earlier one with the same URL.
     cache: "no-store",
 } as const;
-/** The preference for a sign of life each second. Servers up to 0.3.0 ignore it. */
+/** The preference for a sign of life each second. */
 export const KEEP_ALIVE = "keep-alive=1";
 
 export type Params = Readonly<

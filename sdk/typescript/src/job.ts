@@ -26,8 +26,8 @@ export interface Job {
     readonly attempt: number;
     /** Grows with each claim, so that a resource can reject an earlier attempt. */
     readonly token: number;
-    /** The token, for `client.fenced`. It is `null` if the job was claimed before cluster version 4. */
-    readonly fence: number | null;
+    /** The token, for `client.fenced`. */
+    readonly fence: number;
     /** What earlier attempts have reported as their progress, unless it was too long. */
     readonly lastProgress: string | null;
     /** Aborts when the job is lost or has timed out. If the handler has read this, its result then does not count. */
@@ -70,9 +70,8 @@ shareAcrossCopies({ FinalError });
 
 export type OnFailure = (error: unknown, job: Job) => void;
 
-/** A job as the cluster hands it out. Its token is a fence, unless `fence` is false. */
+/** A job as the cluster hands it out. */
 export type Claim = components["schemas"]["queues.TakenJob"] & {
-    fence?: boolean;
     details?: components["schemas"]["queues.JobDetails"] | undefined;
 };
 
@@ -117,7 +116,7 @@ export class JobRun {
             key,
             attempt,
             token,
-            fence: claim.fence === false ? null : token,
+            fence: token,
             lastProgress: claim.progress && !claim.progress.endsWith(CUT) ? claim.progress : null,
             slot: typeof details?.slot_ms === "number" ? new Date(details.slot_ms) : null,
             postponements: details?.postponements ?? 0,

@@ -32,7 +32,7 @@ interface Part extends Pick<Replies["kv_list"], "keys"> {
 }
 
 /**
- * The keys, as `quorate kv` and Redis clients see them. It needs servers of release 0.6.0.
+ * The keys, as `quorate kv` and Redis clients see them.
  *
  * A whole number is stored as a counter, which `client.counter` can add to, and any other value as a register.
  * A value is read as a string, which has the digits of a number, or as bytes if it is not UTF-8.

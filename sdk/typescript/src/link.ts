@@ -1,4 +1,4 @@
-// The commands of one member of a queue. Before cluster version 5, they become those of a member with one job.
+// The commands of one member of a queue.
 
 import { toItem } from "./atomic.js";
 import type { Heartbeat } from "./briefs.js";
@@ -31,26 +31,14 @@ export class Link {
     after = 0;
     readonly #post: Post;
     readonly #member: number;
-    /** Whether the cluster has `take` and `renew`. Its first answer decides for the whole membership. */
-    #hasTake: boolean | undefined;
 
     constructor(post: Post, member: number) {
         this.#post = post;
         this.#member = member;
     }
 
-    /** Whether the member can hold only one job. */
-    get isSingle(): boolean {
-        return this.#hasTake === false;
-    }
-
-    async take(count: number): Promise<Taken> {
-        const taken = await this.#send<Taken>("take", { ...this.#own, count });
-        if (taken) return taken;
-        const { job, standing } = await this.#command<Replies["jobs_claim"]>("jobs", "claim", {
-            member: this.#member,
-        });
-        return { jobs: job ? await this.#withDetails(job) : [], after: 0, has_more: job !== null, standing };
+    take(count: number): Promise<Taken> {
+        return this.#command("quorate-queues", "take", { ...this.#own, count }, true);
     }
 
     /** The fields of a `renew` that lists these jobs. */
@@ -63,7 +51,7 @@ export class Link {
      * The member's other jobs return to the queue, those in `dropped` with their last progress. After the
      * `last` renewal, the end of the lease costs no attempts.
      */
-    async renew(
+    renew(
         jobs: readonly JobRun[],
         dropped: readonly JobRun[],
         takesJobs: boolean,
@@ -73,14 +61,7 @@ export class Link {
         const progress = [...jobs, ...dropped].flatMap(({ claim, progress: text }) =>
             text ? [{ token: claim.token, text }] : [],
         );
-        const renewed = await this.#send<Renewed>("renew", { ...heartbeat, progress, last });
-        if (renewed) return renewed;
-        const standing = await this.#renewSingle(jobs[0] ?? dropped[0]);
-        return {
-            lost: heartbeat.running.filter((token) => token !== standing.token),
-            has_more: true,
-            standing,
-        };
+        return this.#command("quorate-queues", "renew", { ...heartbeat, progress, last }, true);
     }
 
     /** `token` is that of any job that the worker has, or 0. */
@@ -102,13 +83,8 @@ export class Link {
         }
     }
 
-    async fail(job: JobRun, failure: Failure): Promise<void> {
-        if (!this.isSingle)
-            return this.#command("quorate-queues", "fail", { ...this.#attempt(job), ...failure });
-        // The next attempt continues from the last progress.
-        if (job.progress) await this.#renewSingle(job);
-        const { id, token } = job.claim;
-        await this.#command("jobs", "fail", { id, token, error: failure.error, last: failure.last });
+    fail(job: JobRun, failure: Failure): Promise<void> {
+        return this.#command("quorate-queues", "fail", { ...this.#attempt(job), ...failure });
     }
 
     async postpone(job: JobRun, delay_ms: number): Promise<void> {
@@ -123,7 +99,6 @@ export class Link {
     unfenced(): Link {
         const link = new Link({ ...this.#post, fences: [] }, this.#member);
         link.after = this.after;
-        link.#hasTake = this.#hasTake;
         return link;
     }
 
@@ -143,42 +118,5 @@ export class Link {
 
     #command<T>(service: string, name: string, fields: Fields, urgent = false): Promise<T> {
         return this.#post.connection.command(service, name, fields, { ...this.#options, urgent });
-    }
-
-    /** Sends a command that keeps the lease. Returns `undefined` if the cluster does not have it. */
-    async #send<T>(name: string, fields: Fields): Promise<T | undefined> {
-        if (this.isSingle) return undefined;
-        try {
-            const reply = await this.#command<T>("quorate-queues", name, fields, true);
-            this.#hasTake = true;
-            return reply;
-        } catch (error) {
-            if (this.#hasTake || !isOfRequest(error) || error.code === "not_a_server") throw error;
-            // The hook of an embedded server may also refuse a command that it does not know.
-            const isUnknown = [400, 404].includes(error.status) || error.code === "refused";
-            if (!error.problem.hook && (error.refusal || !isUnknown)) throw error;
-            this.#hasTake = false;
-            return undefined;
-        }
-    }
-
-    #renewSingle(job: JobRun | undefined): Promise<Standing> {
-        const fields = { member: this.#member, token: job?.claim.token ?? 0, progress: job?.progress };
-        return this.#command("jobs", "heartbeat", fields, true);
-    }
-
-    /** Reads what the reply to a claim cannot carry. Returns no job if it is no longer this member's. */
-    async #withDetails(claim: components["schemas"]["jobs.Claim"]): Promise<Claim[]> {
-        try {
-            const status = await this.#post.connection.query<Replies["jobs_status"]>("jobs", "status", {
-                id: claim.id,
-            });
-            if (status.state !== "running" || status.token !== claim.token) return [];
-            return [{ ...claim, progress: status.progress, fence: status.fence ?? false }];
-        } catch (error) {
-            if (!isOfRequest(error)) throw error;
-            // An embedded server may forbid the query.
-            return error.refusal ? [] : [{ ...claim, progress: "", fence: false }];
-        }
     }
 }

@@ -77,7 +77,7 @@ export class Member {
     }
 
     get nextLeaseMs(): number {
-        return this.#link.isSingle ? this.#worker.leaseMs : this.#standIn.nextLeaseMs;
+        return this.#standIn.nextLeaseMs;
     }
 
     async serve(): Promise<void> {
@@ -137,7 +137,6 @@ export class Member {
 
     get #capacity(): number {
         const { concurrency } = this.#worker;
-        if (this.#link.isSingle) return 1;
         return concurrency - Math.max(this.#overdue.size - Math.max(concurrency, SPARE_PLACES), 0);
     }
 
@@ -191,7 +190,7 @@ export class Member {
         const takesJobs = hung.length < this.#capacity && !this.#worker.signal.aborted;
         this.#scheduleHeartbeat();
         const listed = [...new Set([...jobs, ...this.#overdue])];
-        if (!this.#link.isSingle) this.#standIn.brief(this.#link.heartbeat(listed, takesJobs));
+        this.#standIn.brief(this.#link.heartbeat(listed, takesJobs));
         try {
             const unsaved = [...this.#unsaved];
             const interrupted = [...this.#interrupted];
@@ -244,17 +243,12 @@ export class Member {
 
     async #take(count: number): Promise<void> {
         const began = new Stopwatch();
-        const wasSingle = this.#link.isSingle;
         // An event that arrives meanwhile sets it again.
         this.#mayHaveJobs = false;
         const taken = await this.#link.take(count).catch((error: unknown) => {
             this.#mayHaveJobs = true;
             throw error;
         });
-        if (this.#link.isSingle && !wasSingle && this.#worker.concurrency > 1) {
-            console.warn("quorate: running one job at a time, because more need cluster version 5");
-            this.#standIn.close();
-        }
         this.#note(taken.standing, began);
         this.#mayHaveJobs ||= taken.has_more;
         this.#unbegun = taken.jobs.length;
@@ -301,8 +295,7 @@ export class Member {
         const { jobTimeoutMs, queue } = this.#worker;
         const deadline = performance.now() + jobTimeoutMs;
         const outcome = await (deadline === Infinity ? job.ended : within(job.ended, { deadline }));
-        // Before cluster version 5, the next claim returns the same attempt.
-        const mayRestart = outcome && job.loss && !this.#link.isSingle && !job.claim.details?.at_most_once;
+        const mayRestart = outcome && job.loss && !job.claim.details?.at_most_once;
         const isReported = outcome
             ? !job.loss && (await this.#report(job, outcome))
             : await this.#timeOut(job);
@@ -315,13 +308,11 @@ export class Member {
     #timeOut(job: JobRun): Promise<boolean> {
         const cause = `the handler took longer than ${this.#worker.jobTimeoutMs} ms`;
         job.lose(cause);
-        if (!this.#link.isSingle) {
-            this.#overdue.add(job);
-            void job.ended.then(() => {
-                this.#overdue.delete(job);
-                this.#heartbeatSoon();
-            });
-        }
+        this.#overdue.add(job);
+        void job.ended.then(() => {
+            this.#overdue.delete(job);
+            this.#heartbeatSoon();
+        });
         const { error } = job.fail(new Error(cause));
         return this.#report(job, { error, still_running: true });
     }

@@ -281,11 +281,6 @@ export interface components {
             idempotency_keys?: components["schemas"]["IdempotencyShare"] | null;
             /** @description Up to 20 names that have both a counter and a register. */
             shared_names?: string[];
-            /**
-             * Format: uint64
-             * @description The free bytes that the server needs for writes once the upgrade is finalized, if that is more than now.
-             */
-            disk_reserve_after_finalize?: number | null;
             /** @description Why the last DNS look-up of a member has failed, by the member's name. */
             dns_errors?: {
                 [key: string]: string;
@@ -300,13 +295,13 @@ export interface components {
              */
             restore_error?: string | null;
             /**
-             * @description The id of the original, if this cluster was restored under another CA or without an epoch, and nobody has
-             *     confirmed that.
+             * @description The id of the original, if this cluster was restored, and has not replaced it in all backup
+             *     locations.
              */
             unconfirmed_restore_of?: string | null;
             /** @description On the primary: the location of the schedule, if it ignores `If-None-Match` on a write. */
             unconditional_writes_in?: string | null;
-            /** @description Whether its node has `--restore-from` without `--restore-mode ask`; absent if false. */
+            /** @description Whether its node has `--restore-from` and `--restore-mode auto`; absent if false. */
             restores_unattended?: boolean;
             /**
              * Format: uint64
@@ -1010,7 +1005,7 @@ export interface components {
         };
         /**
          * @description The body of `POST /v1/cluster/nodes`, which a node sends to its own server. The request is
-         *     idempotent, and needs cluster version 3.
+         *     idempotent.
          */
         NodeAddresses: {
             /** @description The name of the node's server. Any other server refuses the request. */
@@ -1143,7 +1138,7 @@ export interface components {
             dev: components["schemas"]["DevProcess"][] | null;
             /** @description The servers that are missing, including those that the manager has replaced; absent if there are none. */
             absent?: components["schemas"]["AbsentServer"][];
-            /** @description The version and the memory of each member; absent up to release 0.3.0. */
+            /** @description The version and the memory of each member. */
             processes?: components["schemas"]["ServerProcess"][];
         };
         /** @description The answer to `GET /v1/status`. */
@@ -1641,16 +1636,6 @@ export interface components {
                 ttl_ms: number;
             };
         };
-        /** @description The answer to `POST /v1/cluster/tokens`. */
-        TokenChanged: {
-            /**
-             * Format: uint64
-             * @description The revision of the change.
-             */
-            revision: number;
-            /** @description The hash of the authority's public key, which is part of a token for servers. */
-            authority?: components["schemas"]["Hash"] | null;
-        };
         /** @description The answer to a change of a token. */
         TokenChangedWithEffects: {
             /**
@@ -1662,6 +1647,8 @@ export interface components {
             authority?: components["schemas"]["Hash"] | null;
             /** @description The schedules that ran with the token's rights, and now pause. Absent if there are none. */
             stopped_schedules?: string[];
+            /** @description Whether the scheduled backups may lack the change so far, so that a restore would undo it. Absent if false. */
+            not_backed_up?: boolean;
         };
         /** @description The body of `POST /v1/cluster/permissions`. */
         TokenUpdate: {
@@ -2052,7 +2039,7 @@ export interface components {
              * @description Fencing token of the last claim.
              */
             token: number;
-            /** @description The last progress that any attempt reported. Before cluster version 3, each claim clears it. */
+            /** @description The last progress that any attempt reported. */
             progress: string;
             /** @description The error of the last failed attempt. */
             error: string | null;
@@ -3465,7 +3452,7 @@ export interface components {
                  * @description Fencing token of the last claim.
                  */
                 token: number;
-                /** @description The last progress that any attempt reported. Before cluster version 3, each claim clears it. */
+                /** @description The last progress that any attempt reported. */
                 progress: string;
                 /** @description The error of the last failed attempt. */
                 error: string | null;
@@ -3541,7 +3528,7 @@ export interface components {
                  * @description Fencing token of the last claim.
                  */
                 token: number;
-                /** @description The last progress that any attempt reported. Before cluster version 3, each claim clears it. */
+                /** @description The last progress that any attempt reported. */
                 progress: string;
                 /** @description The error of the last failed attempt. */
                 error: string | null;

@@ -47,10 +47,9 @@ function isAfter(position: string, seen: string): boolean {
     return revision === seenRevision ? number > seenNumber : revision > seenRevision;
 }
 
-/** With `null` as the service, the data of each event also has `service` and `topic`. */
 export async function* watch<T>(
     connection: Connection,
-    service: string | null,
+    service: string,
     { topics, prefix, from, signal: callers }: TopicOptions,
 ): AsyncGenerator<WatchEvent<T>, void> {
     if (!platform.watches.tryAcquire()) {
@@ -64,7 +63,7 @@ export async function* watch<T>(
     onAbort(signal, () => platform.watches.release());
     const silence = { limitMs: SILENCE_MS.min };
     const patience = { deadline: Infinity, signal };
-    const filter = { ...(service === null ? { events: "message" } : { service }), topic: topics, prefix };
+    const filter = { service, topic: topics, prefix };
     try {
         // Without a position, a second connection would begin later than the first, and miss events.
         const now = () => currentRevision(connection, signal);

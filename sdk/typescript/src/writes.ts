@@ -176,7 +176,7 @@ export function valueOf(
     return Uint8Array.from(atob(value.base64), (byte) => byte.charCodeAt(0));
 }
 
-/** Like `counterWrite`. It chooses the oldest command that has the options, so that older clusters accept it. */
+/** Like `counterWrite`. It chooses the simplest command that has the options. */
 export function jobWrite<O extends JobOptions>(queue: string, value: unknown, options: O) {
     const { key, priority, attempts, delayMs: delay_ms, backoffMs: backoff_ms, ...others } = options;
     const {

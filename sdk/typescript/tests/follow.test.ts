@@ -14,7 +14,7 @@ async function next(changes: AsyncGenerator<KeyChanges, void>): Promise<object> 
 test("a follower gets long values, and no delete for a change of kind", async () => {
     const client = connect();
     const key = "followed/a";
-    const changes = client.follow("followed/");
+    const changes = client.kv.follow("followed/");
     expect(await next(changes)).toEqual({});
     await client.limit(key, { rate: 1, perMs: 1_000 }).take(1);
     await client.register(key).set("x".repeat(2_000));
@@ -31,7 +31,7 @@ test("a follower sees the counter of a name with both kinds", async () => {
     const client = connect();
     const key = "default";
     await client.kv.set(key, 3);
-    const changes = client.follow(key);
+    const changes = client.kv.follow(key);
     expect(await next(changes)).toEqual({ [key]: "3" });
     await client.register(key).set("");
     await client.counter(key).set(2n ** 63n - 1n);
@@ -44,30 +44,15 @@ test("a follower sees the counter of a name with both kinds", async () => {
     expect(await changes.next()).toMatchObject({ done: true });
 });
 
-test("a follower lists again after lost events, and yields the differences", async () => {
-    const { fetch } = intercept(({ path }) =>
-        path.startsWith("/v1/watch") ? refusal(410, "compacted") : undefined,
-    );
-    const client = connect({ fetch });
-    await client.register("relisted/gone").set("a");
-    await client.counter("relisted/kept").set(1);
-    const changes = client.follow("relisted/");
-    expect(await next(changes)).toEqual({ "relisted/gone": "a", "relisted/kept": "1" });
-    await client.register("relisted/gone").delete();
-    await client.register("relisted/new").set("b");
-    expect(await next(changes)).toEqual({ "relisted/gone": null, "relisted/new": "b" });
-});
-
 test("a follower fails if a retry cannot help, and stops at its signal", async () => {
     const { fetch } = intercept(({ path }) =>
         path.startsWith("/v1/watch") ? refusal(403, "forbidden") : undefined,
     );
-    const refused = connect({ fetch }).follow("unfollowed/");
-    await refused.next();
+    const refused = connect({ fetch }).kv.follow("unfollowed/");
     await expect(refused.next()).rejects.toMatchObject({ code: "forbidden" });
 
     const stop = new AbortController();
-    const stopped = connect().follow("unfollowed/", { signal: stop.signal });
+    const stopped = connect().kv.follow("unfollowed/", { signal: stop.signal });
     await stopped.next();
     const waiting = stopped.next();
     stop.abort(new Error("enough"));

@@ -136,15 +136,13 @@ test("the login for a proxy applies only to its own addresses, and a damaged one
     expect(() => tokenFor("https://proxy.invalid")).toThrow(/^(?!.*secret).*quorate login/s);
 });
 
-test("a token file may be in UTF-16, but not empty or huge", () => {
+test("a token file may have a mark, but not be in UTF-16, empty or huge", () => {
     const read = (content: string | Buffer) => {
         writeFileSync(join(HOME, "token"), content);
         return completeSettings({ servers: [] }, { HOME, QUORATE_TOKEN_FILE: " ~/token " }).token;
     };
-    for (const text of ["\ufeffabc\r\n", "abc\u200b\r"]) {
-        const wide = Buffer.from(text, "utf16le");
-        expect([read(text), read(wide), read(wide.swap16())]).toEqual(["abc", "abc", "abc"]);
-    }
+    expect(["\ufeffabc\r\n", "abc\u200b\r"].map(read)).toEqual(["abc", "abc"]);
+    expect(() => read(Buffer.from("\ufeffabc", "utf16le"))).toThrow("save it as UTF-8");
     expect(() => read("\n")).toThrow("it is empty");
     expect(() => read("x".repeat(2 ** 20 + 1))).toThrow("exceeds 1 MiB");
 });

@@ -148,13 +148,6 @@ test("a waiter collects its grant, and queues again if it is too late", async ()
     expect(to("/v1/quorate-locks/enqueue")).toHaveLength(2);
 });
 
-test.each([400, 404])("a cluster that answers `enqueue` with %d gets `acquire`", async (status) => {
-    const { client } = stub(({ path }) =>
-        path.endsWith("/enqueue") ? problem(status, "bad_request") : reply(GRANTED),
-    );
-    expect(await end(client.lock("a"))).toMatchObject({ token: 7 });
-});
-
 test("many waits for jobs leave room for other reads", async () => {
     const { client, to } = stub((request) =>
         request.path.startsWith("/v1/jobs/") ? hang(request) : undefined,

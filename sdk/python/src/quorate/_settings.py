@@ -1,6 +1,5 @@
 """Finds the servers, the CA and the token: in the arguments, the environment, or the saved login."""
 
-import codecs
 import os
 import re
 import ssl
@@ -243,7 +242,6 @@ def _login_in(path: Path) -> _Login:
 
 
 def _read(path: File, what: str) -> str:
-    """Reads a text in UTF-8, or in UTF-16 as PowerShell writes it."""
     failed = f"cannot read {what} from {redacted(path)}"
     try:
         with open(os.path.expanduser(path), "rb") as file:
@@ -252,12 +250,10 @@ def _read(path: File, what: str) -> str:
         raise ValueError(f"{failed}: {error.strerror}") from None
     if len(data) > _FILE_BYTES:
         raise ValueError(f"{failed}: the file is larger than 1 MiB")
-    encoding = "utf-8"
-    if data.startswith(codecs.BOM_UTF16_LE) or data[1:2] == b"\0":
-        encoding = "utf-16-le"
-    elif data.startswith((codecs.BOM_UTF16_BE, b"\0")):
-        encoding = "utf-16-be"
-    text = _tidy(data.decode(encoding, "replace"))
+    try:
+        text = _tidy(data.decode("utf-8-sig"))
+    except UnicodeDecodeError:
+        raise ValueError(f"{failed}: save the file as UTF-8") from None
     if not text:
         raise ValueError(f"{failed}: the file is empty")
     return text

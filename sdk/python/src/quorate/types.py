@@ -330,7 +330,7 @@ class JobsJobRow(TypedDict):
     token: int
     """Fencing token of the last claim."""
     progress: str
-    """The last progress that any attempt reported. Before cluster version 3, each claim clears it."""
+    """The last progress that any attempt reported."""
     error: str | None
     """The error of the last failed attempt."""
 
@@ -688,7 +688,7 @@ class JobsResult(TypedDict):
     token: int
     """Fencing token of the last claim."""
     progress: str
-    """The last progress that any attempt reported. Before cluster version 3, each claim clears it."""
+    """The last progress that any attempt reported."""
     error: str | None
     """The error of the last failed attempt."""
     result_error: NotRequired[str | None]

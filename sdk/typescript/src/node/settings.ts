@@ -154,7 +154,7 @@ function readLogin(path: string): Login {
     throw new Error(`${path} is not a saved login; run \`quorate login\` again, or delete the file`);
 }
 
-/** Reads a file or a pipe, in UTF-8 or UTF-16. Errors never repeat its content. */
+/** Reads a file or a pipe. Errors never repeat its content. */
 function readText(what: string, path: string): string {
     const failure = (why: string) => new Error(redact(`cannot read ${what} from ${path}: ${why}`));
     let bytes;
@@ -164,10 +164,12 @@ function readText(what: string, path: string): string {
         throw failure((error as Error).message);
     }
     if (bytes.length > FILE_MAX_BYTES) throw failure("it exceeds 1 MiB");
-    const [first, second] = bytes;
-    const encoding =
-        first === 0xfe || first === 0 ? "utf-16be" : first === 0xff || second === 0 ? "utf-16le" : "utf-8";
-    const text = new TextDecoder(encoding).decode(bytes).replace(/\r\n?/g, "\n");
+    let text;
+    try {
+        text = new TextDecoder("utf-8", { fatal: true }).decode(bytes).replace(/\r\n?/g, "\n");
+    } catch {
+        throw failure("save it as UTF-8");
+    }
     if (!text.trim()) throw failure("it is empty");
     return text;
 }

@@ -24,7 +24,6 @@ from .._settings import Authority, File, find_access, find_discovery
 from ..types import KeysCondition, KeysOnError, KeysOperation, KeysTransaction
 from .bulk import get_many, scan
 from .caller import AsyncCaller
-from .follow import follow
 from .jobs import AsyncQueue
 from .keys import AsyncCounter, AsyncLimit, AsyncRegister
 from .kv import AsyncKv
@@ -167,15 +166,6 @@ class AsyncClient:
     ) -> AsyncIterator[tuple[str, str | bytes]]:
         """Like `counters`. A value that is not UTF-8 comes as bytes."""
         return scan(self._caller, "register", prefix, after, read)
-
-    def follow(self, prefix: str) -> AsyncIterator[dict[str, str | bytes | None]]:
-        """Yields all keys with this prefix as one dict, which may be empty, and then a dict for each change.
-
-        A deleted key has the value None, a counter has its digits, and a value that is not UTF-8 comes as
-        bytes. After the first dict, it waits through any outage, and then yields all differences at once.
-        `kv.follow` keeps the changes of a transaction together; this also works with servers before 0.6.0.
-        """
-        return follow(self._caller, prefix)
 
     async def get_counters(self, names: Iterable[str]) -> list[int]:
         """Returns the values in the order of the names. Up to 128 are one snapshot."""

@@ -13,12 +13,13 @@ from .._core.writes import KV, DeleteOptions, SetOptions, value_of
 from .._engine.patience import Patience
 from .bulk import PAGE
 from .caller import AsyncCaller
-from .follow import Changes
 from .watch import AsyncWatch
+
+Changes = dict[str, str | bytes | None]
 
 
 class AsyncKv:
-    """The keys, as `quorate kv` and Redis clients see them. It needs servers of release 0.6.0.
+    """The keys, as `quorate kv` and Redis clients see them.
 
     A whole number is stored as a counter, which `client.counter` can add to, and any other value as a register.
     A value is read as a str, which has the digits of a number, or as bytes if it is not UTF-8.

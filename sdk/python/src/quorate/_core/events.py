@@ -60,17 +60,13 @@ def _order(position: str) -> tuple[int, float]:
 
 
 class Cursor:
-    """What a watch asks for, and how far it has read. Positions are the same on all servers.
+    """What a watch asks for, and how far it has read. Positions are the same on all servers."""
 
-    Without a service, the data of each event also has `service` and `topic`.
-    """
-
-    def __init__(self, service: str | None, topics: Sequence[str], prefix: str, after: int | str | None) -> None:
+    def __init__(self, service: str, topics: Sequence[str], prefix: str, after: int | str | None) -> None:
         if not all(isinstance(topic, str) for topic in topics):
             raise TypeError("each topic must be a str; pass several as separate arguments")
-        selection = ("events", "message") if service is None else ("service", service)
-        params = [selection, *(("topic", topic) for topic in topics)]
-        self.service = service or "all services"
+        params = [("service", service), *(("topic", topic) for topic in topics)]
+        self.service = service
         self._target = "/v1/watch?" + urlencode([*params, ("prefix", prefix)] if prefix else params)
         self._event = Change if service in ("counter", "register") else Event
         self.position = None if after is None else str(after)

@@ -63,7 +63,7 @@ class Job:
         key: Jobs of one key run one after the other.
         attempt: The number of this attempt, from 1.
         token: Grows with each claim, so that other systems can reject an older attempt.
-        fence: The token, for `client.fenced`. None if the job was claimed before an upgrade was finalized.
+        fence: The token, for `client.fenced`.
         last_progress: What earlier attempts last passed to `progress`; empty if nothing, or if it was too long.
         slot: The time in UTC for which a schedule has submitted the job, the same in every attempt. Otherwise None.
         postponements: How often the job has postponed itself.
@@ -77,7 +77,6 @@ class Job:
         last_progress: str,
         timer: Timer,
         *,
-        is_fence: bool = False,
         getpid: Callable[[], int] = int,
         details: Mapping[str, Any] | None = None,
     ) -> None:
@@ -86,7 +85,7 @@ class Job:
         self.key = claim["key"]
         self.attempt = claim["attempt"]
         self.token = claim["token"]
-        self.fence = self.token if is_fence else None
+        self.fence = self.token
         self.last_progress = "" if last_progress.endswith(_CUT) else last_progress
         self._details = details = details or {}
         slot_ms = details.get("slot_ms")
@@ -140,7 +139,7 @@ class Job:
         claim = JobsClaim(id=self.id, payload=self.payload, key=self.key, attempt=self.attempt, token=self.token)
         progress = self._progress or self.last_progress
         getpid = self._completion._getpid
-        return Job(claim, progress, self._timer, is_fence=self.fence is not None, getpid=getpid, details=self._details)
+        return Job(claim, progress, self._timer, getpid=getpid, details=self._details)
 
     def _end(self) -> None:
         self.completion._closed = f"the handler of {self} has ended; attach commands before it returns"
@@ -272,7 +271,7 @@ class _WithoutResult(dict[str, Any]):
 
 def guard_result(job: JobsResult) -> JobsResult:
     """Makes reading `result` fail if it was not stored."""
-    # During an upgrade, an older server returns the placeholder itself.
+    # A server of release 0.6.0 returns the placeholder itself.
     if (stored := job["result"]) and is_placeholder(stored):
         job["result_error"] = stored.removeprefix(_PLACEHOLDER)
     if "result_error" not in job:

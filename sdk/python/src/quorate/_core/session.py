@@ -34,8 +34,8 @@ Fences = tuple[int, ...]
 
 
 def _add_fences(item: dict[str, object], fences: Fences) -> None:
-    # Unlike the header, no proxy can drop this, and no old server ignores it. Those read no list.
-    item["Quorate-Fence"] = fences[0] if len(fences) == 1 else fences
+    # Unlike the header, no proxy can drop this.
+    item["Quorate-Fence"] = fences
 
 
 def check_idempotency_key(key: str | None) -> str | None:

@@ -138,7 +138,7 @@ def job(
     unique_while_pending: bool = False,
     at_most_once: bool = False,
 ) -> Write:
-    """Chooses the oldest command that has the options, so that older clusters accept it."""
+    """Chooses the simplest command that has the options."""
     if unique is None and (unique_for is not None or unique_while_pending):
         raise ValueError("unique_for and unique_while_pending need a key; pass it as unique")
     if at_most_once and attempts not in (None, 1):

@@ -38,8 +38,6 @@ _LEADER_POLL_MS = 10_000
 # How long a caller who has set no wait waits for the client's very first answer.
 _FIRST_ANSWER = 60
 _WAIT_MAX = 365 * 24 * 3600
-# How servers reject a command that is newer than the cluster's version.
-_TOO_NEW = ("bad_request", "not_found", "unknown_service")
 
 
 @dataclass(frozen=True)
@@ -205,13 +203,8 @@ class Hold:
         return len(claims) <= most or self in list(claims.copy())[:most]
 
     async def _ask(self, fields: dict[str, object]) -> Any:
-        if fields["wait_ms"]:
-            try:
-                return await self._engine.command(Command(LOCKS, "enqueue", fields, self.timeout))
-            except RefusedError as error:
-                if error.refusal is not None or error.code not in _TOO_NEW:
-                    raise
-        return await self._engine.command(Command(LOCKS, "acquire", fields, self.timeout))
+        command = "enqueue" if fields["wait_ms"] else "acquire"
+        return await self._engine.command(Command(LOCKS, command, fields, self.timeout))
 
     async def _create_lease(self) -> Renewals:
         started = clock()

@@ -132,8 +132,6 @@ class Member:
 
     @property
     def _capacity(self) -> int:
-        if (link := self._link) and link.is_single:
-            return 1
         concurrency = self._post.concurrency
         return concurrency - max(len(self._overdue) - max(concurrency, _SPARE_PLACES), 0)
 
@@ -177,10 +175,8 @@ class Member:
                 await self._send_join()
         # An event that arrives meanwhile sets it again.
         self._has_more = False
-        sent, was_single = clock(), link.is_single
+        sent = clock()
         taken = await link.take(max(self._capacity - len(self._jobs), 0))
-        if link.is_single and not was_single and self._post.concurrency > 1:
-            log.warning("running one job at a time, because more need cluster version 5")
         self._note(taken["standing"], sent)
         if taken["jobs"] and self._link is link:
             self._engage_stand_in(link)
@@ -191,10 +187,7 @@ class Member:
             return []
         details = {each["id"]: each for each in taken.get("details", ())}
         new_job = partial(Job, timer=self._timer, getpid=os.getpid)
-        jobs = [
-            new_job(each, each["progress"], is_fence=each.get("fence", True), details=details.get(each["id"]))
-            for each in taken["jobs"]
-        ]
+        jobs = [new_job(each, each["progress"], details=details.get(each["id"])) for each in taken["jobs"]]
         self._jobs.update({job.token: _Held(job, link) for job in jobs})
         link.after = taken["after"]
         if taken["has_more"]:
@@ -225,7 +218,7 @@ class Member:
     def _engage_stand_in(self, link: Link) -> None:
         """Only concurrent handlers on an event loop need one."""
         post, engine = self._post, self._engine
-        if self._stand_in or self._error or engine.runtime.blocks or post.concurrency == 1 or link.is_single:
+        if self._stand_in or self._error or engine.runtime.blocks or post.concurrency == 1:
             return
         lease = self._lease_ms / 1000
         limit = post.concurrency * min(lease, post.job_timeout or math.inf)
@@ -237,8 +230,7 @@ class Member:
         if held and held.may_report():
             if self._error and job._is_void:
                 return  # It stays listed, so that `leave` returns it with its progress.
-            # Before cluster version 5, the next claim returns the same attempt.
-            if job._has_seen_loss and job._lost_at is None and job._may_restart and not held.link.is_single:
+            if job._has_seen_loss and job._lost_at is None and job._may_restart:
                 log.warning("job lost: %d: its lease could not be renewed; it restarts if possible", job.id)
                 self._interrupted.append(held)
                 self._changed.set()
@@ -315,8 +307,7 @@ class Member:
                 continue
             if held.job._has_ended or not held.may_report():
                 continue
-            if not held.link.is_single:
-                self._overdue[token] = held.job
+            self._overdue[token] = held.job
             # Its handler may have ended just now, without finding it there.
             if held.job._has_ended:
                 self._overdue.pop(token, None)

@@ -10,7 +10,7 @@ from .patience import Patience
 from .transport import STATUS
 
 _RECONNECT_PAUSE = 0.05
-# The longest silence of a server that has agreed to send something each second, and of an older one.
+# The longest silence of a server that has agreed to send something each second, and of one that has not.
 _SILENCE = 1.5
 _SILENCE_MAX = 20
 

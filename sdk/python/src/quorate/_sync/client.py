@@ -25,7 +25,6 @@ from .._settings import Authority, File, find_access, find_discovery
 from ..types import KeysCondition, KeysOnError, KeysOperation, KeysTransaction
 from .bulk import get_many, scan
 from .caller import Caller
-from .follow import follow
 from .jobs import Queue
 from .keys import Counter, Limit, Register
 from .kv import Kv
@@ -168,15 +167,6 @@ class Client:
     ) -> Iterator[tuple[str, str | bytes]]:
         """Like `counters`. A value that is not UTF-8 comes as bytes."""
         return scan(self._caller, "register", prefix, after, read)
-
-    def follow(self, prefix: str) -> Iterator[dict[str, str | bytes | None]]:
-        """Yields all keys with this prefix as one dict, which may be empty, and then a dict for each change.
-
-        A deleted key has the value None, a counter has its digits, and a value that is not UTF-8 comes as
-        bytes. After the first dict, it waits through any outage, and then yields all differences at once.
-        `kv.follow` keeps the changes of a transaction together; this also works with servers before 0.6.0.
-        """
-        return follow(self._caller, prefix)
 
     def get_counters(self, names: Iterable[str]) -> list[int]:
         """Returns the values in the order of the names. Up to 128 are one snapshot."""
