@@ -116,7 +116,7 @@ pub fn is_idempotency_key(text: &str) -> bool {
 /// use serde_json::json;
 ///
 /// let add = Command::new("counter", "add", json!({}));
-/// assert_eq!(json!(Item::new(&add, &[5])), json!({"counter": {"add": {}}, "Quorate-Fence": 5}));
+/// assert_eq!(json!(Item::new(&add, &[5])), json!({"counter": {"add": {}}, "Quorate-Fence": [5]}));
 /// assert_eq!(
 ///     json!(Item::new(&add, &[5, 9]).atomic()),
 ///     json!({"counter": {"add": {}}, "Quorate-Fence": [5, 9], "Quorate-Atomic": true})
@@ -127,7 +127,6 @@ pub struct Item<'a, C> {
     #[serde(flatten)]
     command: C,
     #[serde(rename = "Quorate-Fence", skip_serializing_if = "<[u64]>::is_empty")]
-    #[serde(serialize_with = "number_or_list")]
     fences: &'a [u64],
     #[serde(rename = "Quorate-Atomic", skip_serializing_if = "std::ops::Not::not")]
     is_atomic: bool,
@@ -143,14 +142,6 @@ impl<'a, C> Item<'a, C> {
     #[must_use]
     pub fn atomic(self) -> Self {
         Self { is_atomic: true, ..self }
-    }
-}
-
-/// Writes a single fence as a number, because release 0.3.0 reads no lists.
-fn number_or_list<S: Serializer>(fences: &[u64], serializer: S) -> Result<S::Ok, S::Error> {
-    match fences {
-        [token] => token.serialize(serializer),
-        _ => fences.serialize(serializer),
     }
 }
 

@@ -46,9 +46,6 @@ pub struct Report {
     /// Up to 20 names that have both a counter and a register.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub shared_names: Vec<String>,
-    /// The free bytes that the server needs for writes once the upgrade is finalized, if that is more than now.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub disk_reserve_after_finalize: Option<u64>,
     /// Why the last DNS look-up of a member has failed, by the member's name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub dns_errors: BTreeMap<String, String>,

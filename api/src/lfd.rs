@@ -34,7 +34,7 @@ pub struct DetailedLfdStatus {
     /// The fields that every detector sends.
     #[serde(flatten)]
     pub status: LfdStatus,
-    /// The number of the last heartbeat that the server has answered; absent up to release 0.5.0.
+    /// The number of the last heartbeat that the server has answered.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub answered: Option<u64>,
     /// The number of the global detector's last heartbeat; absent if none has arrived.

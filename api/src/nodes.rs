@@ -59,7 +59,7 @@ impl Detectors {
 }
 
 /// The body of `POST /v1/cluster/nodes`, which a node sends to its own server. The request is
-/// idempotent, and needs cluster version 3.
+/// idempotent.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema), schemars(rename = "NodeAddresses"))]
 #[serde(deny_unknown_fields)]

@@ -44,7 +44,7 @@ pub struct Overview {
     /// The servers that are missing, including those that the manager has replaced; absent if there are none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub absent: Vec<AbsentServer>,
-    /// The version and the memory of each member; absent up to release 0.3.0.
+    /// The version and the memory of each member.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub processes: Vec<ServerProcess>,
 }

@@ -13,10 +13,10 @@ pub mod fuzz;
 use std::io;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
-use chrono::DateTime;
 use futures_util::future::try_join;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use jiff::Timestamp;
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::error::BackupError;
@@ -68,9 +68,9 @@ pub struct Entries {
 
 impl Part {
     fn day(&self) -> String {
-        DateTime::from_timestamp_millis(self.time_ms.cast_signed())
+        Timestamp::from_millisecond(self.time_ms.cast_signed())
             .unwrap_or_default()
-            .format("%Y%m%d")
+            .strftime("%Y%m%d")
             .to_string()
     }
 

@@ -1,6 +1,8 @@
 //! The names and the bytes of a backup's objects.
 
-use chrono::{DateTime, NaiveDateTime};
+use jiff::Timestamp;
+use jiff::civil::DateTime;
+use jiff::tz::Offset;
 use quorate_api::backup::Manifest;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -119,9 +121,9 @@ fn checksum(bytes: &[u8]) -> String {
 /// The name of a backup: `TIME-CLUSTER`, and `-RUN` if it is scheduled. The time is that of
 /// the writer's clock, so the names do not say which backup is the newest.
 pub(crate) fn name(manifest: &Manifest) -> String {
-    let time = DateTime::from_timestamp_millis(manifest.time_ms.cast_signed()).unwrap_or_default();
+    let time = Timestamp::from_millisecond(manifest.time_ms.cast_signed()).unwrap_or_default();
     let run = manifest.run.map(|run| format!("-{run}")).unwrap_or_default();
-    format!("{}-{:.12}{run}", time.format(TIME), manifest.cluster_id)
+    format!("{}-{:.12}{run}", time.strftime(TIME), manifest.cluster_id)
 }
 
 /// The beginning of a cluster's id, as the names of its objects have it.
@@ -144,9 +146,9 @@ pub(crate) struct Name {
 /// Returns `None` if no backup has such a name.
 pub(crate) fn parse_name(name: &str) -> Option<Name> {
     let mut parts = name.splitn(3, '-');
-    let time = NaiveDateTime::parse_from_str(parts.next()?, TIME).ok()?;
+    let time = Offset::UTC.to_timestamp(DateTime::strptime(TIME, parts.next()?).ok()?).ok()?;
     Some(Name {
-        time_ms: time.and_utc().timestamp_millis().try_into().ok()?,
+        time_ms: time.as_millisecond().try_into().ok()?,
         cluster: parts.next().filter(|cluster| is_short_id(cluster))?.to_owned(),
         run: parts.next().and_then(|run| run.parse().ok()),
     })

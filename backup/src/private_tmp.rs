@@ -5,15 +5,15 @@
 
 use std::path::Path;
 
+use procfs::process::MountInfo;
+
 /// Whether the canonical path `dir` is in a private directory. `mounts` is `/proc/self/mountinfo`.
 pub(crate) fn contains(mounts: &str, dir: &Path) -> bool {
-    let mounts = mounts.lines().filter_map(|line| {
-        let mut fields = line.split(' ').skip(3);
-        Some((fields.next()?, fields.next()?))
-    });
+    let mounts = mounts.lines().filter_map(|line| MountInfo::from_line(line).ok());
     // The deepest mount decides. Among those at one place, the last one hides the others.
-    let nearest = mounts.filter(|(_, place)| dir.starts_with(place)).max_by_key(|(_, place)| place.len());
-    nearest.is_some_and(|(source, _)| source.contains("/systemd-private-"))
+    let above = mounts.filter(|mount| dir.starts_with(&mount.mount_point));
+    let nearest = above.max_by_key(|mount| mount.mount_point.as_os_str().len());
+    nearest.is_some_and(|mount| mount.root.contains("/systemd-private-"))
 }
 
 #[cfg(test)]

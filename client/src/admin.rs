@@ -41,8 +41,7 @@ impl Client {
         decode(self.call(&request, self.deadline()).await?, true)
     }
 
-    /// Replaces the permissions of a token. It keeps its secret, sessions, schedules and idempotency keys. This
-    /// needs cluster version 6.
+    /// Replaces the permissions of a token. It keeps its secret, sessions, schedules and idempotency keys.
     pub async fn update_token(&self, update: &TokenUpdate) -> Result<Reply<TokenChanged>> {
         // The same permissions again change nothing.
         let request = Request::post(paths::cluster::PERMISSIONS, body(update), Repeat::Harmless);

@@ -9,7 +9,7 @@ use crate::{BatchCommand, Client, Error, Reply, Result, decode};
 
 impl Client {
     /// Applies up to 1,024 commands of any services, in order and exactly once, or none of
-    /// them. Returns their replies. This needs cluster version 4; an older cluster refuses the batch.
+    /// them. Returns their replies.
     ///
     /// ```no_run
     /// # async fn example(client: quorate_client::Client) -> quorate_client::Result<()> {

@@ -8,7 +8,7 @@ use quorate_services::chat::{Chat as Service, Command, Message, TAKEOVER};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{Client, Error, Position, ReadLevel, Reply, Result, Watch};
+use super::{Client, Position, ReadLevel, Reply, Result, Watch};
 
 /// The number of messages that one request reads.
 const PAGE: &str = "500";
@@ -132,20 +132,9 @@ impl Client {
     /// commands of that session are then refused with `taken_over`.
     ///
     /// # Errors
-    /// Refused with `active_elsewhere` if the device is in use and the cluster version is below 3.
+    /// As [`Self::chat`].
     pub async fn take_over_chat(&self, name: &str, device: &str) -> Result<(Chat, Reply<ChatLogin>)> {
-        // The plain login comes first, because it works in every cluster version.
-        let mut in_use = match self.chat(name, device).await {
-            Err(Error::Refused(refused)) if refused.refusal.as_deref() == Some("active_elsewhere") => refused,
-            result => return result,
-        };
-        match self.chat(name, &format!("{device}{TAKEOVER}")).await {
-            Err(error) if error.is_refusal("bad_name") => {
-                in_use.detail += ". A takeover needs cluster version 3: see `quorate cluster version`";
-                Err(Error::Refused(in_use))
-            }
-            result => result,
-        }
+        self.chat(name, &format!("{device}{TAKEOVER}")).await
     }
 }
 

@@ -34,7 +34,8 @@ const LOG_PAGE: u32 = 1_000;
 const ONE_SERVER_PATIENCE: Duration = Duration::from_secs(2);
 
 /// A membership change that an operator can make.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum MembershipChange {
     /// Makes a learner a voter.
     Promote,
@@ -47,11 +48,7 @@ pub enum MembershipChange {
 impl MembershipChange {
     /// The name of the change in the HTTP API and on the command line, such as `promote`.
     pub fn name(self) -> &'static str {
-        match self {
-            Self::Promote => "promote",
-            Self::Demote => "demote",
-            Self::Remove => "remove",
-        }
+        self.into()
     }
 }
 

@@ -121,12 +121,6 @@ impl Error {
         }
     }
 
-    /// Whether a server does not know a command, or may not apply it before an upgrade is finalized.
-    pub(crate) fn is_too_new(&self) -> bool {
-        let is_unknown = |refused: &Refused| !refused.is_by_service() && matches!(refused.status, 400 | 404);
-        self.refused().is_some_and(is_unknown) && !self.finds_no_server()
-    }
-
     /// Corrects the failure of a request for one named server: the other servers may be up.
     pub(crate) fn at_named_server(mut self, name: &str) -> Self {
         if let Self::NotApplied(failure) = &mut self

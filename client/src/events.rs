@@ -2,13 +2,10 @@
 
 use std::collections::HashSet;
 
-use futures_util::StreamExt as _;
-use futures_util::stream::FuturesUnordered;
 use quorate_api::events::{ClusterEvent, ClusterEvents};
 use quorate_api::paths;
 
-use super::request::Request;
-use super::{Client, Reply, Result, servers};
+use super::{Client, Reply, Result};
 
 /// A [`ClusterEventReader`] begins to forget ids at this number. A server keeps half as many events.
 const REMEMBERED: usize = 2_000;
@@ -30,20 +27,7 @@ impl Client {
     }
 
     async fn get_events(&self, query: Vec<(&str, String)>) -> Result<Reply<ClusterEvents>> {
-        let error = match self.get(paths::cluster::EVENTS, query.clone()).await {
-            Err(error) if error.refused().is_some_and(|refused| refused.status == 404) => error,
-            result => return result,
-        };
-        // A server of release 0.2.0 has no events. During an upgrade, another one has.
-        let urls: Vec<String> = self.inner.transport.servers.all().iter().map(servers::name).collect();
-        let ask = |url| self.ask_only(url, Request::get(paths::cluster::EVENTS, query.clone()));
-        let mut asked: FuturesUnordered<_> = urls.iter().map(String::as_str).map(ask).collect();
-        while let Some(result) = asked.next().await {
-            if result.is_ok() {
-                return result;
-            }
-        }
-        Err(error)
+        self.get(paths::cluster::EVENTS, query).await
     }
 }
 

@@ -1,8 +1,7 @@
 //! Fenced handles, whose commands are applied only while locks or jobs are held.
 //!
-//! Builds before release 0.2.0 ignore the header `Quorate-Fence`, and a proxy may drop it. So a single
-//! command also says in its URL that it is fenced, and a batch has the fences in its items. Every
-//! server that does not check fences refuses both forms.
+//! A proxy may drop the header `Quorate-Fence`. So a single command also says in its URL that it is
+//! fenced, and a batch has the fences in its items.
 
 use quorate_api::service::FENCED;
 
@@ -28,7 +27,7 @@ impl Client {
     }
 
     /// Like [`Client::fenced`], with up to 16 tokens of locks or jobs, which must all be held. They
-    /// replace the tokens of this handle. More than one needs cluster version 4.
+    /// replace the tokens of this handle.
     #[must_use]
     pub fn fenced_by(&self, tokens: impl IntoIterator<Item = u64>) -> Self {
         let mut fences: Vec<u64> = tokens.into_iter().collect();

@@ -15,8 +15,7 @@
 use std::{env, fmt};
 
 use quorate_api::paths;
-use quorate_api::problem::code;
-use quorate_api::service::{MAX_FENCES, NOT_FINALIZED};
+use quorate_api::service::MAX_FENCES;
 use quorate_services::jobs::{JobRow, State};
 use tokio::time::Instant;
 
@@ -114,7 +113,11 @@ impl Client {
             self.learn_cluster(deadline).await?;
             self.drop_completed_job().await;
         }
-        self.with_all_fences(deadline, |fences| self.send_with_all(commands, fences, deadline)).await
+        self.with_all_fences(
+            deadline,
+            |fences| async move { self.send_fenced(commands, &fences, deadline).await },
+        )
+        .await
     }
 
     /// Calls `send` with the handle's own fences and the inherited ones.
@@ -186,21 +189,6 @@ impl Client {
         }
         Ok(fences)
     }
-
-    async fn send_with_all(
-        &self,
-        commands: &Commands<'_>,
-        fences: Vec<u64>,
-        deadline: Instant,
-    ) -> Result<Sent> {
-        let required = self.fences.len().max(1);
-        match self.send_fenced(commands, &fences, deadline).await {
-            Err(error) if fences.len() > required && may_take_only_one_fence(&error) => {
-                self.send_fenced(commands, &fences[..required], deadline).await
-            }
-            result => result,
-        }
-    }
 }
 
 /// Whether this only keeps or returns what the process holds. It must work after an outer lock is lost,
@@ -217,13 +205,4 @@ fn renews_or_releases(commands: &Commands<'_>) -> bool {
             | ("quorate-queues", "renew" | "postpone")
             | ("chat", "logout")
     )
-}
-
-/// Whether a cluster before version 4 answers a list of fences like this. For release 0.3.0, a list is
-/// malformed. A command that is malformed itself gets the same error again.
-fn may_take_only_one_fence(error: &Error) -> bool {
-    error.refused().is_some_and(|refused| match &refused.refusal {
-        Some(refusal) => refusal == NOT_FINALIZED,
-        None => refused.code == code::BAD_REQUEST && refused.problem.get("hook").is_none(),
-    })
 }

@@ -133,7 +133,7 @@ fn has_ended(state: State) -> bool {
 /// Fails if the job is done, but its result was not stored.
 fn require_result(found: Reply<JobResult>) -> Result<Reply<JobResult>> {
     let reported = serde_json::from_str::<TracedJob>(&found.body).ok().and_then(|job| job.result_error);
-    // During an upgrade, an older server returns the placeholder itself.
+    // A server of release 0.6.0 returns the placeholder itself.
     let stored = found.result.as_deref().and_then(why_not_stored).map(str::to_owned);
     let Some(cause) = reported.or(stored) else { return Ok(found) };
     let detail = format!(
@@ -225,7 +225,7 @@ impl Jobs {
     /// first job, even if that has ended.
     ///
     /// The key lasts for `unique_for`. With `None`, it lasts for 24 hours, or until the job has ended if
-    /// that is later. Needs cluster version 4.
+    /// that is later.
     ///
     /// # Errors
     /// As [`Jobs::submit`].
@@ -248,7 +248,7 @@ impl Jobs {
         self.client.service::<queues::Queues>().call(&queues::Command::Submit(submit)).await
     }
 
-    /// Submits a job with any options, and says whether it was created. Needs cluster version 5.
+    /// Submits a job with any options, and says whether it was created.
     ///
     /// ```no_run
     /// # async fn example(client: quorate_client::Client) -> quorate_client::Result<()> {
@@ -271,7 +271,7 @@ impl Jobs {
     }
 
     /// Like [`Jobs::enqueue`], for a job that never starts twice. Where another job would run again, it becomes a
-    /// dead letter. Needs cluster version 6.
+    /// dead letter.
     ///
     /// # Errors
     /// As [`Jobs::submit`].
@@ -413,7 +413,7 @@ impl Jobs {
     }
 
     /// Keeps the jobs of a queue from starting, and creates the queue if there is none. Running jobs
-    /// continue. Needs cluster version 4.
+    /// continue.
     ///
     /// # Errors
     /// Refused with `bad_name` or `too_many_queues`.
@@ -431,7 +431,7 @@ impl Jobs {
         self.client.service::<queues::Queues>().call(&resume).await
     }
 
-    /// Sets or removes a rate limit of a queue, and returns both of its limits. Needs cluster version 6.
+    /// Sets or removes a rate limit of a queue, and returns both of its limits.
     ///
     /// # Errors
     /// Refused with `bad_rate` or `too_many_queues`, and a removal with `unknown_queue`.

@@ -39,7 +39,6 @@ mod error;
 mod events;
 mod exchange;
 mod fence;
-mod follow;
 mod group;
 mod hooks;
 mod inherited;
@@ -106,11 +105,10 @@ pub use cluster::MembershipChange;
 pub use error::{AttemptEnd, Error, ErrorKind, Failure, Refused, TRIED_KEPT, Tried};
 pub use events::ClusterEventReader;
 pub use exchange::{CacheStats, Exchange, Ordered, Orders, OrdersQuery, Stock};
-pub use follow::{Follow, KeyChanges};
 pub use group::Group;
 pub use hooks::{Call, Hooks};
 pub use jobs::{JobList, JobResult, JobState, Jobs, NewJob, Purged, RingView, Submitted};
-pub use kv::{Kv, KvEntry, KvFollow, KvList};
+pub use kv::{KeyChanges, Kv, KvEntry, KvFollow, KvList};
 pub use local::{LocalReply, LocalRequest};
 pub use locks::{
     ClaimState, DEFAULT_TTL, Election, Forced, Holder, Lease, LeaseKeys, LeaseLock, LeaseLocks, LeaseRow,

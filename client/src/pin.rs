@@ -35,7 +35,7 @@ impl Pin {
 
     /// Checks the cluster id of a response. The first successful response sets the client's
     /// cluster. Error responses do not set it, because they may come from a detector or a peer port
-    /// at a wrong address. A response without an id, from an older server, is accepted.
+    /// at a wrong address. A response without an id is accepted, because a proxy may drop the header.
     ///
     /// # Errors
     /// The id in the response, if it is another cluster's.

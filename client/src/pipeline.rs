@@ -79,8 +79,7 @@ impl Pipeline {
     }
 
     /// Sets a key of 1 to 256 printable ASCII characters. For 24 hours, the same commands with the same key
-    /// get the first replies and change nothing, from any process with this access token. Needs cluster
-    /// version 5.
+    /// get the first replies and change nothing, from any process with this access token.
     #[must_use]
     pub fn idempotency_key(self, key: impl Into<String>) -> Self {
         Self { idempotency_key: Some(key.into()), ..self }

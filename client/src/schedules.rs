@@ -6,7 +6,7 @@ use quorate_services::schedules::{
 
 use crate::{Client, ReadLevel, Reply, Result};
 
-/// A handle on the job schedules. They need cluster version 5.
+/// A handle on the job schedules.
 #[derive(Debug, Clone)]
 pub struct Schedules {
     client: Client,
@@ -70,7 +70,7 @@ impl Schedules {
         self.call(Command::Resume(self.named(name))).await
     }
 
-    /// Submits the job of a schedule now, even if that is paused. Needs cluster version 6.
+    /// Submits the job of a schedule now, even if that is paused.
     ///
     /// # Errors
     /// Refused with `unknown_schedule`, or as [`Jobs::submit`](crate::Jobs::submit).

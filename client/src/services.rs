@@ -191,7 +191,7 @@ pub struct ListQuery {
 
 impl Client {
     /// Returns the OpenAPI 3.1 description of a server and its services. This also works without a
-    /// primary. A server of release 0.2.0 refuses it with the code `not_found`.
+    /// primary.
     pub async fn openapi(&self) -> Result<Reply<serde_json::Value>> {
         self.get(quorate_api::paths::OPENAPI, Vec::new()).await
     }

@@ -35,8 +35,7 @@ type Events = BoxStream<'static, Result<ServerSent, String>>;
 /// A watch. It only makes progress in [`Watch::next`], and buffers no events in the background.
 pub struct Watch {
     client: Client,
-    /// `None`: all services. The data of an event then also has `service` and `topic`.
-    service: Option<String>,
+    service: String,
     topics: Vec<String>,
     /// Empty if there are `topics`.
     prefix: String,
@@ -87,7 +86,7 @@ impl Client {
     pub fn watch(&self, service: &str, topics: &[&str], from: Option<Position>) -> Watch {
         Watch {
             client: self.clone(),
-            service: Some(service.to_owned()),
+            service: service.to_owned(),
             topics: topics.iter().map(ToString::to_string).collect(),
             prefix: String::new(),
             position: from,
@@ -118,11 +117,6 @@ impl Client {
     /// ```
     pub fn watch_prefix(&self, service: &str, prefix: &str, from: Option<Position>) -> Watch {
         Watch { prefix: prefix.to_owned(), ..self.watch(service, &[], from) }
-    }
-
-    /// Like [`Client::watch_prefix`], for the events of all services.
-    pub(crate) fn watch_all_services(&self, prefix: &str, from: Position) -> Watch {
-        Watch { service: None, ..self.watch_prefix("", prefix, Some(from)) }
     }
 }
 
@@ -185,7 +179,7 @@ impl Watch {
         transport.moved.notify_one();
     }
 
-    /// Reads a stream. Older servers ignore the wish for frequent keep-alives.
+    /// Reads a stream. A proxy may drop the wish for frequent keep-alives.
     fn events(&mut self, response: reqwest::Response) -> Events {
         if response
             .headers()
@@ -289,10 +283,7 @@ impl Watch {
         history: &mut History,
         deadline: Instant,
     ) -> Result<Events, Option<Error>> {
-        let mut query = match &self.service {
-            Some(service) => vec![("service", service.clone())],
-            None => vec![("events", "message".to_owned())],
-        };
+        let mut query = vec![("service", self.service.clone())];
         query.extend(self.topics.iter().map(|topic| ("topic", topic.clone())));
         if !self.prefix.is_empty() {
             query.push(("prefix", self.prefix.clone()));

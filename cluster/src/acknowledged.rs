@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_storage::raft_types::{LogId, NodeId, Vote};
 use tokio::sync::watch;
 
@@ -26,7 +26,7 @@ pub(crate) struct Acknowledged {
 impl Acknowledged {
     /// Records that `id` has acknowledged all entries up to `upto` to the primary of `vote`.
     pub(crate) fn note(&self, id: NodeId, vote: Vote, upto: LogId) {
-        let mut known = self.lock();
+        let mut known = self.upto.lock();
         let (of, before) = known.entry(id).or_insert((vote, upto));
         if *of != vote || *before < upto {
             (*of, *before) = (vote, upto);
@@ -35,14 +35,14 @@ impl Acknowledged {
 
     /// Returns the last index that `id` acknowledged to this node as the primary of `term`, or 0.
     pub(crate) fn upto(&self, id: NodeId, term: u64) -> u64 {
-        let known = self.lock().get(&id).copied();
+        let known = self.upto.lock().get(&id).copied();
         known.filter(|(of, _)| of.leader_id.term == term).map_or(0, |(_, upto)| upto.index)
     }
 
     /// Handles a report from `id` to the primary of `vote` that its log lacks the entry `lacks`.
     /// Returns true, and records `id` as reverted, if `id` had acknowledged that entry.
     pub(crate) fn conflicts(&self, id: NodeId, vote: Vote, lacks: LogId) -> bool {
-        let acknowledged = match self.lock().get(&id) {
+        let acknowledged = match self.upto.lock().get(&id) {
             Some((of, upto)) if *of == vote && upto.index >= lacks.index => *upto,
             _ => return false,
         };
@@ -88,7 +88,7 @@ impl Acknowledged {
 
     /// Drops the records of servers that are no longer members. Node ids are never reused.
     pub(crate) fn retain(&self, member: impl Fn(&NodeId) -> bool) {
-        self.lock().retain(|id, _| member(id));
+        self.upto.lock().retain(|id, _| member(id));
         self.retain_reversions(|reversion| member(&reversion.node_id));
     }
 
@@ -104,10 +104,6 @@ impl Acknowledged {
             reverted.retain(keep);
             reverted.len() < before
         });
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, (Vote, LogId)>> {
-        self.upto.lock()
     }
 }
 

@@ -124,7 +124,7 @@ impl PeerNetwork {
     /// Returns the lane to a member for heartbeats, votes and transfers. Bulk data never delays
     /// them, and an election does not wait for a new connection.
     pub(crate) fn control(&self, target: NodeId, info: &NodeInfo) -> Arc<Lane> {
-        let mut control = self.control_lanes();
+        let mut control = self.control.lock();
         if let Some(lane) = control.get(&target).filter(|lane| lane.peer() == info.peer) {
             return Arc::clone(lane);
         }
@@ -135,11 +135,7 @@ impl PeerNetwork {
 
     /// Drops the control lanes to nodes that are no longer members.
     pub(crate) fn retain(&self, members: impl Fn(&NodeId) -> bool) {
-        self.control_lanes().retain(|id, _| members(id));
-    }
-
-    fn control_lanes(&self) -> MutexGuard<'_, HashMap<NodeId, Arc<Lane>>> {
-        self.control.lock()
+        self.control.lock().retain(|id, _| members(id));
     }
 
     fn endpoint(&self, target: NodeId, info: &NodeInfo) -> Endpoint {

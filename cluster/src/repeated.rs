@@ -12,7 +12,7 @@
 
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Counts failures of one kind and decides when to log them.
@@ -40,7 +40,7 @@ impl Repeated {
     /// Counts a failure. Returns `Some(n)` when it should be logged now: `n` is the number of
     /// failures since the last log line, including this one.
     pub fn note(&self) -> Option<u64> {
-        let mut series = self.series();
+        let mut series = self.series.lock();
         series.failures += 1;
         if series.logged.is_some_and(|logged| logged.elapsed() < self.period) {
             return None;
@@ -53,16 +53,12 @@ impl Repeated {
     /// failures have happened since the last log line. It returns `Some` at most once in a period,
     /// so that a resource that alternates between failure and success does not fill the log.
     pub fn over(&self) -> Option<u64> {
-        let mut series = self.series();
+        let mut series = self.series.lock();
         if series.failures == 0 || series.over.is_some_and(|over| over.elapsed() < self.period) {
             return None;
         }
         series.over = Some(Instant::now());
         Some(std::mem::take(&mut series.failures))
-    }
-
-    fn series(&self) -> MutexGuard<'_, Series> {
-        self.series.lock()
     }
 }
 

@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_service::Millis;
 use tokio::time::Instant;
 
@@ -59,20 +59,20 @@ impl UptimeClock {
     /// Reads the clock, as the primary of `term`. `logged` is the uptime of a state that
     /// has all entries of earlier terms.
     pub(crate) fn times(&self, term: u64, logged: Millis) -> Times {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let reading = state.read(term, logged);
         Times { uptime: reading.millis().max(logged), stopped: reading.stopped.as_millis() as Millis }
     }
 
     /// Reads the clock, if it has begun in `term`.
     pub(crate) fn times_in(&self, term: u64) -> Option<Times> {
-        let has_begun = self.lock().reading.as_ref().is_some_and(|reading| reading.term == term);
+        let has_begun = self.state.lock().reading.as_ref().is_some_and(|reading| reading.term == term);
         has_begun.then(|| self.times(term, 0))
     }
 
     /// Returns the current uptime, if the clock runs in `term`.
     pub(crate) fn if_running(&self, term: u64) -> Option<Millis> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let reading = state.reading.as_mut().filter(|reading| reading.term == term)?;
         reading.advance();
         (reading.at < reading.runs_until).then(|| reading.millis())
@@ -80,13 +80,13 @@ impl UptimeClock {
 
     /// Whether [`Self::confirm`] was called in `term`. Until then, a clock that stands may be about to run.
     pub(crate) fn is_checked(&self, term: u64) -> bool {
-        self.lock().reading.as_ref().is_some_and(|reading| reading.term == term && reading.is_checked)
+        self.state.lock().reading.as_ref().is_some_and(|reading| reading.term == term && reading.is_checked)
     }
 
     /// Records that the primary accepts writes, and that a majority answered it `silence` ago. Entries
     /// that wait longer than that make the evidence older.
     pub(crate) fn confirm(&self, term: u64, logged: Millis, silence: Duration) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let age = state.waiting_since.map_or(silence, |since| since.elapsed().max(silence));
         let reading = state.read(term, logged);
         reading.runs_until = reading.runs_until.max(reading.at + self.grace.saturating_sub(age));
@@ -95,20 +95,16 @@ impl UptimeClock {
 
     /// Records that an entry is proposed.
     pub(crate) fn begin_entry(&self) -> InFlight<'_> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.in_flight += 1;
         state.waiting_since.get_or_insert_with(Instant::now);
         InFlight(self)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
     }
 }
 
 impl Drop for InFlight<'_> {
     fn drop(&mut self) {
-        let mut state = self.0.lock();
+        let mut state = self.0.state.lock();
         state.in_flight -= 1;
         // Under load there is always an old entry in flight. What counts is that entries finish.
         state.waiting_since = (state.in_flight > 0).then(Instant::now);

@@ -621,8 +621,7 @@ pub fn passes_overload(registry: &Registry, service: &str, body: &[u8]) -> bool 
 /// or releases what a client holds, or administers the cluster. A delete may need a new session.
 pub fn passes_low_disk(registry: &Registry, service: &str, body: &[u8]) -> bool {
     match service {
-        SESSION_SERVICE | ACCESS_SERVICE => true,
-        SYSTEM_SERVICE => !matches!(codec::decode(body), Ok(SystemCommand::Finalize(_))),
+        SESSION_SERVICE | ACCESS_SERVICE | SYSTEM_SERVICE => true,
         name => all_services(registry, name, body, |service, body| {
             service.frees_space(body) || service.runs_when_full(body) || service.passes_overload(body)
         }),

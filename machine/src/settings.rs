@@ -138,6 +138,7 @@ pub const CLUSTER_NAME: &str = "cluster-name";
 pub const FENCE_ORIGINAL: &str = "fence-original";
 /// The name of the setting with which a person confirmed a loss, up to release 0.6.0.
 pub const REPLACES: &str = "replaces";
+/// It has no effect, but old logs set it.
 const CALL_FORMER_PEERS: &str = "call-former-peers";
 const CHECKPOINT_INTERVAL: &str = "checkpoint-interval";
 const EVENT_RETENTION: &str = "event-retention";
@@ -320,7 +321,7 @@ impl Settings {
 
     /// The names of all settings, in order.
     pub fn names() -> impl Iterator<Item = &'static str> {
-        KNOWN.iter().map(|known| known.name)
+        KNOWN.iter().map(|known| known.name).filter(|name| *name != CALL_FORMER_PEERS)
     }
 
     /// The name of the cluster, if it has one.

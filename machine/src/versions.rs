@@ -1,5 +1,6 @@
 //! The versions that the cluster has finalized. They decide how commands are applied, so that an old
-//! build and a new one have the same state during an upgrade.
+//! build and a new one have the same state during an upgrade, and so that old logs and archives replay to
+//! their hashes. The table names what each version changes in `apply`.
 //!
 //! | cluster version | release | what it adds |
 //! |---|---|---|
@@ -20,28 +21,24 @@ use serde::de::value::U32Deserializer;
 use serde::de::{DeserializeOwned, Expected, Unexpected};
 use serde::{Deserialize, Serialize};
 
-use crate::delta::{BATCH_SERVICE, Command, RESERVED_PREFIX};
-use crate::envelope;
+use crate::delta::{BATCH_SERVICE, RESERVED_PREFIX};
 
 /// The highest cluster version that this build supports.
 pub const CLUSTER_VERSION: u32 = VERSION_7;
-/// The cluster version of the first release. Lower ones keep the texts of refusals in the state, and
-/// their servers stop at commands that they do not know.
+/// The oldest cluster version at which servers serve clients. They open and replay the data of all versions.
+pub const OLDEST_SERVED: u32 = VERSION_6;
+/// The cluster version of release 0.2.0. Lower ones keep the texts of refusals in the state.
 pub const FIRST_RELEASE: u32 = 2;
-/// The cluster version after the first release. Until it is finalized, servers of release 0.2.0 may
-/// be members, or may return. So rows, events, messages and files must stay as they know them.
+/// The cluster version of release 0.3.0.
 pub const VERSION_3: u32 = 3;
-/// The cluster version of release 0.4.0. Until it is finalized, servers of 0.2.0 and 0.3.0 may be
-/// members, or may return.
+/// The cluster version of release 0.4.0.
 pub const VERSION_4: u32 = 4;
-/// The cluster version of release 0.5.0. Until it is finalized, servers of 0.2.0 to 0.4.0 may be
-/// members, or may return.
+/// The cluster version of release 0.5.0.
 pub const VERSION_5: u32 = 5;
-/// The cluster version of release 0.6.0. Until it is finalized, servers of 0.2.0 to 0.5.0 may be
-/// members, or may return.
+/// The cluster version of release 0.6.0.
 pub const VERSION_6: u32 = 6;
 /// The cluster version after release 0.6.0. Until it is finalized, servers of 0.6.0 may be members,
-/// or may return.
+/// or may return. So rows, events, messages and files must stay as they know them.
 pub const VERSION_7: u32 = 7;
 
 const FINALIZED: Table<(), Versions> = Table::new("versions");
@@ -94,6 +91,11 @@ impl Versions {
         cluster.into_iter().chain(services).collect()
     }
 
+    /// Whether servers serve clients at these versions. Otherwise they wait for `finalize`.
+    pub fn are_served(&self) -> bool {
+        self.cluster >= OLDEST_SERVED
+    }
+
     /// Whether every member is sure to know this encoded command of a service.
     pub fn has_command(&self, service: &str, body: &[u8]) -> bool {
         self.services.get(service).is_some_and(|version| !version.lacks(body))
@@ -111,20 +113,6 @@ impl Versions {
             true => Some(ServiceVersion { version: u32::MAX, commands: UNLIMITED }),
             false => self.services.get(service).copied(),
         }
-    }
-}
-
-/// The cluster version from which the log may contain `command`. Before it, a server with an older
-/// build would stop at the entry. From [`FIRST_RELEASE`] on, servers skip services that are too new.
-pub fn needed_to_log(command: &Command) -> u32 {
-    if command.service == BATCH_SERVICE {
-        if envelope::has_key(&command.body) { VERSION_5 } else { VERSION_4 }
-    } else if command.fence.is_some() {
-        VERSION_3
-    } else if command.service.starts_with(RESERVED_PREFIX) {
-        FIRST_RELEASE
-    } else {
-        1
     }
 }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use crate::panics::contain;
 use foldhash::fast::RandomState;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_machine::access::{CLUSTER, Grant, Level, Principal};
 use quorate_machine::delta::{Author, Command, Delta};
 use quorate_machine::{Reader, Registry, Share, envelope};
@@ -182,18 +182,14 @@ pub(crate) fn denial(missing: &Missing) -> Reply {
 pub(crate) struct Known(Arc<Mutex<HashMap<[u8; 32], User, RandomState>>>);
 
 impl Known {
-    fn users(&self) -> MutexGuard<'_, HashMap<[u8; 32], User, RandomState>> {
-        self.0.lock()
-    }
-
     /// Returns the user of a token, if it was valid at this revision of the permissions.
     pub(crate) fn get(&self, hash: &[u8; 32], permissions: u64) -> Option<User> {
-        let users = self.users();
+        let users = self.0.lock();
         users.get(hash).filter(|user| user.author().checked == permissions).cloned()
     }
 
     pub(crate) fn insert(&self, hash: [u8; 32], user: User) {
-        let mut users = self.users();
+        let mut users = self.0.lock();
         if users.len() >= MAX_KNOWN {
             users.clear();
         }

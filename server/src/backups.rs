@@ -29,7 +29,6 @@ use quorate_api::events::EventKind;
 use quorate_backup::{BackupError, Credentials, Depth, FORMAT, Listing, Location, Upload};
 use quorate_cluster::node::{Consent, Node, ProbeReader, ReadLevel};
 use quorate_machine::backups::{Record, Run, Schedule};
-use quorate_machine::versions::FIRST_RELEASE;
 use quorate_machine::{SystemCommand, secrets};
 use quorate_policy::epochs::{Locations, SHORT_WAIT};
 use quorate_storage::store::FlushMeta;
@@ -135,7 +134,7 @@ impl Backups {
     pub(crate) async fn destination(&self, to: &str) -> Result<Location> {
         secrets::refuse("the location", to).map_err(Error::BadLocation)?;
         let location = self.open(to).await?;
-        // The command line of 0.2.0 makes such a path of `s3:/bucket`.
+        // A program that resolves `s3:/bucket` as a relative path gives such a one.
         if location.dir().is_some_and(|dir| dir.iter().any(|part| part.eq_ignore_ascii_case("s3:"))) {
             return Err(Error::BadLocation(format!(
                 "{to} is a directory on the server's machine, but looks like a mistyped URL. Write s3://BUCKET/PATH"
@@ -208,12 +207,7 @@ impl Backups {
             .inspect_err(report)?;
         tracing::info!(to, "requested backup started");
         let backup = self.write(&destination, None).await.inspect_err(report)?;
-        // Servers of earlier versions would stop at the record.
-        let can_record = self.pipeline.look(|reader| Ok(reader.versions().cluster >= FIRST_RELEASE))?;
-        if current
-            && can_record
-            && let Err(error) = self.record(&backup, to).await
-        {
+        if current && let Err(error) = self.record(&backup, to).await {
             tracing::warn!(%error, "backup written, but not recorded for the metrics");
         }
         Ok(Created { backup, server: self.node.name().to_owned(), current })

@@ -41,8 +41,6 @@ pub(crate) async fn report(
     let (node, mut report) = (pipeline.node(), Report::default());
     let (checkup, inspected, verdict, unconditional) =
         tokio::join!(measure(node), backups.inspect(), backups.check_restore(), backups.unconditional());
-    report.disk_reserve_after_finalize =
-        Some(node.room().reserve).filter(|bytes| *bytes > node.disk_reserve());
     let dns_error = |to: &Link| Some((to.name.clone(), Resolver::system().failure(host_of(&to.peer))?));
     report.dns_errors = checkup.links.iter().filter_map(dns_error).collect();
     report.checkup = checkup;
@@ -141,7 +139,7 @@ async fn measure(node: &Node) -> Checkup {
 
 fn disk(dir: &Path) -> Checkup {
     let (space, fsync) = (rustix::fs::statvfs(dir).ok(), fsync_p99(dir));
-    let open = std::fs::read_dir("/proc/self/fd").ok().map(|files| files.count() as u64);
+    let open = procfs::process::Process::myself().and_then(|it| it.fd_count()).ok().map(|files| files as u64);
     Checkup {
         fsync_p99_us: fsync.as_ref().ok().map(|time| time.as_micros() as u64),
         disk_error: fsync.err().map(|error| error.to_string()),

@@ -3,19 +3,19 @@
 use std::time::Duration;
 
 use quorate_cluster::node::Node;
-use quorate_machine::{CLUSTER_NAME, Settings};
+use quorate_machine::CLUSTER_NAME;
 use tokio::sync::watch;
 
 use crate::pipeline::deadline;
 
 const POLL: Duration = Duration::from_millis(200);
 
-/// Returns when the cluster has a name, or `stop` becomes true. Before cluster version 5, it waits.
+/// Returns when the cluster has a name, or `stop` becomes true. An old cluster gets it after `finalize`.
 pub(crate) async fn propose(node: Node, name: String, mut stop: watch::Receiver<bool>) {
     while !*stop.borrow() {
         if node.ready()
-            && let Ok((version, Ok(settings))) =
-                node.state().read(|reader| (reader.versions().cluster, reader.settings()))
+            && let Ok((true, Ok(settings))) =
+                node.state().read(|reader| (reader.versions().are_served(), reader.settings()))
         {
             match settings.cluster_name() {
                 Some(current) if current == name => return,
@@ -28,7 +28,6 @@ pub(crate) async fn propose(node: Node, name: String, mut stop: watch::Receiver<
                         "the cluster has another name than --cluster-name"
                     );
                 }
-                None if Settings::check_version(CLUSTER_NAME, version).is_err() => {}
                 // The next round shows whether it has worked.
                 None => drop(node.set(CLUSTER_NAME, &name, deadline()).await),
             }

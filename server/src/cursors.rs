@@ -7,7 +7,7 @@
 use std::collections::{HashMap, HashSet, VecDeque};
 
 use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_cluster::node::CursorTable;
 use quorate_ports::shares::{Claimant, TokenHash, reserve};
 use quorate_redis::Reply;
@@ -41,13 +41,9 @@ impl Cursors {
         Self(Mutex::new(Positions { next, keys: HashMap::new(), owners: HashMap::new() }))
     }
 
-    fn positions(&self) -> MutexGuard<'_, Positions> {
-        self.0.lock()
-    }
-
     /// Returns a cursor for what follows `key`.
     pub(crate) fn after(&self, key: Bytes, claimant: Claimant) -> u64 {
-        let positions = &mut *self.positions();
+        let positions = &mut *self.0.lock();
         let cursor = positions.next;
         positions.next += 1;
         positions.keys.insert(cursor, key);
@@ -75,12 +71,12 @@ impl Cursors {
 
     /// The tokens that have cursors.
     pub(crate) fn tokens(&self) -> HashSet<TokenHash> {
-        self.positions().owners.keys().flatten().copied().collect()
+        self.0.lock().owners.keys().flatten().copied().collect()
     }
 
     /// Forgets the cursors of these tokens.
     pub(crate) fn end_held_by(&self, tokens: &HashSet<TokenHash>) {
-        let Positions { keys, owners, .. } = &mut *self.positions();
+        let Positions { keys, owners, .. } = &mut *self.0.lock();
         let ended = tokens.iter().filter_map(|token| owners.remove(&Some(*token)));
         for cursor in ended.flat_map(|owner| owner.cursors) {
             keys.remove(&cursor);
@@ -90,7 +86,7 @@ impl Cursors {
 
 impl CursorTable for Cursors {
     fn key(&self, cursor: u64) -> Option<Bytes> {
-        self.positions().keys.get(&cursor).cloned()
+        self.0.lock().keys.get(&cursor).cloned()
     }
 }
 

@@ -2,7 +2,7 @@
 
 mod keys;
 mod keyspace;
-pub(crate) mod legacy;
+mod legacy;
 
 use std::borrow::Cow;
 use std::fmt::Debug;

@@ -5,7 +5,6 @@ use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use quorate_machine::delta::Command;
-use quorate_machine::versions::VERSION_6;
 use quorate_service::{Millis, Refusal, codec};
 use quorate_services::schedules::{self, MAX_CRON_BYTES, Timing};
 
@@ -56,13 +55,8 @@ pub(crate) fn first_after(timing: &Timing, time: Millis) -> Result<Millis, Timin
 }
 
 fn parse(expression: &str) -> Result<Cron, croner::CronError> {
-    parse_as(expression, true)
-}
-
-/// Releases before 0.6.0 read no step that begins at a number, such as `0/15`.
-fn parse_as(expression: &str, has_open_steps: bool) -> Result<Cron, croner::CronError> {
     let parser = CronParser::builder().seconds(Seconds::Disallowed).year(Year::Disallowed);
-    parser.fixed_time_rule(FixedTimeRule::NoWildcard).sloppy_ranges(has_open_steps).build().parse(expression)
+    parser.fixed_time_rule(FixedTimeRule::NoWildcard).sloppy_ranges(true).build().parse(expression)
 }
 
 /// Shows the first `count` slots after `time` as local times, with their weekdays and their zone.
@@ -116,8 +110,8 @@ fn first_days(fields: &str) -> Option<Vec<Timestamp>> {
 }
 
 /// Checks a command of the service `schedules`. Refuses a new schedule whose slots cannot be computed, or
-/// are ambiguous. `apply` cannot check that. Until cluster version 6, an older release may have to compute them.
-pub(crate) fn check(command: &Command, now: Millis, cluster_version: u32) -> Result<(), Refusal> {
+/// are ambiguous. `apply` cannot check that.
+pub(crate) fn check(command: &Command, now: Millis) -> Result<(), Refusal> {
     match codec::decode(&command.body) {
         Ok(schedules::Command::Add(schedule))
             if schedule.timing.cron.as_ref().is_some_and(|cron| cron.len() <= MAX_CRON_BYTES) =>
@@ -126,13 +120,6 @@ pub(crate) fn check(command: &Command, now: Millis, cluster_version: u32) -> Res
             first_after(&schedule.timing, now).map_err(|error| refusal(error.to_string()))?;
             if let Some(expression) = &schedule.timing.cron {
                 check_one_reading(expression).map_err(|error| refusal(error.to_string()))?;
-            }
-            if cluster_version < VERSION_6
-                && schedule.timing.cron.is_some_and(|cron| parse_as(&cron, false).is_err())
-            {
-                let text =
-                    "a step such as 0/15 needs cluster version 6; write 0-59/15, or finalize the upgrade";
-                return Err(refusal(text.to_owned()));
             }
             Ok(())
         }

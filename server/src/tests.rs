@@ -22,6 +22,7 @@ mod schedules;
 pub(crate) mod simulated;
 mod space;
 mod tokens;
+mod versions;
 mod waits;
 
 use std::time::Duration;
@@ -36,7 +37,7 @@ use quorate_cluster::founding::secure_on;
 use quorate_machine::SystemCommand;
 use quorate_machine::access::{AccessCommand, Authority, Level};
 use quorate_machine::delta::{ACCESS_SERVICE, Command, DeltaResult, SYSTEM_SERVICE};
-use quorate_machine::versions::{FIRST_RELEASE, Versions};
+use quorate_machine::versions::Versions;
 use quorate_ports::Caller;
 use quorate_service::codec;
 use quorate_services::chat::Chat;
@@ -129,18 +130,14 @@ impl Secured {
         Self { server, http: Self::http_client(), dir }
     }
 
-    /// Like [`Self::plain`], in a cluster that has not finalized version 3.
-    async fn before_version_3(configure: impl FnOnce(crate::Builder) -> crate::Builder) -> Self {
-        Self::first_release(|_| {}, configure).await
-    }
-
-    async fn first_release(
+    /// Like [`Self::plain`], in a cluster that began with older versions.
+    async fn with_versions(
         change: impl FnOnce(&mut Versions),
         configure: impl FnOnce(crate::Builder) -> crate::Builder,
     ) -> Self {
         let model = Self::plain(|builder| builder).await;
         let state = model.server.node().state();
-        let mut versions = Versions { cluster: FIRST_RELEASE, ..state.registry().versions().clone() };
+        let mut versions = state.registry().versions().clone();
         change(&mut versions);
         let init = codec::encode(&SystemCommand::Init { base: 0, versions });
         let identity = Identity::read(state.dir()).unwrap().unwrap();

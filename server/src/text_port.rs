@@ -28,14 +28,13 @@ use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_cluster::error::Attempt;
 use quorate_cluster::node::Node;
 use quorate_cluster::stages;
 use quorate_machine::delta::{Command, DeltaResult};
 use quorate_machine::number::whole;
-use quorate_machine::versions::VERSION_5;
-use quorate_machine::{SessionCommand, TTL_BOUNDS, secrets};
+use quorate_machine::{SessionCommand, secrets};
 use quorate_ports::line::{Input, MAX_LINE, Message, Offer, Reader, Request, refusal};
 use quorate_ports::pipelined::{BLOCKS_OF_PORT, OVERFLOW, Pipelined};
 use quorate_ports::shares::{Claimant, Quota};
@@ -76,15 +75,8 @@ pub(crate) struct TextPort {
     /// The memory for lines that wait behind unread answers.
     backlogs: Arc<Quota>,
     /// A cache of the sessions by the clients' names.
-    sessions: Mutex<HashMap<String, Session>>,
+    sessions: Mutex<HashMap<String, u64>>,
     finder: Finder,
-}
-
-#[derive(Clone, Copy)]
-struct Session {
-    id: u64,
-    /// False if it was opened before cluster version 5. It is then opened again after the upgrade.
-    is_shared: bool,
 }
 
 /// Why a request has no reply.
@@ -317,7 +309,7 @@ impl TextPort {
         let DeltaResult::Reply(reply) = &outcome.result else {
             let expired = outcome.result == DeltaResult::SessionExpired;
             if expired {
-                self.sessions().remove(client);
+                self.sessions.lock().remove(client);
             }
             let why = match &outcome.result {
                 DeltaResult::SequenceAcked => format!(
@@ -346,29 +338,16 @@ impl TextPort {
     /// Returns the id of the session with the client's name. Opens the session if it does not
     /// exist.
     async fn session(&self, client: &str) -> Result<u64, RequestError> {
-        let cached = self.sessions().get(client).copied();
-        if let Some(Session { id, is_shared }) = cached
-            && (is_shared || self.pipeline.look(|reader| Ok(reader.versions().cluster < VERSION_5))?)
-        {
-            return Ok(id);
+        if let Some(id) = self.sessions.lock().get(client) {
+            return Ok(*id);
         }
-        let name = client.to_owned();
-        let is_shared = self.pipeline.has_version(VERSION_5).await?;
-        let open = if is_shared {
-            SessionCommand::OpenShared { name }
-        } else {
-            SessionCommand::Open { name: Some(name), ttl_ms: Some(TTL_BOUNDS.1) }
-        };
+        let open = SessionCommand::OpenShared { name: client.to_owned() };
         let id = self.pipeline.run_session(&self.caller, open).await?.session;
-        let mut sessions = self.sessions();
+        let mut sessions = self.sessions.lock();
         if sessions.len() >= MAX_NAMES {
             sessions.clear();
         }
-        sessions.insert(client.to_owned(), Session { id, is_shared });
+        sessions.insert(client.to_owned(), id);
         Ok(id)
-    }
-
-    fn sessions(&self) -> MutexGuard<'_, HashMap<String, Session>> {
-        self.sessions.lock()
     }
 }

@@ -2,21 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
-use std::io;
 
 use quorate_api::problem::code;
 use quorate_api::version::{ClusterVersion, ServerVersion};
-use quorate_cluster::node::{MemoryUse, Node, ReadLevel};
+use quorate_cluster::node::ReadLevel;
 use quorate_machine::bounds::Room;
-use quorate_machine::versions::{VERSION_3, VERSION_7, Versions};
+use quorate_machine::versions::{OLDEST_SERVED, VERSION_7, Versions};
 use quorate_machine::{BACKUP_CONTINUOUS, LIMIT_BY_MEMORY, SystemCommand};
 use quorate_ports::ErrorResponse;
-use quorate_storage::snapshot::FlushedRows;
-use quorate_storage::store::is_large;
 
 use crate::checkup::owner_of_keys;
 use crate::pipeline::{Pipeline, deadline};
-use crate::room;
 
 /// Asks all members for their programs.
 pub(crate) async fn status(pipeline: &Pipeline) -> Result<ClusterVersion, ErrorResponse> {
@@ -46,7 +42,7 @@ pub(crate) async fn status(pipeline: &Pipeline) -> Result<ClusterVersion, ErrorR
     })
 }
 
-/// Raises the cluster's versions to those of this program, if all members run it and have room.
+/// Raises the cluster's versions to those of this program, if all members run it.
 pub(crate) async fn finalize(
     pipeline: &Pipeline,
     no_memory_limit: bool,
@@ -65,14 +61,10 @@ pub(crate) async fn finalize(
         }
         return Ok(status);
     }
-    check_room(node, status.version).await?;
-    let mut memory = None;
-    if !no_memory_limit {
-        let usage = node.surveyed_memory_use().await.map_err(not_yet)?;
-        check_memory(usage)?;
-        memory = usage.finalized_limit.map(|limit| Room::new(limit, usage.data));
-    }
-    if status.version < VERSION_7 {
+    // An older cluster serves nobody until this is done, which is worse than a refusal of new keys.
+    if (OLDEST_SERVED..VERSION_7).contains(&status.version) {
+        let memory =
+            if no_memory_limit { None } else { node.surveyed_memory_use().await.map_err(not_yet)?.room() };
         check_idempotency_keys(pipeline, memory).await?;
     }
     let versions = node.build().supports;
@@ -98,18 +90,6 @@ fn not_yet(cause: impl Display) -> ErrorResponse {
     ErrorResponse::new(409, code::REFUSED, format!("the upgrade cannot be finalized yet: {cause}"))
 }
 
-fn check_memory(usage: MemoryUse) -> Result<(), ErrorResponse> {
-    let Some(limit) = usage.limit_that_finalize_reaches() else { return Ok(()) };
-    let text = format!(
-        "the upgrade would stop writes, so nothing was changed: the data takes {} MiB of memory, and the new version \
-         allows {} MiB. Give most servers more memory, restart them one at a time if they use far more than \
-         that, or run `quorate cluster upgrade finalize --no-memory-limit`",
-        usage.data >> 20,
-        limit >> 20
-    );
-    Err(ErrorResponse::new(409, code::REFUSED, text))
-}
-
 /// Checks that the idempotency keys of each token fit the share that it gets.
 async fn check_idempotency_keys(pipeline: &Pipeline, memory: Option<Room>) -> Result<(), ErrorResponse> {
     let mut bytes = BTreeMap::new();
@@ -129,26 +109,4 @@ async fn check_idempotency_keys(pipeline: &Pipeline, memory: Option<Room>) -> Re
         share.used >> 10,
         share.limit >> 10
     )))
-}
-
-/// Checks that every member has room to convert its tables from the cluster version `from`.
-async fn check_room(node: &Node, from: u32) -> Result<(), ErrorResponse> {
-    let mut bytes = 0;
-    if from < VERSION_3 {
-        // All members have the same rows.
-        let measured = node.state().read_flushed(|rows, _| bytes_to_move(rows)).await;
-        bytes = measured.map_err(|error| not_yet(format!("cannot measure the tables: {error}")))?;
-    }
-    let mut members = Vec::new();
-    for (info, room) in node.rooms().await {
-        let room =
-            room.map_err(|cause| not_yet(format!("{} does not report its disk space ({cause})", info.name)))?;
-        members.push((info.name, room));
-    }
-    room::check("finalize the upgrade", &members, bytes)
-}
-
-/// The room that large values need in their own file, with a quarter more for padding and new pages.
-fn bytes_to_move(rows: FlushedRows) -> io::Result<u64> {
-    rows.map(|row| row.map(|(_, value)| if is_large(&value) { value.len() as u64 * 5 / 4 } else { 0 })).sum()
 }

@@ -10,10 +10,8 @@
 //! - `SET` removes the expiry that the service `keys` gave a key. The other commands keep it, also if
 //!   they change the kind.
 //!
-//! From cluster version 3 on, the Redis port uses the service [`keyspace`](crate::keyspace) instead.
-//!
-//! Older builds do not know this service, and would stop at its first command. So a server proposes
-//! [`Command::Enable`] when all members have the service, and no other command before that.
+//! The Redis port uses the service [`keyspace`](crate::keyspace) instead. This one replays old logs, and
+//! names the permissions and the calls that hooks see.
 
 use quorate_redis::Value;
 use quorate_service::{Context, Names, QueryContext, Refusal, Service, Table, Tables, Timed as _, View};
@@ -304,11 +302,6 @@ pub fn key_tables() -> [Vec<u8>; 2] {
 /// Whether the tables contain expired keys, which a tick will remove.
 pub fn has_expired_rows(view: &View<'_>) -> bool {
     expiry::next_deadline(view).is_some_and(|deadline| view.has_passed(deadline))
-}
-
-/// Whether [`Command::Enable`] was applied.
-pub fn is_enabled(view: &View<'_>) -> bool {
-    view.get(&ENABLED, &()).is_some()
 }
 
 fn set(

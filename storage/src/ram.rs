@@ -25,8 +25,6 @@ static GIVEN_LIMIT: OnceLock<u64> = OnceLock::new();
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Memory {
     limit: Option<u64>,
-    /// See [`Self::visible_limit`].
-    visible_limit: Option<u64>,
     /// Whether it is that of this process, and not a simulated one.
     is_real: bool,
 }
@@ -34,24 +32,17 @@ pub struct Memory {
 impl Memory {
     /// A limit of this many bytes.
     pub fn of(bytes: u64) -> Self {
-        Self { limit: Some(bytes), visible_limit: Some(bytes), is_real: false }
+        Self { limit: Some(bytes), is_real: false }
     }
 
     /// The limit of this process.
     pub fn of_process() -> Self {
-        let (limit, visible_limit) = limits_below(Path::new("/")).unzip();
-        Self { limit, visible_limit, is_real: true }
+        Self { limit: limit_below(Path::new("/")), is_real: true }
     }
 
     /// The limit in bytes, if it is known.
     pub fn limit(self) -> Option<u64> {
         self.limit
-    }
-
-    /// The limit without those that release 0.5.0 does not know: a lower `--memory`, and one that a cgroup v1
-    /// inherits from outside its container.
-    pub fn visible_limit(self) -> Option<u64> {
-        self.visible_limit
     }
 
     /// Measures [`Ram::used`], if this is the memory of the process.
@@ -87,24 +78,17 @@ impl Ram {
     }
 
     fn read_below(root: &Path) -> Option<Self> {
-        Some(Self { used: kib(&root.join("proc/self/status"), "RssAnon:")?, limit: limits_below(root)?.0 })
+        Some(Self { used: kib(&root.join("proc/self/status"), "RssAnon:")?, limit: limit_below(root)? })
     }
 }
 
-/// Returns [`Memory::limit`] and [`Memory::visible_limit`].
-fn limits_below(root: &Path) -> Option<(u64, u64)> {
-    let found = found_below(root);
-    match GIVEN_LIMIT.get() {
-        Some(&given) => Some((given, found.map_or(given, |(_, visible)| visible.max(given)))),
-        None => found,
+/// Returns [`Ram::limit`].
+fn limit_below(root: &Path) -> Option<u64> {
+    if let Some(given) = GIVEN_LIMIT.get() {
+        return Some(*given);
     }
-}
-
-/// The same without `--memory`.
-fn found_below(root: &Path) -> Option<(u64, u64)> {
     let text = |path: &Path| std::fs::read_to_string(root.join(path)).unwrap_or_default();
-    let mut visible = kib(&root.join("proc/meminfo"), "MemTotal:")?;
-    let mut inherited = u64::MAX;
+    let mut limit = kib(&root.join("proc/meminfo"), "MemTotal:")?;
     for line in text(Path::new("proc/self/cgroup")).lines() {
         let (mount, files, group) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
             // Above `memory.high`, the kernel throttles the process until it hardly runs.
@@ -115,12 +99,13 @@ fn found_below(root: &Path) -> Option<(u64, u64)> {
         // The limits of the parent groups apply, too. A group without a limit has the text `max`.
         for group in Path::new(group.trim_start_matches('/')).ancestors() {
             let read = |file: &str| text(&Path::new(mount).join(group).join(file));
-            visible = files.iter().filter_map(|file| read(file).trim().parse().ok()).fold(visible, u64::min);
-            inherited = number_in(&read("memory.stat"), "hierarchical_memory_limit ")
-                .map_or(inherited, |it| it.min(inherited));
+            let own = files.iter().filter_map(|file| read(file).trim().parse().ok());
+            // In a container, a cgroup v1 shows only this of the groups outside.
+            let inherited = number_in(&read("memory.stat"), "hierarchical_memory_limit ");
+            limit = own.chain(inherited).fold(limit, u64::min);
         }
     }
-    Some((visible.min(inherited), visible))
+    Some(limit)
 }
 
 /// Reads a field of a file in `/proc` that counts KiB, and returns bytes.
@@ -154,7 +139,6 @@ mod tests {
         assert_eq!(write("sys/fs/cgroup/memory/memory.limit_in_bytes", "8000\n"), Some((2048, 8000)));
         let stat = "cache 9\nhierarchical_memory_limit 7000\nhierarchical_memsw_limit 1\n";
         assert_eq!(write("sys/fs/cgroup/memory/memory.stat", stat), Some((2048, 7000)));
-        assert_eq!(limits_below(root.path()), Some((7000, 8000)));
         assert!(Ram::read().is_some_and(|ram| 0 < ram.used && ram.used < ram.limit));
     }
 }

@@ -4,7 +4,7 @@ use quorate_harness::http::Request;
 use quorate_harness::{Cluster, Setup};
 use serde_json::{Value, json};
 
-use crate::history::{at_version_4, at_version_6};
+use crate::history::at_version_6;
 
 const STANDARD: &str = "Idempotency-Key";
 const OWN: &str = "Quorate-Idempotency-Key";
@@ -86,15 +86,6 @@ async fn a_write_that_cannot_honour_the_standard_header_is_refused() {
     let (_, lease) = post(&cluster, "locks/create_lease", &[], &json!({ "ttl_ms": 600_000 })).await;
     let renewals = json!([{ "locks": { "renew_lease": { "lease": lease["lease"] } } }]);
     assert_eq!(post(&cluster, "batch", &[key], &renewals).await.0, 200);
-}
-
-#[tokio::test]
-async fn a_cluster_that_is_too_old_for_keys_refuses_them() {
-    let cluster = at_version_4().await;
-    for header in [STANDARD, OWN] {
-        let (status, problem) = sell(&cluster, &[(header, "k")]).await;
-        assert_eq!((status, &problem["refusal"]), (409, &json!("not_finalized")));
-    }
 }
 
 /// A proxy adds a new key to each attempt, and another route has no proxy. A client also moves a command into

@@ -51,18 +51,6 @@ async fn keys_expire_and_a_watch_from_the_list_sees_it() {
 }
 
 #[tokio::test]
-async fn a_text_that_looks_like_a_newer_flag_stays_a_text() {
-    let cluster = Cluster::start(1).await;
-    prints(&cluster, "client register set --ttl=5s", "--ttl=5s").await;
-    prints(&cluster, "client register set --fence --name default", "--fence").await;
-    prints(&cluster, "client register cas --fence 5", "5").await;
-    prints(&cluster, "client register append --lease", "5--lease").await;
-    prints(&cluster, "client register ttl", "none").await;
-    prints(&cluster, "client register set --ttl=1h x", "x").await;
-    assert!(cluster.cli("client register ttl --json").await.json()["ttl_ms"].is_u64());
-}
-
-#[tokio::test]
 async fn the_fence_of_the_environment_applies_to_each_change_and_to_no_read() {
     let cluster = Cluster::start(1).await;
     for line in ["add 1", "add 1 --max 5", "register set x", "loop --count 1"] {

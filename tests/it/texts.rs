@@ -101,10 +101,13 @@ async fn files_and_lines_mean_the_same_however_they_are_saved() {
 async fn a_file_that_is_not_text_or_has_no_end_gets_an_error_with_the_cause() {
     let user = User::new();
     user.save("latin1", b"# one\n# gr\xfcn\n");
+    user.save("large", vec![b'#'; 2 << 20]);
     for line in ["client get --config", "client get --ca", "client get --token-file", "exchange load"] {
-        for (file, cause) in
-            [("~/latin1", "line 2 is not valid UTF-8"), ("/dev/zero", "limit of 1048576 bytes")]
-        {
+        for (file, cause) in [
+            ("~/latin1", "line 2 is not valid UTF-8"),
+            ("/dev/zero", "line 1 is not valid UTF-8"),
+            ("~/large", "limit of 1048576 bytes"),
+        ] {
             user.run(&format!("{line} {file} --servers http://127.0.0.1:1")).await.fails(2, cause);
         }
     }

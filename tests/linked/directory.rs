@@ -49,6 +49,8 @@ async fn a_server_starts_with_a_directory_of_an_earlier_build() {
     std::fs::rename(data.with_file_name("data"), data).expect("the earlier directory in its place");
     cluster.start_server("S1");
     cluster.wait_ready("S1").await;
+    cluster.cli("client get hits").await.fails(1, "upgrade finalize");
+    cluster.cli("cluster upgrade finalize").await.expect(0);
     let url = cluster.url("S1");
     let get = async |path: &str| cluster.http.json(&format!("{url}/v1/{path}")).await.expect("an answer");
     assert_eq!(get("counter/get?name=hits").await["value"], 11);

@@ -4,8 +4,8 @@ use std::path::Path;
 
 use quorate::client::{Client, ReadLevel};
 use quorate::{Context, Handle, QueryContext, Refusal, Registry, Server, Service, Table, Tables, View};
-use quorate_harness::cli::{quorate, quorate_command};
-use quorate_harness::{PATIENCE, Process, ensure, until};
+use quorate_harness::cli::quorate;
+use quorate_harness::{PATIENCE, until};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -64,6 +64,11 @@ async fn start(data: &Path, shipped: Registry) -> (Handle, Client) {
     (server, client)
 }
 
+async fn finalize(client: &Client) {
+    let attempt = async || client.finalize_upgrade().await.map_err(|error| error.to_string());
+    until("the upgrade is finalized", attempt).await;
+}
+
 async fn take(client: &Client) -> u64 {
     client.command::<Taken>("locks", "acquire", &json!({"name": "x"})).await.expect("a reply").times
 }
@@ -75,6 +80,7 @@ async fn a_users_service_named_locks_keeps_its_rows_and_its_url() {
     let (data, new) = (dir.path().join("data"), quorate::services::registry());
     let old = new.iter().filter(|service| !service.name().starts_with("quorate-")).cloned();
     let (server, client) = start(&data, old.fold(Registry::new(), Registry::with_shared)).await;
+    finalize(&client).await;
     assert_eq!(take(&client).await, 1);
     server.shutdown(PATIENCE).await.expect("a clean stop");
 
@@ -82,10 +88,7 @@ async fn a_users_service_named_locks_keeps_its_rows_and_its_url() {
     assert_eq!(take(&client).await, 2);
     let run = ["lock", "run", "x", "--servers", server.url(), "--", "true"];
     quorate(run).await.fails(1, "upgrade finalize");
-    until("the upgrade is finalized", async || {
-        client.finalize_upgrade().await.map_err(|error| error.to_string())
-    })
-    .await;
+    finalize(&client).await;
     quorate(run).await.expect(0);
 
     let _guard = client.lock("x").await.expect("our lock");
@@ -97,28 +100,4 @@ async fn a_users_service_named_locks_keeps_its_rows_and_its_url() {
     assert_eq!(show("locks").await["times"], 3);
     assert_eq!(show("quorate-locks").await["held"], 1);
     server.shutdown(PATIENCE).await.expect("a clean stop");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_worker_from_before_the_finalize_can_postpone_after_it() {
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
-    unpack(dir.path());
-    let (server, client) = start(&dir.path().join("data"), quorate::services::registry()).await;
-    let jobs = |words: &str| format!("jobs {words} --queue later --servers {}", server.url());
-    let mut command = quorate_command();
-    command.args(jobs("work --lease 1h --postpone-on 1").split(' ')).args(["--", "false"]);
-    let worker = Process::spawn("worker", command);
-    quorate(jobs("submit --attempts 1 early").split(' ')).await.expect(0);
-    worker.until_says("only be postponed from cluster version 5").await;
-
-    until("the upgrade is finalized", async || {
-        client.finalize_upgrade().await.map_err(|error| error.to_string())
-    })
-    .await;
-    quorate(jobs("submit --attempts 1 late").split(' ')).await.expect(0);
-    until("the job is postponed", async || {
-        let list = quorate(jobs("list").split(' ')).await.ok()?.stdout;
-        ensure(list.contains("delayed"), list)
-    })
-    .await;
 }

@@ -10,7 +10,7 @@ use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
 use axum::http::{Method, StatusCode};
 use futures_util::future::BoxFuture;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_api::paths;
 use quorate_api::problem::code;
 use quorate_ports::Caller;
@@ -99,7 +99,7 @@ impl Guard {
                         `Authorization: Bearer TOKEN`; `quorate token create` makes a token";
             return Err(ErrorResponse::new(401, code::UNAUTHENTICATED, text));
         };
-        if let Some(answer) = self.known().get(&(hash, path)).filter(|answer| answer.is_fresh()) {
+        if let Some(answer) = self.known.lock().get(&(hash, path)).filter(|answer| answer.is_fresh()) {
             return answer.result.clone();
         }
         let client = self.client().map_err(|error| ErrorResponse::new(500, code::FAILED, error))?;
@@ -140,7 +140,7 @@ impl Guard {
     }
 
     fn remember(&self, asked: Question, result: Result<(), ErrorResponse>) {
-        let mut known = self.known();
+        let mut known = self.known.lock();
         if known.len() >= MAX_KNOWN {
             // Strangers can cause any number of refusals.
             known.retain(|_, answer| answer.result.is_ok() && answer.is_fresh());
@@ -148,9 +148,5 @@ impl Guard {
         if known.len() < MAX_KNOWN {
             known.insert(asked, Answer { at: Instant::now(), result });
         }
-    }
-
-    fn known(&self) -> MutexGuard<'_, HashMap<Question, Answer>> {
-        self.known.lock()
     }
 }

@@ -9,6 +9,9 @@ use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixListener};
 use std::path::{Path, PathBuf};
 
+use procfs::LockType;
+use procfs::process::all_processes;
+use procfs::sys::kernel::random::boot_id;
 use quorate_policy::detect::view::Origin;
 
 use super::Launcher;
@@ -38,12 +41,11 @@ impl Launcher for Directory {
     }
 
     fn origin(&self) -> Origin {
-        let read = |file: &str| {
-            let text = fs::read_to_string(Path::new("/proc/sys/kernel").join(file)).unwrap_or_default();
-            text.trim().to_owned()
-        };
-        let dir = self.path.display().to_string();
-        Origin { host: read("hostname"), boot: read("random/boot_id"), dir }
+        Origin {
+            host: rustix::system::uname().nodename().to_string_lossy().into_owned(),
+            boot: boot_id().unwrap_or_default().trim().to_owned(),
+            dir: self.path.display().to_string(),
+        }
     }
 
     fn claim(&mut self) -> io::Result<bool> {
@@ -93,23 +95,18 @@ impl Directory {
     fn user(&self) -> Option<u32> {
         self.holder().or_else(|| {
             // A server that is still joining has no lock yet.
-            let processes = fs::read_dir("/proc").ok()?.flatten();
-            let pids = processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-            pids.into_iter().find(|pid| runs_a_server(*pid) && self.is_named_by(*pid) == Some(true))
+            let mut pids = all_processes().ok()?.flatten().map(|process| process.pid.cast_unsigned());
+            pids.find(|pid| runs_a_server(*pid) && self.is_named_by(*pid) == Some(true))
         })
     }
 
     /// Returns the process that has locked the directory.
     fn holder(&self) -> Option<u32> {
         let lock = fs::metadata(self.path.join(LOCK)).ok()?;
-        let locks = fs::read_to_string("/proc/locks").ok()?;
-        let inode = format!(":{}", lock.st_ino());
-        // `1: FLOCK  ADVISORY  WRITE 4711 fe:01:123456 0 EOF`
-        let holders = locks.lines().filter_map(|line| {
-            let mut fields = line.split_whitespace().skip(1);
-            let (kind, pid, file) = (fields.next()?, fields.nth(2)?, fields.next()?);
-            (kind == "FLOCK" && file.ends_with(&inode)).then(|| pid.parse::<u32>().ok()).flatten()
-        });
+        let locks = procfs::locks().ok()?.into_iter();
+        let holders = locks
+            .filter(|it| it.lock_type == LockType::FLock && it.inode == lock.st_ino())
+            .filter_map(|it| u32::try_from(it.pid?).ok());
         // Files on different file systems can have the same inode number.
         holders.into_iter().find(|pid| has_open(*pid, &lock))
     }

@@ -108,8 +108,7 @@ impl Cluster {
             cluster_id: status.cluster_id?,
             term: status.term?,
             primary: status.primary,
-            // Older servers have no `repaired`; their `settled` has the same meaning.
-            repaired: status.repaired.or(status.settled)?,
+            repaired: status.repaired?,
             membership: status.membership.log_id?,
             joint: status.membership.joint,
             servers: status.servers.into_iter().map(Server::read).collect::<Option<_>>()?,
@@ -151,8 +150,8 @@ impl Cluster {
         }
     }
 
-    /// Whether a server has been absent for `remove-after`. Before cluster version 4, the cluster does
-    /// not record that, and only the silence counts that this manager has observed.
+    /// Whether a server has been absent for `remove-after`. The silence that this manager has observed counts
+    /// too, because the cluster records nothing while it waits for `finalize`.
     fn is_overdue(&self, name: &str, silent: Option<Duration>) -> bool {
         self.overdue.iter().any(|overdue| overdue == name)
             || silent.zip(self.settings.remove_after()).is_some_and(|(silent, limit)| silent >= limit)
@@ -374,7 +373,7 @@ pub(super) mod tests {
                    "lag": 0, "heard": heard, "silent_ms": silent_ms})
         };
         let body = json!({
-            "cluster_id": "c", "term": 2, "primary": "S2", "settled": true,
+            "cluster_id": "c", "term": 2, "primary": "S2", "repaired": true,
             "membership": {"log_id": "1-1", "joint": false}, "strays": [], "settings": {}, "settings_revision": 0,
             "servers": [server(1, "backup", heard[0], silent[0]), server(2, "primary", true, None),
                         server(3, "backup", heard[1], silent[1])],

@@ -18,7 +18,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_machine::Settings;
 use quorate_policy::detect::view::View;
 use quorate_policy::policy::{Change, Down, Observer, Plan, Seen, plan};
@@ -181,7 +181,7 @@ pub(crate) async fn serve(
     let roster = Arc::new(Mutex::new(Roster::new(args.transcript)));
     let printed = Arc::clone(&roster);
     let following = look::follow(client.clone(), args.gfd.clone(), move |now| {
-        lock(&printed).viewed(now.clone());
+        printed.lock().viewed(now.clone());
         view.send_if_modified(|view| std::mem::replace(view, now).is_some() || view.is_some());
     });
     let router = http::router(Arc::new(http::Shared { published: published.subscribe() }));
@@ -281,7 +281,7 @@ impl Manager {
             plan.notes.push("this manager stands by: only the one in the primary's node acts".to_owned());
         }
         self.metrics.acting.set(i64::from(!stands_by && !self.args.dry_run));
-        lock(&self.roster).observed(&seen, cluster.as_ref());
+        self.roster.lock().observed(&seen, cluster.as_ref());
         self.publish(cluster.as_ref(), view, &seen, &plan);
         if self.args.dry_run {
             return;
@@ -384,10 +384,6 @@ impl Manager {
     fn publish(&self, cluster: Option<&Cluster>, view: Option<&View>, seen: &Seen, plan: &Plan) {
         self.published.send_modify(|published| published.update(cluster, view, seen, plan));
     }
-}
-
-fn lock(roster: &Mutex<Roster>) -> MutexGuard<'_, Roster> {
-    roster.lock()
 }
 
 async fn done(doing: &mut Option<Doing>) -> Result<(), Failed> {

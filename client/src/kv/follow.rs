@@ -6,7 +6,10 @@ use quorate_service::Service as _;
 use quorate_services::kv::{self, Changes};
 use serde::Deserialize as _;
 
-use crate::{Client, KeyChanges, Position, Result, Watch, waiting};
+use crate::{Client, Position, Result, Watch, waiting};
+
+/// The new values of some keys, by name. `None` means that the key was deleted, or has expired.
+pub type KeyChanges = BTreeMap<String, Option<Vec<u8>>>;
 
 /// The result of [`Kv::follow`](super::Kv::follow). It only works in [`KvFollow::next`].
 #[derive(Debug)]

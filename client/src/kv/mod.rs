@@ -1,6 +1,5 @@
 //! Keys: counters and registers as one kind.
 
-pub(crate) mod by_kind;
 mod follow;
 mod list;
 
@@ -8,11 +7,11 @@ use std::time::Duration;
 
 use quorate_api::problem::code;
 use quorate_service::Service as _;
-use quorate_services::keys::Value;
+use quorate_services::keys::{Keys, Value};
 use quorate_services::kv::{self, Delete, Found, Row, Set};
 use serde::Deserialize;
 
-pub use self::follow::KvFollow;
+pub use self::follow::{KeyChanges, KvFollow};
 pub use self::list::KvList;
 use crate::{Client, KvWritten, ReadLevel, Reply, Result};
 
@@ -62,14 +61,6 @@ pub struct KvEntry {
     pub ttl: Option<Duration>,
 }
 
-/// A key as of a revision.
-#[derive(Debug, Deserialize)]
-pub(crate) struct Reading {
-    #[serde(flatten)]
-    pub(crate) row: Row,
-    pub(crate) revision: u64,
-}
-
 impl Kv {
     /// Sets the level of [`Self::get`], [`Self::read`] and [`Self::list`].
     #[must_use]
@@ -90,7 +81,22 @@ impl Kv {
     /// # Errors
     /// As [`Client::query`].
     pub async fn read(&self, key: &str) -> Result<Row> {
-        Ok(self.reading(key).await?.row)
+        match self.client.query(kv::Kv::NAME, "get", &[("key", key)], self.level).await {
+            Err(error) if error.code() == Some(code::FORBIDDEN) => self.read_counter(key).await.ok_or(error),
+            reply => Ok(reply?.data),
+        }
+    }
+
+    /// For a token that may read only counters.
+    async fn read_counter(&self, key: &str) -> Option<Row> {
+        #[derive(Deserialize)]
+        struct Counter {
+            exists: bool,
+            value: i64,
+        }
+        let reply = self.client.query::<Counter>(Keys::NAME, "get", &[("counter", key)], self.level).await;
+        let Counter { exists, value } = reply.ok()?.data;
+        exists.then(|| Row::new(key.to_owned(), Some(value), None))
     }
 
     /// Returns a key with its revision and its TTL, or `None` if it does not exist.
@@ -122,20 +128,6 @@ impl Kv {
             mod_revision: found.row.mod_revision,
             ttl,
         }))
-    }
-
-    pub(crate) async fn reading(&self, key: &str) -> Result<Reading> {
-        match self.client.query(kv::Kv::NAME, "get", &[("key", key)], self.level).await {
-            // The server is older than 0.6.0, or the token may read only counters.
-            Err(error) if matches!(error.code(), Some(code::UNKNOWN_SERVICE | code::FORBIDDEN)) => {
-                match by_kind::read(&self.client, key, self.level).await {
-                    // The key is a register, so the permission for those is what the token lacks.
-                    Err(other) if other.is_refusal("wrong_kind") => Err(error),
-                    reading => reading,
-                }
-            }
-            reply => Ok(reply?.data),
-        }
     }
 
     /// Replaces the value of a key, which then no longer expires.

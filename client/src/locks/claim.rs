@@ -6,7 +6,6 @@
 //! A waiter agrees to collect its grant. So if it gives up and cannot say so, the lock passes on soon.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_service::Service as _;
@@ -165,13 +164,8 @@ impl Claimant {
         }
 
         let (lease, request) = (Arc::clone(&claim.lease), claim.request);
-        if acquire.wait_ms > 0 && !lease.lacks_enqueue.load(Ordering::Relaxed) {
-            match claim.send(&self.client, &Command::Enqueue(acquire.clone())).await {
-                Err(error) if error.is_too_new() => lease.lacks_enqueue.store(true, Ordering::Relaxed),
-                token => return Ok(Claimed { lease, request, token: token? }),
-            }
-        }
-        let token = claim.send(&self.client, &Command::Acquire(acquire)).await?;
+        let command = if acquire.wait_ms > 0 { Command::Enqueue(acquire) } else { Command::Acquire(acquire) };
+        let token = claim.send(&self.client, &command).await?;
         Ok(Claimed { lease, request, token })
     }
 

@@ -138,8 +138,6 @@ pub(super) struct LeaseState {
     /// Held by the task that renews the lease.
     keeper: tokio::sync::Mutex<()>,
     next_request: AtomicU64,
-    /// The cluster has refused `enqueue` as unknown. The next lease tries again, in case of an upgrade.
-    pub(super) lacks_enqueue: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -179,7 +177,6 @@ impl LeaseState {
             is_revoked: AtomicBool::new(false),
             keeper: tokio::sync::Mutex::new(()),
             next_request: AtomicU64::new(0),
-            lacks_enqueue: AtomicBool::new(false),
         }
     }
 

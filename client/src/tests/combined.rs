@@ -199,5 +199,5 @@ async fn each_combined_command_keeps_its_own_fence() {
     let items = batch.body.as_array().unwrap().iter();
     let sent: Vec<_> =
         items.map(|item| json!([item["counter"]["add"]["amount"], item["Quorate-Fence"]])).collect();
-    assert_eq!((json!(sent), batch.fence), (json!([[1, 7], [2, null], [3, 9]]), None));
+    assert_eq!((json!(sent), batch.fence), (json!([[1, [7]], [2, null], [3, [9]]]), None));
 }

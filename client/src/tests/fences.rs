@@ -5,7 +5,7 @@ use crate::Group;
 use crate::inherited::InheritedFence;
 
 #[tokio::test]
-async fn a_fenced_command_has_a_form_that_old_servers_refuse() {
+async fn a_fenced_command_has_a_form_that_no_proxy_drops() {
     let server = on("/v1/batch", || Act::Reply(200, json!([counter_reply(1)]))).await;
     let fenced = client(&[server.url()]).build().unwrap().fenced(7);
     for handle in [fenced.clone(), fenced.group(Group::First), fenced.unfenced()] {
@@ -18,7 +18,7 @@ async fn a_fenced_command_has_a_form_that_old_servers_refuse() {
 
     fenced.batch(&[BatchCommand::new("counter", "add", json!({ "amount": 1 }))]).await.unwrap();
     let batch = &server.seen("/v1/batch")[0];
-    assert_eq!(batch.body, json!([{ "counter": { "add": { "amount": 1 } }, "Quorate-Fence": 7 }]));
+    assert_eq!(batch.body, json!([{ "counter": { "add": { "amount": 1 } }, "Quorate-Fence": [7] }]));
     assert_eq!(batch.query, "");
 }
 
@@ -38,7 +38,7 @@ async fn a_fenced_refusal_is_certain_even_after_a_lost_reply() {
 }
 
 #[tokio::test]
-async fn an_atomic_batch_has_one_sequence_its_fences_and_a_mark_that_old_servers_refuse() {
+async fn an_atomic_batch_has_one_sequence_its_fences_and_a_mark_that_no_proxy_drops() {
     let server = on("/v1/batch", || Act::Reply(200, json!([counter_reply(1), counter_reply(2)]))).await;
     let fenced = client(&[server.url()]).build().unwrap().fenced_by([9, 5, 9]);
     let adds = vec![BatchCommand::new("counter", "add", json!({})); 1025];
@@ -85,25 +85,6 @@ async fn inherited_fences_go_to_their_cluster_with_all_but_renewals_and_releases
     }
     heir.batch(&[BatchCommand::new("jobs", "submit", json!({}))]).await.unwrap();
     assert_eq!(server.seen("/v1/batch")[0].body[0]["Quorate-Fence"], json!([7, 3]));
-}
-
-#[tokio::test]
-async fn only_a_cluster_before_version_4_gets_the_innermost_fence_alone() {
-    for (status, refusal, sent) in [
-        (400, json!({"code": "bad_request"}), vec!["7,3", "7", "8,7,3", "8"]),
-        (409, json!({"code": "refused", "refusal": "not_finalized"}), vec!["7,3", "7", "8,7,3", "8"]),
-        (409, json!({"code": "refused", "refusal": "fenced"}), vec!["7,3", "8,7,3"]),
-    ] {
-        let answer = move |seen: &Seen| match fences_of(seen).contains(',') {
-            true => Act::Reply(status, refusal.clone()),
-            false => Act::In(OURS, Box::new(Act::Reply(200, counter_reply(1)))),
-        };
-        let server = Stub::start(answer).await;
-        for handle in [heir(&server), heir(&server).fenced(8)] {
-            assert_eq!(handle.counter("hits").add(1).await.is_ok(), sent.contains(&"7"));
-        }
-        assert_eq!(server.seen("/v1/counter/add").iter().map(fences_of).collect::<Vec<_>>(), sent);
-    }
 }
 
 #[tokio::test]

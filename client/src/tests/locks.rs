@@ -446,21 +446,6 @@ async fn many_leases_stay_in_batches_during_a_failover() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cluster_without_enqueue_gets_acquires() {
-    for (status, code) in [(400, "bad_request"), (404, "unknown_service")] {
-        let world = World::new();
-        let (client, link) = world.linked_client();
-        link.lock().unwrap().refuses = Some(("enqueue", status, code));
-        let guard = client.lock("x").await.unwrap();
-        link.lock().unwrap().refuses = None;
-        let waiter = queue(client).await;
-        drop(guard);
-        drop(waiter.await.unwrap().unwrap());
-        assert_eq!(["acquire", "enqueue", "collect"].map(|name| world.applied(name)), [2, 0, 0]);
-    }
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_lasting_error_ends_holders_waiters_and_observers_long_before_the_ttl() {
     for (status, code) in [(401, "unauthenticated"), (403, "forbidden"), (409, "wrong_cluster")] {
         let (client, link) = World::new().linked_client();

@@ -99,25 +99,3 @@ async fn a_prefix_watch_fails_on_a_server_that_does_not_know_prefixes() {
     let queries: Vec<_> = old.seen("/v1/watch").into_iter().map(|seen| seen.query).collect();
     assert_eq!(queries, ["service=counter&prefix=a%2F&from=40"]);
 }
-
-#[tokio::test]
-async fn a_follower_lists_again_after_lost_events_and_returns_the_differences() {
-    let lists = AtomicUsize::new(0);
-    let stub = Stub::start(move |seen| match seen.path.as_str() {
-        "/v1/counter/list" => Act::Reply(200, json!({"counters": [], "next": null, "revision": 7})),
-        "/v1/register/list" => {
-            let names =
-                if lists.fetch_add(1, Ordering::SeqCst) == 0 { ["gone", "kept"] } else { ["kept", "new"] };
-            let rows = names.map(|name| json!({"name": name, "text": "x"}));
-            Act::Reply(200, json!({"registers": rows, "next": null, "revision": 8}))
-        }
-        "/v1/watch" => Act::Reply(410, json!({"code": "compacted", "detail": "gone", "oldest": "90.2"})),
-        _ => usual(seen),
-    })
-    .await;
-    let mut follow = client(&[stub.url()]).build().unwrap().follow("");
-    let x = || Some(b"x".to_vec());
-    assert_eq!(follow.next().await.unwrap(), [("gone".into(), x()), ("kept".into(), x())].into());
-    assert_eq!(follow.next().await.unwrap(), [("gone".into(), None), ("new".into(), x())].into());
-    assert_eq!(stub.seen("/v1/watch")[0].query, "events=message&from=7");
-}

@@ -23,6 +23,18 @@ fn standing(token: u64) -> Value {
     })
 }
 
+const TAKE: &str = "/v1/quorate-queues/take";
+const RENEW: &str = "/v1/quorate-queues/renew";
+const FAIL: &str = "/v1/quorate-queues/fail";
+
+/// A reply to `take` and to `renew`, with job 7 or without a job.
+fn taken(has_job: bool, standing: &Value) -> Act {
+    let job = json!({"id": 7, "token": 2, "key": null, "attempt": 1, "payload": "x", "progress": "40"});
+    let jobs = Vec::from_iter(has_job.then_some(job));
+    let reply = json!({"jobs": jobs, "after": 2, "lost": [], "has_more": has_job, "standing": standing, "revision": 2});
+    Act::Reply(200, reply)
+}
+
 /// The lease expires while the result is on its way, but the cluster accepts the result. So the job
 /// is not lost.
 #[tokio::test]
@@ -32,12 +44,8 @@ async fn a_job_is_never_reported_as_both_lost_and_ended() {
     let claims = AtomicUsize::new(0);
     let stub = Stub::start(move |seen| match seen.path.as_str() {
         "/v1/jobs/join" => Act::Reply(200, standing(0)),
-        "/v1/jobs/heartbeat" => Act::Reply(200, standing(2)),
-        "/v1/jobs/claim" => {
-            let claim = json!({"id": 7, "token": 2, "key": null, "attempt": 1, "payload": "x"});
-            let job = if claims.fetch_add(1, Ordering::SeqCst) == 0 { claim } else { json!(null) };
-            Act::Reply(200, json!({"job": job, "standing": standing(2), "revision": 2}))
-        }
+        RENEW => taken(false, &standing(2)),
+        TAKE => taken(claims.fetch_add(1, Ordering::SeqCst) == 0, &standing(2)),
         "/v1/jobs/complete" => match released.lock().unwrap().take() {
             Some(released) => Act::Later(released, json!({"id": 7, "state": "done", "revision": 3})),
             None => Act::Hang,
@@ -64,7 +72,7 @@ async fn a_job_is_never_reported_as_both_lost_and_ended() {
     // Wait longer than the lease.
     tokio::time::sleep(Duration::from_millis(1200)).await;
     release.send(()).unwrap();
-    stub.wait_for("/v1/jobs/claim", 2).await;
+    stub.wait_for(TAKE, 2).await;
     stop.send_replace(Stop::AfterJob);
     let tally = worker.await.unwrap().unwrap();
     assert_eq!(*events.lock().unwrap(), [("ended", 7)]);
@@ -75,13 +83,12 @@ async fn a_job_is_never_reported_as_both_lost_and_ended() {
 async fn queue(script: impl Fn(&str) -> Option<Act> + Send + Sync + 'static) -> Stub {
     let mut standing = standing(2);
     standing["left_ms"] = json!(3_600_000);
-    let claim = json!({"id": 7, "token": 2, "key": null, "attempt": 1, "payload": "x"});
     Stub::start(move |seen| {
         script(&seen.path).unwrap_or_else(|| match seen.path.as_str() {
-            "/v1/jobs/join" | "/v1/jobs/heartbeat" | "/v1/jobs/leave" => Act::Reply(200, standing.clone()),
-            "/v1/jobs/claim" => Act::Reply(200, json!({"job": claim, "standing": standing, "revision": 2})),
+            "/v1/jobs/join" | "/v1/jobs/leave" => Act::Reply(200, standing.clone()),
+            TAKE | RENEW => taken(true, &standing),
             "/v1/jobs/complete" => Act::Reply(200, json!({"state": "done"})),
-            "/v1/jobs/fail" => Act::Reply(200, json!({"state": "dead"})),
+            FAIL => Act::Reply(200, json!({"state": "dead"})),
             "/v1/watch" => Act::Hang,
             _ => usual(seen),
         })
@@ -162,13 +169,13 @@ async fn a_worker_keeps_its_lease_while_its_attached_commands_must_wait() {
     let worker = client(&[stub.url()]).build().unwrap().worker("q", "W1").lease(Duration::from_millis(600));
     tokio::select! {
         ended = worker.run(work, watch::channel(Stop::No).1, |_| {}) => panic!("{ended:?}"),
-        _ = stub.wait_for("/v1/jobs/heartbeat", 4) => assert!(stub.seen("/v1/jobs/fail").is_empty()),
+        _ = stub.wait_for(RENEW, 4) => assert!(stub.seen(FAIL).is_empty()),
     }
 }
 
 #[tokio::test]
 async fn a_refused_token_ends_a_worker_at_each_step_unless_its_file_may_change() {
-    for step in ["sessions", "join", "claim", "complete"] {
+    for step in ["sessions", "join", "take", "complete"] {
         for source in [None, Some(CredentialSource::new(|| None))] {
             let (has_file, calls) = (source.is_some(), AtomicUsize::new(0));
             let is_refused =
@@ -207,48 +214,30 @@ async fn a_stopping_worker_keeps_its_lease_for_the_grace_and_then_leaves() {
     };
     let worker = client(&[stub.url()]).build().unwrap().worker("q", "W1").lease(Duration::from_millis(600));
     worker.stop_grace(Duration::from_millis(700)).run(work, stopped, |_| {}).await.unwrap();
-    let heartbeats = stub.seen("/v1/jobs/heartbeat");
-    assert!(heartbeats.len() > 2 && heartbeats.iter().all(|seen| seen.body["token"] == 2));
-    assert_eq!(heartbeats.last().unwrap().body["progress"], "stopping");
+    let heartbeats = stub.seen(RENEW);
+    assert!(heartbeats.len() > 2 && heartbeats.iter().all(|seen| seen.body["running"] == json!([2])));
+    assert_eq!(heartbeats.last().unwrap().body["progress"][0]["text"], "stopping");
     assert_eq!(stub.seen("/v1/jobs/leave").len(), 1);
 }
 
-/// An attempt that began without the progress would repeat the work, and overwrite the record.
-#[tokio::test(start_paused = true)]
-async fn no_attempt_begins_until_the_progress_can_be_read() {
-    steady_clock();
-    let standing = json!({
-        "member": 1, "until_ms": 9, "left_ms": 60_000, "token": 2, "epoch": 0, "phase": 0, "asked": false,
-        "revision": 1,
-    });
-    let claim = json!({"id": 7, "token": 2, "key": null, "attempt": 1, "payload": "x"});
-    let job = json!({
-        "id": 7, "queue": "q", "priority": 5, "state": "running", "attempts": 1, "most_attempts": 5,
-        "submitted_ms": 1, "due_ms": 1, "token": 2, "progress": "40",
-    });
-    let claims = AtomicUsize::new(0);
-    let stub = Stub::start(move |seen| match seen.path.as_str() {
-        "/v1/jobs/join" | "/v1/jobs/heartbeat" => Act::Reply(200, standing.clone()),
-        "/v1/jobs/claim" => {
-            claims.fetch_add(1, Ordering::SeqCst);
-            Act::Reply(200, json!({"job": claim, "standing": standing, "revision": 2}))
-        }
-        "/v1/jobs/status" if claims.load(Ordering::SeqCst) < 2 => problem(503, "no_primary", "not_applied"),
-        "/v1/jobs/status" => Act::Reply(200, job.clone()),
-        "/v1/jobs/complete" | "/v1/watch" => Act::Hang,
-        _ => usual(seen),
-    })
-    .await;
-    let client =
-        crate::Client::builder().servers([stub.url()]).timeout(Duration::from_millis(500)).build().unwrap();
+#[tokio::test]
+async fn a_worker_asks_for_no_copies_and_gets_the_last_progress() {
+    let stub = queue(|_| None).await;
     // The stub confirms no copies, so the worker could not even join if it asked for them.
-    let client = client.with_copies(crate::Copies::All);
+    let client = client(&[stub.url()]).build().unwrap().with_copies(crate::Copies::All);
     let work = async |task: Task| Ok(format!("{:?}", task.last_progress()));
     let (_stop, stopped) = watch::channel(Stop::No);
     tokio::select! {
         ended = client.worker("q", "W1").run(work, stopped, |_| {}) => panic!("{ended:?}"),
         seen = stub.wait_for("/v1/jobs/complete", 1) => assert_eq!(seen[0].body["result"], r#"Some("40")"#),
     }
+}
+
+#[tokio::test]
+async fn a_cluster_without_the_service_queues_ends_its_workers() {
+    let stub = queue(|path| (path == TAKE).then(|| problem(404, "unknown_service", "not_applied"))).await;
+    let error = work_once(client(&[stub.url()]), |_| ready(Ok(String::new()))).await.unwrap_err();
+    assert_eq!(error.code(), Some("unknown_service"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -278,14 +267,7 @@ async fn a_worker_that_stops_at_once_reports_a_finished_job_if_the_cluster_answe
 #[tokio::test(start_paused = true)]
 async fn a_stopping_worker_tells_the_cluster_before_its_handlers_have_ended() {
     steady_clock();
-    let stub = queue(|path| {
-        let job = json!({"id": 7, "token": 2, "key": null, "attempt": 1, "payload": "x", "progress": ""});
-        let reply = json!({
-            "jobs": [job], "after": 2, "lost": [], "has_more": false, "standing": standing(2), "revision": 2,
-        });
-        path.starts_with("/v1/quorate-queues/").then_some(Act::Reply(200, reply))
-    })
-    .await;
+    let stub = queue(|_| None).await;
     let (stop, stopped) = watch::channel(Stop::No);
     let work = move |_: Task| {
         stop.send_replace(Stop::Now);
@@ -293,7 +275,7 @@ async fn a_stopping_worker_tells_the_cluster_before_its_handlers_have_ended() {
     };
     let worker = client(&[stub.url()]).build().unwrap().worker("q", "W1").lease(Duration::from_secs(60));
     worker.stop_grace(Duration::from_secs(1)).run(work, stopped, |_| {}).await.unwrap();
-    assert_eq!(stub.seen("/v1/quorate-queues/renew")[0].body["last"], true);
+    assert_eq!(stub.seen(RENEW)[0].body["last"], true);
 }
 
 #[tokio::test]
@@ -310,7 +292,7 @@ async fn a_panic_after_a_stop_fails_no_attempt() {
     };
     let worker = client(&[stub.url()]).build().unwrap().worker("q", "W1");
     worker.stop_grace(Duration::from_secs(60)).run(work, stopped, |_| {}).await.unwrap();
-    assert!(stub.seen("/v1/jobs/fail").is_empty());
+    assert!(stub.seen(FAIL).is_empty());
 }
 
 #[tokio::test]
@@ -320,7 +302,7 @@ async fn an_interrupted_attempt_restarts_with_its_token_unless_it_is_lost() {
         let stub = queue(move |path| {
             let mut reply = json!({"lost": lost, "has_more": true, "standing": standing(2), "revision": 2});
             reply["standing"]["left_ms"] = json!(3_600_000);
-            if path == "/v1/quorate-queues/take" {
+            if path == TAKE {
                 let next = tokens.fetch_add(1, Ordering::SeqCst);
                 reply["after"] = json!(next);
                 reply["jobs"] = json!([{"id": 7, "token": next, "key": null, "attempt": 1, "payload": "x", "progress": ""}]);
@@ -341,7 +323,7 @@ async fn an_interrupted_attempt_restarts_with_its_token_unless_it_is_lost() {
         };
         let worker = client(&[stub.url()]).build().unwrap().worker("q", "W1").lease(Duration::from_secs(60));
         worker.run(work, stopped, |_| {}).await.unwrap();
-        assert_eq!(stub.seen("/v1/quorate-queues/renew")[0].body["running"], json!([2]));
+        assert_eq!(stub.seen(RENEW)[0].body["running"], json!([2]));
         let completed = stub.seen("/v1/jobs/complete");
         assert_eq!(completed[0].body["token"], token);
         assert_eq!(completed[0].body["result"], progress);

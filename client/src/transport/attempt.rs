@@ -107,8 +107,8 @@ pub(super) async fn read_body(mut response: reqwest::Response) -> Result<Bytes, 
     }
 }
 
-/// The result if a request has asked for copies, and the response does not confirm them. An old server
-/// ignores the header, so its reply is no success. A batch whose commands were all refused has no copies.
+/// The result if a request has asked for copies, and the response does not confirm them. A proxy may have
+/// dropped the header, so its reply is no success. A batch whose commands were all refused has no copies.
 pub(super) fn unconfirmed(attempt: Attempt) -> Attempt {
     let Attempt::Reply(body) = &attempt else { return attempt };
     let outcomes = serde_json::from_slice::<Vec<Outcome<Value>>>(body);
@@ -118,8 +118,7 @@ pub(super) fn unconfirmed(attempt: Attempt) -> Attempt {
         return attempt;
     }
     let detail =
-        "the command was applied, but the server has not confirmed its copies. Upgrade the server, or \
-                  let the proxy pass on the header Quorate-Copies"
+        "the command was applied, but the server has not confirmed its copies. Let the proxy pass on the header Quorate-Copies"
             .to_owned();
     let problem = Box::new(Problem { code: code::TOO_FEW_COPIES.into(), detail, ..Problem::default() });
     Attempt::Verdict(504, Verdict::Retry { problem, maybe_applied: true, wait: None })

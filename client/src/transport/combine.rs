@@ -48,7 +48,7 @@ const MANY: usize = 128;
 /// task yields to them, until there are as many commands as in the previous batch, or until this
 /// number of rounds in a row brought no more.
 const EMPTY_ROUNDS: usize = 8;
-/// How long a server gets no batches after it has refused one. It may run an older version.
+/// How long a server gets no batches after it has refused one. A proxy may be in the way.
 const REFUSED_PAUSE: Duration = Duration::from_secs(10);
 /// The number of lanes above which unused ones are removed.
 const LANES_MAX: usize = 64;

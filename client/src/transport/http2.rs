@@ -1,7 +1,7 @@
 //! Uses HTTP/2 if many requests are in flight and the server speaks it.
 //!
 //! With HTTP/2, all requests share one connection, which takes much less of a server's CPU time.
-//! But a proxy or an older server may not speak it. So a client begins with HTTP/1.1, and when it
+//! But a proxy may not speak it. So a client begins with HTTP/1.1, and when it
 //! has many requests in flight to a server, a task tries HTTP/2. No request waits for the result.
 //!
 //! If an attempt gets no answer over HTTP/2, the next ones use HTTP/1.1. A failed connection is the

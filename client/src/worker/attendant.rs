@@ -169,7 +169,7 @@ impl Attendant {
         let still_running = timeout(time_to_end, handler.outcome()).await.is_err();
         let failed = format!("the handler took longer than {limit:?}").into();
         let is_settled = self.report(Outcome::Failed { failed, still_running }).await;
-        if !still_running || self.task.claim.key.is_none() || self.link.is_single() {
+        if !still_running || self.task.claim.key.is_none() {
             return is_settled;
         }
         self.note(Note::Overdue(self.task.claim.token));
@@ -276,12 +276,7 @@ impl Attendant {
                     u64::try_from(delay.as_millis()).map_or(MAX_DELAY_MS, |ms| ms.min(MAX_DELAY_MS));
                 let mut postpone = Postpone::new(&self.link.queue, id, token, delay_ms);
                 postpone.progress = progress;
-                let state = self.link.postpone(postpone).await?;
-                if state.is_none() {
-                    *outcome =
-                        Outcome::failure("a job can only be postponed from cluster version 5".to_owned());
-                }
-                Ok(state)
+                self.link.postpone(postpone).await.map(Some)
             }
         }
     }

@@ -182,7 +182,7 @@ impl Worker {
     }
 
     /// Sets how many jobs run at once, from 1 to 2,048; by default 1. Jobs with the same key still run one
-    /// after the other. Before cluster version 5, the worker runs one job at a time.
+    /// after the other.
     #[must_use]
     pub fn concurrency(self, concurrency: u32) -> Self {
         Self { concurrency, ..self }

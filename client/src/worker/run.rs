@@ -143,7 +143,8 @@ where
                     self.announce(WorkerEvent::Joined(standing.member));
                     let queue = &self.worker.queue;
                     let events = Events::follow(self.client.clone(), queue, Position::after(revision));
-                    let link = Link::new(self.client.clone(), queue.clone(), standing.member);
+                    let link =
+                        Link { client: self.client.clone(), queue: queue.clone(), member: standing.member };
                     return Ok(Some(Member::new(link, &standing, sent, events)));
                 }
                 Err(error) if error.is_refusal("worker_exists") => {
@@ -205,10 +206,8 @@ where
                 // A job that may have killed a worker limits the concurrency, and no event announces a free place.
                 member.may_have_jobs =
                     member.may_have_jobs || member.jobs.values().any(|held| held.task.claim.attempt > 1);
-                // Before cluster version 5, the next claim returns the same attempt.
                 if let Some(held) = member.jobs.remove(&token)
                     && !is_settled
-                    && !member.link.is_single()
                     && !held.task.details.at_most_once
                     && held.task.shared.borrow().is_interrupted()
                 {
@@ -255,11 +254,6 @@ where
         }
     }
 
-    /// How many jobs the member may run at once.
-    fn capacity(&self, member: &Member) -> usize {
-        if member.link.is_single() { 1 } else { self.worker.concurrency as usize }
-    }
-
     /// Takes the next step. If there is nothing to do, waits for something to happen.
     async fn step(&mut self, member: &mut Member) -> Result<(), End> {
         // A busy worker never reaches the wait below.
@@ -284,7 +278,7 @@ where
         if std::mem::take(&mut self.owes_heartbeat) || is_due {
             return self.heartbeat(member, stop).await;
         }
-        let free = self.capacity(member).saturating_sub(active);
+        let free = (self.worker.concurrency as usize).saturating_sub(active);
         if stop == Stop::No && free > 0 && member.may_have_jobs {
             return self.take(member, free).await;
         }
@@ -304,12 +298,8 @@ where
     async fn take(&mut self, member: &mut Member, free: usize) -> Result<(), End> {
         let sent = Moment::now();
         let link = Arc::clone(&member.link);
-        let was_single = link.is_single();
         let take = link.take(member.after, u32::try_from(free).unwrap_or(u32::MAX));
         let Some(taken) = self.request(member, take).await? else { return Ok(()) };
-        if link.is_single() && !was_single && self.worker.concurrency > 1 {
-            tracing::warn!("running one job at a time, because more need cluster version 5");
-        }
         let Taken { jobs, after, has_more, standing, revision, .. } = taken;
         member.update_standing(&standing, sent);
         if !jobs.is_empty() && !self.has_time_to_begin(member) {
@@ -334,24 +324,17 @@ where
     fn restart(&mut self, member: &mut Member, held: &Held) {
         let latest = held.task.shared.borrow().progress.clone();
         let progress = if latest.is_empty() { held.task.last_progress.clone() } else { latest };
-        let job = TakenJob {
-            claim: held.task.claim.clone(),
-            progress,
-            lacks_fence: false,
-            details: held.task.details,
-        };
+        let job = TakenJob { claim: held.task.claim.clone(), progress, details: held.task.details };
         self.begin(member, job, held.since);
     }
 
     fn begin(&mut self, member: &mut Member, job: TakenJob, since: u64) {
-        let TakenJob { claim, progress: last_progress, lacks_fence, details } = job;
+        let TakenJob { claim, progress: last_progress, details } = job;
         self.announce(WorkerEvent::Begun(claim.clone()));
         let token = claim.token;
-        let fence = (!lacks_fence).then_some(token);
         let task = Task {
             claim,
             last_progress,
-            fence,
             details,
             renewal: member.renewal.subscribe(),
             shared: Arc::default(),
@@ -369,7 +352,8 @@ where
         let mut renew =
             member.heartbeat(member.jobs.values().chain(&member.interrupted).map(|held| &held.task));
         let hangs = |held: &&Held| held.lost_at.is_some_and(|at| at.elapsed() > self.worker.time_to_end());
-        renew.takes_jobs = stop == Stop::No && member.active().filter(hangs).count() < self.capacity(member);
+        renew.takes_jobs =
+            stop == Stop::No && member.active().filter(hangs).count() < self.worker.concurrency as usize;
         let sent = Moment::now();
         let link = Arc::clone(&member.link);
         let Some(renewed) = self.request(member, link.renew(renew, false)).await? else {

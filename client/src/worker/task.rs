@@ -90,7 +90,6 @@ pub struct Task {
     /// The job, with its payload.
     pub claim: Claim,
     pub(super) last_progress: String,
-    pub(super) fence: Option<u64>,
     pub(super) details: JobDetails,
     pub(super) renewal: watch::Receiver<Renewal>,
     pub(super) shared: Arc<watch::Sender<Shared>>,
@@ -98,8 +97,7 @@ pub struct Task {
 
 impl Task {
     /// The progress that the cluster had recorded when this attempt began, or `None` if no earlier
-    /// attempt has reported any, or if the text was too long. Before cluster version 3, new attempts always
-    /// get `None`.
+    /// attempt has reported any, or if the text was too long.
     ///
     /// A worker that died may have done more than it could report, so some work may be repeated.
     ///
@@ -125,7 +123,7 @@ impl Task {
         self.details.slot_ms.map(|millis| SystemTime::UNIX_EPOCH + Duration::from_millis(millis))
     }
 
-    /// How often the job has [postponed](Self::postpone) itself, since cluster version 6.
+    /// How often the job has [postponed](Self::postpone) itself.
     pub fn postponements(&self) -> u32 {
         self.details.postponements
     }
@@ -146,7 +144,7 @@ impl Task {
     /// in one [atomic batch](crate::Client::atomic) that also makes the job done. So they happen exactly
     /// once, however often the job runs. If one is refused, none is applied, and the attempt fails.
     ///
-    /// An attempt can attach 1,023 commands. This needs cluster version 4.
+    /// An attempt can attach 1,023 commands.
     ///
     /// ```
     /// use quorate_client::{Attempt, BatchCommand, Task};
@@ -178,7 +176,7 @@ impl Task {
     }
 
     /// Returns the job to its queue when the handler returns, whatever its outcome is. The job starts
-    /// again after `delay`, and this attempt does not count. Needs cluster version 5.
+    /// again after `delay`, and this attempt does not count.
     pub fn postpone(&self, delay: Duration) {
         self.shared.send_modify(|shared| shared.postponed = Some(delay));
     }
@@ -189,10 +187,9 @@ impl Task {
         self.shared.send_modify(|shared| prefix(text, MAX_TRACEBACK_BYTES).clone_into(&mut shared.traceback));
     }
 
-    /// The attempt's token for [`Client::fenced`](crate::Client::fenced). `None` if the job was claimed
-    /// before cluster version 4, when its token was no fence.
+    /// The attempt's token for [`Client::fenced`](crate::Client::fenced). It is never `None`.
     pub fn fence(&self) -> Option<u64> {
-        self.fence
+        Some(self.claim.token)
     }
 
     /// The time until the worker's lease ends, unless it is renewed. After that, another worker may

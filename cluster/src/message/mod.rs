@@ -17,6 +17,7 @@ use quorate_policy::health::Report;
 use quorate_service::Millis;
 use quorate_storage::raft_types::{LogId, NodeId, NodeInfo, Vote};
 use quorate_tls::{ClusterKeys, Issued, Secret};
+use semver::Version;
 use serde::{Deserialize, Serialize};
 
 use self::bootstrap::{Nonce, Stake, Standing};
@@ -24,6 +25,9 @@ use self::events::{Cursor, EventPage};
 pub(crate) use self::extensions::{decode_answer, decode_request, encode_answer, encode_request};
 use self::raft::{Append, AppendReply, HeartbeatReply, Transfer, TransferReply, VoteReply, VoteRequest};
 use crate::{OLDEST_PROTOCOL_VERSION, PROTOCOL_VERSION};
+
+/// The oldest release that may be a member beside this build.
+const OLDEST_PEER: Version = Version::new(0, 6, 0);
 
 /// The place of a request in a session. The default stands for a request without a session.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
@@ -92,11 +96,9 @@ pub enum Request {
     /// Asks for the receiver's wall clock.
     Clock,
     /// Informs a server that it was removed from the membership, so that it asks with
-    /// `StillMember`. An older build rejects this as malformed, and asks when it no longer hears
-    /// the primary.
+    /// `StillMember`.
     Removed,
-    /// Asks whether there is room for a snapshot of this many bytes. An older build rejects this
-    /// request as malformed, and gets no snapshot until it is upgraded.
+    /// Asks whether there is room for a snapshot of this many bytes.
     Offer(u64),
     /// Asks the primary for its whole state, because the sender's own state is wrong. The state
     /// comes as `State` and includes a later entry than this index.
@@ -107,24 +109,19 @@ pub enum Request {
     /// A piece of the state that the receiver asked for with `SendState`. Answered like `Snapshot`.
     State(SnapshotChunk),
     /// The primary asks a member to fence itself, because the member's log lacks an entry that it
-    /// acknowledged. An older build rejects this as malformed, and still gets no more entries.
+    /// acknowledged.
     Fence(Evidence),
-    /// Asks the primary which members lost entries that they had acknowledged. An older build
-    /// rejects this as malformed.
+    /// Asks the primary which members lost entries that they had acknowledged.
     Reversions,
     /// Informs the primary that the sender has lost entries and is fenced. Answered like `Fence`.
     LostEntries(Evidence),
-    /// Asks why the receiver is not ready. An older build rejects this as malformed.
+    /// Asks why the receiver is not ready.
     WhyNotReady,
     /// Reports the sender's address, and asks who the receiver is and where the other members are.
-    /// An older build rejects this as malformed, and can only be found at its address in the
-    /// membership.
     Meet(Found),
-    /// Asks for the names of the services that the receiver's program has. An older build rejects
-    /// this as malformed.
-    Services,
-    /// Introduces the sender. It is the first request on each connection. An older build rejects
-    /// this as malformed, which does not matter.
+    /// Keeps the numbers of the following variants.
+    Retired1,
+    /// Introduces the sender. It is the first request on each connection.
     Hello(Hello),
     /// Like `Propose`, in a cluster with an authority: each command with the principal that it acts
     /// for. Answered like `Propose`.
@@ -135,73 +132,60 @@ pub enum Request {
     /// The primary asks a member to use other keys of the cluster, because the authority is being
     /// replaced.
     UseKeys(ClusterKeys),
-    /// Asks which versions the receiver's program supports. A build of cluster version 1 rejects this as
-    /// malformed.
+    /// Asks which versions the receiver's program supports.
     Build,
     /// The survivor of a recovery asks a member of its old cluster to stop. Answered like `Fence`.
     Superseded {
         /// The id of the new cluster.
         by: [u8; 16],
     },
-    /// Asks for the hashes at the last checkpoint. Only servers in cluster version 1 have them. An
-    /// older build rejects this as malformed.
+    /// Asks for the hashes at the last checkpoint. Only servers in cluster version 1 have them.
     DataHash,
-    /// Asks the primary which commands each voter has on disk. It is sent only from cluster version 3.
+    /// Asks the primary which commands each voter has on disk.
     Synced,
-    /// Asks whether the receiver's disk has room, and is neither slow nor damaged. An older build rejects
-    /// this as malformed.
-    DiskWorks,
-    /// A primary that cannot write asks whether the receiver reaches a quorum with working disks that
-    /// does not need the primary. An older build rejects this as malformed.
-    CanReplace,
-    /// Like `ProposeFor`, with the fencing token of each command. It is sent only from cluster version 3.
+    /// Keeps the numbers of the following variants.
+    Retired2,
+    /// Keeps the numbers of the following variants.
+    Retired3,
+    /// Like `ProposeFor`, with the fencing token of each command.
     ProposeFenced(Vec<(Author, Option<u64>, Command)>),
     /// A request for the primary's [`ScriptRunner`](crate::node::ScriptRunner). Answered like `Propose`.
-    /// It is sent only from cluster version 3.
     Script {
         /// The script's effects are logged under this stamp.
         stamp: Stamp,
-        /// Keeps the layout of release 0.3.0. No build reads it.
+        /// Keeps the position of the next field. Always empty.
         unused: String,
         /// Only the runner understands it.
         body: Bytes,
     },
     /// Asks for the cluster's events that the receiver has learned of after the cursor. It waits a moment
-    /// if there are none. An older build rejects this as malformed.
+    /// if there are none.
     Events(Option<Cursor>),
-    /// Asks for the room on the receiver's disk. An older build rejects this as malformed.
+    /// Asks for the room on the receiver's disk.
     Room,
-    /// Asks how well the receiver could succeed a dead primary. An older build rejects this as malformed.
+    /// Asks how well the receiver could succeed a dead primary.
     Candidacy,
-    /// An empty peer asks whether the receiver has a replica. An older build rejects this as malformed.
+    /// An empty peer asks whether the receiver has a replica.
     Standing(Nonce),
-    /// An empty peer asks for the id of the receiver's cluster. An older build rejects this as malformed.
+    /// An empty peer asks for the id of the receiver's cluster.
     ClusterId,
-    /// Asks how much memory the receiver may use. An older build rejects this as malformed.
-    Memory,
-    /// A member of release 0.5.0 says at a voter's former address that its cluster lives. An older build
-    /// rejects this as malformed.
-    Alive {
-        /// The id of the cluster.
-        cluster: [u8; 16],
-        /// The peer address of the sender.
-        peer: String,
-    },
-    /// Asks which addresses the voters have had. An older build rejects this as malformed.
-    VoterHistory,
-    /// Asks whether the receiver flushes its tables, or is about to. An older build rejects this as malformed.
+    /// Keeps the numbers of the following variants.
+    Retired4,
+    /// Keeps the numbers of the following variants.
+    Retired5,
+    /// Keeps the numbers of the following variants.
+    Retired6,
+    /// Asks whether the receiver flushes its tables, or is about to.
     Flushes,
-    /// Asks for the position of a cursor that the receiver may have given to a client. An older build rejects
-    /// this as malformed.
+    /// Asks for the position of a cursor that the receiver may have given to a client.
     Cursor(u64),
-    /// An empty first voter asks whether the receiver may vote. An older build rejects this as malformed.
+    /// An empty first voter asks whether the receiver may vote.
     Stake,
-    /// An empty first voter asks the primary to commit an entry without its place. An older build rejects this
-    /// as malformed.
+    /// An empty first voter asks the primary to commit an entry without its place.
     Vacancy(Nonce),
-    /// Asks for the receiver's health report. An older build rejects this as malformed.
+    /// Asks for the receiver's health report.
     Health,
-    /// Asks the receiver to read the test object with this id in a backup location. An older build rejects this
+    /// Asks the receiver to read the test object with this id in a backup location. Release 0.6.0 rejects this
     /// as malformed.
     ReadProbe(String, u64),
 }
@@ -256,8 +240,8 @@ pub enum Reply {
         /// The other members, at the last addresses that it knows.
         known: Vec<Found>,
     },
-    /// The reply to `Services`.
-    Services(Vec<String>),
+    /// Keeps the numbers of the following variants.
+    Retired1,
     /// The reply to `Hello`: the receiver introduces itself.
     Hello(Hello),
     /// The reply to `JoinWithToken`: the identity and the keys of the new server.
@@ -271,12 +255,11 @@ pub enum Reply {
     /// The reply to `Synced`: for each voter, the last committed revision that it is known to have on
     /// disk.
     Synced(BTreeMap<NodeId, u64>),
-    /// The reply to `DiskWorks`.
-    DiskWorks(bool),
-    /// The reply to `CanReplace`.
-    CanReplace(bool),
-    /// The reply to `ReadIndex` while the primary's uptime runs, which it does only from cluster
-    /// version 3.
+    /// Keeps the numbers of the following variants.
+    Retired2,
+    /// Keeps the numbers of the following variants.
+    Retired3,
+    /// The reply to `ReadIndex` while the primary's uptime runs.
     ReadIndexAt {
         /// The entry that the read must wait for.
         log_id: Option<LogId>,
@@ -296,12 +279,12 @@ pub enum Reply {
     /// The reply to `Superseded` or `StillMember` if the sender is a copy: another process answers as its
     /// member, at this peer address.
     OriginalRuns(String),
-    /// The reply to `Memory`, in bytes; `None` if the server does not know it.
-    Memory(Option<u64>),
-    /// The reply to `Alive`.
-    Alive,
-    /// The reply to `VoterHistory`: sets of peer addresses, the oldest first.
-    VoterHistory(Vec<BTreeSet<String>>),
+    /// Keeps the numbers of the following variants.
+    Retired4,
+    /// Keeps the numbers of the following variants.
+    Retired5,
+    /// Keeps the numbers of the following variants.
+    Retired6,
     /// The reply to `Flushes`.
     Flushes(bool),
     /// The reply to `Cursor`; `None` if the server does not know it.
@@ -341,8 +324,8 @@ pub struct Room {
     pub free: u64,
     /// The part of it that must stay free, including the room for a flush and a snapshot.
     pub reserve: u64,
-    /// Equal for servers that share a file system on one machine; `None` if unknown.
-    pub volume: Option<String>,
+    /// Keeps the layout of the message. Always `None`.
+    pub unused: Option<String>,
 }
 
 /// The hashes of a server at its last checkpoint.
@@ -386,6 +369,25 @@ impl Hello {
         let lineage = if cluster == [0; 16] { Vec::new() } else { vec![cluster] };
         let build = env!("CARGO_PKG_VERSION").to_owned();
         Self { build, oldest: OLDEST_PROTOCOL_VERSION, newest: PROTOCOL_VERSION, lineage }
+    }
+
+    /// Checks that this build can be in a cluster with the sender's. The error names the remedy.
+    pub(crate) fn check(&self) -> Result<(), String> {
+        let Self { build, oldest, newest, .. } = self;
+        // All releases have the same version of the protocol.
+        if Version::parse(build).is_ok_and(|version| version < OLDEST_PEER) {
+            return Err(format!(
+                "the peer runs release {build}, and this build needs peers of {OLDEST_PEER} or later. Stop all \
+                 servers, start them with the new program, and run `quorate cluster upgrade finalize`"
+            ));
+        }
+        if Self::of([0; 16]).common_version(self).is_none() {
+            return Err(format!(
+                "the peer runs version {build}, which supports only the peer protocols {oldest} to {newest}, and \
+                 this build uses {PROTOCOL_VERSION}"
+            ));
+        }
+        Ok(())
     }
 
     /// Returns the newest version of the protocol that both builds support.
@@ -511,7 +513,7 @@ pub enum MemberOp {
     Finish,
     /// Adds a removed server that is still running as a learner again.
     TakeBack,
-    /// Like `Remove` without a node id, but the server may return. An older build rejects this as malformed.
+    /// Like `Remove` without a node id, but the server may return.
     Retire,
 }
 

@@ -44,7 +44,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 use quorate_machine::delta::{Command, Delta, DeltaResult, Outcome, SYSTEM_SERVICE};
 use quorate_machine::{Checkpoint, SystemCommand};
 use quorate_policy::health::{Cause, Verdict};
@@ -308,27 +308,6 @@ impl Node {
     /// too many requests are waiting.
     pub fn expect_copies(&self, voters: Option<usize>) -> Result<CopyWait> {
         self.parts.copies.expect(voters)
-    }
-
-    /// Checks that the programs of all members have the service `name`. A member without it would
-    /// stop at the service's first command.
-    ///
-    /// # Errors
-    /// When a member lacks the service, or does not answer.
-    pub async fn check_all_have(&self, name: &str) -> Result<()> {
-        let Parts { core, lanes, .. } = &*self.parts;
-        let members = core.members();
-        let others = members.iter().filter(|(id, _)| **id != core.id);
-        let checked = join_all(others.map(|(id, info)| lanes.has_service(*id, info, name))).await;
-        match checked.into_iter().find_map(std::result::Result::err) {
-            None => Ok(()),
-            Some(cause) => {
-                let text = format!(
-                    "the service {name:?} cannot be used yet, because a member without it would stop: {cause}"
-                );
-                Err(NodeError::not_applied(Code::NotReady, text).retry_after(1000))
-            }
-        }
     }
 
     /// Changes a setting of the cluster.

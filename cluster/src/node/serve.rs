@@ -5,7 +5,6 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use quorate_machine::delta::Command;
-use quorate_policy::health::SLOWNESS_MEMORY;
 use quorate_standby as standby;
 use quorate_storage::raft_types::NodeId;
 use tokio::time::Instant;
@@ -131,9 +130,6 @@ impl PeerHandler {
                 false => self.pass_on(Request::Vacancy(nonce)).await,
             },
             Request::ClusterId => Ok(Reply::ClusterId(parts.lanes.cluster())),
-            // Only release 0.5.0 sends these two.
-            Request::Alive { .. } => Ok(Reply::Alive),
-            Request::VoterHistory => Ok(Reply::VoterHistory(Default::default())),
             Request::UseKeys(keys) => parts.ca_rotation.take(from, keys).await.map(|()| Reply::KeysUsed),
             Request::Announce { node_id, info } => match parts.core.is_leader() {
                 true => parts.joins.announced(node_id, info).await.map(|()| Reply::Announced),
@@ -182,15 +178,6 @@ impl PeerHandler {
             Request::Status => self.node.status().map(|status| Reply::Status(Box::new(status))),
             Request::WhyNotReady => Ok(Reply::WhyNotReady(self.node.check_ready().err().map(|e| e.detail))),
             Request::Health => Ok(Reply::Health(Box::new(parts.reports.own()))),
-            // Only older releases send these three.
-            Request::DiskWorks => {
-                let own = parts.reports.own();
-                Ok(Reply::DiskWorks(own.is_sound() && !own.reads.was_long(SLOWNESS_MEMORY)))
-            }
-            Request::CanReplace => {
-                parts.lifecycle.check_fence().map(|()| Reply::CanReplace(parts.reports.can_replace(from)))
-            }
-            Request::Memory => Ok(Reply::Memory(parts.state.memory().visible_limit())),
             Request::Flushes => Ok(Reply::Flushes(parts.flush_turns.is_busy())),
             Request::DataHash => {
                 Ok(Reply::DataHash(super::maintenance::refusal_texts::own_hash(&parts.state)))
@@ -206,7 +193,12 @@ impl PeerHandler {
             Request::Build => Ok(Reply::Build(self.node.build())),
             Request::Superseded { by } => parts.fencing.superseded(from, by).await,
             Request::Clock => Ok(Reply::Clock(parts.clock.wall())),
-            Request::Services => Ok(Reply::Services(parts.state.registry().names())),
+            Request::Retired1
+            | Request::Retired2
+            | Request::Retired3
+            | Request::Retired4
+            | Request::Retired5
+            | Request::Retired6 => Err(NodeError::not_applied(Code::BadRequest, "this request is retired")),
             Request::Hello(hello) => {
                 tracing::debug!(from, build = hello.build, newest = hello.newest, "peer connected");
                 Ok(Reply::Hello(Hello::of(parts.lanes.cluster())))

@@ -155,7 +155,7 @@ impl Node {
             capacity.clone(),
         );
         let scripts = Scripts::new(core.clone(), lifecycle.clone(), proposer.clone());
-        let (copies, waits) = Copies::new(core.clone(), lifecycle.clone(), state.clone(), lanes.clone());
+        let (copies, waits) = Copies::new(core.clone(), state.clone(), lanes.clone());
         let (reader, reads) =
             Reader::new(core.clone(), lifecycle.clone(), state.clone(), lanes.clone(), clock.clone());
         let search = Arc::new(MemberSearch::new(core.clone(), lanes.clone(), options.join));

@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_storage::raft_types::NodeId;
 
 use crate::transport::{self, Dial};
@@ -33,7 +33,7 @@ impl Addresses {
     /// Returns true if the address is new.
     pub(crate) fn found(&self, id: NodeId, listed: &str, peer: &str) -> bool {
         let is_new = self.of(id, listed) != peer;
-        let mut known = self.known();
+        let mut known = self.0.lock();
         let moved = known.entry(id).or_default();
         (moved.listed, moved.found) = (listed.to_owned(), peer.to_owned());
         moved.former.insert(listed.to_owned());
@@ -42,22 +42,18 @@ impl Addresses {
 
     /// Returns the address to use for a member that the membership lists at `listed`.
     pub(crate) fn of(&self, id: NodeId, listed: &str) -> String {
-        let known = self.known();
+        let known = self.0.lock();
         known.get(&id).filter(|moved| moved.listed == listed).map_or(listed, |moved| &moved.found).to_owned()
     }
 
     /// Returns the address to use for a link that was created with `first`, perhaps several moves ago.
     fn of_link(&self, id: NodeId, first: &str) -> String {
-        let known = self.known();
+        let known = self.0.lock();
         known
             .get(&id)
             .filter(|moved| moved.former.contains(first))
             .map_or(first, |moved| &moved.found)
             .to_owned()
-    }
-
-    fn known(&self) -> MutexGuard<'_, HashMap<NodeId, Moved>> {
-        self.0.lock()
     }
 }
 

@@ -9,7 +9,6 @@ use tokio::io::{ReadHalf, WriteHalf};
 
 use super::frame::{Frame, FrameReader, FrameWriter, Kind, Route};
 use super::{Dial, Stream};
-use crate::PROTOCOL_VERSION;
 use crate::error::NodeError;
 use crate::message::{Hello, Reply, Request, decode_answer};
 
@@ -72,7 +71,7 @@ impl Endpoint {
         let reader = FrameReader::new(reader).at_home_in(self.route.cluster);
         let mut writer = FrameWriter::new(writer);
         writer.push_message(Kind::Request, HELLO, self.route, &Request::Hello(Hello::of(self.route.cluster)));
-        Ok(Connection { reader, writer, route: self.route })
+        Ok(Connection { reader, writer })
     }
 
     /// Decodes a reply, and checks that it comes from this peer.
@@ -101,7 +100,6 @@ impl Endpoint {
 pub(super) struct Connection {
     reader: FrameReader<ReadHalf<Box<dyn Stream>>>,
     pub(super) writer: FrameWriter<WriteHalf<Box<dyn Stream>>>,
-    route: Route,
 }
 
 impl Connection {
@@ -120,24 +118,16 @@ impl Connection {
             },
         };
         match read.map_err(|e| e.to_string())? {
-            Some(frame) if frame.id == HELLO => self.check_hello(&frame).map(|()| None),
+            Some(frame) if frame.id == HELLO => check_hello(&frame).map(|()| None),
             reply => Ok(reply),
         }
     }
+}
 
-    /// Checks that this build and the peer's have a version of the protocol in common. Any other
-    /// reply comes from an older build, or from a server that refuses the other requests as well.
-    fn check_hello(&self, frame: &Frame) -> Result<(), String> {
-        let Ok(Ok(Reply::Hello(peer))) = codec::decode::<Result<Reply, NodeError>>(&frame.content) else {
-            return Ok(());
-        };
-        if Hello::of(self.route.cluster).common_version(&peer).is_some() {
-            return Ok(());
-        }
-        let Hello { build, oldest, newest, .. } = peer;
-        Err(format!(
-            "the peer runs version {build}, which supports only the peer protocols {oldest} to {newest}, and \
-             this build uses {PROTOCOL_VERSION}"
-        ))
+/// Any other reply comes from a server that refuses the other requests as well.
+fn check_hello(frame: &Frame) -> Result<(), String> {
+    match codec::decode::<Result<Reply, NodeError>>(&frame.content) {
+        Ok(Ok(Reply::Hello(peer))) => peer.check(),
+        _ => Ok(()),
     }
 }

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_standby as standby;
 use quorate_storage::task::panic_text;
 use tokio::sync::{Notify, mpsc, oneshot};
@@ -63,12 +63,6 @@ struct Shared {
     silent_since: Mutex<Option<Instant>>,
     /// Asks the worker to close the connection.
     reset: Notify,
-}
-
-impl Shared {
-    fn silent_since(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.silent_since.lock()
-    }
 }
 
 struct Outgoing {
@@ -162,7 +156,7 @@ impl PendingReply {
 /// only sign of a partition that drops packets.
 impl Drop for PendingReply {
     fn drop(&mut self) {
-        if self.shared.silent_since().is_some_and(|since| since.elapsed() >= SILENT) {
+        if self.shared.silent_since.lock().is_some_and(|since| since.elapsed() >= SILENT) {
             self.shared.reset.notify_one();
         }
     }
@@ -186,7 +180,7 @@ impl Worker {
                 tracing::error!(peer, cause, "peer connection panicked, reconnecting");
                 self.shared.endpoint.lost(cause)
             });
-            *self.shared.silent_since() = None;
+            *self.shared.silent_since.lock() = None;
             for reply in std::mem::take(&mut self.waiting).into_values() {
                 let _ = reply.send(Err(error.clone()));
             }
@@ -251,12 +245,12 @@ impl Worker {
         }
         let earlier = self.waiting.insert(frame.id, reply);
         assert!(earlier.is_none(), "two requests have the same id, so one would get the other's reply");
-        self.shared.silent_since().get_or_insert_with(Instant::now);
+        self.shared.silent_since.lock().get_or_insert_with(Instant::now);
         connection.writer.push(&frame);
     }
 
     fn ping_if_quiet(&self, connection: &mut Connection) {
-        if self.shared.silent_since().is_some_and(|since| (QUIET..SILENT).contains(&since.elapsed())) {
+        if self.shared.silent_since.lock().is_some_and(|since| (QUIET..SILENT).contains(&since.elapsed())) {
             let route = self.shared.endpoint.route;
             let ping = Request::Hello(Hello::of(route.cluster));
             connection.writer.push_message(Kind::Request, QUIET_PING, route, &ping);
@@ -265,7 +259,7 @@ impl Worker {
 
     fn deliver(&mut self, frame: Frame) {
         let reply = self.waiting.remove(&frame.id);
-        *self.shared.silent_since() = (!self.waiting.is_empty()).then(Instant::now);
+        *self.shared.silent_since.lock() = (!self.waiting.is_empty()).then(Instant::now);
         if let Some(reply) = reply {
             let _ = reply.send(Ok(frame));
         }

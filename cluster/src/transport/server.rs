@@ -272,6 +272,9 @@ async fn answer_requests<H: Handler>(
             let checked = peer.check(route.from, is_member, &request);
             checked.inspect_err(note_refused).map(|()| request)
         });
+        if let Ok(Request::Hello(hello)) = &checked {
+            hello.check().map_err(|cause| io::Error::new(REFUSED, cause))?;
+        }
         // An unknown peer gets back the cluster id that it sent, and not this server's.
         let from = if of_cluster { local.node } else { 0 };
         let back = Route { cluster: route.cluster, from, to: route.from };

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_storage::raft_types::NodeId;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -89,13 +89,13 @@ impl ConnectionSlots {
     pub(super) fn admit(&self, number: u64) -> (ConnectionSlot, oneshot::Receiver<()>) {
         let (end, ended) = oneshot::channel();
         let activity = Arc::new(Activity::default());
-        self.lock().insert(number, Connection { activity: Arc::clone(&activity), end, part: None });
+        self.open.lock().insert(number, Connection { activity: Arc::clone(&activity), end, part: None });
         (ConnectionSlot { number, activity, slots: self.clone() }, ended)
     }
 
     /// Closes the connection that is needed least. Returns false if all of them are in use.
     pub(super) fn make_room(&self) -> bool {
-        let mut open = self.lock();
+        let mut open = self.open.lock();
         let Some(number) = oldest_unknown(&open).or_else(|| self.quietest(&open)) else { return false };
         close(&mut open, number);
         true
@@ -110,10 +110,6 @@ impl ConnectionSlots {
 
     fn now(&self) -> u64 {
         self.begun.elapsed().as_millis() as u64
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Open> {
-        self.open.lock()
     }
 }
 
@@ -159,7 +155,7 @@ impl ConnectionSlot {
     /// Records that `bytes` bytes of a large frame from `from` have arrived. Closes connections if
     /// such frames use too much memory.
     pub(super) fn receives(&self, from: NodeId, bytes: usize) {
-        let mut open = self.slots.lock();
+        let mut open = self.slots.open.lock();
         // The connection is missing if it is being closed.
         let Some(connection) = open.get_mut(&self.number) else { return };
         let since = connection.part.map_or_else(Instant::now, |part| part.since);
@@ -171,7 +167,7 @@ impl ConnectionSlot {
 
     /// Records that the large frame has arrived completely.
     pub(super) fn received(&self) {
-        if let Some(connection) = self.slots.lock().get_mut(&self.number) {
+        if let Some(connection) = self.slots.open.lock().get_mut(&self.number) {
             connection.part = None;
         }
     }
@@ -185,7 +181,7 @@ impl ConnectionSlot {
 
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        self.slots.lock().remove(&self.number);
+        self.slots.open.lock().remove(&self.number);
     }
 }
 

@@ -280,14 +280,17 @@ async fn a_reply_of_another_server_is_not_accepted() {
 }
 
 #[tokio::test]
-async fn a_peer_without_a_common_protocol_version_is_named() {
-    let (lane, _, mut ends) = HandOut::lane(1 << 16);
-    let pending = lane.send(Kind::Request, &QUICK).unwrap();
-    let mut end = ends.recv().await.unwrap();
-    let peer = Hello { build: "9.9.9".to_owned(), oldest: 200, newest: 201, lineage: Vec::new() };
-    end.write_all(&encoded_reply(0, BACK, Reply::Hello(peer))).await.unwrap();
-    let lost = pending.within(LIMIT).await.unwrap_err();
-    assert!(lost.to_string().contains("9.9.9") && lost.to_string().contains("200 to 201"), "{lost}");
+async fn a_peer_that_is_too_new_or_too_old_is_named() {
+    let too_new = Hello { build: "9.9.9".to_owned(), oldest: 200, newest: 201, lineage: Vec::new() };
+    let too_old = Hello { build: "0.5.0".to_owned(), ..Hello::of(ROUTE.cluster) };
+    for (peer, cause) in [(too_new, "200 to 201"), (too_old, "upgrade finalize")] {
+        let (lane, _, mut ends) = HandOut::lane(1 << 16);
+        let pending = lane.send(Kind::Request, &QUICK).unwrap();
+        let mut end = ends.recv().await.unwrap();
+        end.write_all(&encoded_reply(0, BACK, Reply::Hello(peer.clone()))).await.unwrap();
+        let lost = pending.within(LIMIT).await.unwrap_err().to_string();
+        assert!(lost.contains(&peer.build) && lost.contains(cause), "{lost}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

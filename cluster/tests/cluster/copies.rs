@@ -110,7 +110,6 @@ async fn a_witness_counts_while_it_votes_and_waiters_are_limited() {
     cluster.join("W").await;
     let node = cluster.node("S1");
     let refusal = |voters| node.expect_copies(voters).err().map(|error| (error.code, error.attempt));
-    assert_eq!(refusal(None), Some((Code::Refused, Attempt::NotApplied)), "older builds may be members");
     cluster.finalize().await;
     for voters in [0, 1, 3] {
         assert_eq!(refusal(Some(voters)), Some((Code::BadRequest, Attempt::NotApplied)), "{voters}");

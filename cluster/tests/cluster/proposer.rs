@@ -188,11 +188,9 @@ async fn concurrent_commands_share_log_entries_on_every_server() {
 
 /// No lock exists, so a command whose token arrives is refused.
 #[tokio::test(start_paused = true)]
-async fn a_fencing_token_reaches_the_log_through_every_server_from_version_3() {
+async fn a_fencing_token_reaches_the_log_through_every_server() {
     let cluster = Cluster::start_three().await;
     let batch = || vec![tally::add("hits"), Command { fence: Some(7), ..tally::add("fenced") }];
-    let error = cluster.node("S2").propose_all(batch(), within(5000)).await.unwrap_err();
-    assert_eq!((error.code, error.attempt), (Code::Refused, Attempt::NotApplied), "{error:?}");
     cluster.finalize().await;
     for (node, hits) in cluster.nodes.all().iter().zip(1..) {
         let outcomes = node.propose_all(batch(), within(5000)).await.unwrap();
@@ -200,18 +198,6 @@ async fn a_fencing_token_reaches_the_log_through_every_server_from_version_3() {
         let is_fenced =
             matches!(&outcomes[1].result, DeltaResult::Refused(refusal) if refusal.code == "fenced");
         assert!(is_fenced, "{outcomes:?}");
-    }
-    cluster.finish().await;
-}
-
-/// In version 1, a server stops at the command of a service that its build lacks.
-#[tokio::test(start_paused = true)]
-async fn a_service_of_version_3_stays_out_of_the_log_of_version_1() {
-    let cluster = Cluster::start_three().await;
-    let acquire = Command::sessionless("quorate-locks", vec![1, 0]);
-    for node in cluster.nodes.all() {
-        let error = node.propose(acquire.clone(), within(5000)).await.unwrap_err();
-        assert_eq!((error.code, error.attempt), (Code::Refused, Attempt::NotApplied), "{error:?}");
     }
     cluster.finish().await;
 }

@@ -408,20 +408,3 @@ async fn a_server_with_a_low_disk_starts_although_its_flush_waits() {
     cluster.disk("S1").sim().set_free(None);
     cluster.finish().await;
 }
-
-#[tokio::test(start_paused = true)]
-async fn the_room_for_a_snapshot_stops_no_write_before_the_upgrade_is_finalized() {
-    let cluster = Cluster::single(Options { disk_reserve: RESERVE, ..Options::plain() }).await;
-    let node = cluster.node("S1");
-    cluster.put_texts(20, MIB as usize).await;
-    node.state().flush().await.unwrap();
-    // The second round makes up for what the log has given back.
-    for _ in 0..2 {
-        cluster.disk("S1").sim().set_free(Some(RESERVE + 10 * MIB));
-        sleep(10 * SECOND).await;
-    }
-    node.propose(tally::add("hits"), within(5000)).await.unwrap();
-    assert!(node.room().free < node.room().reserve, "finalize would not refuse");
-    cluster.disk("S1").sim().set_free(None);
-    cluster.finish().await;
-}

@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate_cluster::message::MemberOp;
 use quorate_cluster::node::Node;
 
-use crate::support::{Cluster, Options, eventually, sessions, tally, throughout, within};
+use crate::support::{Cluster, Options, eventually, tally, throughout, within};
 
 const HOUR: i64 = 3_600_000;
 
@@ -140,25 +140,6 @@ async fn clocks_that_are_ahead_are_used_if_a_majority_agrees() {
         for node in cluster.nodes.all() {
             check_log(&node).await;
         }
-        cluster.finish().await;
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn before_version_3_the_first_session_after_a_long_stop_survives_the_jump() {
-    for servers in [1, 3] {
-        let cluster = Cluster::start_with(Options { servers, ..Options::plain() }).await;
-        logged(&cluster.primary_node().await).await;
-        for name in cluster.names() {
-            cluster.kill(&name).await;
-            cluster.clock(&name).set_offset(60 * HOUR);
-        }
-        cluster.start_each(cluster.names()).await;
-        let primary = cluster.primary_node().await;
-        let session = sessions::open(&primary, Duration::from_secs(60)).await;
-        tokio::time::sleep(Duration::from_secs(5)).await;
-        assert!(logged(&primary).await.abs_diff(primary.wall()) < 1_000);
-        assert!(sessions::is_open(&primary, session));
         cluster.finish().await;
     }
 }

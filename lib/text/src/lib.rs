@@ -1,11 +1,10 @@
 //! Text that people write and copy: reads their files and lines, and quotes words for their shells.
 //!
-//! Every text that Quorate reads goes through [`Reader`], so it means the same in UTF-8 and UTF-16,
-//! with or without a byte order mark, and with any line endings. Every path and name in a command
+//! Every text that Quorate reads goes through [`Reader`], so it means the same in UTF-8, and in UTF-16
+//! with a byte order mark, and with any line endings. Every path and name in a command
 //! line that Quorate prints goes through [`shell`].
 //!
-//! This crate is internal to Quorate, and its API can change in any release. It has no
-//! dependencies, so that every layer can use it.
+//! This crate is internal to Quorate, and its API can change in any release. Every layer can use it.
 
 mod reader;
 pub mod shell;

@@ -2,14 +2,19 @@
 
 use std::io::{self, BufRead, ErrorKind};
 
+use encoding_rs::{Decoder, DecoderResult, UTF_8};
+
 /// The byte order mark.
 pub(crate) const MARK: char = '\u{feff}';
+/// How much is decoded at a time.
+const PIECE_BYTES: usize = 8 << 10;
 
+/// What follows the piece that was decoded last.
 #[derive(Debug, Clone, Copy)]
-enum Encoding {
-    Utf8,
-    /// With the function that combines two bytes in the stream's order.
-    Utf16(fn([u8; 2]) -> u16),
+enum Next {
+    Input,
+    End,
+    Malformed,
 }
 
 /// A line of a [`Reader`].
@@ -21,12 +26,17 @@ pub enum Line {
     TooLong(usize),
 }
 
-/// Reads UTF-8 or UTF-16, which it recognizes by the first bytes. Lines end with LF, CRLF or CR.
+/// Reads UTF-8, or UTF-16 with a byte order mark. Lines end with LF, CRLF or CR.
+///
+/// It does not use `encoding_rs_io`, whose reader waits for three bytes, and so would hang on the answer `y`.
 #[derive(Debug)]
 pub struct Reader<R> {
     from: R,
-    /// `None` before the first read.
-    encoding: Option<Encoding>,
+    decoder: Decoder,
+    /// The last piece of text, and how many of its bytes were read.
+    piece: String,
+    position: usize,
+    next: Next,
     /// The number of the line that is being read, from 1.
     line: u64,
     after_cr: bool,
@@ -36,7 +46,16 @@ pub struct Reader<R> {
 impl<R: BufRead> Reader<R> {
     /// Reads nothing yet.
     pub fn new(from: R) -> Self {
-        Self { from, encoding: None, line: 1, after_cr: false, begins_line: true }
+        Self {
+            from,
+            decoder: UTF_8.new_decoder(),
+            piece: String::with_capacity(PIECE_BYTES),
+            position: 0,
+            next: Next::Input,
+            line: 1,
+            after_cr: false,
+            begins_line: true,
+        }
     }
 
     /// Reads a line of at most `limit` bytes, counted in UTF-8. Returns `None` at the end of the
@@ -71,13 +90,9 @@ impl<R: BufRead> Reader<R> {
     /// # Errors
     /// The stream's error, or [`ErrorKind::InvalidData`] if the input is too large or is not text.
     pub fn rest(mut self, limit: usize) -> io::Result<String> {
-        let (mut text, mut bytes) = (String::new(), 0);
+        let mut text = String::new();
         while let Some(character) = self.character()? {
-            let is_mark = character == MARK && bytes == 0;
-            bytes += character.len_utf8();
-            if !is_mark {
-                text.push(character);
-            }
+            text.push(character);
             if text.len() > limit {
                 return Err(invalid(format!("it is larger than the limit of {limit} bytes")));
             }
@@ -109,63 +124,51 @@ impl<R: BufRead> Reader<R> {
     }
 
     fn character(&mut self) -> io::Result<Option<char>> {
-        let first = loop {
-            match self.from.fill_buf() {
-                Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
-                Ok([]) => return Ok(None),
-                Ok(bytes) if self.encoding.is_none() => self.encoding = Some(recognize(bytes)?),
-                Ok([first, ..]) => break *first,
+        loop {
+            match (self.piece[self.position..].chars().next(), self.next) {
+                // No text has this character, but UTF-16 without its mark does.
+                (Some('\0'), _) | (None, Next::Malformed) => {
+                    let name = self.decoder.encoding().name();
+                    return Err(invalid(format!(
+                        "line {} is not valid {name}; save the text as UTF-8",
+                        self.line
+                    )));
+                }
+                (Some(character), _) => {
+                    self.position += character.len_utf8();
+                    self.line += u64::from(character == '\r' || (character == '\n' && !self.after_cr));
+                    self.after_cr = character == '\r';
+                    self.begins_line = matches!(character, '\r' | '\n');
+                    return Ok(Some(character));
+                }
+                (None, Next::End) => return Ok(None),
+                (None, Next::Input) => self.decode()?,
             }
-        };
-        let (name, decoded) = match self.encoding {
-            Some(Encoding::Utf16(unit)) => ("UTF-16", self.utf16(unit)),
-            _ => ("UTF-8", self.utf8(first)),
-        };
-        let character = match decoded {
-            Ok(Some(character)) => character,
-            Err(error) if error.kind() != ErrorKind::UnexpectedEof => return Err(error),
-            _ => {
-                return Err(invalid(format!(
-                    "line {} is not valid {name}; save the text as UTF-8",
-                    self.line
-                )));
-            }
-        };
-        self.line += u64::from(character == '\r' || (character == '\n' && !self.after_cr));
-        (self.after_cr, self.begins_line) = (character == '\r', matches!(character, '\r' | '\n'));
-        Ok(Some(character))
-    }
-
-    fn utf8(&mut self, first: u8) -> io::Result<Option<char>> {
-        let mut bytes = [0; 4];
-        let bytes = &mut bytes[..first.leading_ones().clamp(1, 4) as usize];
-        self.from.read_exact(bytes)?;
-        Ok(str::from_utf8(bytes).ok().and_then(|text| text.chars().next()))
-    }
-
-    fn utf16(&mut self, unit: fn([u8; 2]) -> u16) -> io::Result<Option<char>> {
-        let mut next = || {
-            let mut bytes = [0; 2];
-            self.from.read_exact(&mut bytes).map(|()| unit(bytes))
-        };
-        let first = next()?;
-        match char::from_u32(first.into()) {
-            Some(character) => Ok(Some(character)),
-            None => Ok(char::decode_utf16([first, next()?]).next().and_then(Result::ok)),
         }
     }
-}
 
-/// Without a byte order mark, UTF-16 shows by the zero bytes of its first two characters.
-fn recognize(start: &[u8]) -> io::Result<Encoding> {
-    match start {
-        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => {
-            Err(invalid("it is in UTF-32; save the text as UTF-8".to_owned()))
-        }
-        [0xff, 0xfe, ..] | [1..=0x7f, 0, 1..=0xff, 0, ..] => Ok(Encoding::Utf16(u16::from_le_bytes)),
-        [0xfe, 0xff, ..] | [0, 1..=0x7f, 0, 1..=0xff, ..] => Ok(Encoding::Utf16(u16::from_be_bytes)),
-        _ => Ok(Encoding::Utf8),
+    /// Decodes at most a line, so that the rest of stdin stays for the next reader.
+    fn decode(&mut self) -> io::Result<()> {
+        let bytes = match self.from.fill_buf() {
+            Err(error) if error.kind() == ErrorKind::Interrupted => return Ok(()),
+            bytes => bytes?,
+        };
+        let line = bytes[..bytes.len().min(PIECE_BYTES)].split_inclusive(|byte| *byte == b'\n').next();
+        let is_last = line.is_none();
+        self.piece.clear();
+        self.position = 0;
+        let (result, read) = self.decoder.decode_to_string_without_replacement(
+            line.unwrap_or_default(),
+            &mut self.piece,
+            is_last,
+        );
+        self.from.consume(read);
+        self.next = match result {
+            DecoderResult::Malformed(..) => Next::Malformed,
+            DecoderResult::InputEmpty if is_last => Next::End,
+            DecoderResult::InputEmpty | DecoderResult::OutputFull => Next::Input,
+        };
+        Ok(())
     }
 }
 
@@ -193,7 +196,11 @@ mod tests {
         {
             let all = format!("{mark}one{ending}{ending}{mark} grün 🐢{ending}last");
             let utf16 = |bytes: fn(u16) -> [u8; 2]| all.encode_utf16().flat_map(bytes).collect::<Vec<u8>>();
-            for bytes in [all.clone().into_bytes(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
+            let mut saved = vec![all.clone().into_bytes()];
+            if !mark.is_empty() {
+                saved.extend([utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)]);
+            }
+            for bytes in saved {
                 assert_eq!(
                     lines(&bytes, 100).unwrap(),
                     ["one", "", " grün 🐢", "last"].map(text),
@@ -202,6 +209,13 @@ mod tests {
                 assert_eq!(Reader::new(&bytes[..]).rest(100).unwrap(), all[mark.len()..]);
             }
         }
+    }
+
+    #[test]
+    fn a_short_line_needs_no_further_input_and_leaves_the_rest() {
+        let mut input = &b"y\nrest"[..];
+        assert_eq!(Reader::new(&mut input).line(9).unwrap(), Some(text("y")));
+        assert_eq!(input, b"rest");
     }
 
     #[test]
@@ -220,7 +234,8 @@ mod tests {
             (b"\xe2\x82", "line 1 is not valid UTF-8"),
             (b"\xff\xfea\0\n\0b", "line 2 is not valid UTF-16"),
             (b"\xff\xfe\x00\xd8a\0", "line 1 is not valid UTF-16"),
-            (b"\xff\xfe\0\0a\0\0\0", "UTF-32"),
+            (b"\xff\xfe\0\0a\0\0\0", "save the text as UTF-8"),
+            (b"a\0b\0", "save the text as UTF-8"),
         ] {
             let error = lines(bytes, 100).unwrap_err();
             assert!(error.kind() == ErrorKind::InvalidData && error.to_string().contains(cause), "{error}");

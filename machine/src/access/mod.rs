@@ -103,7 +103,7 @@ pub enum AccessCommand {
         /// The time until it expires, in milliseconds.
         ttl_ms: Millis,
     },
-    /// Like [`Self::AdmitServer`], but each attempt uses the token. For clusters from before 0.2.0.
+    /// Like [`Self::AdmitServer`], but each attempt uses the token. Only old logs contain it.
     UseServerToken {
         /// The hash of its secret.
         hash: [u8; 32],

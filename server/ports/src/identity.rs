@@ -94,9 +94,9 @@ pub struct ServerIdentity {
     pub pid: u32,
     /// The number of its launch; 0 if no detector launched it.
     pub incarnation: u64,
-    /// The replica that it holds. `None` while the server starts, and from older builds.
+    /// The replica that it holds. `None` while the server starts.
     pub replica: Option<Replica>,
-    /// The Raft term in which it is the primary. `None` for a follower, and from older builds.
+    /// The Raft term in which it is the primary. `None` for a follower.
     pub leads: Option<u64>,
 }
 

@@ -14,12 +14,12 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
 use crate::client::Client;
-use crate::identity::{Kind, ServerIdentity};
+use crate::identity::Kind;
 
 /// The process that has answered.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Responder {
-    /// `None` if the headers do not name it: then it is an older build, or not part of Quorate.
+    /// `None` if the headers do not name it: then it may not be part of Quorate.
     kind: Option<Kind>,
     name: Option<String>,
     /// A description, if the process is certainly not part of Quorate.
@@ -34,9 +34,7 @@ impl Responder {
     pub fn read(headers: &HeaderMap) -> Self {
         let text = |header: &str| headers.get(header)?.to_str().ok();
         let by_word = |word: &str| Kind::ALL.into_iter().find(|kind| kind.word() == word);
-        // Older servers send their name, but not their kind.
-        let old_server = || ServerIdentity::read(headers).map(|_| Kind::Server);
-        let kind = text(headers::PROCESS).and_then(by_word).or_else(old_server);
+        let kind = text(headers::PROCESS).and_then(by_word);
         Self { kind, name: text(headers::NAME).map(str::to_owned), foreign: None }
     }
 
@@ -64,7 +62,7 @@ impl fmt::Display for Responder {
 
 /// Asks the process at `url` what it is. Returns `None` if it does not answer within `limit`.
 async fn identify(client: &Client, url: &Url, limit: Duration) -> Option<Responder> {
-    let mut answer = match client.send(client.get(url.join(paths::HEALTH).ok()?).timeout(limit)).await {
+    let answer = match client.send(client.get(url.join(paths::HEALTH).ok()?).timeout(limit)).await {
         Ok(answer) => answer,
         // A simulated network has no foreign programs.
         Err(error) if error.is_timeout() || client.is_simulated() => return None,
@@ -74,7 +72,7 @@ async fn identify(client: &Client, url: &Url, limit: Duration) -> Option<Respond
         }
     };
     let mut responder = Responder::read(answer.headers());
-    if responder.kind.is_none() && !may_be_ours(&mut answer).await {
+    if responder.kind.is_none() && !may_be_ours(&answer) {
         responder.foreign = Some(NOT_OURS);
     }
     Some(responder)
@@ -82,14 +80,11 @@ async fn identify(client: &Client, url: &Url, limit: Duration) -> Option<Respond
 
 /// Whether a response without a kind may come from a process of Quorate. It may if it comes from
 ///
-/// - an older build, which only sends `ok`,
 /// - a port that refuses the request,
 /// - a proxy, whose errors do not reveal which process is behind it.
-async fn may_be_ours(answer: &mut reqwest::Response) -> bool {
+fn may_be_ours(answer: &reqwest::Response) -> bool {
     let refused = answer.headers().get(CONTENT_TYPE).is_some_and(|kind| kind == headers::PROBLEM_JSON);
-    refused
-        || answer.status().is_server_error()
-        || answer.chunk().await.is_ok_and(|body| body.as_deref() == Some(b"ok\n"))
+    refused || answer.status().is_server_error()
 }
 
 /// Whether the program at `url` answers a request with HTTP.
@@ -119,7 +114,7 @@ mod tests {
     use quorate_policy::detect::view::{Replica, Standing};
 
     use super::*;
-    use crate::identity::alive;
+    use crate::identity::{ServerIdentity, alive};
 
     fn url() -> Url {
         Url::parse("http://127.0.0.1:8001").unwrap()
@@ -146,7 +141,7 @@ mod tests {
         }
         let named = Responder::read(alive(Kind::Lfd, Some("LFD1")).headers());
         assert_eq!(named.to_string(), "a local fault detector (LFD1)");
-        // A process that does not name its kind may be an older build.
+        // A process that does not name its kind may be behind a proxy.
         assert_eq!(Responder::read(&HeaderMap::new()).mistaken(&url(), Kind::Gfd), None);
     }
 }

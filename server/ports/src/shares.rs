@@ -87,7 +87,7 @@ impl Quota {
 
     /// Takes one unit of the limit. Administrators use up their reserve first.
     pub fn take(self: &Arc<Self>, claimant: Claimant) -> Result<Permit, Exhausted> {
-        let held = self.held();
+        let held = self.held.lock();
         let administrators = held.by_administrators + usize::from(claimant.is_administrator);
         let others = held.by_others + usize::from(!claimant.is_administrator);
         if others + administrators.saturating_sub(reserve(self.limit)) > self.limit {
@@ -98,7 +98,7 @@ impl Quota {
 
     /// Whether more than half of the limit, and of the claimant's share, is free.
     pub(crate) fn is_half_free(&self, claimant: Claimant) -> bool {
-        let held = self.held();
+        let held = self.held.lock();
         let own = claimant.token.and_then(|token| held.by_token.get(&token).copied()).unwrap_or(0);
         2 * (held.by_administrators + held.by_others) < self.limit
             && claimant.most(self.limit).is_none_or(|most| 2 * own < most)
@@ -106,7 +106,7 @@ impl Quota {
 
     /// Like [`Self::take`], but checks only the share. The caller enforces the limit.
     pub fn take_share(self: &Arc<Self>, claimant: Claimant) -> Result<Permit, Exhausted> {
-        self.count(self.held(), claimant)
+        self.count(self.held.lock(), claimant)
     }
 
     fn count(
@@ -127,11 +127,7 @@ impl Quota {
 
     /// The tokens that hold something.
     pub fn tokens(&self) -> HashSet<TokenHash> {
-        self.held().by_token.keys().copied().collect()
-    }
-
-    fn held(&self) -> MutexGuard<'_, Held> {
-        self.held.lock()
+        self.held.lock().by_token.keys().copied().collect()
     }
 }
 
@@ -150,7 +146,7 @@ pub struct Permit {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        let mut held = self.quota.held();
+        let mut held = self.quota.held.lock();
         *held.of_kind(&self.claimant) -= 1;
         if let Some(token) = self.claimant.token
             && let Entry::Occupied(mut own) = held.by_token.entry(token)

@@ -28,7 +28,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_cluster::open_files::Budget;
 use quorate_cluster::repeated::Repeated;
 use quorate_storage::ram::Memory;
@@ -150,12 +150,8 @@ pub struct Activity {
 }
 
 impl Activity {
-    fn holder(&self) -> MutexGuard<'_, Option<Permit>> {
-        self.holder.lock()
-    }
-
     fn token(&self) -> Option<TokenHash> {
-        self.holder().as_ref()?.claimant.token
+        self.holder.lock().as_ref()?.claimant.token
     }
 }
 
@@ -174,7 +170,7 @@ impl Open {
 
     /// Closes the connection, even if a request is in progress.
     fn end(&self) {
-        *self.activity.holder() = None;
+        *self.activity.holder.lock() = None;
         match &self.task {
             Some(task) => task.abort(),
             None => self.activity.end.notify_one(),
@@ -216,7 +212,7 @@ impl Slots {
 
     /// Returns the number of open connections, and the number of those refused since the start.
     pub fn counts(&self) -> (usize, u64) {
-        (self.pools().iter().map(|pool| pool.open().len()).sum(), self.refused.load(Ordering::Relaxed))
+        (self.pools.lock().iter().map(|pool| pool.open().len()).sum(), self.refused.load(Ordering::Relaxed))
     }
 
     /// Exempts one HTTP/2 request from the limit on requests in progress, because it only waits. The
@@ -237,7 +233,7 @@ impl Slots {
     async fn acquire(&self) -> Option<FreeSlot> {
         let Limits { slots, spare, .. } = self.limits;
         let has_room = |&(kind, most): &(Kind, usize)| {
-            let pool = &mut self.pools()[kind as usize];
+            let pool = &mut self.pools.lock()[kind as usize];
             let has_idle = self.busy[kind as usize].load(Ordering::Relaxed) < pool.live();
             pool.live() < most || has_idle && pool.make_room(self.now())
         };
@@ -287,7 +283,7 @@ impl Slots {
         let number = self.opened.fetch_add(1, Ordering::Relaxed);
         // Locked until the insertion: a slot that is dropped at once must find its entry to remove
         // it.
-        let mut pools = self.pools();
+        let mut pools = self.pools.lock();
         let slot = ConnectionSlot {
             number,
             kind,
@@ -307,12 +303,12 @@ impl Slots {
     /// Closes the connections that these tokens hold.
     pub fn end_held_by(&self, tokens: &HashSet<TokenHash>) {
         let is_held = |open: &&Open| open.activity.token().is_some_and(|token| tokens.contains(&token));
-        self.pools().iter().flat_map(|pool| pool.open().values()).filter(is_held).for_each(Open::end);
+        self.pools.lock().iter().flat_map(|pool| pool.open().values()).filter(is_held).for_each(Open::end);
     }
 
     /// Closes the least useful connection that `among` accepts. Returns whether it closed one.
     fn end_idlest(&self, among: impl Fn(&Open) -> bool) -> bool {
-        self.pools().iter_mut().any(|pool| pool.end_idlest(self.now(), &among))
+        self.pools.lock().iter_mut().any(|pool| pool.end_idlest(self.now(), &among))
     }
 
     /// Closes all connections. Requests in progress are finished first, within a time limit. The
@@ -336,7 +332,7 @@ impl Slots {
     /// this tick.
     fn end_idle(&self) {
         let now = self.ticks.fetch_add(1, Ordering::Relaxed);
-        for pool in self.pools().iter_mut() {
+        for pool in self.pools.lock().iter_mut() {
             pool.end_idle(|open| open.activity.idle_since.load(Ordering::Relaxed) < now);
         }
     }
@@ -347,7 +343,7 @@ impl Slots {
         let now = self.ticks.fetch_add(1, Ordering::Relaxed) + 1;
         let Limits { stall, silence, .. } = self.limits;
         let is_stalled = |open: &&Open| open.activity.stall.tick(stall) || open.activity.unsent.tick(stall);
-        for pool in self.pools().iter_mut() {
+        for pool in self.pools.lock().iter_mut() {
             pool.open().values().filter(is_stalled).for_each(Open::end);
             pool.end_idle(|open| open.activity.idle_since.load(Ordering::Relaxed) + silence < now);
         }
@@ -355,7 +351,7 @@ impl Slots {
 
     /// Aborts the tasks of all connections, also those with a request in progress.
     fn end_all(&self) {
-        for open in self.pools().iter().flat_map(|pool| pool.open().values()) {
+        for open in self.pools.lock().iter().flat_map(|pool| pool.open().values()) {
             open.task.iter().for_each(AbortHandle::abort);
         }
     }
@@ -369,10 +365,6 @@ impl Slots {
 
     fn now(&self) -> u64 {
         self.ticks.load(Ordering::Relaxed)
-    }
-
-    fn pools(&self) -> MutexGuard<'_, [Pool; KINDS]> {
-        self.pools.lock()
     }
 }
 
@@ -401,7 +393,7 @@ impl ConnectionSlot {
 
     /// The claimant that the connection counts against, if it has this token.
     pub fn held_by(&self, token: Option<TokenHash>) -> Option<Claimant> {
-        let claimant = self.activity.holder().as_ref()?.claimant;
+        let claimant = self.activity.holder.lock().as_ref()?.claimant;
         (token.is_some() && claimant.token == token).then_some(claimant)
     }
 
@@ -422,21 +414,21 @@ impl ConnectionSlot {
             // One connection replaces another, even if the share was lowered in the meantime.
             holders.take_share(Claimant { share: None, ..claimant })
         })?;
-        *self.activity.holder() = Some(permit);
+        *self.activity.holder.lock() = Some(permit);
         Ok(())
     }
 
     /// From now on, the connection counts against nobody, unless it has other requests in progress.
     pub fn release(&self) {
         if self.activity.requests.load(Ordering::SeqCst) <= 1 {
-            *self.activity.holder() = None;
+            *self.activity.holder.lock() = None;
         }
     }
 }
 
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        self.slots.pools()[self.kind as usize].remove(self.number);
+        self.slots.pools.lock()[self.kind as usize].remove(self.number);
     }
 }
 

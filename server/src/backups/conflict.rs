@@ -1,20 +1,17 @@
 //! Finds objects under this cluster's id that it has not written: those of its original, or of a copy.
 //!
 //! Invariant: a cluster that has found itself behind its own backups writes nothing beside them. It will soon have
-//! overtaken them, so it names the newest one in the setting `backup-conflict`, or before cluster version 5 in
-//! a file of that name. The rule of one writer (`writer.rs`) cannot replace that: it needs cluster version 6, a
-//! schedule, and an epoch that names the last writer.
+//! overtaken them, so it names the newest one in the setting `backup-conflict`. The rule of one writer
+//! (`writer.rs`) cannot replace that: it needs a schedule, and an epoch that names the last writer.
 
 use std::io;
 use std::sync::Arc;
 
 use quorate_backup::{BackupError, Line, LineageError, Location, Point, short_id};
 use quorate_cluster::node::ReadLevel;
-use quorate_machine::versions::VERSION_5;
 use quorate_machine::{BACKUP_CONFLICT, SystemCommand};
 use quorate_service::codec;
 use quorate_storage::fence::NODE;
-use quorate_storage::files;
 
 use super::Backups;
 use super::error::{Error, Result};
@@ -71,12 +68,11 @@ impl Backups {
     /// Whether the line lies beyond this cluster, or has an object that once did.
     pub(super) async fn has_foreign_object(&self, line: &Line) -> Result<bool> {
         let _alone = self.noting.lock().await;
-        let (shared, version) = self
-            .pipeline
-            .look(|reader| Ok((reader.settings()?.backup_conflicts(), reader.versions().cluster)))?;
+        let shared = self.pipeline.look(|reader| reader.settings())?.backup_conflicts();
         let state = self.node.state();
-        let file = state.dir().join(NODE).join(BACKUP_CONFLICT);
-        let (fs, path) = (Arc::clone(state.fs()), file.clone());
+        // Release 0.5.0 has noted them in a file until `finalize`.
+        let path = state.dir().join(NODE).join(BACKUP_CONFLICT);
+        let fs = Arc::clone(state.fs());
         let stored: Vec<Point> = match state.blocking().run(move || fs.read(&path)).await.flatten() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             read => codec::decode(&read.map_err(BackupError::Local)?).unwrap_or_default(),
@@ -90,15 +86,9 @@ impl Backups {
             return Ok(is_foreign);
         }
         let objects = Vec::from_iter([end].into_iter().chain(elsewhere).take(MAX_CONFLICTS));
-        if version >= VERSION_5 {
-            let texts = Vec::from_iter(objects.iter().map(|it| format!("{}@{}", it.revision, it.time_ms)));
-            let command = SystemCommand::Set { name: BACKUP_CONFLICT.to_owned(), value: texts.join(",") };
-            self.node.run_system(&command, deadline()).await?;
-        } else {
-            let fs = Arc::clone(state.fs());
-            let storing = move || files::write_with_parent(&*fs, &file, &codec::encode(&objects));
-            state.blocking().run(storing).await.flatten().map_err(BackupError::Local)?;
-        }
+        let texts = Vec::from_iter(objects.iter().map(|it| format!("{}@{}", it.revision, it.time_ms)));
+        let command = SystemCommand::Set { name: BACKUP_CONFLICT.to_owned(), value: texts.join(",") };
+        self.node.run_system(&command, deadline()).await?;
         Ok(true)
     }
 

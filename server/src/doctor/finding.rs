@@ -192,14 +192,12 @@ pub(super) const NOT_FINALIZED: Kind = Kind {
     fix: "`quorate cluster upgrade finalize`",
 };
 
-/// The same, for a cluster from before 0.2.0.
-pub(super) const NOT_FINALIZED_CONVERTED: Kind = Kind {
-    code: "not_finalized",
-    severity: Severity::Warning,
-    title: "an upgrade is not finalized",
-    cause: "The cluster still behaves like a build before 0.2.0. The first start has converted any \
-            data directory of disk format 5, so the old program may no longer open it.",
-    fix: "`quorate cluster upgrade finalize`",
+pub(super) const NOT_SERVED: Kind = Kind {
+    severity: Severity::Error,
+    cause: "The cluster's version is older than that of release 0.6.0, so it serves no clients.",
+    fix: "Start all servers with the new program, or remove those that are lost. Then run `quorate cluster upgrade \
+            finalize`",
+    ..NOT_FINALIZED
 };
 
 pub(super) const NOT_SETTLED: Kind = Kind {
@@ -270,14 +268,6 @@ pub(super) const UNHEALTHY: Kind = Kind {
     title: "requests wait for the tables on {names}",
     cause: "The disk is overloaded or failing. A primary hands over only to a server whose disk is better.",
     fix: "Check the disk, and what else uses it.",
-};
-
-pub(super) const NO_ROOM_TO_FINALIZE: Kind = Kind {
-    code: "no_room_to_finalize",
-    severity: Severity::Warning,
-    title: "the upgrade needs more disk space on {names}",
-    cause: "Once the upgrade is finalized, a server also keeps room for a flush and a snapshot of its data.",
-    fix: "Free disk space there. Until then, writes continue, and `quorate cluster upgrade finalize` refuses.",
 };
 
 pub(super) const LOW_MEMORY: Kind = Kind {

@@ -18,6 +18,7 @@ use quorate_api::status::ServerState;
 
 pub use self::facts::{Facts, Silence};
 pub use self::place::Place;
+pub(crate) use self::rules::not_served;
 
 /// Time limit for the measurements of one server.
 pub const CHECKUP_LIMIT: Duration = Duration::from_secs(15);

@@ -7,7 +7,7 @@ use quorate_api::cluster::MEMORY_FULL;
 use quorate_api::doctor::{Finding, Severity};
 use quorate_api::status::{Role, ServerState};
 use quorate_api::version::ClusterVersion;
-use quorate_machine::versions::FIRST_RELEASE;
+use quorate_machine::versions::{FIRST_RELEASE, OLDEST_SERVED};
 use quorate_policy::hashes::{DIFFER, disagreement, first_difference};
 use quorate_policy::health::Cause;
 use quorate_policy::quorum::majority;
@@ -71,6 +71,7 @@ impl Facts {
         findings.extend(self.with_commands(full_disk, &full, free_space));
         findings.extend(self.with_commands(no_room, &stuck, free_space));
         findings.extend(hashes_differ.given(self.hashes_differ()));
+        findings.extend(not_served(self.version.version));
         findings.extend(self.dns(&outage));
         findings.extend(self.supervision(&outage));
         if self.has_quorum() {
@@ -147,10 +148,6 @@ impl Facts {
 
     /// The findings whose fixes need a cluster that can write.
     fn upkeep(&self) -> impl Iterator<Item = Finding> {
-        let not_finalized = match self.version.version < FIRST_RELEASE {
-            true => finding::NOT_FINALIZED_CONVERTED,
-            false => finding::NOT_FINALIZED,
-        };
         let can_back_up = self.checkups().all(|server| server.backup_error.is_none());
         let nearly_full =
             self.reports.iter().find_map(state_size).filter(|_| self.missing(STATE_FULL).is_none());
@@ -158,14 +155,13 @@ impl Facts {
         let schedules = self.reports.iter().flat_map(|report| &report.schedule_errors);
         let findings = [
             finding::BACKUP_MISSING.on(&self.each_report(backup_missing)),
-            finding::NO_ROOM_TO_FINALIZE.on(&self.each_report(room_to_finalize)),
             finding::LOW_MEMORY.on(&self.each_report(low_memory)),
             finding::DATA_MEMORY.on(&self.each_report(data_memory)).filter(|_| !is_full),
             finding::STATE_SIZE.given(nearly_full),
             finding::IDEMPOTENCY_KEYS.given(self.reports.iter().find_map(idempotency_keys)),
             finding::SHARED_NAMES.given(self.reports.iter().find_map(shared_names)),
             finding::MIXED_VERSIONS.given(self.mixed_versions()),
-            not_finalized.given(self.not_finalized()),
+            finding::NOT_FINALIZED.given(self.not_finalized()),
             finding::NO_BACKUP.given(self.no_backup().filter(|_| can_back_up)),
             finding::ARCHIVE_OLD.given(self.old_archive()),
             finding::STOPPED_SCHEDULE.given(schedules.map(|(name, error)| format!("{name}: {error}"))),
@@ -350,8 +346,8 @@ impl Facts {
     }
 
     fn not_finalized(&self) -> Option<String> {
-        let ClusterVersion { pending, obstacles, .. } = &self.version;
-        (!pending.is_empty() && obstacles.is_empty())
+        let ClusterVersion { version, pending, obstacles, .. } = &self.version;
+        (*version >= OLDEST_SERVED && !pending.is_empty() && obstacles.is_empty())
             .then(|| format!("all servers support {}", pending.join(", ")))
     }
 
@@ -432,6 +428,12 @@ fn no_restore(report: &Report) -> Option<String> {
         .filter(|_| report.checkup.backup_error.is_none() && report.backup_missing_in.is_none())
 }
 
+/// `version` is that of the cluster, or 0 if it is unknown.
+pub(crate) fn not_served(version: u32) -> Option<Finding> {
+    let is_too_old = (1..OLDEST_SERVED).contains(&version);
+    finding::NOT_SERVED.given(is_too_old.then(|| format!("the cluster version is {version}")))
+}
+
 fn logged_time_ahead(report: &Report) -> Option<String> {
     let secs = report.logged_time_ahead_ms?.div_ceil(1_000);
     Some(format!("it is {secs} s ahead, and will be right in {} s", 2 * secs))
@@ -451,11 +453,6 @@ fn http_certificate(server: &Report) -> Option<String> {
         left @ 1.. => Some(format!("it expires in {} hours", left / 3_600)),
         left => Some(format!("it expired {} hours ago", left / -3_600)),
     }
-}
-
-fn room_to_finalize(server: &Report) -> Option<String> {
-    let (free, needed) = server.checkup.disk_free.zip(server.disk_reserve_after_finalize)?;
-    (free < needed).then(|| format!("{} MiB are free, and {} MiB are needed", free >> 20, needed >> 20))
 }
 
 fn low_memory(server: &Report) -> Option<String> {

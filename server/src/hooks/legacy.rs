@@ -1,7 +1,6 @@
-//! The writes that the service `redis` can express. Hooks always see them in this form. The Redis port
-//! also sends it before cluster version 3 is finalized, and in programs without `quorate-keyspace`.
+//! The writes that the service `redis` can express. Hooks see them in this form.
 
-use quorate_redis::{Action, Call, Condition, NewTtl, Reply, Write};
+use quorate_redis::{Action, Call, Condition, NewTtl, Write};
 use quorate_services::redis::{self, Command};
 
 /// The command of the service `redis` that does the same as `call`, if there is one.
@@ -26,14 +25,4 @@ pub(crate) fn command(call: &Call) -> Option<Command> {
         }
         _ => return None,
     })
-}
-
-/// Converts the reply to a [`command`].
-pub(crate) fn reply(reply: redis::Reply) -> Reply {
-    match reply {
-        redis::Reply::Done {} => Reply::OK,
-        redis::Reply::NotSet {} => Reply::Null,
-        redis::Reply::Previous { previous } => previous.map_or(Reply::Null, Reply::bulk),
-        redis::Reply::Number { value } => Reply::Integer(value),
-    }
 }

@@ -370,10 +370,11 @@ pub(super) async fn settings(State(app): Shared, Extension(caller): Extension<Ca
         if name == REPLACES {
             app.backups.check_replaces(value).await?;
         }
-        if name == BACKUP_SCHEDULE
-            && let Ok(Schedule { to, .. }) = value.parse()
-        {
-            app.backups.check_schedule(&to).await?;
+        if name == BACKUP_SCHEDULE {
+            app.pipeline.check_served().await?;
+            if let Ok(Schedule { to, .. }) = value.parse() {
+                app.backups.check_schedule(&to).await?;
+            }
         }
     }
     app.pipeline.primary().await?;
@@ -402,20 +403,15 @@ pub(super) async fn settings(State(app): Shared, Extension(caller): Extension<Ca
 /// The setting that preserves the retention of the schedule. Otherwise, a schedule that is turned off and on
 /// would get the default, and delete backups.
 fn kept_retention(app: &App) -> Result<Option<(String, String)>, ErrorResponse> {
-    let (version, settings) =
-        app.pipeline.look(|reader| Ok((reader.versions().cluster, reader.settings()?)))?;
-    let schedule =
-        settings.backup_schedule().filter(|_| Settings::check_version(BACKUP_KEEP, version).is_ok());
+    let schedule = app.pipeline.look(|reader| reader.settings())?.backup_schedule();
     Ok(schedule.map(|schedule| (BACKUP_KEEP.to_owned(), schedule.keep.to_string())))
 }
 
 /// A schedule gets an archive, unless it continues one whose archive was turned off.
 async fn gets_archive(app: &App) -> Result<bool, ErrorResponse> {
     app.node.read_point(ReadLevel::Linearizable, deadline()).await?;
-    let (version, settings) =
-        app.pipeline.look(|reader| Ok((reader.versions().cluster, reader.settings()?)))?;
-    let is_chosen = settings.backup_schedule().is_some() && settings.values.contains_key(BACKUP_CONTINUOUS);
-    Ok(!is_chosen && Settings::check_version(BACKUP_CONTINUOUS, version).is_ok())
+    let settings = app.pipeline.look(|reader| reader.settings())?;
+    Ok(settings.backup_schedule().is_none() || !settings.values.contains_key(BACKUP_CONTINUOUS))
 }
 
 fn check_version(app: &App, settings: &[(String, String)]) -> Result<(), ErrorResponse> {

@@ -7,11 +7,9 @@ use axum::extract::{Extension, State};
 use quorate_api::deaths::{DeathNotice, Succession};
 use quorate_api::nodes::{Detectors, Node, Nodes, Publish};
 use quorate_api::problem::code;
-use quorate_machine::delta::SYSTEM_SERVICE;
 use quorate_machine::detectors::{Addresses, MAX_URL_BYTES, Update};
 use quorate_machine::{SystemCommand, secrets};
 use quorate_ports::{Caller, ErrorResponse};
-use quorate_service::codec;
 use quorate_tls::Role;
 use reqwest::Url;
 
@@ -62,7 +60,6 @@ pub(super) async fn publish(State(app): Shared, body: Body) -> Answer {
     let removed: Vec<u64> = rows.keys().copied().filter(|id| !members.contains_key(id)).collect();
     if rows.get(&node_id) != Some(&addresses) || !removed.is_empty() {
         let command = SystemCommand::SetDetectors(Update { node_id, addresses, removed });
-        check_version(&app, &command)?;
         app.node.run_system(&command, deadline()).await?;
         // The primary may reply before this server has applied the command. It is stored either way.
         let _ = catch_up(&app.pipeline).await;
@@ -98,15 +95,4 @@ fn checked(field: &str, text: String) -> Result<String, ErrorResponse> {
         "`{field}` is not the URL of a detector; expected http://HOST:PORT or https://HOST:PORT, with at most \
          {MAX_URL_BYTES} bytes"
     )))
-}
-
-/// Checks that all members know the command.
-fn check_version(app: &App, command: &SystemCommand) -> Result<(), ErrorResponse> {
-    let body = codec::encode(command);
-    if app.pipeline.look(|reader| Ok(reader.versions().has_command(SYSTEM_SERVICE, &body)))? {
-        return Ok(());
-    }
-    let text = "nodes need cluster version 3: nothing was done. Upgrade all servers, and then run `quorate \
-                cluster upgrade finalize`";
-    Err(ErrorResponse::new(409, code::REFUSED, text))
 }

@@ -244,7 +244,7 @@ fn admin_routes() -> Vec<Route> {
             .about(
                 "publishNode",
                 "Stores the URLs of this server's node (`lfd`, `gfd`, `rm`), which sends the request itself. It is \
-                 idempotent, and needs cluster version 3. `name` must be this server's. A URL has no path and at \
+                 idempotent. `name` must be this server's. A URL has no path and at \
                  most 300 bytes; a cluster has at most 256 nodes.",
             )
             .body::<Publish>()

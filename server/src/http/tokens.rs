@@ -4,7 +4,6 @@ use axum::body::Body;
 use axum::extract::{Extension, State};
 use quorate_api::authority::{AuthorityChange, AuthorityChanged, Step};
 use quorate_api::local;
-use quorate_api::problem::code;
 use quorate_api::tokens::{
     Act, Audit, Hash, JoinToken, JoinTokens, Rotation, Token, TokenChange, TokenChanged, TokenEffects,
     TokenUpdate, Tokens,
@@ -12,7 +11,6 @@ use quorate_api::tokens::{
 use quorate_cluster::node::ReadLevel;
 use quorate_machine::access::{AccessCommand, CLUSTER, Grant, Principal, join_token_name, unknown_token};
 use quorate_machine::secrets;
-use quorate_machine::versions::{VERSION_3, VERSION_4, VERSION_6};
 use quorate_ports::{Caller, ErrorResponse};
 use quorate_service::Service as _;
 use quorate_services::keys::Keys;
@@ -88,10 +86,7 @@ pub(super) async fn change(State(app): Shared, Extension(caller): Extension<Call
         }
         TokenChange::Revoke { name } => match find(&app, name).await? {
             Found::Caller(name) => AccessCommand::RevokeToken { name },
-            Found::Join(hash) => {
-                check_version(&app, "revoking a join token", VERSION_3).await?;
-                AccessCommand::RevokeServerToken { hash }
-            }
+            Found::Join(hash) => AccessCommand::RevokeServerToken { hash },
         },
         TokenChange::CreateServer { hash, uses, ttl_ms } => {
             AccessCommand::CreateServerToken { hash: hash.0, uses, ttl_ms }
@@ -111,7 +106,6 @@ pub(super) async fn change(State(app): Shared, Extension(caller): Extension<Call
 pub(super) async fn update(State(app): Shared, Extension(caller): Extension<Caller>, body: Body) -> Answer {
     let TokenUpdate { name, allow, .. } = parse(&app, body).await?;
     let allow = allow.iter().map(|text| grant(&app, text)).collect::<Result<_, _>>()?;
-    check_version(&app, "updating a token", VERSION_6).await?;
     let Found::Caller(name) = find(&app, name).await? else {
         return Err(ErrorResponse::bad_request("a join token has no permissions that could change"));
     };
@@ -150,16 +144,12 @@ async fn effects_of(app: &App, command: &AccessCommand) -> Result<TokenEffects, 
 }
 
 /// `POST /v1/cluster/rotations`
-///
-/// This is no parameter of `POST /v1/cluster/tokens`, because an older server would ignore that, and
-/// end the old secret at once.
 pub(super) async fn rotate(State(app): Shared, Extension(caller): Extension<Caller>, body: Body) -> Answer {
     let Rotation { name, hash, grace_ms, .. } = parse(&app, body).await?;
     if grace_ms > Rotation::MAX_GRACE_DAYS * DAY_MS {
         let text = format!("a grace period lasts at most {} days", Rotation::MAX_GRACE_DAYS);
         return Err(ErrorResponse::bad_request(text));
     }
-    check_version(&app, "a grace period", VERSION_4).await?;
     let name = find_rotatable(&app, name).await?;
     let command = AccessCommand::RotateWithGrace { name, hash: hash.0, grace_ms };
     to_json(&run(&app, &caller, &command).await?)
@@ -205,17 +195,6 @@ async fn find_rotatable(app: &App, text: String) -> Result<String, ErrorResponse
     }
 }
 
-async fn check_version(app: &App, what: &str, version: u32) -> Result<(), ErrorResponse> {
-    if app.pipeline.has_version(version).await? {
-        return Ok(());
-    }
-    let text = format!(
-        "{what} needs cluster version {version}: nothing was done. Upgrade all servers, and then run \
-         `quorate cluster upgrade finalize`"
-    );
-    Err(ErrorResponse::new(409, code::REFUSED, text))
-}
-
 /// Rows from release 0.2.0 may contain a secret that somebody gave as a name.
 fn redacted(text: &str) -> String {
     secrets::redact(text).into_owned()
@@ -235,7 +214,7 @@ pub(super) async fn replace_authority(
     app.pipeline.primary().await?;
     // Each member must store the new keys. The replacement itself deals with silent ones.
     let rooms = app.node.rooms().await.into_iter().filter_map(|(info, room)| Some((info.name, room.ok()?)));
-    crate::room::check("replace the certificate authority", &Vec::from_iter(rooms), 0)?;
+    crate::room::check("replace the certificate authority", &Vec::from_iter(rooms))?;
     app.pipeline.note(&caller, "replace_authority", step).await?;
     app.node.replace_authority(finish).await?;
     let authority = app.node.keyring().map(Keyring::fingerprint).unwrap_or_default();

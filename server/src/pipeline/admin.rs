@@ -26,7 +26,6 @@ impl Pipeline {
     ) -> Result<u64, RequestError> {
         let user = self.identify(caller).await?;
         if !self.is_secured() {
-            // Servers of earlier versions would stop at such a command.
             let text = "this cluster is not secured, so everybody may do everything, and tokens have no \
                         effect. `quorate cluster init --tls` creates a secured one";
             return Err(RequestError::new(ErrorKind::Node(Code::Refused), text));

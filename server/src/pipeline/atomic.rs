@@ -1,13 +1,11 @@
 //! Atomic batches. Permissions, hooks and the count of refusals see each command; the node sees one.
 
-use quorate_api::service::NOT_FINALIZED;
 use quorate_machine::delta::{Command, DeltaResult, Outcome};
 use quorate_machine::envelope;
-use quorate_machine::versions::{VERSION_4, VERSION_5};
 use quorate_ports::Caller;
 use quorate_service::Refusal;
 
-use super::commands::{Rejects, Results, no_outcome, not_finalized};
+use super::commands::{Rejects, Results, no_outcome};
 use super::{IdempotencyKey, Pipeline, RequestError};
 use crate::access::User;
 
@@ -36,11 +34,6 @@ impl Pipeline {
         let count = commands.len();
         let note = |error: &RequestError| self.refusals.note(error, count);
         self.admit().await.inspect_err(note)?;
-        if !self.has_version(if key.is_some() { VERSION_5 } else { VERSION_4 }).await.inspect_err(note)? {
-            let error = if key.is_some() { has_no_keys() } else { not_finalized() };
-            note(&error);
-            return Err(error);
-        }
         if commands.is_empty() {
             return Ok(Replies::default());
         }
@@ -62,12 +55,6 @@ impl Pipeline {
         let results = self.merge(screening, results.collect());
         error.map_or(Ok(Replies { results, is_replay }), Err)
     }
-}
-
-fn has_no_keys() -> RequestError {
-    let text = "idempotency keys need cluster version 5: nothing was done. Upgrade all servers, and then run \
-                `quorate cluster upgrade finalize`";
-    Refusal::new(NOT_FINALIZED, text).into()
 }
 
 /// Returns the result of each of a batch's `count` commands, and the client's error if it has failed.

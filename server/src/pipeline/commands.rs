@@ -2,25 +2,24 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
-use quorate_api::service::{FENCED, NOT_FINALIZED};
+use quorate_api::service::NOT_FINALIZED;
 use quorate_cluster::stages::{self, Stage};
 use quorate_machine::access::{CLUSTER, Level};
 use quorate_machine::delta::{
     ACCESS_SERVICE, BATCH_SERVICE, Command, DeltaResult, Outcome, SESSION_SERVICE, SYSTEM_SERVICE,
 };
-use quorate_machine::versions::{VERSION_3, VERSION_4, VERSION_7};
+use quorate_machine::versions::VERSION_7;
 use quorate_machine::{ErasedService, envelope, passes_low_disk};
 use quorate_ports::Caller;
 use quorate_service::codec;
-use quorate_service::{Names, Refusal, Service as _, View};
+use quorate_service::{Names, Refusal, Service as _};
 use quorate_services::keys::{self, Keys};
 use quorate_services::kv::Kv;
 use quorate_services::schedules::Schedules;
 use tokio::time::Instant;
 
-use super::lookups::{PermissionCheck, catch_up};
+use super::lookups::PermissionCheck;
 use super::{Pipeline, REQUEST_TIMEOUT, RequestError, deadline};
 use crate::access::User;
 use crate::hooks::Call;
@@ -41,16 +40,6 @@ pub(crate) enum Rejects {
     Batch,
     /// Only that command.
     Command,
-}
-
-/// A command that must precede all others of a service that older builds lack.
-pub(crate) struct Activation {
-    pub(crate) service: &'static str,
-    pub(crate) command: Vec<u8>,
-    /// Looks in the service's tables whether the command was applied.
-    pub(crate) is_applied: fn(&View<'_>) -> bool,
-    /// Whether this server has seen that already.
-    pub(crate) is_done: AtomicBool,
 }
 
 /// What [`Pipeline::merge`] needs to know about the checks. Without hooks and rejections it is empty.
@@ -153,11 +142,6 @@ impl Pipeline {
             Ok(error)
         };
         let is_envelope = |command: &Command| command.service == BATCH_SERVICE;
-        if commands.iter().any(is_envelope) && !Box::pin(self.has_version(VERSION_4)).await? {
-            for (n, _) in commands.iter().enumerate().filter(|(_, command)| is_envelope(command)) {
-                rejected.insert(n, reject(n, not_finalized())?);
-            }
-        }
         if !self.may_log_keys(commands).await? {
             for (n, _) in commands.iter().enumerate().filter(|(_, command)| needs_version_7(command)) {
                 rejected.insert(n, reject(n, has_no_revisions())?);
@@ -181,8 +165,7 @@ impl Pipeline {
             if !is_checked || rejected.contains_key(&n) {
                 continue;
             }
-            let version = self.look(|reader| Ok(reader.versions().cluster))?;
-            if let Err(refusal) = slots::check(&envelope::unwrapped(command), self.node.wall(), version) {
+            if let Err(refusal) = slots::check(&envelope::unwrapped(command), self.node.wall()) {
                 rejected.insert(n, reject(n, RequestError::from(refusal).not_applied())?);
             }
             // The search for a rare date takes milliseconds, and a batch can have thousands.
@@ -226,18 +209,9 @@ impl Pipeline {
 
     /// Does what some commands need before they are proposed. Their permissions have been checked.
     async fn prepare(&self, caller: &Caller, commands: &[Command]) -> Result<(), RequestError> {
-        // The rare steps are boxed, so that they do not make the future of every command larger.
-        if commands.iter().any(|command| command.fence.is_some()) {
-            Box::pin(self.check_fences_exist()).await?;
-        }
+        // Boxed, because it is rare, and would make the future of every command larger.
         for (act, subject) in self.acts_among(commands) {
             Box::pin(self.note(caller, &act, &subject)).await?;
-        }
-        if let Some(activation) = &self.activation
-            && !activation.is_done.load(Ordering::Relaxed)
-            && commands.iter().any(|command| envelope::unwrapped(command).service == activation.service)
-        {
-            Box::pin(self.activate(activation)).await?;
         }
         Ok(())
     }
@@ -252,47 +226,6 @@ impl Pipeline {
             return Ok(true);
         }
         Ok(!commands.iter().any(needs_version_7) || Box::pin(self.has_version(VERSION_7)).await?)
-    }
-
-    /// Refuses a fence before cluster version 3. No grant exists then, and older servers could not check it.
-    async fn check_fences_exist(&self) -> Result<(), RequestError> {
-        if self.has_version(VERSION_3).await? {
-            return Ok(());
-        }
-        let text = "no grant has this fencing token, because locks need cluster version 3: nothing was done. \
-                    Upgrade all servers, and then run `quorate cluster upgrade finalize`";
-        Err(Refusal::new(FENCED, text).into())
-    }
-
-    /// Whether the cluster has finalized this version.
-    pub(crate) async fn has_version(&self, version: u32) -> Result<bool, RequestError> {
-        let has = || self.look(|reader| Ok(reader.versions().cluster >= version));
-        if has()? {
-            return Ok(true);
-        }
-        // This server may not know yet that the upgrade was finalized.
-        catch_up(self).await?;
-        has()
-    }
-
-    /// Enables a service before its first command. If the cluster has not finalized the
-    /// service, this asks all members, because one that runs an older build would stop at that command.
-    async fn activate(&self, activation: &Activation) -> Result<(), RequestError> {
-        let service = activation.service;
-        if !self.look(|reader| reader.view(service, activation.is_applied))? {
-            let enable = Command::sessionless(service, activation.command.clone());
-            if !self.look(|reader| Ok(reader.versions().has_command(service, &enable.body)))? {
-                self.node.check_all_have(service).await?;
-            }
-            // If this fails, the client's command was not proposed, so it was certainly not applied.
-            let enabled = self.node.propose(enable, deadline()).await;
-            let enabled = enabled.map_err(|error| RequestError::from(error).not_applied())?;
-            if let Some(error) = RequestError::of_result(&enabled.result) {
-                return Err(error.not_applied());
-            }
-        }
-        activation.is_done.store(true, Ordering::Relaxed);
-        Ok(())
     }
 
     /// Like [`Self::propose_to_the_end`], for one command and with the usual time limit.
@@ -395,13 +328,6 @@ fn needs_version_7(command: &Command) -> bool {
 fn has_no_revisions() -> RequestError {
     let text = "conditions on revisions, conditional deletes, keep_ttl, and `key` in a transaction need cluster \
                 version 7: nothing was done. Upgrade all servers, and then run `quorate cluster upgrade finalize`";
-    Refusal::new(NOT_FINALIZED, text).into()
-}
-
-/// The refusal of an envelope before cluster version 4.
-pub(super) fn not_finalized() -> RequestError {
-    let text = "atomic batches and lists of fences need cluster version 4: nothing was done. Upgrade all \
-                servers, and then run `quorate cluster upgrade finalize`";
     Refusal::new(NOT_FINALIZED, text).into()
 }
 

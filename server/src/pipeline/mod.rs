@@ -22,6 +22,7 @@
 //! | `admin` | changes tokens, and records administrative acts |
 //! | `reads` | waits until the state is fresh enough for a query |
 //! | `refusals` | counts what was refused, by reason |
+//! | `versions` | refuses clients until an old cluster is finalized |
 //! | `failover` | waits and retries for clients that cannot do that themselves |
 
 mod admin;
@@ -39,8 +40,10 @@ mod reads;
 mod refusals;
 mod sessions;
 mod shared_names;
+mod versions;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use quorate_cluster::error::Code;
@@ -52,7 +55,7 @@ use tokio::time::Instant;
 pub(crate) use self::atomic::Replies;
 pub(crate) use self::auth_failures::Afterwards;
 use self::auth_failures::AuthFailures;
-pub(crate) use self::commands::{Activation, Rejects, Results, no_outcome, only, push_reply};
+pub(crate) use self::commands::{Rejects, Results, no_outcome, only, push_reply};
 pub(crate) use self::copies::PendingCopies;
 pub(crate) use self::error::{ErrorKind, RequestError};
 use self::failover::Failover;
@@ -106,7 +109,8 @@ pub(crate) fn failed(node: &Node, error: impl ToString) -> RequestError {
 pub(crate) struct Pipeline {
     node: Node,
     hooked: Hooked,
-    activation: Option<Arc<Activation>>,
+    /// Whether this server has seen a cluster version at which it serves clients.
+    is_served: Arc<AtomicBool>,
     known: Known,
     auth_failures: Arc<AuthFailures>,
     failover: Arc<Failover>,
@@ -126,7 +130,7 @@ impl Pipeline {
         Self {
             node,
             hooked,
-            activation: None,
+            is_served: Arc::default(),
             known,
             auth_failures,
             failover,
@@ -135,10 +139,6 @@ impl Pipeline {
             cursors,
             shared_names: Arc::default(),
         }
-    }
-
-    pub(crate) fn with_activation(self, activation: Activation) -> Self {
-        Self { activation: Some(Arc::new(activation)), ..self }
     }
 
     pub(crate) fn metrics(&self) -> &Metrics {
@@ -199,14 +199,20 @@ impl Pipeline {
     }
 
     /// Checks that this server serves clients. A witness does not, and neither does a follower in
-    /// passive mode.
+    /// passive mode, or any server of a cluster that must be finalized first.
     async fn serves(&self) -> Result<(), RequestError> {
-        Ok(self.node.check_serves(NO_PRIMARY_PATIENCE).await?)
+        self.node.check_serves(NO_PRIMARY_PATIENCE).await?;
+        self.check_served().await
+    }
+
+    /// Whether [`Self::admit`] would succeed at once.
+    fn admits(&self) -> bool {
+        self.is_served.load(Ordering::Relaxed) && self.node.admits()
     }
 
     /// Checks that this server serves clients, and waits for a primary.
     async fn admit(&self) -> Result<(), RequestError> {
-        if self.node.admits() {
+        if self.admits() {
             return Ok(());
         }
         // Boxed, because it is rare, and would make the future of every request larger.

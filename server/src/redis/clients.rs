@@ -60,13 +60,9 @@ pub(super) struct Client<'a> {
     pub(super) id: i64,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
-}
-
 impl Clients {
     fn list(&self) -> MutexGuard<'_, List> {
-        lock(&self.0)
+        self.0.lock()
     }
 
     pub(super) fn add(&self, address: Option<SocketAddr>, local: SocketAddr) -> Client<'_> {
@@ -102,7 +98,7 @@ impl Clients {
 
 impl Client<'_> {
     pub(super) fn profile(&self) -> MutexGuard<'_, Profile> {
-        lock(&self.profile)
+        self.profile.lock()
     }
 
     /// Answers `CLIENT`. Unless the client `sees_all`, its list has only the connections of its token.
@@ -131,7 +127,7 @@ impl Client<'_> {
             (b"LIST", []) => {
                 let token = self.profile().token();
                 let list = self.clients.list();
-                let all = list.open.iter().map(|(id, other)| (*id, lock(other)));
+                let all = list.open.iter().map(|(id, other)| (*id, other.lock()));
                 let seen = all.filter(|(_, other)| sees_all || other.token() == token);
                 Reply::Verbatim(seen.map(|(id, other)| other.line(id)).collect())
             }

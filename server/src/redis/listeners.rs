@@ -8,7 +8,8 @@ use quorate_ports::socket::{Accept, Connection, Listener};
 use quorate_redis::Spec;
 
 /// Which of the two ports a client uses.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub(crate) enum Mode {
     /// The Redis port, which has the keys.
     Standalone,
@@ -18,10 +19,7 @@ pub(crate) enum Mode {
 impl Mode {
     /// The word in `HELLO` and `INFO`.
     pub(super) fn as_str(self) -> &'static str {
-        match self {
-            Self::Standalone => "standalone",
-            Self::Sentinel => "sentinel",
-        }
+        self.into()
     }
 
     pub(super) fn address(self, ports: OptionalPorts) -> Option<SocketAddr> {

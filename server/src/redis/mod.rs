@@ -37,15 +37,5 @@ mod wait;
 mod watches;
 mod writes;
 
-use quorate_service::{Service as _, codec};
-use quorate_services::redis::{Command, Redis, is_enabled};
-
 pub(crate) use self::listeners::Listeners;
 pub(crate) use self::port::{QUARTERS, RedisPort, limits, refuse};
-use crate::pipeline::Activation;
-
-/// Every port can send commands of the service `redis`, so a server needs this even without the Redis port.
-pub(crate) fn activation() -> Activation {
-    let command = codec::encode(&Command::Enable {});
-    Activation { service: Redis::NAME, command, is_applied: is_enabled, is_done: false.into() }
-}

@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 use std::fmt;
 use std::str::FromStr;
 
-use chrono::{DateTime, Datelike as _, Utc};
+use jiff::Timestamp;
 use quorate_backup::Point;
 use quorate_cluster::clock::{Clock as _, SystemClock};
 use quorate_machine::span;
@@ -62,10 +62,11 @@ impl FromStr for Moment {
         if let Ok(age) = span::parse(text) {
             return Ok(Self::Time(SystemClock.wall().saturating_sub(age.as_millis() as u64)));
         }
-        let zoned = text.replacen('T', " ", usize::from(text.get(10..11) == Some("T"))).replace("UTC", "Z");
-        let formats = ["%Y-%m-%d %H:%M:%S%.f %#z", "%Y-%m-%d %H:%M %#z"];
-        let time = formats.iter().find_map(|format| DateTime::parse_from_str(&zoned, format).ok());
-        time.and_then(|time| time.timestamp_millis().try_into().ok()).map(Self::Time).ok_or_else(|| {
+        let zoned = text.replacen('T', " ", usize::from(text.get(10..11) == Some("T")));
+        let zoned = zoned.replace("UTC", "+00").replace(['Z', 'z'], "+00").replace('\u{2212}', "-");
+        let formats = ["%F %T%.f %:::z", "%F %T%.f %z", "%F %R %:::z", "%F %R %z"];
+        let time = formats.iter().find_map(|format| Timestamp::strptime(format, &zoned).ok());
+        time.and_then(|time| time.as_millisecond().try_into().ok()).map(Self::Time).ok_or_else(|| {
             "give a revision, an age such as 10m, or a time with its zone, such as 2026-12-28T14:05:00Z"
                 .to_owned()
         })
@@ -89,10 +90,8 @@ pub fn zoned(time_ms: u64) -> String {
 
 /// Formats milliseconds since 1970 as a date and a time in UTC.
 pub fn utc(time_ms: u64) -> String {
-    let time = i64::try_from(time_ms).ok().and_then(DateTime::from_timestamp_millis);
-    let time = time.unwrap_or(DateTime::<Utc>::MAX_UTC);
-    // `%Y` would put a plus sign before a year after 9999.
-    format!("{}-{}", time.year(), time.format("%m-%d %H:%M:%S%.3f"))
+    let time = Timestamp::from_millisecond(time_ms.try_into().unwrap_or(i64::MAX)).unwrap_or(Timestamp::MAX);
+    time.strftime("%Y-%m-%d %H:%M:%S%.3f").to_string()
 }
 
 /// Formats a revision with its time.
@@ -107,14 +106,28 @@ mod tests {
     #[test]
     fn a_time_needs_its_zone() {
         let ms = 1_798_466_700_000;
-        for text in
-            ["2026-12-28T14:05:00Z", "2026-12-28 15:05+01:00", "2026-12-28 14:05:00.000 UTC", &zoned(ms)]
-        {
+        for text in [
+            "2026-12-28T14:05:00Z",
+            "2026-12-28 15:05+01:00",
+            "2026-12-28 9:05 -05",
+            "2026-12-28 09:05:00 -0500",
+            "2026-12-28 14:05:00.000 UTC",
+            &zoned(ms),
+        ] {
             assert_eq!(text.parse(), Ok(Moment::Time(ms)), "{text}");
         }
         assert_eq!(["7", "end"].map(str::parse), [Ok(Moment::Revision(7)), Ok(Moment::End)]);
         assert!(matches!("10m".parse(), Ok(Moment::Time(time)) if time + 600_000 <= SystemClock.wall()));
-        for bad in ["", "2026-12-28", "2026-12-28 14:05:00", "14:05", "-1", "1.5", "1969-01-01T00:00:00Z"] {
+        for bad in [
+            "",
+            "2026-12-28",
+            "2026-12-28 14:05:00",
+            "2026-12-28 14-05",
+            "14:05",
+            "-1",
+            "1.5",
+            "1969-01-01T00:00:00Z",
+        ] {
             assert!(bad.parse::<Moment>().is_err(), "{bad}");
         }
     }

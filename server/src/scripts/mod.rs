@@ -39,7 +39,6 @@ use quorate_cluster::node::ScriptRunner;
 use quorate_lua::{SYNTAX_ERROR, Script};
 use quorate_machine::delta::DeltaResult;
 use quorate_machine::secrets;
-use quorate_machine::versions::VERSION_3;
 use quorate_ports::Caller;
 use quorate_redis::{Database, MAX_REPLY_BYTES, Reply};
 use quorate_service::{Level, Names, Refusal, Service as _, codec};
@@ -227,8 +226,7 @@ impl Scripts {
             Box::pin(pipeline.confirm_primary(deadline())).await?;
             if !self.has_keyspace()? {
                 return Err(unavailable(
-                    "scripts need cluster version 3, with the services keys and keyspace. Upgrade all servers, \
-                     and then run `quorate cluster upgrade finalize`",
+                    "scripts need the services keys and keyspace. Add them to all servers, and then run `quorate cluster upgrade finalize`",
                 ));
             }
         }
@@ -240,7 +238,7 @@ impl Scripts {
         self.pipeline.look(|reader| {
             let versions = reader.versions();
             let has = |service| versions.of(service).is_some();
-            Ok(versions.cluster >= VERSION_3 && has(Store::NAME) && has(Keys::NAME))
+            Ok(has(Store::NAME) && has(Keys::NAME))
         })
     }
 }

@@ -67,7 +67,7 @@ pub(super) enum Action {
 }
 
 /// The result of a script that deletes too many keys for a transaction. The client's server deletes them,
-/// and then gives the reply. It travels as an extension of an error, which older builds return instead.
+/// and then gives the reply. It travels as an extension of an error.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Sweep {
     pub(super) deletions: Vec<Deletion>,

@@ -4,6 +4,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use quorate_ports::socket::Listener;
 use quorate_service::Service as _;
+use quorate_services::keys::Keys;
+use quorate_services::keyspace::Store;
 use quorate_services::redis::Redis;
 use quorate_storage::node_disk;
 use quorate_storage::raft_types::NodeInfo;
@@ -27,7 +29,9 @@ impl Builder {
             Some(address) => Some(listen(address).await.map(|(listener, at)| (listener, at.to_string()))?),
             None => None,
         };
-        if self.redis_listen.is_some() && self.registry.get(Redis::NAME).is_none() {
+        let has_services =
+            [Redis::NAME, Keys::NAME, Store::NAME].iter().all(|it| self.registry.get(it).is_some());
+        if self.redis_listen.is_some() && !has_services {
             return Err(ServerError::NoRedisService);
         }
         let redis_listeners = Listeners {

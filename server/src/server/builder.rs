@@ -221,8 +221,8 @@ impl Builder {
         self.redis_listen(address)
     }
 
-    /// Like [`Self::redis`], but adds no service. All servers of the cluster need [`redis::Redis`], even
-    /// those without the port. Expiry, transactions and scripts also need the other two services.
+    /// Like [`Self::redis`], but adds no service. All servers of the cluster need those three, even
+    /// those without the port.
     pub fn redis_listen(mut self, address: impl ToString) -> Self {
         self.redis_listen = Some(address.to_string());
         self

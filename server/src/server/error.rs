@@ -67,8 +67,10 @@ pub enum ServerError {
         /// What the server was waiting for when the limit ended.
         waited_for: &'static str,
     },
-    /// The server has a Redis port, but lacks the service that carries out its commands.
-    #[error("the Redis port needs the service `redis`: call Builder::redis on all servers")]
+    /// The server has a Redis port, but lacks a service that carries out its commands.
+    #[error(
+        "the Redis port needs the services `redis`, `keys` and `keyspace`: call Builder::redis on all servers"
+    )]
     NoRedisService,
     /// The URL of the global fault detector is invalid, or there can be no HTTP client for it.
     #[error("cannot use the global fault detector at {url}: {cause}")]

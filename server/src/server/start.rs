@@ -101,8 +101,7 @@ impl Bound {
         tracing::info!(target: LOG_TARGET, name = node.name(), listen = address, "server started");
         tracing::info!(target: LOG_TARGET, url = paths::url(&url, paths::UI), "dashboard available");
         let stop = watch::Sender::new(false);
-        let pipeline =
-            Pipeline::new(node.clone(), Hooked(options.hooks)).with_activation(redis::activation());
+        let pipeline = Pipeline::new(node.clone(), Hooked(options.hooks));
         pipeline.metrics().requests.log_from(options.slow_request);
         let backups =
             Backups::start(pipeline.clone(), options.credentials, options.restore_check, stop.subscribe());

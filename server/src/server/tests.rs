@@ -2,13 +2,11 @@
 
 use std::time::Duration;
 
-use quorate_services::counter::Counter;
 use quorate_services::redis::Redis;
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use super::{Server, ServerError};
-use crate::tests::await_ready;
 
 #[tokio::test]
 async fn a_handle_reports_the_status_and_what_delays_a_shutdown() {
@@ -31,27 +29,8 @@ async fn a_handle_reports_the_status_and_what_delays_a_shutdown() {
 }
 
 #[tokio::test]
-async fn redis_commands_are_refused_until_all_members_have_their_service() {
+async fn the_redis_port_needs_all_its_services() {
     let dir = tempfile::tempdir().unwrap();
-    let builder = |name: &str| Server::builder(name, dir.path().join(name)).service(Counter);
-    let first = builder("S1").bind().await.unwrap();
-    first.init_cluster().await.unwrap();
-    let first = first.start().await.unwrap();
-    let lacks = builder("S2").redis_listen("127.0.0.1:0").bind().await;
+    let lacks = Server::builder("S1", dir.path()).service(Redis).redis_listen("127.0.0.1:0").bind().await;
     assert!(matches!(lacks, Err(ServerError::NoRedisService)));
-    let second = builder("S2").service(Redis).redis_listen("127.0.0.1:0").join([first.peer().to_owned()]);
-    let second = second.bind().await.unwrap();
-    let address = second.redis_listeners.ports().redis.unwrap();
-    let second = second.start().await.unwrap();
-    await_ready(&second).await;
-    let mut client = BufReader::new(TcpStream::connect(address).await.unwrap());
-    client.write_all(b"INCR n\r\nEXISTS n\r\n").await.unwrap();
-    let (mut refused, mut exists) = (String::new(), String::new());
-    client.read_line(&mut refused).await.unwrap();
-    client.read_line(&mut exists).await.unwrap();
-    assert!(refused.starts_with("-LOADING the service \"redis\" cannot be used yet"), "{refused}");
-    assert!(refused.contains("S1 runs a program that lacks this service"), "{refused}");
-    assert_eq!(exists, ":0\r\n");
-    second.shutdown(Duration::from_secs(20)).await.unwrap();
-    first.shutdown(Duration::from_secs(20)).await.unwrap();
 }

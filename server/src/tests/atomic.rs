@@ -178,20 +178,6 @@ async fn hooks_see_each_command() {
 }
 
 #[tokio::test]
-async fn no_envelope_is_logged_before_cluster_version_4() {
-    let old = Secured::first_release(|versions| versions.cluster = 3, |builder| builder).await;
-    for request in [atomic(&old, "", &[add("a")]), fenced_add(&old, "", "a", "5,9")] {
-        assert_eq!(verdict(request).await, json!([409, "not_finalized", null]));
-    }
-    assert!(!old.get("", "/v1/log").await.1.to_string().contains("amount"));
-    let session = old.post("", "/v1/sessions", json!({})).await["session"].to_string();
-    let items = json!([with(add("a"), "Quorate-Fence", json!([5, 9])), add("a")]).to_string();
-    let request = old.request("", "POST", "/v1/batch").header("Quorate-Session", session);
-    let replies = answer(request.header("Quorate-Sequence", "1-2").body(items)).await.1;
-    assert_eq!(json!([replies[0]["refused"]["refusal"], replies[1]["value"]]), json!(["not_finalized", 1]));
-}
-
-#[tokio::test]
 async fn an_idempotency_key_belongs_to_its_token_and_needs_no_session() {
     let secured = Secured::start(|builder| builder).await;
     secured.create("ada", &["counter=write"], None).await;
@@ -206,17 +192,15 @@ async fn an_idempotency_key_belongs_to_its_token_and_needs_no_session() {
 
 #[tokio::test]
 async fn an_idempotency_key_that_would_not_protect_is_refused() {
-    let old = Secured::first_release(|versions| versions.cluster = 4, |builder| builder).await;
-    let post = |path: &str, body: Value| old.request("", "POST", path).body(body.to_string());
+    let plain = Secured::plain(|builder| builder).await;
+    let post = |path: &str, body: Value| plain.request("", "POST", path).body(body.to_string());
     for (request, key, status) in [
         (post("/v1/batch", json!([add("a")])), "k", 400),
-        (post("/v1/counter/add", json!({ "name": "a", "amount": 1 })), "k", 409),
-        (atomic(&old, "", &[add("a")]), "", 400),
-        (atomic(&old, "", &[add("a")]), "é", 400),
-        (atomic(&old, "", &[add("a")]), &"k".repeat(257), 400),
-        (atomic(&old, "", &[add("a")]), "k", 409),
+        (atomic(&plain, "", &[add("a")]), "", 400),
+        (atomic(&plain, "", &[add("a")]), "é", 400),
+        (atomic(&plain, "", &[add("a")]), &"k".repeat(257), 400),
     ] {
         assert_eq!(answer(request.header("Quorate-Idempotency-Key", key)).await.0, status, "{key}");
     }
-    assert_eq!(old.get("", "/v1/counter/get?name=a").await.1["value"], 0);
+    assert_eq!(plain.get("", "/v1/counter/get?name=a").await.1["value"], 0);
 }

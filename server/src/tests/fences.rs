@@ -95,19 +95,6 @@ async fn a_fence_is_never_ignored_on_a_request_that_changes_something() {
 }
 
 #[tokio::test]
-async fn no_fence_is_logged_before_cluster_version_3() {
-    let old = Secured::before_version_3(|builder| builder).await;
-    let single =
-        answer(old.request("", "POST", "/v1/counter/add").header("Quorate-Fence", 7).body(ADD)).await;
-    let batch = old.ask("", "POST", "/v1/batch", json!([add_item(None), add_item(Some(7))])).await;
-    for (status, problem) in [single, batch] {
-        assert_eq!((status, &problem["refusal"]), (409, &json!("fenced")), "{problem}");
-        assert!(problem.to_string().contains("upgrade finalize"), "{problem}");
-    }
-    assert!(!old.get("", "/v1/log").await.1.to_string().contains("amount"));
-}
-
-#[tokio::test]
 async fn a_page_of_another_origin_may_send_a_fence() {
     let origin = "http://app.example";
     let allowed = Allowed::parse(&[origin.to_owned()], &[]).unwrap();

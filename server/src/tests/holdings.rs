@@ -159,10 +159,8 @@ async fn a_token_for_one_queue_does_all_the_work_of_that_queue_and_no_other() {
 #[tokio::test]
 async fn a_full_state_refuses_growth_on_every_port_until_data_is_deleted() {
     let (redis, text) = (free_address(), free_address());
-    let secured = Secured::start(|builder| {
-        builder.redis_listen(&redis).text_listen(&text).text_token(&secret("admin"))
-    })
-    .await;
+    let secured =
+        Secured::start(|builder| builder.redis(&redis).text_listen(&text).text_token(&secret("admin"))).await;
     let set = |name: &str| json!({ "name": name, "text": "x".repeat(3_000) });
     for name in ["a", "b"] {
         secured.post("admin", "/v1/register/set", set(name)).await;
@@ -265,19 +263,9 @@ async fn an_old_secret_works_until_its_grace_period_ends() {
 }
 
 #[tokio::test]
-async fn a_grace_period_changes_nothing_before_cluster_version_4() {
-    let old =
-        Secured::first_release(|versions| versions.cluster = 3, |builder| builder).await.with_admin().await;
-    old.create("ada", &["counter=write"], None).await;
-    let (status, problem) = rotate(&old, "admin", "second", 1_000).await;
-    assert!(status == 409 && detail(&problem).contains("upgrade finalize"), "{problem}");
-    assert_eq!((old.add("ada", "a").await.0, old.add("second", "a").await.0), (200, 401));
-}
-
-#[tokio::test]
 async fn a_setting_that_the_cluster_version_lacks_keeps_the_others_of_its_request_unchanged() {
     let old =
-        Secured::first_release(|versions| versions.cluster = 3, |builder| builder).await.with_admin().await;
+        Secured::with_versions(|versions| versions.cluster = 3, |builder| builder).await.with_admin().await;
     let change = json!({"checkpoint-interval": "5s", "remove-after": "1h"});
     assert_eq!(old.ask("admin", "POST", "/v1/cluster/settings", change).await.0, 400);
     let settings = old.server.node().state().read(|reader| reader.settings()).unwrap().unwrap();

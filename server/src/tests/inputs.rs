@@ -51,7 +51,7 @@ async fn parts_that_cannot_change_the_meaning_of_a_request_are_ignored() {
 }
 
 /// The ways in which editors save a text.
-fn encodings(text: &str) -> [Vec<u8>; 5] {
+fn encodings(text: &str) -> [Vec<u8>; 4] {
     let marked = format!("\u{feff}{text}");
     let utf16 = |text: &str, bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect();
     [
@@ -59,7 +59,6 @@ fn encodings(text: &str) -> [Vec<u8>; 5] {
         marked.clone().into_bytes(),
         utf16(&marked, u16::to_le_bytes),
         utf16(&marked, u16::to_be_bytes),
-        utf16(text, u16::to_le_bytes),
     ]
 }
 
@@ -94,7 +93,7 @@ async fn exchange(address: &str, bytes: &[u8]) -> String {
 #[tokio::test]
 async fn a_line_means_the_same_in_utf8_and_utf16_is_named() {
     let (text, redis) = (free_address(), free_address());
-    let _server = Secured::plain(|builder| builder.text_listen(&text).redis_listen(&redis)).await;
+    let _server = Secured::plain(|builder| builder.text_listen(&text).redis(&redis)).await;
     for (address, line, reply) in [
         (&text, "<C1, S1, 8, hello_world, request>\r\n", "<C1, S1, 8, hello_world, reply>\n"),
         (&redis, "SET a b\r\n", "+OK\r\n"),
@@ -111,7 +110,7 @@ async fn a_line_means_the_same_in_utf8_and_utf16_is_named() {
 #[tokio::test]
 async fn no_error_repeats_a_token() {
     let (text, redis) = (free_address(), free_address());
-    let server = Secured::plain(|builder| builder.text_listen(&text).redis_listen(&redis)).await;
+    let server = Secured::plain(|builder| builder.text_listen(&text).redis(&redis)).await;
     let http = server.server.url().trim_start_matches("http://").to_owned();
     let get = |target: &str, header: &str| (&http, format!("GET {target} HTTP/1.0\r\n{header}\r\n\r\n"));
     let token = token("leaked");

@@ -20,7 +20,7 @@ pub(super) fn all(builder: crate::Builder) -> crate::Builder {
 
 #[tokio::test]
 async fn before_finalize_the_log_has_only_what_older_servers_can_read() {
-    let old = Secured::first_release(version_6, all).await;
+    let old = Secured::with_versions(version_6, all).await;
     let post = async |path: &str, body: Value| old.ask("", "POST", &format!("/v1/{path}"), body).await;
     let (_, written) = post("kv/set", json!({ "key": "k", "value": "x" })).await;
     assert_eq!((&written["changed"], written.get("mod_revision")), (&json!(true), None));

@@ -265,7 +265,7 @@ const LONG: usize = 6_000;
 #[tokio::test]
 async fn a_redis_client_may_send_a_long_pipeline_before_it_reads() {
     let address = free_address();
-    let _server = Secured::plain(|builder| builder.redis_listen(&address)).await;
+    let _server = Secured::plain(|builder| builder.redis(&address)).await;
     let (mut peer, text) = (Peer::to(&address).await, "x".repeat(4_000));
     let pipeline = format!("*2\r\n$4\r\nECHO\r\n$4000\r\n{text}\r\n").repeat(LONG);
     assert_eq!(peer.say(&format!("INCR n\r\n{pipeline}INCR n")).await, ":1");

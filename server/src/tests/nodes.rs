@@ -108,14 +108,3 @@ async fn an_address_that_is_no_origin_is_refused_and_not_repeated() {
     }
     assert!(rows(&plain.server).is_empty());
 }
-
-#[tokio::test]
-async fn no_address_is_logged_before_cluster_version_3() {
-    let older = |versions: &mut Versions| versions.services.get_mut(SYSTEM_SERVICE).unwrap().commands = 9;
-    let plain = Secured::first_release(older, |builder| builder).await;
-    let (status, problem) = plain.ask("", "POST", PATH, publication("S1", "a")).await;
-    assert!(status == 409 && problem.to_string().contains("upgrade finalize"), "{problem}");
-    assert!(!plain.get("", "/v1/log").await.1.to_string().contains("set_detectors"));
-    assert_eq!(plain.ask("", "POST", "/v1/cluster/finalize", json!({})).await.0, 200);
-    assert_eq!(plain.ask("", "POST", PATH, publication("S1", "a")).await.0, 200);
-}

@@ -66,14 +66,6 @@ async fn an_administrator_backs_up_a_survivor_that_has_no_confirmation() {
     assert!(!created.current && created.backup.manifest.revision >= revision, "{created:?}");
 }
 
-#[tokio::test]
-async fn the_first_redis_write_does_not_need_every_member() {
-    let address = free_address();
-    let first = Secured::plain(|builder| builder.redis_listen(&address)).await;
-    join(&first).await.shutdown(PATIENCE).await.unwrap();
-    assert_eq!(lines(&address, "INCR n\r\n", 1).await, [":1"]);
-}
-
 #[tokio::test(start_paused = true)]
 async fn a_failed_primary_hands_over_without_waiting_for_its_requests() {
     let [first, second, third] = simulated::start(Blocking::Inline, |builder| builder.service(Counter)).await;

@@ -265,36 +265,6 @@ async fn a_sweep_that_ends_after_its_first_step_has_an_unknown_outcome() {
 }
 
 #[tokio::test]
-async fn a_retry_counts_once_although_the_cluster_is_finalized_in_between() {
-    // The port is chosen just before it is bound: another server starts first, and could take it.
-    let address = std::cell::OnceCell::new();
-    let listen = |builder| coordinating(builder).redis_listen(address.get_or_init(free_address));
-    let old = Secured::before_version_3(listen).await;
-    let address = address.into_inner().unwrap();
-    let session = codes(&address, "", "QUORATE OPEN").await.replace(':', "");
-    let once = format!("QUORATE SESSION {session} 1 INCR n");
-    let requests = format!("{once}; SET t a NX; SET t b EX 9; APPEND t c; GET t; TTL t; DEL t");
-    assert_eq!(codes(&address, "", &requests).await, ":1 +OK -ERR :2 $2 ac :-1 :1");
-    let refused = talk(&address, "", "MULTI; INCR n; EXEC").await;
-    assert!(refused[2].starts_with("-EXECABORT") && refused[2].contains("upgrade finalize"), "{refused:?}");
-
-    let node = old.server.node();
-    let finalize = SystemCommand::Finalize(node.state().registry().versions().clone());
-    node.run_system(&finalize, tokio::time::Instant::now() + PATIENCE).await.unwrap();
-    let requests = format!("SET t b EX 9; {once}; QUORATE SESSION {session} 1 DECR n; INCR n");
-    assert_eq!(codes(&address, "", &requests).await, "+OK :1 -UNKNOWN :2");
-}
-
-#[tokio::test]
-async fn a_program_with_only_the_service_redis_keeps_its_commands() {
-    let address = free_address();
-    let _server = Secured::plain(|builder| builder.redis_listen(&address)).await;
-    let replies = talk(&address, "", "INCR n; GET n; EXPIRE n 9").await;
-    assert_eq!(replies[..3], [":1", "$1", "1"]);
-    assert!(replies[3].starts_with("-ERR this command needs the services keyspace::Store"), "{replies:?}");
-}
-
-#[tokio::test]
 async fn one_call_turns_on_the_port_with_its_services() {
     let address = free_address();
     let _server = Secured::plain(|builder| builder.services(crate::Registry::new()).redis(&address)).await;
@@ -318,19 +288,18 @@ impl Hooks for Audit {
 }
 
 #[tokio::test]
-async fn hooks_see_the_same_calls_with_both_services_and_all_other_writes() {
-    let (mut seen, address, audit) = (Vec::new(), free_address(), Arc::new(Audit::default()));
-    let _new =
+async fn hooks_see_the_calls_of_the_service_redis_and_all_other_writes() {
+    let (address, audit) = (free_address(), Arc::new(Audit::default()));
+    let _server =
         Secured::plain(|builder| coordinating(builder).hooks(audit.clone()).redis_listen(&address)).await;
-    let old_address = free_address();
-    let _old = Secured::plain(|builder| builder.hooks(audit.clone()).redis_listen(&old_address)).await;
-    for address in [&old_address, &address] {
-        let requests =
-            "SET t a GET; SET t b NX; SET t c GET; INCR t; INCR n; APPEND t d; DEL t n; SET locked 1";
-        assert_eq!(codes(address, "", requests).await, "$-1 $-1 $1 a -ERR :1 :2 :2 -ERR");
-        seen.push(std::mem::take(&mut *audit.0.lock().unwrap()));
-    }
-    assert_eq!((seen[0].len(), &seen[0]), (7, &seen[1]));
+    let requests = "SET t a GET; SET t b NX; SET t c GET; INCR t; INCR n; APPEND t d; DEL t n; SET locked 1";
+    assert_eq!(codes(&address, "", requests).await, "$-1 $-1 $1 a -ERR :1 :2 :2 -ERR");
+    let seen = std::mem::take(&mut *audit.0.lock().unwrap());
+    let commands = Vec::from_iter(seen.iter().map(|call| call[1].as_str().unwrap()));
+    assert_eq!(commands, ["set", "set", "set", "increase", "increase", "append", "delete"]);
+    assert_eq!(seen[2][3], json!({ "previous": "a" }));
+    assert_eq!(seen[3][3][0], "not_a_number");
+    assert_eq!(seen[4], json!(["redis", "increase", { "key": "n", "by": 1 }, { "value": 1 }]));
 
     let requests = "SETEX locked 9 a; MULTI; INCR n; INCR locked; EXEC; EXPIRE n 9; MSET a 1 b 2; FLUSHDB";
     assert_eq!(codes(&address, "", requests).await, "-ERR +OK +QUEUED +QUEUED -EXECABORT :0 +OK +OK");
@@ -347,7 +316,7 @@ async fn hooks_see_the_same_calls_with_both_services_and_all_other_writes() {
 async fn before_finalize_exec_fails_if_the_client_has_read_a_watched_key_before_it_changed_back() {
     let address = free_address();
     let _old =
-        Secured::first_release(super::kv::version_6, |builder| super::kv::all(builder).redis(&address)).await;
+        Secured::with_versions(super::kv::version_6, |builder| super::kv::all(builder).redis(&address)).await;
     for (read, exec) in [("GET stock", "$1 3 :4 +OK +QUEUED *-1"), ("GET x", "$-1 :4 +OK +QUEUED *1 +OK")] {
         let requests =
             format!("SET stock 4; WATCH stock; DECR stock; {read}; INCR stock; MULTI; SET stock 13; EXEC");

@@ -1,6 +1,5 @@
 //! The rights with which schedules run, wrong clocks, and the checks before they are logged.
 
-use quorate_service::Service as _;
 use quorate_storage::task::Blocking;
 use tokio::time::sleep;
 
@@ -87,19 +86,4 @@ async fn schedules_return_with_a_clock_that_was_ahead() {
     assert_eq!(next("new").await, first);
     assert!(listed("new").await["last_job"].is_null());
     assert!(listed("often").await["last_ms"].as_u64().unwrap() < first);
-}
-
-#[tokio::test]
-async fn a_step_that_an_older_primary_cannot_read_needs_finalize() {
-    let version_5 = |versions: &mut Versions| {
-        *versions = Versions { cluster: 5, ..crate::built_in_services().versions().clone() };
-        let kept = ["access", "session", "system", Jobs::NAME, Queues::NAME, Schedules::NAME];
-        versions.services.retain(|name, _| kept.contains(&&**name));
-    };
-    let old = Secured::first_release(version_5, queueing).await;
-    for (cron, status) in [("0/15 * * * *", 400), ("0-59/15 * * * *", 200)] {
-        let (answered, body) =
-            old.ask("", "POST", "/v1/schedules/add", schedule("a", &json!({ "cron": cron }))).await;
-        assert_eq!(answered, status, "{body}");
-    }
 }

@@ -1,11 +1,14 @@
-//! A server below its disk reserve, and the room for an upgrade.
+//! A server below its disk reserve.
 
 use super::redis::codes;
 use super::*;
 
 impl Secured {
     /// Restarts the server with a reserve that no disk has.
-    async fn below_reserve(self, configure: impl FnOnce(crate::Builder) -> crate::Builder) -> Self {
+    pub(super) async fn below_reserve(
+        self,
+        configure: impl FnOnce(crate::Builder) -> crate::Builder,
+    ) -> Self {
         let Self { server, http, dir } = self;
         server.shutdown(PATIENCE).await.unwrap();
         let server = start_ready(configure(builder("S1", &dir)).disk_reserve(1 << 60)).await;
@@ -93,19 +96,4 @@ async fn below_the_reserve_redis_clients_delete_and_renew() {
     ] {
         assert_eq!(codes(&address, "", requests).await, replies, "{requests}");
     }
-}
-
-#[tokio::test]
-async fn finalize_without_room_changes_nothing() {
-    let old = Secured::before_version_3(|builder| builder).await;
-    for n in 0..12 {
-        old.post("", "/v1/register/set", json!({ "name": format!("r{n}"), "text": "x".repeat(250_000) }))
-            .await;
-    }
-    let old = old.below_reserve(|builder| builder).await;
-    let (status, problem) = old.ask("", "POST", "/v1/cluster/finalize", json!({})).await;
-    assert_eq!((status, &problem["outcome"]), (409, &json!("not_applied")), "{problem}");
-    let mib = detail(&problem).split(' ').filter_map(|word| word.parse::<u64>().ok()).max();
-    assert!(mib > Some((1 << 40) + 3), "the large values need room too: {problem}");
-    assert_eq!(old.get("", "/v1/cluster/version").await.1["version"], FIRST_RELEASE);
 }

@@ -29,7 +29,7 @@ impl Finder {
     }
 
     /// Returns the name and the text address of the server at `url`, such as `S1 at 127.0.0.1:7001`.
-    /// `None` if it has no text port, runs an older build, or does not answer.
+    /// `None` if it has no text port, or does not answer.
     pub(super) async fn describe(&self, url: &str) -> Option<String> {
         let url = Url::parse(url).ok()?;
         let request = self.client.as_ref()?.get(url.join(paths::HEALTH).ok()?).timeout(ASK);

@@ -39,7 +39,7 @@ pub const DEFAULT_RETENTION: u64 = 100_000;
 /// The device of a client that names none.
 pub const DEFAULT_DEVICE: &str = "default";
 /// The suffix of a device's name in a login that takes the device over, as in `phone!`. The session
-/// that was logged in there then gets the refusal `taken_over`. Needs cluster version 3.
+/// that was logged in there then gets the refusal `taken_over`.
 pub const TAKEOVER: char = '!';
 
 /// The service `chat`.

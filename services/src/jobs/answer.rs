@@ -119,7 +119,7 @@ pub struct JobRow {
     pub worker: Option<String>,
     /// Fencing token of the last claim.
     pub token: u64,
-    /// The last progress that any attempt reported. Before cluster version 3, each claim clears it.
+    /// The last progress that any attempt reported.
     pub progress: String,
     /// The error of the last failed attempt.
     pub error: Option<String>,

@@ -38,8 +38,11 @@ pub enum State {
 
 /// The phase of a resize. Phases 1 to 3 end when every member that takes part has acknowledged
 /// them. JSON contains the number.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize, strum::IntoStaticStr,
+)]
 #[serde(try_from = "u8", into = "u8")]
+#[strum(serialize_all = "snake_case")]
 pub enum Phase {
     /// 0: no resize is in progress.
     #[default]
@@ -63,12 +66,7 @@ impl Phase {
 
     /// The phase as a lower-case word.
     pub fn name(self) -> &'static str {
-        match self {
-            Self::Normal => "normal",
-            Self::Announce => "announce",
-            Self::Synchronise => "synchronise",
-            Self::Resume => "resume",
-        }
+        self.into()
     }
 }
 

@@ -29,7 +29,7 @@ pub enum Command {
         #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = jobs::MAX_NAME_BYTES)))]
         queue: String,
     },
-    /// Puts a job into a queue, with any options. This and the following commands need cluster version 5.
+    /// Puts a job into a queue, with any options.
     Enqueue(Enqueue),
     /// Gives jobs to a worker, which can hold up to 2,048, and extends its lease.
     Take(Take),
@@ -40,7 +40,7 @@ pub enum Command {
     /// Returns a running job to its queue for later. The attempt does not count.
     Postpone(Postpone),
     /// Like `enqueue`, for a job that never starts twice, whatever its `attempts` are. Where another job would run
-    /// again, it becomes a dead letter. This and the following commands need cluster version 6.
+    /// again, it becomes a dead letter.
     EnqueueOnce(Enqueue),
     /// Limits how often the attempts of a queue begin, or those of each of its keys.
     Limit(Limit),

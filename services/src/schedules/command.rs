@@ -32,7 +32,7 @@ pub enum Command {
     Fire(Fire),
     /// Only the primary sends this. It pauses a schedule because of an error.
     Suspend(Suspend),
-    /// Submits the job of a schedule now, even if that is paused. Its slots stay. Needs cluster version 6.
+    /// Submits the job of a schedule now, even if that is paused. Its slots stay.
     Run(Named),
     /// Like `run`, `pause` or `resume`, unless the schedule has changed since the caller listed it. Then the
     /// refusal is `conflict`. Needs cluster version 7.

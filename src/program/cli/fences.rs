@@ -44,7 +44,7 @@ impl Fences {
         vec![(FENCE_VARIABLE, token.to_string()), (FENCES_VARIABLE, self.list_with(lock.as_ref()))]
     }
 
-    /// Returns the variables for the command of a job. Before cluster version 4, a job has no fence.
+    /// Returns the variables for the command of a job.
     pub(super) fn under_job(&self, cluster: Option<&str>, token: Option<u64>) -> Vec<(&'static str, String)> {
         let job = cluster.zip(token).map(|(cluster, token)| fence(cluster, token, false));
         vec![(FENCES_VARIABLE, self.list_with(job.as_ref()))]

@@ -309,8 +309,8 @@ fn parse(arguments: impl IntoIterator<Item = impl Into<OsString>>) -> Result<Cli
     let arguments: Vec<OsString> = arguments.into_iter().map(Into::into).collect();
     let words: Vec<String> = arguments.iter().map(|word| word.to_string_lossy().into_owned()).collect();
     let mut grammar = if words.iter().any(|word| word == "-h") { help::brief(grammar()) } else { grammar() };
-    let matches = client::flag_texts::parse(&grammar, &arguments)
-        .map_or_else(|| grammar.try_get_matches_from_mut(arguments), Ok)
+    let matches = grammar
+        .try_get_matches_from_mut(arguments)
         .map_err(|error| tips::improve_unknown(tips::with_group_tip(error, &grammar), &words))?;
     flags::check_repeated(&grammar, &matches, &words)?;
     Ok(Cli { data: hints::data_flag(&matches), ..Cli::from_arg_matches(&matches)? })

@@ -12,7 +12,6 @@ mod rotation;
 mod secret;
 mod waiting;
 
-use std::convert::Infallible;
 use std::fs::File;
 use std::io;
 use std::path::Path;
@@ -36,7 +35,7 @@ use crate::config::Config;
 use crate::node::owner::switch_to_owner;
 use crate::node::roaming;
 use crate::node::store::{Settings, Store};
-use crate::node::systemd::Systemd;
+use crate::node::systemd;
 use crate::server::ServerError;
 
 const EXAMPLE: &str = "\
@@ -278,14 +277,7 @@ async fn run_parts(node: quorate_agent::node::NodeArgs) -> Result<(), NodeError>
     let (stage, stages) = watch::channel(Stage::Starting);
     tokio::select! {
         ended = quorate_agent::node::run(node, stage) => ended,
-        never = notify_systemd(stages) => match never {},
-    }
-}
-
-async fn notify_systemd(stages: watch::Receiver<Stage>) -> Infallible {
-    match Systemd::find() {
-        Some(systemd) => systemd.follow(stages).await,
-        None => std::future::pending().await,
+        never = systemd::notify(stages) => match never {},
     }
 }
 

@@ -256,11 +256,6 @@ fn state(status: &DetailedStatus) -> String {
             } else if status.primary.is_none() {
                 // Without a primary, no server is ready.
                 why.push("there is no primary".to_owned());
-            } else if status.missing.is_empty() {
-                // A server with an older version does not report what is missing.
-                let servers = status.servers.iter().map(|member| &member.server);
-                let unready = servers.filter(|server| server.ready == Some(false));
-                why.extend(unready.map(|server| format!("{} is not ready", cell(&server.name))));
             } else {
                 why.extend(status.missing.iter().map(|missing| line(missing)));
             }

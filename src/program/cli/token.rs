@@ -6,7 +6,6 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use quorate_api::problem::code;
 use quorate_api::tokens::{
     Hash, JoinToken as Listed, Rotation, TokenChange, TokenEffects, TokenUpdate, Tokens,
 };
@@ -178,13 +177,8 @@ async fn perform(client: &Client, action: Action) -> Result<Printed, Failure> {
         }
         Action::Rotate { name, grace: Some(grace) } => {
             let (secret, hash) = new_secret()?;
-            match client.rotate_token(&Rotation::new(name, hash, grace)).await {
-                Err(error) if error.code() == Some(code::UNKNOWN_SERVICE) => {
-                    let text = "this server is too old for --grace: nothing was done. Upgrade the cluster";
-                    Err(Failure::Other(CliError::failed(text)))
-                }
-                reply => Ok(with_token(&secret.to_token(), &reply?.body)),
-            }
+            let reply = client.rotate_token(&Rotation::new(name, hash, grace)).await?;
+            Ok(with_token(&secret.to_token(), &reply.body))
         }
         Action::Rotate { name, grace: None } => {
             let (secret, hash) = new_secret()?;
@@ -194,14 +188,7 @@ async fn perform(client: &Client, action: Action) -> Result<Printed, Failure> {
         Action::Update { name, allow } => {
             let done = format!("{} is updated", shown(&name));
             let update = TokenUpdate::new(name, allow.iter().map(ToString::to_string).collect());
-            match client.update_token(&update).await {
-                Err(error) if error.code() == Some(code::UNKNOWN_SERVICE) => {
-                    let text =
-                        "this server is too old to update a token: nothing was done. Upgrade the cluster";
-                    Err(Failure::Other(CliError::failed(text)))
-                }
-                reply => Ok(with_effects(done, reply?.body)),
-            }
+            Ok(with_effects(done, client.update_token(&update).await?.body))
         }
         Action::Revoke { name } => {
             let done = format!("{} is revoked", shown(&name));
@@ -217,15 +204,7 @@ async fn perform(client: &Client, action: Action) -> Result<Printed, Failure> {
         }
         Action::List => {
             let reply = client.tokens().await?;
-            let joins = match client.join_tokens().await {
-                Ok(joins) => joins.data.join_tokens,
-                // Release 0.2.0 cannot list them.
-                Err(error) if error.code() == Some(code::UNKNOWN_SERVICE) => {
-                    let note = Some("this server is too old to list join tokens".to_owned());
-                    return Ok(Printed { note, ..Printed::new(render(&reply, &[]), reply.body) });
-                }
-                Err(error) => return Err(error.into()),
-            };
+            let joins = client.join_tokens().await?.data.join_tokens;
             let mut body: Value = serde_json::from_str(&reply.body).unwrap_or_else(|_| json!({}));
             body["join_tokens"] = json!(joins);
             Ok(Printed::new(render(&reply, &joins), body.to_string()))

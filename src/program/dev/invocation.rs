@@ -15,8 +15,8 @@ use crate::config;
 
 pub(super) const DIR: &str = "QUORATE_DIR";
 const BIN: &str = "QUORATE_BIN";
-/// Gives the cluster's processes their [`Invocation`], as JSON. Older builds would reject a flag, and
-/// warn of a variable that begins with `QUORATE_`.
+/// Gives the cluster's processes their [`Invocation`], as JSON. A variable that begins with `QUORATE_` would
+/// count as a setting.
 const OF_CLUSTER: &str = "_QUORATE_DEV";
 /// The settings that the processes inherit. Others, such as `QUORATE_LISTEN`, would give all servers
 /// the same address.

@@ -1,16 +1,17 @@
 //! Checks that ports are free, and names the process that uses one.
 
-use std::fs;
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use procfs::net::{self, TcpState};
+use procfs::process::{FDTarget, Process, all_processes};
 use quorate_text::shell;
 
 use super::invocation::Invocation;
 use super::name::Name;
 use super::options::Options;
-use super::process::{cluster_of, command_line, pids};
+use super::process::{cluster_of, command_line};
 use super::{Result, fail, within};
 
 /// How long a port may stay in use without a known process, for example one that is just exiting.
@@ -88,20 +89,16 @@ fn free_base_port(options: Options) -> Option<u16> {
 
 /// Returns the process that listens on a port, if this user may inspect it.
 fn listener(port: u16) -> Option<i32> {
-    const LISTEN: &str = "0A";
-    /// 127.0.0.1 in both byte orders, and every address of IPv4 or IPv6.
-    const HOSTS: [&str; 3] = ["100007F", "7F000001", ""];
-    let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(|file| fs::read_to_string(file).unwrap_or_default());
-    let socket = tables.iter().flat_map(|table| table.lines()).find_map(|line| {
-        let fields: Vec<&str> = line.split_whitespace().collect();
-        let (host, number) = fields.get(1)?.split_once(':')?;
-        let is_it =
-            u16::from_str_radix(number, 16) == Ok(port) && HOSTS.contains(&host.trim_start_matches('0'));
-        let inode = fields.get(9).filter(|_| is_it && fields[3] == LISTEN)?;
-        Some(PathBuf::from(format!("socket:[{inode}]")))
+    let mut sockets = [net::tcp(), net::tcp6()].into_iter().flatten().flatten();
+    let socket = sockets.find(|socket| {
+        let host = socket.local_address.ip();
+        socket.state == TcpState::Listen
+            && socket.local_address.port() == port
+            && (host.is_unspecified() || host == std::net::Ipv4Addr::LOCALHOST)
     })?;
-    pids().find(|pid| {
-        let mut open = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
-        open.any(|descriptor| fs::read_link(descriptor.path()).is_ok_and(|file| file == socket))
-    })
+    let has_socket = |process: &Process| {
+        let mut open = process.fd().into_iter().flatten().flatten();
+        open.any(|file| matches!(file.target, FDTarget::Socket(inode) if inode == socket.inode))
+    };
+    all_processes().ok()?.flatten().find(has_socket).map(|process| process.pid)
 }

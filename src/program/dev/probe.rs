@@ -87,7 +87,7 @@ impl Cluster {
         self.request(name, paths::HEALTH, false).await.is_some()
     }
 
-    /// Older builds have no dashboard.
+    /// A program can be built without it.
     pub(super) async fn has_dashboard(&self, server: Name) -> bool {
         self.request(server, paths::UI, false).await.is_some()
     }

@@ -34,14 +34,10 @@ struct Stat {
 impl Stat {
     /// Returns `None` if the process has exited.
     fn of(pid: i32) -> Option<Self> {
-        let line = fs::read(format!("/proc/{pid}/stat")).ok()?;
-        let line = String::from_utf8_lossy(&line);
-        // The name of the program is in parentheses, and may contain anything.
-        let fields: Vec<&str> = line.rsplit_once(") ")?.1.split(' ').collect();
-        let (state, threads, start) = (*fields.first()?, *fields.get(17)?, fields.get(19)?.parse().ok()?);
+        let stat = procfs::process::Process::new(pid).ok()?.stat().ok()?;
         // A killed process keeps its ports until its last thread has ended.
-        let has_exited = state == "X" || (state == "Z" && threads == "1");
-        (!has_exited).then_some(Self { is_paused: state == "T", start })
+        let has_exited = stat.state == 'X' || (stat.state == 'Z' && stat.num_threads == 1);
+        (!has_exited).then_some(Self { is_paused: stat.state == 'T', start: stat.starttime })
     }
 }
 
@@ -112,10 +108,10 @@ pub(super) async fn stop(processes: &[Process], limit: Duration) -> Result {
 }
 
 pub(super) fn pids() -> impl Iterator<Item = i32> {
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+    procfs::process::all_processes().into_iter().flatten().flatten().map(|process| process.pid)
 }
 
+/// `procfs` would fail on a path that is not UTF-8.
 pub(super) fn command_line(pid: i32) -> Vec<OsString> {
     let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     let words = line.strip_suffix(&[0]).unwrap_or(&line).split(|byte| *byte == 0);
@@ -124,9 +120,8 @@ pub(super) fn command_line(pid: i32) -> Vec<OsString> {
 
 /// Returns an environment variable with which a process was started.
 pub(super) fn variable(pid: i32, name: &str) -> Option<String> {
-    let all = fs::read(format!("/proc/{pid}/environ")).ok()?;
-    let all = String::from_utf8_lossy(&all);
-    all.split('\0').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('=')).map(str::to_owned)
+    let mut all = procfs::process::Process::new(pid).ok()?.environ().ok()?;
+    Some(all.remove(OsStr::new(name))?.to_string_lossy().into_owned())
 }
 
 /// Returns the directory of the cluster to which a process belongs, and its name there.

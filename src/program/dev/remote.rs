@@ -76,7 +76,6 @@ impl DevControl for Remote {
 
     fn perform(&self, action: &DevAction, name: &str) -> BoxFuture<'static, Result<String, String>> {
         let mut command = self.invocation.command();
-        // The program may have been replaced by an older build, which reads only this variable.
         command.arg("dev").args(arguments(action, name)).env(DIR, &self.dir.path);
         Box::pin(async move {
             let report = output_of(&mut command).await.map_err(|error| error.to_string())?;

@@ -328,7 +328,7 @@ pub(crate) fn reachable(address: SocketAddr) -> SocketAddr {
 
 /// Returns the name of this machine, as a valid name for a server.
 pub(crate) fn machine_name() -> String {
-    valid_name(&std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default())
+    valid_name(&rustix::system::uname().nodename().to_string_lossy())
 }
 
 /// Returns whether other machines probably have this name, too.

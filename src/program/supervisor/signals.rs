@@ -4,7 +4,6 @@
 //! terminal, and must not get it a second time.
 
 use std::ffi::{c_int, c_void};
-use std::fs;
 use std::future::pending;
 use std::io;
 use std::os::unix::net::UnixStream;
@@ -141,8 +140,6 @@ pub(super) fn set_action(signal: Signal, action: Action) -> nix::Result<()> {
 }
 
 /// The mask of the signals that this process ignores.
-fn ignored() -> u128 {
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    mask.and_then(|mask| u128::from_str_radix(mask.trim(), 16).ok()).unwrap_or_default()
+fn ignored() -> u64 {
+    procfs::process::Process::myself().and_then(|process| process.status()).map_or(0, |status| status.sigign)
 }

@@ -4,6 +4,7 @@
 //! its process group, its session or its environment.
 
 use std::collections::BTreeMap;
+use std::ffi::OsStr;
 use std::fs;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -11,6 +12,8 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{WaitPidFlag, waitpid};
 use nix::unistd::Pid;
+use procfs::FromRead as _;
+use procfs::process::{self, Stat, Status};
 
 /// Maximum time for killed processes to end. One that takes longer hangs in the kernel.
 pub(super) const DYING: Duration = Duration::from_secs(1);
@@ -28,30 +31,16 @@ pub(super) struct Process {
 }
 
 impl Process {
-    /// Parses `/proc/PID/stat`. Also returns the pid of the parent.
-    fn parse(stat: &str) -> Option<(Self, Pid)> {
-        // The name may contain anything.
-        let (pid, rest) = stat.split_once(" (")?;
-        let (name, rest) = rest.rsplit_once(") ")?;
-        let fields: Vec<&str> = rest.split(' ').collect();
-        let (state, parent, threads) = (*fields.first()?, fields.get(1)?, *fields.get(17)?);
-        let process = Self {
-            pid: parse_pid(pid)?,
-            name: name.to_owned(),
-            start: fields.get(19)?.parse().ok()?,
-            // The state is that of the first thread.
-            is_zombie: state == "Z" && threads == "1",
-        };
-        Some((process, parse_pid(parent)?))
+    fn of(stat: Stat) -> Self {
+        // The state is that of the first thread.
+        let is_zombie = stat.state == 'Z' && stat.num_threads == 1;
+        Self { pid: Pid::from_raw(stat.pid), name: stat.comm, start: stat.starttime, is_zombie }
     }
 
     /// The value that an environment variable had when the process started its program.
     pub(super) fn variable(&self, name: &str) -> Option<String> {
-        let environment = read(self.pid, "environ")?;
-        environment
-            .split('\0')
-            .find_map(|entry| entry.strip_prefix(name)?.strip_prefix('='))
-            .map(str::to_owned)
+        let mut all = process::Process::new(self.pid.as_raw()).ok()?.environ().ok()?;
+        Some(all.remove(OsStr::new(name))?.to_string_lossy().into_owned())
     }
 
     pub(super) fn signal(&self, signal: Signal) {
@@ -60,10 +49,7 @@ impl Process {
     }
 }
 
-fn parse_pid(text: &str) -> Option<Pid> {
-    text.parse().ok().map(Pid::from_raw)
-}
-
+/// A name or an argument need not be UTF-8.
 fn read(pid: Pid, file: &str) -> Option<String> {
     Some(String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/{file}")).ok()?).into_owned())
 }
@@ -75,9 +61,8 @@ pub(super) fn has_command_line(pid: Pid, line: &str) -> bool {
 
 /// The pids of a process, from the pid namespace of `/proc` down to its own.
 fn aliases(pid: Pid) -> Vec<Pid> {
-    let status = read(pid, "status").unwrap_or_default();
-    let pids = status.lines().find_map(|line| line.strip_prefix("NSpid:"));
-    pids.unwrap_or_default().split_whitespace().filter_map(parse_pid).collect()
+    let status = Status::from_read(read(pid, "status").unwrap_or_default().as_bytes()).ok();
+    status.and_then(|status| status.nspid).unwrap_or_default().into_iter().map(Pid::from_raw).collect()
 }
 
 /// Returns the descendants, parents first. If `wanted` rejects a process, its subtree is left out.
@@ -85,14 +70,13 @@ fn aliases(pid: Pid) -> Vec<Pid> {
 /// Children count until they are reaped. So a process that forks and exits during the search cannot
 /// make the tree look empty.
 pub(super) fn descendants(wanted: impl Fn(&Process) -> bool) -> Vec<Process> {
-    let Some(root) = fs::read_link("/proc/self").ok().and_then(|pid| parse_pid(pid.to_str()?)) else {
+    let (Ok(own), Ok(all)) = (process::Process::myself(), process::all_processes()) else {
         return Vec::new();
     };
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let pids = entries.filter_map(|entry| parse_pid(entry.file_name().to_str()?));
+    let root = Pid::from_raw(own.pid);
     let mut children = BTreeMap::<Pid, Vec<Process>>::new();
-    for (process, parent) in pids.filter_map(|pid| Process::parse(&read(pid, "stat")?)) {
-        children.entry(parent).or_default().push(process);
+    for stat in all.filter_map(|process| process.ok()?.stat().ok()) {
+        children.entry(Pid::from_raw(stat.ppid)).or_default().push(Process::of(stat));
     }
     // After `unshare --pid`, `/proc` may still show the pids of an outer namespace.
     let depth = aliases(root).len().saturating_sub(1);
@@ -161,8 +145,11 @@ mod tests {
     use super::*;
 
     fn parse(name: &str, state: char, threads: u32) -> (Process, Pid) {
-        Process::parse(&format!("7 ({name}) {state} 5 7 2 0 -1 0 0 0 0 0 0 0 0 0 20 0 {threads} 0 99 0"))
-            .unwrap()
+        let line =
+            format!("7 ({name}) {state} 5 7 2 0 -1 0 0 0 0 0 0 0 0 0 20 0 {threads} 0 99{}", " 0".repeat(30));
+        let stat = Stat::from_read(line.as_bytes()).unwrap();
+        let parent = Pid::from_raw(stat.ppid);
+        (Process::of(stat), parent)
     }
 
     #[test]

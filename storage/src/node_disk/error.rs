@@ -211,13 +211,7 @@ pub(crate) fn io_at(path: &Path) -> impl Fn(io::Error) -> DiskError + use<> {
 fn holder(dir: &Path) -> String {
     use std::os::unix::fs::MetadataExt as _;
     let Ok(inode) = dir.metadata().map(|metadata| metadata.ino()) else { return String::new() };
-    let locks = std::fs::read_to_string("/proc/locks").unwrap_or_default();
-    // "1: FLOCK ADVISORY WRITE 4711 fe:00:1234 0 EOF"
-    let pids = locks.lines().filter_map(|line| {
-        let mut words = line.split_whitespace().skip(1);
-        let (kind, pid, file) = (words.next()?, words.nth(2)?, words.next()?);
-        let held: u64 = file.rsplit(':').next()?.parse().ok()?;
-        (kind == "FLOCK" && held == inode).then_some(pid).filter(|pid| !pid.starts_with('-'))
-    });
-    pids.into_iter().next().map_or_else(String::new, |pid| format!(" (pid {pid})"))
+    let mut locks = procfs::locks().unwrap_or_default().into_iter();
+    let lock = locks.find(|lock| lock.lock_type == procfs::LockType::FLock && lock.inode == inode);
+    lock.and_then(|lock| lock.pid).map_or_else(String::new, |pid| format!(" (pid {pid})"))
 }

@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::flat::FlatStore;
 pub use self::sled_store::{SledStore, catches_panics};
-pub use self::values::is_large;
+use self::values::is_large;
 use crate::log::LogMark;
 use crate::raft_types::{LogId, StoredMembership};
 

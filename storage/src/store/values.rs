@@ -72,7 +72,7 @@ impl Pointer {
 }
 
 /// Whether `value` belongs into the file of values. That includes a short one that looks like a pointer.
-pub fn is_large(value: &[u8]) -> bool {
+pub(super) fn is_large(value: &[u8]) -> bool {
     value.len() > MAX_SHORT || Pointer::decode(value).is_some()
 }
 

@@ -1,7 +1,8 @@
-//! Reads the data that `tests/it/pins/record.sh` has recorded with each release.
+//! Reads the data that the scripts in `tests/it/pins/` have recorded with each release.
 
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
 use quorate_harness::{Cluster, cli, ensure, ok, root, step};
 use serde_json::Value;
@@ -20,10 +21,51 @@ pub(crate) async fn run() {
     let cluster = unpack(&pins.join("directory.tar.gz"), "data").await;
     cluster.restart("S1").await;
     assert_eq!(cluster.cli("cluster version").await.json(), 1, "the start has raised the cluster version");
-    refused("needs cluster version 2", cluster.cli("backup schedule --every 1h --to backups").await);
-    cluster.cli("cluster upgrade finalize").await.says("nothing left to finalize");
+    refused("upgrade finalize", cluster.cli("backup schedule --every 1h --to backups").await);
+    finalize_despite_kills(&cluster, "").await;
     cluster.cli("backup schedule --every 1h --to backups").await.expect(0);
     ok!("after `finalize`, it accepts the schedule");
+
+    step!("Three nodes that were upgraded from 0.5.0 to 0.6.0");
+    upgraded_nodes(&pins.join("history/nodes.tar.gz")).await;
+}
+
+/// Kills the server at ever later moments of `finalize`, until that has returned first.
+async fn finalize_despite_kills(cluster: &Cluster, flags: &str) {
+    let line = format!("cluster upgrade finalize --timeout 1s {flags}");
+    for delay in (0..).map(|round| Duration::from_millis(10 << round)) {
+        cluster.soon(format!("cluster version {flags}").trim()).await;
+        let kill = async {
+            tokio::time::sleep(delay).await;
+            cluster.kill9("S1");
+        };
+        let (run, ()) = tokio::join!(cluster.cli(line.trim()), kill);
+        cluster.start_server("S1");
+        if run.code == 0 {
+            return;
+        }
+        assert!(delay < Duration::from_secs(30), "{run:?}");
+    }
+}
+
+/// The nodes need no flags, because their directories have their settings.
+async fn upgraded_nodes(archive: &Path) {
+    let cluster = unpack(archive, "d1").await;
+    // Only the path of the secret has changed.
+    let start = |data| cluster.spawn(data, &["node", "--data", data, "--secret-file", "secret"]);
+    let _nodes = ["d1", "d2", "d3"].map(start);
+    let keys = read(&cluster, "keys.jsonl");
+    let on = async |n: u8, line: &str| {
+        let login = format!("--servers https://127.0.0.7{n}:8001 --ca d1/ca.pem --token-file admin.token");
+        cluster.soon(&format!("{line} {login}")).await.stdout
+    };
+    for line in ["cluster version", "cluster upgrade finalize"] {
+        on(1, line).await;
+        for n in 1..=3 {
+            assert_eq!(on(n, "export --no-discover").await, keys);
+        }
+    }
+    ok!("each node has the recorded keys, before and after `finalize`");
 }
 
 /// Prepares a server whose directory is `data` in the archive.
@@ -62,6 +104,7 @@ async fn release(cluster: Cluster) {
     }
 
     cluster.start_server("S1");
+    finalize_despite_kills(&cluster, "--data d1").await;
     // The recordings of 0.2.0 have no file with answers.
     let answers = read(&cluster, "expected/answers") + r#"counter/get?name=hits "value":11,"#;
     for (path, text) in answers.lines().filter_map(|line| line.split_once(' ')) {

@@ -1,6 +1,7 @@
 //! `quorate doctor` must find each fault, and none in a healthy cluster.
 
 use std::fs;
+use std::os::unix::fs::symlink;
 
 use quorate_api::doctor::Findings;
 use quorate_harness::{Cluster, Port, Process, Setup, cli, ensure, ok, step};
@@ -98,8 +99,11 @@ async fn backups() {
         cluster.server_mut(&name).wrapper = words(&format!("env --chdir {name} {s3}"));
     }
     cluster.launch().await;
-    // Each server has another directory at this path.
-    cluster.soon("backup schedule --every 1h --to /proc/self/cwd/backups").await;
+    // Each server has another directory at this path, so it is accepted only while a link joins them.
+    let schedule = "backup schedule --every 1h --to /proc/self/cwd/backups";
+    fs::create_dir("S1/backups").and_then(|()| symlink("../S1/backups", "S2/backups")).expect("a link");
+    cluster.soon(schedule).await;
+    fs::remove_file("S2/backups").and_then(|()| fs::create_dir("S2/backups")).expect("a directory");
     assert!(!finds(cluster, &["[backup_missing]", "S2: it is not in"]).await.contains("S1: it is not in"));
     for line in ["backup schedule --every 1h --to s3://bucket/x", "backup list s3://bucket/x"] {
         let mut command = cluster.command(&[]);

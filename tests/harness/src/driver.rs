@@ -116,8 +116,8 @@ pub enum Request {
     Keys,
     /// Sets the key `NAME` through the lock's client.
     FencedSet,
-    /// Follows the keys under `config/`, with `kv.follow` or with the older `follow`.
-    Follow { kv: bool },
+    /// Follows the keys under `config/`.
+    Follow,
     /// Returns the next changes of those keys.
     NextChanges,
     /// Limits the queue, submits a job `fail` at most once, and runs a yearly schedule of a job `slot`. Returns

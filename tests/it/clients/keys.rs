@@ -67,46 +67,21 @@ async fn a_key_is_set_under_a_lock_only_while_that_is_held() {
 #[ignore = "needs the Python and TypeScript clients"]
 async fn a_key_that_changes_its_kind_is_never_reported_as_deleted() {
     let (_cluster, mut drivers, writer) = start().await;
-    for kv in [true, false] {
-        writer.kv().set("config/limit", 100).await.expect("a set");
-        drivers.values(Request::Follow { kv }).await;
-        drivers.check(Request::NextChanges, ok(json!({"config/limit": "100"}))).await;
-        for value in ["off", "101"] {
-            writer.kv().set("config/limit", value).await.expect("a set");
-        }
-        for driver in &mut drivers.all {
-            let mut value = driver.value(Request::NextChanges).await["config/limit"].take();
-            if value == "off" {
-                value = driver.value(Request::NextChanges).await["config/limit"].take();
-            }
-            assert_eq!(value, "101", "{}, kv: {kv}", driver.name);
-        }
-        writer.kv().delete("config/limit").await.expect("a delete");
-        drivers.check(Request::NextChanges, ok(json!({"config/limit": null}))).await;
+    writer.kv().set("config/limit", 100).await.expect("a set");
+    drivers.values(Request::Follow).await;
+    drivers.check(Request::NextChanges, ok(json!({"config/limit": "100"}))).await;
+    for value in ["off", "101"] {
+        writer.kv().set("config/limit", value).await.expect("a set");
     }
-}
-
-#[tokio::test]
-#[ignore = "needs the Python and TypeScript clients"]
-async fn a_follower_gets_each_delete_of_a_key_that_is_set_again_at_once() {
-    let (_cluster, mut drivers, writer) = start().await;
-    let counter = [None, Some("1"), None, Some("2")];
-    let register = [None, Some("a"), None, Some("b")];
-    let gone_in_the_end = [Some("a"), None, Some("b"), None];
-    for (first, part) in [("0", counter), ("z", register), ("z", gone_in_the_end)] {
-        writer.kv().set("config/x", first).await.expect("a set");
-        drivers.values(Request::Follow { kv: false }).await;
-        drivers.check(Request::NextChanges, ok(json!({"config/x": first}))).await;
-        for value in part {
-            match value {
-                Some(value) => writer.kv().set("config/x", value).await.expect("a set"),
-                None => assert!(writer.kv().delete("config/x").await.expect("a delete")),
-            }
+    for driver in &mut drivers.all {
+        let mut value = driver.value(Request::NextChanges).await["config/limit"].take();
+        if value == "off" {
+            value = driver.value(Request::NextChanges).await["config/limit"].take();
         }
-        for value in part {
-            drivers.check(Request::NextChanges, ok(json!({"config/x": value}))).await;
-        }
+        assert_eq!(value, "101", "{}", driver.name);
     }
+    writer.kv().delete("config/limit").await.expect("a delete");
+    drivers.check(Request::NextChanges, ok(json!({"config/limit": null}))).await;
 }
 
 #[tokio::test]
@@ -128,7 +103,7 @@ async fn a_follower_outlasts_an_outage_at_its_start_and_gets_a_batch_together() 
     let first = write("a").await;
     let mut drivers = Drivers::start(&Settings { timeout_ms: Some(100), ..Settings::at(proxy.url()) });
     proxy.cut();
-    drivers.values(Request::Follow { kv: true }).await;
+    drivers.values(Request::Follow).await;
     drivers.send(Request::NextChanges).await;
     // Several of the clients' time limits.
     tokio::time::sleep(std::time::Duration::from_secs(1)).await;

@@ -3,10 +3,8 @@
 use std::collections::BTreeSet;
 
 use quorate_api::events::{ClusterEvent, EventKind};
-use quorate_harness::cli::quorate;
 use quorate_harness::{Cluster, Process, Signal};
-use quorate_stub::{Act, Stub, problem};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::{prints, run};
 use crate::support::until_json;
@@ -67,15 +65,4 @@ async fn backups_are_listed_without_their_destination() {
     let kinds = Vec::from_iter(events.as_array().expect("a list").iter().map(|event| event["kind"].clone()));
     assert_eq!(kinds, ["backup_done", "backup_failed"]);
     assert!(!listed.stdout.contains("private"), "{listed:?}");
-}
-
-#[tokio::test]
-async fn a_server_of_the_first_release_is_passed_over() {
-    let old = Stub::start(|_| problem(404, "not_found", "not_applied")).await;
-    let event = json!({"id": "a", "time_ms": 1_000, "kind": "later_kind", "server": "S2", "cause": "why"});
-    let new = Stub::start(move |_| Act::Reply(200, json!({"events": [event], "cursor": "c"}))).await;
-    let servers = format!("{},{}", old.url(), new.url());
-    let run = quorate(["cluster", "events", "--servers", &servers]).await.expect(0);
-    assert!(run.stdout.ends_with("1970-01-01 00:00:01.000  S2      later_kind       why\n"), "{run:?}");
-    quorate(["cluster", "events", "--servers", &old.url()]).await.expect(1);
 }

@@ -78,7 +78,7 @@ async fn a_register_takes_its_text_from_stdin() {
     for (line, input, cause) in [
         ("register set --stdin", (largest + "x").as_bytes(), "larger than the limit of 262144 bytes"),
         ("register set --stdin", b"one\ncaf\xe9\n", "line 2 is not valid UTF-8"),
-        ("register set --stdin", b"one\0", "not text"),
+        ("register set --stdin", b"one\0", "binary data"),
         ("register set greeting --stdin", b"x", "--name"),
         ("register set", b"x", "or --stdin"),
         ("register list --limit -1", b"", "cannot be negative"),

@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt as _;
 use quorate_harness::{Cluster, Setup, Signal, ensure};
 use serde_json::json;
 
-use super::{at_version_4, at_version_5, begin_archive, sh, until_archived, write};
+use super::{begin_archive, sh, until_archived, write};
 
 async fn gauge(cluster: &Cluster, name: &str) -> u64 {
     let text = cluster.http.ok(&format!("{}/metrics", cluster.url("S1"))).await.expect("metrics");
@@ -114,16 +114,6 @@ async fn an_exact_copy_deletes_no_backup_and_raises_the_alarm() {
 #[tokio::test]
 async fn old_disks_write_nothing_beside_later_backups_even_when_they_have_overtaken_them() {
     check_old_disks(Cluster::start(1).await).await;
-}
-
-#[tokio::test]
-async fn old_disks_write_nothing_beside_later_backups_before_cluster_version_6() {
-    check_old_disks(at_version_5().await).await;
-}
-
-#[tokio::test]
-async fn old_disks_write_nothing_beside_later_backups_before_cluster_version_5() {
-    check_old_disks(at_version_4().await).await;
 }
 
 #[tokio::test]

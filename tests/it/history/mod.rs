@@ -6,6 +6,7 @@ mod defects;
 mod jobs;
 mod mounts;
 pub(crate) mod pairs;
+mod recordings;
 mod replays;
 mod requested;
 mod transfer;
@@ -45,14 +46,6 @@ async fn until_archived(cluster: &Cluster, revision: u64) -> Run {
 async fn write(cluster: &Cluster, words: &str) -> u64 {
     let reply = sh(cluster, &format!("quorate client {words} --json --timeout 30s")).await.expect(0).json();
     reply["revision"].as_u64().expect("a revision")
-}
-
-pub(crate) async fn at_version_4() -> Cluster {
-    restore_recording("archives/v0.4.0.tar.gz").await
-}
-
-async fn at_version_5() -> Cluster {
-    restore_recording("releases/v0.5.0.tar.gz").await
 }
 
 pub(crate) async fn at_version_6() -> Cluster {

@@ -4,7 +4,7 @@ use quorate_harness::http::{Http, Keys, Request};
 use quorate_harness::{Cluster, Setup, ensure};
 use serde_json::{Value, json};
 
-use super::{archive, at_version_5, begin_archive, until_archived, write};
+use super::{archive, at_version_6, begin_archive, until_archived, write};
 
 pub(crate) const ALLOW: &str = "--allow counter=write --allow register=write --allow jobs=write";
 
@@ -96,11 +96,10 @@ async fn create_token(cluster: &Cluster) -> String {
 
 #[tokio::test]
 async fn only_a_revocation_ends_schedules_and_idempotency_keys_and_it_says_so() {
-    let cluster = at_version_5().await;
+    let cluster = at_version_6().await;
     let mut app = App::new(&cluster).await;
     app.store().await;
     let update = format!("token update shop {ALLOW} --allow locks=write");
-    cluster.cli(&update).await.fails(1, "finalize");
     cluster.soon("cluster upgrade finalize").await;
     assert_eq!(app.check(&cluster).await, ALL, "an upgrade");
     cluster.cli(&update).await.expect(0);

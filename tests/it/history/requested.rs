@@ -4,7 +4,7 @@ use quorate_harness::cli::Run;
 use quorate_harness::{Cluster, Setup, Signal};
 
 use super::archive::restore;
-use super::{at_version_4, at_version_5, begin_archive, sh, write};
+use super::{begin_archive, sh, write};
 
 /// Runs a script, and then returns the server to a copy of its disk from before.
 async fn roll_back(cluster: &Cluster, script: &str) {
@@ -108,19 +108,6 @@ async fn old_disks_write_nothing_to_a_destination_that_the_cluster_has_left_sinc
     sh(&cluster, "quorate backup create backups").await.fails(1, "have not written");
 }
 
-/// A return to snapshots from before `finalize` leaves a writer in the epochs that the cluster does not know.
-#[tokio::test]
-async fn a_cluster_without_writer_terms_keeps_writing_once_the_other_history_is_moved_away() {
-    let cluster = at_version_5().await;
-    let schedule = "quorate backup schedule --every 1s --keep 100 --to backups --continuous=false";
-    let written =
-        |count| format!("until [[ $(ls backups/*/manifest.json | wc -l) -ge {count} ]]; do sleep 0.1; done");
-    roll_back(&cluster, &format!("quorate cluster upgrade finalize; {schedule}; {}", written(1))).await;
-    sh(&cluster, &format!("mkdir old; mv backups/2* old; {schedule}")).await.expect(0);
-    let has_gone_on = async || sh(&cluster, "[[ $(ls backups/*/manifest.json | wc -l) -ge 3 ]]").await.ok();
-    cluster.until("it has written several backups", has_gone_on).await;
-}
-
 /// Old disks find a later backup in `store`, and overtake it. Then `backups` leads to the empty `mount`.
 async fn begin_behind_and_unmount(cluster: &Cluster, schedule: &str) {
     sh(cluster, "mkdir store mount; ln -s store backups").await.expect(0);
@@ -141,18 +128,6 @@ async fn an_unreadable_manifest_blocks_a_backup_unless_the_cluster_has_recorded_
     roll_back(&cluster, &hidden("backups")).await;
     sh(&cluster, "quorate backup create backups").await.fails(1, "cannot be read");
     sh(&cluster, &format!("{}; quorate backup create own", hidden("own"))).await.expect(0);
-}
-
-/// No backup is due, so the server checks only as each follower does.
-#[tokio::test]
-async fn each_server_finds_itself_behind_before_cluster_version_5() {
-    let cluster = at_version_4().await;
-    sh(&cluster, "quorate backup schedule --every 1h --to backups").await.expect(0);
-    cluster.until_logged("S1", "backup written").await;
-    roll_back(&cluster, &format!("{}; quorate backup create backups", adds(10))).await;
-    cluster.until_logged("S1", "another cluster writes").await;
-    sh(&cluster, &adds(20)).await.expect(0);
-    sh(&cluster, "quorate backup create backups").await.fails(1, "have not written");
 }
 
 /// Restores the first of two backups as the server R. The token `early` is in both, and `late` in the second.

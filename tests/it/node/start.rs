@@ -156,7 +156,9 @@ async fn a_node_adopts_holds_and_stops_its_server_and_notifies_systemd() {
         until(message, async || {
             let mut buffer = [0; 64];
             let size = systemd.recv(&mut buffer).map_err(|error| error.to_string())?;
-            (&buffer[..size] == message.as_bytes()).then_some(()).ok_or("another message".to_owned())
+            (buffer[..size].trim_ascii_end() == message.as_bytes())
+                .then_some(())
+                .ok_or("another message".to_owned())
         })
         .await;
     };

@@ -14,12 +14,25 @@ const MIB: u64 = 1 << 20;
 const FLAGS: [&str; 2] = ["--restore-from", "backups"];
 const FOUNDED: &str = "cluster founded";
 
-/// Writes a backup of about 2 MiB, in which the counter is 5.
+/// Lets the machines write a backup of about 2 MiB, in which the counter is 5, and wipes them.
 async fn back_up(machines: &Cluster) {
-    let lost = Cluster::start(1).await;
-    until_applied(&lost, "S1", "batch", large(0..8)).await;
-    lost.cli("client add 5").await.expect(0);
-    lost.run(&["backup", "create", &machines.dir().join("backups").to_string_lossy()]).await.expect(0);
+    let source = Cluster::start(1).await;
+    until_applied(&source, "S1", "batch", large(0..8)).await;
+    source.cli("client add 5").await.expect(0);
+    fs::write(machines.dir().join("keys.jsonl"), source.cli("export").await.expect(0).stdout)
+        .expect("a file");
+    start(machines, &ALL, &[]);
+    until_settled(machines.server("S1")).await;
+    log_in(machines).await;
+    for line in ["import keys.jsonl", "backup create backups"] {
+        as_user(machines, line).await.expect(0);
+    }
+    machines.kill9_all();
+    for name in ALL {
+        machines.wipe(name);
+        fs::write(machines.dir().join(format!("{name}.log")), "").expect("a file");
+    }
+    fs::remove_dir_all(machines.dir().join("user")).expect("a file");
 }
 
 /// Waits until the three nodes are one cluster that continues the backup.
@@ -99,10 +112,12 @@ fn partitions_before_and_during_a_restore_give_one_cluster() {
         until_waits(cluster.server("S1"), "has not reached all peers").await;
         until_waits(cluster.server("S2"), &cluster.server("S3").peer.address()).await;
 
-        // The founder is cut off before it has written anything.
-        delay_syncs(Duration::from_secs(3600));
+        // The founder is cut off after its challenge, but before it has a replica.
         cluster.mute("S2", "S3", false);
         let founder = founder(&cluster).await;
+        cluster.until_logged(&founder.name, "cluster challenged").await;
+        delay_syncs(Duration::from_secs(1));
+        cluster.until_logged(&founder.name, "restoring the backups").await;
         cluster.plug(&founder.name, false);
         delay_syncs(Duration::ZERO);
         cluster.until_logged(&founder.name, FOUNDED).await;

@@ -33,7 +33,7 @@ fn expect(gfd: &Arc<Gfd>, member: &Node) {
     let (name, url) = (&member.name, &member.url);
     let lfd_url = member.detectors.as_ref().map_or("", |detectors| &detectors.lfd);
     let is_same = |known: &Watched| known.url == *url && (known.lfd_url == lfd_url || lfd_url.is_empty());
-    if gfd.lfds().get(name).is_some_and(|(known, _)| is_same(known)) {
+    if gfd.lfds.lock().get(name).is_some_and(|(known, _)| is_same(known)) {
         return;
     }
     let watched = Watched { lfd: format!("LFD-{name}"), lfd_url: lfd_url.to_owned(), url: url.clone() };
@@ -51,7 +51,7 @@ fn expect(gfd: &Arc<Gfd>, member: &Node) {
 fn forget_silent(gfd: &Gfd, is_former: impl Fn(&str) -> bool) {
     let view = gfd.view.borrow().clone();
     for gone in view.members.iter().filter(|member| member.lfd_silent && is_former(&member.name)) {
-        if let Some((_, task)) = gfd.lfds().remove(&gone.name) {
+        if let Some((_, task)) = gfd.lfds.lock().remove(&gone.name) {
             task.abort();
         }
         gfd.update(|views| views.forget(&gone.name));

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use quorate_policy::detect::accrual::Health;
 use quorate_policy::detect::view::{Member, View};
@@ -20,13 +20,9 @@ pub(super) struct Metrics {
 }
 
 impl Metrics {
-    fn entered(&self) -> MutexGuard<'_, BTreeMap<(String, Health), u64>> {
-        self.entered.lock()
-    }
-
     /// Counts the changes of state from one view to the next. A server's first state is not a change.
     pub(super) fn changed(&self, before: &View, after: &View) {
-        let mut entered = self.entered();
+        let mut entered = self.entered.lock();
         entered.retain(|(name, _), _| after.member(name).is_some());
         for Member { name, state, .. } in &after.members {
             if before.member(name).is_some_and(|before| before.state != *state) {
@@ -47,7 +43,7 @@ impl Metrics {
             "1 for the `state` of each `server` in the view: alive, suspect or dead",
             view.members.iter().flat_map(|member| states::one_of(&member.name, member.state)),
         );
-        let entered = self.entered();
+        let entered = self.entered.lock();
         let times = |name: &String, state| entered.get(&(name.clone(), state)).copied().unwrap_or(0);
         scrape.counters(
             "gfd_state_changes",

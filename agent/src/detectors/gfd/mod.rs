@@ -23,7 +23,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use futures_util::Stream;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_api::paths;
 use quorate_api::problem::code;
 use quorate_api::view::Heartbeat;
@@ -222,20 +222,8 @@ async fn print_members(transcript: Transcript, mut view: watch::Receiver<View>) 
 }
 
 impl Gfd {
-    fn views(&self) -> MutexGuard<'_, Views> {
-        self.views.lock()
-    }
-
-    fn lfds(&self) -> MutexGuard<'_, BTreeMap<String, (Watched, JoinHandle<()>)>> {
-        self.lfds.lock()
-    }
-
-    fn last_reports(&self) -> MutexGuard<'_, BTreeMap<String, Instant>> {
-        self.last_reports.lock()
-    }
-
     fn change<E>(&self, change: impl FnOnce(&mut Views) -> Result<bool, E>) -> Result<(), E> {
-        let mut views = self.views();
+        let mut views = self.views.lock();
         if change(&mut views)? {
             if let Some(cluster) = cluster_of(views.view()) {
                 self.cluster.send_replace(Some(cluster));
@@ -262,12 +250,12 @@ impl Gfd {
 
     /// Accepts a report of a local detector, and starts to send heartbeats to that detector.
     fn accept(self: &Arc<Self>, report: Report) -> Result<(), Refusal> {
-        let checked = self.views().check(&report);
+        let checked = self.views.lock().check(&report);
         checked.map_err(|conflict| self.refuse(&report.lfd_url, conflict))?;
         url_of("lfd_url", &report.lfd_url).map_err(|text| Refusal(StatusCode::BAD_REQUEST, text))?;
         let Report { lfd, lfd_url, url, .. } = report.clone();
         self.watch(&report.name, Watched { lfd, lfd_url, url })?;
-        self.last_reports().insert(report.name.clone(), Instant::now());
+        self.last_reports.lock().insert(report.name.clone(), Instant::now());
         let url = report.lfd_url.clone();
         self.reported(report).map_err(|conflict| self.refuse(&url, conflict))
     }
@@ -289,7 +277,7 @@ impl Gfd {
     /// address.
     fn watch(self: &Arc<Self>, name: &str, watched: Watched) -> Result<(), Refusal> {
         let bad = |text: String| Refusal(StatusCode::BAD_REQUEST, text);
-        let mut lfds = self.lfds();
+        let mut lfds = self.lfds.lock();
         let known = lfds.get(name);
         if known.is_some_and(|(before, _)| *before == watched) {
             return Ok(());
@@ -491,8 +479,12 @@ impl Watching {
         let state = direct.look(now);
         // A detector that gets no heartbeats repeats its report. These reports outweigh a silent server.
         // Without this rule, the server would alternate between dead and alive.
-        let still_reports =
-            self.gfd.last_reports().get(&self.name).is_some_and(|at| at.elapsed() < self.gfd.args.timeout);
+        let still_reports = self
+            .gfd
+            .last_reports
+            .lock()
+            .get(&self.name)
+            .is_some_and(|at| at.elapsed() < self.gfd.args.timeout);
         if health == Health::Dead && (state == Health::Alive || !still_reports) {
             self.gfd.judged(&self.name, state, self.replica.clone());
         }

@@ -13,10 +13,8 @@ use futures_util::future::join_all;
 use quorate_policy::quorum::majority;
 
 use super::Bootstrap;
-use crate::error::Code;
 use crate::message::bootstrap::{InitialCluster, Nonce, Stake};
 use crate::message::{Reply, Request};
-use crate::transport::lane::CallError;
 
 impl Bootstrap {
     /// Returns false if this server must join as a new replica. The error says what it waits for.
@@ -56,11 +54,9 @@ impl Bootstrap {
     /// Asks the primary, through any of the `members`.
     async fn is_vacant(&self, members: &[&String]) -> Result<bool, String> {
         for peer in members {
-            match self.call(peer, &Request::Vacancy(self.member.nonce)).await {
-                Ok(Reply::Vacancy(is_vacant)) => return Ok(is_vacant),
-                // An older build gives no proof.
-                Err(CallError::Peer(error)) if error.code == Code::BadRequest => return Ok(false),
-                _ => {}
+            if let Ok(Reply::Vacancy(is_vacant)) = self.call(peer, &Request::Vacancy(self.member.nonce)).await
+            {
+                return Ok(is_vacant);
             }
         }
         Err("this directory is from before the bootstrap, and may be an old copy. It gets a replica when the \

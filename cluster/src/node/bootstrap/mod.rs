@@ -322,7 +322,7 @@ impl Bootstrap {
         Ok(InitialCluster { fork: Some(Box::new(fork)), time: self.time().await, ..initial })
     }
 
-    /// Fails if the `members` among the peers belong to different clusters. Older builds do not say.
+    /// Fails if the `members` among the peers belong to different clusters.
     async fn check_one_cluster(&self, members: &[&String]) -> Attempt {
         let answers = join_all(members.iter().map(|peer| self.call(peer, &Request::ClusterId))).await;
         let mut clusters = BTreeMap::new();
@@ -331,7 +331,6 @@ impl Bootstrap {
                 Ok(Reply::ClusterId(id)) => {
                     drop(clusters.insert(id, format!("{peer} is in cluster {}", hex(&id))))
                 }
-                Err(CallError::Peer(error)) if error.code == Code::BadRequest => {}
                 _ => return Err(format!("{peer} does not name its cluster")),
             }
         }
@@ -413,8 +412,6 @@ fn notice_in(peers: &[String], answers: &Answers) -> Option<String> {
 fn standing_in(answer: Result<Reply, CallError>, peer: &str) -> Result<Standing, String> {
     match answer {
         Ok(Reply::Standing(standing)) => Ok(standing),
-        // Only a member can be of an older build.
-        Err(CallError::Peer(error)) if error.code == Code::BadRequest => Ok(Standing::Member(None)),
         Ok(_) => Err(format!("{peer} sent a reply of the wrong type")),
         Err(error) => Err(error.to_string()),
     }

@@ -55,7 +55,7 @@ impl Succession {
         stands.then_some(Transfer { from, to: core.id, last_log_id })
     }
 
-    /// Returns `None` for a voter that is fenced or slow, or runs an older build.
+    /// Returns `None` for a voter that is fenced or slow.
     async fn candidacy_of(&self, id: NodeId) -> Option<Candidacy> {
         if id == self.core.id {
             return self.candidacy().await.ok();

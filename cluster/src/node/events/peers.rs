@@ -105,7 +105,7 @@ impl<'a> Member<'a> {
                 return true;
             }
             Err(error) if !matches!(&error, CallError::Peer(e) if e.code != Code::Misdirected) => error,
-            // An older build does not know the request.
+            // A refusal is a sign of life too.
             _ => {
                 self.answered(name);
                 return false;

@@ -1,13 +1,13 @@
 //! Records elections, and the times in which this server has no primary.
 //!
-//! The winner records its election, because it knows the cause best. A server of an older build does
-//! not, so the others step in after a moment.
+//! The winner records its election, because it knows the cause best. If that record does not arrive,
+//! the others step in after a moment.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_service::Millis;
 use quorate_storage::raft_types::NodeId;
 use tokio::time::Instant;
@@ -62,11 +62,7 @@ impl Elections {
     /// Remembers a transfer as the possible cause of the next election.
     pub(crate) fn note_transfer(&self, handover: Handover, transfer: &Transfer) {
         let term = transfer.from.leader_id.term.saturating_add(1);
-        *self.transfer() = Some((handover, Primary { id: transfer.to, term }));
-    }
-
-    fn transfer(&self) -> MutexGuard<'_, Option<(Handover, Primary)>> {
-        self.transfer.lock()
+        *self.transfer.lock() = Some((handover, Primary { id: transfer.to, term }));
     }
 
     fn working(&self) -> Option<Primary> {
@@ -78,7 +74,7 @@ impl Elections {
     /// Describes the election of `new`. Returns `None` if it may have been long before this server's start.
     fn election(&self, last: Option<Primary>, new: Primary) -> Option<Election> {
         let (core, term) = (&self.journal.core, new.term);
-        let handover = self.transfer().filter(|(_, to)| *to == new).map(|(handover, _)| handover);
+        let handover = self.transfer.lock().filter(|(_, to)| *to == new).map(|(handover, _)| handover);
         let cause = match (handover, last) {
             (Some(Handover::Death(dead)), _) => {
                 format!(

@@ -149,7 +149,7 @@ impl Monitor {
             quorum_silence: if core.is_leader() { core.quorum_age() } else { Duration::ZERO },
             disk: admission.disk.known(),
             memory_limit: state.memory().limit(),
-            visible_memory_limit: state.memory().visible_limit(),
+            unused: None,
             memory_used: gauges.memory_used(),
             is_damaged: state.damage().borrow().is_some(),
             differs: lifecycle.differs().is_some(),

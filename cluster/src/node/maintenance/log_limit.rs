@@ -134,8 +134,7 @@ impl LogLimit {
 
     fn limit_upto(&self, most: u64) -> u64 {
         let disk = &self.admission.disk;
-        let room =
-            disk.free().saturating_add(self.state.log().disk_bytes()).saturating_sub(disk.full_reserve());
+        let room = disk.free().saturating_add(self.state.log().disk_bytes()).saturating_sub(disk.reserve());
         (room / 2).clamp(MIN_BYTES, most)
     }
 

@@ -6,7 +6,6 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorate_machine::SystemCommand;
 use quorate_machine::delta::{Command, SYSTEM_SERVICE};
-use quorate_machine::versions::{VERSION_3, VERSION_5};
 use quorate_policy::health::{Clocks, MIN_LEAD};
 use quorate_service::{Millis, codec};
 use quorate_storage::state_machine::State;
@@ -62,7 +61,7 @@ impl WallClocks {
         *behind_since = clocks.ahead_of(now).map(|_| behind_since.unwrap_or_else(Instant::now));
         let jump = clocks.jump(now, behind_since.map_or(Duration::ZERO, |since| since.elapsed()));
         if let Some(wall) = jump {
-            self.catch_up(term, wall);
+            self.clock.logged.catch_up(term, wall);
         }
         let Some(wall) = clocks.upper_bound() else { return false };
         if behind_since.is_some() && jump.is_none() {
@@ -74,13 +73,6 @@ impl WallClocks {
         // A voter that is down may later give a wrong clock its majority.
         let agrees = |wall: &Millis| logged < wall + MIN_LEAD && *wall < now + MIN_LEAD;
         self.clock.ahead().is_none() && clocks.walls.values().all(agrees)
-    }
-
-    fn catch_up(&self, term: u64, wall: Millis) {
-        // Before that version, leases go by the logged time, so a jump would end them early.
-        if matches!(self.state.read(|reader| reader.versions().cluster >= VERSION_3), Ok(true)) {
-            self.clock.logged.catch_up(term, wall);
-        }
     }
 
     /// Earlier reports would not show a suspend that has stopped the monotonic clock.
@@ -100,7 +92,7 @@ impl WallClocks {
     async fn record_slew(&self, term: u64) -> bool {
         let Some((logged, slew)) = self.clock.logged.current(term) else { return false };
         let is_due = self.state.read(|reader| {
-            reader.versions().cluster >= VERSION_5
+            reader.versions().are_served()
                 && reader.slew().lead(logged).abs_diff(slew.lead(logged)) >= MIN_LEAD / 2
         });
         let command = Command::sessionless(SYSTEM_SERVICE, codec::encode(&SystemCommand::Slew(slew)));

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use quorate_machine::absences::Absence;
 use quorate_machine::delta::{Command, SYSTEM_SERVICE};
-use quorate_machine::versions::VERSION_4;
 use quorate_machine::{Reader, Settings, SystemCommand};
 use quorate_service::tables::Damage;
 use quorate_service::{Millis, codec};
@@ -141,12 +140,12 @@ impl Absences {
         Ok(())
     }
 
-    /// Returns `None` before cluster version 4.
+    /// Returns `None` while the cluster waits for `finalize`.
     async fn records(&self) -> Result<Option<Records>> {
         let term = self.core.term();
         self.proposer.caught_up_with(term).await?;
         let read = |machine: &Reader<'_>| {
-            if machine.versions().cluster < VERSION_4 {
+            if !machine.versions().are_served() {
                 return Ok::<_, Damage>(None);
             }
             let (absent, settings) = (machine.absences()?, machine.settings()?);

@@ -294,7 +294,7 @@ impl Node {
         }
         let reason = match lanes.to(id, info).call(&Request::WhyNotReady, ASK).await {
             Ok(Reply::WhyNotReady(reason)) => reason,
-            // The member runs an older build, or has just stopped.
+            // The member has just stopped.
             _ => None,
         };
         (Some(status), reason)

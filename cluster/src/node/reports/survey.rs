@@ -1,17 +1,13 @@
 //! Asks all members about their programs, disks and clocks, for upgrades and for `quorate doctor`.
 
-use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_machine::versions::Versions;
 use quorate_storage::raft_types::{NodeId, NodeInfo};
 use tokio::time::Instant;
 
-use crate::error::{Code, NodeError};
 use crate::message::{Build, Reply, Request, Room};
 use crate::node::Node;
-use crate::transport::lane::CallError;
 
 /// Time limit for one ping. It is long enough to measure a slow network.
 const LIMIT: Duration = Duration::from_secs(2);
@@ -19,8 +15,6 @@ const PINGS: usize = 5;
 /// A busy server delays several pings in a row. So while all are slow, further ones follow for this long.
 const SLOW_PINGS: Duration = Duration::from_millis(1_500);
 const WRONG_REPLY: &str = "it sent a reply of the wrong type";
-/// Identifies the running kernel, also in a container.
-const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
 /// A measurement of the connection to a member.
 #[derive(Debug, Clone, Copy)]
@@ -55,25 +49,18 @@ impl Node {
         match self.parts.lanes.to(id, info).call(&Request::Build, self.parts.reports.patience_for(id)).await {
             Ok(Reply::Build(build)) => Ok(build),
             Ok(_) => Err(WRONG_REPLY.to_owned()),
-            Err(CallError::Peer(NodeError { code: Code::BadRequest, .. })) => {
-                Ok(Build { release: "0.1.0".to_owned(), supports: Versions::default() })
-            }
             Err(error) => Err(error.to_string()),
         }
     }
 
     /// Measures the room on this server's disk.
     pub fn room(&self) -> Room {
-        let (disk, fs) = (&self.parts.admission.disk, self.state().fs());
+        let disk = &self.parts.admission.disk;
         disk.look();
-        let found = fs.read(Path::new(BOOT_ID)).ok().zip(fs.metadata(self.state().dir()).ok());
-        let volume =
-            found.map(|(boot, dir)| format!("{}:{}", String::from_utf8_lossy(&boot).trim(), dir.id.device));
-        Room { free: disk.free(), reserve: disk.full_reserve(), volume }
+        Room { free: disk.free(), reserve: disk.reserve(), unused: None }
     }
 
-    /// The free space at which this server refuses writes now, in bytes. Before cluster version 5, that is less
-    /// than the reserve of [`Self::room`].
+    /// The free space at which this server refuses writes now, in bytes.
     pub fn disk_reserve(&self) -> u64 {
         self.parts.admission.disk.reserve()
     }

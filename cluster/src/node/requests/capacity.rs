@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use futures_util::future::join_all;
 use quorate_machine::Reader;
 use quorate_machine::bounds::{Bounds, Room, is_nearly_full, memory_reserve};
-use quorate_machine::versions::{VERSION_5, VERSION_6, VERSION_7};
+use quorate_machine::versions::VERSION_7;
 use quorate_policy::health::{Report, Verdict};
 use quorate_storage::data_size::DataSize;
 use quorate_storage::state_machine::State;
@@ -31,8 +31,6 @@ pub struct MemoryUse {
     pub limit: Option<u64>,
     /// The limit if all voters had this server's memory.
     pub own_limit: Option<u64>,
-    /// The limit once the cluster has the newest version.
-    pub finalized_limit: Option<u64>,
 }
 
 impl MemoryUse {
@@ -45,12 +43,6 @@ impl MemoryUse {
     pub fn room(self) -> Option<Room> {
         self.limit.map(|limit| Room::new(limit, self.data))
     }
-
-    /// Returns the limit that `finalize` would lower, if the data would then nearly fill it.
-    pub fn limit_that_finalize_reaches(self) -> Option<u64> {
-        self.finalized_limit
-            .filter(|new| self.limit.is_none_or(|old| *new < old) && is_nearly_full(self.data, *new))
-    }
 }
 
 /// The part that knows the memory of the voters.
@@ -58,43 +50,36 @@ pub(crate) struct Capacity {
     state: State,
     /// The memory of a majority, in bytes; 0 if it is unknown.
     memory: AtomicU64,
-    /// The same as [`Verdict::visible_memory`].
-    visible_memory: AtomicU64,
     /// Whether a majority has nearly used it up, whatever the rows count.
     is_tight: AtomicBool,
 }
 
 impl Capacity {
     pub(crate) fn new(state: State) -> Self {
-        let [memory, visible_memory] = [state.memory().limit(), state.memory().visible_limit()]
-            .map(|it| AtomicU64::new(it.unwrap_or(0)));
-        Self { state, memory, visible_memory, is_tight: AtomicBool::default() }
+        let memory = AtomicU64::new(state.memory().limit().unwrap_or(0));
+        Self { state, memory, is_tight: AtomicBool::default() }
     }
 
     pub(crate) fn note(&self, verdict: &Verdict) {
         self.memory.store(verdict.memory.unwrap_or(0), Ordering::Relaxed);
-        self.visible_memory.store(verdict.visible_memory.unwrap_or(0), Ordering::Relaxed);
         if !self.is_tight.swap(verdict.memory_is_tight, Ordering::Relaxed) && verdict.memory_is_tight {
             let hint = "add memory; if the data needs much less, restart the servers one at a time";
             tracing::warn!(hint, "most voters have nearly used up their memory");
         }
     }
 
-    /// The memory that counts in a cluster version. A limit that 0.5.0 did not see must not stop writes by surprise.
-    fn memory(&self, version: u32) -> Option<u64> {
-        let memory = if version >= VERSION_6 { &self.memory } else { &self.visible_memory };
-        Some(memory.load(Ordering::Relaxed)).filter(|bytes| *bytes > 0)
+    fn memory(&self) -> Option<u64> {
+        Some(self.memory.load(Ordering::Relaxed)).filter(|bytes| *bytes > 0)
     }
 
-    /// The bounds for the next entry. Older builds cannot read them, so they need cluster version 5.
+    /// The bounds for the next entry.
     pub(crate) fn bounds(
         &self,
         machine: &Reader<'_>,
         size: DataSize,
         is_disk_overgrown: bool,
     ) -> Option<Bounds> {
-        let version = machine.versions().cluster;
-        let memory = self.memory(version).filter(|_| version >= VERSION_5)?;
+        let memory = self.memory()?;
         let usage = self.usage_of(machine, size);
         // A server that only wastes its memory must not make the services give up their history.
         let planned = usage.limit.map(|_| data_limit(memory));
@@ -105,7 +90,7 @@ impl Capacity {
                 || planned.is_some_and(|limit| usage.data >= limit + memory_reserve(limit)),
             is_disk_overgrown,
             is_nearly_full: planned.is_some_and(|limit| is_nearly_full(usage.data, limit)),
-            room: if version >= VERSION_7 { usage.room() } else { None },
+            room: if machine.versions().cluster >= VERSION_7 { usage.room() } else { None },
         })
     }
 
@@ -120,19 +105,11 @@ impl Capacity {
     }
 
     fn usage_of(&self, machine: &Reader<'_>, size: DataSize) -> MemoryUse {
-        let version = machine.versions().cluster;
-        let is_limited = machine.is_limited_by_memory();
-        let is_tight = self.is_tight.load(Ordering::Relaxed);
-        let limit_at = |version| {
-            let limit = data_limit(self.memory(version)?);
-            Some(if is_tight && version >= VERSION_6 { limit.min(size.memory) } else { limit })
-        };
-        MemoryUse {
-            data: size.memory,
-            limit: limit_at(version).filter(|_| is_limited),
-            own_limit: self.state.memory().limit().map(data_limit),
-            finalized_limit: limit_at(VERSION_6).filter(|_| is_limited || version < VERSION_5),
+        let mut limit = if machine.is_limited_by_memory() { self.memory().map(data_limit) } else { None };
+        if self.is_tight.load(Ordering::Relaxed) {
+            limit = limit.map(|limit| limit.min(size.memory));
         }
+        MemoryUse { data: size.memory, limit, own_limit: self.state.memory().limit().map(data_limit) }
     }
 }
 
@@ -168,13 +145,9 @@ impl Node {
         };
         let reports = join_all(quorum.voters().into_iter().copied().map(report_of)).await;
         let reports: BTreeMap<_, _> = reports.into_iter().collect::<io::Result<_>>()?;
-        let reached = |limit_of: fn(&Report) -> Option<u64>| {
-            AtomicU64::new(quorum.reached(|id| limit_of(reports.get(id)?)).unwrap_or(0))
-        };
         let capacity = Capacity {
             state: self.state().clone(),
-            memory: reached(|report| report.memory_limit),
-            visible_memory: reached(|report| report.visible_memory_limit),
+            memory: quorum.reached(|id| reports.get(id)?.memory_limit).unwrap_or(0).into(),
             is_tight: quorum.is_met(|id| reports.get(id).is_some_and(Report::is_memory_tight)).into(),
         };
         capacity.usage()

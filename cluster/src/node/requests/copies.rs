@@ -13,8 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
-use parking_lot::{Mutex, MutexGuard};
-use quorate_machine::versions::VERSION_3;
+use parking_lot::Mutex;
 use quorate_policy::quorum::majority;
 use quorate_storage::raft_types::NodeId;
 use quorate_storage::state_machine::State;
@@ -25,7 +24,6 @@ use crate::error::{Code, NodeError};
 use crate::message::{Reply, Request};
 use crate::node::shared::core::{Core, RETRY_PAUSE};
 use crate::node::shared::lanes::Lanes;
-use crate::node::shared::lifecycle::Lifecycle;
 
 /// Maximum number of requests that wait for copies on one server.
 const MAX_WAITING: usize = 4096;
@@ -56,7 +54,6 @@ impl Waiting {
 /// The part that counts the copies of commands.
 pub(crate) struct Copies {
     core: Arc<Core>,
-    lifecycle: Arc<Lifecycle>,
     state: State,
     lanes: Arc<Lanes>,
     slots: Arc<Semaphore>,
@@ -69,25 +66,14 @@ pub(crate) struct Copies {
 pub(crate) struct Inbox(mpsc::Receiver<Waiting>);
 
 impl Copies {
-    pub(crate) fn new(
-        core: Arc<Core>,
-        lifecycle: Arc<Lifecycle>,
-        state: State,
-        lanes: Arc<Lanes>,
-    ) -> (Arc<Self>, Inbox) {
+    pub(crate) fn new(core: Arc<Core>, state: State, lanes: Arc<Lanes>) -> (Arc<Self>, Inbox) {
         let (waiting, inbox) = mpsc::channel(MAX_WAITING);
         let (slots, latest) = (Arc::new(Semaphore::new(MAX_WAITING)), Mutex::default());
-        (Arc::new(Self { core, lifecycle, state, lanes, slots, waiting, latest }), Inbox(inbox))
+        (Arc::new(Self { core, state, lanes, slots, waiting, latest }), Inbox(inbox))
     }
 
     /// See [`Node::expect_copies`](crate::node::Node::expect_copies).
     pub(crate) fn expect(self: &Arc<Self>, wanted: Option<usize>) -> Result<CopyWait, NodeError> {
-        let version = self.state.read(|machine| machine.versions().cluster);
-        if version.map_err(|e| self.lifecycle.broken(&e))? < VERSION_3 {
-            let text = "a request for copies needs cluster version 3: nothing was done. Upgrade all servers, \
-                        and then run `quorate cluster upgrade finalize`";
-            return Err(NodeError::not_applied(Code::Refused, text));
-        }
         let voters = self.core.voters().len();
         let majority = majority(voters);
         if let Some(wanted) = wanted.filter(|wanted| !(majority..=voters).contains(wanted)) {
@@ -144,10 +130,6 @@ impl Copies {
         }
     }
 
-    fn latest(&self) -> MutexGuard<'_, Synced> {
-        self.latest.lock()
-    }
-
     /// The number of copies that a commit proves. Until a membership change is committed, the old or
     /// the new voters may have committed the command. So it proves no request for all of them.
     fn committed_copies(&self, wanted: Option<usize>) -> usize {
@@ -183,7 +165,7 @@ impl CopyWait {
         if let Ok(Some(count)) = timeout_at(deadline.into(), counted).await {
             return Ok(count);
         }
-        let (synced, voters) = (copies.latest().clone(), copies.core.voters());
+        let (synced, voters) = (copies.latest.lock().clone(), copies.core.voters());
         let wanted = wanted.unwrap_or(voters.len());
         let (holders, missing): (Vec<_>, Vec<_>) =
             voters.into_iter().partition(|id| synced.get(id).is_some_and(|upto| *upto >= revision));
@@ -248,10 +230,10 @@ pub(crate) async fn run(copies: Arc<Copies>, Inbox(mut inbox): Inbox) {
                 }
             }
             if waiting.is_empty() {
-                copies.latest().clear();
+                copies.latest.lock().clear();
                 break;
             }
-            *copies.latest() = synced;
+            *copies.latest.lock() = synced;
             sleep(pause).await;
             pause = RETRY_PAUSE.min(pause * 2);
         }

@@ -6,8 +6,7 @@
 //! for good, so a primary limits them once the data has grown by a part of the reserve.
 //!
 //! The free space in this table is without the *headroom*: what a snapshot, and a flush or an install, may take.
-//! Only the floor ignores it, so that a disk that others have filled still takes deletes. Before cluster version 5,
-//! the headroom is only advice, because the data is older than that limit.
+//! Only the floor ignores it, so that a disk that others have filled still takes deletes.
 //!
 //! | free space | a primary accepts | a follower accepts |
 //! |---|---|---|
@@ -19,7 +18,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use quorate_machine::delta::{Command, EntryReader};
 use quorate_machine::envelope::{self, Part};
-use quorate_machine::versions::VERSION_5;
 use quorate_machine::{LOCKS_SERVICE, passes_low_disk};
 use quorate_policy::health::{DISK_FLOOR, Disk};
 use quorate_storage::data_size::DataSize;
@@ -46,8 +44,6 @@ pub(crate) struct DiskSpace {
     reserve: u64,
     /// The headroom at the last check, in bytes.
     headroom: AtomicU64,
-    /// Whether it counts for the refusals.
-    has_headroom: AtomicBool,
     /// Free space at the last check, in bytes.
     free: AtomicU64,
     /// While the disk is nearly full: the part of `free` that accepted entries will still take.
@@ -72,7 +68,6 @@ impl DiskSpace {
             state,
             reserve,
             headroom: AtomicU64::new(0),
-            has_headroom: AtomicBool::default(),
             free: AtomicU64::new(UNKNOWN_SPACE),
             promised,
             allowance_used,
@@ -96,10 +91,6 @@ impl DiskSpace {
             }
         };
         let was_low = self.is_low();
-        let was_tight = self.free() < self.full_reserve();
-        // If the state cannot be read, the server stops anyway.
-        let has_headroom = self.state.read(|reader| reader.versions().cluster >= VERSION_5).unwrap_or(true);
-        self.has_headroom.store(has_headroom, Ordering::Relaxed);
         self.headroom.store(self.measure_headroom(free), Ordering::Relaxed);
         self.free.store(free, Ordering::Relaxed);
         match (was_low, self.is_low()) {
@@ -107,14 +98,6 @@ impl DiskSpace {
                 tracing::warn!(free, reserve = self.reserve(), "disk almost full, rejecting writes")
             }
             (true, false) => tracing::info!(free, "disk space recovered, accepting writes"),
-            (_, false) if !was_tight && free < self.full_reserve() => {
-                let needed = self.full_reserve();
-                tracing::warn!(
-                    free,
-                    needed,
-                    "disk may lack room for a snapshot; free some space before finalize"
-                );
-            }
             _ => {}
         }
         if self.is_nearly_full() {
@@ -157,13 +140,8 @@ impl DiskSpace {
         (disk.free != UNKNOWN_SPACE).then_some(disk)
     }
 
-    /// The free space at which writes stop, in bytes.
+    /// The free space at which writes stop, in bytes: the reserve and the headroom.
     pub(crate) fn reserve(&self) -> u64 {
-        if self.has_headroom.load(Ordering::Relaxed) { self.full_reserve() } else { self.reserve }
-    }
-
-    /// The reserve and the headroom, in bytes.
-    pub(crate) fn full_reserve(&self) -> u64 {
         self.reserve.saturating_add(self.headroom.load(Ordering::Relaxed))
     }
 

@@ -18,7 +18,7 @@ use crate::uptime::{Times, UptimeClock};
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Stamp {
     pub(crate) time: Millis,
-    /// `None` before cluster version 3, because older builds cannot read such an entry.
+    /// `None` before cluster version 3, in which the uptime is the logged time.
     pub(crate) uptime: Option<Millis>,
     /// `None` before cluster version 7.
     pub(crate) key_clock: Option<KeyClock>,
@@ -120,8 +120,9 @@ impl LeaderClock {
     /// Keeps the uptime running: see [`UptimeClock::confirm`]. `machine` must have applied an entry of
     /// `term`.
     pub(crate) fn confirm(&self, term: u64, machine: &Reader<'_>, silence: Duration) {
-        if let Some(logged) = logged_uptime(machine) {
-            self.uptime.confirm(term, logged, silence);
+        // While an old cluster waits for `finalize`, no client can renew a lease.
+        if machine.versions().are_served() {
+            self.uptime.confirm(term, machine.uptime(), silence);
         }
     }
 

@@ -13,7 +13,6 @@ pub(crate) mod turn;
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -25,7 +24,6 @@ use quorate_machine::SystemCommand;
 use quorate_machine::delta::{
     self, Author, Command, DeltaResult, Header, MAX_DELTAS_PER_ENTRY, Outcome, SYSTEM_SERVICE,
 };
-use quorate_machine::versions;
 use quorate_service::codec;
 use quorate_storage::raft_types::{Deltas, NodeId, term_of};
 use quorate_storage::state_machine::State;
@@ -74,8 +72,6 @@ pub(crate) struct Proposer {
     queue: Arc<Queue>,
     /// One for each [`Ration`]. They take only commands that pass overload or a low disk.
     express: [Arc<Queue>; Ration::COUNT],
-    /// The cluster has at least this version. Reading it from the state would take a lock.
-    version: AtomicU32,
     turn: Arc<Mutex<()>>,
 }
 
@@ -97,9 +93,9 @@ impl Proposer {
             inboxes.push(inbox);
             queue
         });
-        let (version, turn) = (AtomicU32::new(1), Arc::default());
+        let turn = Arc::default();
         let proposer =
-            Self { core, lifecycle, state, lanes, clock, admission, capacity, queue, express, version, turn };
+            Self { core, lifecycle, state, lanes, clock, admission, capacity, queue, express, turn };
         (Arc::new(proposer), inboxes)
     }
 
@@ -114,12 +110,9 @@ impl Proposer {
             let text = format!("a batch may have at most {MAX_DELTAS_PER_ENTRY} commands");
             return Err(NodeError::not_applied(Code::BadRequest, text));
         }
-        let Some(needed) = commands.iter().map(versions::needed_to_log).max() else {
+        if commands.is_empty() {
             // The limits of the queue count commands, so an empty request would not count.
             return Ok(Vec::new());
-        };
-        if needed > self.version.load(Ordering::Relaxed) {
-            self.check_version(needed)?;
         }
         self.retry(deadline, || self.attempt(&commands, deadline, false)).await
     }
@@ -161,19 +154,6 @@ impl Proposer {
             }
             Box::pin(self.core.leader_may_change(RETRY_PAUSE)).await;
         }
-    }
-
-    /// Checks that the cluster has finalized the version `needed`.
-    fn check_version(&self, needed: u32) -> Result<()> {
-        let version = self.state.read(|machine| machine.versions().cluster);
-        let version = version.map_err(|e| self.lifecycle.broken(&e))?;
-        self.version.fetch_max(version, Ordering::Relaxed);
-        if version >= needed {
-            return Ok(());
-        }
-        let text = "this command is newer than the cluster's version: nothing was done. Upgrade all servers, \
-                    and then run `quorate cluster upgrade finalize`";
-        Err(NodeError::not_applied(Code::Refused, text))
     }
 
     /// Whether all commands are accepted under overload. This decodes them, so ask only then.

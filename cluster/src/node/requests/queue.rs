@@ -14,7 +14,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_machine::delta::{Command, MAX_DELTAS_PER_ENTRY, Outcome};
 use quorate_machine::envelope;
 use quorate_storage::ram::Memory;
@@ -446,7 +446,7 @@ impl Queue {
 
     /// Whether a new request would have to wait for several entries, or for slow ones.
     pub(super) fn is_long(&self) -> bool {
-        let contents = self.lock();
+        let contents = self.contents.lock();
         contents.bytes() > MAX_ENTRY_BYTES
             || contents.waiting.size.work + contents.in_flight.work > contents.max_work
             || contents.waiting.is_slow()
@@ -454,12 +454,12 @@ impl Queue {
 
     /// Fails if [`Self::submit`] would refuse a batch now, because of the waiting time.
     pub(super) fn check_wait(&self) -> Result<()> {
-        if self.lock().sheds() { Err(overloaded()) } else { Ok(()) }
+        if self.contents.lock().sheds() { Err(overloaded()) } else { Ok(()) }
     }
 
     /// Begins to shed, if the queue is slow. The backlog stays, because it can still be answered in time.
     pub(super) fn shed_if_slow(&self) {
-        let mut contents = self.lock();
+        let mut contents = self.contents.lock();
         if contents.waiting.is_slow() {
             contents.begin_shedding();
         }
@@ -481,7 +481,7 @@ impl Queue {
             work: commands.iter().map(envelope::count_parts).sum(),
             bytes: commands.iter().map(Command::size).sum(),
         };
-        let mut locked = self.lock();
+        let mut locked = self.contents.lock();
         let contents = &mut *locked;
         if contents.is_closed {
             return Err(NodeError::not_applied(
@@ -509,7 +509,7 @@ impl Queue {
 
     /// Holds back each new request with a command that `blocks` accepts, until [`Self::release`].
     pub(super) fn hold(&self, blocks: Blocks) {
-        let contents = &mut *self.lock();
+        let contents = &mut *self.contents.lock();
         contents.blocks = Some(blocks);
         contents.earlier_epochs.push(std::mem::take(&mut contents.epoch));
         contents.earlier_epochs.retain(|epoch| !epoch.is_closed());
@@ -517,7 +517,7 @@ impl Queue {
 
     /// Waits until all requests from before the last [`Self::hold`] are answered.
     pub(super) async fn drain(&self) {
-        let epochs = self.lock().earlier_epochs.clone();
+        let epochs = self.contents.lock().earlier_epochs.clone();
         for epoch in epochs {
             epoch.closed().await;
         }
@@ -525,7 +525,7 @@ impl Queue {
 
     /// Queues the requests that were held back, in their order.
     pub(super) fn release(&self) {
-        let mut contents = self.lock();
+        let mut contents = self.contents.lock();
         contents.blocks = None;
         for group in std::mem::take(&mut contents.held).groups {
             if contents.waiting.size.requests + group.size.requests > MAX_WAITING {
@@ -535,10 +535,6 @@ impl Queue {
             contents.waiting.push(group);
             self.changed.notify_one();
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Contents> {
-        self.contents.lock()
     }
 }
 
@@ -554,12 +550,12 @@ pub(crate) struct Inbox {
 
 impl Inbox {
     pub(super) fn waiting(&self) -> Size {
-        self.queue.lock().waiting.size
+        self.queue.contents.lock().waiting.size
     }
 
     /// Whether all commands in flight would fit into one entry.
     pub(super) fn has_little_in_flight(&self) -> bool {
-        self.queue.lock().in_flight.fits_entry()
+        self.queue.contents.lock().in_flight.fits_entry()
     }
 
     /// Waits until it is worth looking at [`Self::waiting`] again.
@@ -571,7 +567,7 @@ impl Inbox {
     /// empty if all were refused.
     pub(super) async fn gather(&mut self, primary: bool) -> Batch {
         let (crowd, in_flight) = {
-            let contents = self.queue.lock();
+            let contents = self.queue.contents.lock();
             (contents.crowd, contents.in_flight.requests)
         };
         // A lone client has nobody to wait for.
@@ -582,7 +578,7 @@ impl Inbox {
             // If the crowd does not arrive in time, the entry is sent without it.
             let _ = timeout(CROWD_PAUSE, self.await_crowd()).await;
         }
-        let mut contents = self.queue.lock();
+        let mut contents = self.queue.contents.lock();
         let flight = contents.flight;
         if contents.waiting.refuse_hopeless(flight) {
             contents.waiting.refuse_backlog();
@@ -599,12 +595,12 @@ impl Inbox {
     /// Fits the next entries to the time in which this server applies a command.
     pub(super) fn fit_to(&self, command_time: Duration) {
         let fitting = ENTRY_TIME.div_duration_f64(command_time) as usize;
-        self.queue.lock().max_work = fitting.clamp(2 * LARGE, MAX_DELTAS_PER_ENTRY);
+        self.queue.contents.lock().max_work = fitting.clamp(2 * LARGE, MAX_DELTAS_PER_ENTRY);
     }
 
     /// Records that a batch of this size is done, and has taken the time `flight`.
     pub(super) fn done(&self, size: Size, flight: Duration) {
-        let mut contents = self.queue.lock();
+        let mut contents = self.queue.contents.lock();
         // The next entry may be slower.
         contents.flight = MAX_FLIGHT.min(2 * flight);
         assert!(size.requests <= contents.in_flight.requests, "more requests are done than were in flight");
@@ -628,7 +624,7 @@ impl Inbox {
 
     async fn await_crowd(&self) {
         let is_enough = |contents: &Contents| contents.has_crowd() || contents.waiting.size.is_large();
-        while !is_enough(&self.queue.lock()) {
+        while !is_enough(&self.queue.contents.lock()) {
             self.changed().await;
         }
     }
@@ -636,7 +632,7 @@ impl Inbox {
 
 impl Drop for Inbox {
     fn drop(&mut self) {
-        *self.queue.lock() = Contents { is_closed: true, ..Contents::default() };
+        *self.queue.contents.lock() = Contents { is_closed: true, ..Contents::default() };
     }
 }
 

@@ -14,7 +14,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use openraft::ReadPolicy;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{LinearizableReadError, RaftError};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_policy::quorum::Quorum;
 use quorate_service::Millis;
 use quorate_service::tables::PrimaryClocks;
@@ -159,21 +159,21 @@ pub(crate) struct Inbox(Arc<Reader>);
 impl Inbox {
     /// Waits for `wanted` reads, and takes all that are waiting.
     async fn take(&self, wanted: usize, is_alone: bool) -> Queue {
-        self.0.queue().wanted = wanted;
-        while self.0.queue().reads < wanted {
+        self.0.queue.lock().wanted = wanted;
+        while self.0.queue.lock().reads < wanted {
             self.0.arrived.notified().await;
         }
         if !is_alone {
             // Requests that have already arrived on other connections can then share the round.
             tokio::task::yield_now().await;
         }
-        std::mem::take(&mut *self.0.queue())
+        std::mem::take(&mut *self.0.queue.lock())
     }
 }
 
 impl Drop for Inbox {
     fn drop(&mut self) {
-        *self.0.queue() = Queue { is_closed: true, ..Queue::default() };
+        *self.0.queue.lock() = Queue { is_closed: true, ..Queue::default() };
     }
 }
 
@@ -263,7 +263,7 @@ impl Reader {
 
     /// Adds a read to a group in the queue, or opens one.
     fn join(self: &Arc<Self>, kind: Kind, deadline: Instant) -> Result<Arc<SetOnce<Answer>>> {
-        let mut queue = self.queue();
+        let mut queue = self.queue.lock();
         if queue.is_closed {
             return Err(shutting_down());
         }
@@ -296,10 +296,6 @@ impl Reader {
         let answer = group.join();
         queue.groups.push(Waiting { kind, group, reply });
         Ok(answer)
-    }
-
-    fn queue(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock()
     }
 
     fn now(&self) -> Moment {

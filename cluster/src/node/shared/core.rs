@@ -9,7 +9,7 @@ use std::time::Duration;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::type_config::alias::WatchReceiverOf;
 use openraft::{Instant as _, RaftMetrics};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_policy::quorum::Quorum;
 use quorate_standby::{self as standby, Standby};
 use quorate_storage::identity::Identity;
@@ -132,7 +132,7 @@ impl Core {
         let leader = self.leader()?;
         let in_contact = match leader == self.id {
             true => self.quorum_age() < self.recent(),
-            false => self.heard().is_some_and(|at| at.elapsed() < self.recent()),
+            false => self.heard.lock().is_some_and(|at| at.elapsed() < self.recent()),
         };
         in_contact.then_some(leader)
     }
@@ -143,7 +143,7 @@ impl Core {
         let silence = match self.leader().filter(|leader| *leader != id) {
             None => None,
             Some(leader) if leader == self.id => Some(self.quorum_age()),
-            Some(_) => self.heard().map(|at| at.elapsed()),
+            Some(_) => self.heard.lock().map(|at| at.elapsed()),
         };
         silence.is_some_and(|silence| silence < self.timing.election.1)
     }
@@ -161,11 +161,7 @@ impl Core {
     /// Records that the primary was heard just now. With `false`, clears the record, so that no
     /// primary counts as heard.
     pub(crate) fn hear(&self, primary: bool) {
-        *self.heard() = primary.then(Instant::now);
-    }
-
-    fn heard(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.heard.lock()
+        *self.heard.lock() = primary.then(Instant::now);
     }
 
     /// A server that has been silent for this long counts as unreachable.

@@ -7,7 +7,6 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quorate_storage::raft_types::{NodeId, NodeInfo};
 
-use crate::error::{Code, NodeError};
 use crate::message::{NodeStatus, Reply, Request};
 use crate::raft_network::{Link, PeerNetwork};
 use crate::transport::frame::{ClusterId, Route};
@@ -108,19 +107,6 @@ impl Lanes {
             Ok(_) => Err(format!("{} sent a reply of the wrong type", info.peer)),
             Err(CallError::Peer(error)) => Err(format!("at {}: {error}", info.peer)),
             Err(error) => Err(error.to_string()),
-        }
-    }
-
-    /// Checks that the program of another member has the service `name`. The error says why not.
-    pub(crate) async fn has_service(&self, id: NodeId, info: &NodeInfo, name: &str) -> Result<(), String> {
-        let server = &info.name;
-        match self.to(id, info).call(&Request::Services, ASK).await {
-            Ok(Reply::Services(names)) if names.iter().any(|has| has == name) => Ok(()),
-            // An older build does not know the request.
-            Ok(_) | Err(CallError::Peer(NodeError { code: Code::BadRequest, .. })) => {
-                Err(format!("{server} runs a program that lacks this service: upgrade it"))
-            }
-            Err(error) => Err(format!("{server} does not say whether its program has this service: {error}")),
         }
     }
 

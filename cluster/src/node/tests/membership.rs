@@ -101,12 +101,3 @@ async fn only_the_same_server_can_repeat_a_join_and_only_until_it_is_a_member() 
     assert_eq!(admit(&node, &request).await, Err(Code::Refused));
     node.abandon().await;
 }
-
-#[tokio::test]
-async fn in_cluster_version_1_each_attempt_to_join_uses_the_token() {
-    let node = start_with(Setup { secured: true, ..Setup::default() }).await;
-    let request = request_with_token(&node).await;
-    assert_eq!(admit(&node, &request).await, Ok(2));
-    assert_eq!(admit(&node, &request).await, Err(Code::Refused));
-    node.abandon().await;
-}

@@ -39,12 +39,11 @@ async fn the_uptime_stops_during_a_transfer_of_leadership() {
 }
 
 #[tokio::test]
-async fn a_primary_below_its_reserve_logs_ticks_and_does_not_finalize() {
+async fn a_primary_below_its_reserve_logs_ticks_and_finalizes() {
     let node = start_with(Setup { disk_reserve: u64::MAX, ..Setup::default() }).await;
     node.propose(tick(), within(30_000)).await.unwrap();
     let finalize = SystemCommand::Finalize(node.state().registry().versions().clone());
-    let error = node.run_system(&finalize, within(30_000)).await.unwrap_err();
-    assert_eq!((error.code, error.attempt), (Code::DiskFull, Attempt::NotApplied), "{error:?}");
+    node.run_system(&finalize, within(30_000)).await.unwrap();
     node.abandon().await;
 }
 

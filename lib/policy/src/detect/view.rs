@@ -39,7 +39,7 @@ pub struct Report {
     pub incarnation: u64,
     /// Whether the server is held down: its detector must not launch it.
     pub held: bool,
-    /// The host and the data directory of the detector. Empty in the reports of older builds.
+    /// The host and the data directory of the detector. Empty where they are unknown.
     #[serde(default)]
     pub origin: Origin,
     /// The replica that the server holds; `None` while that is unknown.
@@ -72,8 +72,11 @@ pub struct Replica {
 }
 
 /// Whether a server considers itself a member of its cluster.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, strum::IntoStaticStr, strum::EnumString,
+)]
 #[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "snake_case")]
 pub enum Standing {
     /// The server does not know of a removal.
     Member,
@@ -84,15 +87,12 @@ pub enum Standing {
 impl Standing {
     /// The word for this value in the HTTP header.
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Member => "member",
-            Self::Removed => "removed",
-        }
+        self.into()
     }
 
     /// Parses the word in the HTTP header.
     pub fn parse(word: &str) -> Option<Self> {
-        [Self::Member, Self::Removed].into_iter().find(|standing| standing.as_str() == word)
+        word.parse().ok()
     }
 }
 
@@ -157,7 +157,6 @@ pub struct Conflict(String);
 impl Conflict {
     fn new(name: &str, holder: &Member, second: &Report) -> Self {
         let place = |server: &str, origin: &Origin| match origin.dir.is_empty() {
-            // Older builds do not report their directory.
             true => server.to_owned(),
             false => format!("{server} in {} on host {}", origin.dir, origin.host),
         };
@@ -338,7 +337,7 @@ fn same_place(holder: &Member, report: &Report) -> bool {
     let (known, new) = (&holder.origin, &report.origin);
     let same_url = holder.lfd_url == report.lfd_url;
     match known.boot.is_empty() || new.boot.is_empty() {
-        // Older builds do not report their host and directory.
+        // Without `/proc`, a detector does not know its boot id.
         true => same_url,
         // A container that was created again has another host name.
         false => known.boot == new.boot && known.dir == new.dir && (known.host == new.host || same_url),
@@ -510,7 +509,7 @@ mod tests {
         assert!(views.reported(rebooted.clone(), 5).is_err());
         views.judged("S1", Health::Alive, None, 6);
         assert_eq!(views.reported(rebooted, 7), Ok(true), "only one detector can have this address");
-        // An older build, which does not report its host and directory.
+        // A detector that does not know its boot id.
         let old = Report { order: (6, 0), origin: Origin::default(), ..first };
         assert!(views.reported(old.clone(), 8).is_err());
         assert!(views.reported(Report { lfd_url: "http://moved".to_owned(), ..old }, 8).is_ok());

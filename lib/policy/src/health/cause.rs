@@ -11,7 +11,8 @@ use crate::NodeId;
 const MAX_SNAPSHOT_EXCUSE: Duration = Duration::from_secs(60);
 
 /// A reason not to lead, or not to be ready. The first one for which another voter is better moves the role.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum Cause {
     /// It is a witness.
     Witness,
@@ -40,19 +41,7 @@ pub enum Cause {
 impl Cause {
     /// A name for programs.
     pub fn name(self) -> &'static str {
-        match self {
-            Self::Witness => "witness",
-            Self::WrongState => "wrong_state",
-            Self::Stuck => "stuck",
-            Self::LowDisk => "low_disk",
-            Self::HungSync => "hung_sync",
-            Self::SlowSyncs => "slow_syncs",
-            Self::HungFlush => "hung_flush",
-            Self::NoCommit => "no_commit",
-            Self::ClosedPort => "closed_port",
-            Self::SlowReads => "slow_reads",
-            Self::Behind => "behind",
-        }
+        self.into()
     }
 
     /// Says to people why a primary gives way.

@@ -95,8 +95,6 @@ pub struct Verdict {
     pub primary_stalls: bool,
     /// The memory that a quorum has, in bytes.
     pub memory: Option<u64>,
-    /// The same by the [visible limits](Report::visible_memory_limit), which count before cluster version 6.
-    pub visible_memory: Option<u64>,
     /// A quorum has nearly used that up, whatever the rows count. So a primary refuses growth.
     pub memory_is_tight: bool,
 }
@@ -132,8 +130,7 @@ pub fn decide(view: &View, recent: &Recent) -> Verdict {
             primary.commit_wait >= commit_limit(view.silence_limit)
                 || primary.quorum_silence >= view.silence_limit
         }),
-        memory: memory(view, |report| report.memory_limit),
-        visible_memory: memory(view, |report| report.visible_memory_limit),
+        memory: memory(view),
         memory_is_tight: view.quorum.is_met(|id| view.report(*id).is_some_and(Report::is_memory_tight)),
         causes,
     }
@@ -157,9 +154,10 @@ fn quorum_is_low(view: &View) -> bool {
 }
 
 /// A silent voter counts with its last report. If too few have ever answered, the least memory counts.
-fn memory(view: &View, limit_of: fn(&Report) -> Option<u64>) -> Option<u64> {
-    let own = limit_of(&view.own)?;
-    let limit = |id: &NodeId| if *id == view.id { Some(own) } else { limit_of(&view.peers.get(id)?.report) };
+fn memory(view: &View) -> Option<u64> {
+    let own = view.own.memory_limit?;
+    let limit =
+        |id: &NodeId| if *id == view.id { Some(own) } else { view.peers.get(id)?.report.memory_limit };
     view.quorum
         .reached(limit)
         .or_else(|| view.quorum.voters().into_iter().filter_map(limit).min())

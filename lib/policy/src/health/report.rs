@@ -48,8 +48,8 @@ pub struct Report {
     pub disk: Option<Disk>,
     /// The memory that it may use, in bytes.
     pub memory_limit: Option<u64>,
-    /// The same without the limits that release 0.5.0 does not know.
-    pub visible_memory_limit: Option<u64>,
+    /// Keeps the position of the following fields. Always `None`.
+    pub unused: Option<u64>,
     /// The memory that the kernel has given to it and cannot drop, in bytes.
     pub memory_used: Option<u64>,
     /// Its wall clock.
@@ -60,7 +60,7 @@ pub struct Report {
     pub differs: bool,
     /// Whether it has yet to catch up after its start, or stops.
     pub is_out_of_service: bool,
-    /// The other voters that answer it, and whether each [works](Self::works). `None` from an older release.
+    /// The other voters that answer it, and whether each [works](Self::works). `None` until it has asked them.
     pub reaches: Option<BTreeMap<NodeId, bool>>,
     /// The [name of the cause](super::Cause::name) for which it last gave way, and the time since.
     pub gave_way: Option<(String, Duration)>,

@@ -33,18 +33,18 @@ async fn open(slots: &Arc<Slots>) -> Option<Arc<ConnectionSlot>> {
 }
 
 fn is_open(slots: &Slots, slot: &ConnectionSlot) -> bool {
-    !slots.pools()[slot.kind as usize].open()[&slot.number].has_ended()
+    !slots.pools.lock()[slot.kind as usize].open()[&slot.number].has_ended()
 }
 
 fn has(slots: &Slots, number: u64) -> bool {
-    slots.pools().iter().any(|pool| pool.open().contains_key(&number))
+    slots.pools.lock().iter().any(|pool| pool.open().contains_key(&number))
 }
 
 /// Opens a connection, and waits until the one that it replaced is gone. Returns its number,
 /// and whether its slot is a spare one.
 async fn number(slots: &Arc<Slots>) -> Option<(u64, bool)> {
     let opened = open(slots).await.map(|slot| (slot.number, slot.kind == Kind::Spare));
-    while slots.pools().iter().any(|pool| pool.live() < pool.open().len()) {
+    while slots.pools.lock().iter().any(|pool| pool.live() < pool.open().len()) {
         tokio::task::yield_now().await;
     }
     opened

@@ -17,7 +17,7 @@ const NAMES: [&str; 3] = ["S1", "S2", "S3"];
 fn findings(change: impl FnOnce(&mut Facts)) -> Vec<Finding> {
     let mut facts = Facts::default();
     (facts.cluster.primary, facts.cluster.settled) = (Some("S1".to_owned()), Some(true));
-    facts.version.version = FIRST_RELEASE;
+    facts.version.version = OLDEST_SERVED;
     facts.backups.age_ms = Some(3 * 3_600_000);
     for name in NAMES.map(str::to_owned) {
         facts.cluster.membership.voters.push(name.clone());
@@ -70,10 +70,6 @@ fn a_finding_appears_only_beyond_its_limit() {
     assert_eq!(codes(|it| it.memory_bytes = Some(500)), ["low_memory"]);
     assert_eq!(codes(|it| it.health_causes = vec!["slow_reads".to_owned()]), ["unhealthy"]);
     assert!(codes(|it| it.health_causes = vec!["witness".to_owned()]).is_empty());
-    let lacks_room = |it: &mut Report| {
-        (it.checkup.disk_free, it.disk_reserve_after_finalize) = (Some(1 << 40), Some(2 << 40))
-    };
-    assert_eq!(codes(lacks_room), ["no_room_to_finalize"]);
     assert_eq!(codes(|it| it.state_bytes = Some(800)), ["state_size"]);
     assert_eq!(codes(|it| it.data_memory_bytes = Some(800)), ["data_memory"]);
     for left in [14 * 24 * 3_600 - 1, 0, -1] {
@@ -419,12 +415,12 @@ fn only_a_final_verdict_brings_the_advice_to_empty_directories() {
 }
 
 #[test]
-fn no_return_is_offered_to_a_program_from_before_the_conversion() {
+fn no_return_is_offered_to_a_cluster_that_serves_no_clients() {
     let upgraded_from = |version| {
         text(|facts| (facts.version.version, facts.version.pending) = (version, vec!["more".to_owned()]))
     };
-    assert!(!upgraded_from(1).contains("return"));
-    assert!(upgraded_from(2).contains("you can return"));
+    assert!(upgraded_from(5).contains("serves no clients") && !upgraded_from(5).contains("return"));
+    assert!(upgraded_from(6).contains("you can return"));
 }
 
 #[test]

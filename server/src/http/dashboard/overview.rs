@@ -17,7 +17,7 @@ use quorate_ports::Caller;
 use super::processes::processes;
 use super::{POLL_LIMIT, ask, dev_processes};
 use crate::dev::MANAGER;
-use crate::doctor::{Facts, Silence};
+use crate::doctor::{Facts, Silence, not_served};
 use crate::http::{Answer, App, Shared, cluster, diagnosis_token, nodes, to_json};
 use crate::tolerance::failures_tolerated;
 
@@ -46,6 +46,13 @@ pub(in crate::http) async fn overview(
     overview.writable = is_writable(&facts.cluster);
     overview.tolerated_failures = failures_tolerated(&app.node, &facts.cluster);
     overview.findings = facts.acute_findings(&app.node.health_causes_by_name());
+    // An empty replica reads as version 1 too, but it is not ready.
+    if app.node.ready()
+        && let Some(finding) = not_served(app.pipeline.look(|reader| Ok(reader.versions().cluster))?)
+    {
+        overview.writable = false;
+        overview.findings.insert(0, finding);
+    }
     (overview.cluster, overview.dev, overview.manager) = (facts.cluster, facts.dev, manager.ok().flatten());
     (overview.absent, overview.processes) = (facts.absent, processes);
     // The pipeline would wait for a primary that might know such a token. Only the node's owner has one.

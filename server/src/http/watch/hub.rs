@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use foldhash::fast::FixedState;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_machine::{EventFilter, Position};
 use quorate_service::Event;
 use quorate_service::events::stored;
@@ -256,18 +256,14 @@ impl Hub {
         })
     }
 
-    fn feeds(&self) -> MutexGuard<'_, Feeds> {
-        self.feeds.lock()
-    }
-
     /// The number of open watches.
     pub(in crate::http) fn open_watches(&self) -> usize {
-        self.feeds().open
+        self.feeds.lock().open
     }
 
     /// The revision up to which the events have been published.
     pub(super) fn revision(&self) -> u64 {
-        self.feeds().revision
+        self.feeds.lock().revision
     }
 
     /// Opens a watch.
@@ -281,7 +277,7 @@ impl Hub {
     }
 
     fn subscribe(self: &Arc<Self>, filter: &EventFilter, group_of: fn(u64) -> usize) -> Subscription {
-        let mut feeds = self.feeds();
+        let mut feeds = self.feeds.lock();
         feeds.open += 1;
         self.wanted.store(true, Ordering::Release);
         let bell = Arc::new(Bell { news: AtomicU8::new(0), rung: Notify::new(), opened: Instant::now() });
@@ -301,7 +297,7 @@ impl Hub {
     }
 
     fn close(&self, subscription: &Subscription) {
-        let mut feeds = self.feeds();
+        let mut feeds = self.feeds.lock();
         let feeds = &mut *feeds;
         for key in &subscription.keys {
             let Some(number) = feeds.index.get(key) else { continue };
@@ -330,19 +326,19 @@ impl Hub {
 
     /// Asks the watches of a group to send a sign of life.
     pub(super) fn remind(&self, group: usize) {
-        self.feeds().groups[group % GROUPS].values().for_each(|bell| bell.ring(REMINDER));
+        self.feeds.lock().groups[group % GROUPS].values().for_each(|bell| bell.ring(REMINDER));
     }
 
     /// Wakes all watches and long polls, so that they check their tokens.
     pub(super) fn remind_all(&self) {
-        self.feeds().groups.iter().flat_map(Watches::values).for_each(|bell| bell.ring(REMINDER));
+        self.feeds.lock().groups.iter().flat_map(Watches::values).for_each(|bell| bell.ring(REMINDER));
     }
 
     /// Wakes the watches of feeds that got events while they rested.
     pub(super) async fn wake_late(&self) -> Infallible {
         loop {
             let next = {
-                let mut feeds = self.feeds();
+                let mut feeds = self.feeds.lock();
                 feeds.alarm = feeds.wake();
                 feeds.alarm
             };
@@ -361,7 +357,7 @@ impl Hub {
 
     /// Ends all watches that have been open for at least `age`.
     pub(super) fn end(&self, age: Duration) {
-        let feeds = self.feeds();
+        let feeds = self.feeds.lock();
         let bells = feeds.groups.iter().flat_map(Watches::values);
         bells.filter(|bell| bell.opened.elapsed() >= age).for_each(|bell| bell.ring(END));
     }
@@ -373,7 +369,7 @@ impl EventSink for Hub {
     }
 
     fn publish(&self, revision: u64, events: Option<&[Vec<u8>]>) {
-        let mut feeds = self.feeds();
+        let mut feeds = self.feeds.lock();
         let added = events.and_then(|blocks| blocks.iter().try_for_each(|block| feeds.add(block)));
         // A watch may have been opened after the state asked whether there is any.
         if added.is_none() {
@@ -401,7 +397,7 @@ impl Subscription {
     /// Returns the next events after `after`, if the feeds have them.
     /// The last one may exceed `most_bytes`.
     pub(super) fn next(&self, after: Position, most_bytes: usize) -> Next {
-        let feeds = self.hub.feeds();
+        let feeds = self.hub.feeds.lock();
         let mut next = Vec::new();
         for key in &self.keys {
             let Some(feed) = feeds.index.get(key).and_then(|number| feeds.feeds.get(&number)) else {
@@ -574,7 +570,7 @@ mod tests {
                     client.filter
                 );
             }
-            let feeds = hub.feeds();
+            let feeds = hub.feeds.lock();
             assert_eq!((feeds.open, feeds.feeds.len(), feeds.index.matching("b", "xz").count()), (0, 0, 0));
         }
     }
@@ -594,7 +590,7 @@ mod tests {
         );
         (10_000..20_000).for_each(|revision| publish(revision, "x"));
         assert!(matches!(slow.next((9_999, u32::MAX), CHUNK_BYTES), Next::InTable));
-        let feeds = hub.feeds();
+        let feeds = hub.feeds.lock();
         assert!(feeds.bytes <= MAX_RECENT.1 && feeds.recent.len() <= MAX_RECENT.0);
     }
 

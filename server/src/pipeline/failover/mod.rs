@@ -130,7 +130,7 @@ impl Pipeline {
 
     /// Waits for a primary, and checks that this server serves clients.
     async fn await_election(&self) -> Result<(), RequestError> {
-        if self.node.admits() {
+        if self.admits() {
             return Ok(());
         }
         // Boxed, because it is rare, and would make the future of every request larger.

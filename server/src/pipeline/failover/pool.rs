@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_cluster::message::Stamp;
 use quorate_machine::{DEFAULT_TTL, MAX_REPLIES};
 use tokio::sync::{Notify, Semaphore};
@@ -50,7 +50,8 @@ impl Pools {
         }
         let now = Instant::now();
         pools.retain(|_, pool| {
-            Arc::strong_count(pool) > 1 || pool.state().sessions.iter().any(|session| session.is_usable(now))
+            Arc::strong_count(pool) > 1
+                || pool.state.lock().sessions.iter().any(|session| session.is_usable(now))
         });
         Arc::clone(pools.entry(owner).or_default())
     }
@@ -101,10 +102,6 @@ impl Default for Pool {
 }
 
 impl Pool {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
-    }
-
     /// Reserves `count` consecutive sequences, if there is room and nobody waits for it.
     pub(super) fn try_reserve(&self, count: usize) -> Option<Reservation<'_>> {
         if self.turn.available_permits() == 0 { None } else { self.take(count) }
@@ -127,13 +124,13 @@ impl Pool {
             let used = Instant::now();
             let opened = open.await?;
             let session = |id| Session { id, acked: 0, last: 0, reservations: 0, is_full: false, used };
-            let mut state = self.state();
+            let mut state = self.state.lock();
             state.sessions.extend(opened.map(session));
             state.refused = opened.is_none().then(Instant::now);
         }
         loop {
             let reservation = self.take(count);
-            if reservation.is_some() || self.state().sessions.is_empty() {
+            if reservation.is_some() || self.state.lock().sessions.is_empty() {
                 return Ok(reservation);
             }
             self.freed.notified().await;
@@ -141,13 +138,13 @@ impl Pool {
     }
 
     fn may_open(&self) -> bool {
-        let state = self.state();
+        let state = self.state.lock();
         state.sessions.len() < MAX_SESSIONS && state.refused.is_none_or(|at| at.elapsed() >= REFUSAL_PAUSE)
     }
 
     fn take(&self, count: usize) -> Option<Reservation<'_>> {
         debug_assert!(count <= ROUND, "{count} commands fit into no round");
-        let (count, taken, mut state) = (count as u64, Instant::now(), self.state());
+        let (count, taken, mut state) = (count as u64, Instant::now(), self.state.lock());
         state.sessions.retain(|session| session.is_usable(taken));
         let session = state.sessions.iter_mut().find(|session| session.has_room(count))?;
         let Session { id, acked, last, .. } = *session;
@@ -185,7 +182,7 @@ impl Reservation<'_> {
 
 impl Drop for Reservation<'_> {
     fn drop(&mut self) {
-        let mut state = self.pool.state();
+        let mut state = self.pool.state.lock();
         if self.seen.is_lost {
             state.sessions.retain(|session| session.id != self.session);
         }

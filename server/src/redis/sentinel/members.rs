@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_api::{headers, paths};
 use quorate_cluster::message::OptionalPorts;
 use quorate_cluster::node::Node;
@@ -83,16 +83,12 @@ impl Members {
         Self { node, client, reports: Mutex::default(), wanted: Notify::new(), surveyed: Notify::new() }
     }
 
-    fn reports(&self) -> MutexGuard<'_, BTreeMap<NodeId, Report>> {
-        self.reports.lock()
-    }
-
     /// The members with this port as of the last survey, including this server.
     pub(super) fn known(&self, port: Mode) -> Vec<Member> {
         let health = if self.node.ready() { Health::Ready } else { Health::Down };
         let own = Report { ready: Some((Instant::now(), self.node.ports())), health };
         let members = self.node.members();
-        let reports = self.reports();
+        let reports = self.reports.lock();
         let known = members.into_iter().filter_map(|(id, info)| {
             let is_own = id == self.node.node_id();
             let Report { ready, health } = if is_own { own } else { *reports.get(&id)? };
@@ -120,7 +116,7 @@ impl Members {
     pub(super) async fn current(&self, port: Mode) -> Vec<Member> {
         let is_ready = |id: &NodeId| {
             *id == self.node.node_id()
-                || self.reports().get(id).is_some_and(|report| report.health == Health::Ready)
+                || self.reports.lock().get(id).is_some_and(|report| report.health == Health::Ready)
         };
         if !self.node.members().keys().all(is_ready) {
             let surveyed = self.surveyed.notified();
@@ -140,14 +136,14 @@ impl Members {
     pub(super) async fn survey(&self) {
         let mut others = self.node.members();
         others.remove(&self.node.node_id());
-        self.reports().retain(|id, _| others.contains_key(id));
+        self.reports.lock().retain(|id, _| others.contains_key(id));
         join_all(others.iter().map(|(id, info)| self.update(*id, info))).await;
         self.surveyed.notify_waiters();
     }
 
     async fn update(&self, id: NodeId, info: &NodeInfo) {
         let mut report = timeout(ASK, self.ask(&info.url)).await.unwrap_or(Report::failed(Health::Silent));
-        let mut reports = self.reports();
+        let mut reports = self.reports.lock();
         if report.health != Health::Ready {
             report.ready = reports.get(&id).and_then(|last| last.ready);
         }

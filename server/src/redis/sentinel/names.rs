@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_machine::{Settings, secrets};
 
 /// The names that are always listed. Redis's manual uses the first one.
@@ -18,15 +18,11 @@ const MAX_ASKED: usize = 32;
 pub(super) struct Names(Mutex<VecDeque<String>>);
 
 impl Names {
-    fn asked(&self) -> MutexGuard<'_, VecDeque<String>> {
-        self.0.lock()
-    }
-
     /// Lists a name from now on, if other clients may see it.
     pub(super) fn note(&self, name: &[u8]) {
         let is_fit = |name: &&str| Settings::is_redis_master_name(name) && !secrets::contains(name);
         let Some(name) = std::str::from_utf8(name).ok().filter(is_fit) else { return };
-        let mut asked = self.asked();
+        let mut asked = self.0.lock();
         asked.retain(|other| other != name);
         if asked.len() == MAX_ASKED {
             asked.pop_front();
@@ -37,7 +33,7 @@ impl Names {
     /// All names in order, with the `configured` ones.
     pub(super) fn list(&self, mut configured: Vec<String>) -> Vec<String> {
         configured.extend(BUILT_IN.map(str::to_owned));
-        configured.extend(self.asked().iter().cloned());
+        configured.extend(self.0.lock().iter().cloned());
         configured.sort();
         configured.dedup();
         configured

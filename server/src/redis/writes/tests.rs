@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use quorate_redis::{Parsed, find};
 use quorate_services::counter::Counter;
+use quorate_services::keys::Keys;
+use quorate_services::redis::Redis;
 use quorate_services::register::Register;
 use quorate_storage::fs::Part;
 use quorate_storage::ram::Memory;

@@ -141,7 +141,8 @@ pub(crate) struct BenchArgs {
 }
 
 /// The operation to measure.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub(crate) enum Op {
     /// Add 1 to a counter
     Add,
@@ -161,15 +162,7 @@ pub(crate) enum Op {
 
 impl Op {
     fn name(self) -> &'static str {
-        match self {
-            Self::Add => "add",
-            Self::Get => "get",
-            Self::Set => "set",
-            Self::Order => "order",
-            Self::Say => "say",
-            Self::Lock => "lock",
-            Self::Transaction => "transaction",
-        }
+        self.into()
     }
 }
 

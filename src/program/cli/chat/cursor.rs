@@ -15,8 +15,6 @@ use std::path::{Path, PathBuf};
 /// Number of digits of each number in the file. With a fixed width, one write replaces both
 /// numbers.
 const WIDTH: usize = 20;
-/// Contains a random id that Linux chooses when it starts.
-const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
 #[derive(Debug)]
 pub(super) struct Cursor {
@@ -79,7 +77,7 @@ impl Cursor {
     /// Returns an id of the lock that this process holds. No other running process has the same id,
     /// not even with a copy of the file. `None` if the system has no boot id.
     pub(super) fn lock_id(&self) -> Option<String> {
-        let (boot, file) = (fs::read_to_string(BOOT_ID).ok()?, self.file.metadata().ok()?);
+        let (boot, file) = (procfs::sys::kernel::random::boot_id().ok()?, self.file.metadata().ok()?);
         Some(format!("{}:{}:{}", boot.trim(), file.dev(), file.ino()))
     }
 

@@ -18,7 +18,6 @@ use rustyline::{
 use tokio::task::block_in_place;
 
 use super::counter::{Single, print_single};
-use super::flag_texts;
 use crate::cli::common::{CommonFlags, Defaults, Uses};
 use crate::cli::connect::{Connection, close};
 use crate::cli::delivery::DeliveryFlags;
@@ -183,9 +182,8 @@ fn grammar() -> clap::Command {
 
 fn parse(words: Vec<String>) -> Result<Line, clap::Error> {
     let mut grammar = grammar();
-    let matches = flag_texts::parse(&grammar, &words)
-        .map_or_else(|| grammar.try_get_matches_from_mut(&words), Ok)
-        .map_err(|error| tips::improve_unknown(error, &words))?;
+    let matches =
+        grammar.try_get_matches_from_mut(&words).map_err(|error| tips::improve_unknown(error, &words))?;
     crate::cli::flags::check_repeated(&grammar, &matches, &words)?;
     Line::from_arg_matches(&matches)
 }

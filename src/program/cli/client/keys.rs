@@ -1,7 +1,6 @@
 //! The flags and commands of `quorate client` for expiry and bounds.
 //!
-//! Without these flags, a command goes to the service `counter` or `register`, so that it also works
-//! before cluster version 3.
+//! Without these flags, a command goes to the service `counter` or `register`.
 
 use std::time::Duration;
 

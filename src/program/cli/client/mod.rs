@@ -2,7 +2,6 @@
 
 mod console;
 mod counter;
-pub(super) mod flag_texts;
 pub(super) mod keys;
 mod list;
 mod operands;

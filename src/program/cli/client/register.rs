@@ -237,13 +237,10 @@ fn given(text: Option<&str>) -> &str {
 /// Reads the text of `--stdin`.
 pub(crate) fn read_stdin() -> Result<String, CliError> {
     announce_stdin("the text");
-    let cause = match Reader::new(std::io::stdin().lock()).rest(MAX_TEXT_BYTES) {
-        Ok(text) if !text.contains('\0') => return Ok(text),
-        Ok(_) => "it contains a zero byte, so it is not text".to_owned(),
-        Err(error) => error.to_string(),
-    };
-    Err(CliError::usage(format!(
-        "cannot read the text from stdin: {cause}. A register holds up to 256 KiB of text; for binary \
-         data, use base64. Nothing was changed"
-    )))
+    Reader::new(std::io::stdin().lock()).rest(MAX_TEXT_BYTES).map_err(|cause| {
+        CliError::usage(format!(
+            "cannot read the text from stdin: {cause}. A register holds up to 256 KiB of text; for binary \
+             data, use base64. Nothing was changed"
+        ))
+    })
 }

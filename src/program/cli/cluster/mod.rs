@@ -188,7 +188,6 @@ Settings:
   backup-continuous    see `quorate backup schedule --continuous` [default: on]
   backup-keep          the retention with which `quorate backup schedule` resumes [default: none]
   backup-schedule      see `quorate backup schedule` [default: never]
-  call-former-peers    deprecated: only servers of release 0.5.0 use it [default: on]
   checkpoint-interval  how often the servers compare their states: a time from 100ms to 168h, a
                        number of revisions, or never [default: 60s]
   cluster-name         a name for people: 1 to 64 letters, digits, -, _ or . [default: none]

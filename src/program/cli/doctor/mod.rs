@@ -71,13 +71,8 @@ async fn collect(client: &Client) -> Result<Facts, Error> {
     let (cluster, version, backups) =
         tokio::try_join!(client.detailed_cluster(), client.version(), client.backups())?;
     let (cluster, absent) = (cluster.data.status, cluster.data.absent);
-    let nodes = match client.nodes().await {
-        Ok(reply) => reply.data.nodes,
-        // Release 0.2.0 has no nodes.
-        Err(error) if error.code() == Some(code::UNKNOWN_SERVICE) => Vec::new(),
-        Err(error) => return Err(error),
-    };
-    // This only selects the advice, and release 0.2.0 has no overview.
+    let nodes = client.nodes().await?.data.nodes;
+    // This only selects the advice.
     let dev = match nodes.iter().any(|node| node.detectors.is_some()) {
         true => None,
         false => client.health().await.ok().and_then(|overview| overview.data.dev),

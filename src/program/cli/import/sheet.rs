@@ -38,9 +38,6 @@ pub(super) fn read(input: impl BufRead, start: &str, spool: &mut Spool) -> Resul
             .is_some_and(|titles| titles.iter().any(|it| it == "name" || it == "key"))
     };
     let separator = named.or_else(|| b",;\t|".iter().copied().find(has_titles)).unwrap_or(b',');
-    if separator == 0 {
-        return Err("its separator is a zero byte, so it is not a text".to_owned());
-    }
     let mut rows = Rows::new(input, separator);
     let mut columns: Option<Columns> = None;
     let mut skips_row = named.is_some();
@@ -48,9 +45,6 @@ pub(super) fn read(input: impl BufRead, start: &str, spool: &mut Spool) -> Resul
         let wrong = |cause: String| format!("line {line}: {cause}");
         if let Some(error) = error {
             return Err(wrong(error.to_string()));
-        }
-        if cells.last().is_some_and(|cell| cell.text.ends_with('\0')) {
-            return Err(wrong("it has a zero byte, so it is not a text".to_owned()));
         }
         if cells.iter().all(|cell| trim(&cell.text).is_empty()) || std::mem::take(&mut skips_row) {
             continue;

@@ -95,17 +95,7 @@ fn a_sheet_means_the_same_however_it_was_saved() {
 
 #[test]
 fn a_row_that_could_be_misread_names_its_line() {
-    for row in [
-        "b,1,5,,x",
-        "b",
-        "b,\"open\nc,1",
-        "b,1.5,counter",
-        "b,1,list",
-        "b,1,,soon",
-        "b,1,,0",
-        ",1",
-        "b,\0\nc,1",
-    ] {
+    for row in ["b,1,5,,x", "b", "b,\"open\nc,1", "b,1.5,counter", "b,1,list", "b,1,,soon", "b,1,,0", ",1"] {
         refused(format!("name,value,type,ttl\r\na,\"two\r\nlines\"\r\n\r\n{row}\r\n"), "line 5: ");
     }
     refused("a,1\n", "first row");
@@ -168,8 +158,9 @@ fn invalid_keys_can_be_skipped_but_broken_input_cannot() {
 }
 
 #[test]
-fn a_zero_byte_as_the_separator_is_refused() {
-    refused("sep=\0\n", "zero byte");
+fn a_zero_byte_is_refused() {
+    refused("sep=\0\n", "line 1 is not valid UTF-8");
+    refused("name,value\nb,\0\nc,1", "line 2 is not valid UTF-8");
 }
 
 #[test]

@@ -75,7 +75,7 @@ impl JobFlags {
         }
     }
 
-    /// Whether only the command `enqueue` has these options. Older clusters lack it.
+    /// Whether only the command `enqueue` has these options.
     pub(super) fn need_enqueue(&self) -> bool {
         self.max_backoff.is_some() || self.unique_while_pending
     }

@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use clap::Args;
 use quorate_agent::process::signals;
-use quorate_client::{Client, Kv};
+use quorate_client::{Client, Kv, ReadLevel};
 use quorate_cluster::clock::{Clock as _, SystemClock};
+use quorate_service::Service as _;
 use quorate_services::keys::Value;
-use quorate_services::kv::Row;
+use quorate_services::kv::{self, Page, Row};
 use serde_json::json;
 
 use crate::cli::client::keys::shown;
@@ -93,7 +94,10 @@ pub(super) async fn list(kv: &Kv, prefix: &str, values: bool, json: bool) -> Res
 /// Runs until the reader of stdout closes the pipe, or until Ctrl-C.
 pub(super) async fn watch(client: &Client, prefix: &str, json: bool) -> Result<(), CliError> {
     let mut ended = pin!(signals::ended());
-    let mut follow = client.follow(prefix);
+    // A follower would wait for ever at a wrong address.
+    let params = [("prefix", prefix), ("limit", "1")];
+    client.query::<Page>(kv::Kv::NAME, "list", &params, ReadLevel::Linearizable).await?;
+    let mut follow = client.kv().follow(prefix);
     loop {
         let changes = tokio::select! {
             changes = follow.next() => changes?,

@@ -9,9 +9,9 @@ use quorate_agent::node::Stage;
 use quorate_agent::process::signals::Signals;
 use tokio::sync::watch;
 
-use super::notify_systemd;
 use crate::cli::connect::runtime;
 use crate::cli::output::CliError;
+use crate::node::systemd;
 
 /// Interval at which a waiting node shows systemd that it lives, and looks again.
 pub(super) const PULSE: Duration = Duration::from_secs(1);
@@ -29,7 +29,7 @@ pub(super) fn until_stopped<T>(
             biased;
             () = signals.stop() => Ok(None),
             done = work => done.map(Some),
-            never = notify_systemd(stages) => match never {},
+            never = systemd::notify(stages) => match never {},
             never = pulse(stage) => match never {},
         }
     })

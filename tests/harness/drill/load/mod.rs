@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use quorate_client::Client;
-use quorate_harness::{driver, ensure, until, within};
+use quorate_harness::{driver, ensure, within};
 use tokio::task::JoinSet;
 
 use self::Route::{Direct, Proxied};
@@ -73,7 +73,7 @@ const LOADS: &[Load] = &[
     ("jobs", &["jobs"], Direct, |actor| Box::pin(work::jobs(actor))),
 ];
 
-/// It needs the atomic batches of cluster version 4, and runs during an upgrade too.
+/// It runs during an upgrade too.
 const LISTS: Load =
     (lists::NAME, &["counter", "redis", "register"], Direct, |actor| Box::pin(lists::run(actor)));
 
@@ -109,7 +109,7 @@ impl Loads {
         for load in LOADS {
             loads.add(site, load, driver::missing(load.0).await).await;
         }
-        loads.add(site, &LISTS, (cluster_version(site).await < 4).then_some("cluster version 4")).await;
+        loads.add(site, &LISTS, None::<&str>).await;
         loads.after(site).await;
         loads
     }
@@ -133,14 +133,8 @@ impl Loads {
 
     async fn add_postponed(&mut self, site: &Site) {
         let Some(loads) = self.postponed.take_if(|_| !site.is_upgrading()) else { return };
-        let version = cluster_version(site).await;
-        assert!(version >= 4 || self.shared.jobs.wanted.is_none(), "--jobs needs cluster version 4");
         for load in loads {
-            let needed = if load.0 == schedule::NAME { 5 } else { 4 };
-            let missing =
-                driver::missing(load.0.trim_start_matches(holders::PREFIX)).await.map(str::to_owned);
-            self.add(site, load, missing.or((version < needed).then(|| format!("cluster version {needed}"))))
-                .await;
+            self.add(site, load, driver::missing(load.0.trim_start_matches(holders::PREFIX)).await).await;
         }
     }
 
@@ -211,10 +205,4 @@ impl Loads {
         }
         Ok(())
     }
-}
-
-async fn cluster_version(site: &Site) -> u32 {
-    let client = site.client().build().expect("a client");
-    let read = async || client.version().await.map_err(|error| error.to_string());
-    until("the cluster reports its version", read).await.version
 }

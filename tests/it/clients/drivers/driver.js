@@ -177,8 +177,8 @@ function operations(quorate, settings) {
     get_many: ({ count }) => client.getCounters(Array.from({ length: count }, (_, n) => `many/${n}`)),
     keys: async () => ({ kinds: await kinds(client, name), revisions: await revisions(client.kv, name) }),
     fenced_set: () => lock.client.kv.set(name, "x"),
-    follow({ kv }) {
-      changes = (kv ? client.kv : client).follow("config/");
+    follow() {
+      changes = client.kv.follow("config/");
     },
     next_changes: async () => Object.fromEntries((await changes.next()).value),
     async submit_special() {

@@ -206,8 +206,8 @@ class Driver:
     def fenced_set(self):
         return self.held.client.kv.set(self.name, "x")
 
-    def follow(self, kv):
-        self.changes = (self.client.kv if kv else self.client).follow("config/")
+    def follow(self):
+        self.changes = self.client.kv.follow("config/")
 
     def next_changes(self):
         return next(self.changes)

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use futures_util::future::{join_all, try_join_all};
 use quorate_client::{
-    self as client, Attempt, BatchCommand, Client, Failed, Follow, KvEntry, KvFollow, Lease, ListQuery,
-    LockGuard, LockOptions, Pipeline, Position, ReadLevel, Stop, Task, Watch, Worker,
+    self as client, Attempt, BatchCommand, Client, Failed, KvEntry, KvFollow, Lease, ListQuery, LockGuard,
+    LockOptions, Pipeline, Position, ReadLevel, Stop, Task, Watch, Worker,
 };
 use quorate_services::keys::{Amount, Expiry, Key, Operation};
 use quorate_services::kv::{Delete, Set};
@@ -84,7 +84,7 @@ enum Request {
     GetMany { count: usize },
     Keys,
     FencedSet,
-    Follow { kv: bool },
+    Follow,
     NextChanges,
     SubmitSpecial,
     Dead,
@@ -157,11 +157,6 @@ fn block_until(path: &str) {
     }
 }
 
-enum Follower {
-    Kv(KvFollow),
-    Older(Follow),
-}
-
 fn text(bytes: Option<&[u8]>) -> Value {
     json!(bytes.map(String::from_utf8_lossy))
 }
@@ -175,7 +170,7 @@ struct Driver {
     client: Client,
     name: String,
     watch: Option<Watch>,
-    follower: Option<Follower>,
+    follower: Option<KvFollow>,
     lock: Option<LockGuard>,
     lease: Option<Lease>,
     handler: Arc<Handler>,
@@ -248,18 +243,12 @@ impl Driver {
             }
             Request::Keys => json!({"kinds": self.kinds().await?, "revisions": self.revisions().await?}),
             Request::FencedSet => json!(self.lock().client().kv().set_with(Set::new(&self.name, "x")).await?),
-            Request::Follow { kv } => {
-                self.follower = Some(match kv {
-                    true => Follower::Kv(self.client.kv().follow("config/")),
-                    false => Follower::Older(self.client.follow("config/")),
-                });
+            Request::Follow => {
+                self.follower = Some(self.client.kv().follow("config/"));
                 Value::Null
             }
             Request::NextChanges => {
-                let changes = match self.follower.as_mut().expect("a follower") {
-                    Follower::Kv(follow) => follow.next().await?,
-                    Follower::Older(follow) => follow.next().await?,
-                };
+                let changes = self.follower.as_mut().expect("a follower").next().await?;
                 Value::Object(changes.into_iter().map(|(key, value)| (key, text(value.as_deref()))).collect())
             }
             Request::SubmitSpecial => self.submit_special().await?,

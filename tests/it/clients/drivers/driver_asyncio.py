@@ -138,8 +138,8 @@ class Driver:
     async def fenced_set(self):
         return await self.held.client.kv.set(self.name, "x")
 
-    async def follow(self, kv):
-        self.changes = (self.client.kv if kv else self.client).follow("config/")
+    async def follow(self):
+        self.changes = self.client.kv.follow("config/")
 
     async def next_changes(self):
         return await self.changes.__anext__()

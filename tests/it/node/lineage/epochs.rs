@@ -143,12 +143,12 @@ async fn a_cut_off_site_stops_when_its_uplink_returns(mode: &str) {
     site.connect();
     old.until_replaced().await;
     old.refuses_to_start(&[]).await.complains(&[&site.id().await]);
+    site.set(101).await;
     // The successor's first backup may have met the cut uplink, and the schedule would repeat it only much later.
     until("the successor has a backup", async || {
         site.run(&format!("backup create {}", site.uplink())).await.ok()
     })
     .await;
-    site.set(101).await;
     site.stop().await;
     site.is_restorable_with(101).await;
 }

@@ -199,11 +199,7 @@ impl Joins {
 
     /// Returns `node_id`, or the node id that an earlier attempt of the same request got.
     async fn use_token(&self, hash: [u8; 32], request: [u8; 32], node_id: NodeId) -> Result<NodeId> {
-        let admit = AccessCommand::AdmitServer { hash, request, node_id };
-        let body = codec::encode(&admit);
-        let is_known = self.read(|reader| Ok(reader.versions().has_command(ACCESS_SERVICE, &body)))?;
-        let command = if is_known { admit } else { AccessCommand::UseServerToken { hash } };
-        Ok(match self.run(&command).await? {
+        Ok(match self.run(&AccessCommand::AdmitServer { hash, request, node_id }).await? {
             AccessReply::Admitted(first) => first,
             AccessReply::Done => node_id,
         })

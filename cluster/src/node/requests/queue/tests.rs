@@ -352,7 +352,7 @@ async fn a_wait_for_one_slow_entry_is_no_overload() {
     const ENTRY: Duration = Duration::from_millis(400);
     let (queue, inbox) = Queue::new(Memory::default());
     inbox.done(Size::default(), ENTRY);
-    queue.lock().begin_shedding();
+    queue.contents.lock().begin_shedding();
     let _waiting = send(&queue, &request(&commands(&[1])));
     sleep(ENTRY).await;
     assert!(queue.check_wait().is_ok());
@@ -377,7 +377,7 @@ async fn a_flood_of_batches_does_not_starve_single_commands() {
     let (queue, mut inbox) = Queue::new(Memory::default());
     let batch = commands(&[1; MAX_DELTAS_PER_ENTRY]);
     let _backlog = [(); 3].map(|()| send(&queue, &request(&batch)));
-    queue.lock().begin_shedding();
+    queue.contents.lock().begin_shedding();
     sleep(SHORT_WAIT).await;
     let taken = |bodies| {
         (0..2 * SPARED).filter(|_| queue.submit(&request(&commands(bodies)), || Ok(())).is_ok()).count()

@@ -42,7 +42,7 @@ fn obstacle(error: &Error) -> Option<&'static str> {
     if error.is_refusal("state_full") || error.code() == Some(code::DISK_FULL) {
         return Some("the cluster is full");
     }
-    // A program with services of its own may lack them, and so does a cluster before version 3.
+    // A program with services of its own may lack them.
     (error.code() == Some(code::UNKNOWN_SERVICE)).then_some("the cluster has no locks")
 }
 
