@@ -84,6 +84,8 @@ pub(crate) struct KeyEvent {
 pub(crate) struct Life {
     pub(crate) subject: String,
     pub(crate) ttl: Duration,
+    /// Whether the TTL runs on in an outage, as a key's own does.
+    pub(crate) counts_outages: bool,
     /// They do not overlap.
     pub(crate) probes: Vec<Probe>,
 }

@@ -1,5 +1,5 @@
 //! Nothing expires early: a key, lease or session lives for its TTL from the call of its last
-//! renewal. Outages do not count, and neither do the wall clocks.
+//! renewal. An outage counts only for a key with a TTL of its own.
 //!
 //! Once a client has seen it gone, it never reappears. So a key must not vanish between two entries:
 //! a failover at that moment would bring it back.
@@ -14,7 +14,8 @@ pub(super) fn check(ledger: &Ledger, uptime: &Uptime) -> Result<(), Broken> {
     ledger.lives.iter().try_for_each(|life| check_life(life, uptime))
 }
 
-fn check_life(Life { subject, ttl, probes }: &Life, uptime: &Uptime) -> Result<(), Broken> {
+fn check_life(life: &Life, uptime: &Uptime) -> Result<(), Broken> {
+    let Life { subject, ttl, counts_outages, probes } = life;
     let Some(end) = probes.iter().position(|probe| probe.finding == Finding::Gone) else { return Ok(()) };
     let (before, gone, after) = (&probes[..end], &probes[end], &probes[end + 1..]);
     let broken = |rule, why: String| {
@@ -23,7 +24,11 @@ fn check_life(Life { subject, ttl, probes }: &Life, uptime: &Uptime) -> Result<(
 
     let renewal = before.iter().rfind(|probe| probe.finding == Finding::Renewed);
     let renewed = renewal.map_or(Duration::ZERO, |probe| probe.time.start);
-    let lived = uptime.most(renewed..gone.time.end);
+    let lived = if *counts_outages {
+        uptime.on_a_fast_clock(gone.time.end - renewed)
+    } else {
+        uptime.most(renewed..gone.time.end)
+    };
     if lived < *ttl {
         return broken(
             "nothing expires early",
@@ -56,7 +61,8 @@ mod tests {
         let probe =
             |&(at, revision, finding)| Probe { time: millis(at..at + 10), revision: Some(revision), finding };
         let probes = probes.iter().map(probe).collect();
-        let life = Life { subject: "key".to_owned(), ttl: Duration::from_secs(1), probes };
+        let life =
+            Life { subject: "key".to_owned(), ttl: Duration::from_secs(1), counts_outages: false, probes };
         check_life(&life, &Uptime::default()).err().map(|broken| broken.rule)
     }
 
@@ -67,6 +73,22 @@ mod tests {
             broken(&[(0, 1, Renewed), (500, 2, Renewed), (1_400, 3, Gone)]),
             Some("nothing expires early")
         );
+    }
+
+    #[test]
+    fn an_outage_uses_up_only_a_ttl_that_counts_it() {
+        let mut uptime = Uptime::default();
+        uptime.note_primary(Duration::from_secs(5));
+        let is_early = |counts_outages, gone_at| {
+            let probe = |at, finding| Probe { time: millis(at..at + 10), revision: None, finding };
+            let probes = vec![probe(0, Renewed), probe(gone_at, Gone)];
+            let life =
+                Life { subject: "key".to_owned(), ttl: Duration::from_secs(1), counts_outages, probes };
+            check_life(&life, &uptime).is_err()
+        };
+        assert!(is_early(false, 5_000));
+        assert!(!is_early(true, 5_000));
+        assert!(is_early(true, 900));
     }
 
     #[test]

@@ -39,7 +39,12 @@ impl Uptime {
     /// The most by which the uptimes of two entries from this time may differ.
     pub(super) fn most(&self, Range { start, end }: Range<Duration>) -> Duration {
         let overlaps = self.stops.iter().map(|stop| stop.end.min(end).saturating_sub(stop.start.max(start)));
-        (end - start - overlaps.sum::<Duration>()).mul_f64(1.0 + self.drift) + ROUNDING
+        self.on_a_fast_clock(end - start - overlaps.sum::<Duration>())
+    }
+
+    /// The most that a clock may measure for `time`.
+    pub(super) fn on_a_fast_clock(&self, time: Duration) -> Duration {
+        time.mul_f64(1.0 + self.drift) + ROUNDING
     }
 }
 

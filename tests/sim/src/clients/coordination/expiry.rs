@@ -49,6 +49,7 @@ pub(super) async fn run(shared: Rc<Coordination>) {
         let life = Life {
             subject: format!("{kind:?} {index}"),
             ttl: Duration::from_millis(ttl_ms),
+            counts_outages: matches!(kind, Kind::Key),
             probes: Vec::new(),
         };
         shared.ledger.borrow_mut().lives.push(life);
