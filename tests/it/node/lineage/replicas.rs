@@ -1,6 +1,10 @@
 //! A replica of a backup location has the same epochs, but no cluster polls it.
 
-use quorate_harness::cli;
+use std::fs;
+use std::path::Path;
+
+use quorate_harness::{cli, ensure, until};
+use serde_json::Value;
 
 use super::Site;
 use crate::node::peers::until_waits;
@@ -101,6 +105,15 @@ async fn a_successor_answers_in_its_replica_until_it_reaches_the_location_of_its
     site.restore_with_confirmation(&["--restore-from", &replica]).await;
     site.stop().await;
     let _first = site.hide_cluster().await;
+    // The successor's first epoch would void a confirmation from before it.
+    let epochs = Path::new(&replica).join(site.folders("epochs-")[0].file_name().unwrap());
+    until("the successor has an epoch in the replica", async || {
+        let last =
+            (1_u64..).map_while(|number| fs::read(epochs.join(number.to_string())).ok()).last().unwrap();
+        let last: Value = serde_json::from_slice(&last).unwrap();
+        ensure(last["kind"] == "alive", &last)
+    })
+    .await;
     site.start(&["--restore-from", &replica]);
     let confirmation = site.confirmation().await;
     site.cluster.kill9_all();
