@@ -410,8 +410,11 @@ fn only_a_final_verdict_brings_the_advice_to_empty_directories() {
     assert!(!advises([Some("a"), Some("b"), None], None));
     assert!(advises([Some("a"), Some("b"), Some("c")], None));
     assert!(advises([Some("a"), None, None], Some(3)));
-    let converging = text(|facts| (facts.version.version, facts.reports[0].no_majority_at) = (1, Some(3)));
-    assert!(!converging.contains("empty directories"));
+    let converging =
+        findings(|facts| (facts.version.version, facts.reports[0].no_majority_at) = (1, Some(3)));
+    let codes = Vec::from_iter(converging.iter().map(|finding| finding.code.as_str()));
+    assert_eq!(codes, ["hashes_differ", "not_finalized"]);
+    assert!(!converging[0].to_string().contains("empty directories"));
 }
 
 #[test]
