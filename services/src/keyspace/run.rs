@@ -114,7 +114,7 @@ fn script(
             }
             keys.put(Key { database, name: &key }, Value::Bytes(value), expiry)
         }
-        Effect::Remove { database, key } => keys.remove(Key { database, name: &key }).map(drop),
+        Effect::Remove { database, key } => keys.remove_for_script(Key { database, name: &key }),
         Effect::Flush(database) => keys.flush(database),
     })
 }

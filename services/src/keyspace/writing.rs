@@ -26,6 +26,16 @@ impl Writing<'_, '_, '_> {
         self.meter.read += row.write(self.tables, self.context, value, end);
         Ok(())
     }
+
+    /// A script logs only its last write to each key. If it removes an absent one, it has set that key first,
+    /// and a `WATCH` must notice that.
+    pub(super) fn remove_for_script(&mut self, key: Key<'_>) -> Result<(), Refusal> {
+        if !self.remove(key)? && revisions::exist(self.tables) {
+            let (Name::Named(name) | Name::Other(name)) = Name::of(key);
+            revisions::note_removal(self.tables, &name, self.context.revision());
+        }
+        Ok(())
+    }
 }
 
 impl Lookup for Writing<'_, '_, '_> {

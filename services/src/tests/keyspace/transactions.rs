@@ -61,6 +61,15 @@ fn a_watch_notices_every_write_and_an_expiry() {
 }
 
 #[test]
+fn a_watch_notices_a_key_that_one_script_sets_and_deletes() {
+    let mut cluster = Cluster::new();
+    let watched = cluster.watch("k");
+    let removal = Effect::Remove { database: 0, key: "k".into() };
+    assert_eq!(cluster.send(&script(1, &[], &[removal], 1)), Ok(Reply::Integer(1)));
+    assert_eq!(cluster.send(&multi(&watched, &["INCR runs"])), Ok(Reply::NullArray));
+}
+
+#[test]
 fn a_session_stores_no_conflict_and_recognises_a_script_by_its_request() {
     let mut cluster = Cluster::new();
     let session = cluster.open_session();
