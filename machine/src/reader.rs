@@ -264,12 +264,12 @@ impl<'a> Reader<'a> {
         self.view(access::NAMESPACE, |view| access::principal(view, hash))
     }
 
-    /// Whether there is a token for new servers whose secret has this hash.
+    /// When the token for new servers whose secret has this hash expires; `None` if there is none.
     ///
     /// # Errors
     /// [`Damage`] if a row cannot be read.
-    pub fn has_server_token(&self, hash: &[u8; 32]) -> Result<bool, Damage> {
-        self.view(access::NAMESPACE, |view| access::has_server_token(view, hash))
+    pub fn server_token_expiry(&self, hash: &[u8; 32]) -> Result<Option<Millis>, Damage> {
+        self.view(access::NAMESPACE, |view| access::server_token_expiry(view, hash))
     }
 
     /// All tokens with which servers can join.

@@ -157,10 +157,7 @@ impl Secured {
     }
 
     async fn propose(&self, command: AccessCommand) {
-        let command = Command::sessionless(ACCESS_SERVICE, codec::encode(&command));
-        let outcome = self.server.node().propose(command, tokio::time::Instant::now() + PATIENCE).await;
-        let result = outcome.unwrap().result;
-        assert!(matches!(result, DeltaResult::Reply(_)), "{result:?}");
+        propose(&self.server, &command).await;
     }
 
     async fn create(&self, name: &str, allow: &[&str], ttl_ms: Option<u64>) {
@@ -629,4 +626,11 @@ async fn an_embedded_server_serves_other_machines_without_security_only_on_reque
     let bound = builder.insecure(true).bind().await.unwrap();
     bound.init_cluster().await.unwrap();
     assert!(bound.start().await.unwrap().status().unwrap().insecure);
+}
+
+async fn propose(server: &Handle, command: &AccessCommand) {
+    let command = Command::sessionless(ACCESS_SERVICE, codec::encode(command));
+    let outcome = server.node().propose(command, tokio::time::Instant::now() + PATIENCE).await;
+    let result = outcome.unwrap().result;
+    assert!(matches!(result, DeltaResult::Reply(_)), "{result:?}");
 }

@@ -526,6 +526,14 @@ impl Node {
         self.parts.clock.wall()
     }
 
+    /// Checks a token that the state still has, and that `expires` at this logged time.
+    ///
+    /// # Errors
+    /// If a wall clock has passed that time, and no majority of clocks contradicts it.
+    pub fn check_token_expiry(&self, expires: Millis) -> Result<()> {
+        self.parts.reports.check_token_expiry(expires)
+    }
+
     /// On the primary: the time of day, without the errors that a single wall clock can have.
     pub fn cluster_time(&self) -> Option<Millis> {
         let (logged, slew) = self.parts.clock.logged.current(self.leading_term()?)?;

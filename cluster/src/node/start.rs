@@ -200,6 +200,7 @@ impl Node {
             state.clone(),
             proposer.clone(),
             changes.clone(),
+            reports.clone(),
             keyring.clone(),
         ));
         let membership = Membership::new(

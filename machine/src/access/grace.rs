@@ -6,7 +6,7 @@
 use std::ops::{Bound, ControlFlow};
 
 use quorate_service::Millis;
-use quorate_service::tables::{Table, Tables};
+use quorate_service::tables::{Readable, Table, Tables};
 
 use super::{DEADLINES, Hash, Row, forget};
 
@@ -26,8 +26,13 @@ pub(super) fn begin(tables: &mut Tables<'_>, id: u64, row: &Row, end: Millis) {
     }
 }
 
+/// When this secret stops working; `None` if it is the current one.
+pub(super) fn deadline(tables: &impl Readable, id: u64, hash: Hash) -> Option<Millis> {
+    tables.get(&GRACES, &(id, hash))
+}
+
 pub(super) fn end(tables: &mut Tables<'_>, id: u64, hash: Hash) {
-    let deadline = tables.get(&GRACES, &(id, hash));
+    let deadline = deadline(tables, id, hash);
     tables.check(deadline.is_some(), "every old secret has a grace period");
     tables.remove(&GRACES, &(id, hash));
     forget(tables, hash, deadline);

@@ -711,8 +711,11 @@ pub(super) fn has_joined(tables: &impl Readable, node_id: u64) -> bool {
     node_id == crate::FIRST_NODE_ID || tables.get(&JOINED, &node_id).is_some()
 }
 
-pub(super) fn has_server_token(view: &View<'_>, hash: &[u8; 32]) -> bool {
-    matches!(view.get(&TOKENS, &Hash(*hash)), Some(Token::Server { .. }))
+pub(super) fn server_token_expiry(view: &View<'_>, hash: &[u8; 32]) -> Option<Millis> {
+    match view.get(&TOKENS, &Hash(*hash))? {
+        Token::Server { expires, .. } => Some(expires),
+        Token::Caller(_) => None,
+    }
 }
 
 pub(super) fn authority(view: &View<'_>) -> Option<Authority> {
@@ -720,10 +723,14 @@ pub(super) fn authority(view: &View<'_>) -> Option<Authority> {
 }
 
 /// The principal whose token has this hash. `None` if there is no such token, or if it is for
-/// servers.
+/// servers. The old secret of a rotated token expires at the end of its grace period.
 pub(super) fn principal(view: &View<'_>, hash: &[u8; 32]) -> Option<Principal> {
     match view.get(&TOKENS, &Hash(*hash))? {
-        Token::Caller(id) => principal_by_id(view, id),
+        Token::Caller(id) => {
+            let principal = principal_by_id(view, id)?;
+            let expires = grace::deadline(view, id, Hash(*hash)).or(principal.expires);
+            Some(Principal { expires, ..principal })
+        }
         Token::Server { .. } => None,
     }
 }

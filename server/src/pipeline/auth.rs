@@ -39,6 +39,7 @@ impl Pipeline {
         if let Caller::Token(hash) = caller
             && let Some(user) = self.known.get(hash, permissions)
         {
+            self.check_expiry(&user)?;
             return Ok(user);
         }
         // Boxed, because it is rare, and would make the future of every request larger.
@@ -98,11 +99,25 @@ impl Pipeline {
         caller: &Caller,
         read: impl FnOnce(&Reader<'_>, &User) -> Result<R, Damage>,
     ) -> Result<R, RequestError> {
-        let looked = self.look(|reader| match self.user(reader, caller)? {
-            Some(user) => read(reader, &user).map(Some),
-            None => Ok(None),
-        });
-        looked?.ok_or_else(RequestError::unauthenticated)
+        self.look(|reader| {
+            let Some(user) = self.user(reader, caller)? else {
+                return Ok(Err(RequestError::unauthenticated()));
+            };
+            match self.check_expiry(&user) {
+                Ok(()) => read(reader, &user).map(Ok),
+                Err(error) => Ok(Err(error)),
+            }
+        })?
+    }
+
+    /// Only a tick removes an expired token from the state, and ticks need a majority of servers and of clocks.
+    fn check_expiry(&self, user: &User) -> Result<(), RequestError> {
+        if let User::Holder { principal, .. } = user
+            && let Some(expires) = principal.expires
+        {
+            self.node.check_token_expiry(expires)?;
+        }
+        Ok(())
     }
 
     /// Returns who a request counts against in the shared limits; `None` if this server does not know

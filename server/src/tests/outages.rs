@@ -75,3 +75,36 @@ async fn a_failed_primary_hands_over_without_waiting_for_its_requests() {
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert!(second.handle.node().is_primary() || third.handle.node().is_primary());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_token_is_refused_while_no_majority_of_clocks_shows_that_it_is_valid() {
+    const HOUR: u64 = 3_600_000;
+    let [first, second, third] = simulated::start(Blocking::Inline, |builder| builder.service(Counter)).await;
+    let create = |name: &str, ttl_ms| {
+        let allow = vec!["*=write".parse().unwrap()];
+        AccessCommand::CreateToken { name: name.to_owned(), hash: hash(name), allow, ttl_ms }
+    };
+    let authority =
+        AccessCommand::SetAuthority(Authority { certificates: vec![vec![1]], sealed_key: vec![2] });
+    for command in [authority, create("short", Some(HOUR / 2)), create("long", Some(2 * HOUR))] {
+        propose(&first.handle, &command).await;
+    }
+    let statuses = async |name: &str| {
+        let header = format!("Authorization: Bearer {}\r\n", token(name));
+        let write = first.ask_with("POST /v1/counter/add", &header, r#"{"amount":1}"#).await;
+        let read = second.ask_with("GET /v1/counter/get?read=stale", &header, "").await;
+        [write.0, read.0]
+    };
+    first.set_own_clock_ahead(HOUR);
+    tokio::time::sleep(Duration::from_secs(15)).await;
+    assert_eq!(statuses("short").await, [200; 2], "two clocks outvote the third");
+
+    third.handle.shutdown(PATIENCE).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(15)).await;
+    assert_eq!(statuses("short").await, [503; 2], "either clock may be the right one");
+    assert_eq!(statuses("long").await, [200; 2]);
+
+    first.set_own_clock_ahead(0);
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    assert_eq!(statuses("short").await, [200; 2]);
+}

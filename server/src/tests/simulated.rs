@@ -64,12 +64,15 @@ impl Listen for Port {
 /// A wall clock that follows the simulated time.
 struct Wall {
     start: Instant,
-    ahead: AtomicU64,
+    /// Shared by all servers.
+    all_ahead: Arc<AtomicU64>,
+    own_ahead: AtomicU64,
 }
 
 impl Clock for Wall {
     fn wall(&self) -> Millis {
-        1_800_000_000_000 + self.start.elapsed().as_millis() as Millis + self.ahead.load(Ordering::Relaxed)
+        let ahead = self.all_ahead.load(Ordering::Relaxed) + self.own_ahead.load(Ordering::Relaxed);
+        1_800_000_000_000 + self.start.elapsed().as_millis() as Millis + ahead
     }
 }
 
@@ -83,7 +86,12 @@ pub(crate) struct Simulated {
 impl Simulated {
     /// Sets how far the wall clocks of all servers are ahead.
     pub(crate) fn set_clocks_ahead(&self, ahead: Millis) {
-        self.clock.ahead.store(ahead, Ordering::Relaxed);
+        self.clock.all_ahead.store(ahead, Ordering::Relaxed);
+    }
+
+    /// Sets how far this server's wall clock is ahead of the others.
+    pub(crate) fn set_own_clock_ahead(&self, ahead: Millis) {
+        self.clock.own_ahead.store(ahead, Ordering::Relaxed);
     }
 
     /// Sends a command that must succeed to a path below `/v1/`. Returns its reply.
@@ -105,16 +113,26 @@ impl Simulated {
 
     /// Sends an HTTP request such as `GET /metrics`, without reading the response.
     pub(crate) async fn send(&self, request: &str, body: &str) -> Box<dyn Stream> {
+        self.send_with(request, "", body).await
+    }
+
+    /// Each line of `headers` ends with CRLF.
+    async fn send_with(&self, request: &str, headers: &str, body: &str) -> Box<dyn Stream> {
         let address = self.handle.url().trim_start_matches("http://");
         let mut stream = self.network.dial(address).await.unwrap();
-        let head = format!("Host: {address}\r\nConnection: close\r\nContent-Length: {}", body.len());
+        let head = format!("{headers}Host: {address}\r\nConnection: close\r\nContent-Length: {}", body.len());
         stream.write_all(format!("{request} HTTP/1.1\r\n{head}\r\n\r\n{body}").as_bytes()).await.unwrap();
         stream
     }
 
     /// Like [`Self::send`], and returns the status and the body of the response.
     pub(crate) async fn ask(&self, request: &str, body: &str) -> (u16, String) {
-        let mut stream = self.send(request, body).await;
+        self.ask_with(request, "", body).await
+    }
+
+    /// Like [`Self::ask`], with more headers.
+    pub(crate) async fn ask_with(&self, request: &str, headers: &str, body: &str) -> (u16, String) {
+        let mut stream = self.send_with(request, headers, body).await;
         let mut response = String::new();
         stream.read_to_string(&mut response).await.unwrap();
         (response[9..12].parse().unwrap(), response.split_once("\r\n\r\n").unwrap().1.to_owned())
@@ -133,8 +151,10 @@ pub(crate) async fn start_within(
     configure: impl Fn(Builder) -> Builder,
 ) -> [Simulated; 3] {
     let (network, mut members) = (Arc::new(Network::default()), Vec::<Simulated>::new());
-    let clock = Arc::new(Wall { start: Instant::now(), ahead: AtomicU64::new(0) });
+    let start = Instant::now();
+    let all_ahead = Arc::default();
     for (number, memory) in (1..).zip(memory) {
+        let clock = Arc::new(Wall { start, all_ahead: Arc::clone(&all_ahead), own_ahead: AtomicU64::new(0) });
         let (name, disk) = (format!("S{number}"), SimDisk::new(number));
         let (http, peer) = (format!("127.0.0.{number}:1"), format!("127.0.0.{number}:2"));
         let (listener, peer_listener) = (network.listen(&http), network.listen(&peer));
@@ -156,7 +176,7 @@ pub(crate) async fn start_within(
             }
         }
         disk.set_sync_time(Part::Log, SYNC);
-        members.push(Simulated { handle, disk, network: Arc::clone(&network), clock: Arc::clone(&clock) });
+        members.push(Simulated { handle, disk, network: Arc::clone(&network), clock });
     }
     members.try_into().ok().expect("three servers")
 }

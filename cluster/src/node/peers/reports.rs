@@ -8,13 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_policy::health::{Clocks, Report};
+use quorate_policy::health::{Clocks, MIN_LEAD, Report};
 use quorate_service::Millis;
 use quorate_standby as standby;
 use quorate_storage::raft_types::NodeId;
 use tokio::time::Instant;
 
 use crate::clock::Clock;
+use crate::error::{Code, NodeError};
 use crate::message::{Reply, Request};
 use crate::node::shared::core::Core;
 use crate::node::shared::lanes::{ASK, Lanes};
@@ -32,6 +33,15 @@ pub(crate) struct Contact {
     answered: Instant,
     /// `None` if a later request has failed.
     pub(crate) round_trip: Option<Duration>,
+}
+
+impl Contact {
+    /// Estimates the voter's wall clock, unless the report is too old.
+    fn wall(&self) -> Option<Millis> {
+        let since_answer = self.answered.elapsed().as_millis() as Millis;
+        let wall = self.report.wall_ms?.saturating_add(since_answer);
+        (since_answer < MAX_CLOCK_AGE).then_some(wall)
+    }
 }
 
 /// The part that knows how the voters are.
@@ -65,14 +75,32 @@ impl Reports {
     /// Estimates the voters' wall clocks from their last reports. That includes a primary that has just died,
     /// whose clock decides between the other two. An older report may be of a clock that was corrected since.
     pub(crate) fn clocks(&self) -> Clocks {
-        let estimate = |(id, contact): (&NodeId, &Contact)| {
-            let since_answer = contact.answered.elapsed().as_millis() as Millis;
-            let wall = contact.report.wall_ms?.saturating_add(since_answer);
-            (since_answer < MAX_CLOCK_AGE).then_some((*id, wall))
-        };
+        let estimate = |(id, contact): (&NodeId, &Contact)| Some((*id, contact.wall()?));
         let mut walls = BTreeMap::from_iter(self.contacts.lock().iter().filter_map(estimate));
         walls.insert(self.core.id, self.clock.wall());
         Clocks { quorum: self.core.quorum(), walls }
+    }
+
+    /// Whether a wall clock has passed `deadline`, and no quorum of clocks contradicts it.
+    ///
+    /// The logged time follows only a quorum, so it can stay behind while two clocks disagree and the third
+    /// server is down. A credential must not rely on it then. In a healthy cluster, a tick comes first.
+    fn may_have_passed(&self, deadline: Millis) -> bool {
+        let has_passed = |wall: Millis| wall >= deadline.saturating_add(MIN_LEAD);
+        // This runs on every request with a token that expires, so the usual case allocates nothing.
+        let any_has_passed = has_passed(self.clock.wall())
+            || self.contacts.lock().values().filter_map(Contact::wall).any(has_passed);
+        any_has_passed && self.clocks().upper_bound().is_none_or(has_passed)
+    }
+
+    /// Refuses a token that is still in the state, although it [may have expired](Self::may_have_passed).
+    pub(crate) fn check_token_expiry(&self, expires: Millis) -> Result<(), NodeError> {
+        if !self.may_have_passed(expires) {
+            return Ok(());
+        }
+        let text = "the token has expired by a server's clock, and no majority of clocks says otherwise: nothing \
+                    was done. Use a new token, or start the missing servers and check their clocks";
+        Err(NodeError::not_applied(Code::NotReady, text))
     }
 
     pub(crate) fn retain(&self, is_kept: impl Fn(&NodeId) -> bool) {

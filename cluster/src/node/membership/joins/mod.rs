@@ -39,6 +39,7 @@ use crate::error::{Code, NAME_TAKEN, NodeError};
 use crate::message::{Found, JoinReply, JoinRequest, JoinWithToken, Removal, Request};
 use crate::node::directory::join::check_name;
 use crate::node::peers::moves;
+use crate::node::peers::reports::Reports;
 use crate::node::requests::proposer::Proposer;
 use crate::node::shared::core::{Core, RETRY_PAUSE};
 use crate::node::shared::lanes::Lanes;
@@ -61,6 +62,7 @@ pub(crate) struct Joins {
     state: State,
     proposer: Arc<Proposer>,
     changes: Arc<Changes>,
+    reports: Arc<Reports>,
     removed: RemovedServers,
     conflicts: Conflicts,
     /// Held while a server is added, and from a final removal to its record. Otherwise the server could
@@ -77,6 +79,7 @@ impl Joins {
         state: State,
         proposer: Arc<Proposer>,
         changes: Arc<Changes>,
+        reports: Arc<Reports>,
         keyring: Option<Keyring>,
     ) -> Self {
         let (removed, conflicts) = (RemovedServers::default(), Conflicts::default());
@@ -86,6 +89,7 @@ impl Joins {
             state,
             proposer,
             changes,
+            reports,
             removed,
             conflicts,
             additions: Mutex::default(),
@@ -206,8 +210,8 @@ impl Joins {
     }
 
     fn check_token(&self, hash: &[u8; 32]) -> Result<()> {
-        if self.read(|reader| reader.has_server_token(hash))? {
-            return Ok(());
+        if let Some(expires) = self.read(|reader| reader.server_token_expiry(hash))? {
+            return self.reports.check_token_expiry(expires);
         }
         let text = "the token is unknown, was used up or has expired: create one with `quorate token create \
                     --server`";
