@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::words::words;
+use crate::words::fixed_words;
 
 /// All servers that were ever reported to the global fault detector.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -13,6 +13,18 @@ pub struct View {
     pub revision: u64,
     /// The servers, sorted by name.
     pub members: Vec<Viewed>,
+}
+
+impl View {
+    /// The names of the servers that are not dead.
+    pub fn alive(&self) -> impl Iterator<Item = &str> {
+        self.members.iter().filter(|member| member.state != Health::Dead).map(|member| member.name.as_str())
+    }
+
+    /// The server called `name`.
+    pub fn member(&self, name: &str) -> Option<&Viewed> {
+        self.members.iter().find(|member| member.name == name)
+    }
 }
 
 /// The answer to `GET /v1/managers`.
@@ -95,7 +107,7 @@ pub struct Heartbeat {
     pub number: u64,
 }
 
-words! {
+fixed_words! {
     /// Whether a process is alive.
     Health {
         /// The process answers heartbeats.
@@ -107,8 +119,8 @@ words! {
     }
 }
 
-/// The host and the data directory for which a local fault detector runs. The fields are empty in
-/// reports of older versions.
+/// The host and the data directory for which a local fault detector runs. The fields are empty where
+/// they are unknown.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Origin {
@@ -132,7 +144,7 @@ pub struct Replica {
     pub standing: Standing,
 }
 
-words! {
+fixed_words! {
     /// Whether a server considers itself a member of its cluster.
     Standing {
         /// The server does not know of a removal.

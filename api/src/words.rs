@@ -1,6 +1,6 @@
-//! Enums that are written as words in JSON, and that later versions may extend.
+//! Enums that are written as words in JSON.
 
-/// Declares an enum with a word for each variant. `Other` keeps a word that this version does not
+/// Declares an enum that later versions may extend. `Other` keeps a word that this version does not
 /// know, so it can be written again without a change. A new enum is `Name: non_exhaustive { … }`.
 macro_rules! words {
     ($(#[doc = $about:literal])* $name:ident $(: $attribute:ident)? { $($(#[doc = $doc:literal])* $variant:ident = $word:literal,)* }) => {
@@ -44,6 +44,42 @@ macro_rules! words {
             }
         }
 
+        $crate::words::word_schema!($name, [$($about)*], $([$word, $($doc)*])*);
+    };
+}
+
+/// Like [`words`], for an enum that no version extends. Code decides on it, so another word is an error.
+macro_rules! fixed_words {
+    ($(#[doc = $about:literal])* $name:ident { $($(#[doc = $doc:literal])* $variant:ident = $word:literal,)* }) => {
+        $(#[doc = $about])*
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
+        pub enum $name {
+            $($(#[doc = $doc])* #[serde(rename = $word)] $variant,)*
+        }
+
+        impl $name {
+            /// The word for this value in JSON.
+            pub fn as_str(self) -> &'static str {
+                match self {
+                    $(Self::$variant => $word,)*
+                }
+            }
+
+            /// The value for this word.
+            pub fn parse(word: &str) -> Option<Self> {
+                match word {
+                    $($word => Some(Self::$variant),)*
+                    _ => None,
+                }
+            }
+        }
+
+        $crate::words::word_schema!($name, [$($about)*], $([$word, $($doc)*])*);
+    };
+}
+
+macro_rules! word_schema {
+    ($name:ident, [$($about:literal)*], $([$word:literal, $($doc:literal)*])*) => {
         #[cfg(feature = "schemas")]
         impl schemars::JsonSchema for $name {
             fn schema_name() -> std::borrow::Cow<'static, str> {
@@ -62,4 +98,4 @@ macro_rules! words {
     };
 }
 
-pub(crate) use words;
+pub(crate) use {fixed_words, word_schema, words};

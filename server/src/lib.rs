@@ -54,7 +54,7 @@ pub use quorate_cluster::failure::{Failure, FailureKind};
 pub use quorate_cluster::node::{LOG_KEEP, StartError, Timing};
 pub use quorate_machine::{ErasedService, Registry, Succession};
 #[doc(hidden)]
-pub use quorate_ports::{outlet, transcript, views};
+pub use quorate_ports::{outlet, transcript};
 pub use quorate_storage::node_disk::DiskError;
 pub use quorate_tls::{HttpCertificate, JoinToken, KeyError, Secret, TokenError};
 

@@ -25,10 +25,11 @@ struct Layer {
 const PURE: &[&str] = &["tokio", "sled", "openraft", "rand"];
 
 /// The top-level folders from the bottom up. The root crate counts as `src`.
-const FOLDERS: &str = "lib api service tls machine services testing client backup storage cluster server agent src examples benches tests";
+const FOLDERS: &str = "api lib service tls machine services testing client backup storage cluster server agent src examples benches tests";
 
 /// The crates from the bottom up.
 const LAYERS: [Layer; 28] = [
+    Layer { name: "api", below: &[], without: &["tokio", "sled", "openraft", "rand", "axum", "clap"] },
     Layer { name: "text", below: &[], without: PURE },
     Layer { name: "resolver", below: &["text"], without: &["sled", "openraft"] },
     Layer { name: "standby", below: &[], without: &["sled", "openraft"] },
@@ -40,9 +41,8 @@ const LAYERS: [Layer; 28] = [
     Layer { name: "services", below: &["service", "redis"], without: PURE },
     Layer { name: "storage", below: &["machine", "standby", "text"], without: &[] },
     Layer { name: "tls", below: &["text"], without: &["tokio", "sled", "openraft", "aws-lc-rs"] },
-    Layer { name: "policy", below: &[], without: PURE },
+    Layer { name: "policy", below: &["api"], without: PURE },
     Layer { name: "cluster", below: &["storage", "policy", "tls", "resolver"], without: &["aws-lc-rs"] },
-    Layer { name: "api", below: &[], without: &["tokio", "sled", "openraft", "rand", "axum", "clap"] },
     Layer {
         name: "client",
         below: &["api", "service", "services", "tls", "resolver"],

@@ -1,6 +1,6 @@
 //! The series with which both detectors report on the states of a server.
 
-use quorate_policy::detect::accrual::Health;
+use quorate_api::view::Health;
 
 type Series = ([(&'static str, String); 2], u64);
 

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use procfs::LockType;
 use procfs::process::all_processes;
 use procfs::sys::kernel::random::boot_id;
-use quorate_policy::detect::view::Origin;
+use quorate_api::view::Origin;
 
 use super::Launcher;
 use super::process::OsProcess;

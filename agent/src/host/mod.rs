@@ -9,7 +9,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
 
-use quorate_policy::detect::view::Origin;
+use quorate_api::view::Origin;
 use quorate_ports::client::{Client, Keys};
 use quorate_ports::socket::Listener;
 use quorate_storage::medium::Medium;

@@ -9,13 +9,12 @@ use axum::routing::get;
 use axum::{Json, Router};
 use quorate_api::manager::{Hello, HelloServer, ManagerStatus, Next, Observed};
 use quorate_api::paths;
-use quorate_policy::detect::view::View;
+use quorate_api::view::View;
 use quorate_policy::policy::{Plan, Seen};
 use quorate_ports::ClusterHeader;
 use quorate_ports::identity::{Kind, alive};
 use quorate_ports::input;
 use quorate_ports::line::Offer;
-use quorate_ports::views::health;
 use tokio::sync::watch;
 
 use super::look::Cluster;
@@ -86,7 +85,7 @@ impl Published {
             view: view
                 .into_iter()
                 .flat_map(|view| &view.members)
-                .map(|member| (member.name.clone(), health(member.state)))
+                .map(|member| (member.name.clone(), member.state))
                 .collect(),
             members: members.collect(),
             launch: plan.launch.iter().map(|down| down.name.clone()).collect(),

@@ -10,11 +10,10 @@ use futures_util::future::join_all;
 use quorate_api::cluster::{DetailedStatus, MemberStatus};
 use quorate_api::paths;
 use quorate_api::status::{Role, ServerState};
+use quorate_api::view::{Health, View};
 use quorate_client::internals::events;
 use quorate_cluster::node::CAUGHT_UP;
 use quorate_machine::Settings;
-use quorate_policy::detect::accrual::Health;
-use quorate_policy::detect::view::View;
 use quorate_policy::hashes::DIFFER;
 use quorate_policy::policy::{
     self, Change, Down, Lasting, Look, Member, Observer, Other, Part, Seen, Watch, missing,
@@ -23,7 +22,6 @@ use quorate_ports::client::{Client, chain};
 use quorate_ports::identity::{Kind, signed};
 use quorate_ports::line::Offer;
 use quorate_ports::probe::mistaken;
-use quorate_ports::views::read_view;
 use reqwest::Url;
 use reqwest::header::CONTENT_TYPE;
 use tokio::time::timeout;
@@ -232,10 +230,9 @@ pub(super) async fn follow(client: Client, gfd: Url, viewed: impl Fn(Option<View
                 let mut events = events(answer);
                 while let Some(Ok(event)) = events.next().await {
                     let data = event.data.unwrap_or_default();
-                    let now = serde_json::from_str(&data).map_err(|error| error.to_string());
-                    match now.and_then(read_view) {
+                    match serde_json::from_str(&data) {
                         Ok(now) => viewed(Some(now)),
-                        Err(error) => tracing::warn!(error, "invalid view received"),
+                        Err(error) => tracing::warn!(%error, "invalid view received"),
                     }
                 }
                 tracing::warn!(%gfd, "view stream ended, reconnecting");

@@ -19,8 +19,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use quorate_api::view::View;
 use quorate_machine::Settings;
-use quorate_policy::detect::view::View;
 use quorate_policy::policy::{Change, Down, Observer, Plan, Seen, plan};
 use quorate_ports::Port;
 use quorate_ports::client::Client;

@@ -5,8 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_policy::detect::accrual::Health;
-use quorate_policy::detect::view::View;
+use quorate_api::view::{Health, View};
 use quorate_policy::policy::Seen;
 use quorate_ports::transcript::Transcript;
 

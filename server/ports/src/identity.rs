@@ -6,7 +6,7 @@ use std::fmt;
 use axum::http::HeaderMap;
 use axum::response::{AppendHeaders, IntoResponse as _, Response};
 use quorate_api::headers;
-use quorate_policy::detect::view::{Replica, Standing};
+use quorate_api::view::{Replica, Standing};
 use reqwest::RequestBuilder;
 
 use crate::problem::ErrorResponse;

@@ -41,7 +41,6 @@ pub mod stream;
 pub mod threads;
 pub mod tls;
 pub mod transcript;
-pub mod views;
 
 pub use self::caller::{Caller, Missing, UNAUTHENTICATED};
 pub use self::close::{hang_up, hang_up_stream};

@@ -111,7 +111,7 @@ pub async fn why(client: &Client, url: &Url, wanted: Kind, limit: Duration, erro
 
 #[cfg(test)]
 mod tests {
-    use quorate_policy::detect::view::{Replica, Standing};
+    use quorate_api::view::{Replica, Standing};
 
     use super::*;
     use crate::identity::{ServerIdentity, alive};

@@ -19,17 +19,15 @@ use quorate_api::membership::{self, Members, MembersChange, Transfer};
 use quorate_api::problem::code;
 use quorate_api::settings::SettingsChange;
 use quorate_api::status::{CONFIRM, ServerState, ServerStatus};
-use quorate_api::view::Health;
+use quorate_api::view::{Health, Replica, Standing};
 use quorate_cluster::error::{Code, NodeError};
 use quorate_cluster::message::{MemberOp, MembersReply, MembersRequest, OptionalPorts};
 use quorate_cluster::node::{self, MemoryUse, ReadLevel};
 use quorate_machine::backups::{NEVER, Schedule};
 use quorate_machine::delta::Delta;
 use quorate_machine::{BACKUP_CONTINUOUS, BACKUP_KEEP, BACKUP_SCHEDULE, REPLACES, Settings};
-use quorate_policy::detect::view::{Replica, Standing};
 use quorate_policy::policy::{Part, Watch, missing};
 use quorate_ports::input::{self, Nothing};
-use quorate_ports::views::read_view;
 use quorate_ports::{Caller, ErrorResponse};
 use quorate_resolver::{Resolver, host_of};
 use quorate_storage::identity::valid_name;
@@ -221,11 +219,7 @@ fn missing_redundancy(
         ready: member.ready(),
         disk_low: member.status.as_ref().is_some_and(|status| status.disk_low),
     });
-    let parsed = view.map(|view| match view {
-        Ok(view) => read_view(view.clone()).map_err(|error| format!("it cannot be read: {error}")),
-        Err(error) => Err(error.clone()),
-    });
-    let watch = match &parsed {
+    let watch = match view {
         None => Watch::None,
         Some(Ok(view)) => Watch::View(view),
         Some(Err(error)) => Watch::Away(error),

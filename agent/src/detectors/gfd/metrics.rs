@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
-use quorate_policy::detect::accrual::Health;
-use quorate_policy::detect::view::{Member, View};
+use quorate_api::view::{Health, View, Viewed};
 use quorate_ports::metrics::Scrape;
 
 use crate::detectors::states;
@@ -24,7 +23,7 @@ impl Metrics {
     pub(super) fn changed(&self, before: &View, after: &View) {
         let mut entered = self.entered.lock();
         entered.retain(|(name, _), _| after.member(name).is_some());
-        for Member { name, state, .. } in &after.members {
+        for Viewed { name, state, .. } in &after.members {
             if before.member(name).is_some_and(|before| before.state != *state) {
                 *entered.entry((name.clone(), *state)).or_default() += 1;
             }
@@ -32,7 +31,7 @@ impl Metrics {
     }
 
     pub(super) fn scrape(&self, view: &View, managers: u64) -> Scrape {
-        let each = |holds: fn(&Member) -> bool| {
+        let each = |holds: fn(&Viewed) -> bool| {
             view.members
                 .iter()
                 .map(move |member| ([("server", member.name.clone())], u64::from(holds(member))))

@@ -26,11 +26,10 @@ use futures_util::Stream;
 use parking_lot::Mutex;
 use quorate_api::paths;
 use quorate_api::problem::code;
-use quorate_api::view::Heartbeat;
-use quorate_api::view::Managers;
+use quorate_api::view::{Health, Heartbeat, Managers, Replica, Report, View};
 use quorate_cluster::clock::{Clock as _, SystemClock};
-use quorate_policy::detect::accrual::{Accrual, Health};
-use quorate_policy::detect::view::{Conflict, Replica, Report, View, Views};
+use quorate_policy::detect::accrual::Accrual;
+use quorate_policy::detect::view::{Conflict, Views};
 use quorate_ports::client::Client;
 use quorate_ports::identity::{Kind, ServerIdentity, alive, check_signed};
 use quorate_ports::input;
@@ -39,7 +38,6 @@ use quorate_ports::probe::Responder;
 use quorate_ports::socket::Listener;
 use quorate_ports::sse::{Events, UNBUFFERED};
 use quorate_ports::transcript::Transcript;
-use quorate_ports::views;
 use quorate_ports::{ClusterHeader, ErrorResponse, Port};
 use quorate_resolver::Resolver;
 use quorate_storage::identity::valid_name;
@@ -410,7 +408,7 @@ impl Watching {
         let (Some(url), heard) = (self.lfd.clone(), heard.clone()) else { return };
         tokio::spawn(async move {
             let answer = beat(&client, Kind::Gfd, &url, paths::lfd::HEARTBEAT, &request, limit).await;
-            let report = answer.and_then(|(_, body)| Ok(views::read_report(serde_json::from_slice(&body)?)?));
+            let report = answer.and_then(|(_, body)| Ok(serde_json::from_slice(&body)?));
             if let Ok(report) = report {
                 let _ = heard.try_send(Heard::Detector(url, report));
             }
@@ -494,8 +492,7 @@ impl Watching {
 
 /// `POST /v1/report`, from a local detector.
 async fn report(State(gfd): State<Arc<Gfd>>, body: Bytes) -> Result<Response, ErrorResponse> {
-    let report = views::read_report(input::json(&body)?)
-        .map_err(|error| ErrorResponse::bad_request(format!("invalid body: {error}")))?;
+    let report = input::json::<Report>(&body)?;
     for (what, name) in [("lfd", &report.lfd), ("name", &report.name)] {
         if !valid_name(name) {
             return Err(ErrorResponse::bad_request(format!(
@@ -510,8 +507,8 @@ async fn report(State(gfd): State<Arc<Gfd>>, body: Bytes) -> Result<Response, Er
 }
 
 /// `GET /v1/view`
-async fn view(State(gfd): State<Arc<Gfd>>) -> Json<quorate_api::view::View> {
-    Json(views::view(gfd.view.borrow().clone()))
+async fn view(State(gfd): State<Arc<Gfd>>) -> Json<View> {
+    Json(gfd.view.borrow().clone())
 }
 
 /// `GET /v1/managers`
@@ -569,7 +566,7 @@ fn changes(
             Events::Topic => event.event("view"),
             Events::Message => event,
         };
-        Some((event.json_data(views::view(now)), (view, watcher)))
+        Some((event.json_data(now), (view, watcher)))
     })
 }
 
@@ -591,7 +588,6 @@ mod tests {
             };
             let members: Vec<_> = servers.iter().enumerate().map(member).collect();
             let view = serde_json::from_value(json!({"revision": 1, "members": members})).unwrap();
-            let view = views::read_view(view).unwrap();
             cluster_of(&view).map(|cluster| cluster.to_string()[..1].to_owned())
         };
         let (alive, dead) = (Health::Alive, Health::Dead);

@@ -12,13 +12,11 @@ use axum::routing::{get, post};
 use axum::{Json, Router};
 use quorate_api::lfd::{self, DetailedLfdStatus, Done, HealthChange, Launch, LfdStatus};
 use quorate_api::paths;
-use quorate_api::view::Heartbeat;
+use quorate_api::view::{Heartbeat, Report};
 use quorate_policy::detect::supervisor::Restart;
-use quorate_policy::detect::view::Report;
 use quorate_ports::identity::{Kind, alive, check_signed};
 use quorate_ports::input::{self, Nothing};
 use quorate_ports::transcript::Transcript;
-use quorate_ports::views;
 use quorate_ports::{ClusterHeader, ErrorResponse};
 use quorate_storage::identity::valid_name;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -95,7 +93,7 @@ async fn show(State(shared): State<Arc<Shared>>) -> Json<DetailedLfdStatus> {
         heartbeats: published.heartbeats,
         gfd_silent_ms: heard.map(|heard| heard.at.elapsed().as_millis() as u64),
         refused: published.refused,
-        server: views::report(published.server),
+        server: published.server,
     });
     status.answered = Some(published.answered);
     status.gfd_heartbeat = heard.map(|heard| heard.number);
@@ -108,7 +106,7 @@ async fn heartbeat(
     State(shared): State<Arc<Shared>>,
     headers: HeaderMap,
     uri: Uri,
-) -> Result<Json<quorate_api::view::Report>, ErrorResponse> {
+) -> Result<Json<Report>, ErrorResponse> {
     check_signed(&headers)?;
     let from: Heartbeat = input::params(&uri)?;
     if !valid_name(&from.from) {
@@ -117,7 +115,7 @@ async fn heartbeat(
     shared.gfd_heard.send_replace(Some(Heard { at: Instant::now(), number: from.number }));
     let report = shared.published.borrow().server.clone();
     shared.transcript.heartbeat_received(from.number, &report.lfd, &from.from);
-    Ok(Json(views::report(report)))
+    Ok(Json(report))
 }
 
 /// `GET /healthz`

@@ -22,10 +22,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate_api::paths;
-use quorate_api::view::View;
-use quorate_policy::detect::accrual::{Accrual, Health};
+use quorate_api::view::{Health, Replica, Report, View};
+use quorate_policy::detect::accrual::Accrual;
 use quorate_policy::detect::supervisor::{Restart, Supervisor};
-use quorate_policy::detect::view::{Replica, Report};
 use quorate_ports::Port;
 use quorate_ports::client::Client;
 use quorate_ports::identity::{Kind, ServerIdentity};

@@ -6,12 +6,11 @@ use std::time::Instant;
 
 use quorate_api::lfd::HealthChange;
 use quorate_api::paths;
-use quorate_api::view::Heartbeat;
+use quorate_api::view::{Health, Heartbeat};
 use quorate_cluster::clock::{Clock as _, SystemClock};
-use quorate_policy::detect::accrual::{Accrual, Health};
+use quorate_policy::detect::accrual::Accrual;
 use quorate_ports::ClusterHeader;
 use quorate_ports::identity::{Kind, ServerIdentity};
-use quorate_ports::views;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, sleep_until};
 
@@ -156,10 +155,9 @@ impl<L: Launcher> Lfd<L> {
                 if published.changes.len() == KEPT_CHANGES {
                     published.changes.remove(0);
                 }
-                let health = views::health(state);
                 published.changes.push(HealthChange::new(
                     SystemClock.wall(),
-                    health,
+                    state,
                     self.last_answered,
                     pid.is_none(),
                 ));

@@ -4,8 +4,9 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use quorate_api::paths;
+use quorate_api::view::Health;
 use quorate_cluster::clock::{Clock as _, SystemClock};
-use quorate_policy::detect::accrual::{Accrual, Health};
+use quorate_policy::detect::accrual::Accrual;
 use quorate_ports::ClusterHeader;
 use quorate_ports::identity::ServerIdentity;
 use quorate_ports::probe::Responder;

@@ -8,7 +8,6 @@ use quorate_api::paths;
 use quorate_ports::client::{Client, chain};
 use quorate_ports::identity::Kind;
 use quorate_ports::probe::mistaken;
-use quorate_ports::views;
 use reqwest::StatusCode;
 use tokio::sync::watch;
 
@@ -93,7 +92,7 @@ async fn send(
     client: &Client,
     changes: &mut watch::Receiver<Published>,
 ) -> Result<(), NotDelivered> {
-    let report = views::report(changes.borrow_and_update().server.clone());
+    let report = changes.borrow_and_update().server.clone();
     let url = paths::url(&args.gfd, paths::gfd::REPORT);
     let other = async || {
         let what = mistaken(client, &args.gfd, Kind::Gfd, args.timeout).await;

@@ -24,6 +24,8 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
+use quorate_api::view::Health;
+
 /// The number of times between answers in the window: half a minute at the default interval.
 const WINDOW: usize = 128;
 /// φ = 8: one answer in a hundred million arrives later.
@@ -37,18 +39,6 @@ const LEAST_DEVIATION: f64 = 1.0 / 8.0;
 const FEW: usize = 8;
 /// A peer is presumed dead after at most this many timeouts, even on an unreliable network.
 pub const PATIENCE: u32 = 3;
-
-/// Whether a peer is alive.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Health {
-    /// The peer answers.
-    Alive,
-    /// The peer has been silent for longer than expected, but not yet long enough to act on.
-    Suspect,
-    /// The peer has been silent for so long that it is presumed dead.
-    Dead,
-}
 
 /// The failure detector for one peer, which gets a heartbeat every `interval`.
 #[derive(Debug, Clone)]

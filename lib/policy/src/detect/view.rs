@@ -10,143 +10,12 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use serde::{Deserialize, Serialize};
+use quorate_api::view::{Health, Origin, Replica, Report, View, Viewed};
 
-use super::accrual::Health;
-use crate::{Millis, NodeId};
+use crate::Millis;
 
 /// For each server, the number of earlier detector processes that are remembered.
 const SUCCEEDED: usize = 8;
-
-/// A local fault detector's report on its server.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Report {
-    /// The detector's name.
-    pub lfd: String,
-    /// The URL of the detector.
-    pub lfd_url: String,
-    /// A random number that identifies the detector process, and the number of the report since the
-    /// start of that process.
-    pub order: (u64, u64),
-    /// The server's name.
-    pub name: String,
-    /// The URL at which the server serves clients.
-    pub url: String,
-    /// Whether the server is alive.
-    pub state: Health,
-    /// The number of the server's last launch, which increases with each launch; 0 if it was never
-    /// launched.
-    pub incarnation: u64,
-    /// Whether the server is held down: its detector must not launch it.
-    pub held: bool,
-    /// The host and the data directory of the detector. Empty where they are unknown.
-    #[serde(default)]
-    pub origin: Origin,
-    /// The replica that the server holds; `None` while that is unknown.
-    #[serde(default)]
-    pub replica: Option<Replica>,
-}
-
-/// The host and the data directory for which a detector runs. They show whether two detectors with
-/// the same name are different ones, or one that was restarted.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Origin {
-    /// The host's name.
-    pub host: String,
-    /// The host's boot id. Copies of a virtual machine have the same name, but different boot ids.
-    pub boot: String,
-    /// The absolute path of the server's data directory.
-    pub dir: String,
-}
-
-/// The identity of a server's replica, as the server itself reports it. The server's name does not
-/// identify the replica: an operator may put an old disk back under the same name.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Replica {
-    /// The Raft node id.
-    pub node_id: NodeId,
-    /// The cluster's id: 32 hexadecimal digits.
-    pub cluster_id: String,
-    /// Whether the replica is still a member of the cluster.
-    pub standing: Standing,
-}
-
-/// Whether a server considers itself a member of its cluster.
-#[derive(
-    Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, strum::IntoStaticStr, strum::EnumString,
-)]
-#[serde(rename_all = "lowercase")]
-#[strum(serialize_all = "snake_case")]
-pub enum Standing {
-    /// The server does not know of a removal.
-    Member,
-    /// The server knows that it was removed from the cluster.
-    Removed,
-}
-
-impl Standing {
-    /// The word for this value in the HTTP header.
-    pub fn as_str(self) -> &'static str {
-        self.into()
-    }
-
-    /// Parses the word in the HTTP header.
-    pub fn parse(word: &str) -> Option<Self> {
-        word.parse().ok()
-    }
-}
-
-/// A server in the view.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Member {
-    /// The server's name.
-    pub name: String,
-    /// The name of the server's local detector.
-    pub lfd: String,
-    /// The URL of the local detector.
-    pub lfd_url: String,
-    /// The URL at which the server serves clients.
-    pub url: String,
-    /// Whether the server is alive.
-    pub state: Health,
-    /// The number of the server's last launch; 0 if it was never launched.
-    pub incarnation: u64,
-    /// Whether the server is held down: its detector must not launch it.
-    pub held: bool,
-    /// Whether the local detector is silent. Then `state` is what the global detector finds out
-    /// itself, and nothing launches the server again if it exits.
-    pub lfd_silent: bool,
-    /// The time since which the server has been in this state, by the global detector's clock, in
-    /// milliseconds since the Unix epoch.
-    pub since_ms: Millis,
-    /// The host and the data directory of the local detector.
-    #[serde(default)]
-    pub origin: Origin,
-    /// The replica that the server holds; `None` while that is unknown.
-    #[serde(default)]
-    pub replica: Option<Replica>,
-}
-
-/// All servers that were ever reported to the global fault detector.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct View {
-    /// The number of the view's last change. Each change increases it by one.
-    pub revision: u64,
-    /// The servers, sorted by name.
-    pub members: Vec<Member>,
-}
-
-impl View {
-    /// The names of the servers that are not dead.
-    pub fn alive(&self) -> impl Iterator<Item = &str> {
-        self.members.iter().filter(|member| member.state != Health::Dead).map(|member| member.name.as_str())
-    }
-
-    /// The server called `name`.
-    pub fn member(&self, name: &str) -> Option<&Member> {
-        self.members.iter().find(|member| member.name == name)
-    }
-}
 
 /// A report was refused because another live detector uses the same name. The text names both
 /// detectors, and says what to do.
@@ -155,7 +24,7 @@ impl View {
 pub struct Conflict(String);
 
 impl Conflict {
-    fn new(name: &str, holder: &Member, second: &Report) -> Self {
+    fn new(name: &str, holder: &Viewed, second: &Report) -> Self {
         let place = |server: &str, origin: &Origin| match origin.dir.is_empty() {
             true => server.to_owned(),
             false => format!("{server} in {} on host {}", origin.dir, origin.host),
@@ -245,7 +114,7 @@ impl Views {
         reporters.current = report.order;
         let Report { lfd, lfd_url, order: _, name, url, state, incarnation, held, origin, replica } = report;
         let lfd_silent = false;
-        let reported = Member {
+        let reported = Viewed {
             name,
             lfd,
             lfd_url,
@@ -263,7 +132,7 @@ impl Views {
             Ok(place) => {
                 let known = &mut self.view.members[place];
                 let same = reported.state == known.state && reported.incarnation == known.incarnation;
-                let reported = Member { since_ms: if same { known.since_ms } else { now }, ..reported };
+                let reported = Viewed { since_ms: if same { known.since_ms } else { now }, ..reported };
                 if *known == reported {
                     return Ok(false);
                 }
@@ -279,7 +148,7 @@ impl Views {
     /// `lfd_url` is empty if the server has no known detector.
     pub fn expected(&mut self, name: &str, url: &str, (lfd, lfd_url): (&str, &str), now: Millis) {
         self.reporters.remove(name);
-        let expected = Member {
+        let expected = Viewed {
             name: name.to_owned(),
             lfd: lfd.to_owned(),
             lfd_url: lfd_url.to_owned(),
@@ -333,7 +202,7 @@ impl Views {
 /// Whether a report comes from the same host and directory as the detector that uses its names.
 /// Then the detector was restarted: there cannot be two, because a detector locks its server's
 /// directory.
-fn same_place(holder: &Member, report: &Report) -> bool {
+fn same_place(holder: &Viewed, report: &Report) -> bool {
     let (known, new) = (&holder.origin, &report.origin);
     let same_url = holder.lfd_url == report.lfd_url;
     match known.boot.is_empty() || new.boot.is_empty() {
@@ -346,14 +215,14 @@ fn same_place(holder: &Member, report: &Report) -> bool {
 
 /// Whether the current user of a name has given it up. It has if its detector is silent, and either
 /// the server is dead too or the new detector has the same address.
-fn gone(holder: &Member, report: &Report) -> bool {
+fn gone(holder: &Viewed, report: &Report) -> bool {
     holder.lfd_silent && (holder.state == Health::Dead || holder.lfd_url == report.lfd_url)
 }
 
 /// Whether a report is for a newer replica with the same name. Node ids are never reused, so the
 /// replica with the greater id is the newer one. A replica that has joined the cluster counts as
 /// newer than one that has not.
-fn newer_replica(holder: &Member, report: &Report) -> bool {
+fn newer_replica(holder: &Viewed, report: &Report) -> bool {
     if holder.name != report.name {
         return false;
     }
@@ -366,7 +235,10 @@ fn newer_replica(holder: &Member, report: &Report) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use quorate_api::view::Standing;
+
     use super::*;
+    use crate::NodeId;
 
     fn report(name: &str, state: Health, incarnation: u64, number: u64) -> Report {
         Report {

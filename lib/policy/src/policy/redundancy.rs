@@ -3,7 +3,7 @@
 //! If no server is available to replace a failed one, there may be nothing left to repair although
 //! the cluster has too few servers. Then it is repaired, but not settled.
 
-use crate::detect::view::View;
+use quorate_api::view::View;
 
 /// The facts about a member that matter for the redundancy.
 #[derive(Debug, Clone, Copy)]
@@ -88,15 +88,15 @@ pub fn missing(target: usize, parts: &[Part<'_>], strays: &[String], watch: Watc
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::detect::accrual::Health;
-    use crate::detect::view::Member;
+    use quorate_api::view::Health;
+    use quorate_api::view::Viewed;
 
     fn part(name: &str) -> Part<'_> {
         Part { name, witness: false, voter: true, ready: true, disk_low: false }
     }
 
-    fn watched(name: &str, lfd_silent: bool) -> Member {
-        Member {
+    fn watched(name: &str, lfd_silent: bool) -> Viewed {
+        Viewed {
             name: name.to_owned(),
             lfd: format!("LFD{name}"),
             lfd_url: format!("http://lfd-{name}"),

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use quorate_agent::host::{self, Ended, Host, Launcher};
-use quorate_policy::detect::view::Origin;
+use quorate_api::view::Origin;
 use quorate_ports::client::{Client, Keys};
 use quorate_ports::socket::Listener;
 use quorate_storage::medium::Medium;
