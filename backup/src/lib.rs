@@ -42,6 +42,7 @@ mod misplaced;
 mod private_tmp;
 mod probe;
 mod s3;
+mod s3_listings;
 mod settings;
 #[cfg(test)]
 mod tests;

@@ -18,6 +18,7 @@ use quorate_resolver::Resolver;
 
 use crate::error::{BackupError, StoreErrorKind};
 use crate::format::Block;
+use crate::s3_listings::CheckListings;
 use crate::settings::{self, Credentials};
 
 /// Limits for the retries of a request. The default would hide a wrong address for minutes.
@@ -64,7 +65,7 @@ impl Bucket {
             let (max_retries, retry_timeout) = RETRIES;
             let options =
                 ClientOptions::new().with_timeout(limit).with_dns_resolver(Arc::new(SharedResolver));
-            let builder = credentials.builder(options)?;
+            let builder = credentials.builder(options)?.with_http_connector(CheckListings);
             let builder =
                 builder.with_retry(RetryConfig { max_retries, retry_timeout, ..RetryConfig::default() });
             // Not all services have the request that deletes many objects.
@@ -128,15 +129,10 @@ impl Bucket {
 
     /// Never fails with `NotFound`: an empty path has an empty listing.
     pub(crate) async fn list(&self, prefix: &Key) -> io::Result<ListResult> {
-        let found = match self.call(self.for_others.list_with_delimiter(Some(prefix))).await {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Err(io::Error::other(error)),
-            listed => listed?,
-        };
-        if found.objects.is_empty() && found.common_prefixes.is_empty() {
-            // The library parses any XML as an empty listing, also a list of buckets.
-            self.check_reports_absence(prefix).await?;
+        match self.call(self.for_others.list_with_delimiter(Some(prefix))).await {
+            Err(error) if error.kind() == ErrorKind::NotFound => Err(io::Error::other(error)),
+            listed => listed,
         }
-        Ok(found)
     }
 
     /// Checks that the service answers `NoSuchKey` for an object that does not exist below `prefix`.

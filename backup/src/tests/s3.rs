@@ -256,12 +256,13 @@ async fn a_forbidden_record_does_not_fail_the_search_for_successors() {
 }
 
 #[tokio::test]
-async fn only_an_empty_listing_with_no_such_key_passes_for_an_empty_location() {
+async fn only_an_empty_listing_passes_for_an_empty_location() {
     const BUCKETS: &str = "<ListAllMyBucketsResult><Buckets/></ListAllMyBucketsResult>";
     for (listing, read, is_empty) in [
         ((200, "<ListBucketResult/>"), (404, NO_SUCH_KEY), true),
         ((200, BUCKETS), (404, "<Error><Code>NoSuchBucket</Code></Error>"), false),
         ((200, BUCKETS), (200, BUCKETS), false),
+        ((200, "<html>Please log in</html>"), (404, NO_SUCH_KEY), false),
         ((404, NO_SUCH_KEY), (404, NO_SUCH_KEY), false),
     ] {
         let mock = Mock::start(None, move |request| {
