@@ -1,7 +1,7 @@
 //! The exchange and its front end, on real processes.
 
 use quorate_harness::cli::{Run, quorate};
-use quorate_harness::proxy::Proxy;
+use quorate_harness::relay::{Mode, Relay};
 use quorate_harness::{Cluster, Process, Signal, ensure, http};
 use serde_json::{Value, json};
 
@@ -184,7 +184,7 @@ async fn a_trader_reports_differences_from_the_log() {
 async fn a_trader_sends_no_order_again_whose_reply_from_the_front_end_was_lost() {
     let cluster = Cluster::start(1).await;
     let front = Front::start(&cluster, &["--timeout", "20s"]).await;
-    let proxy = Proxy::start(front.url.replace("http://", "")).await;
+    let proxy = Relay::in_front_of(front.url.replace("http://", ""), Mode::Lossy).await;
     // Look-ups and orders alternate, so this hits orders.
     proxy.lose_every(4);
     let (log, url) = (cluster.dir().join("log").display().to_string(), proxy.url());

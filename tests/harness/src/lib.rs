@@ -21,7 +21,6 @@ pub mod net;
 mod paths;
 pub mod port;
 pub mod process;
-pub mod proxy;
 pub mod relay;
 pub mod resp;
 mod server;

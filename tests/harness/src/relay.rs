@@ -1,13 +1,19 @@
-//! A port that acts as a load balancer, or as a firewall in front of a server.
+//! A port in front of a server. It acts as a load balancer, as a firewall, or as a network that loses replies.
+
+mod losses;
 
 use std::collections::BTreeSet;
 use std::io;
+use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 
+use self::losses::Losses;
+use crate::http::Reply;
 use crate::{Port, until};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -16,6 +22,8 @@ pub enum Mode {
     Connections,
     /// Forwards each request of plain HTTP/1.1 to the present target, as nginx does.
     Requests,
+    /// Like [`Self::Connections`] for plain HTTP/1.1, and can lose replies.
+    Lossy,
     /// Refuses connections.
     Closed,
     /// Accepts connections, and never answers.
@@ -36,6 +44,7 @@ pub struct Traffic {
 struct State {
     target: String,
     traffic: Traffic,
+    losses: Losses,
 }
 
 #[derive(Debug, Clone)]
@@ -57,13 +66,20 @@ pub struct Relay {
     task: JoinSet<()>,
     port: Port,
     shared: Shared,
+    is_cut: watch::Sender<bool>,
 }
 
 impl Relay {
     pub async fn start(target: &Port, mode: Mode) -> Self {
-        let state = State { target: target.address(), traffic: Traffic::default() };
+        Self::in_front_of(target.address(), mode).await
+    }
+
+    /// Like [`Self::start`], for a target such as `127.0.0.1:8001`. The server may start later.
+    pub async fn in_front_of(target: String, mode: Mode) -> Self {
+        let state = State { target, traffic: Traffic::default(), losses: Losses::default() };
         let shared = Shared(Arc::new(Mutex::new(state)));
-        let mut relay = Self { task: JoinSet::new(), port: Port::reserve(), shared };
+        let is_cut = watch::Sender::new(false);
+        let mut relay = Self { task: JoinSet::new(), port: Port::reserve(), shared, is_cut };
         relay.switch(mode).await;
         relay
     }
@@ -81,6 +97,38 @@ impl Relay {
         self.shared.lock().target = target.address();
     }
 
+    /// Drops the next reply, whatever the request, and closes the connection. The returned receiver
+    /// gets the dropped reply, so that a test knows that the server has carried out the request.
+    pub fn lose_next(&self) -> oneshot::Receiver<Reply> {
+        let (sender, receiver) = oneshot::channel();
+        self.shared.lock().losses.next = Some(sender);
+        receiver
+    }
+
+    /// Drops every `n`-th reply from now on.
+    pub fn lose_every(&self, n: u64) {
+        self.shared.lock().losses.every = Some(n);
+    }
+
+    /// Forwards nothing from now on, like a network that drops all packets. Connections stay open until
+    /// [`Self::heal`] closes them.
+    pub fn cut(&self) {
+        self.is_cut.send_replace(true);
+    }
+
+    /// The number of replies dropped so far.
+    pub fn lost(&self) -> u64 {
+        self.shared.lock().losses.lost
+    }
+
+    /// Ends a cut, and stops dropping replies. Returns the number of replies dropped so far.
+    pub fn heal(&self) -> u64 {
+        self.is_cut.send_replace(false);
+        let losses = &mut self.shared.lock().losses;
+        (losses.every, losses.next) = (None, None);
+        losses.lost
+    }
+
     /// Closes all connections, and continues in another mode.
     pub async fn switch(&mut self, mode: Mode) {
         self.task.shutdown().await;
@@ -95,9 +143,9 @@ impl Relay {
                     std::future::pending::<()>().await;
                 });
             }
-            Mode::Connections | Mode::Requests | Mode::Silent => {
+            Mode::Connections | Mode::Requests | Mode::Lossy | Mode::Silent => {
                 let listener = self.listen(1_024).await;
-                self.task.spawn(accept(listener, mode, self.shared.clone()));
+                self.task.spawn(accept(listener, mode, self.shared.clone(), self.is_cut.subscribe()));
             }
         }
     }
@@ -114,17 +162,30 @@ impl Relay {
     }
 }
 
-async fn accept(listener: TcpListener, mode: Mode, shared: Shared) {
+async fn accept(listener: TcpListener, mode: Mode, shared: Shared, is_cut: watch::Receiver<bool>) {
     let mut connections = JoinSet::new();
     while let Ok((client, _)) = listener.accept().await {
         while connections.try_join_next().is_some() {}
         shared.lock().traffic.connections += 1;
-        if mode == Mode::Silent {
-            connections.spawn(swallow(client, shared.clone()));
-        } else {
-            connections.spawn(forward(client, mode, shared.clone()));
-        }
+        connections.spawn(serve(client, mode, shared.clone(), is_cut.clone()));
     }
+}
+
+async fn serve(client: TcpStream, mode: Mode, shared: Shared, mut is_cut: watch::Receiver<bool>) {
+    let mut serving = pin!(async {
+        match mode {
+            Mode::Silent => swallow(client, shared).await,
+            Mode::Lossy => losses::forward(client, shared).await,
+            _ => forward(client, mode, shared).await,
+        }
+    });
+    tokio::select! {
+        biased;
+        _ = is_cut.wait_for(|is_cut| *is_cut) => {}
+        _ = &mut serving => return,
+    }
+    // `serving` keeps the connections open meanwhile.
+    let _ = is_cut.wait_for(|is_cut| !is_cut).await;
 }
 
 async fn swallow(client: TcpStream, shared: Shared) -> io::Result<()> {

@@ -21,7 +21,7 @@ pub use self::setup::{Setup, Shape};
 use crate::family::Family;
 use crate::http::{Http, Keys};
 use crate::net::Net;
-use crate::proxy::Proxy;
+use crate::relay::{self, Relay};
 use crate::{PATIENCE, Port, Server, temp_dir};
 
 /// The servers S1, S2, … Dropping it ends all its processes, and deletes its directory. During a
@@ -37,7 +37,7 @@ pub struct Cluster {
     servers: BTreeMap<String, Server>,
     /// Only with [`Shape::Dev`]. Its port is the base port.
     witness: Option<Server>,
-    proxies: BTreeMap<String, Proxy>,
+    proxies: BTreeMap<String, Relay>,
     /// The servers' network namespaces, if they have some.
     pub net: Option<Net>,
     // Dropped last, because the servers write into it.
@@ -80,7 +80,7 @@ impl Cluster {
         }
         if cluster.setup.proxied {
             for server in cluster.servers.values_mut() {
-                let proxy = Proxy::start(server.listen.address()).await;
+                let proxy = Relay::start(&server.listen, relay::Mode::Lossy).await;
                 server.advertise = Some(proxy.url());
                 cluster.proxies.insert(server.name.clone(), proxy);
             }
@@ -159,7 +159,7 @@ impl Cluster {
         self.servers.values().map(Server::url).collect()
     }
 
-    pub fn proxy(&self, name: &str) -> &Proxy {
+    pub fn proxy(&self, name: &str) -> &Relay {
         self.proxies.get(name).expect("a cluster with `proxied`")
     }
 
@@ -168,7 +168,7 @@ impl Cluster {
     pub fn client(&self) -> ClientBuilder {
         let urls = match self.proxies.is_empty() {
             true => self.urls(),
-            false => self.proxies.values().map(Proxy::url).collect(),
+            false => self.proxies.values().map(Relay::url).collect(),
         };
         let client = Client::builder().servers(urls).timeout(PATIENCE);
         match &self.keys {
