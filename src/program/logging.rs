@@ -5,9 +5,9 @@ use std::fmt;
 use std::io::{self, IsTerminal as _};
 use std::panic::PanicHookInfo;
 use std::sync::Once;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use parking_lot::Mutex;
+use quorate_cluster::repeated::Repeated;
 use quorate_ports::outlet::{self, LogFormat};
 use tracing::field::Field;
 use tracing::{Event, Level};
@@ -53,7 +53,7 @@ pub(crate) fn start(directives: &str) -> Result<(), String> {
     // A second call in one process (a test) keeps the first log.
     let _ = match LogFormat::current() {
         LogFormat::Text => {
-            subscriber.with_ansi(io::stderr().is_terminal()).event_format(Text::default()).try_init()
+            subscriber.with_ansi(io::stderr().is_terminal()).event_format(Text::new()).try_init()
         }
         LogFormat::Json => subscriber.json().flatten_event(true).with_span_list(false).try_init(),
     };
@@ -62,10 +62,15 @@ pub(crate) fn start(directives: &str) -> Result<(), String> {
 
 /// The usual text format, except that a wait reports an outage in a plain line, at most once in
 /// [`WAITING_INTERVAL`].
-#[derive(Default)]
 struct Text {
     usual: Format,
-    reported: Mutex<Option<Instant>>,
+    outages: Repeated,
+}
+
+impl Text {
+    fn new() -> Self {
+        Self { usual: Format::default(), outages: Repeated::every(WAITING_INTERVAL) }
+    }
 }
 
 impl FormatEvent<Registry, DefaultFields> for Text {
@@ -78,11 +83,9 @@ impl FormatEvent<Registry, DefaultFields> for Text {
         if event.metadata().target() != WAITING || *event.metadata().level() != Level::WARN {
             return self.usual.format_event(context, writer, event);
         }
-        let mut reported = self.reported.lock();
-        if reported.is_some_and(|at| at.elapsed() < WAITING_INTERVAL) {
+        if self.outages.note().is_none() {
             return Ok(());
         }
-        *reported = Some(Instant::now());
         let mut written = Ok(());
         event.record(&mut |field: &Field, value: &dyn fmt::Debug| {
             if field.name() == "error" {
@@ -154,7 +157,7 @@ mod tests {
     #[test]
     fn a_wait_reports_an_outage_in_one_plain_line() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        let log = tracing_subscriber::fmt().event_format(Text::default()).with_writer(file.reopen().unwrap());
+        let log = tracing_subscriber::fmt().event_format(Text::new()).with_writer(file.reopen().unwrap());
         tracing::subscriber::with_default(log.finish(), || {
             for error in ["no server", "still no server"] {
                 tracing::warn!(target: WAITING, lock = "a", %error, "request failed, retrying");

@@ -13,7 +13,6 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_storage::raft_types::{NodeId, NodeInfo};
-use tokio::time::Instant;
 
 use super::moves;
 use crate::error::{Code, NodeError};
@@ -21,6 +20,7 @@ use crate::message::{Found, Reply, Request};
 use crate::node::shared::core::Core;
 use crate::node::shared::lanes::Lanes;
 use crate::node::shared::missing_members::MissingMember;
+use crate::repeated::Repeated;
 use crate::transport::lane::CallError;
 
 /// Interval between two rounds of the search.
@@ -38,6 +38,7 @@ pub(crate) struct MemberSearch {
     lanes: Arc<Lanes>,
     /// The addresses of `--join`.
     join: Vec<String>,
+    warnings: Repeated,
 }
 
 /// Looks for the other members whenever this server hears no primary.
@@ -57,7 +58,7 @@ pub(crate) async fn run(search: Arc<MemberSearch>) {
 
 impl MemberSearch {
     pub(crate) fn new(core: Arc<Core>, lanes: Arc<Lanes>, join: Vec<String>) -> Self {
-        Self { core, lanes, join }
+        Self { core, lanes, join, warnings: Repeated::every(REPORT) }
     }
 
     /// Returns the addresses, other than its own, where this server looks for others: the members'
@@ -206,12 +207,8 @@ impl MemberSearch {
     /// Logs which members this server cannot find, at most once in [`REPORT`].
     fn report(&self) {
         let Some(text) = self.core.describe_missing() else { return };
-        let mut round = self.core.last_search.round();
-        let due = round.reported.is_none_or(|at| at.elapsed() >= REPORT);
         // When all servers start together, the first rounds find nobody.
-        if due && self.core.started.elapsed() >= self.core.recent() {
-            round.reported = Some(Instant::now());
-            drop(round);
+        if self.core.started.elapsed() >= self.core.recent() && self.warnings.note().is_some() {
             tracing::warn!(cause = text, "no leader: members not found, searching");
         }
     }

@@ -7,7 +7,6 @@ use std::fmt;
 use parking_lot::{Mutex, MutexGuard};
 use quorate_policy::quorum::majority;
 use quorate_storage::raft_types::NodeId;
-use tokio::time::Instant;
 
 /// A member that was not found, and why.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,8 +41,6 @@ pub(crate) struct Round {
     pub(crate) others: BTreeMap<String, String>,
     /// Addresses that other members reported.
     pub(crate) named: BTreeSet<String>,
-    /// When the missing members were last logged.
-    pub(crate) reported: Option<Instant>,
 }
 
 impl LastSearch {
@@ -54,7 +51,7 @@ impl LastSearch {
     /// Ends the search, because a primary is known.
     pub(crate) fn end(&self) {
         let mut round = self.round();
-        if round.reported.is_some() || !round.missing.is_empty() {
+        if !round.missing.is_empty() {
             *round = Round::default();
         }
     }
