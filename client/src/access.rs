@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 #[cfg(feature = "tls")]
-use std::sync::{Mutex, PoisonError};
 use std::{fmt, io};
 
+use parking_lot::Mutex;
 use reqwest::{ClientBuilder, Url};
 
 use super::servers::is_loopback;
@@ -73,7 +73,7 @@ impl Access {
     /// Trusts only this CA from now on, if it is valid. Returns whether that is a change.
     fn trust(&self, pem: String) -> bool {
         let Ok(config) = quorate_tls::client_config(&pem) else { return false };
-        let mut tls = self.tls.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tls = self.tls.lock();
         let is_new = tls.pem.as_ref() != Some(&pem);
         *tls = Tls { config, pem: Some(pem) };
         is_new
@@ -81,7 +81,7 @@ impl Access {
 
     /// Configures how connections are secured. `protocol` is the version of HTTP that they use.
     pub(crate) fn secure(&self, builder: ClientBuilder, protocol: &[u8]) -> ClientBuilder {
-        let current = self.tls.lock().unwrap_or_else(PoisonError::into_inner);
+        let current = self.tls.lock();
         let mut tls = quorate_tls::rustls::ClientConfig::clone(&current.config);
         tls.alpn_protocols = vec![protocol.to_vec()];
         builder.tls_backend_preconfigured(tls)

@@ -5,7 +5,7 @@
 //! configured with only one server and that server dies, the client knows the addresses of the
 //! others, and which of them it can reach. The task also refreshes the lists of directories.
 
-use std::sync::{PoisonError, Weak};
+use std::sync::Weak;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -51,7 +51,7 @@ fn log_id(status: &ClusterStatus) -> (u64, u64) {
 impl Transport {
     /// Starts the task that follows the membership, unless it is already running.
     pub(super) fn follow_members(&self) {
-        self.follower.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_with(|| {
+        self.follower.lock().get_or_insert_with(|| {
             let me = self.me.clone();
             Background::restarting("following the membership", move || follow(me.clone()))
         });

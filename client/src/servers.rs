@@ -5,9 +5,9 @@ mod route;
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use reqwest::Url;
 
 pub(crate) use self::contact::PROBE_LIMIT;
@@ -183,18 +183,18 @@ impl Servers {
 
     /// Returns the route for one request.
     pub(crate) fn route(&self) -> Route {
-        let mut known = self.lock();
+        let mut known = self.known.lock();
         let route = known.ordered.take().unwrap_or_else(|| known.route());
         known.ordered.insert(route).clone()
     }
 
     /// Returns all addresses, also those that routes leave out.
     pub(crate) fn all(&self) -> Vec<Url> {
-        self.lock().urls()
+        self.known.lock().urls()
     }
 
     pub(crate) fn discovers(&self) -> bool {
-        self.lock().discovers
+        self.known.lock().discovers
     }
 
     /// Returns why the client must not contact an address.
@@ -209,7 +209,7 @@ impl Servers {
     /// members, or the configured servers while no member has answered at its advertised address.
     /// Servers of another cluster are left out, unless there are no others.
     pub(crate) fn group(&self) -> Vec<Url> {
-        let known = self.lock();
+        let known = self.known.lock();
         let members = known.members.iter().filter(|member| !member.witness).map(|member| member.url.clone());
         let mut urls: Vec<Url> = members.collect();
         if !known.discovers || !urls.iter().any(|url| known.last(url) == Some(&Last::Answered)) {
@@ -222,7 +222,7 @@ impl Servers {
 
     /// Returns the addresses that did not answer at the last contact, or with which there was none.
     pub(crate) fn unanswered(&self) -> Vec<Url> {
-        let known = self.lock();
+        let known = self.known.lock();
         let mut urls = known.urls();
         urls.retain(|url| known.last(url) != Some(&Last::Answered));
         urls
@@ -254,32 +254,32 @@ impl Servers {
 
     /// Returns the known directories in the order of the configured addresses.
     pub(crate) fn directories(&self) -> Vec<Directory> {
-        let known = self.lock();
+        let known = self.known.lock();
         let at = |url: &Url| known.directories.iter().find(|directory| directory.url == *url).cloned();
         known.given.iter().filter_map(at).collect()
     }
 
     /// Returns the addresses that the caller has configured.
     pub(crate) fn given(&self) -> Vec<Url> {
-        self.lock().given.clone()
+        self.known.lock().given.clone()
     }
 
     pub(crate) fn is_given(&self, url: &Url) -> bool {
-        self.lock().given.contains(url)
+        self.known.lock().given.contains(url)
     }
 
     pub(crate) fn is_member(&self, url: &Url) -> bool {
-        self.lock().is_member(url)
+        self.known.lock().is_member(url)
     }
 
     /// Returns the names of the members.
     pub(crate) fn names(&self) -> BTreeSet<String> {
-        self.lock().members.iter().map(|member| member.name.clone()).collect()
+        self.known.lock().members.iter().map(|member| member.name.clone()).collect()
     }
 
     /// Returns the address of the member with this name, and another member that has it too, if any.
     pub(crate) fn address_of(&self, name: &str) -> Option<(Url, Option<String>)> {
-        let known = self.lock();
+        let known = self.known.lock();
         // While a replica is replaced, its name is listed twice. The newer one comes last.
         let url = &known.members.iter().rfind(|member| member.name == name)?.url;
         let twin = known.members.iter().find(|member| member.url == *url && member.name != name);
@@ -288,24 +288,24 @@ impl Servers {
 
     /// Records whether only the primary serves clients.
     pub(crate) fn note_mode(&self, passive: bool) {
-        self.lock().passive = passive;
+        self.known.lock().passive = passive;
     }
 
     /// Whether only the primary serves clients, as far as the client knows.
     pub(crate) fn is_passive(&self) -> bool {
-        self.lock().passive
+        self.known.lock().passive
     }
 
     /// Returns the name of the server at this address, or the address if the name is unknown.
     pub(crate) fn name_of(&self, url: &str) -> String {
-        let known = self.lock();
+        let known = self.known.lock();
         let found = known.members.iter().find(|member| name(&member.url) == url);
         found.map_or_else(|| url.to_owned(), |member| member.name.clone())
     }
 
     /// Records that a server of this cluster answered at this address.
     pub(crate) fn answered(&self, url: &Url) {
-        let mut known = self.lock();
+        let mut known = self.known.lock();
         let before = known.contact(url).map(|contact| std::mem::replace(contact, Contact::answered()));
         if before.is_some_and(|before| before.last != Last::Answered) {
             known.ordered = None;
@@ -314,7 +314,7 @@ impl Servers {
 
     /// Records that a server answered, and prefers it from now on.
     pub(crate) fn prefer(&self, url: &Url) {
-        let mut known = self.lock();
+        let mut known = self.known.lock();
         if known.preferred.as_ref() == Some(url) && known.last(url) == Some(&Last::Answered) {
             return;
         }
@@ -344,20 +344,20 @@ impl Servers {
     }
 
     pub(crate) fn end_probe(&self, url: &Url, is_distrusted: bool) {
-        if let Some(contact) = self.lock().contacts.get_mut(url) {
+        if let Some(contact) = self.known.lock().contacts.get_mut(url) {
             contact.end_probe(is_distrusted);
         }
     }
 
     /// Returns true if the last recorded answer of a server is older than `silence`, but only once.
     pub(crate) fn take_for_hung(&self, url: &Url, silence: Duration) -> bool {
-        let mut known = self.lock();
+        let mut known = self.known.lock();
         let Some(contact) = known.contacts.get_mut(url) else { return false };
         contact.answered_at.take_if(|at| at.elapsed() >= silence).is_some()
     }
 
     pub(crate) fn prefers(&self, url: &Url) -> bool {
-        self.lock().preferred.as_ref() == Some(url)
+        self.known.lock().preferred.as_ref() == Some(url)
     }
 
     /// Records that a server failed, so that other requests try it later.
@@ -386,21 +386,15 @@ impl Servers {
 
     /// Whether servers of another cluster answered at all addresses that a request could use.
     pub(crate) fn all_foreign(&self, route: &Route) -> bool {
-        let known = self.lock();
+        let known = self.known.lock();
         !route.is_partial() && route.urls().iter().all(|url| known.is_foreign(url))
     }
 
     /// Locks the addresses for a change that may affect their order.
     fn change(&self) -> MutexGuard<'_, Known> {
-        let mut known = self.lock();
+        let mut known = self.known.lock();
         known.ordered = None;
         known
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Known> {
-        // No code panics in the middle of a change, so the data is valid even if the lock is
-        // poisoned.
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -494,7 +488,7 @@ mod tests {
             assert!(servers.note_hint(&url(hinted)));
             servers.prefer(&url(hinted));
         }
-        let known = servers.lock();
+        let known = servers.known.lock();
         assert_eq!(known.urls().len(), 3 + HINTED_MAX);
         assert!(known.contacts.len() <= 3 + HINTED_MAX, "{:?}", known.contacts);
     }

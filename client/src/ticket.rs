@@ -8,9 +8,10 @@
 //! - At most [`WINDOW`] numbers are above `acked`, because servers keep 1,024 replies.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot};
 
 use super::hooks::Call;
@@ -48,7 +49,7 @@ impl Session {
 
     /// The number of the next command.
     pub(super) fn next(&self) -> u64 {
-        self.numbers().next
+        self.numbers.lock().next
     }
 
     pub(super) fn is_lost(&self) -> bool {
@@ -75,7 +76,7 @@ impl Session {
     }
 
     fn take(&self, count: u32) -> u64 {
-        let mut numbers = self.numbers();
+        let mut numbers = self.numbers.lock();
         let first = numbers.next;
         numbers.next += u64::from(count);
         first
@@ -83,18 +84,12 @@ impl Session {
 
     /// The largest number up to which the client waits for no reply.
     pub(super) fn acked(&self) -> u64 {
-        self.numbers().acked
+        self.numbers.lock().acked
     }
 
     fn settle(&self, first: u64, count: u32) {
-        let freed = self.numbers().settle(first, count);
+        let freed = self.numbers.lock().settle(first, count);
         self.window.add_permits(freed as usize);
-    }
-
-    fn numbers(&self) -> MutexGuard<'_, Numbers> {
-        // No code panics in the middle of a change, so the numbers are valid even if the lock is
-        // poisoned.
-        self.numbers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -2,9 +2,10 @@
 
 use std::fmt;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use reqwest::header::HeaderValue;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
@@ -63,19 +64,19 @@ impl Token {
 
     /// The value of the header `Authorization`.
     pub(crate) fn header(&self) -> HeaderValue {
-        self.current().header.clone()
+        self.current.lock().header.clone()
     }
 
     /// Records that a server has accepted the token.
     pub(crate) fn accepted(&self) {
-        self.current().refused_since = None;
+        self.current.lock().refused_since = None;
     }
 
     /// Reads the token again after a server has refused `sent`. Returns whether there is another one.
     pub(crate) async fn replace(&self, sent: &HeaderValue) -> bool {
         let Some(source) = &self.source else { return false };
         let stored = source.read().await.as_deref().and_then(header);
-        let mut current = self.current();
+        let mut current = self.current.lock();
         // Another request may have read a newer token in the meantime.
         if current.header == sent {
             *current = match stored.filter(|stored| stored != sent) {
@@ -88,13 +89,8 @@ impl Token {
 
     /// Records a refusal. Returns whether the file may still get a new token.
     pub(crate) fn refused(&self) -> bool {
-        let since = *self.current().refused_since.get_or_insert_with(Instant::now);
+        let since = *self.current.lock().refused_since.get_or_insert_with(Instant::now);
         self.source.is_some() && since.elapsed() < ROTATION
-    }
-
-    fn current(&self) -> MutexGuard<'_, Current> {
-        // No code panics in the middle of a change.
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

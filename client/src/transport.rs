@@ -12,10 +12,11 @@ mod names;
 mod overlap;
 mod simulated;
 
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quorate_api::problem::code;
 use quorate_api::{headers, paths};
 use quorate_resolver::Resolver;
@@ -133,15 +134,15 @@ impl Transport {
 
     /// Runs a probe in the background, at most until [`Self::release`].
     pub(super) fn spawn(&self, probe: impl Future<Output = ()> + Send + 'static) {
-        let mut probes = self.probes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut probes = self.probes.lock();
         while probes.try_join_next().is_some() {}
         probes.spawn(probe);
     }
 
     /// Ends the background tasks, and closes the connections. Requests in flight continue.
     pub(crate) fn release(&self) {
-        *self.follower.lock().unwrap_or_else(PoisonError::into_inner) = None;
-        self.probes.lock().unwrap_or_else(PoisonError::into_inner).abort_all();
+        *self.follower.lock() = None;
+        self.probes.lock().abort_all();
         self.disconnect_all();
     }
 

@@ -20,7 +20,7 @@ use openraft::raft::{
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, type_config::alias::SnapshotOf};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_standby::{self as standby, Standby};
 use quorate_storage::raft_types::{NodeId, NodeInfo, TypeConfig, Vote};
 use quorate_storage::state_machine::SnapshotHandle;
@@ -171,10 +171,6 @@ impl Link {
         self.pipeline.get_mut()
     }
 
-    fn votes_due(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.network.votes_due.lock()
-    }
-
     fn error(&self, action: RPCTypes, error: CallError) -> Rpc {
         match error {
             CallError::TimedOut { after, .. } => {
@@ -301,7 +297,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, Rpc> {
         let vote = request.vote;
-        *self.votes_due() = Some(Instant::now() + option.hard_ttl());
+        *self.network.votes_due.lock() = Some(Instant::now() + option.hard_ttl());
         match self.call(Request::Vote(request.into()), RPCTypes::Vote, option.hard_ttl()).await? {
             Reply::Vote(reply) => self.check_vote(&vote, &reply.vote).map(|()| reply.into()),
             _ => Err(self.unexpected()),
@@ -315,7 +311,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
     ) -> Result<VoteResponse<TypeConfig>, Rpc> {
         // openraft's election timeout includes the sync of the candidate's own vote. After a slow sync,
         // it would give up each election at the moment that it asks for the votes.
-        if self.votes_due().is_some_and(|due| Instant::now() < due) {
+        if self.network.votes_due.lock().is_some_and(|due| Instant::now() < due) {
             return Err(Unreachable::from_string("this server still waits for votes").into());
         }
         let vote = request.vote;

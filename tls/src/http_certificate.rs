@@ -5,9 +5,10 @@
 
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::RwLock;
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -46,20 +47,20 @@ impl HttpCertificate {
     /// As [`Self::open`]. The old certificate stays in use.
     pub fn reload(&self) -> Result<bool, KeyError> {
         let new = read(&self.chain_file, &self.key_file)?;
-        let mut current = self.current.write().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.current.write();
         Ok(std::mem::replace(&mut *current, new).cert != current.cert)
     }
 
     /// Returns when the earliest of the chain's certificates expires, as the time since 1970.
     pub fn expires(&self) -> Duration {
-        let current = self.current.read().unwrap_or_else(PoisonError::into_inner);
+        let current = self.current.read();
         Duration::from_secs(current.cert.iter().filter_map(validity).map(|(_, end)| end).min().unwrap_or(0))
     }
 
     /// Returns the configuration `port` with this certificate for all clients that do not ask for the
     /// cluster's own.
     pub fn add_to(&self, port: &ServerConfig) -> Arc<ServerConfig> {
-        let operator = Arc::clone(&self.current.read().unwrap_or_else(PoisonError::into_inner));
+        let operator = Arc::clone(&self.current.read());
         let mut config = port.clone();
         config.cert_resolver = Arc::new(Resolver { cluster: config.cert_resolver, operator });
         Arc::new(config)

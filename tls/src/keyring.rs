@@ -2,10 +2,11 @@
 
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use parking_lot::{Mutex, RwLock};
 use rustls::client::ResolvesClientCert;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, UnixTime};
 use rustls::sign::CertifiedKey;
@@ -227,7 +228,7 @@ impl Keyring {
     /// # Errors
     /// When the certificate cannot be signed or stored. The old keys stay in use.
     pub fn adopt(&self, keys: ClusterKeys) -> Result<bool, KeyError> {
-        let _renewing = self.0.renewing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _renewing = self.0.renewing.lock();
         let current = self.keys();
         if current.secrets.issued.keys == keys {
             return Ok(false);
@@ -255,14 +256,14 @@ impl Keyring {
     /// Sets further names under which clients reach this server, such as that of a load balancer. The
     /// next call of [`Self::renew`] puts them into the certificate.
     pub fn set_aliases(&self, aliases: Vec<String>) {
-        *self.0.aliases.write().unwrap_or_else(PoisonError::into_inner) = Some(aliases);
+        *self.0.aliases.write() = Some(aliases);
     }
 
     /// Returns `hosts`, followed by the aliases. Until those are set, the certificate of a server that
     /// has not moved keeps its own. So a restart does not replace it.
     fn with_aliases(&self, current: &Subject, hosts: &[String]) -> Vec<String> {
         let mut all: Vec<String> = hosts.iter().filter_map(|host| certified(host)).collect();
-        let Some(aliases) = &*self.0.aliases.read().unwrap_or_else(PoisonError::into_inner) else {
+        let Some(aliases) = &*self.0.aliases.read() else {
             return if current.hosts.starts_with(&all) { current.hosts.clone() } else { all };
         };
         for alias in aliases.iter().filter_map(|alias| certified(alias)) {
@@ -281,7 +282,7 @@ impl Keyring {
     /// # Errors
     /// When the new certificate cannot be signed or stored. The old one stays in use.
     pub fn renew(&self, hosts: &[String]) -> Result<bool, KeyError> {
-        let _renewing = self.0.renewing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _renewing = self.0.renewing.lock();
         let keys = self.keys();
         let now = self.now()?.as_secs();
         let (begin, end) = keys.valid;
@@ -302,7 +303,7 @@ impl Keyring {
     /// # Errors
     /// As [`Self::open`]. The old keys stay in use.
     pub fn reload(&self) -> Result<bool, KeyError> {
-        let _renewing = self.0.renewing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _renewing = self.0.renewing.lock();
         let secrets = Secrets::read(&*self.0.files, &self.0.path)?;
         let Some(secrets) = secrets.filter(|secrets| secrets.issued != self.keys().secrets.issued) else {
             return Ok(false);
@@ -320,11 +321,11 @@ impl Keyring {
     }
 
     fn set(&self, keys: Keys) {
-        *self.0.keys.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(keys);
+        *self.0.keys.write() = Arc::new(keys);
     }
 
     fn keys(&self) -> Arc<Keys> {
-        Arc::clone(&self.0.keys.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.0.keys.read())
     }
 
     fn now(&self) -> Result<UnixTime, KeyError> {

@@ -5,9 +5,10 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_services::exchange::StockRow;
 use tokio::time::Instant;
 
@@ -68,7 +69,7 @@ async fn follow(client: Client, watched: Weak<Cache>) {
         };
         let mut watch = client.watch("exchange", &[], Some(Position::after(now.data)));
         match watched.upgrade() {
-            Some(cache) => cache.kept().since = Some(now.data),
+            Some(cache) => cache.kept.lock().since = Some(now.data),
             None => return,
         }
         loop {
@@ -100,23 +101,17 @@ impl Cache {
         let task = Background::restarting("watching the exchange", move || {
             follow(client.clone(), Weak::clone(&watched))
         });
-        *cache.watching.lock().unwrap_or_else(PoisonError::into_inner) = Some(task);
+        *cache.watching.lock() = Some(task);
         cache
-    }
-
-    fn kept(&self) -> MutexGuard<'_, Kept> {
-        // No code panics in the middle of a change, so the entries are valid even if the lock is
-        // poisoned.
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Clears the cache, because no watch keeps it up to date.
     fn stop(&self) {
-        *self.kept() = Kept::default();
+        *self.kept.lock() = Kept::default();
     }
 
     pub(super) fn get(&self, name: &str) -> Option<Stock> {
-        let kept = self.kept();
+        let kept = self.kept.lock();
         let entry = kept.entries.get(name);
         let found = entry.and_then(|entry| Some((entry.stock.as_ref()?, entry.revision)));
         let stock = found
@@ -130,7 +125,7 @@ impl Cache {
     /// Prepares a look-up of this stock in the cluster. From now on, pushes update its entry.
     /// Returns whether the answer may be cached.
     pub(super) fn ask(&self, name: &str) -> bool {
-        let Kept { since, entries } = &mut *self.kept();
+        let Kept { since, entries } = &mut *self.kept.lock();
         let Some(since) = *since else { return false };
         if entries.len() >= MAX_ENTRIES && !entries.contains_key(name) {
             return false;
@@ -142,7 +137,7 @@ impl Cache {
 
     /// Caches the answer to a look-up that began at `asked`. The age of the entry counts from then.
     pub(super) fn fill(&self, name: &str, stock: &Stock, asked: Instant) {
-        let mut kept = self.kept();
+        let mut kept = self.kept.lock();
         if let Some(entry) = kept.entries.get_mut(name).filter(|entry| entry.revision <= stock.revision) {
             *entry = Entry { revision: stock.revision, stock: Some((stock.row.clone(), asked)) };
         }
@@ -151,7 +146,7 @@ impl Cache {
     /// Removes the entry of a look-up that failed. `since` still has the revision of the newest
     /// known change.
     pub(super) fn forget(&self, name: &str) {
-        let mut kept = self.kept();
+        let mut kept = self.kept.lock();
         if kept.entries.get(name).is_some_and(|entry| entry.stock.is_none()) {
             kept.entries.remove(name);
         }
@@ -160,7 +155,7 @@ impl Cache {
     /// Removes outdated data after a command of this client has changed one stock, or all if `name`
     /// is `None`.
     pub(super) fn changed(&self, name: Option<&str>, revision: u64) {
-        let mut kept = self.kept();
+        let mut kept = self.kept.lock();
         kept.has_changed(revision);
         let entries = kept.entries.iter_mut().filter(|(key, _)| name.is_none_or(|name| name == *key));
         for (_, entry) in entries.filter(|(_, entry)| entry.revision < revision) {
@@ -171,7 +166,7 @@ impl Cache {
     pub(super) fn stocks(&self) -> Vec<Stock> {
         let stock =
             |entry: &Entry| Some(Stock { row: entry.stock.as_ref()?.0.clone(), revision: entry.revision });
-        let mut stocks: Vec<Stock> = self.kept().entries.values().filter_map(stock).collect();
+        let mut stocks: Vec<Stock> = self.kept.lock().entries.values().filter_map(stock).collect();
         stocks.sort_unstable_by(|one, other| one.row.name.cmp(&other.row.name));
         stocks
     }
@@ -184,7 +179,7 @@ impl Cache {
     /// Updates a stock's entry with a pushed event, which contains the new state. The event's topic
     /// is the stock's name.
     fn pushed(&self, revision: u64, name: &str, data: serde_json::Value) {
-        let mut kept = self.kept();
+        let mut kept = self.kept.lock();
         kept.has_changed(revision);
         // The events of an atomic batch share their revision, and the last one counts.
         let Some(entry) = kept.entries.get_mut(name).filter(|entry| entry.revision <= revision) else {
@@ -286,7 +281,7 @@ mod tests {
         fill(&cache, &stock(1, 1));
         assert_eq!(cache.get("A"), None);
         // After the start of a new watch, answers from before it may be outdated.
-        cache.kept().since = Some(5);
+        cache.kept.lock().since = Some(5);
         assert!(cache.ask("A"));
         fill(&cache, &stock(1, 4));
         assert_eq!(cache.get("A"), None);

@@ -4,10 +4,11 @@
 //! the cluster may have applied any of its attempts. So it ends before the lease does.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_service::Service as _;
 use quorate_services::locks::{Command, Locks};
 use serde::Deserialize;
@@ -195,7 +196,7 @@ impl LeaseState {
     }
 
     pub(super) fn timer(&self) -> Timer {
-        let renewed = self.lock();
+        let renewed = self.renewed.lock();
         Timer { remaining: self.remaining(&renewed), lapses: renewed.lapses }
     }
 
@@ -208,7 +209,7 @@ impl LeaseState {
 
     /// Records that a command has renewed the lease. Its first attempt came after `started`.
     pub(super) fn renewed(&self, started: Moment) {
-        let mut renewed = self.lock();
+        let mut renewed = self.renewed.lock();
         if self.remaining(&renewed).is_zero() {
             renewed.lapses += 1;
         }
@@ -219,7 +220,7 @@ impl LeaseState {
     /// Records why a request for the lease has failed. A lasting error gives the lease up.
     pub(super) fn failed(&self, error: &Error) {
         if !self.has_ended() && (error.is_lasting() || error.awaits_token()) {
-            self.lock().error = Some(error.clone());
+            self.renewed.lock().error = Some(error.clone());
         }
         if error.is_lasting() {
             self.end();
@@ -227,12 +228,7 @@ impl LeaseState {
     }
 
     pub(super) fn error(&self) -> Option<Error> {
-        self.lock().error.clone()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Renewed> {
-        // No code panics in the middle of a change, so the data is valid even if the lock is poisoned.
-        self.renewed.lock().unwrap_or_else(PoisonError::into_inner)
+        self.renewed.lock().error.clone()
     }
 
     /// Records that the lease has ended, or that the client has given it up.
@@ -269,7 +265,8 @@ impl LeaseState {
         let _turn = self.keeper.lock().await;
         let _counted = Arc::clone(&client.inner.renewals.leases);
         loop {
-            let (now, due_in) = (Moment::now(), (self.ttl / 3).saturating_sub(self.lock().at.elapsed()));
+            let (now, due_in) =
+                (Moment::now(), (self.ttl / 3).saturating_sub(self.renewed.lock().at.elapsed()));
             if !due_in.is_zero() {
                 sleep(due_in.min(LONGEST_SLEEP)).await;
                 continue;

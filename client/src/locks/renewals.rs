@@ -4,10 +4,11 @@
 //! that it has not renewed in time sends a renewal of its own. But thousands of those would overwhelm a
 //! cluster that is just recovering, so a lease first tries further batches.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use quorate_api::batch::{Command, Outcome};
 use quorate_api::paths;
 use quorate_api::problem::code;
@@ -61,14 +62,14 @@ pub(super) async fn combine(client: &Client, id: u64, ttl: Duration) -> Combined
     }
     let (done, renewed) = oneshot::channel();
     {
-        let mut gathering = lock(&renewals.gathering);
+        let mut gathering = renewals.gathering.lock();
         let list = gathering.upgrade().unwrap_or_else(|| {
             let list = Arc::default();
             *gathering = Arc::downgrade(&list);
             tokio::spawn(gather(plain(client), Arc::clone(&list)));
             list
         });
-        lock(&list).push((id, done));
+        list.lock().push((id, done));
     }
     match timeout(GATHER + ttl / 10, renewed).await {
         Ok(result) => result.unwrap_or(Combined::Unavailable),
@@ -80,8 +81,8 @@ pub(super) async fn combine(client: &Client, id: u64, ttl: Duration) -> Combined
 
 async fn gather(client: Client, list: Arc<Mutex<Vec<Waiting>>>) {
     sleep(GATHER).await;
-    *lock(&client.inner.renewals.gathering) = Weak::new();
-    let mut waiting = std::mem::take(&mut *lock(&list));
+    *client.inner.renewals.gathering.lock() = Weak::new();
+    let mut waiting = std::mem::take(&mut *list.lock());
     let mut batches = Vec::new();
     while !waiting.is_empty() {
         batches.push(send(&client, waiting.split_off(waiting.len().saturating_sub(BATCH_MAX))));
@@ -110,9 +111,4 @@ async fn renew(client: &Client, batch: &[Waiting]) -> Result<Vec<Outcome<Value>>
     let request = Request { is_urgent: true, ..Request::post(paths::BATCH, body, Repeat::Harmless) };
     let answer = client.call(&request, client.with_timeout(PATIENCE).deadline()).await?;
     decode(answer, true).map(|outcomes: Reply<_>| outcomes.data)
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // No code panics in the middle of a change, so the data is valid even if the lock is poisoned.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

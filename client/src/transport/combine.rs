@@ -15,10 +15,11 @@
 //! - A command that has left the lane may have been sent.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quorate_api::batch::{Item, RawCommand, RawOutcome, Sequences};
 use quorate_api::paths;
 use quorate_api::problem::Problem;
@@ -102,7 +103,7 @@ pub(super) struct Alone(Arc<Lane>);
 
 impl Drop for Alone {
     fn drop(&mut self) {
-        self.0.state().alone -= 1;
+        self.0.0.lock().alone -= 1;
     }
 }
 
@@ -131,7 +132,7 @@ impl Place {
 
     /// Removes the command from the lane. Returns whether it was still there.
     fn leave(&self) -> bool {
-        let waiting = &mut self.lane.state().waiting;
+        let waiting = &mut self.lane.0.lock().waiting;
         let own =
             |other: &Waiting| other.sequence == self.sequence && Arc::ptr_eq(&other.session, &self.session);
         waiting.iter().position(own).map(|place| waiting.remove(place)).is_some()
@@ -160,7 +161,7 @@ impl Combiner {
             return Turn::Alone(None);
         };
         let lane = self.lane(server);
-        let mut state = lane.state();
+        let mut state = lane.0.lock();
         if state.refused.is_some_and(|until| Instant::now() < until) {
             return Turn::Alone(None);
         }
@@ -191,9 +192,7 @@ impl Combiner {
     }
 
     fn lane(&self, server: &Url) -> Arc<Lane> {
-        // No code panics in the middle of a change, so the data is valid even if the lock is
-        // poisoned.
-        let mut lanes = self.lanes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lanes = self.lanes.lock();
         if let Some(lane) = lanes.get(server) {
             return Arc::clone(lane);
         }
@@ -216,16 +215,12 @@ fn parts<'r>(request: &'r Request<'_>) -> Option<(&'r Arc<Session>, u64, [&'r st
 }
 
 impl Lane {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Lets callers send their next commands, so that they become part of the next batch.
     async fn gather(&self, expected: usize) {
         let (mut empty, mut before) = (0, 0);
         while empty < EMPTY_ROUNDS {
             tokio::task::yield_now().await;
-            let now = self.state().waiting.len();
+            let now = self.0.lock().waiting.len();
             empty = if now == before { empty + 1 } else { 0 };
             // In a further round, the callers of the other batch would go first, and both would travel together.
             if now >= BATCH_MAX || empty > 0 && now >= expected {
@@ -238,7 +233,7 @@ impl Lane {
     /// Takes the commands for the next batch. Returns `None` if there are too few. Then the
     /// calling task has to end.
     fn take(&self) -> Option<Batch> {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         if state.senders > 1 && state.waiting.len() < MANY {
             // The other task takes them.
             state.senders -= 1;
@@ -344,7 +339,7 @@ struct Sending(Option<Arc<Lane>>);
 impl Drop for Sending {
     fn drop(&mut self) {
         if let Some(lane) = &self.0 {
-            lane.state().senders -= 1;
+            lane.0.lock().senders -= 1;
         }
     }
 }
@@ -362,7 +357,7 @@ async fn send(transport: Arc<Transport>, server: Url, mut sending: Sending) {
         };
         expected = batch.commands.len();
         if batch.run(&transport, &server).await {
-            lane.state().refused = Some(Instant::now() + REFUSED_PAUSE);
+            lane.0.lock().refused = Some(Instant::now() + REFUSED_PAUSE);
         }
     }
 }

@@ -11,9 +11,10 @@
 //! Watches and long polls have connections of their own. A simulated network has no HTTP/2.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_api::paths;
 use quorate_resolver::Resolver;
 use quorate_resolver::http::Pools;
@@ -51,7 +52,7 @@ enum Version {
 impl Http2 {
     /// Returns the client for this server if it speaks HTTP/2, as far as is known.
     pub(super) fn client(&self, transport: &Transport, server: &Url) -> Option<Arc<Pools>> {
-        let mut servers = self.lock();
+        let mut servers = self.0.lock();
         match servers.get(server) {
             Some(Version::Http2(client)) => return Some(Arc::clone(client)),
             Some(Version::Http1(until)) if Instant::now() < *until => return None,
@@ -68,7 +69,7 @@ impl Http2 {
         transport.spawn(async move {
             let client = connect(&server, limit, access).await;
             if let Some((client, transport)) = client.zip(me.upgrade()) {
-                transport.http2.lock().insert(server, Version::Http2(Arc::new(client)));
+                transport.http2.0.lock().insert(server, Version::Http2(Arc::new(client)));
             }
         });
         None
@@ -76,7 +77,7 @@ impl Http2 {
 
     /// Records that an attempt with this client got no answer.
     pub(super) fn broken(&self, server: &Url, client: &Arc<Pools>) {
-        if let Some(version) = self.lock().get_mut(server)
+        if let Some(version) = self.0.lock().get_mut(server)
             && matches!(version, Version::Http2(current) if Arc::ptr_eq(current, client))
         {
             *version = Version::Http1(Instant::now() + BROKEN_PAUSE);
@@ -85,13 +86,7 @@ impl Http2 {
 
     /// Drops all connections. Requests in flight continue.
     pub(super) fn disconnect_all(&self) {
-        self.lock().clear();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<Url, Version>> {
-        // No code panics in the middle of a change, so the data is valid even if the lock is
-        // poisoned.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().clear();
     }
 }
 

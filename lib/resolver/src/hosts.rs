@@ -21,7 +21,7 @@ impl Resolver {
             let Some(Ok(address)) = words.next().map(str::parse::<IpAddr>) else { continue };
             words.filter_map(storable).for_each(|name| stored.entry(name).or_default().push(address));
         }
-        let mut entries = self.entries();
+        let mut entries = self.0.entries.lock();
         for (name, addresses) in stored {
             let entry = entry_of(&mut entries, &name);
             if entry.addresses.is_empty() {

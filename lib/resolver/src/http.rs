@@ -6,9 +6,9 @@
 use std::collections::VecDeque;
 use std::fmt;
 use std::net::SocketAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use reqwest::{Client, ClientBuilder, IntoUrl, Method, Request, RequestBuilder, Response, Url};
 use tokio::time::Instant;
@@ -88,7 +88,7 @@ impl Pools {
 
     /// By how much the limit of a server has grown. `None` if the server has no pool.
     pub fn extra_time(&self, url: &Url) -> Option<Duration> {
-        let growth = find(&mut self.pools(), url)?.growth;
+        let growth = find(&mut self.pools.lock(), url)?.growth;
         Some(self.first_limit.unwrap_or_default().saturating_mul(growth - 1))
     }
 
@@ -133,12 +133,12 @@ impl Pools {
 
     /// Drops the connections to the server of `url`. Requests in flight continue.
     pub fn disconnect(&self, url: &Url) {
-        self.pools().retain(|(server, _)| !same_server(server, url));
+        self.pools.lock().retain(|(server, _)| !same_server(server, url));
     }
 
     /// Drops all connections. Requests in flight continue.
     pub fn disconnect_all(&self) {
-        self.pools().clear();
+        self.pools.lock().clear();
     }
 
     /// Drops the connections to a server, unless all are younger than `age`. Its limit stays.
@@ -148,7 +148,7 @@ impl Pools {
 
     /// Replaces a server's pool, if `growth` returns a factor for the new one.
     fn rebuild(&self, url: &Url, growth: impl FnOnce(&Pool) -> Option<u32>) {
-        if let Some(pool) = find(&mut self.pools(), url)
+        if let Some(pool) = find(&mut self.pools.lock(), url)
             && let Some(Ok(new)) = growth(pool).map(|growth| self.build(growth))
         {
             *pool = new;
@@ -164,7 +164,7 @@ impl Pools {
     }
 
     fn pool(&self, url: &Url) -> reqwest::Result<Pool> {
-        let mut pools = self.pools();
+        let mut pools = self.pools.lock();
         if let Some(pool) = find(&mut pools, url) {
             return Ok(pool.clone());
         }
@@ -174,10 +174,6 @@ impl Pools {
         }
         pools.push_back((url.clone(), pool.clone()));
         Ok(pool)
-    }
-
-    fn pools(&self) -> MutexGuard<'_, VecDeque<(Url, Pool)>> {
-        self.pools.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

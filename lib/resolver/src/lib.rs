@@ -21,10 +21,11 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
-use std::sync::{Arc, Condvar, LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
+use parking_lot::{Condvar, Mutex};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -131,7 +132,7 @@ impl Resolver {
     /// If no look-up of this name has succeeded yet.
     pub async fn resolve(&self, host: &str) -> io::Result<Vec<IpAddr>> {
         let running = name_of(host).and_then(|name| {
-            let mut entries = self.entries();
+            let mut entries = self.0.entries.lock();
             let entry = self.begin(&mut entries, name, REUSE);
             Some((entry.remaining_wait()?, entry.running.as_ref()?.subscribe()))
         });
@@ -167,7 +168,7 @@ impl Resolver {
     /// Looks up `host` in the background, unless that was done recently.
     pub fn refresh(&self, host: &str) {
         if let Some(name) = name_of(host) {
-            self.begin(&mut self.entries(), name, REFRESH);
+            self.begin(&mut self.0.entries.lock(), name, REFRESH);
         }
     }
 
@@ -177,7 +178,7 @@ impl Resolver {
     /// If there are none.
     pub fn cached(&self, host: &str) -> io::Result<Vec<IpAddr>> {
         let Some(name) = name_of(host) else { return Ok(Vec::from_iter(literal(host))) };
-        let entries = self.entries();
+        let entries = self.0.entries.lock();
         let cause = match entries.get(&name) {
             Some(entry) if !entry.addresses.is_empty() => return Ok(entry.addresses.clone()),
             entry => entry.and_then(|entry| entry.error.as_deref()).unwrap_or("no name server has answered"),
@@ -188,7 +189,7 @@ impl Resolver {
     /// The error of the last look-up of `host`, even if an earlier one has left an address. A slow
     /// look-up counts too, also before its end, because a dead name server causes an error only after 10 s.
     pub fn failure(&self, host: &str) -> Option<String> {
-        let (name, entries) = (name_of(host)?, self.entries());
+        let (name, entries) = (name_of(host)?, self.0.entries.lock());
         let entry = entries.get(&name)?;
         match &entry.error {
             Some(error) => Some(unresolved(&name, error)),
@@ -201,7 +202,7 @@ impl Resolver {
 
     /// Whether connections to `host` still wait for its first look-up.
     pub fn is_pending(&self, host: &str) -> bool {
-        name_of(host).is_some_and(|name| self.entries().get(&name).is_some_and(Entry::is_pending))
+        name_of(host).is_some_and(|name| self.0.entries.lock().get(&name).is_some_and(Entry::is_pending))
     }
 
     /// Looks up all `hosts` at once. Blocks until one has an address, or all have failed, and then
@@ -213,7 +214,7 @@ impl Resolver {
             names.iter().filter_map(|name| entries.get(name)).any(test)
         };
         let wait_while = |limit, test: &dyn Fn(&Entries) -> bool| {
-            drop(self.0.finished.wait_timeout_while(self.entries(), limit, |entries| test(entries)));
+            self.0.finished.wait_while_for(&mut self.0.entries.lock(), |entries| test(entries), limit);
         };
         if names.len() == hosts.len() {
             wait_while(FIRST_WAIT, &|entries| {
@@ -233,17 +234,13 @@ impl Resolver {
         let (resolver, asked) = (self.clone(), name.clone());
         let spawned = std::thread::Builder::new().name("lookup".to_owned()).spawn(move || {
             let answer = (resolver.0.query)(&asked);
-            entry_of(&mut resolver.entries(), &asked).finish(&asked, answer);
+            entry_of(&mut resolver.0.entries.lock(), &asked).finish(&asked, answer);
             resolver.0.finished.notify_all();
         });
         if let Err(error) = spawned {
             entry.finish(&name, Err(error));
         }
         entry
-    }
-
-    fn entries(&self) -> MutexGuard<'_, Entries> {
-        self.0.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -17,13 +17,13 @@ impl Scripted {
     fn new() -> Self {
         let (answers, next) = mpsc::channel();
         let next = Mutex::new(next);
-        let query = move |_: &str| next.lock().unwrap().recv().map_err(io::Error::other)?;
+        let query = move |_: &str| next.lock().recv().map_err(io::Error::other)?;
         Self { resolver: Resolver::new(query), answers }
     }
 
     /// Ends the running look-up of `db1`.
     async fn answer(&self, answer: io::Result<Vec<IpAddr>>) {
-        let mut running = self.resolver.entries()["db1"].running.as_ref().unwrap().subscribe();
+        let mut running = self.resolver.0.entries.lock()["db1"].running.as_ref().unwrap().subscribe();
         self.answers.send(answer).unwrap();
         running.changed().await.unwrap_err();
     }
@@ -54,7 +54,7 @@ async fn only_a_good_answer_replaces_an_address() {
         (Ok(vec![NEW]), Some(NEW)),
     ] {
         dns.answer(answer).await;
-        entry_of(&mut dns.resolver.entries(), "db1").began = None;
+        entry_of(&mut dns.resolver.0.entries.lock(), "db1").began = None;
         assert_eq!(dns.resolver.resolve("db1").await.ok(), expected.map(|ip| vec![ip]));
     }
 }
@@ -65,7 +65,7 @@ async fn retries_reuse_a_recent_result() {
     let retry = async || {
         let error = resolver.resolve("db1").await.unwrap_err();
         assert_eq!(resolver.failure("db1"), Some(error.to_string()));
-        resolver.entries()["db1"].began.unwrap()
+        resolver.0.entries.lock()["db1"].began.unwrap()
     };
     let (first, second) = (retry().await, retry().await);
     assert!(second == first || second >= first + REUSE);
@@ -76,7 +76,7 @@ async fn a_slow_look_up_is_a_failure_until_a_quick_one_follows() {
     let dns = Scripted::new();
     let begin_at = |time| {
         dns.resolver.refresh("db1");
-        entry_of(&mut dns.resolver.entries(), "db1").began = Some(time);
+        entry_of(&mut dns.resolver.0.entries.lock(), "db1").began = Some(time);
     };
     begin_at(Instant::now() - REFRESH);
     assert!(dns.resolver.failure("db1").is_some(), "it still runs");

@@ -22,12 +22,13 @@ use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::runtime::{Builder, Handle, RuntimeFlavor};
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
@@ -112,7 +113,7 @@ impl Standby {
     /// The time since the last pulse, while the standby thread runs the covered tasks.
     pub fn stall(&self) -> Option<Duration> {
         let shared = self.0.as_ref().filter(|shared| shared.side() == Side::Standby)?;
-        Some(lock(&shared.last_pulse).elapsed())
+        Some(shared.last_pulse.lock().elapsed())
     }
 }
 
@@ -176,7 +177,7 @@ impl Shared {
     }
 
     fn tasks(&self) -> Vec<Arc<Task>> {
-        lock(&self.tasks).values().cloned().collect()
+        self.tasks.lock().values().cloned().collect()
     }
 
     fn move_to(&self, side: Side) {
@@ -194,7 +195,7 @@ async fn pulse(shared: Weak<Shared>, period: Duration) {
     let has_workers = Handle::current().runtime_flavor() != RuntimeFlavor::CurrentThread;
     while let Some(shared) = shared.upgrade() {
         if !has_workers || shared.tasks().iter().filter(|task| !task.ping()).count() == 0 {
-            *lock(&shared.last_pulse) = Instant::now();
+            *shared.last_pulse.lock() = Instant::now();
         }
         drop(shared);
         tokio::time::sleep(period).await;
@@ -205,7 +206,7 @@ async fn pulse(shared: Weak<Shared>, period: Duration) {
 async fn watch(shared: Weak<Shared>, period: Duration) {
     let mut last_stall = Instant::now();
     while let Some(shared) = shared.upgrade() {
-        let patience = (2 * period).checked_sub(lock(&shared.last_pulse).elapsed());
+        let patience = (2 * period).checked_sub(shared.last_pulse.lock().elapsed());
         if patience.is_none() {
             last_stall = Instant::now();
             shared.move_to(Side::Standby);
@@ -215,8 +216,4 @@ async fn watch(shared: Weak<Shared>, period: Duration) {
         drop(shared);
         tokio::time::sleep(patience.unwrap_or(period)).await;
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

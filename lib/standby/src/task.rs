@@ -8,15 +8,16 @@
 
 use std::future::poll_fn;
 use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 
-use super::{SCOPE, Scope, Shared, Side, lock};
+use super::{SCOPE, Scope, Shared, Side};
 
 pub(super) struct Task {
     pub(super) shared: Arc<Shared>,
@@ -48,7 +49,7 @@ impl Task {
         let id = shared.next_id.fetch_add(1, Ordering::Relaxed);
         let slot = Mutex::new(Slot { future: Some(future), ..Slot::default() });
         let task = Arc::new(Self { shared, id, slot });
-        lock(&task.shared.tasks).insert(id, Arc::clone(&task));
+        task.shared.tasks.lock().insert(id, Arc::clone(&task));
         // After the insertion, so that no move misses the task.
         if task.shared.side() == Side::Standby {
             task.wake(Side::Standby);
@@ -58,7 +59,7 @@ impl Task {
 
     /// Makes the driver on `side` run. That on the standby thread starts when it is first needed.
     pub(super) fn wake(self: &Arc<Self>, side: Side) {
-        let mut slot = lock(&self.slot);
+        let mut slot = self.slot.lock();
         let starts = side == Side::Standby && !std::mem::replace(&mut slot.has_standby_driver, true);
         let waker = slot.wakers[side as usize].take();
         drop(slot);
@@ -70,25 +71,25 @@ impl Task {
 
     /// Wakes the driver at home. Returns whether it has run since the last call.
     pub(super) fn ping(self: &Arc<Self>) -> bool {
-        let has_run = !std::mem::replace(&mut lock(&self.slot).is_pinged, true);
+        let has_run = !std::mem::replace(&mut self.slot.lock().is_pinged, true);
         self.wake(Side::Home);
         has_run
     }
 
     pub(super) fn is_covered(&self) -> bool {
-        lock(&self.slot).phase == Phase::Covered
+        self.slot.lock().phase == Phase::Covered
     }
 
     /// Ends the cover. Only the future calls this, while it is polled.
     pub(super) fn leave(&self) {
-        lock(&self.shared.tasks).remove(&self.id);
-        let mut slot = lock(&self.slot);
+        self.shared.tasks.lock().remove(&self.id);
+        let mut slot = self.slot.lock();
         slot.phase = slot.phase.max(Phase::Left);
     }
 
     fn end(&self) {
-        lock(&self.shared.tasks).remove(&self.id);
-        let slot = std::mem::replace(&mut *lock(&self.slot), Slot { phase: Phase::Ended, ..Slot::default() });
+        self.shared.tasks.lock().remove(&self.id);
+        let slot = std::mem::replace(&mut *self.slot.lock(), Slot { phase: Phase::Ended, ..Slot::default() });
         slot.wakers.into_iter().flatten().for_each(Waker::wake);
     }
 
@@ -101,7 +102,7 @@ impl Task {
 
     /// Polls the future if it is the turn of `side`. Is ready when the cover has ended.
     fn poll(self: &Arc<Self>, side: Side, context: &mut Context<'_>) -> Poll<()> {
-        let mut slot = lock(&self.slot);
+        let mut slot = self.slot.lock();
         slot.is_pinged &= side != Side::Home;
         slot.wakers[side as usize].get_or_insert_with(|| context.waker().clone()).clone_from(context.waker());
         let future = match slot.phase {
@@ -116,7 +117,7 @@ impl Task {
             self.end();
             return Poll::Ready(());
         }
-        let mut slot = lock(&self.slot);
+        let mut slot = self.slot.lock();
         if slot.phase == Phase::Ended {
             return Poll::Ready(());
         }
@@ -137,7 +138,7 @@ struct HomeDriver(Arc<Task>);
 impl HomeDriver {
     async fn run(self) {
         poll_fn(|context| self.0.poll(Side::Home, context)).await;
-        let uncovered = lock(&self.0.slot).future.take();
+        let uncovered = self.0.slot.lock().future.take();
         if let Some(future) = uncovered {
             future.await;
         }

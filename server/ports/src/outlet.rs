@@ -15,9 +15,10 @@ use std::collections::VecDeque;
 use std::io;
 use std::os::fd::{AsFd as _, BorrowedFd};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use parking_lot::{Condvar, Mutex};
 use quorate_machine::secrets;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::Errno;
@@ -151,7 +152,7 @@ impl Outlet {
         if !matches!(self.0.target, Target::Stdout) && secrets::contains(&text) {
             text = secrets::redact(&String::from_utf8_lossy(&text)).into_owned().into_bytes();
         }
-        let mut queue = self.0.queue();
+        let mut queue = self.0.queue.lock();
         let has_room =
             queue.lines.is_empty() || queue.lines.len() < MAX_LINES && queue.bytes + text.len() <= MAX_BYTES;
         if !has_room {
@@ -175,12 +176,11 @@ impl Outlet {
     /// Waits until every queued line is written or lost. Returns whether that happened within
     /// `limit`.
     pub fn flush(&self, limit: Duration) -> bool {
-        let queue = self.0.queue();
+        let mut queue = self.0.queue.lock();
         let busy = |queue: &mut Queue| {
             queue.running && (queue.writing || !queue.lines.is_empty() || queue.dropped > 0)
         };
-        let waited = self.0.done.wait_timeout_while(queue, limit, busy);
-        !waited.unwrap_or_else(PoisonError::into_inner).1.timed_out()
+        !self.0.done.wait_while_for(&mut queue, busy, limit).timed_out()
     }
 
     /// The number of lines that were dropped or could not be written since the start of the
@@ -199,10 +199,6 @@ struct Missing {
 }
 
 impl Shared {
-    fn queue(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn run(&self) {
         let _running = Running(self);
         let (mut missing, mut torn) = (Missing::default(), false);
@@ -216,7 +212,7 @@ impl Shared {
                     self.lost.fetch_add(1, Ordering::Relaxed);
                 }
             }
-            self.queue().writing = false;
+            self.queue.lock().writing = false;
             self.done.notify_all();
         }
     }
@@ -224,7 +220,7 @@ impl Shared {
     /// Waits for the next line. If lines are `missing`, this returns an empty line after [`RETRY`],
     /// so that the caller tries again to report them.
     fn next(&self, missing: bool) -> Line {
-        let mut queue = self.queue();
+        let mut queue = self.queue.lock();
         loop {
             if let Some(line) = queue.lines.pop_front() {
                 queue.bytes -= line.text.len();
@@ -236,12 +232,10 @@ impl Shared {
                 return Line { dropped: std::mem::take(&mut queue.dropped), text: Vec::new() };
             }
             if !missing {
-                queue = self.wanted.wait(queue).unwrap_or_else(PoisonError::into_inner);
+                self.wanted.wait(&mut queue);
                 continue;
             }
-            let (woken, waited) =
-                self.wanted.wait_timeout(queue, RETRY).unwrap_or_else(PoisonError::into_inner);
-            queue = woken;
+            let waited = self.wanted.wait_for(&mut queue, RETRY);
             if waited.timed_out() && queue.lines.is_empty() {
                 queue.writing = true;
                 return Line::default();
@@ -284,7 +278,7 @@ struct Running<'a>(&'a Shared);
 
 impl Drop for Running<'_> {
     fn drop(&mut self) {
-        let mut queue = self.0.queue();
+        let mut queue = self.0.queue.lock();
         (queue.running, queue.writing) = (false, false);
         drop(queue);
         self.0.done.notify_all();

@@ -61,10 +61,6 @@ pub(super) struct Client<'a> {
 }
 
 impl Clients {
-    fn list(&self) -> MutexGuard<'_, List> {
-        self.0.lock()
-    }
-
     pub(super) fn add(&self, address: Option<SocketAddr>, local: SocketAddr) -> Client<'_> {
         let profile = Profile {
             address,
@@ -83,7 +79,7 @@ impl Clients {
             user: None,
         };
         let profile = Arc::new(Mutex::new(profile));
-        let mut list = self.list();
+        let mut list = self.0.lock();
         list.opened += 1;
         let id = list.opened;
         list.open.insert(id, Arc::clone(&profile));
@@ -92,7 +88,7 @@ impl Clients {
 
     /// The number of connections since the start.
     pub(super) fn opened(&self) -> i64 {
-        self.list().opened
+        self.0.lock().opened
     }
 }
 
@@ -126,7 +122,7 @@ impl Client<'_> {
             (b"INFO", []) => Reply::Verbatim(self.profile().line(self.id)),
             (b"LIST", []) => {
                 let token = self.profile().token();
-                let list = self.clients.list();
+                let list = self.clients.0.lock();
                 let all = list.open.iter().map(|(id, other)| (*id, other.lock()));
                 let seen = all.filter(|(_, other)| sees_all || other.token() == token);
                 Reply::Verbatim(seen.map(|(id, other)| other.line(id)).collect())
@@ -138,7 +134,7 @@ impl Client<'_> {
 
 impl Drop for Client<'_> {
     fn drop(&mut self) {
-        self.clients.list().open.remove(&self.id);
+        self.clients.0.lock().open.remove(&self.id);
     }
 }
 

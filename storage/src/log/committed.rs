@@ -6,7 +6,6 @@
 //! would continue with a state that differs from the primary's.
 
 use std::io;
-use std::sync::PoisonError;
 
 use super::{DeltaLog, State, describe};
 use crate::raft_types::{LogId, Vote};
@@ -15,7 +14,7 @@ impl DeltaLog {
     /// Records that the entry was applied, or is covered by an installed snapshot. It is therefore
     /// committed.
     pub fn note_applied(&self, id: LogId) {
-        let mut applied = self.inner.applied.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut applied = self.inner.applied.lock();
         *applied = (*applied).max(Some(id));
     }
 
@@ -72,7 +71,7 @@ impl DeltaLog {
 
     /// The last entry of this log that this server knows to be committed.
     fn committed_in(&self, state: &State) -> Option<LogId> {
-        let applied = *self.inner.applied.lock().unwrap_or_else(PoisonError::into_inner);
+        let applied = *self.inner.applied.lock();
         let log = state.log.extent();
         let marked = log.committed.max(log.purged);
         // An installed snapshot can be ahead of the log. The log may then contain entries that were

@@ -5,10 +5,11 @@
 //! wait for it.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use openraft::storage::IOFlushed;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
@@ -54,7 +55,7 @@ impl SyncProgress {
 
     /// Reserves the next sync. Returns false if one is running.
     pub(super) fn try_start(&self) -> bool {
-        let mut running = self.running();
+        let mut running = self.running.lock();
         let free = running.is_none();
         running.get_or_insert_with(Instant::now);
         free
@@ -62,15 +63,11 @@ impl SyncProgress {
 
     /// The duration of the current sync so far.
     pub(super) fn sync_time(&self) -> Option<Duration> {
-        self.running().map(|begun| begun.elapsed())
+        self.running.lock().map(|begun| begun.elapsed())
     }
 
     pub(super) fn synced(&self) -> MutexGuard<'_, LogMark> {
-        self.synced.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn running(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+        self.synced.lock()
     }
 
     /// Fails the log; the first error is kept. A failed sync is never retried, because the kernel
@@ -144,7 +141,7 @@ impl SyncCallback {
                 let before = std::mem::replace(&mut *self.progress.synced(), self.mark.clone());
                 assert!(before.end <= self.mark.end, "syncs of the log end out of order");
                 // Before anything is acknowledged: the mark must cover all acknowledged writes.
-                self.progress.mark.lock().unwrap_or_else(PoisonError::into_inner).note(&self.mark);
+                self.progress.mark.lock().note(&self.mark);
                 self.progress.durable.send_if_modified(|durable| {
                     if let Ok(upto) = durable {
                         *upto = self.upto.max(*upto);
@@ -160,7 +157,7 @@ impl SyncCallback {
                 Err(e) => Err(io::Error::new(e.kind(), e.to_string())),
             });
         }
-        let begun = self.progress.running().take();
+        let begun = self.progress.running.lock().take();
         if let Some(begun) = begun {
             self.progress.report(|observer| observer.synced(begun.elapsed()));
         }

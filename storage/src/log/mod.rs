@@ -25,12 +25,13 @@ mod tests;
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::{Stream, TryStreamExt as _, stream};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -109,7 +110,8 @@ pub struct DeltaLog {
 }
 
 struct Inner {
-    state: Mutex<State>,
+    /// The standard mutex, because a panic must poison it.
+    state: std::sync::Mutex<State>,
     progress: Arc<SyncProgress>,
     /// The last applied entry. It is committed, even if its commit mark was lost.
     applied: Mutex<Option<LogId>>,
@@ -142,7 +144,7 @@ impl DeltaLog {
         let state = State { log, end, written: 0, waiters: Vec::new(), times: CommitTimes::default() };
         let inner = Arc::new(Inner {
             progress: SyncProgress::new(mark, state.mark()),
-            state: Mutex::new(state),
+            state: std::sync::Mutex::new(state),
             applied: Mutex::default(),
             overwritten: OnceLock::new(),
         });
@@ -315,8 +317,8 @@ impl DeltaLog {
 impl Inner {
     /// Locks the state. If another thread panicked while it held the lock, the state may be
     /// inconsistent, so the log fails.
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(|poisoned: PoisonError<_>| {
+    fn lock(&self) -> std::sync::MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(|poisoned| {
             self.progress.fail(&io::Error::other("a thread panicked while it was writing to the log"));
             poisoned.into_inner()
         })

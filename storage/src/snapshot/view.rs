@@ -15,9 +15,10 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::io::{self, BufReader, BufWriter, Read, Seek as _, Write as _};
 use std::ops::{Bound, Range};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rustix::fs::OFlags;
 use tokio::time::Instant;
 
@@ -100,24 +101,24 @@ impl OldRows {
 
     /// For how long the reader has made progress.
     pub(crate) fn reading_time(&self) -> Duration {
-        let span = &self.progress().span;
+        let span = &self.progress.lock().span;
         span.end - span.start
     }
 
     /// The disk space that the end of the reader will free.
     pub(crate) fn saved_bytes(&self) -> u64 {
-        self.progress().saved_bytes
+        self.progress.lock().saved_bytes
     }
 
     /// Saves the rows that a flush is about to change. The `keys` are in order.
     ///
     /// The scratch file takes the space above the `reserve`, or else half of the free space.
     pub(crate) fn save(&self, store: &dyn Store, keys: impl Iterator<Item = Vec<u8>>, reserve: u64) {
-        let read_upto = match &*self.progress() {
+        let read_upto = match &*self.progress.lock() {
             Progress { failure: Some(_), .. } => return,
             progress => progress.read_upto.clone(),
         };
-        let mut saved = self.saved.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut saved = self.saved.lock();
         let mut keys = keys.filter(|key| read_upto.is_before(key) && saved.insert(key)).peekable();
         if keys.peek().is_none() {
             return;
@@ -125,11 +126,11 @@ impl OldRows {
         sometimes::FLUSH_BESIDE_SNAPSHOT.reach();
         match self.append_run(store, keys, reserve) {
             Ok(run) => {
-                let mut progress = self.progress();
+                let mut progress = self.progress.lock();
                 progress.saved_bytes = run.end;
                 progress.new_runs.push(run);
             }
-            Err(error) => self.progress().failure = Some(error),
+            Err(error) => self.progress.lock().failure = Some(error),
         }
     }
 
@@ -139,7 +140,7 @@ impl OldRows {
         keys: impl Iterator<Item = Vec<u8>>,
         reserve: u64,
     ) -> io::Result<Range<u64>> {
-        let mut slot = self.file();
+        let mut slot = self.file.lock();
         let file = match &mut *slot {
             Some(file) => file,
             None => slot.insert(self.create_file()?),
@@ -183,14 +184,6 @@ impl OldRows {
         );
         Err(io::Error::new(io::ErrorKind::StorageFull, text))
     }
-
-    fn file(&self) -> MutexGuard<'_, Option<Box<dyn File>>> {
-        self.file.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn progress(&self) -> MutexGuard<'_, Progress> {
-        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 /// The unread bytes of one run.
@@ -202,7 +195,7 @@ struct Run {
 impl Read for Run {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let length = (self.bytes.end - self.bytes.start).min(buffer.len() as u64) as usize;
-        let file = self.old.file();
+        let file = self.old.file.lock();
         file.as_ref()
             .expect("a run is in the file")
             .read_exact_at(&mut buffer[..length], self.bytes.start)?;
@@ -282,7 +275,7 @@ impl FlushedRows {
     }
 
     fn take_runs(&mut self) -> io::Result<()> {
-        let mut progress = self.old.progress();
+        let mut progress = self.old.progress.lock();
         if let Some(error) = &progress.failure {
             return Err(io::Error::new(error.kind(), error.to_string()));
         }

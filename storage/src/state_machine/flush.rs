@@ -1,8 +1,8 @@
 //! Flushes: writes the changed rows to the tables, after the log has synced their entries.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use quorate_machine::versions::VERSION_3;
@@ -157,7 +157,7 @@ impl State {
         while !self.replica()?.rows_mut().release_frozen(STEP) {
             tokio::task::yield_now().await;
         }
-        *self.shared.last_flush.lock().unwrap_or_else(PoisonError::into_inner) = meta.clone();
+        *self.shared.last_flush.lock() = meta.clone();
         self.reading().took = Duration::ZERO;
         self.shared.room.notify_waiters();
         Ok(meta)

@@ -2,10 +2,11 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use super::{Applied, Positions, Replica, State, damaged, to_the_end};
@@ -133,7 +134,7 @@ impl State {
         let dir = self.shared.dir.join(format!("state-{}", next_number(fs, &self.shared.dir)?));
         // The snapshot has been verified, so only the disk can still fail.
         let store = self.write_tables(&verified, &dir).inspect_err(|error| {
-            self.failed_builds().push(io::Error::new(error.kind(), error.to_string()));
+            self.shared.failed_builds.lock().push(io::Error::new(error.kind(), error.to_string()));
             // The next start removes any leftovers.
             let _ = fs.remove_dir_all(&dir);
         })?;
@@ -160,18 +161,14 @@ impl State {
     /// # Errors
     /// That of a build, if several could not write their tables. The node must then stop.
     pub fn check_builds(&self) -> io::Result<()> {
-        self.failed_builds().get(MAX_FAILED_BUILDS - 1).map_or(Ok(()), |error| {
+        self.shared.failed_builds.lock().get(MAX_FAILED_BUILDS - 1).map_or(Ok(()), |error| {
             let text = format!("{MAX_FAILED_BUILDS} snapshots could not be installed: {error}");
             Err(io::Error::new(error.kind(), text))
         })
     }
 
-    fn failed_builds(&self) -> MutexGuard<'_, Vec<io::Error>> {
-        self.shared.failed_builds.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn skipping(&self) -> MutexGuard<'_, Skipping> {
-        self.shared.skipping.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.skipping.lock()
     }
 
     /// Stops applying entries until [`Self::resume`]. Returns the last applied one.
@@ -273,7 +270,7 @@ impl State {
             std::mem::replace(&mut *current, replica)
         };
         self.shared.switches.fetch_add(1, Ordering::SeqCst);
-        *self.shared.last_flush.lock().unwrap_or_else(PoisonError::into_inner) = meta.clone();
+        *self.shared.last_flush.lock() = meta.clone();
         let applied = Applied { log_id: meta.applied, revision: meta.revision };
         applied.log_id.into_iter().for_each(|id| self.shared.log.note_applied(id));
         *self.positions() = Positions::at(&applied);
@@ -362,7 +359,7 @@ pub struct Built {
 
 impl Built {
     fn take_store(&mut self) -> Option<Box<dyn Store>> {
-        self.store.get_mut().unwrap_or_else(PoisonError::into_inner).take()
+        self.store.get_mut().take()
     }
 
     /// The snapshot's position.

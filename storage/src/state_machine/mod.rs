@@ -26,9 +26,10 @@ use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, TryLockError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_machine::{Checkpoint, Reader, Registry};
 use quorate_service::Millis;
 use quorate_standby as standby;
@@ -184,7 +185,7 @@ struct Shared {
     _lock: Box<dyn File>,
     log: DeltaLog,
     registry: Registry,
-    replica: Mutex<Replica>,
+    replica: std::sync::Mutex<Replica>,
     /// See [`Activity::steps`].
     steps: AtomicU64,
     /// See [`State::command_time`], in nanoseconds.
@@ -255,7 +256,7 @@ impl State {
                 _lock: lock,
                 log,
                 registry,
-                replica: Mutex::new(replica),
+                replica: std::sync::Mutex::new(replica),
                 steps: AtomicU64::new(0),
                 command_nanos: AtomicU64::new(0),
                 slow_reads,
@@ -369,7 +370,7 @@ impl State {
         Ok(self.replica()?.rows().store().handle())
     }
 
-    fn replica(&self) -> io::Result<MutexGuard<'_, Replica>> {
+    fn replica(&self) -> io::Result<std::sync::MutexGuard<'_, Replica>> {
         if let Some(evidence) = self.shared.log.overwritten() {
             return Err(damaged(evidence));
         }
@@ -402,7 +403,7 @@ impl State {
 
     /// Looks at the work on the state, without waiting for it.
     pub fn activity(&self) -> Activity {
-        let is_locked = matches!(self.shared.replica.try_lock(), Err(TryLockError::WouldBlock));
+        let is_locked = matches!(self.shared.replica.try_lock(), Err(std::sync::TryLockError::WouldBlock));
         Activity { steps: self.steps(), is_locked }
     }
 
@@ -456,7 +457,7 @@ impl State {
         &self,
         work: impl FnOnce() -> io::Result<R> + Send + 'static,
     ) -> io::Result<R> {
-        *self.writing() = Some(Instant::now());
+        *self.shared.writing.lock() = Some(Instant::now());
         self.fs().wait(Part::Tables).await;
         self.run_now(work).await
     }
@@ -466,19 +467,15 @@ impl State {
         &self,
         work: impl FnOnce() -> io::Result<R> + Send + 'static,
     ) -> io::Result<R> {
-        self.writing().get_or_insert_with(Instant::now);
+        self.shared.writing.lock().get_or_insert_with(Instant::now);
         let result = self.blocking().run(work).await;
-        *self.writing() = None;
+        *self.shared.writing.lock() = None;
         result?
-    }
-
-    fn writing(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.shared.writing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// How long the current write of tables has taken; `None` if none is running.
     pub fn write_time(&self) -> Option<Duration> {
-        self.writing().map(|begun| begun.elapsed())
+        self.shared.writing.lock().map(|begun| begun.elapsed())
     }
 
     /// Subscribes to the position of the last applied entry.
@@ -505,12 +502,12 @@ impl State {
 
     /// The position of the last flush.
     pub fn last_flush(&self) -> FlushMeta {
-        self.shared.last_flush.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.shared.last_flush.lock().clone()
     }
 
     /// The revision of the last flush.
     pub fn flushed_revision(&self) -> u64 {
-        self.shared.last_flush.lock().unwrap_or_else(PoisonError::into_inner).revision
+        self.shared.last_flush.lock().revision
     }
 
     /// How long the last flush took.

@@ -2,8 +2,8 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::{MutexGuard, PoisonError};
 
+use parking_lot::MutexGuard;
 use quorate_machine::delta::EntryReader;
 
 use super::{Applied, State, damaged};
@@ -107,7 +107,7 @@ impl State {
     }
 
     pub(super) fn positions(&self) -> MutexGuard<'_, Positions> {
-        self.shared.positions.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.positions.lock()
     }
 
     /// Counts the deltas in the entries from `first` up to the known positions.

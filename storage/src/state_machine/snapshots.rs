@@ -2,9 +2,10 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::MutexGuard;
 use quorate_machine::versions::VERSION_6;
 
 use super::install::remove_finished;
@@ -101,6 +102,6 @@ impl State {
     }
 
     pub(super) fn reading(&self) -> MutexGuard<'_, Reading> {
-        self.shared.reading.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.reading.lock()
     }
 }

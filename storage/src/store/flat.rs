@@ -6,9 +6,10 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::{Bound, RangeBounds as _};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quorate_service::codec;
 use serde::{Deserialize, Serialize};
 
@@ -54,10 +55,6 @@ impl FlatStore {
     pub(crate) fn exists(fs: &dyn FileSystem, dir: &Path) -> io::Result<bool> {
         fs.exists(&dir.join(FILE))
     }
-
-    fn contents(&self) -> MutexGuard<'_, Contents> {
-        self.contents.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 fn decode(file: &[u8]) -> Option<Contents> {
@@ -75,11 +72,11 @@ impl Store for FlatStore {
     }
 
     fn meta(&self) -> io::Result<Option<FlushMeta>> {
-        Ok(self.contents().meta.clone())
+        Ok(self.contents.lock().meta.clone())
     }
 
     fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        Ok(self.contents().rows.get(key).map(|value| value.to_vec()))
+        Ok(self.contents.lock().rows.get(key).map(|value| value.to_vec()))
     }
 
     fn scan(&self, from: Bound<&[u8]>, to: Bound<&[u8]>) -> Box<dyn Iterator<Item = io::Result<LazyRow>>> {
@@ -87,7 +84,7 @@ impl Store for FlatStore {
         let within = (Bound::Unbounded, to.map(Bytes::copy_from_slice));
         // Looks up each row separately, because most scans end after a few rows.
         Box::new(std::iter::from_fn(move || {
-            let contents = store.contents();
+            let contents = store.contents.lock();
             let mut rest = contents.rows.range::<Bytes, _>((from.as_ref(), Bound::Unbounded));
             let (key, value) = rest.next().filter(|(key, _)| within.contains(*key))?;
             from = Bound::Excluded(key.clone());
@@ -96,7 +93,7 @@ impl Store for FlatStore {
     }
 
     fn flush(&self, changes: &mut dyn Iterator<Item = Change<'_>>, meta: &FlushMeta) -> io::Result<()> {
-        let mut contents = self.contents();
+        let mut contents = self.contents.lock();
         for (key, value) in changes {
             match value {
                 Some(value) => contents.rows.insert(key.into(), Bytes::copy_from_slice(value)),
@@ -110,28 +107,28 @@ impl Store for FlatStore {
 
     fn fill(&self, rows: &[(&[u8], &[u8])]) -> io::Result<()> {
         let copy = Bytes::copy_from_slice;
-        self.contents().rows.extend(rows.iter().map(|(key, value)| (copy(key), copy(value))));
+        self.contents.lock().rows.extend(rows.iter().map(|(key, value)| (copy(key), copy(value))));
         Ok(())
     }
 
     fn sync(&self) -> io::Result<()> {
         self.check_writable()?;
-        let record = codec::encode(&*self.contents());
+        let record = codec::encode(&*self.contents.lock());
         let file = [&crc32fast::hash(&record).to_le_bytes()[..], &record].concat();
         files::write_atomically(&*self.fs, &self.dir.join(FILE), &file)
-            .inspect_err(|e| self.contents().failure = Some((e.kind(), e.to_string())))
+            .inspect_err(|e| self.contents.lock().failure = Some((e.kind(), e.to_string())))
     }
 
     fn check_writable(&self) -> io::Result<()> {
-        self.contents().failure.clone().map_or(Ok(()), |(kind, text)| Err(io::Error::new(kind, text)))
+        self.contents.lock().failure.clone().map_or(Ok(()), |(kind, text)| Err(io::Error::new(kind, text)))
     }
 
     fn separates_values(&self) -> bool {
-        self.contents().separates_values
+        self.contents.lock().separates_values
     }
 
     fn separate_values(&self) -> io::Result<()> {
-        self.contents().separates_values = true;
+        self.contents.lock().separates_values = true;
         Ok(())
     }
 

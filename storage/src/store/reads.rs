@@ -1,7 +1,8 @@
 //! Lets the writer of a store keep the readers out for a moment.
 
 use std::io;
-use std::sync::{PoisonError, RwLock};
+
+use parking_lot::RwLock;
 
 /// Each read of a page goes through this lock. Its flag is set while rows may be missing in memory.
 #[derive(Default)]
@@ -9,7 +10,7 @@ pub(super) struct Reads(RwLock<bool>);
 
 impl Reads {
     pub(super) fn run<R>(&self, read: impl FnOnce() -> io::Result<R>) -> io::Result<R> {
-        let is_incomplete = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let is_incomplete = self.0.read();
         if *is_incomplete {
             return Err(io::Error::other("a compaction of the tables failed; restart the server"));
         }
@@ -18,7 +19,7 @@ impl Reads {
 
     /// Runs `work` while no read runs. If it fails or panics, so do all later reads.
     pub(super) fn exclude(&self, work: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
-        let mut is_incomplete = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut is_incomplete = self.0.write();
         *is_incomplete = true;
         work().inspect(|()| *is_incomplete = false)
     }

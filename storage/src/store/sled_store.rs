@@ -10,8 +10,9 @@ use std::cell::Cell;
 use std::io;
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
 use quorate_service::codec;
 use sled::{InlineArray, Tree};
 
@@ -57,7 +58,7 @@ impl Shared {
 
 impl Drop for Shared {
     fn drop(&mut self) {
-        if let Ok(writer) = take(self.writer.get_mut().unwrap_or_else(PoisonError::into_inner))
+        if let Ok(writer) = take(self.writer.get_mut())
             && let Err(error) = catching(&self.dir, "close", || writer.close())
         {
             tracing::warn!(%error, "tables not closed; they keep their last flush");
@@ -111,7 +112,7 @@ impl SledStore {
 
     /// Lends the writer to `work`. If that fails, all later calls return the same error.
     fn write(&self, what: &str, work: impl FnOnce(Writer) -> io::Result<Writer>) -> io::Result<()> {
-        let mut slot = self.shared.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slot = self.shared.writer.lock();
         *slot = take(&mut slot).and_then(|writer| catching(self.dir(), what, || work(writer)));
         slot.as_ref().map(|_| ()).map_err(|error| io::Error::new(error.kind(), error.to_string()))
     }
@@ -210,7 +211,7 @@ impl Store for SledStore {
     }
 
     fn wants_compaction(&self) -> bool {
-        self.shared.writer.try_lock().is_ok_and(|slot| slot.as_ref().is_ok_and(Writer::wants_compaction))
+        self.shared.writer.try_lock().is_some_and(|slot| slot.as_ref().is_ok_and(Writer::wants_compaction))
     }
 
     fn compact(&self, free: u64) -> io::Result<()> {
@@ -236,7 +237,7 @@ impl Store for SledStore {
 
     fn abandon(self: Box<Self>) {
         // The error may not have come from this store, so the writer may still exist.
-        drop(take(&mut self.shared.writer.lock().unwrap_or_else(PoisonError::into_inner)));
+        drop(take(&mut self.shared.writer.lock()));
         // Truncate the files, because deleted files use disk space for as long as sled has them
         // open.
         if let Err(e) = files::empty_tree(self.dir()) {

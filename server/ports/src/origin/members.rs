@@ -3,11 +3,12 @@
 
 use std::cmp::Reverse;
 use std::net::{Ipv4Addr, Ipv6Addr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::{Method, Request, header};
+use parking_lot::Mutex;
 use quorate_api::paths;
 use tokio::time::Instant;
 
@@ -38,14 +39,10 @@ impl PartialEq for MemberOrigins {
 impl Eq for MemberOrigins {}
 
 impl MemberOrigins {
-    fn seen(&self) -> MutexGuard<'_, Vec<Seen>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records the URLs that the members have at the time `now`. A URL with a path is ignored,
     /// because its server shares the origin with other programs.
     pub fn update(&self, urls: impl IntoIterator<Item = String>, now: Instant) {
-        let mut seen = self.seen();
+        let mut seen = self.0.lock();
         for origin in urls.into_iter().filter_map(|url| Origin::parse(url.trim_end_matches('/'))) {
             seen.retain(|old| old.origin != origin);
             seen.push(Seen { origin, last: now });
@@ -57,7 +54,7 @@ impl MemberOrigins {
 
     /// Whether a page of this origin comes from a member.
     pub(super) fn contains(&self, page: &Origin) -> bool {
-        self.seen().iter().any(|Seen { origin, .. }| {
+        self.0.lock().iter().any(|Seen { origin, .. }| {
             let is_same_host =
                 origin.host == page.host || is_localhost(&origin.host) && is_localhost(&page.host);
             is_same_host && origin.scheme == page.scheme && origin.port == page.port
@@ -75,7 +72,7 @@ impl MemberOrigins {
             };
             Some(format!("{scheme}://{host}:{}", (*port)?))
         };
-        self.seen().iter().filter_map(source).collect()
+        self.0.lock().iter().filter_map(source).collect()
     }
 }
 

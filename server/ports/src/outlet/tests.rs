@@ -48,7 +48,7 @@ fn a_stuck_stream_blocks_no_writer_and_lost_lines_are_reported_where_they_are_mi
     let (outlet, mut reader) = stuck();
     let deadline = Instant::now() + PATIENCE;
     outlet.write(line(0));
-    while !outlet.0.queue().writing {
+    while !outlet.0.queue.lock().writing {
         assert!(Instant::now() < deadline, "the thread does not write");
         std::thread::sleep(Duration::from_millis(1));
     }
