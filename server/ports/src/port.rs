@@ -26,7 +26,7 @@ use crate::parse_errors::ErrorExplainer;
 use crate::problem::ErrorResponse;
 use crate::response::{ConnectionClosed, TrackedBody};
 use crate::slots::{ConnectionSlot, InFlight, Kind};
-use crate::socket::Connection;
+use crate::socket::{Connection, UNSENT_BYTES};
 use crate::stalls::StallDetector;
 use crate::stream::Stream;
 use crate::tls::{self, Secured, Tls};
@@ -153,6 +153,8 @@ impl Port {
             }
         };
         let _ = stream.set_nodelay(true);
+        #[cfg(target_os = "linux")]
+        let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES as u32);
         if let Some(greeter) = &self.greeter {
             let limit = if self.is_secured() { tls::LIMIT } else { Duration::MAX };
             let Ok(is_line) = timeout(limit, Greeter::begins(&stream)).await else { return };

@@ -12,6 +12,10 @@ use quorate_cluster::transport::{Listen, Stream, socket};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Mutex;
 
+/// How many unsent bytes the TLS library, and again the kernel, may hold for a connection. By default, a client
+/// that stops reading would hold megabytes. Bytes in flight do not count, so long links keep their speed.
+pub(crate) const UNSENT_BYTES: usize = 16 << 10;
+
 /// Where the connections of a port come from.
 pub enum Listener {
     /// A socket of the system.

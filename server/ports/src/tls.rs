@@ -24,6 +24,7 @@ use tokio_rustls::LazyConfigAcceptor;
 
 use crate::close::{hang_up, last_answer};
 use crate::problem::ErrorResponse;
+use crate::socket::UNSENT_BYTES;
 use crate::stalls::{Stall, StallDetector};
 use crate::stream::Stream;
 use crate::threads::Threads;
@@ -158,7 +159,8 @@ impl Tls {
                 _ = ended => Err(io::Error::other("too many handshakes in progress")),
             }
         };
-        let stream = self.threads.shake_hands(handshake).await?;
+        let mut stream = self.threads.shake_hands(handshake).await?;
+        stream.get_mut().1.set_buffer_limit(Some(UNSENT_BYTES));
         let session = stream.get_ref().1;
         let is_http2 = session.alpn_protocol() == Some(HTTP2);
         let member = session.peer_certificates().and_then(subject_of);
