@@ -2,13 +2,17 @@
 //! renewal. An outage counts only for a key with a TTL of its own.
 //!
 //! Once a client has seen it gone, it never reappears. So a key must not vanish between two entries:
-//! a failover at that moment would bring it back.
+//! a failover at that moment would bring it back. The exception is a key that is so long past its own TTL that
+//! no primary can see it again. A read reports that one as gone even if the primary cannot log.
 
 use std::time::Duration;
 
 use super::uptime::Uptime;
 use crate::ledger::{Finding, Ledger, Life, Probe};
 use crate::world::Broken;
+
+/// As in `quorate_service::tables`.
+const UNLOGGED_EXPIRY: Duration = Duration::from_secs(2);
 
 pub(super) fn check(ledger: &Ledger, uptime: &Uptime) -> Result<(), Broken> {
     ledger.lives.iter().try_for_each(|life| check_life(life, uptime))
@@ -35,7 +39,9 @@ fn check_life(life: &Life, uptime: &Uptime) -> Result<(), Broken> {
             format!("it got {ttl:?} at {renewed:?}, and only {lived:?} count"),
         );
     }
-    if let Some(revision) = gone.revision
+    let needs_entry = !*counts_outages || lived < *ttl + UNLOGGED_EXPIRY;
+    if needs_entry
+        && let Some(revision) = gone.revision
         && before.iter().any(|probe| probe.revision >= Some(revision))
     {
         return broken(
