@@ -27,6 +27,8 @@ pub const OPENAPI: &str = "/v1/openapi.json";
 pub const SERVICE: &str = "/v1/{service}/{name}";
 /// Runs several commands in order, as one log entry if they fit into one.
 pub const BATCH: &str = "/v1/batch";
+/// The keys that have changed since a revision.
+pub const KV_CHANGES: &str = "/v1/kv/changes";
 /// Writes the keys of an import.
 pub const IMPORT: &str = "/v1/import";
 /// Streams the events of services.

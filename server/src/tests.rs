@@ -2,6 +2,7 @@
 
 mod atomic;
 mod blocked;
+mod changes;
 mod copies;
 mod dashboard;
 mod fences;

@@ -190,6 +190,13 @@ pub struct Act {
     pub subject: String,
 }
 
+impl Act {
+    /// Whether it changed the permissions of the token with this name.
+    pub fn updates_token(&self, name: &str) -> bool {
+        self.act == "update_token" && self.subject.split(' ').next() == Some(name)
+    }
+}
+
 /// The hash of a secret, as a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Hash([u8; 32]);

@@ -12,10 +12,12 @@ use quorate_cluster::node::{Node, ReadLevel, ReadPoint};
 use quorate_cluster::stages;
 use quorate_machine::{BadRequest, QueryError};
 use quorate_ports::{Caller, ErrorResponse};
-use quorate_service::{Millis, Refusal};
+use quorate_service::{Millis, Refusal, Service as _};
+use quorate_services::kv::Kv;
 use serde::Deserialize;
 
 use super::gateway::{bad, push_fields};
+use super::watch::changes;
 use super::{Answer, App, Shared, json_for, release_head};
 use crate::panics::{Panicked, contain, decoding};
 use crate::pipeline::lookups::may_query;
@@ -51,6 +53,10 @@ pub(super) async fn ask(
     let (level, fields) = split_params(request.uri().query().unwrap_or_default())?;
     let is_http2 = request.version() == Version::HTTP_2;
     release_head(request);
+    if name == changes::NAME && service == Kv::NAME {
+        let answer = Box::pin(changes::answer(app, caller, level, &fields, is_http2)).await?;
+        return Ok(json_for(request, app.responses.admit(answer)?));
+    }
     let query = Query { app, caller, service, name, fields: &fields, level };
     let (first, stages) = stages::timed(pin!(async {
         let point = app.pipeline.read_point(caller, level).await?;

@@ -7,13 +7,16 @@
 
 use std::collections::BTreeMap;
 
-use quorate_service::{Millis, Refusal, View};
+use quorate_service::{Millis, Refusal, Timed as _, View};
 use serde::{Deserialize, Serialize};
 
 use crate::expiry::{self, End};
 use crate::keys::{Entry, Key, Value};
 use crate::register::Data;
 use crate::{Listing, revisions};
+
+/// A healthy cluster removes an expired key far sooner.
+const OVERDUE_MS: Millis = 1_000;
 
 /// A key with its value.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -104,6 +107,30 @@ pub struct Changes {
     pub keys: Vec<Row>,
 }
 
+/// The answer to `GET /v1/kv/changes`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Changed {
+    /// The keys that may have changed, sorted by name. If a key is in several answers, the last one counts.
+    pub keys: Vec<Row>,
+    /// Whether this answer begins a list of all keys, so that the client must forget those that it has.
+    pub all: bool,
+    /// Pass it as `cursor` to get the rest. Once it is `None`, the client has the state at `revision`.
+    pub next: Option<String>,
+    /// The revision of the state that the keys were read from.
+    pub revision: u64,
+    /// For a stale read: the maximum age of that state, if it is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub age_ms: Option<Millis>,
+}
+
+impl Changed {
+    /// Whether it says more than that nothing has changed.
+    pub fn has_news(&self) -> bool {
+        self.all || self.next.is_some() || !self.keys.is_empty()
+    }
+}
+
 /// Reads one key.
 pub fn get(view: &View<'_>, key: String) -> Found {
     let key = Key::any(key);
@@ -142,4 +169,11 @@ pub fn list(view: &View<'_>, listing: &Listing) -> Result<Page, Refusal> {
         next = keys.last().map(|last| last.key.clone());
     }
     Ok(Page { keys, next })
+}
+
+/// Whether keys have been expired for a while without their events, because their removal is far behind or the
+/// primary cannot log it.
+pub fn has_overdue_keys(view: &View<'_>) -> bool {
+    let uptime = view.key_time() - view.downtime();
+    expiry::DEADLINES.next(view).is_some_and(|deadline| deadline.saturating_add(OVERDUE_MS) <= uptime)
 }

@@ -8,16 +8,14 @@
 
 use std::time::Duration;
 
-use quorate_api::problem::code;
 use quorate_api::service::MAX_WAIT;
 use quorate_cluster::node::{ReadLevel, ReadPoint};
 use quorate_machine::EventFilter;
-use quorate_ports::ErrorResponse;
 use quorate_service::Millis;
 use tokio::time::{Instant, timeout_at};
 
 use super::{Json, Query};
-use crate::http::watch::{self, News, Subscription};
+use crate::http::watch::{self, Subscription};
 
 /// Returns the first answer that is final, or the current one after `wait_ms`.
 pub(super) async fn hold(
@@ -40,7 +38,7 @@ pub(super) async fn hold(
             topic = wanted;
             continue;
         }
-        match timeout_at(until, next_event(query, &subscription)).await {
+        match timeout_at(until, watch::next_event(app, caller, &subscription)).await {
             Ok(woken) => woken?,
             Err(_) => break,
         }
@@ -57,27 +55,4 @@ pub(super) async fn hold(
 fn subscribe(query: &Query<'_>, topic: &str) -> Subscription {
     let (service, topics) = (Some(query.service.to_owned()), vec![topic.to_owned()]);
     query.app.hub.open_poll(&EventFilter { service, topics, ..EventFilter::default() })
-}
-
-/// Waits until the topic may have had an event.
-///
-/// # Errors
-/// If the caller's token has ended, or the client has to continue at another server.
-async fn next_event(query: &Query<'_>, subscription: &Subscription) -> Result<(), ErrorResponse> {
-    let Query { app, caller, .. } = *query;
-    loop {
-        match subscription.news().await {
-            News::Events => return Ok(()),
-            News::Reminder => app.pipeline.identify(caller).await.map(drop)?,
-            News::End if app.node.draining() => {
-                let text = "this server is shutting down; wait at another server";
-                return Err(ErrorResponse::new(503, code::SHUTTING_DOWN, text));
-            }
-            News::End => {
-                let text =
-                    "this server has lost the primary, or no longer serves clients; wait at another server";
-                return Err(ErrorResponse::new(503, code::NOT_READY, text));
-            }
-        }
-    }
 }

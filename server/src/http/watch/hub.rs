@@ -7,8 +7,8 @@
 //! - A feed has every event after its position `since`. A watch at an earlier position reads the
 //!   table of events instead.
 //! - All feeds together hold a limited number of events. So a slow watch falls back to the table.
-//! - A feed with many watches wakes them less often, and each then gets several events at once. So
-//!   the time that a server spends on a feed is limited, however many events it has.
+//! - On a busy server, a feed with many watches wakes them less often, and each then gets several events at
+//!   once. So the feed cannot take the time that commands need.
 //! - [`Hub::remind`] and [`Hub::wake_late`] need one timer each for all watches.
 
 use std::collections::{HashMap, VecDeque};
@@ -36,8 +36,10 @@ const MAX_RECENT: (usize, usize) = (16_384, 4 << 20);
 const OVERHEAD: usize = 256;
 /// Maximum number of events that a watch takes at once.
 const MOST_AT_ONCE: usize = 256;
-/// A feed rests for this long, times its number of watches, after it has woken them.
+/// A feed rests for this long, times its number of watches, after it has woken them on a busy server.
 const REST: Duration = Duration::from_micros(200);
+/// From this many commands in a second, a server is busy. Below, the rest shrinks in proportion.
+const BUSY_RATE: f64 = 5_000.0;
 /// Number of groups of watches. [`Hub::remind`] takes them in turn.
 pub(super) const GROUPS: usize = 25;
 /// One more group holds the long polls. They send no sign of life, so they have no turn.
@@ -45,7 +47,7 @@ const POLLS: usize = GROUPS;
 
 /// An event that was just applied.
 pub(super) struct Published {
-    position: Position,
+    pub(super) position: Position,
     pub(super) event: Event,
     /// The event in each [`Format`] in which a watch has wanted it.
     encoded: [OnceLock<Bytes>; Format::COUNT],
@@ -116,6 +118,8 @@ struct Feed {
     watches: Watches,
     /// Until then, new events do not wake the watches.
     rests_until: Instant,
+    /// When it last woke them, and the revision at that time.
+    woken: (Instant, u64),
     /// Whether the feed is in [`Feeds::unheard`].
     is_unheard: bool,
 }
@@ -155,6 +159,7 @@ impl Feeds {
             recent: VecDeque::new(),
             watches: Watches::default(),
             rests_until: Instant::now(),
+            woken: (Instant::now(), self.revision),
             is_unheard: false,
         };
         self.feeds.insert(number, feed);
@@ -227,7 +232,10 @@ impl Feeds {
                 return true;
             }
             feed.watches.values().for_each(|bell| bell.ring(EVENTS));
-            feed.rests_until = now + REST * feed.watches.len() as u32;
+            let (then, revision) = std::mem::replace(&mut feed.woken, (now, self.revision));
+            let commands = self.revision.saturating_sub(revision).max(1) as f64;
+            let load = (commands / (now - then).as_secs_f64() / BUSY_RATE).min(1.0);
+            feed.rests_until = now + REST.mul_f64(load) * feed.watches.len() as u32;
             feed.is_unheard = false;
             false
         });
@@ -259,11 +267,6 @@ impl Hub {
     /// The number of open watches.
     pub(in crate::http) fn open_watches(&self) -> usize {
         self.feeds.lock().open
-    }
-
-    /// The revision up to which the events have been published.
-    pub(super) fn revision(&self) -> u64 {
-        self.feeds.lock().revision
     }
 
     /// Opens a watch.
@@ -603,6 +606,24 @@ mod tests {
         assert_eq!(poll.news().now_or_never(), None);
         hub.remind_all();
         assert_eq!(poll.news().now_or_never(), Some(News::Reminder));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn many_watches_are_woken_at_once_unless_the_server_is_busy() {
+        use futures_util::FutureExt as _;
+        for (commands, is_woken) in [(1, true), (1_000, false)] {
+            let hub = Hub::new();
+            let watches = Vec::from_iter((0..5_000).map(|_| hub.open(&filter("a", &["x"]))));
+            let mut news = None;
+            for revision in [commands, 2 * commands] {
+                tokio::time::advance(Duration::from_millis(50)).await;
+                let mut block = Vec::new();
+                codec::push_item(&((revision, 0u32), "a", "x", "1"), &mut block);
+                hub.publish(revision, Some(&[block]));
+                news = watches[0].news().now_or_never();
+            }
+            assert_eq!(news.is_some(), is_woken, "{commands} commands in 50 ms");
+        }
     }
 
     #[tokio::test(start_paused = true)]

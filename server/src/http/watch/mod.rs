@@ -3,10 +3,14 @@
 //! A watch gets new events from the [`Hub`], and older ones from the replicated table of events. So
 //! any server can resume any watch.
 
+pub(super) mod changes;
+mod delta;
 mod format;
 mod hub;
 mod index;
 mod keys;
+mod permissions;
+mod supervisor;
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -22,13 +26,12 @@ use quorate_api::headers;
 use quorate_api::problem::code;
 use quorate_api::watch as api;
 use quorate_cluster::node::{Node, ReadLevel};
-use quorate_machine::access::Level;
 use quorate_machine::{Compacted, EventFilter, Position, Reader};
 use quorate_ports::shares::Permit;
 use quorate_ports::sse::{Events, UNBUFFERED};
-use quorate_ports::{Caller, ErrorResponse, Missing, input};
+use quorate_ports::{Caller, ErrorResponse, input};
 use quorate_service::tables::Damage;
-use quorate_service::{Event, Names, Service as _};
+use quorate_service::{Event, Service as _};
 use quorate_services::keys::Keys;
 use quorate_services::keyspace::Store;
 use quorate_services::kv::Kv;
@@ -38,14 +41,16 @@ use schemars::{Schema, SchemaGenerator, json_schema};
 use tokio::time::{Instant, timeout_at};
 
 use self::format::Format;
-use self::hub::{GROUPS, Next};
-pub(super) use self::hub::{Hub, News, Subscription};
+pub(super) use self::hub::{Hub, Subscription};
+use self::hub::{News, Next};
 use self::keys::KeyWatch;
+use self::permissions::{check_filter, check_keys, check_not_narrowed, has_narrowed};
+pub(super) use self::supervisor::keep;
 use super::options::StringInts;
 use super::responses::Backlog;
 use super::{Answer, App, Shared};
 use crate::access::User;
-use crate::pipeline::{NO_PRIMARY_PATIENCE, find_service};
+use crate::pipeline::find_service;
 
 /// Maximum number of topics in one watch.
 const MAX_TOPICS: usize = 16;
@@ -57,10 +62,8 @@ const TOPIC_BYTES: usize = 64 << 10;
 const PAGE: usize = 256;
 /// A chunk of the stream ends when it has this many bytes.
 const CHUNK_BYTES: usize = 256 << 10;
-/// The same while the unread chunks of all watches fill their memory. A watch then has one chunk at a time.
+/// The same while the unread chunks of all watches fill their memory.
 const SHORT_CHUNK_BYTES: usize = 4 << 10;
-/// A watch ends after this time without a primary.
-const CUT_OFF: Duration = Duration::from_secs(3);
 /// A watch without events sends something this often, so that a client can detect a dead
 /// connection.
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
@@ -191,9 +194,8 @@ pub(super) async fn watch(
     if let Some(id) = &params.cluster {
         app.cluster.check_id("cluster", id)?;
     }
-    // While a server is replaying its log after a restart, events that it has already sent may be
-    // missing.
-    app.pipeline.read_point(&caller, ReadLevel::Stale { max_age: None }).await?;
+    // A server without a quorum must not accept a watch, because the client would take its silence for news.
+    app.pipeline.read_point(&caller, ReadLevel::Linearizable).await?;
     if let Some(service) = &mut params.filter.service {
         *service = find_service(&app.node, service)?.name().to_owned();
         let instead = match service.as_str() {
@@ -209,22 +211,16 @@ pub(super) async fn watch(
     }
     let is_of_keys = params.filter.service.take_if(|service| service == Kv::NAME).is_some();
     let user = app.pipeline.identify(&caller).await?;
-    check_filter(&app.node, &user, &params.filter, is_of_keys)?;
-    let after = match after {
-        Some(after) => {
-            check_reached(&app.node, after).await?;
-            after
-        }
-        None => (revision(&app.node), u32::MAX),
-    };
-    let (keys, after) = match is_of_keys.then(|| KeyWatch::after(after)) {
-        Some((keys, after)) => (Some(keys), after),
-        None => (None, after),
-    };
-    if keys.as_ref().is_some_and(KeyWatch::is_new) {
-        // The first state includes all earlier writes.
-        app.pipeline.read_point(&caller, ReadLevel::Linearizable).await?;
+    let after = after.unwrap_or_else(|| (revision(&app.node), u32::MAX));
+    if is_of_keys {
+        check_keys(&app.node, &user, &params.filter)?;
+    } else {
+        check_filter(&app.node, &user, &params.filter)?;
+        check_not_narrowed(&app.node, &user, &params.filter, after)?;
     }
+    check_reached(&app.node, after)?;
+    let keys = is_of_keys.then(|| KeyWatch::resume(after));
+    let after = keys.as_ref().map_or(after, KeyWatch::after);
     let permit = permit(&app, &caller)?;
     let subscription = app.hub.open(&params.filter);
     let format = Format { events: params.events.unwrap_or_default(), string_ints: string_ints.is_some() };
@@ -238,7 +234,6 @@ pub(super) async fn watch(
         keys,
         after,
         acknowledged: None,
-        was_ahead: false,
         has_ended: false,
         is_fast: prefers_fast_keep_alive(&headers),
         backlog: Backlog::default(),
@@ -274,25 +269,30 @@ pub(super) fn permit(app: &App, caller: &Caller) -> Result<Permit, ErrorResponse
     permit.map_err(|full| ErrorResponse::new(429, code::OVERLOADED, full.describe("watches and long polls")))
 }
 
-/// Refuses a watch that could never show an event, because the user may not read any of them, and
-/// one whose prefix goes beyond the user's. Other watches leave out the events that the user may not read.
-/// A watch of keys leaves out nothing.
-fn check_filter(node: &Node, user: &User, filter: &EventFilter, is_of_keys: bool) -> Result<(), Missing> {
-    let registry = node.state().registry();
-    if is_of_keys {
-        let names =
-            if filter.topics.is_empty() { std::slice::from_ref(&filter.prefix) } else { &filter.topics };
-        let check = |service| names.iter().try_for_each(|name| user.check_topic(registry, service, name));
-        return keys::SERVICES.into_iter().try_for_each(check);
+/// Waits until the topics of a long poll may have had an event.
+///
+/// # Errors
+/// If the caller's token has ended, or the client has to continue at another server.
+pub(super) async fn next_event(
+    app: &App,
+    caller: &Caller,
+    subscription: &Subscription,
+) -> Result<(), ErrorResponse> {
+    loop {
+        match subscription.news().await {
+            News::Events => return Ok(()),
+            News::Reminder => app.pipeline.identify(caller).await.map(drop)?,
+            News::End if app.node.draining() => {
+                let text = "this server is shutting down; wait at another server";
+                return Err(ErrorResponse::new(503, code::SHUTTING_DOWN, text));
+            }
+            News::End => {
+                let text =
+                    "this server has lost the primary, or no longer serves clients; wait at another server";
+                return Err(ErrorResponse::new(503, code::NOT_READY, text));
+            }
+        }
     }
-    let Some(service) = &filter.service else { return Ok(()) };
-    if !filter.prefix.is_empty() {
-        return user.check_topic(registry, service, &filter.prefix);
-    }
-    if filter.topics.is_empty() {
-        return user.check(service, Names::Any, Level::Read);
-    }
-    filter.topics.iter().try_for_each(|topic| user.check_topic(registry, service, topic))
 }
 
 /// Returns the position after which the watch begins. `Last-Event-ID` takes precedence over `from`,
@@ -315,16 +315,9 @@ fn revision(node: &Node) -> u64 {
 }
 
 /// Refuses a position that the cluster has not reached yet: such a watch might never show an event.
-async fn check_reached(node: &Node, (from, _): Position) -> Result<(), ErrorResponse> {
-    if from <= revision(node) {
-        return Ok(());
-    }
-    // The client may have the position from a server that is ahead of this one. So ask the primary.
-    // If it does not answer, start the watch anyway: it ends by itself unless this server reaches
-    // the position soon.
-    let asked = node.read_point(ReadLevel::Linearizable, Instant::now() + NO_PRIMARY_PATIENCE).await;
+fn check_reached(node: &Node, (from, _): Position) -> Result<(), ErrorResponse> {
     let current = revision(node);
-    if asked.is_err() || from <= current {
+    if from <= current {
         return Ok(());
     }
     Err(ErrorResponse::bad_request(format!(
@@ -351,11 +344,10 @@ type Page = (Vec<(Position, Event)>, Position);
 /// then gets a 410 when it resumes the watch. It also ends, so that the client continues at another
 /// server, if this server
 ///
-/// - has known no primary for [`CUT_OFF`], because it is cut off or was removed,
-/// - does not reach the watch's position,
+/// - cannot confirm its state with a quorum, because it is cut off, far behind or removed,
 /// - is shutting down, or is a backup in passive mode.
 ///
-/// And it ends when the caller's token is revoked or expires.
+/// And it ends when the caller's token is revoked, expires, or loses a permission that the watch uses.
 struct Watch {
     app: Arc<App>,
     caller: Caller,
@@ -370,8 +362,6 @@ struct Watch {
     after: Position,
     /// The position in the last sign of life.
     acknowledged: Option<Position>,
-    /// Whether this server had not reached the watch's position at the last sign of life.
-    was_ahead: bool,
     /// Whether the last part of the stream was returned.
     has_ended: bool,
     /// Whether [`FAST_KEEP_ALIVE`] applies.
@@ -386,9 +376,8 @@ impl Watch {
         if self.has_ended {
             return None;
         }
-        if self.app.responses.chunks.is_full() {
-            self.backlog.sent().await;
-        }
+        // One chunk at a time, so that a client that has stopped reading holds little memory.
+        self.backlog.sent().await;
         let due = self.is_fast.then(|| Instant::now() + FAST_KEEP_ALIVE);
         let mut is_reminded = false;
         loop {
@@ -397,7 +386,7 @@ impl Watch {
                 return Some(events);
             }
             if is_reminded {
-                return self.sign_of_life();
+                return Some(self.sign_of_life());
             }
             let news = match due {
                 Some(due) => timeout_at(due, self.subscription.news()).await.unwrap_or(News::Reminder),
@@ -410,7 +399,7 @@ impl Watch {
                     // So the client resumes from now, and not from the last sign of life.
                     self.has_ended = true;
                     let events = self.read().ok()?;
-                    return if events.is_empty() { self.sign_of_life() } else { Some(events) };
+                    return Some(if events.is_empty() { self.sign_of_life() } else { events });
                 }
             }
         }
@@ -418,11 +407,23 @@ impl Watch {
 
     /// Returns the next events, encoded; nothing if there are none yet.
     fn read(&mut self) -> Result<Vec<u8>, ErrorResponse> {
-        self.check_user()?;
         let most_bytes = if self.app.responses.chunks.is_full() { SHORT_CHUNK_BYTES } else { CHUNK_BYTES };
-        if self.keys.is_some() {
-            return self.read_keys(most_bytes);
+        loop {
+            let permissions = self.check_user()?;
+            if self.keys.is_some() {
+                return self.read_keys(most_bytes);
+            }
+            let before = self.after;
+            let events = self.read_events(most_bytes)?;
+            // The position must not pass a change of the permissions that was not checked.
+            if self.app.node.state().permissions() == permissions {
+                return Ok(events);
+            }
+            self.after = before;
         }
+    }
+
+    fn read_events(&mut self, most_bytes: usize) -> Result<Vec<u8>, ErrorResponse> {
         let mut out = Vec::new();
         loop {
             match self.subscription.next(self.after, most_bytes) {
@@ -450,25 +451,20 @@ impl Watch {
     fn read_keys(&mut self, most_bytes: usize) -> Result<Vec<u8>, ErrorResponse> {
         let mut out = Vec::new();
         let Some(keys) = &mut self.keys else { return Ok(out) };
-        // The hub spares a search of the table, which also has the events of all other keys.
-        let mut is_idle = false;
-        if !keys.is_full()
-            && let Next::Events(events, next) = self.subscription.next(self.after, most_bytes)
-        {
-            events.iter().for_each(|published| keys.note(&published.event.service, &published.event.topic));
-            self.after = next;
-            is_idle = events.is_empty() && !keys.is_behind();
+        let mut part = None;
+        if keys.note_hub(&self.subscription, most_bytes) {
+            part = read_state(&self.app.node, |machine| keys.read(machine, &self.filter, most_bytes))?;
         }
-        let read = |machine: &Reader<'_>| keys.read(machine, &self.filter, &mut self.after, most_bytes);
-        match (!is_idle).then(|| read_state(&self.app.node, read)).transpose()?.flatten() {
+        match part {
             Some((position, changes)) => self.format.push_changes(position, &changes, &mut out),
-            None => keys.reach(self.after.0),
+            None => keys.note_idle(),
         }
+        self.after = keys.after();
         Ok(out)
     }
 
-    /// Looks the caller up again if the permissions have changed.
-    fn check_user(&mut self) -> Result<(), ErrorResponse> {
+    /// Looks the caller up again if the permissions have changed. Returns their revision.
+    fn check_user(&mut self) -> Result<u64, ErrorResponse> {
         let changed = self.app.node.state().permissions();
         let is_current = match &self.user {
             User::Unlimited => match &self.caller {
@@ -477,11 +473,21 @@ impl Watch {
             },
             User::Holder { checked, .. } => *checked == changed,
         };
-        if !is_current {
-            self.user = self.app.pipeline.look_as(&self.caller, |_, user| Ok(user.clone()))?;
-            check_filter(&self.app.node, &self.user, &self.filter, self.keys.is_some())?;
+        if is_current {
+            return Ok(changed);
         }
-        Ok(())
+        let node = &self.app.node;
+        let user = self.app.pipeline.look_as(&self.caller, |_, user| Ok(user.clone()))?;
+        if self.keys.is_some() {
+            check_keys(node, &user, &self.filter)?;
+        } else {
+            check_filter(node, &user, &self.filter)?;
+            if has_narrowed(node, &self.user, &user, &self.filter) {
+                return Err(ErrorResponse::new(403, code::FORBIDDEN, "the token has lost a permission"));
+            }
+        }
+        self.user = user;
+        Ok(changed)
     }
 
     fn may_see(&self, service: &str, topic: &str) -> bool {
@@ -528,19 +534,13 @@ impl Watch {
     }
 
     /// Returns something to send when there are no events: the position that the watch has reached,
-    /// or a comment if the client knows that position. `None` if this server does not reach the
-    /// watch's position.
-    fn sign_of_life(&mut self) -> Option<Vec<u8>> {
-        let is_ahead = self.after > (self.app.hub.revision(), u32::MAX);
-        if is_ahead && self.was_ahead {
-            return None;
-        }
-        self.was_ahead = is_ahead;
-        if is_ahead || self.acknowledged == Some(self.after) {
-            return Some(b":\n\n".to_vec());
+    /// or a comment if the client knows that position.
+    fn sign_of_life(&mut self) -> Vec<u8> {
+        if self.acknowledged == Some(self.after) {
+            return b":\n\n".to_vec();
         }
         self.acknowledged = Some(self.after);
-        Some(format!("id: {}\n\n", self.after.0).into_bytes())
+        format!("id: {}\n\n", self.after.0).into_bytes()
     }
 }
 
@@ -554,39 +554,4 @@ fn read_state<R>(
         node.fail(&damage);
         ErrorResponse::new(503, code::SHUTTING_DOWN, damage.to_string())
     })
-}
-
-/// Runs the watches while the server runs.
-pub(super) async fn keep(hub: &Hub, node: &Node) -> Infallible {
-    tokio::select! {
-        never = supervise(hub, node) => never,
-        never = hub.wake_late() => never,
-    }
-}
-
-/// Reminds the open watches to send a sign of life, and ends them when this server should no longer
-/// serve them.
-async fn supervise(hub: &Hub, node: &Node) -> Infallible {
-    let mut ready_at = Instant::now();
-    let mut group = 0;
-    let mut permissions = node.state().permissions();
-    loop {
-        hub.any_open().await;
-        tokio::time::sleep(KEEP_ALIVE / GROUPS as u32).await;
-        // A watch whose token is no longer valid ends when it wakes.
-        let changed = node.state().permissions();
-        if std::mem::replace(&mut permissions, changed) != changed {
-            hub.remind_all();
-        }
-        if node.ready() {
-            ready_at = Instant::now();
-        }
-        if node.draining() || !node.serves() {
-            hub.end(Duration::ZERO);
-        } else if ready_at.elapsed() > CUT_OFF {
-            hub.end(CUT_OFF);
-        }
-        hub.remind(group);
-        group += 1;
-    }
 }
