@@ -44,6 +44,7 @@ parts:
   scripts       the Lua script of a rate limiter and plain INCR, by 64 clients on 1,000 keys and on one
   locks         lock and unlock in both: 64 clients with a lock each, and 16 with one lock
   transactions  transactions on two keys in both, by 64 clients
+  watchers      the delay of 1,000 and 5,000 watchers of one key in both, and other writes meanwhile
   expiry        adds of 64 clients, while the servers remove many keys whose TTLs end together
   watches       adds of 64 clients, while other clients watch counters that do not change
   waiters       the same while other clients wait for a lock, and ten times as many leases exist
@@ -76,7 +77,7 @@ Example: scripts/compare.sh --quick --parts overview --rows add,incr
 PARTS = ("overview", "paced", "offered", "overload", "clients", "tls", "locks", "transactions", "services", "scripts",
          *POINTS)
 # The peer that a part needs. Those of the overview depend on its rows.
-PEER_OF_PART = {**dict.fromkeys(("paced", "offered", "clients", "tls", *report.COORDINATION), "etcd"),
+PEER_OF_PART = {**dict.fromkeys(("paced", "offered", "clients", "tls", "watchers", *report.COORDINATION), "etcd"),
                 "redis": "redis", "scripts": "redis"}
 
 
@@ -159,7 +160,8 @@ def build_quorate():
 def build_peer_load():
     """Returns the paths of the load generators, by name."""
     target, manifest = TARGET / "peer-load", ROOT / "benches/peer-load/Cargo.toml"
-    binaries = {name: target / "release" / name for name in ("etcd-load", "nats-load", "overload", "redis-load")}
+    names = ("etcd-load", "nats-load", "overload", "redis-load", "watch-load")
+    binaries = {name: target / "release" / name for name in names}
     find("cargo", "it builds the load generators for the peers; install Rust (https://rustup.rs)")
     if not binaries["etcd-load"].exists() and "PROTOC" not in os.environ:
         find("protoc", "benches/peer-load needs it; install it (Debian: apt-get install protobuf-compiler libprotobuf-dev)")

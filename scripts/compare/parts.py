@@ -8,12 +8,14 @@ from overload import measure_overload
 from overview import Overview
 from paced import measure_offered, measure_paced
 from systems import HOUR_MS, Failed, run
+from watchers import measure_watchers
 
 # For each part: the points to measure, and those of --quick.
 POINTS: dict[str, tuple[tuple[int, ...], tuple[int, ...]]] = {
     "redis": ((1, 64, 256), (1, 64)),
     "expiry": ((1_000_000,), (100_000,)),
     "watches": ((0, 1_000, 10_000), (0, 1_000)),
+    "watchers": ((1_000, 5_000), (1_000,)),
     "waiters": ((10_000,), (1_000,)),
     "rows": ((1_000, 100_000, 1_000_000), (1_000, 100_000)),
     "sessions": ((0, 1_000, 10_000, 50_000), (0, 10_000)),
@@ -168,6 +170,8 @@ def measure_part(comparison: Comparison, part: str) -> None:
                    "overload": measure_overload}
     if part == "overview":
         Overview(comparison).measure()
+    elif part == "watchers":
+        measure_watchers(comparison, points(comparison, part))
     elif part in comparisons:
         comparisons[part](comparison)
     elif part in report.COORDINATION:

@@ -62,6 +62,7 @@ CURVES = {
 # The columns after the throughput.
 MEASURES = ("p50 µs", "p99 µs", "CPU µs")
 BESIDE_ETCD = ("operation", "clients", "etcd ops/s", *MEASURES, "Quorate ops/s", *MEASURES, "ratio")
+WATCHERS = {"etcd": "etcd", "stream": "Quorate, a watch", "poll": "Quorate, `kv.follow`"}
 SERVICES = {"batch": "adds in batches of 1,000", "order": "orders of the exchange", "say": "messages of the chat"}
 
 
@@ -288,6 +289,19 @@ def waiters_section(results):
     return "Waiters and leases", text, table(["waiters", "ops/s", *MEASURES, "ratio to the first row"], rows), {}
 
 
+def watchers_section(results):
+    rows = []
+    for watchers in sorted({key[3] for key in results.keys("etcd", "watchers")}):
+        for kind, title in WATCHERS.items():
+            system = "etcd" if kind == "etcd" else "quorate"
+            watch, write = ((system, "watchers", op, watchers, kind) for op in ("watch", "write"))
+            delays = cells(results, watch, ("p50_us", "p99_us"))
+            rows.append([title, number(watchers), *delays, *cells(results, write, ("ops_per_sec",))])
+    text = ("One key changes 20 times a second. Each watcher has its own connection, to the servers in turn. The delay "
+            "counts from the write's start. The last column is a second run, in which 64 clients write other keys.")
+    return "Watchers of one key", text, table(["system", "watchers", "p50 µs", "p99 µs", "writes/s"], rows), {}
+
+
 def services_section(results):
     rows = [[SERVICES[key[2]], *cells(results, key)] for key in results.keys("quorate", "services")]
     text = "Three Quorate servers, with 64 clients."
@@ -332,7 +346,7 @@ SECTIONS = {"overview": overview_section, "baseline": baseline_section, "clients
             "paced": paced_section, "offered": offered_section, "overload": overload_section,
             **{part: partial(coordination_section, part=part) for part in COORDINATION},
             "services": services_section, "redis": redis_section, "scripts": scripts_section,
-            "expiry": expiry_section, "waiters": waiters_section,
+            "expiry": expiry_section, "waiters": waiters_section, "watchers": watchers_section,
             **{part: partial(curve_section, part=part) for part in CURVES}}
 
 
