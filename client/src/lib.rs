@@ -108,7 +108,9 @@ pub use exchange::{CacheStats, Exchange, Ordered, Orders, OrdersQuery, Stock};
 pub use group::Group;
 pub use hooks::{Call, Hooks};
 pub use jobs::{JobList, JobResult, JobState, Jobs, NewJob, Purged, RingView, Submitted};
-pub use kv::{KeyChanges, Kv, KvEntry, KvFollow, KvList};
+pub use kv::{
+    KeyChanges, KeyValues, Kv, KvEntry, KvFollow, KvList, KvMirror, KvParts, KvWaited, PrefixDeletion,
+};
 pub use local::{LocalReply, LocalRequest};
 pub use locks::{
     ClaimState, DEFAULT_TTL, Election, Forced, Holder, Lease, LeaseKeys, LeaseLock, LeaseLocks, LeaseRow,

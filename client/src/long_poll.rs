@@ -93,6 +93,6 @@ impl Client {
 }
 
 /// The length of the next slice. It is random, so that one of many polls always ends soon.
-fn slice(polls: u32) -> Duration {
+pub(crate) fn slice(polls: u32) -> Duration {
     SLICE + (SPACING * polls).saturating_sub(SLICE).mul_f64(rand::random_range(0.0..1.0))
 }

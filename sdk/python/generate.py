@@ -53,6 +53,7 @@ UNASYNC = [
     (r"\bStopAsyncIteration\b", "StopIteration"),
     (r"\b(_?)Async(?=[A-Z])", r"\1"),
     (r"# Only in _sync: ", ""),
+    (r".*# Only in _async\n\n", ""),
 ]
 
 Schema = dict[str, Any]

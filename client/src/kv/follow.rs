@@ -1,82 +1,163 @@
-//! Keeps a copy of the keys with a prefix, from a watch of the service `kv`.
+//! Keeps a copy of the keys with a prefix. It asks for their changes only when its caller is ready for them.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use quorate_service::Service as _;
-use quorate_services::kv::{self, Changes};
-use serde::Deserialize as _;
+use quorate_services::kv::Changed;
+use tokio::time::{Instant, timeout};
 
-use crate::{Client, Position, Result, Watch, waiting};
+use super::KvParts;
+use crate::error::{Error, Failure};
+use crate::{Client, ReadLevel, Result, long_poll, waiting};
+
+/// The code of the error after [`KvFollow::max_silence`].
+const UNCONFIRMED: &str = "unconfirmed";
+/// On a slow link, a request gets twice the time of the last one, up to this.
+const MAX_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// The new values of some keys, by name. `None` means that the key was deleted, or has expired.
 pub type KeyChanges = BTreeMap<String, Option<Vec<u8>>>;
 
-/// The result of [`Kv::follow`](super::Kv::follow). It only works in [`KvFollow::next`].
+/// The result of [`Kv::follow`](super::Kv::follow). It only works while you await one of its methods.
 #[derive(Debug)]
 pub struct KvFollow {
     client: Client,
     prefix: String,
-    watch: Watch,
-    /// What the caller has seen; `None` before the first state.
-    keys: Option<BTreeMap<String, Vec<u8>>>,
-    /// The parts of an unfinished group.
-    parts: KeyChanges,
+    parts: KvParts,
+    max_silence: Option<Duration>,
+    /// What the caller has seen.
+    keys: BTreeMap<String, Vec<u8>>,
+    /// When the request began that last confirmed `keys`.
+    confirmed: Option<Instant>,
+    /// The parts of an unfinished state.
+    pending: KeyChanges,
+    /// How long the last request took, beyond its wait.
+    last_request: Duration,
 }
 
 impl KvFollow {
     pub(super) fn new(client: &Client, prefix: &str) -> Self {
-        let watch = client.watch_prefix(kv::Kv::NAME, prefix, Some(Position::after(0)));
         Self {
             client: client.clone(),
             prefix: prefix.to_owned(),
-            watch,
-            keys: None,
-            parts: KeyChanges::new(),
+            parts: KvParts::of_prefix(client, prefix, ReadLevel::Linearizable),
+            max_silence: None,
+            keys: BTreeMap::new(),
+            confirmed: None,
+            pending: KeyChanges::new(),
+            last_request: Duration::ZERO,
         }
     }
 
+    /// Makes a call fail with the code `unconfirmed` if no quorum confirms the state for this long. The next call
+    /// waits again.
+    #[must_use]
+    pub fn max_silence(self, limit: Duration) -> Self {
+        Self { max_silence: Some(limit), ..self }
+    }
+
+    /// The time since a quorum last confirmed the state that you have; `None` before the first result.
+    pub fn age(&self) -> Option<Duration> {
+        self.confirmed.map(|at| at.elapsed())
+    }
+
     /// The first call returns all current keys, which may be none. Each later call returns the keys that have
-    /// changed since. After each call, the caller has the state at one revision, so the keys of a transaction or an
-    /// atomic batch come together. Changes in quick succession may come as one.
+    /// changed since. After each call, the caller has the current state, so the keys of a transaction or an
+    /// atomic batch come together. Changes between two calls come as one.
     ///
     /// It waits without a time limit, also through an outage. If you drop the future, no change is lost.
     ///
     /// # Errors
-    /// Only if a retry cannot help, for example because the token was revoked.
+    /// After [`Self::max_silence`], or if a retry cannot help, for example because the token was revoked.
     pub async fn next(&mut self) -> Result<KeyChanges> {
+        let is_first = self.confirmed.is_none();
         loop {
-            match self.watch.next().await {
-                Ok(event) => {
-                    let part = Changes::deserialize(event.data).map_err(|error| {
-                        crate::unreadable_reply("", format!("unexpected event: {error}"), false)
-                    })?;
-                    if let Some(changes) = self.add(part) {
-                        return Ok(changes);
-                    }
-                }
-                Err(error) if waiting::is_final(&self.client, &error) => return Err(error),
-                Err(error) => waiting::warn_and_pause(&self.prefix, &error).await,
+            let changes = self.confirm().await?;
+            if is_first || !changes.is_empty() {
+                return Ok(changes);
             }
         }
     }
 
-    /// Returns the changes, if the part completes any.
-    fn add(&mut self, part: Changes) -> Option<KeyChanges> {
-        if part.part == 0 {
-            let known = self.keys.iter().filter(|_| part.all).flatten();
-            self.parts = known.map(|(key, _)| (key.clone(), None)).collect();
+    /// Like [`Self::next`], but also returns, without keys, when a quorum confirms that nothing has changed. That
+    /// happens about once a second.
+    ///
+    /// # Errors
+    /// As [`Self::next`].
+    pub async fn confirm(&mut self) -> Result<KeyChanges> {
+        let Some(limit) = self.max_silence else { return self.outlast_outage().await };
+        // The time that the caller has spent elsewhere is no silence of the cluster.
+        let left = match self.age() {
+            Some(age) if age <= limit / 2 => limit - age,
+            _ => limit,
+        };
+        let confirmed = timeout(left, self.outlast_outage()).await;
+        confirmed.unwrap_or_else(|_| Err(unconfirmed(&self.prefix, self.age().unwrap_or(limit))))
+    }
+
+    pub(super) fn confirmed(&self) -> Option<Instant> {
+        self.confirmed
+    }
+
+    pub(super) async fn outlast_outage(&mut self) -> Result<KeyChanges> {
+        loop {
+            match self.pull().await {
+                Err(error) if !waiting::is_final(&self.client, &error) => {
+                    waiting::warn_and_pause(&self.prefix, &error).await;
+                }
+                pulled => return pulled,
+            }
         }
-        self.parts.extend(part.keys.iter().map(|row| (row.key.clone(), row.bytes().map(<[u8]>::to_vec))));
-        if part.more {
+    }
+
+    /// Reads parts until they are one state.
+    pub(super) async fn pull(&mut self) -> Result<KeyChanges> {
+        loop {
+            let slice = long_poll::slice(self.client.open_polls());
+            let mut wait = self.max_silence.map_or(slice, |limit| slice.min(limit / 4));
+            if self.last_request > slice {
+                // A long poll takes a slow answer for a hung server. A plain query has more patience.
+                wait = Duration::ZERO;
+            }
+            let patience = self.client.timeout.max(MAX_TIMEOUT.min(2 * self.last_request));
+            let begun = Instant::now();
+            let part = self.parts.poll(wait, patience).await;
+            self.last_request = begun.elapsed().saturating_sub(wait);
+            if let Some(changes) = self.add(part?) {
+                self.confirmed = Some(begun);
+                return Ok(changes);
+            }
+        }
+    }
+
+    /// Returns the changes, if the part completes a state.
+    fn add(&mut self, part: Changed) -> Option<KeyChanges> {
+        if part.all {
+            self.pending = self.keys.keys().map(|key| (key.clone(), None)).collect();
+        }
+        self.pending.extend(part.keys.iter().map(|row| (row.key.clone(), row.bytes().map(<[u8]>::to_vec))));
+        if part.next.is_some() {
             return None;
         }
-        let is_first = self.keys.is_none();
-        let keys = self.keys.get_or_insert_default();
-        let mut changes = std::mem::take(&mut self.parts);
+        let mut changes = std::mem::take(&mut self.pending);
         changes.retain(|key, value| match value {
-            Some(value) => keys.insert(key.clone(), value.clone()).as_ref() != Some(value),
-            None => keys.remove(key).is_some(),
+            Some(value) => self.keys.insert(key.clone(), value.clone()).as_ref() != Some(value),
+            None => self.keys.remove(key).is_some(),
         });
-        (is_first || !changes.is_empty()).then_some(changes)
+        Some(changes)
     }
+}
+
+/// The error for keys that no quorum has confirmed for the time `age`.
+pub(super) fn unconfirmed(prefix: &str, age: Duration) -> Error {
+    Error::NotApplied(Box::new(Failure {
+        cause: format!("no quorum has confirmed the keys with the prefix {prefix:?} for {age:.1?}"),
+        changes: false,
+        code: Some(UNCONFIRMED.to_owned()),
+        reached: true,
+        tried: Vec::new(),
+        attempts: 0,
+        timed_out: true,
+        next: "they may be outdated; check the cluster with `quorate doctor`",
+    }))
 }

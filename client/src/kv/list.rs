@@ -1,42 +1,45 @@
-//! Reads the pages of a list of keys.
+//! Reads the keys with a prefix as one state.
 
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
 
-use quorate_service::Service as _;
-use quorate_services::kv::{self, Page, Row};
+use quorate_services::kv::Row;
 
-use super::Kv;
-use crate::{ListQuery, Result};
+use super::KvParts;
+use crate::Result;
 
-/// The API's limit for a page.
-const PAGE_ROWS: u32 = 1_000;
-
-/// The result of [`Kv::list`].
+/// The result of [`Kv::list`](super::Kv::list).
 #[derive(Debug)]
 pub struct KvList {
-    kv: Kv,
-    /// Selects the next page; `None` after the last one.
-    query: Option<ListQuery>,
-    rows: VecDeque<Row>,
+    /// `None` once `rows` are one state.
+    parts: Option<KvParts>,
+    rows: BTreeMap<String, Row>,
 }
 
 impl KvList {
-    pub(super) fn new(kv: Kv, prefix: &str) -> Self {
-        let query = ListQuery { prefix: prefix.to_owned(), after: None, limit: Some(PAGE_ROWS) };
-        Self { kv, query: Some(query), rows: VecDeque::new() }
+    pub(super) fn new(parts: KvParts) -> Self {
+        Self { parts: Some(parts), rows: BTreeMap::new() }
     }
 
-    /// Returns the next key, or `None` after the last one.
+    /// Returns the next key, or `None` after the last one. The first call reads all keys.
     ///
     /// # Errors
-    /// As [`Client::query`](crate::Client::query). The next call continues at the same key.
+    /// As [`KvParts::next`].
     pub async fn next(&mut self) -> Result<Option<Row>> {
-        let Kv { client, level } = &self.kv;
-        while let Some(query) = self.query.as_ref().filter(|_| self.rows.is_empty()) {
-            let page = client.list::<Page>(kv::Kv::NAME, query, *level).await?.data;
-            self.rows = page.keys.into();
-            self.query = page.next.map(|after| ListQuery { after: Some(after), ..query.clone() });
+        while let Some(parts) = &mut self.parts {
+            let part = parts.next().await?;
+            if part.all {
+                self.rows.clear();
+            }
+            for row in part.keys {
+                match row.value {
+                    Some(_) => self.rows.insert(row.key.clone(), row),
+                    None => self.rows.remove(&row.key),
+                };
+            }
+            if part.next.is_none() {
+                self.parts = None;
+            }
         }
-        Ok(self.rows.pop_front())
+        Ok(self.rows.pop_first().map(|(_, row)| row))
     }
 }

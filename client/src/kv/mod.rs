@@ -1,7 +1,11 @@
 //! Keys: counters and registers as one kind.
 
+mod delete_prefix;
 mod follow;
 mod list;
+mod mirror;
+mod parts;
+mod wait;
 
 use std::time::Duration;
 
@@ -11,8 +15,12 @@ use quorate_services::keys::{Keys, Value};
 use quorate_services::kv::{self, Delete, Found, Row, Set};
 use serde::Deserialize;
 
+pub use self::delete_prefix::PrefixDeletion;
 pub use self::follow::{KeyChanges, KvFollow};
 pub use self::list::KvList;
+pub use self::mirror::{KeyValues, KvMirror};
+pub use self::parts::KvParts;
+pub use self::wait::KvWaited;
 use crate::{Client, KvWritten, ReadLevel, Reply, Result};
 
 /// The refusal of a write whose condition does not hold.
@@ -59,6 +67,14 @@ pub struct KvEntry {
     pub mod_revision: Option<u64>,
     /// The time until the key expires, by its TTL or its lease.
     pub ttl: Option<Duration>,
+}
+
+impl KvEntry {
+    /// `None` if the key does not exist.
+    fn of(row: &Row) -> Option<Self> {
+        let ttl = row.ttl_ms.map(Duration::from_millis);
+        Some(Self { value: row.bytes()?.to_vec(), mod_revision: row.mod_revision, ttl })
+    }
 }
 
 impl Kv {
@@ -122,12 +138,7 @@ impl Kv {
     /// As [`Client::query`].
     pub async fn entry(&self, key: &str) -> Result<Option<KvEntry>> {
         let found: Found = self.client.query(kv::Kv::NAME, "get", &[("key", key)], self.level).await?.data;
-        let ttl = found.row.ttl_ms.map(Duration::from_millis);
-        Ok(found.row.bytes().map(|value| KvEntry {
-            value: value.to_vec(),
-            mod_revision: found.row.mod_revision,
-            ttl,
-        }))
+        Ok(KvEntry::of(&found.row))
     }
 
     /// Replaces the value of a key, which then no longer expires.
@@ -178,14 +189,38 @@ impl Kv {
         }
     }
 
-    /// Lists the keys whose names begin with `prefix`, sorted by name. It reads page after page, so it is no
-    /// snapshot.
+    /// Lists the keys whose names begin with `prefix`, sorted by name, as one state. It holds them all in memory.
     pub fn list(&self, prefix: &str) -> KvList {
-        KvList::new(self.clone(), prefix)
+        KvList::new(self.parts(prefix))
     }
 
-    /// Follows the keys whose names begin with `prefix`, for example to keep a configuration current. Needs servers
-    /// of release 0.6.0.
+    /// Like [`Self::list`], for more keys than fit into memory. A part may correct keys of earlier parts.
+    pub fn parts(&self, prefix: &str) -> KvParts {
+        KvParts::of_prefix(&self.client, prefix, self.level)
+    }
+
+    /// Returns a local copy of the keys whose names begin with `prefix`, which a task keeps current. It outlasts an
+    /// outage. With `max_silence`, its reads fail while no quorum has confirmed the keys for that long.
+    ///
+    /// ```no_run
+    /// # async fn example(client: quorate_client::Client) -> quorate_client::Result<()> {
+    /// let flags = client.kv().mirror("flags/", None).await?;
+    /// let is_on = flags.get("flags/payments")?.is_some_and(|value| value == b"on");
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// As [`KvParts::next`], if it cannot read the first state.
+    pub async fn mirror(&self, prefix: &str, max_silence: Option<Duration>) -> Result<KvMirror> {
+        let mut follow = self.follow(prefix);
+        if let Some(limit) = max_silence {
+            follow = follow.max_silence(limit);
+        }
+        KvMirror::start(follow, prefix, max_silence).await
+    }
+
+    /// Follows the keys whose names begin with `prefix`, for example to keep a configuration current.
     ///
     /// ```no_run
     /// # async fn example(client: quorate_client::Client) -> quorate_client::Result<()> {

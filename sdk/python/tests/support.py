@@ -109,7 +109,7 @@ class Forward(BaseHTTPRequestHandler):
         self.server.requests.append((self.command, self.path))
         if intercepted := self.server.intercept(self):
             status, reply = intercepted
-        elif self.path == "/v1/cluster" or self.path.startswith("/v1/watch"):
+        elif self.path == "/v1/cluster" or self.path.startswith(("/v1/watch", "/v1/quorate-kv/changes")):
             status, reply = problem(403, "forbidden")
         elif self.path == "/v1/batch":
             self.server.batches.append((self.headers, json.loads(body)))

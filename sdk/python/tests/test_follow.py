@@ -1,11 +1,12 @@
 """Following the keys with a prefix."""
 
 import asyncio
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 import quorate
-from support import patient
+from support import patient, until
 
 
 def test_a_follower_gets_long_values_and_no_delete_for_a_change_of_kind(client, name):
@@ -55,3 +56,46 @@ def test_an_async_follower_ends_with_its_client(quorate_cluster, name):
         return seen
 
     assert asyncio.run(main()) == [{}, {name: "1"}]
+
+
+def test_another_thread_can_close_a_waiting_follower(client, name):
+    changes = client.kv.follow(name)
+    next(changes)
+    with ThreadPoolExecutor() as threads:
+        rest = threads.submit(list, changes)
+        until(rest.running)
+        changes.close()
+        assert rest.result(60) == []
+
+
+def test_a_mirror_is_ready_at_once_and_raises_when_it_is_closed(client, name):
+    client.kv.set(f"{name}/a", 1)
+    with client.kv.mirror(f"{name}/") as mirror:
+        before = mirror.snapshot()
+        assert mirror == {f"{name}/a": "1"}
+        client.kv.delete(f"{name}/a")
+        until(lambda: not mirror)
+        assert before == {f"{name}/a": "1"}
+    with pytest.raises(quorate.NotAppliedError, match="closed"):
+        mirror.get(f"{name}/a")
+
+
+def test_an_event_without_its_value_does_not_pass_for_a_delete(client, name):
+    register = client.register(name)
+    with register.watch() as changes:
+        register.set("x" * 2000)
+        register.delete()
+        long, deleted = next(changes), next(changes)
+    assert not long.deleted and not long.has_value
+    with pytest.raises(LookupError):
+        _ = long.value
+    assert deleted.deleted and deleted.value is None
+
+
+def test_bad_arguments_change_nothing(client):
+    with pytest.raises(ValueError, match="empty prefix"):
+        client.kv.delete_prefix("")
+    with pytest.raises(TypeError, match="revision"):
+        client.kv.wait("key", after=None)
+    with pytest.raises(ValueError, match="max_silence"):
+        client.kv.follow(max_silence=0)

@@ -114,7 +114,12 @@ async function awaitTurn(wait: Wait, lease: Lease): Promise<number | null> {
     const params = { ...own, read: "lease" };
     for (;;) {
         const poll = { waitMs: Math.min(msUntil(deadline), lease.ttlMs), signal };
-        const { state, token } = await connection.pollLocks<Replies["locks_claim"]>("claim", params, poll);
+        const { state, token } = await connection.pollOnce<Replies["locks_claim"]>(
+            "quorate-locks",
+            "claim",
+            params,
+            poll,
+        );
         if (token !== null) return token;
         if (state === "offered") {
             const began = new Stopwatch();

@@ -232,14 +232,15 @@ export class Connection {
         });
     }
 
-    /** Sends a query of `locks` that waits up to `waitMs` for a change. It may return sooner, without one. */
-    pollLocks<T>(
+    /** Sends a query that waits up to `waitMs` for a change. It may return sooner, without one. */
+    pollOnce<T>(
+        service: string,
         name: string,
         params: Params,
-        wait: { waitMs: number; sliceMs?: number; signal: AbortSignal },
+        wait: { waitMs: number; sliceMs?: number; timeoutMs?: number; signal: AbortSignal },
     ): Promise<T> {
-        const path = queryPath("quorate-locks", name, params, {});
-        return this.#polls.once({ ...wait, path, timeoutMs: this.timeoutMs }, wait.sliceMs);
+        const path = queryPath(service, name, params, {});
+        return this.#polls.once({ timeoutMs: this.timeoutMs, ...wait, path }, wait.sliceMs);
     }
 
     /** Runs `wait` with a signal that follows the caller's, and also aborts when the client closes. */

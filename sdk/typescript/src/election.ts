@@ -53,7 +53,8 @@ export class LockElection<Lock> {
             let known = await connection.persist(patience, () => this.leader({ signal }));
             yield known;
             const poll = () =>
-                connection.pollLocks<Answer>(
+                connection.pollOnce<Answer>(
+                    "quorate-locks",
                     "leader",
                     { name: this.name, known: known?.token },
                     { waitMs: POLL_MS, signal },

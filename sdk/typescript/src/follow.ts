@@ -1,25 +1,178 @@
-// What `kv.follow` needs besides its watch.
+// Keeps a copy of the keys with a prefix. It asks for their changes only when its caller is ready for them.
 
+import { type Part, Parts } from "./changes.js";
 import type { Connection } from "./connection.js";
-import { QuorateError } from "./errors.js";
+import { notApplied, type NotAppliedError } from "./errors.js";
+import { SLICE_MS } from "./polls.js";
+import { after, duration, follow, Stopwatch } from "./time.js";
+import { valueOf } from "./writes.js";
 
-export const FOLLOW_PAUSE_MS = 200;
+/** On a slow link, a request gets twice the time of the last one, up to this. */
+const TIMEOUT_MAX_MS = 300_000;
 
 export interface FollowOptions {
     /** Stops following: the iteration throws the signal's reason. */
     signal?: AbortSignal | undefined;
+    /** Fail with the code `unconfirmed` if no quorum confirms the keys for this long. By default, keep waiting. */
+    maxSilenceMs?: number | undefined;
 }
 
 /** The new values of some keys, by name. `null` means that the key was deleted, or has expired. */
 export type KeyChanges = Map<string, string | Uint8Array | null>;
 
-export function mayPass(connection: Connection, error: unknown): boolean {
-    // A page that has too many watches gets this error from the client itself.
-    if (error instanceof QuorateError && error.code === "overloaded" && error.status === 0) return false;
-    return (error instanceof QuorateError && error.code === "compacted") || connection.isTemporary(error);
+/** Asks for the changes since the last state. It has one caller at a time. */
+export class Puller {
+    /** The values at the last state. */
+    readonly keys = new Map<string, string | Uint8Array>();
+    readonly maxSilenceMs: number;
+    readonly #connection: Connection;
+    readonly #prefix: string;
+    readonly #parts: Parts;
+    #pending: KeyChanges = new Map();
+    /** Runs since the request began that last confirmed `keys`. */
+    #confirmed: Stopwatch | undefined;
+    /** How long the last request took. */
+    #lastRequestMs = 0;
+
+    constructor(connection: Connection, prefix: string, maxSilenceMs = Infinity) {
+        if (duration("maxSilenceMs", maxSilenceMs) === 0)
+            throw new RangeError("maxSilenceMs must be more than 0");
+        this.maxSilenceMs = maxSilenceMs;
+        this.#connection = connection;
+        this.#prefix = prefix;
+        this.#parts = new Parts(connection, { prefix });
+    }
+
+    get ageMs(): number | null {
+        return this.#confirmed?.elapsedMs ?? null;
+    }
+
+    /** Reads parts until they are one state. Returns its changes, which may be none. */
+    async pull(signal: AbortSignal): Promise<KeyChanges> {
+        for (;;) {
+            // A long poll takes a slow answer for a hung server. A plain query has more patience.
+            const waitMs = this.#lastRequestMs > 2 * SLICE_MS ? 0 : this.maxSilenceMs / 4;
+            const timeoutMs = Math.min(2 * this.#lastRequestMs, TIMEOUT_MAX_MS);
+            const options = { signal, ...(timeoutMs > this.#connection.timeoutMs && { timeoutMs }) };
+            const begun = new Stopwatch();
+            const part = await this.#parts.poll(waitMs, options).finally(() => {
+                this.#lastRequestMs = begun.elapsedMs;
+            });
+            this.#add(part);
+            if (part.next !== null) continue;
+            this.#confirmed = begun;
+            return this.#complete();
+        }
+    }
+
+    /** Like `pull`, through an outage. */
+    pullPatiently(signal: AbortSignal): Promise<KeyChanges> {
+        return this.#connection.persist({ deadline: Infinity, signal }, () => this.pull(signal));
+    }
+
+    unconfirmed(): NotAppliedError {
+        const seconds = ((this.ageMs ?? this.maxSilenceMs) / 1000).toFixed(1);
+        const keys = `the keys with the prefix ${JSON.stringify(this.#prefix)}`;
+        return notApplied(
+            "unconfirmed",
+            `no quorum has confirmed ${keys} for ${seconds} s, so they may be outdated`,
+        );
+    }
+
+    #add({ all, keys }: Part): void {
+        if (all) this.#pending = new Map(Array.from(this.keys.keys(), (key) => [key, null]));
+        for (const { key, value } of keys) this.#pending.set(key, valueOf(value));
+    }
+
+    #complete(): KeyChanges {
+        const changes = this.#pending;
+        this.#pending = new Map();
+        for (const [key, value] of changes) {
+            if (isSame(this.keys.get(key), value ?? undefined)) changes.delete(key);
+            else if (value === null) this.keys.delete(key);
+            else this.keys.set(key, value);
+        }
+        return changes;
+    }
 }
 
-export function isSame(a: string | Uint8Array | undefined, b: string | Uint8Array | undefined): boolean {
+/** Iterates over the changes of keys. After an error, you can iterate again, and it continues. */
+export class Follow implements AsyncGenerator<KeyChanges, void> {
+    readonly #connection: Connection;
+    readonly #puller: Puller;
+    readonly #signal: AbortSignal | undefined;
+    readonly #closed = new AbortController();
+    /** The last step. The next one begins after it. */
+    #step: Promise<unknown> = Promise.resolve();
+
+    /** @internal */
+    constructor(connection: Connection, prefix: string, { signal, maxSilenceMs }: FollowOptions) {
+        this.#connection = connection;
+        this.#puller = new Puller(connection, prefix, maxSilenceMs);
+        this.#signal = signal;
+    }
+
+    /** The time since a quorum last confirmed the state that you have; `null` before the first result. */
+    get ageMs(): number | null {
+        return this.#puller.ageMs;
+    }
+
+    [Symbol.asyncIterator](): this {
+        return this;
+    }
+
+    next(): Promise<IteratorResult<KeyChanges, void>> {
+        const step = this.#step.then(() => this.#next());
+        this.#step = step.catch(() => {});
+        return step;
+    }
+
+    /** Ends the iteration, also while it waits. So does closing the client. */
+    return(): Promise<IteratorResult<KeyChanges, void>> {
+        this.#closed.abort();
+        return Promise.resolve({ done: true, value: undefined });
+    }
+
+    async throw(error: unknown): Promise<never> {
+        await this.return();
+        throw error;
+    }
+
+    async [Symbol.asyncDispose](): Promise<void> {
+        await this.return();
+    }
+
+    async #next(): Promise<IteratorResult<KeyChanges, void>> {
+        const isFirst = this.ageMs === null;
+        try {
+            for (;;) {
+                const value = await this.#confirm();
+                if (isFirst || value.size > 0) return { done: false, value };
+            }
+        } catch (error) {
+            this.#signal?.throwIfAborted();
+            if (this.#closed.signal.aborted || this.#connection.closing.aborted) return this.return();
+            throw error;
+        }
+    }
+
+    async #confirm(): Promise<KeyChanges> {
+        const { ageMs, maxSilenceMs } = this.#puller;
+        // The time that the caller has spent elsewhere is no silence of the cluster.
+        const leftMs = ageMs !== null && ageMs <= maxSilenceMs / 2 ? maxSilenceMs - ageMs : maxSilenceMs;
+        const stop = new AbortController();
+        const cancels = [follow(stop, this.#signal, this.#closed.signal, this.#connection.closing)];
+        if (leftMs < Infinity) cancels.push(after(leftMs, () => stop.abort(this.#puller.unconfirmed())));
+        try {
+            stop.signal.throwIfAborted();
+            return await this.#puller.pullPatiently(stop.signal);
+        } finally {
+            cancels.forEach((cancel) => cancel());
+        }
+    }
+}
+
+function isSame(a: string | Uint8Array | undefined, b: string | Uint8Array | undefined): boolean {
     if (typeof a !== "object" || typeof b !== "object") return a === b;
     return a.length === b.length && a.every((byte, at) => byte === b[at]);
 }

@@ -13,7 +13,7 @@ export type { CampaignOptions, Leader } from "./election.js";
 export type { JobRecord, WaitOptions } from "./endings.js";
 export type { Entry, KeyRow } from "./entry.js";
 export type { Problem } from "./errors.js";
-export type { FollowOptions, KeyChanges } from "./follow.js";
+export type { Follow, FollowOptions, KeyChanges } from "./follow.js";
 export type { Params } from "./http.js";
 export type { Job, JobHandler, RunningJob } from "./job.js";
 export type { Fields, Int, Json } from "./json.js";
@@ -27,10 +27,11 @@ export type {
     TransactionReply,
     WriteOptions,
 } from "./keys.js";
-export type { DeleteOptions, Kv, SetOptions } from "./kv.js";
+export type { DeleteOptions, KeyWaitOptions, Kv, SetOptions, Waited } from "./kv.js";
 export type { Lease, LeaseOptions } from "./lease.js";
 export type { LeasePage, LeaseRecord, Leases, ListOptions, ShowOptions } from "./leases.js";
 export type { Limit, Rate, TakeOptions } from "./limit.js";
+export type { Mirror } from "./mirror.js";
 export type { Pending, Pipeline, Writes } from "./pipeline.js";
 export type {
     DeadLetter,

@@ -41,8 +41,10 @@ export interface Reading<T> {
 }
 
 export interface Change<T> {
-    /** The new value. */
+    /** The new value. Reading it throws unless `hasValue`. */
     value: T;
+    /** False if the event omits a register's value, because that is binary or longer than 1 KiB. */
+    hasValue: boolean;
     /** Whether the key was deleted, or has expired. */
     deleted: boolean;
     expired: boolean;
@@ -185,7 +187,13 @@ export class Counter extends Key {
 
     async *watch(options?: WatchOptions): AsyncGenerator<Change<bigint>, void> {
         for await (const { data, position } of this.events<{ value: Int; deleted?: boolean }>(options))
-            yield { value: BigInt(data.value), deleted: !!data.deleted, expired: !!data.expired, position };
+            yield {
+                value: BigInt(data.value),
+                hasValue: true,
+                deleted: !!data.deleted,
+                expired: !!data.expired,
+                position,
+            };
     }
 
     async #write(command: string, fields: Fields, options: AddOptions): Promise<bigint> {
@@ -220,18 +228,24 @@ export class Register extends Key {
         return this.swap({ expect, text }, options);
     }
 
-    /** A change has no `value` if that exceeds 1 KiB or is binary: read the register then. */
-    async *watch(options?: WatchOptions): AsyncGenerator<Change<string | null | undefined>, void> {
+    /** If a value is binary or exceeds 1 KiB, `hasValue` is false, and reading `value` throws. */
+    async *watch(options?: WatchOptions): AsyncGenerator<Change<string | null>, void> {
         for await (const { data, position } of this.events<{ text: string | null; length: number | null }>(
             options,
         )) {
             const deleted = data.length === null;
-            yield {
-                value: deleted ? null : (data.text ?? undefined),
-                deleted,
-                expired: !!data.expired,
-                position,
-            };
+            const hasValue = deleted || data.text !== null;
+            const change = { value: data.text, hasValue, deleted, expired: !!data.expired, position };
+            yield hasValue ? change : withoutValue(change, this.name);
         }
     }
+}
+
+/** A missing value would pass for a delete. */
+function withoutValue<T extends object>(change: T, name: string): T {
+    const get = () => {
+        const cause = `the event has no value, because ${JSON.stringify(name)} is binary or longer than 1 KiB`;
+        throw new RangeError(`${cause}. It was not deleted; read the key, or use kv.follow`);
+    };
+    return Object.defineProperty(change, "value", { get, enumerable: false });
 }

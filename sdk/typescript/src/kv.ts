@@ -1,14 +1,15 @@
 // Keys, of which counters and registers are typed views.
 
-import { type KeyListOptions, PAGE_MAX } from "./bulk.js";
+import type { KeyListOptions } from "./bulk.js";
+import { Parts } from "./changes.js";
 import type { Caller, CallOptions, Connection, ReadOptions } from "./connection.js";
 import { type Entry, entryOf, type KeyRow, revisionOf } from "./entry.js";
 import { isRefusal } from "./errors.js";
-import { FOLLOW_PAUSE_MS, type FollowOptions, isSame, type KeyChanges, mayPass } from "./follow.js";
-import { checkOptions } from "./options.js";
+import { Follow, type FollowOptions } from "./follow.js";
+import { Mirror } from "./mirror.js";
+import { CALL, checkOptions, READ } from "./options.js";
 import type { Replies } from "./schema.js";
-import { sleep } from "./time.js";
-import { watch } from "./watch.js";
+import { duration, msUntil } from "./time.js";
 import {
     checkName,
     type DeleteConditions,
@@ -24,12 +25,19 @@ export interface SetOptions extends CallOptions, KeyOptions {}
 
 export interface DeleteOptions extends CallOptions, DeleteConditions {}
 
-/** An event of a watch of the service. */
-interface Part extends Pick<Replies["kv_list"], "keys"> {
-    part: number;
-    more: boolean;
-    all: boolean;
+export interface KeyWaitOptions {
+    /** The `modRevision` that you have read, or 0 if the key was absent. */
+    after: number;
+    /** How long to wait. By default, there is no limit. */
+    timeoutMs?: number | undefined;
+    signal?: AbortSignal | undefined;
 }
+
+/** The result of `kv.wait`: the key's new entry, or that it was deleted or has expired. */
+export type Waited = (Entry & { deleted: false }) | { key: string; deleted: true };
+
+/** The number of keys that `deletePrefix` deletes in one step. */
+const DELETES = 400;
 
 /**
  * The keys, as `quorate kv` and Redis clients see them.
@@ -86,7 +94,27 @@ export class Kv {
         return (await this.#client.call<Replies["kv_delete"]>(...write, call)).changed;
     }
 
-    /** Yields the keys with a prefix, in the order of their names. It reads page after page, so it is no snapshot. */
+    /**
+     * Deletes all keys with this prefix, which must not be empty. Returns how many existed. It takes several
+     * steps, so a key that is created meanwhile may stay. After an error, call it again.
+     */
+    async deletePrefix(prefix: string, options: CallOptions = {}): Promise<number> {
+        checkOptions(options, CALL);
+        if (checkName("prefix", prefix) === "")
+            throw new RangeError("an empty prefix would delete all keys; give at least one character");
+        let deleted = 0;
+        let after: string | undefined;
+        do {
+            const params = { prefix, after, limit: DELETES };
+            const page = await this.#client.query<Replies["kv_list"]>(KV, "list", params, options);
+            const existed = await Promise.all(page.keys.map(({ key }) => this.remove(key, options)));
+            deleted += existed.filter(Boolean).length;
+            after = page.next ?? undefined;
+        } while (after !== undefined);
+        return deleted;
+    }
+
+    /** Yields the keys with a prefix, in the order of their names. It first reads them all, as one state. */
     async *list(
         prefix = "",
         options: Omit<KeyListOptions, "prefix"> = {},
@@ -99,56 +127,71 @@ export class Kv {
         prefix = "",
         { after, ...options }: Omit<KeyListOptions, "prefix"> = {},
     ): AsyncGenerator<KeyRow, void> {
-        checkName("prefix", prefix);
-        do {
-            const params = { prefix, after, limit: PAGE_MAX };
-            const page = await this.#client.query<Replies["kv_list"]>(KV, "list", params, options);
-            for (const row of page.keys)
-                yield { key: row.key, value: valueOf(row.value) ?? "", modRevision: revisionOf(row) };
-            after = page.next ?? undefined;
-        } while (after !== undefined);
+        checkOptions(options, READ);
+        const parts = new Parts(this.#connection, { prefix: checkName("prefix", prefix), after });
+        const rows = new Map<string, KeyRow>();
+        for (let isWhole = false; !isWhole;) {
+            const part = await parts.next(options);
+            if (part.all) rows.clear();
+            for (const row of part.keys) {
+                const value = valueOf(row.value);
+                if (value === null) rows.delete(row.key);
+                else rows.set(row.key, { key: row.key, value, modRevision: revisionOf(row) });
+            }
+            isWhole = part.next === null;
+        }
+        yield* [...rows.values()].sort((one, other) => compareNames(one.key, other.key));
+    }
+
+    /**
+     * Waits until the value of a key changes, and returns `null` after the timeout. A new TTL alone, or a write
+     * of the same value, is no change. It fails if no quorum answers within the client's time limit, so `null`
+     * means that nothing has happened.
+     */
+    async wait(key: string, options: KeyWaitOptions): Promise<Waited | null> {
+        checkOptions(options, ["after", ...CALL]);
+        const { after, timeoutMs = Infinity } = options;
+        if (!Number.isSafeInteger(after) || after < 0) throw new TypeError("after must be a revision, or 0");
+        const parts = new Parts(this.#connection, { key: checkName("key", key) }, after);
+        const deadline = performance.now() + duration("timeoutMs", timeoutMs);
+        return this.#connection.untilClosed(options.signal, async (signal) => {
+            do {
+                const poll = () => parts.poll(msUntil(deadline), { signal });
+                const [row] = (await this.#connection.outlastRotation({ deadline, signal }, poll)).keys;
+                if (row === undefined) continue;
+                const entry = entryOf(key, row);
+                if (entry) return { ...entry, deleted: false };
+                if (after > 0) return { key, deleted: true };
+            } while (msUntil(deadline) > 0);
+            return null;
+        });
     }
 
     /**
      * Yields all keys with this prefix as one map, which may be empty, and then maps with what has changed. After
-     * each map, you have the state at one revision, so the keys of a transaction or a pipeline come together.
-     * Changes in quick succession may come as one. It waits through any outage, also at its start.
+     * each map, you have the current state, so the keys of a transaction or a pipeline come together. Changes
+     * between two steps come as one. It waits through any outage, also at its start, unless you pass `maxSilenceMs`.
      */
-    async *follow(prefix = "", options: FollowOptions = {}): AsyncGenerator<KeyChanges, void> {
-        checkOptions(options, ["signal"]);
-        const keys = new Map<string, string | Uint8Array>();
-        let parts: KeyChanges = new Map();
-        let isFirst = true;
-        for await (const part of this.#parts(checkName("prefix", prefix), options.signal)) {
-            if (part.part === 0)
-                parts = new Map(Array.from(part.all ? keys.keys() : [], (key) => [key, null]));
-            for (const { key, value } of part.keys) parts.set(key, valueOf(value));
-            if (part.more) continue;
-            for (const [key, value] of parts) {
-                if (isSame(keys.get(key), value ?? undefined)) parts.delete(key);
-                else if (value === null) keys.delete(key);
-                else keys.set(key, value);
-            }
-            if (isFirst || parts.size > 0) yield parts;
-            isFirst = false;
-        }
+    follow(prefix = "", options: FollowOptions = {}): Follow {
+        checkOptions(options, ["signal", "maxSilenceMs"]);
+        return new Follow(this.#connection, checkName("prefix", prefix), options);
     }
 
-    async *#parts(prefix: string, signal: AbortSignal | undefined): AsyncGenerator<Part, void> {
-        // A watch outlasts an outage only once it has connected.
-        for (let from: number | string = 0; ; await sleep(FOLLOW_PAUSE_MS, signal)) {
-            try {
-                for await (const event of watch<Part>(this.#connection, KV, { prefix, from, signal })) {
-                    from = event.position;
-                    yield event.data;
-                }
-                return;
-            } catch (error) {
-                signal?.throwIfAborted();
-                if (!mayPass(this.#connection, error)) throw error;
-            }
-        }
+    /**
+     * Returns a local map of the keys with this prefix, which stays current in the background. It fails if it
+     * cannot read the keys now, but outlasts a later outage.
+     */
+    async mirror(prefix = "", options: FollowOptions = {}): Promise<Mirror> {
+        checkOptions(options, ["signal", "maxSilenceMs"]);
+        return Mirror.start(this.#connection, checkName("prefix", prefix), options);
     }
+}
+
+/** Orders names by their code points, as the servers do. `<` would put U+FFFD after an emoji. */
+function compareNames(one: string, other: string): number {
+    let at = 0;
+    while (at < one.length && one[at] === other[at]) at++;
+    return (one.codePointAt(at) ?? -1) - (other.codePointAt(at) ?? -1);
 }
 
 function falseOnConflict(error: unknown): false {

@@ -128,7 +128,7 @@ export class HeldLock<Client> {
             await sleep(WATCH_DELAY_MS, signal);
             if (signal.aborted) return;
             const answer = await this.#connection
-                .pollLocks<Replies["locks_held"]>("held", { token: this.token }, poll)
+                .pollOnce<Replies["locks_held"]>("quorate-locks", "held", { token: this.token }, poll)
                 .catch((error: unknown) => this.#checkAccess(error));
             if (answer?.held === false) this.#lose(GRANT_ENDED);
         }

@@ -3,7 +3,17 @@
 export const CALL = ["signal", "timeoutMs"] as const;
 export const READ = [...CALL, "read", "maxAgeMs"] as const;
 
-const WITHOUT_UNIT = ["ttl", "wait", "timeout", "delay", "backoff", "maxAge", "sessionTtl", "uniqueFor"];
+const WITHOUT_UNIT = [
+    "ttl",
+    "wait",
+    "timeout",
+    "delay",
+    "backoff",
+    "maxAge",
+    "maxSilence",
+    "sessionTtl",
+    "uniqueFor",
+];
 
 /** Throws for an option that is not `known`. Without it, a call could lose its condition or its TTL. */
 export function checkOptions<T extends object>(options: T | undefined, known: readonly (keyof T)[]): void {

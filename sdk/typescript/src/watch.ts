@@ -82,7 +82,7 @@ export async function* watch<T>(
             const kind = stream.controller.signal.aborted ? "hung" : "broken";
             connection.transport.servers.noteFailure(stream.server, { kind, status: 0 });
             await sleep(RETRY_PAUSE_MS, signal);
-            stream = await connection.persist(patience, connect);
+            stream = await connection.outlastRotation(patience, connect);
         }
     } catch (error) {
         // The end of the client ends its watches without an error.

@@ -1,4 +1,4 @@
-import { expect, test } from "vitest";
+import { expect, test, vi } from "vitest";
 import type { KeyChanges } from "../src/index.js";
 import { connect, intercept } from "./support.js";
 
@@ -46,7 +46,7 @@ test("a follower sees the counter of a name with both kinds", async () => {
 
 test("a follower fails if a retry cannot help, and stops at its signal", async () => {
     const { fetch } = intercept(({ path }) =>
-        path.startsWith("/v1/watch") ? refusal(403, "forbidden") : undefined,
+        path.startsWith("/v1/quorate-kv/changes") ? refusal(403, "forbidden") : undefined,
     );
     const refused = connect({ fetch }).kv.follow("unfollowed/");
     await expect(refused.next()).rejects.toMatchObject({ code: "forbidden" });
@@ -57,4 +57,40 @@ test("a follower fails if a retry cannot help, and stops at its signal", async (
     const waiting = stopped.next();
     stop.abort(new Error("enough"));
     await expect(waiting).rejects.toThrow("enough");
+});
+
+test("a waiting follower ends when it is closed", async () => {
+    const changes = connect().kv.follow("closed/");
+    await changes.next();
+    const waiting = changes.next();
+    await changes.return();
+    expect(await waiting).toMatchObject({ done: true });
+});
+
+test("a mirror is ready at once, and throws once it has failed or is closed", async () => {
+    let isForbidden = false;
+    const { fetch } = intercept(() => (isForbidden ? refusal(403, "forbidden") : undefined));
+    const client = connect();
+    await client.kv.set("mirrored/a", 1);
+    const [mirror, failing] = [
+        await client.kv.mirror("mirrored/"),
+        await connect({ fetch }).kv.mirror("mirrored/"),
+    ];
+    expect(mirror.get("mirrored/a")).toBe("1");
+    isForbidden = true;
+    await client.kv.delete("mirrored/a");
+    await expect.poll(() => mirror.snapshot().size).toBe(0);
+    await vi.waitFor(() => expect(() => failing.get("mirrored/a")).toThrow("from the test"), 30_000);
+    mirror.close();
+    expect(() => mirror.get("mirrored/a")).toThrow("closed");
+});
+
+test("a list is in the order of the servers", async () => {
+    const client = connect();
+    const keys = ["sorted/a", "sorted/\ufffd", "sorted/😀", "sorted/😁"];
+    await Promise.all(keys.map((key) => client.kv.set(key, 1)));
+    const listed = [];
+    for await (const [key] of client.kv.list("sorted/")) listed.push(key);
+    expect(listed).toEqual(keys);
+    await expect(client.kv.deletePrefix("")).rejects.toThrow("empty prefix");
 });

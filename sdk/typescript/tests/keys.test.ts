@@ -41,7 +41,9 @@ test("names and texts stay text", async () => {
     await register.delete();
     const changes = register.watch({ from: revision });
     expect((await changes.next()).value).toMatchObject({ value: text, deleted: false });
-    expect((await changes.next()).value).toMatchObject({ value: undefined, deleted: false });
+    const long = (await changes.next()).value;
+    expect(long).toMatchObject({ hasValue: false, deleted: false });
+    expect(() => long?.value).toThrow("not deleted");
     expect((await changes.next()).value).toMatchObject({ value: null, deleted: true });
 });
 

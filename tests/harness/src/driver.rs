@@ -120,6 +120,20 @@ pub enum Request {
     Follow,
     /// Returns the next changes of those keys.
     NextChanges,
+    /// Like `Follow`, with a limit on the silence.
+    FollowWithin { max_silence_ms: u64 },
+    /// Returns the age of the follower's state, in milliseconds.
+    FollowAge,
+    /// Mirrors the keys under `config/`.
+    Mirror { max_silence_ms: u64 },
+    /// Returns all keys of the mirror.
+    Mirrored,
+    /// Waits for the key `config/flag`. Returns its entry, "deleted", or null.
+    WaitForKey { after: u64, timeout_ms: u64 },
+    /// Lists the keys under `config/`, and returns the sum of their values.
+    Sum,
+    /// Deletes the keys under `NAME/`, and returns their number.
+    DeletePrefix,
     /// Limits the queue, submits a job `fail` at most once, and runs a yearly schedule of a job `slot`. Returns
     /// both ids.
     SubmitSpecial,

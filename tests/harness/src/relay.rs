@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
@@ -24,6 +25,8 @@ pub enum Mode {
     Requests,
     /// Like [`Self::Connections`] for plain HTTP/1.1, and can lose replies.
     Lossy,
+    /// Like [`Self::Connections`], at about 1 MB a second for each connection.
+    Slow,
     /// Refuses connections.
     Closed,
     /// Accepts connections, and never answers.
@@ -143,7 +146,7 @@ impl Relay {
                     std::future::pending::<()>().await;
                 });
             }
-            Mode::Connections | Mode::Requests | Mode::Lossy | Mode::Silent => {
+            Mode::Connections | Mode::Requests | Mode::Lossy | Mode::Slow | Mode::Silent => {
                 let listener = self.listen(1_024).await;
                 self.task.spawn(accept(listener, mode, self.shared.clone(), self.is_cut.subscribe()));
             }
@@ -216,6 +219,9 @@ async fn forward(mut client: TcpStream, mode: Mode, shared: Shared) -> io::Resul
         };
         if bytes.is_empty() {
             return Ok(());
+        }
+        if mode == Mode::Slow {
+            tokio::time::sleep(Duration::from_micros(bytes.len() as u64)).await;
         }
         to.write_all(bytes).await?;
     }

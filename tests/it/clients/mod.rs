@@ -14,6 +14,7 @@ mod credentials;
 mod driver;
 mod features;
 mod fences;
+mod following;
 mod hung;
 mod keys;
 mod logins;

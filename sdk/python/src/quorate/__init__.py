@@ -1,6 +1,7 @@
 """The Python client of Quorate. A command that it sends again after a failure is applied once."""
 
 from ._async.client import AsyncClient
+from ._async.follow import AsyncFollow, AsyncMirror
 from ._async.jobs import AsyncQueue, AsyncWorker
 from ._async.keys import AsyncCounter, AsyncLimit, AsyncRegister
 from ._async.kv import AsyncKv
@@ -8,7 +9,7 @@ from ._async.leases import AsyncLease, AsyncLeases
 from ._async.locks import AsyncElection, AsyncLock
 from ._async.pipeline import AsyncPipeline
 from ._async.watch import AsyncWatch
-from ._core.entry import Entry, KeyRow
+from ._core.entry import Deleted, Entry, KeyRow
 from ._core.errors import Error, NotAppliedError, OutcomeUnknownError, RefusedError
 from ._core.events import Change, Event
 from ._core.health import Health
@@ -16,6 +17,7 @@ from ._core.job import FinalError, Job, JobFailedError
 from ._core.lease import LeaseDetails
 from ._core.pipeline import Pending, Submitted, Writes
 from ._sync.client import Client
+from ._sync.follow import Follow, Mirror
 from ._sync.jobs import Queue, Worker
 from ._sync.keys import Counter, Limit, Register
 from ._sync.kv import Kv
@@ -28,11 +30,13 @@ __all__ = [
     "AsyncClient",
     "AsyncCounter",
     "AsyncElection",
+    "AsyncFollow",
     "AsyncKv",
     "AsyncLease",
     "AsyncLeases",
     "AsyncLimit",
     "AsyncLock",
+    "AsyncMirror",
     "AsyncPipeline",
     "AsyncQueue",
     "AsyncRegister",
@@ -41,11 +45,13 @@ __all__ = [
     "Change",
     "Client",
     "Counter",
+    "Deleted",
     "Election",
     "Entry",
     "Error",
     "Event",
     "FinalError",
+    "Follow",
     "Health",
     "Job",
     "JobFailedError",
@@ -56,6 +62,7 @@ __all__ = [
     "Leases",
     "Limit",
     "Lock",
+    "Mirror",
     "NotAppliedError",
     "OutcomeUnknownError",
     "Pending",

@@ -45,7 +45,7 @@ class _Base:
     def is_alive(self) -> bool:
         return self._pid == os.getpid() and not self.engine.runtime.is_closed
 
-    def _check(self) -> None:
+    def check_alive(self) -> None:
         if self.is_alive:
             return
         if self._pid != os.getpid():
@@ -93,7 +93,7 @@ class AsyncBridge(_Base):
                 self._loop.call_soon_threadsafe(callback)
 
     async def run(self, work: Callable[[Unpack[Args]], Coroutine[Any, Any, T]], *args: Unpack[Args]) -> T:
-        self._check()
+        self.check_alive()
         try:
             return await work(*args)
         except Stopped:
@@ -195,7 +195,7 @@ class Bridge(_Base):
         return drive(self.engine.command(command))
 
     def run(self, work: Callable[[Unpack[Args]], Coroutine[Any, Any, T]], *args: Unpack[Args]) -> T:
-        self._check()
+        self.check_alive()
         try:
             return drive(work(*args))
         except Stopped:

@@ -5,13 +5,13 @@ use std::pin::pin;
 use clap::Args;
 use futures_util::FutureExt as _;
 use quorate_agent::process::signals;
-use quorate_client::{BatchCommand, Client, KvList, KvWritten};
+use quorate_client::{Client, KvWritten};
 use quorate_service::Service as _;
 use quorate_services::kv::{Delete, Kv};
 use serde_json::json;
 
 use super::condition::{ConditionFlags, failure};
-use super::read;
+use super::list;
 use crate::cli::connect::Connection;
 use crate::cli::lock::request::print_change;
 use crate::cli::output::{CliError, Output, Printed};
@@ -61,7 +61,7 @@ pub(super) async fn run(
         && arguments.dry_run
         && !arguments.condition.is_given()
     {
-        return read::list(&client.kv(), prefix, false, connection.json).await;
+        return list::run(&client.kv(), prefix, false, connection.json).await;
     }
     let mut deleted = 0;
     if arguments.condition.is_given() {
@@ -94,39 +94,23 @@ async fn delete_if(client: &Client, arguments: &DelArgs, connection: &Connection
 async fn delete_all(client: &Client, arguments: &DelArgs, deleted: &mut u64) -> Result<(), CliError> {
     // A signal takes effect between two batches, so that the count is exact.
     let mut ended = pin!(signals::ended());
-    let mut delete_next = async |names: &[String]| {
-        if ended.as_mut().now_or_never().is_some() {
-            return Err(CliError::failed("interrupted"));
-        }
-        delete(client, names, deleted).await
+    let mut check_signal = || match ended.as_mut().now_or_never() {
+        Some(()) => Err(CliError::failed("interrupted")),
+        None => Ok(()),
     };
+    let kv = client.kv();
     for names in arguments.keys.chunks(BATCH_KEYS) {
-        delete_next(names).await?;
+        check_signal()?;
+        kv.delete_each(names, deleted).await?;
     }
-    if let Some(prefix) = &arguments.prefix {
-        let mut list = client.kv().list(prefix);
-        while let names @ [_, ..] = &next_names(&mut list).await?[..] {
-            delete_next(names).await?;
+    let Some(prefix) = &arguments.prefix else { return Ok(()) };
+    let mut deletion = kv.prefix_deletion(prefix)?;
+    loop {
+        check_signal()?;
+        let has_more = deletion.step().await;
+        *deleted = deletion.deleted;
+        if !has_more? {
+            return Ok(());
         }
     }
-    Ok(())
-}
-
-async fn next_names(list: &mut KvList) -> Result<Vec<String>, CliError> {
-    let mut names = Vec::new();
-    while names.len() < BATCH_KEYS
-        && let Some(row) = list.next().await?
-    {
-        names.push(row.key);
-    }
-    Ok(names)
-}
-
-/// Deletes keys in one batch, and counts those that existed.
-async fn delete(client: &Client, names: &[String], deleted: &mut u64) -> Result<(), CliError> {
-    let commands =
-        Vec::from_iter(names.iter().map(|key| BatchCommand::new(Kv::NAME, "delete", json!({"key": key}))));
-    let results = client.batch(&commands).await?.data;
-    *deleted += results.iter().flatten().filter(|reply| reply["changed"] == true).count() as u64;
-    results.into_iter().find_map(Result::err).map_or(Ok(()), |refused| Err(CliError::failed(refused)))
 }

@@ -5,10 +5,13 @@
 
 mod condition;
 mod del;
+mod list;
 mod read;
 mod set;
+mod watch;
 
 use std::ffi::OsString;
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use quorate_services::keys::Key;
@@ -41,15 +44,15 @@ const LIST_HELP: &str = "\
 Example:
   quorate kv list config/ --values
 
-A long list is read in pages, so it is not a snapshot. A line break in a value is printed as \\n;
---json has the exact value.";
+The list shows one state. Above 4 MiB, it passes through a file in TMPDIR. A line break in a value
+is printed as \\n; --json has the exact value.";
 const WATCH_HELP: &str = "\
 Example:
   quorate kv watch config/
 
 Each line is `set`, the key and its value, or `del` and the key, separated by tabs. A line break in a
-value is printed as \\n; --json has the exact value. The command waits through an outage, and then
-prints what has changed.";
+value is printed as \\n; --json has the exact value. The command waits through an outage, reports
+it on stderr, and then prints what has changed.";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLE)]
@@ -100,6 +103,9 @@ enum Action {
         /// Watch only the keys that begin with this string [default: all keys]
         #[arg(value_parser = config::name)]
         prefix: Option<String>,
+        /// Fail if no quorum confirms the keys for this time, such as 10s [default: keep waiting]
+        #[arg(long, value_name = "TIME", value_parser = config::duration)]
+        max_silence: Option<Duration>,
     },
 }
 
@@ -132,10 +138,10 @@ pub(crate) fn run(mut arguments: KvArgs, config: &Config) -> Result<Exit, CliErr
             }
             Action::Del(del) => del::run(&client, del, &connection).await,
             Action::List { prefix, values, level } => {
-                read::list(&level.apply(&client)?, prefix.as_deref().unwrap_or_default(), *values, json).await
+                list::run(&level.apply(&client)?, prefix.as_deref().unwrap_or_default(), *values, json).await
             }
-            Action::Watch { prefix } => {
-                read::watch(&client, prefix.as_deref().unwrap_or_default(), json).await
+            Action::Watch { prefix, max_silence } => {
+                watch::run(&client, prefix.as_deref().unwrap_or_default(), *max_silence, json).await
             }
         };
         close(&client).await;

@@ -1,24 +1,19 @@
-//! `quorate kv get`, `list` and `watch`
+//! `quorate kv get`, and the read level.
 
 use std::ffi::OsStr;
 use std::io::{self, IsTerminal as _};
 use std::os::unix::ffi::OsStrExt as _;
-use std::pin::pin;
 use std::time::Duration;
 
 use clap::Args;
-use quorate_agent::process::signals;
-use quorate_client::{Client, Kv, ReadLevel};
-use quorate_cluster::clock::{Clock as _, SystemClock};
-use quorate_service::Service as _;
+use quorate_client::{Client, Kv};
 use quorate_services::keys::Value;
-use quorate_services::kv::{self, Page, Row};
 use serde_json::json;
 
 use crate::cli::client::keys::shown;
 use crate::cli::common::{self, ReadName};
 use crate::cli::output::{CliError, Output};
-use crate::cli::terminal::{cell, whole};
+use crate::cli::terminal::whole;
 use crate::config;
 
 #[derive(Debug, Args)]
@@ -60,58 +55,4 @@ pub(super) async fn get(kv: &Kv, key: &str, default: Option<&OsStr>, json: bool)
         Output::raw(bytes)?;
     }
     Ok(())
-}
-
-pub(super) async fn list(kv: &Kv, prefix: &str, values: bool, json: bool) -> Result<(), CliError> {
-    let mut list = kv.list(prefix);
-    // A row may have waited for a slow reader. An earlier time can only shorten its TTL.
-    let asked_ms = SystemClock.wall();
-    while let Some(row) = list.next().await? {
-        let Row { key, value: Some(value), mod_revision, ttl_ms, lease, .. } = row else { continue };
-        let line = match (json, values) {
-            (true, true) => {
-                let mut line = with_revision(json!({"key": key, "value": value}), mod_revision);
-                // Without them, an import of these lines would prolong the key.
-                let as_of_ms = ttl_ms.map(|_| asked_ms);
-                for (field, number) in [("ttl_ms", ttl_ms), ("as_of_ms", as_of_ms), ("lease", lease)] {
-                    if let Some(number) = number {
-                        line[field] = number.into();
-                    }
-                }
-                line.to_string()
-            }
-            (true, false) => with_revision(json!({"key": key}), mod_revision).to_string(),
-            (false, true) => format!("{}\t{}", cell(&key), cell(&shown(&value))),
-            (false, false) => cell(&key),
-        };
-        if !Output::is_wanted(&line)? {
-            break;
-        }
-    }
-    Ok(())
-}
-
-/// Runs until the reader of stdout closes the pipe, or until Ctrl-C.
-pub(super) async fn watch(client: &Client, prefix: &str, json: bool) -> Result<(), CliError> {
-    let mut ended = pin!(signals::ended());
-    // A follower would wait for ever at a wrong address.
-    let params = [("prefix", prefix), ("limit", "1")];
-    client.query::<Page>(kv::Kv::NAME, "list", &params, ReadLevel::Linearizable).await?;
-    let mut follow = client.kv().follow(prefix);
-    loop {
-        let changes = tokio::select! {
-            changes = follow.next() => changes?,
-            () = &mut ended => return Ok(()),
-        };
-        for (key, value) in changes {
-            let line = match value.map(Value::from) {
-                value if json => json!({"key": key, "value": value}).to_string(),
-                Some(value) => format!("set\t{}\t{}", cell(&key), cell(&shown(&value))),
-                None => format!("del\t{}", cell(&key)),
-            };
-            if !Output::is_wanted(&line)? {
-                return Ok(());
-            }
-        }
-    }
 }

@@ -85,7 +85,7 @@ function operations(quorate, settings) {
   const counter = client.counter(name);
   const ended = [];
   const closed = [];
-  let events, changes, lock, lease, finish;
+  let events, changes, mirror, lock, lease, finish;
   let calls = 0;
   const finished = new Promise((resolve) => (finish = resolve));
   const handle = async (job) => {
@@ -181,6 +181,24 @@ function operations(quorate, settings) {
       changes = client.kv.follow("config/");
     },
     next_changes: async () => Object.fromEntries((await changes.next()).value),
+    follow_within({ max_silence_ms }) {
+      changes = client.kv.follow("config/", { maxSilenceMs: max_silence_ms });
+    },
+    follow_age: () => changes.ageMs,
+    async mirror({ max_silence_ms }) {
+      mirror = await client.kv.mirror("config/", { maxSilenceMs: max_silence_ms });
+    },
+    mirrored: () => Object.fromEntries(mirror.snapshot()),
+    async wait_for_key({ after, timeout_ms }) {
+      const entry = await client.kv.wait("config/flag", { after, timeoutMs: timeout_ms });
+      return entry?.deleted ? "deleted" : entryJson(entry);
+    },
+    async sum() {
+      let sum = 0;
+      for await (const [, value] of client.kv.list("config/")) sum += Number(value);
+      return sum;
+    },
+    delete_prefix: () => client.kv.deletePrefix(`${name}/`),
     async submit_special() {
       const queue = client.queue(name);
       await queue.limit(1000, { perKey: true });

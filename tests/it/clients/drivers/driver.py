@@ -212,6 +212,29 @@ class Driver:
     def next_changes(self):
         return next(self.changes)
 
+    def follow_within(self, max_silence_ms):
+        self.changes = self.client.kv.follow("config/", max_silence=max_silence_ms / 1000)
+
+    def follow_age(self):
+        return self.changes.age * 1000
+
+    def mirror(self, max_silence_ms):
+        self.keys_mirror = self.client.kv.mirror("config/", max_silence=max_silence_ms / 1000)
+
+    def mirrored(self):
+        return dict(self.keys_mirror.items())
+
+    def wait_for_key(self, after, timeout_ms):
+        entry = self.client.kv.wait("config/flag", after=after, timeout=timeout_ms / 1000)
+        return "deleted" if isinstance(entry, quorate.Deleted) else entry_json(entry)
+
+    def sum(self):
+        values = [int(value) for _, value in self.client.kv.list("config/")]
+        return sum(values)
+
+    def delete_prefix(self):
+        return self.client.kv.delete_prefix(f"{self.name}/")
+
     def submit_special(self):
         queue = self.client.queue(self.name)
         queue.limit(1000, per_key=True)

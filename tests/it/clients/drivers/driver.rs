@@ -10,8 +10,8 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use futures_util::future::{join_all, try_join_all};
 use quorate_client::{
-    self as client, Attempt, BatchCommand, Client, Failed, KvEntry, KvFollow, Lease, ListQuery, LockGuard,
-    LockOptions, Pipeline, Position, ReadLevel, Stop, Task, Watch, Worker,
+    self as client, Attempt, BatchCommand, Client, Failed, KvEntry, KvFollow, KvMirror, KvWaited, Lease,
+    ListQuery, LockGuard, LockOptions, Pipeline, Position, ReadLevel, Stop, Task, Watch, Worker,
 };
 use quorate_services::keys::{Amount, Expiry, Key, Operation};
 use quorate_services::kv::{Delete, Set};
@@ -86,6 +86,13 @@ enum Request {
     FencedSet,
     Follow,
     NextChanges,
+    FollowWithin { max_silence_ms: u64 },
+    FollowAge,
+    Mirror { max_silence_ms: u64 },
+    Mirrored,
+    WaitForKey { after: u64, timeout_ms: u64 },
+    Sum,
+    DeletePrefix,
     SubmitSpecial,
     Dead,
     PollHeld { token: u64, wait_ms: u64 },
@@ -171,6 +178,7 @@ struct Driver {
     name: String,
     watch: Option<Watch>,
     follower: Option<KvFollow>,
+    mirror: Option<KvMirror>,
     lock: Option<LockGuard>,
     lease: Option<Lease>,
     handler: Arc<Handler>,
@@ -182,8 +190,8 @@ struct Driver {
 impl Driver {
     fn new(settings: Settings) -> Self {
         let (client, name) = (settings.connect(), settings.name.clone());
-        let (watch, follower, lock, lease, handler, ended, closed) = Default::default();
-        Self { client, name, watch, follower, lock, lease, handler, ended, closed, settings }
+        let (watch, follower, mirror, lock, lease, handler, ended, closed) = Default::default();
+        Self { client, name, watch, follower, mirror, lock, lease, handler, ended, closed, settings }
     }
 
     async fn run(&mut self, request: Request) -> client::Result<Value> {
@@ -251,6 +259,39 @@ impl Driver {
                 let changes = self.follower.as_mut().expect("a follower").next().await?;
                 Value::Object(changes.into_iter().map(|(key, value)| (key, text(value.as_deref()))).collect())
             }
+            Request::FollowWithin { max_silence_ms } => {
+                let limit = Duration::from_millis(max_silence_ms);
+                self.follower = Some(self.client.kv().follow("config/").max_silence(limit));
+                Value::Null
+            }
+            Request::FollowAge => {
+                json!(self.follower.as_ref().and_then(KvFollow::age).map(|age| age.as_millis()))
+            }
+            Request::Mirror { max_silence_ms } => {
+                let limit = Some(Duration::from_millis(max_silence_ms));
+                self.mirror = Some(self.client.kv().mirror("config/", limit).await?);
+                Value::Null
+            }
+            Request::Mirrored => {
+                let keys = self.mirror.as_ref().expect("a mirror").snapshot()?;
+                Value::Object(keys.iter().map(|(key, value)| (key.clone(), text(Some(value)))).collect())
+            }
+            Request::WaitForKey { after, timeout_ms } => {
+                match self.client.kv().wait("config/flag", after, Duration::from_millis(timeout_ms)).await? {
+                    KvWaited::Changed(entry) => entry_json(Some(&entry)),
+                    KvWaited::Deleted => json!("deleted"),
+                    KvWaited::Unchanged => Value::Null,
+                }
+            }
+            Request::Sum => {
+                let mut list = self.client.kv().list("config/");
+                let mut sum = 0;
+                while let Some(row) = list.next().await? {
+                    sum += serde_json::from_slice::<i64>(row.bytes().expect("a value")).expect("a number");
+                }
+                json!(sum)
+            }
+            Request::DeletePrefix => json!(self.client.kv().delete_prefix(&format!("{}/", self.name)).await?),
             Request::SubmitSpecial => self.submit_special().await?,
             Request::Dead => self.client.jobs().dead(&self.name).await?.iter().map(|row| row.id).collect(),
             Request::PollHeld { token, wait_ms } => {

@@ -144,6 +144,29 @@ class Driver:
     async def next_changes(self):
         return await self.changes.__anext__()
 
+    async def follow_within(self, max_silence_ms):
+        self.changes = self.client.kv.follow("config/", max_silence=max_silence_ms / 1000)
+
+    async def follow_age(self):
+        return self.changes.age * 1000
+
+    async def mirror(self, max_silence_ms):
+        self.keys_mirror = await self.client.kv.mirror("config/", max_silence=max_silence_ms / 1000)
+
+    async def mirrored(self):
+        return dict(self.keys_mirror.items())
+
+    async def wait_for_key(self, after, timeout_ms):
+        entry = await self.client.kv.wait("config/flag", after=after, timeout=timeout_ms / 1000)
+        return "deleted" if isinstance(entry, quorate.Deleted) else entry_json(entry)
+
+    async def sum(self):
+        values = [int(value) async for _, value in self.client.kv.list("config/")]
+        return sum(values)
+
+    async def delete_prefix(self):
+        return await self.client.kv.delete_prefix(f"{self.name}/")
+
     async def submit_special(self):
         queue = self.client.queue(self.name)
         await queue.limit(1000, per_key=True)

@@ -1,21 +1,24 @@
 """Keys, of which counters and registers are typed views."""
 
+import math
+import time
 from collections.abc import AsyncIterator
 
 from typing_extensions import Unpack
 
 from .._core import writes
-from .._core.entry import Entry, KeyRow, entry_of, revision_of, row_of
-from .._core.errors import Error, RefusedError
-from .._core.events import Cursor, Event
-from .._core.request import Read, check_name
+from .._core.changes import Parts, check_prefix
+from .._core.entry import Deleted, Entry, KeyRow, entry_of, revision_of, row_of
+from .._core.errors import RefusedError
+from .._core.request import Read, check_name, encode_item
+from .._core.timer import Duration, positive, seconds
 from .._core.writes import KV, DeleteOptions, SetOptions, value_of
-from .._engine.patience import Patience
-from .bulk import PAGE
+from .._engine.follower import Puller, Reflection
 from .caller import AsyncCaller
-from .watch import AsyncWatch
+from .follow import AsyncFollow, AsyncMirror
 
-Changes = dict[str, str | bytes | None]
+# The number of keys that `delete_prefix` deletes in one step.
+_DELETES = 400
 
 
 class AsyncKv:
@@ -82,10 +85,25 @@ class AsyncKv:
         """Like `delete`, but refused as `put` is if a condition does not hold. Returns whether the key existed."""
         return bool((await self._caller.call(*writes.delete_key(key, options)))["changed"])
 
+    async def delete_prefix(self, prefix: str) -> int:
+        """Deletes all keys with this prefix, which must not be empty. Returns how many existed.
+
+        It takes several steps, so a key that is created meanwhile may stay. After an error, call it again.
+        """
+        if not check_prefix(prefix):
+            raise ValueError("an empty prefix would delete all keys; give at least one character")
+        deleted, after = 0, None
+        while True:
+            page = await self._caller.query(KV, "list", {"prefix": prefix, "after": after, "limit": _DELETES})
+            deletes = [encode_item({KV: {"delete": {"key": row["key"]}}}) for row in page["keys"]]
+            deleted += sum(reply["changed"] for reply in await self._caller.atomic(deletes, None))
+            if (after := page["next"]) is None:
+                return deleted
+
     async def list(
         self, prefix: str = "", *, after: str | None = None, read: Read = "linearizable"
     ) -> AsyncIterator[tuple[str, str | bytes]]:
-        """Yields the name and value of each key, ordered by name. It reads pages, so it is no snapshot."""
+        """Yields the name and value of each key, ordered by name. It first reads them all, as one state."""
         async for row in self.rows(prefix, after=after, read=read):
             yield row.key, row.value
 
@@ -93,48 +111,72 @@ class AsyncKv:
         self, prefix: str = "", *, after: str | None = None, read: Read = "linearizable"
     ) -> AsyncIterator[KeyRow]:
         """Like `list`, but yields objects that also have the `mod_revision`."""
+        parts = Parts(prefix=check_prefix(prefix), after=after, read=read)
+        rows: dict[str, KeyRow] = {}
         while True:
-            page = await self._caller.query(KV, "list", {"prefix": prefix, "after": after, "limit": PAGE, "read": read})
-            for row in page["keys"]:
-                yield row_of(row)
-            if (after := page["next"]) is None:
-                return
+            answer = await self._caller.get(parts.request())
+            parts.advance(answer)
+            if answer["all"]:
+                rows.clear()
+            for row in answer["keys"]:
+                if row["value"] is None:
+                    rows.pop(row["key"], None)
+                else:
+                    rows[row["key"]] = row_of(row)
+            if parts.is_whole:
+                break
+        for key in sorted(rows):
+            yield rows[key]
 
-    async def follow(self, prefix: str = "") -> AsyncIterator[Changes]:
+    async def wait(self, key: str, *, after: int, timeout: Duration | None = None) -> Entry | Deleted | None:
+        """Waits until the value of a key changes. Returns its entry, `Deleted`, or None after the timeout.
+
+        A new TTL alone, or a write of the same value, is no change. It fails if no quorum answers within the
+        client's timeout, so None means that nothing has happened.
+
+        Args:
+            key: Up to 256 bytes.
+            after: The `mod_revision` that you have read, or 0 if the key was absent.
+            timeout: By default, it waits without a limit.
+        """
+        if not isinstance(after, int) or isinstance(after, bool):
+            raise TypeError(f"after must be a revision, not {type(after).__name__}")
+        parts = Parts(after, key=check_name("key", key))
+        until = time.monotonic() + (math.inf if timeout is None else seconds("timeout", timeout))
+        transport = (await self._caller.bridge()).engine.transport
+        while True:
+            answer = await self._caller.get(parts.request(min(max(until - time.monotonic(), 0), transport.slice())))
+            parts.advance(answer)
+            for row in answer["keys"]:
+                if (entry := entry_of(key, row)) or after:
+                    return entry or Deleted(key)
+            if time.monotonic() >= until:
+                return None
+
+    def follow(self, prefix: str = "", *, max_silence: Duration | None = None) -> AsyncFollow:
         """Yields all keys with this prefix as one dict, which may be empty, and then dicts with what has changed.
 
-        A deleted key has the value None. After each dict, you have the state at one revision, so the keys of a
-        transaction or a pipeline come together. Changes in quick succession may come as one. It waits through any
-        outage, also at its start.
+        A deleted key has the value None. After each dict, you have the current state, so the keys of a
+        transaction or a pipeline come together. Changes between two steps come as one. It waits through any
+        outage, also at its start. With `max_silence`, a step raises NotAppliedError with the code `unconfirmed` if
+        no quorum confirms the state for that long.
         """
-        keys: Changes = {}
-        parts: Changes = {}
-        is_first = True
-        async for event in self._events(prefix):
-            part = event.data
-            if part["part"] == 0:
-                parts = dict.fromkeys(keys if part["all"] else ())
-            parts.update((row["key"], value_of(row)) for row in part["keys"])
-            if part["more"]:
-                continue
-            changes = {key: value for key, value in sorted(parts.items()) if keys.pop(key, None) != value}
-            keys.update((key, value) for key, value in parts.items() if value is not None)
-            if changes or is_first:
-                is_first = False
-                yield changes
+        return AsyncFollow(self._caller, check_prefix(prefix), _silence(max_silence))
 
-    async def _events(self, prefix: str) -> AsyncIterator[Event]:
-        bridge = self._caller.bridges.here()
-        patience = Patience(bridge.engine.runtime, "follow", prefix)
-        async with AsyncWatch[Event](self._caller, Cursor(KV, (), prefix, 0)) as watch:
-            while True:
-                try:
-                    async for event in watch:
-                        patience.recovered()
-                        yield event
-                except Error as error:
-                    if not error._may_pass:
-                        raise
-                    await bridge.run(patience.pause, error)
-                else:
-                    return
+    async def mirror(self, prefix: str = "", *, max_silence: Duration | None = None) -> AsyncMirror:
+        """Returns a local dict of the keys with this prefix, which stays current in the background.
+
+        It fails if it cannot read the keys now, but outlasts a later outage. With `max_silence`, its reads raise
+        while no quorum has confirmed the keys for that long.
+        """
+        check_prefix(prefix)
+        bridge = await self._caller.bridge()
+        puller = Puller(bridge.engine, prefix, self._caller.timeout, _silence(max_silence))
+        reflection = Reflection(bridge.engine, puller)
+        mirror = AsyncMirror(self._caller, bridge, reflection)
+        await bridge.run(reflection.start)
+        return mirror
+
+
+def _silence(max_silence: Duration | None) -> float:
+    return math.inf if max_silence is None else positive("max_silence", max_silence)

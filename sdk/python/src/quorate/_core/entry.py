@@ -35,6 +35,13 @@ class Entry(KeyRow):
     lease: int | None
 
 
+@dataclass(frozen=True)
+class Deleted:
+    """The result of `kv.wait` for a key that was deleted, or has expired."""
+
+    key: str
+
+
 def row_of(row: Mapping[str, Any]) -> KeyRow:
     return KeyRow(row["key"], value_of(row), row.get("mod_revision"))
 

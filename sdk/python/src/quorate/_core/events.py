@@ -36,9 +36,19 @@ class Change(Event, Generic[V]):
 
     @property
     def value(self) -> V:
-        """The new value. A register's is None if it is deleted, binary or longer than 1 KiB."""
+        """The new value. A register's is None if it is deleted. Raises LookupError unless `has_value`."""
+        if not self.has_value:
+            raise LookupError(
+                f"the event has no value, because {self.topic!r} is binary or longer than 1 KiB. It was not deleted; "
+                "read the key, or use kv.follow"
+            )
         value: V = self.data.get("value", self.data.get("text"))
         return value
+
+    @property
+    def has_value(self) -> bool:
+        """False if the event omits a register's value, because that is binary or longer than 1 KiB."""
+        return self.deleted or self.data.get("value", self.data.get("text")) is not None
 
     @property
     def deleted(self) -> bool:

@@ -13,6 +13,10 @@ _SLICE_PER_POLL = 0.02
 _TOLERANCE = 0.02
 
 
+def slice_for(shortest: float, polls: int) -> float:
+    return random.uniform(shortest, max(shortest, polls * _SLICE_PER_POLL))
+
+
 class Poll:
     """An answer does not say whether it is final. But one that comes before the end of its slice must be."""
 
@@ -24,7 +28,7 @@ class Poll:
 
     def next(self, now: float, polls: int) -> Request:
         """The request for the next slice, while the client has this number of polls."""
-        wait = random.uniform(self._slice, max(self._slice, polls * _SLICE_PER_POLL)) if self._slice else 0
+        wait = slice_for(self._slice, polls) if self._slice else 0
         wait = max(min(wait, self.until - now), 0)
         self._slice_end = now + wait
         return replace(self._request, target=f"{self._request.target}&wait_ms={math.ceil(wait * 1000)}", wait=wait)

@@ -6,7 +6,7 @@ import time
 from typing import Any
 
 from .._core.errors import Error, NotAppliedError
-from .._core.poll import SLICE, Poll
+from .._core.poll import SLICE, Poll, slice_for
 from .._core.request import Request
 from .._core.retry import Failure, Kind, Retries
 from .._runtime.base import Runtime, log
@@ -57,6 +57,10 @@ class Transport:
 
     def retries(self, *, is_poll: bool = False, is_urgent: bool = False) -> Retries:
         return Retries(self.servers, self._attempt_timeout, is_poll=is_poll, is_urgent=is_urgent)
+
+    def slice(self) -> float:
+        """How long a long poll should wait, if its caller asks again and again."""
+        return slice_for(SLICE, len(self._polls))
 
     async def query(self, request: Request, timeout: float) -> Any:
         """Like `call`, but waits for a connection slot first. A long poll needs none."""
