@@ -20,7 +20,8 @@ lint_python() {
     ruff check
     # mypy checks the same files as ruff, except for tests.
     ruff check --show-files | xargs -d '\n' realpath --relative-to=. | grep -Ev '(^|/)(tests/|test_[^/]*$)' | xargs -d '\n' mypy
-    cd sdk/python && ruff check && ruff format --check && mypy
+    local package
+    for package in sdk/{python,patroni}; do (cd "$package" && ruff check && ruff format --check && mypy); done
 }
 
 # Before Python 3.12, unittest passes if it finds no test.
@@ -75,6 +76,7 @@ queue_dashboard() {
 queue_clients() {
     check clients pip-packages with_server env -C sdk/python python3 -m pytest --quiet
     check clients pip-packages test_example shop
+    LIMIT=600 check clients 'pip-packages initdb' with_server env -C sdk/patroni python3 -B -m pytest --quiet -p no:cacheprovider
     check clients npm-packages with_server npm test --prefix sdk/typescript
     check clients 'git-history pip-packages npm-packages' scripts/promises.sh clients
     export QUORATE_TEST_CLIENTS=rust

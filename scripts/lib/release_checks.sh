@@ -66,6 +66,7 @@ queue_soaks() {
     check heavy 7000-open-files short_form soak/overload 4 20000
     check heavy '' short_form soak/waiters 200 1
     check clients pip-packages short_form soak/gunicorn 4
+    check clients 'pip-packages initdb' short_form soak/patroni 3
     check clients 'pip-packages npm-packages' short_form soak/client-speed 1 64
     check clients npm-packages short_form soak/express
     check clients 'pip-packages initdb' test_example outbox

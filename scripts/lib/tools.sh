@@ -6,7 +6,7 @@ TOOLS=$PWD/target/tools
 export PYTHONPATH=$TOOLS/modules${PYTHONPATH:+:$PYTHONPATH} NODE_PATH=$TOOLS/node_modules${NODE_PATH:+:$NODE_PATH}
 PATH=$TOOLS/modules/bin:$TOOLS/node_modules/.bin:$PATH
 # The programs that .ci/run installs.
-PATH=$TOOLS/bin:$TOOLS/python/bin:$PATH:$TOOLS/conda/bin:$TOOLS/conda-release/bin:$TOOLS/prometheus/usr/bin:$TOOLS/nginx/usr/sbin
+PATH=$TOOLS/bin:$TOOLS/python/bin:$PATH:$TOOLS/conda/bin:$TOOLS/postgresql/bin:$TOOLS/conda-release/bin:$TOOLS/prometheus/usr/bin:$TOOLS/nginx/usr/sbin
 
 # install_into DIR FUNCTION FILE…: calls FUNCTION FILE… to fill DIR, unless it has done so with the same
 # files. After a failure, DIR does not exist, so the checks that need it are skipped.

@@ -1,0 +1,31 @@
+"""Patroni on a secured cluster, with a token for its own prefix."""
+
+import json
+
+from site_under_test import Site, until
+
+
+def test_postgresql_fails_over_only_when_its_own_primary_dies():
+    with Site() as site:
+        first, second = site.members
+        site.insert(first, range(10))
+
+        site.kill_quorate_primary()
+        site.patronictl("edit-config", "--force", "--set", "postgresql.parameters.work_mem=7MB")
+
+        def is_configured():
+            with second.connect() as database:
+                return database.execute("SHOW work_mem").fetchone() == ("7MB",)
+
+        until("the standby has the new setting", is_configured)
+        site.insert(first, range(10, 20))
+        assert first.answers("primary") and not site.was_demoted(first)
+
+        first.kill()
+        until("the standby is promoted", lambda: second.answers("primary"))
+        site.insert(second, range(20, 30))
+        assert second.orders() == list(range(30))
+        leaders = [
+            row["Member"] for row in json.loads(site.patronictl("list", "-f", "json")) if row["Role"] == "Leader"
+        ]
+        assert leaders == [second.name]
