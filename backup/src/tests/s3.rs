@@ -295,7 +295,7 @@ async fn a_probe_fails_if_the_store_hides_absent_objects_or_lists_others() {
     assert!(error.contains("s3:ListBucket"), "{error}");
     let other_listing = Mock::start(None, |request| match request.contains("probe") {
         true => Fate::Answered,
-        false => Fate::Reply(200, "<ListAllMyBucketsResult/>"),
+        false => Fate::Reply(200, "<ListBucketResult/>"),
     });
     assert!(probe_error(&other_listing.url, &[]).await.contains("does not list"));
     assert!(other_listing.objects.lock().unwrap().is_empty());
