@@ -10,6 +10,7 @@ from __future__ import annotations
 import json
 import logging
 import threading
+import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
@@ -85,8 +86,10 @@ class Quorate(AbstractDCS):
         # A misspelt `servers` would otherwise select the cluster of the user's login.
         if unknown := config.keys() - _SETTINGS - _PATRONI_SETTINGS:
             raise ValueError(f"the section quorate has no setting {min(unknown)!r}; use {', '.join(sorted(_SETTINGS))}")
-        self._client = quorate.Client(**{name: config[name] for name in _SETTINGS & config.keys()})
+        self._settings = {name: config[name] for name in _SETTINGS & config.keys()}
+        self._client = quorate.Client(**self._settings)
         self._ttl = int(config.get("ttl") or 30)
+        self._has_revisions = False
         self._watcher: threading.Thread | None = None
         self.set_retry_timeout(config.get("retry_timeout") or 10)
 
@@ -99,6 +102,7 @@ class Quorate(AbstractDCS):
         return None
 
     def set_retry_timeout(self, retry_timeout: int) -> None:
+        self._retry_timeout = retry_timeout
         self._client = self._client.with_timeout(retry_timeout)
         self._kv = self._client.kv
 
@@ -106,13 +110,29 @@ class Quorate(AbstractDCS):
         self, path: str, loader: Callable[[Any], Cluster | dict[int, Cluster]]
     ) -> Cluster | dict[int, Cluster]:
         with _failing_as_store():
-            return loader(path)
+            try:
+                return loader(path)
+            except quorate.Error as error:
+                if error.code == "wrong_cluster":
+                    self._reconnect()
+                raise
+
+    def _reconnect(self) -> None:
+        """Follows a restored cluster from the next cycle on, unless the setting `cluster` names the old one."""
+        logger.warning("Quorate: the cluster was replaced, reconnecting")
+        self._has_revisions = False
+        self._client.close()
+        self._client = quorate.Client(**self._settings)
+        self.set_retry_timeout(self._retry_timeout)
 
     def _read(self, path: str) -> Keys:
+        if not self._has_revisions:
+            # Before cluster version 7, this is refused, and names `finalize`. Patroni must not begin to write then.
+            self._kv.wait(self.leader_path, after=0, timeout=0)
+            self._has_revisions = True
         keys = {}
         for row in self._kv.rows(path):
-            if row.mod_revision is None:
-                raise QuorateError("the keys have no revisions yet; run `quorate cluster finalize`")
+            assert row.mod_revision is not None
             text = row.value if isinstance(row.value, str) else row.value.decode(errors="replace")
             keys[row.key.removeprefix(path)] = (row.mod_revision, text)
         return keys
@@ -167,8 +187,13 @@ class Quorate(AbstractDCS):
             return self._kv.set(self.leader_path, self._name, ttl=self._ttl, if_absent=True)
 
     def _update_leader(self, leader: Leader) -> bool:
+        deadline = time.monotonic() + self._retry_timeout
         with _failing_as_store():
-            return self._kv.set(self.leader_path, self._name, ttl=self._ttl, if_value=self._name)
+            if self._kv.set(self.leader_path, self._name, ttl=self._ttl, if_value=self._name):
+                return True
+            # The key may have expired since this cycle read it. Both calls must end within `retry_timeout`.
+            kv = self._client.with_timeout(max(deadline - time.monotonic(), 0.1)).kv
+            return kv.set(self.leader_path, self._name, ttl=self._ttl, if_absent=True)
 
     def take_leader(self) -> bool:
         return _succeeds(lambda: self._kv.set(self.leader_path, self._name, ttl=self._ttl))
