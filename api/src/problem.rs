@@ -89,8 +89,6 @@ pub mod code {
     pub const WRONG_CLUSTER: &str = "wrong_cluster";
     /// 410: the session does not exist, or has expired.
     pub const SESSION_EXPIRED: &str = "session_expired";
-    /// 409: keys change faster than the client reads them, so they never arrive as one state.
-    pub const TOO_FAST: &str = "too_fast";
     /// 410: some events after the requested position are no longer kept.
     pub const COMPACTED: &str = "compacted";
     /// 412: the membership or the settings have changed since the version that the request names.

@@ -8,11 +8,16 @@ use bytes::Bytes;
 use quorate_api::copies::Copies;
 use quorate_api::service::{FENCED_QUERY, WAIT_MS};
 use quorate_api::{headers, paths};
+use quorate_service::Service as _;
+use quorate_services::kv::Kv;
 use reqwest::{Method, RequestBuilder, Url};
 use serde::Serialize;
 use tokio::time::Instant;
 
 use super::ticket::Ticket;
+
+/// The query of the service `kv` for the changes of keys.
+pub(crate) const KV_CHANGES: &str = "changes";
 
 /// Whether a request can be retried safely.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -127,6 +132,12 @@ impl<'a> Request<'a> {
             effort: Duration::ZERO,
             lines: None,
         }
+    }
+
+    /// Whether the time limit ends with the head of the response. The changes of keys can have megabytes, and a
+    /// follower on a slow link would otherwise never get them.
+    pub(crate) fn may_arrive_slowly(&self) -> bool {
+        matches!(&self.path, Path::Service(service, name) if name == KV_CHANGES && service == Kv::NAME)
     }
 
     /// Creates a request with a body. `repeat` says whether it can be retried.

@@ -29,7 +29,7 @@ use tokio::time::{Instant, timeout_at};
 use tracing::warn;
 
 pub(crate) use self::attempt::Attempt;
-use self::attempt::{has_type, read_answer, read_body, unconfirmed};
+use self::attempt::{has_type, read_answer, read_body, read_slowly, unconfirmed};
 use self::combine::{Combiner, Turn};
 use self::http2::Http2;
 use self::lookout::Lookout;
@@ -406,8 +406,12 @@ impl Transport {
         // Long polls would use up the streams of the shared connection.
         let http2 = if request.wait_until.is_none() { self.http2.client(self, server) } else { None };
         let http = http2.as_deref().unwrap_or(&self.http);
-        let attempt = timeout_at(until, self.exchange(http, request, server)).await;
-        let attempt = attempt.unwrap_or_else(|_| self.timed_out(server));
+        let mut unread = None;
+        let attempt = timeout_at(until, self.exchange(http, request, server, &mut unread)).await;
+        let attempt = match unread {
+            Some(response) => Box::pin(read_slowly(*response)).await,
+            None => attempt.unwrap_or_else(|_| self.timed_out(server)),
+        };
         if let (Some(client), Attempt::Broken { .. }) = (&http2, &attempt) {
             self.http2.broken(server, client);
         }
@@ -417,7 +421,14 @@ impl Transport {
         attempt
     }
 
-    async fn exchange(&self, http: &Pools, request: &Request<'_>, server: &Url) -> Attempt {
+    /// Leaves a response in `unread` if its body has no time limit.
+    async fn exchange(
+        &self,
+        http: &Pools,
+        request: &Request<'_>,
+        server: &Url,
+        unread: &mut Option<Box<reqwest::Response>>,
+    ) -> Attempt {
         let build = || request.fill(http.request(request.method.clone(), request.url(server)));
         let response = self.send(http, &build, server).await;
         // Some other paths need no token.
@@ -430,6 +441,10 @@ impl Transport {
         match response {
             Ok(response) if request.copies.is_some() && !response.headers().contains_key(headers::COPIES) => {
                 unconfirmed(read_answer(response).await)
+            }
+            Ok(response) if request.may_arrive_slowly() && response.status().is_success() => {
+                *unread = Some(Box::new(response));
+                Attempt::Reply(Bytes::new())
             }
             Ok(response) => match request.lines {
                 Some(lines) if response.status().is_success() && has_type(&response, headers::JSON_LINES) => {

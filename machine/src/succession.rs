@@ -20,6 +20,13 @@ use crate::{
 /// How far revisions, ids and node ids jump ahead at least.
 pub const GAP: u64 = 1_000_000_000;
 
+impl Predecessor {
+    /// Whether only the earlier cluster had this revision, so that its writes are lost.
+    pub fn has_lost(&self, revision: u64) -> bool {
+        revision > self.revision && revision - self.revision < GAP
+    }
+}
+
 /// What a new cluster takes over besides the data of the services.
 #[derive(Debug, Clone, Default)]
 pub struct Succession {

@@ -291,7 +291,7 @@ enum Holder {
 
 #[tokio::test]
 async fn every_route_needs_its_permission() {
-    let secured = Secured::start(|builder| builder).await;
+    let secured = Secured::start(coordinating).await;
     secured.create("reader", &["*=read"], None).await;
     secured.create("other", &["counter:other/*=write"], None).await;
     secured.create("expired", &["*=admin"], Some(1)).await;

@@ -184,6 +184,16 @@ impl Deadlines {
         tables.get(&self.index.cursor, &()).map(|(deadline, _)| deadline.saturating_sub(self.lead(tables)))
     }
 
+    /// The first `most` names whose deadlines have come by the clocks of a query.
+    pub(super) fn due(&self, tables: &impl Timed, most: usize) -> Vec<String> {
+        let now = tables.key_time() - tables.downtime();
+        if self.next(tables).is_none_or(|deadline| deadline > now) {
+            return Vec::new();
+        }
+        let due = self.index.scan(tables, 0..now + self.lead(tables) + 1, most);
+        due.into_iter().map(|(_, name)| name).collect()
+    }
+
     /// Like [`Index::sweep`], for the deadlines that have passed.
     pub(super) fn sweep(
         &self,

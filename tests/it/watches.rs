@@ -140,13 +140,12 @@ async fn a_watch_can_begin_after_a_revision_that_this_server_has_not_reached() {
     assert_eq!(refused.status, 400, "{refused:?}");
     assert!(refused.body.contains("the cluster is only at revision"), "{refused:?}");
 
-    // Without a primary, nobody can check the position. The watch begins, but ends soon, so that
-    // the client tries again.
+    // Without a quorum, nobody can check the position.
     for name in cluster.names().iter().filter(|name| **name != backup) {
         cluster.kill9(name);
     }
-    let events = cluster.http.stream(&future, None).await.expect("a watch");
-    timeout(PATIENCE, events.bytes()).await.expect("the end of the watch").expect("a complete response");
+    let refused = cluster.http.get(&future).await.expect("an answer");
+    assert_eq!(refused.status, 503, "{refused:?}");
 }
 
 /// Without a retention, the cluster keeps about 16,000 events. A watch of a quiet topic must survive more

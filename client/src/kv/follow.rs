@@ -4,16 +4,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_services::kv::Changed;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout_at};
 
-use super::KvParts;
+use super::parts::{KvParts, TOO_FAST};
 use crate::error::{Error, Failure};
 use crate::{Client, ReadLevel, Result, long_poll, waiting};
 
 /// The code of the error after [`KvFollow::max_silence`].
 const UNCONFIRMED: &str = "unconfirmed";
-/// On a slow link, a request gets twice the time of the last one, up to this.
-const MAX_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// The new values of some keys, by name. `None` means that the key was deleted, or has expired.
 pub type KeyChanges = BTreeMap<String, Option<Vec<u8>>>;
@@ -29,10 +27,10 @@ pub struct KvFollow {
     keys: BTreeMap<String, Vec<u8>>,
     /// When the request began that last confirmed `keys`.
     confirmed: Option<Instant>,
+    /// When the current silence becomes an error. It outlasts a dropped call.
+    deadline: Option<Instant>,
     /// The parts of an unfinished state.
     pending: KeyChanges,
-    /// How long the last request took, beyond its wait.
-    last_request: Duration,
 }
 
 impl KvFollow {
@@ -44,8 +42,8 @@ impl KvFollow {
             max_silence: None,
             keys: BTreeMap::new(),
             confirmed: None,
+            deadline: None,
             pending: KeyChanges::new(),
-            last_request: Duration::ZERO,
         }
     }
 
@@ -68,7 +66,8 @@ impl KvFollow {
     /// It waits without a time limit, also through an outage. If you drop the future, no change is lost.
     ///
     /// # Errors
-    /// After [`Self::max_silence`], or if a retry cannot help, for example because the token was revoked.
+    /// After [`Self::max_silence`], and with the refusal `too_fast`; you can call it again after both. Otherwise
+    /// only if a retry cannot help, for example because the token was revoked.
     pub async fn next(&mut self) -> Result<KeyChanges> {
         let is_first = self.confirmed.is_none();
         loop {
@@ -86,13 +85,20 @@ impl KvFollow {
     /// As [`Self::next`].
     pub async fn confirm(&mut self) -> Result<KeyChanges> {
         let Some(limit) = self.max_silence else { return self.outlast_outage().await };
-        // The time that the caller has spent elsewhere is no silence of the cluster.
-        let left = match self.age() {
-            Some(age) if age <= limit / 2 => limit - age,
-            _ => limit,
+        let now = Instant::now();
+        // A caller who was busy for the whole limit must still give a healthy cluster the time to answer.
+        let since = self.confirmed.unwrap_or(now);
+        let first_deadline = || since.checked_add(limit).map(|deadline| deadline.max(now + limit / 2));
+        // A deadline that has passed between two calls says nothing about the cluster.
+        self.deadline = self.deadline.filter(|deadline| *deadline + limit / 2 > now).or_else(first_deadline);
+        let Some(deadline) = self.deadline else { return self.outlast_outage().await };
+        let confirmed = timeout_at(deadline, self.outlast_outage()).await;
+        self.deadline = None;
+        let Ok(changes) = confirmed else {
+            self.deadline = Instant::now().checked_add(limit);
+            return Err(unconfirmed(&self.prefix, self.age().unwrap_or(limit)));
         };
-        let confirmed = timeout(left, self.outlast_outage()).await;
-        confirmed.unwrap_or_else(|_| Err(unconfirmed(&self.prefix, self.age().unwrap_or(limit))))
+        changes
     }
 
     pub(super) fn confirmed(&self) -> Option<Instant> {
@@ -114,15 +120,12 @@ impl KvFollow {
     pub(super) async fn pull(&mut self) -> Result<KeyChanges> {
         loop {
             let slice = long_poll::slice(self.client.open_polls());
-            let mut wait = self.max_silence.map_or(slice, |limit| slice.min(limit / 4));
-            if self.last_request > slice {
-                // A long poll takes a slow answer for a hung server. A plain query has more patience.
-                wait = Duration::ZERO;
-            }
-            let patience = self.client.timeout.max(MAX_TIMEOUT.min(2 * self.last_request));
+            let wait = self.max_silence.map_or(slice, |limit| slice.min(limit / 4));
             let begun = Instant::now();
-            let part = self.parts.poll(wait, patience).await;
-            self.last_request = begun.elapsed().saturating_sub(wait);
+            let part = self.parts.poll(wait).await;
+            if part.as_ref().is_err_and(|error| error.is_refusal(TOO_FAST)) {
+                self.pending.clear();
+            }
             if let Some(changes) = self.add(part?) {
                 self.confirmed = Some(begun);
                 return Ok(changes);

@@ -9,6 +9,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::follow::{KeyChanges, KvFollow, unconfirmed};
+use super::parts::TOO_FAST;
 use crate::{Error, Result};
 
 /// The values of keys, by name.
@@ -27,12 +28,13 @@ pub struct KvMirror {
 struct State {
     keys: Arc<KeyValues>,
     confirmed: Instant,
-    /// Why the task has ended.
+    /// Why the last pull has failed.
     failure: Option<Error>,
 }
 
 impl State {
     fn apply(&mut self, changes: KeyChanges, follow: &KvFollow) {
+        self.failure = None;
         self.confirmed = follow.confirmed().unwrap_or(self.confirmed);
         for (key, value) in changes {
             let keys = Arc::make_mut(&mut self.keys);
@@ -69,7 +71,8 @@ impl KvMirror {
     ///
     /// # Errors
     /// For good, if a retry cannot help the task, for example because the token was revoked. With the code
-    /// `unconfirmed`, while the [age](Self::age) exceeds the mirror's `max_silence`.
+    /// `unconfirmed`, while the [age](Self::age) exceeds the mirror's `max_silence`. With the refusal
+    /// `too_fast`, while the keys change faster than they arrive.
     pub fn snapshot(&self) -> Result<Arc<KeyValues>> {
         self.read(Arc::clone)
     }
@@ -103,6 +106,7 @@ async fn keep_current(mut follow: KvFollow, state: Arc<Mutex<State>>) {
     loop {
         match follow.outlast_outage().await {
             Ok(changes) => state.lock().apply(changes, &follow),
+            Err(error) if error.is_refusal(TOO_FAST) => state.lock().failure = Some(error),
             Err(error) => return state.lock().failure = Some(error),
         }
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{Kv, KvEntry, KvParts};
-use crate::{Result, long_poll};
+use crate::{Result, long_poll, waiting};
 
 /// The result of [`Kv::wait`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,7 +47,14 @@ impl Kv {
         loop {
             let left = timeout.saturating_sub(begun.elapsed());
             let wait = left.min(long_poll::slice(self.client.open_polls()));
-            if let Some(row) = parts.poll(wait, self.client.timeout).await?.keys.first() {
+            let changed = match parts.poll(wait).await {
+                Err(error) if error.awaits_token() && begun.elapsed() < timeout => {
+                    waiting::pause(&error).await;
+                    continue;
+                }
+                changed => changed?,
+            };
+            if let Some(row) = changed.keys.first() {
                 match KvEntry::of(row) {
                     Some(entry) => return Ok(KvWaited::Changed(entry)),
                     None if after > 0 => return Ok(KvWaited::Deleted),

@@ -1,5 +1,7 @@
 //! The result of one attempt, from a response or from an error of the HTTP library.
 
+use std::time::Duration;
+
 use std::io::ErrorKind;
 
 use bytes::{Bytes, BytesMut};
@@ -7,11 +9,14 @@ use quorate_api::batch::Outcome;
 use quorate_api::problem::{Problem, code};
 use reqwest::header::CONTENT_TYPE;
 use serde_json::Value;
+use tokio::time::timeout;
 
 use crate::access;
 use crate::error::AttemptEnd;
 use crate::problem::{Verdict, judge, means_wrong_address};
 
+/// An answer that may take any time has failed if no byte arrives for this long.
+const BODY_SILENCE: Duration = Duration::from_secs(3);
 /// The maximum number of bytes in a reply. Replies of servers are much smaller.
 const BODY_MAX: usize = 64 << 20;
 
@@ -90,10 +95,23 @@ pub(super) async fn read_answer(response: reqwest::Response) -> Attempt {
     }
 }
 
-pub(super) async fn read_body(mut response: reqwest::Response) -> Result<Bytes, Attempt> {
+/// Reads a successful answer for as long as its bytes keep arriving.
+pub(super) async fn read_slowly(response: reqwest::Response) -> Attempt {
+    read_chunks(response, Some(BODY_SILENCE)).await.map_or_else(|broken| broken, Attempt::Reply)
+}
+
+pub(super) async fn read_body(response: reqwest::Response) -> Result<Bytes, Attempt> {
+    read_chunks(response, None).await
+}
+
+async fn read_chunks(mut response: reqwest::Response, silence: Option<Duration>) -> Result<Bytes, Attempt> {
     let mut body = BytesMut::new();
     loop {
-        match response.chunk().await {
+        let chunk = match silence {
+            Some(limit) => timeout(limit, response.chunk()).await.map_err(|_| Attempt::timed_out())?,
+            None => response.chunk().await,
+        };
+        match chunk {
             Ok(Some(chunk)) if body.len() + chunk.len() <= BODY_MAX => body.extend_from_slice(&chunk),
             Ok(Some(_)) => {
                 let cause = format!("its answer is larger than {BODY_MAX} bytes");

@@ -1,11 +1,13 @@
 """Following the keys with a prefix."""
 
 import asyncio
+import contextlib
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 import quorate
+from quorate.testing import DevCluster
 from support import patient, until
 
 
@@ -72,7 +74,9 @@ def test_a_mirror_is_ready_at_once_and_raises_when_it_is_closed(client, name):
     client.kv.set(f"{name}/a", 1)
     with client.kv.mirror(f"{name}/") as mirror:
         before = mirror.snapshot()
-        assert mirror == {f"{name}/a": "1"}
+        assert mirror[f"{name}/a"] == "1"
+        with pytest.raises(TypeError, match="snapshot"):
+            dict(mirror)
         client.kv.delete(f"{name}/a")
         until(lambda: not mirror)
         assert before == {f"{name}/a": "1"}
@@ -99,3 +103,26 @@ def test_bad_arguments_change_nothing(client):
         client.kv.wait("key", after=None)
     with pytest.raises(ValueError, match="max_silence"):
         client.kv.follow(max_silence=0)
+
+
+def test_short_waits_neither_hide_a_silence_nor_return_an_old_state(name):
+    async def step(changes):
+        with contextlib.suppress(asyncio.TimeoutError):
+            return await asyncio.wait_for(anext(changes), 0.05)
+
+    async def main(cluster):
+        async with cluster.async_client() as client:
+            changes = client.kv.follow(name, max_silence=2)
+            await anext(changes)
+            assert await step(changes) is None
+            for value in ("on", "off"):
+                await client.kv.set(name, value)
+                await asyncio.sleep(0.3)
+            assert await anext(changes) == {name: "off"}
+            cluster.dev("kill", "S1", "--stay")
+            with pytest.raises(quorate.NotAppliedError, match="unconfirmed"):
+                while changes.age < 60:
+                    await step(changes)
+
+    with DevCluster() as cluster:
+        asyncio.run(main(cluster))

@@ -10,6 +10,9 @@ export interface Part extends Pick<Replies["kv_list"], "keys" | "revision"> {
     next: string | null;
 }
 
+/** The refusal for keys that change faster than they arrive. */
+export const TOO_FAST = "too_fast";
+
 export type Selector = { prefix: string; after?: string | undefined } | { key: string };
 
 /** The position in the changes of a prefix or of one key. Any server can continue there. */
@@ -31,10 +34,15 @@ export class Parts {
     }
 
     /** Like `next`, but the server waits a short while for a change, at most `waitMs`. */
-    async poll(waitMs: number, options: { signal: AbortSignal; timeoutMs?: number }): Promise<Part> {
+    async poll(waitMs: number, options: { signal: AbortSignal }): Promise<Part> {
         if (waitMs < 1 || this.#since === 0 || this.#cursor !== null) return this.next(options);
         const wait = { ...options, waitMs };
         return this.#advance(await this.#connection.pollOnce<Part>(KV, "changes", this.#params(), wait));
+    }
+
+    /** Drops an unfinished state. */
+    beginAgain(): void {
+        this.#cursor = null;
     }
 
     #params() {

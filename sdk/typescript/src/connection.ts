@@ -237,10 +237,10 @@ export class Connection {
         service: string,
         name: string,
         params: Params,
-        wait: { waitMs: number; sliceMs?: number; timeoutMs?: number; signal: AbortSignal },
+        wait: { waitMs: number; sliceMs?: number; signal: AbortSignal },
     ): Promise<T> {
         const path = queryPath(service, name, params, {});
-        return this.#polls.once({ timeoutMs: this.timeoutMs, ...wait, path }, wait.sliceMs);
+        return this.#polls.once({ ...wait, path, timeoutMs: this.timeoutMs }, wait.sliceMs);
     }
 
     /** Runs `wait` with a signal that follows the caller's, and also aborts when the client closes. */

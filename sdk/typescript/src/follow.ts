@@ -1,14 +1,10 @@
 // Keeps a copy of the keys with a prefix. It asks for their changes only when its caller is ready for them.
 
-import { type Part, Parts } from "./changes.js";
+import { type Part, Parts, TOO_FAST } from "./changes.js";
 import type { Connection } from "./connection.js";
-import { notApplied, type NotAppliedError } from "./errors.js";
-import { SLICE_MS } from "./polls.js";
+import { isRefusal, notApplied, type NotAppliedError } from "./errors.js";
 import { after, duration, follow, Stopwatch } from "./time.js";
 import { valueOf } from "./writes.js";
-
-/** On a slow link, a request gets twice the time of the last one, up to this. */
-const TIMEOUT_MAX_MS = 300_000;
 
 export interface FollowOptions {
     /** Stops following: the iteration throws the signal's reason. */
@@ -31,8 +27,6 @@ export class Puller {
     #pending: KeyChanges = new Map();
     /** Runs since the request began that last confirmed `keys`. */
     #confirmed: Stopwatch | undefined;
-    /** How long the last request took. */
-    #lastRequestMs = 0;
 
     constructor(connection: Connection, prefix: string, maxSilenceMs = Infinity) {
         if (duration("maxSilenceMs", maxSilenceMs) === 0)
@@ -50,13 +44,13 @@ export class Puller {
     /** Reads parts until they are one state. Returns its changes, which may be none. */
     async pull(signal: AbortSignal): Promise<KeyChanges> {
         for (;;) {
-            // A long poll takes a slow answer for a hung server. A plain query has more patience.
-            const waitMs = this.#lastRequestMs > 2 * SLICE_MS ? 0 : this.maxSilenceMs / 4;
-            const timeoutMs = Math.min(2 * this.#lastRequestMs, TIMEOUT_MAX_MS);
-            const options = { signal, ...(timeoutMs > this.#connection.timeoutMs && { timeoutMs }) };
             const begun = new Stopwatch();
-            const part = await this.#parts.poll(waitMs, options).finally(() => {
-                this.#lastRequestMs = begun.elapsedMs;
+            const part = await this.#parts.poll(this.maxSilenceMs / 4, { signal }).catch((error: unknown) => {
+                if (isRefusal(error, TOO_FAST)) {
+                    this.#parts.beginAgain();
+                    this.#pending = new Map();
+                }
+                throw error;
             });
             this.#add(part);
             if (part.next !== null) continue;
@@ -102,6 +96,8 @@ export class Follow implements AsyncGenerator<KeyChanges, void> {
     readonly #puller: Puller;
     readonly #signal: AbortSignal | undefined;
     readonly #closed = new AbortController();
+    /** Whether the last wait has ended without a confirmation. */
+    #wasSilent = false;
     /** The last step. The next one begins after it. */
     #step: Promise<unknown> = Promise.resolve();
 
@@ -158,8 +154,10 @@ export class Follow implements AsyncGenerator<KeyChanges, void> {
 
     async #confirm(): Promise<KeyChanges> {
         const { ageMs, maxSilenceMs } = this.#puller;
-        // The time that the caller has spent elsewhere is no silence of the cluster.
-        const leftMs = ageMs !== null && ageMs <= maxSilenceMs / 2 ? maxSilenceMs - ageMs : maxSilenceMs;
+        // A caller who was busy for the whole limit must still give a healthy cluster the time to answer.
+        const leftMs = this.#wasSilent
+            ? maxSilenceMs
+            : Math.max(maxSilenceMs - (ageMs ?? 0), maxSilenceMs / 2);
         const stop = new AbortController();
         const cancels = [follow(stop, this.#signal, this.#closed.signal, this.#connection.closing)];
         if (leftMs < Infinity) cancels.push(after(leftMs, () => stop.abort(this.#puller.unconfirmed())));
@@ -167,6 +165,7 @@ export class Follow implements AsyncGenerator<KeyChanges, void> {
             stop.signal.throwIfAborted();
             return await this.#puller.pullPatiently(stop.signal);
         } finally {
+            this.#wasSilent = stop.signal.aborted;
             cancels.forEach((cancel) => cancel());
         }
     }

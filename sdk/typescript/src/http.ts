@@ -24,6 +24,9 @@ const FETCH = {
     // Otherwise, a browser makes a request wait for an earlier one with the same URL.
     cache: "no-store",
 } as const;
+/** The changes of keys can have megabytes. So they may take any time, unless no byte arrives for this long. */
+const BODY_SILENCE_MS = 3_000;
+const CHANGES = "/v1/quorate-kv/changes?";
 /** The preference for a sign of life each second. */
 export const KEEP_ALIVE = "keep-alive=1";
 
@@ -57,7 +60,12 @@ export interface Stream {
     controller: AbortController;
 }
 
-type Read<T> = (response: Answer, controller: AbortController) => Attempt<T> | Promise<Attempt<T>>;
+/** `heard` replaces the time limit of the attempt by one for the next bytes. */
+type Read<T> = (
+    response: Answer,
+    controller: AbortController,
+    heard: () => void,
+) => Attempt<T> | Promise<Attempt<T>>;
 
 export function withParams(path: string, params: Params = {}): string {
     const pairs = Object.entries(params).flatMap(([name, value]) =>
@@ -90,8 +98,8 @@ export class Http {
 
     /** Sends a request whose reply is JSON. */
     json<T>(server: string, request: HttpRequest, limit: Limit): Promise<Attempt<T>> {
-        return this.#attempt(server, request, limit, async (response) => {
-            const value = await readJson(response);
+        return this.#attempt(server, request, limit, async (response, _, heard) => {
+            const value = await readJson(response, request.path.startsWith(CHANGES) ? heard : undefined);
             return value === undefined
                 ? stranger(server, response.status)
                 : { kind: "reply", value: value as T };
@@ -172,7 +180,12 @@ export class Http {
         if (this.clusterId) headers["quorate-cluster"] = this.clusterId;
         const controller = new AbortController();
         const timeOut = () => controller.abort("timeout");
-        const cancels = [after(limit.ms, timeOut), follow(controller, limit.signal)];
+        let cancelTimer = after(limit.ms, timeOut);
+        const heard = () => {
+            cancelTimer();
+            cancelTimer = after(BODY_SILENCE_MS, timeOut);
+        };
+        const cancels = [() => cancelTimer(), follow(controller, limit.signal)];
         if (probeMs) cancels.push(this.probes.guard(server, probeMs, timeOut));
         const leaveIfReplaced = async () => {
             if ((await this.isReplaced?.(server)) && this.#inFlight.has(controller)) timeOut();
@@ -195,7 +208,8 @@ export class Http {
             );
             if (foreign) controller.abort();
             return (
-                foreign ?? (await (response.ok ? read(response, controller) : readProblem(server, response)))
+                foreign ??
+                (await (response.ok ? read(response, controller, heard) : readProblem(server, response)))
             );
         } catch (error) {
             if (this.#isClosed) return judge(0, { ...closed().problem, outcome: "unknown" });
@@ -227,11 +241,13 @@ export class Http {
 }
 
 /** Returns `undefined` if the body is not JSON. */
-async function readJson(response: Answer): Promise<unknown> {
+async function readJson(response: Answer, heard?: () => void): Promise<unknown> {
     const reader = response.body?.getReader();
     const decoder = new TextDecoder();
     let text = "";
+    heard?.();
     for (let chunk; (chunk = await reader?.read())?.value;) {
+        heard?.();
         text += decoder.decode(chunk.value, { stream: true });
         if (text.length <= REPLY_MAX) continue;
         await reader?.cancel();

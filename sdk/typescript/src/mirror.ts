@@ -1,18 +1,23 @@
 // A local map of the keys with a prefix, which stays current in the background.
 
+import { TOO_FAST } from "./changes.js";
 import type { Connection } from "./connection.js";
-import { notApplied } from "./errors.js";
+import { isRefusal, notApplied } from "./errors.js";
 import { type FollowOptions, Puller } from "./follow.js";
 import { follow } from "./time.js";
 
 /**
- * Reading it sends no request. A read throws once the mirror has failed or is closed, and with the code
- * `unconfirmed` while `ageMs` exceeds `maxSilenceMs`. Until it is closed, it keeps the program running.
+ * Reading it sends no request. A read throws once the mirror has failed or is closed, with the code
+ * `unconfirmed` while `ageMs` exceeds `maxSilenceMs`, and with the refusal `too_fast` while the keys change faster
+ * than they arrive. Until it is closed, it keeps the program running.
  */
 export class Mirror implements AsyncDisposable {
     readonly #puller: Puller;
     /** Its reason is the error of all further reads. */
     readonly #ended = new AbortController();
+
+    /** Aborted while the keys change faster than they arrive. */
+    #overrun: AbortSignal | undefined;
 
     private constructor(puller: Puller) {
         this.#puller = puller;
@@ -58,16 +63,21 @@ export class Mirror implements AsyncDisposable {
 
     #keys(): ReadonlyMap<string, string | Uint8Array> {
         this.#ended.signal.throwIfAborted();
+        this.#overrun?.throwIfAborted();
         if (this.ageMs > this.#puller.maxSilenceMs) throw this.#puller.unconfirmed();
         return this.#puller.keys;
     }
 
     async #keepCurrent(): Promise<void> {
         const { signal } = this.#ended;
-        try {
-            while (!signal.aborted) await this.#puller.pullPatiently(signal);
-        } catch (error) {
-            this.#ended.abort(error);
+        while (!signal.aborted) {
+            try {
+                await this.#puller.pullPatiently(signal);
+                this.#overrun = undefined;
+            } catch (error) {
+                if (isRefusal(error, TOO_FAST)) this.#overrun = AbortSignal.abort(error);
+                else this.#ended.abort(error);
+            }
         }
     }
 }

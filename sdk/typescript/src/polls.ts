@@ -11,7 +11,7 @@ import type { Transport } from "./transport.js";
 
 /** The longest time for which a server holds a long poll. */
 export const WAIT_MAX_MS = 60_000;
-export const SLICE_MS = 1_000;
+const SLICE_MS = 1_000;
 /** With many open polls, each lengthens the slices by this much. That bounds the requests per second. */
 const SLICE_PER_POLL_MS = 20;
 /** A server's timer may end this much before ours. */

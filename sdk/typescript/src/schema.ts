@@ -1290,7 +1290,7 @@ export interface components {
         /** @description An error response. */
         Problem: {
             /** @description The kind of the error, for programs. */
-            code: string & ("bad_request" | "peer_port" | "tls_required" | "unauthenticated" | "forbidden" | "foreign_origin" | "unknown_service" | "not_found" | "not_a_server" | "refused" | "sequence_reused" | "sequence_acked" | "wrong_cluster" | "too_fast" | "session_expired" | "compacted" | "changed" | "too_large" | "not_primary" | "wrong_host" | "overloaded" | "failed" | "panicked" | "no_primary" | "not_ready" | "shutting_down" | "timeout" | "too_few_copies" | "disk_full");
+            code: string & ("bad_request" | "peer_port" | "tls_required" | "unauthenticated" | "forbidden" | "foreign_origin" | "unknown_service" | "not_found" | "not_a_server" | "refused" | "sequence_reused" | "sequence_acked" | "wrong_cluster" | "session_expired" | "compacted" | "changed" | "too_large" | "not_primary" | "wrong_host" | "overloaded" | "failed" | "panicked" | "no_primary" | "not_ready" | "shutting_down" | "timeout" | "too_few_copies" | "disk_full");
             /** @description The cause and what to do next, for people. */
             detail: string;
             /**

@@ -42,6 +42,11 @@ pub(super) async fn get(
     ask(&app, &caller, service, &name, &mut request).await
 }
 
+/// `GET /v1/kv/changes`
+pub(super) async fn get_changes(app: Shared, caller: Extension<Caller>, request: Request) -> Answer {
+    get(app, caller, Path((Kv::NAME.to_owned(), changes::NAME.to_owned())), request).await
+}
+
 /// Runs the query `name` of `service`.
 pub(super) async fn ask(
     app: &App,

@@ -91,7 +91,7 @@ fn service_routes() -> Vec<Route> {
             .guide("reference/http.md#watches")
             .params(watch::parameters)
             .reply(Reply::Events),
-        route(GET, paths::KV_CHANGES, Checked, Refuses::Nothing, watch::changes::get)
+        route(GET, paths::KV_CHANGES, Checked, Refuses::Nothing, query::get_changes)
             .about("getKeyChanges", "Returns the keys that have changed since a revision, or waits for a change.")
             .guide("reference/http.md#changes-of-keys")
             .params(watch::changes::Params::json_schema)

@@ -67,7 +67,7 @@ async fn a_client_that_never_catches_up_gets_an_error() {
     .await;
     // Together, the keys exceed the answer of so small a server.
     let write = async |round: usize| {
-        for key in 0..8 {
+        for key in 10..24 {
             server
                 .post(
                     "kv/set",
@@ -83,7 +83,7 @@ async fn a_client_that_never_catches_up_gets_an_error() {
         let (status, text) = server.ask(&format!("GET /v1/kv/changes?{position}"), "").await;
         let answer: Value = text.parse().unwrap();
         if status != 200 {
-            return assert_eq!((status, &answer["code"]), (409, &json!("too_fast")));
+            return assert_eq!((status, &answer["refusal"]), (409, &json!("too_fast")));
         }
         position = format!("cursor={}", answer["next"].as_str().expect("more keys"));
     }
@@ -108,7 +108,7 @@ async fn a_key_is_gone_although_its_removal_is_far_behind() {
     let ask =
         async |path: String| server.ask(&format!("GET /v1/{path}"), "").await.1.parse::<Value>().unwrap();
     let read = async {
-        tokio::time::sleep(Duration::from_millis(2_500)).await;
+        tokio::time::sleep(Duration::from_millis(1_002)).await;
         let events = ask(format!("kv/changes?prefix=leader&since={since}")).await;
         assert_eq!([&events["all"], &events["keys"]], [&json!(true), &json!([])]);
         assert!(ask(format!("kv/changes?key=leader&since={since}")).await["keys"][0]["key"] == "leader");
@@ -119,6 +119,59 @@ async fn a_key_is_gone_although_its_removal_is_far_behind() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_successor_never_arrives_without_the_expiry_of_its_predecessor() {
+    let [server, ..] = &simulated::start(quorate_storage::task::Blocking::Inline, kv::all).await;
+    let lease = server.post("locks/create_lease", &json!({ "ttl_ms": 600_000 })).await["lease"].take();
+    for expiry in [json!({ "ttl_ms": 333 }), json!({ "lease": lease })] {
+        let mut old = json!({ "key": "p/old", "value": "x" });
+        old.as_object_mut().unwrap().extend(expiry.as_object().unwrap().clone());
+        let since = server.post("kv/set", &old).await["revision"].take();
+        if expiry["lease"] == lease {
+            server.post("locks/revoke_lease", &json!({ "lease": lease })).await;
+        }
+        let succeed = json!({
+            "if": [{ "absent": { "key": "p/old" } }],
+            "then": [{ "set": { "key": "p/new", "value": since } }],
+        });
+        while server.post("keys/transaction", &succeed).await["succeeded"] == false {}
+        let (_, text) = server.ask(&format!("GET /v1/kv/changes?prefix=p/&since={since}"), "").await;
+        let answer: Value = text.parse().unwrap();
+        assert_eq!(values(&answer).get("p/old"), Some(&&json!(null)), "{expiry}: {answer}");
+    }
+}
+
+#[tokio::test]
+async fn a_wait_needs_revisions_and_ignores_the_old_events_of_a_key_without_one() {
+    let old = Secured::with_versions(kv::version_6, kv::all).await;
+    old.post("", "/v1/kv/set", json!({ "key": "k", "value": "x" })).await;
+    assert_eq!(old.get("", "/v1/kv/changes?key=k").await.1["refusal"], "not_finalized");
+    old.post("", "/v1/cluster/finalize", json!({})).await;
+    let since = old.get("", "/v1/kv/get?key=k").await.1["mod_revision"].take();
+    assert_eq!(old.get("", &format!("/v1/kv/changes?key=k&since={since}")).await.1["keys"], json!([]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn catching_up_costs_no_more_than_the_keys() {
+    let memory = [quorate_storage::ram::Memory::of(256 << 20); 3];
+    let [server, ..] =
+        &simulated::start_within(memory, quorate_storage::task::Blocking::Inline, kv::all).await;
+    let since = server.post("kv/set", &json!({ "key": "other", "value": 1 })).await["revision"].take();
+    for (round, key) in (0..5).flat_map(|round| (0..8).map(move |key| (round, key))) {
+        let value = format!("{round:x>60000}").repeat(4);
+        server.post("kv/set", &json!({ "key": format!("k{key}"), "value": value })).await;
+    }
+    let mut position = Some(format!("since={since}"));
+    let mut sent = 0;
+    while let Some(params) = position {
+        let answer: Value =
+            server.ask(&format!("GET /v1/kv/changes?prefix=k&{params}"), "").await.1.parse().unwrap();
+        sent += values(&answer).len();
+        position = answer["next"].as_str().map(|next| format!("cursor={next}"));
+    }
+    assert_eq!(sent, 8);
+}
+
 #[tokio::test]
 async fn bad_parameters_and_missing_permissions_are_refused() {
     let secured = Secured::start(coordinating).await;
@@ -127,8 +180,8 @@ async fn bad_parameters_and_missing_permissions_are_refused() {
         "since=999999",
         "since=-1",
         "cursor=x",
-        "cursor=1.1:1:99",
-        "since=1&cursor=1.1:1:1",
+        "cursor=1:99:a",
+        "since=1&cursor=1:1:a",
         "key=",
         "key=a&prefix=a",
         "limit=1",

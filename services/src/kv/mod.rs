@@ -14,6 +14,7 @@
 //! ```
 
 mod command;
+mod expired;
 mod read;
 mod transaction;
 mod write;
@@ -22,7 +23,8 @@ use quorate_service::{Context, Need, QueryContext, Refusal, Service, Tables, Vie
 use serde::{Deserialize, Serialize};
 
 pub use self::command::{Command, Delete, Name, Reply, Set};
-pub use self::read::{Changed, Changes, Found, Page, Row, get, has_overdue_keys, list};
+pub use self::expired::expired;
+pub use self::read::{Changed, Changes, Found, Page, Row, get, list};
 pub use self::transaction::explain;
 use crate::keys::{Key, Keys, Operation, run};
 use crate::{Listing, names};

@@ -7,16 +7,13 @@
 
 use std::collections::BTreeMap;
 
-use quorate_service::{Millis, Refusal, Timed as _, View};
+use quorate_service::{Millis, Refusal, View};
 use serde::{Deserialize, Serialize};
 
 use crate::expiry::{self, End};
 use crate::keys::{Entry, Key, Value};
 use crate::register::Data;
 use crate::{Listing, revisions};
-
-/// A healthy cluster removes an expired key far sooner.
-const OVERDUE_MS: Millis = 1_000;
 
 /// A key with its value.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -169,11 +166,4 @@ pub fn list(view: &View<'_>, listing: &Listing) -> Result<Page, Refusal> {
         next = keys.last().map(|last| last.key.clone());
     }
     Ok(Page { keys, next })
-}
-
-/// Whether keys have been expired for a while without their events, because their removal is far behind or the
-/// primary cannot log it.
-pub fn has_overdue_keys(view: &View<'_>) -> bool {
-    let uptime = view.key_time() - view.downtime();
-    expiry::DEADLINES.next(view).is_some_and(|deadline| deadline.saturating_add(OVERDUE_MS) <= uptime)
 }

@@ -30,6 +30,11 @@ pub(super) fn next_deadline(view: &View<'_>) -> Option<Millis> {
     earliest(&due(view, &LEASE_CHECKS, Millis::MAX, 1), &due(view, &WAIT_DEADLINES, Millis::MAX, 1))
 }
 
+/// The first `most` leases whose check is due in this state. Each has ended, unless it was renewed.
+pub(crate) fn leases_to_check(view: &View<'_>, most: usize) -> Vec<u64> {
+    due(view, &LEASE_CHECKS, view.uptime(), most).into_iter().map(|((_, lease), ())| lease).collect()
+}
+
 pub(super) fn tick(tables: &mut Tables<'_>, context: &mut Context<'_>) {
     orphans::revoke(tables);
     let checks = due(&*tables, &LEASE_CHECKS, tables.uptime(), STEPS_PER_TICK);

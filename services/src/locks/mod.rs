@@ -39,6 +39,7 @@ pub use self::answer::{
 #[doc(hidden)]
 pub(crate) use self::claims::is_held;
 pub use self::command::{Acquire, COLLECT_MS, Command, DEFAULT_TTL_MS, MAX_WAIT_MS, Reply, SHARED};
+pub(crate) use self::expiry::leases_to_check;
 pub(crate) use self::leases::{attach, ended_leases, forget_ended, lease_deadline};
 pub use self::lists::LeaseListing;
 pub use self::query::Query;

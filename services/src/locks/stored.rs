@@ -25,7 +25,7 @@ pub(super) const ENDED_WITH_KEYS: Table<u64, ()> = Table::of(SERVICE, "ended_wit
 
 /// The uptime of each lease's next check, and its id. Renewals do not change it: if a tick finds that
 /// the lease still lives, it schedules another check.
-pub(super) const LEASE_CHECKS: Table<(Millis, u64), ()> = Table::new("lease_checks");
+pub(super) const LEASE_CHECKS: Table<(Millis, u64), ()> = Table::of(SERVICE, "lease_checks");
 pub(super) const LOCKS: Table<String, Lock> = Table::new("locks");
 /// The claims by lock and id.
 pub(super) const CLAIMS: Table<(String, u64), Claim> = Table::new("claims");
@@ -35,7 +35,7 @@ pub(super) const LEASE_CLAIMS: Table<(u64, (String, u64)), u64> = Table::new("le
 pub(super) const WAIT_DEADLINES: Table<(Millis, u64), String> = Table::new("wait_deadlines");
 /// No lease check and no waiter's deadline is before this uptime. Scans begin here, because they would
 /// otherwise pass every removed row that is not flushed yet.
-pub(super) const SWEPT: Table<(), Millis> = Table::new("swept");
+pub(super) const SWEPT: Table<(), Millis> = Table::of(SERVICE, "swept");
 /// The last removed key of [`LEASE_CLAIMS`] for each lease whose sweep is unfinished. Its next turn begins
 /// there, for the same reason.
 pub(super) const SWEPT_CLAIMS: Table<u64, (String, u64)> = Table::new("claims_cursor");

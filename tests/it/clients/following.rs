@@ -1,11 +1,14 @@
 //! A follower is current, or it knows that it is not. The same for watches, mirrors, waits and lists.
 
+use std::time::Duration;
+
 use quorate_client::{Client, Pipeline};
 use quorate_harness::relay::{Mode, Relay};
 use quorate_harness::{Cluster, until};
 use quorate_services::keys::Expiry;
 use quorate_services::kv::Set;
 use serde_json::{Value, json};
+use tokio::time::timeout;
 
 use super::driver::{Drivers, Outcome, Request, Settings, ok};
 
@@ -88,11 +91,12 @@ async fn a_slow_follower_gets_the_newest_state_next() {
 async fn a_follower_on_a_link_that_is_slower_than_the_writes_gets_whole_states() {
     let cluster = Cluster::start(1).await;
     let link = Relay::start(&cluster.server("S1").listen, Mode::Slow).await;
-    let mut drivers = Drivers::start(&Settings { discover: false, ..Settings::at(link.url()) });
+    let mut drivers =
+        Drivers::start(&Settings { discover: false, timeout_ms: Some(2_000), ..Settings::at(link.url()) });
     let writer = cluster.client().build().expect("a client");
     let batch = |round: u64| {
         let mut batch = Pipeline::new();
-        for key in 0..12 {
+        for key in 0..60 {
             batch.kv().set(&format!("config/{key}"), format!("{round:x>50000}"));
         }
         batch
@@ -100,10 +104,10 @@ async fn a_follower_on_a_link_that_is_slower_than_the_writes_gets_whole_states()
     writer.execute(&batch(0)).await.expect("a batch");
     drivers.values(Request::Follow).await;
     let follow = async {
-        for _ in 0..3 {
+        for _ in 0..2 {
             for changes in drivers.values(Request::NextChanges).await {
                 let values = Vec::from_iter(changes.as_object().expect("changes").values());
-                assert!(values.len() == 12 && values.iter().all(|value| *value == values[0]), "half a batch");
+                assert!(values.len() == 60 && values.iter().all(|value| *value == values[0]), "half a batch");
             }
         }
     };
@@ -155,9 +159,7 @@ async fn a_wait_tells_a_change_from_a_delete_and_from_a_new_ttl() {
     drivers.expect("the new key", ok(created.clone())).await;
     drivers.check(wait(0, 0), ok(created)).await;
 
-    kv.put(Set::new(FLAG, long.as_str()).expiry(Expiry::ttl(std::time::Duration::from_secs(600))))
-        .await
-        .expect("a set");
+    kv.put(Set::new(FLAG, long.as_str()).expiry(Expiry::ttl(Duration::from_secs(600)))).await.expect("a set");
     drivers.check(wait(first, 50), ok(Value::Null)).await;
     drivers.send(wait(first, 600_000)).await;
     kv.delete(FLAG).await.expect("a delete");
@@ -181,4 +183,19 @@ async fn a_prefix_is_deleted_across_pages_and_counted() {
     for name in drivers.names() {
         assert_eq!(writer.kv().get(&name).await.expect("a get"), Some(b"stays".to_vec()));
     }
+}
+
+#[tokio::test]
+async fn dropped_calls_of_a_rust_follower_do_not_hide_a_silence() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client().build().expect("a client");
+    let mut follow = client.kv().follow("config/");
+    follow.next().await.expect("the first state");
+    let mut follow = follow.max_silence(Duration::from_secs(1));
+    cluster.kill9("S1");
+    until("the follower fails", async || match timeout(Duration::from_millis(50), follow.next()).await {
+        Ok(Err(error)) if error.code() == Some("unconfirmed") => Ok(()),
+        other => Err(format!("{other:?}")),
+    })
+    .await;
 }

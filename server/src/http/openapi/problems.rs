@@ -42,7 +42,6 @@ const CODES: &[(&str, &[u16], &str)] = &[
          longer stored.",
     ),
     (code::WRONG_CLUSTER, &[409], "The request names another cluster."),
-    (code::TOO_FAST, &[409], "The keys change faster than the client reads them."),
     (code::SESSION_EXPIRED, &[410], "The session does not exist, or has expired."),
     (code::COMPACTED, &[410], "The events after this position are no longer stored."),
     (

@@ -1,31 +1,30 @@
 //! `GET /v1/kv/changes`: a long poll for the keys that have changed since a revision.
 //!
 //! The client asks when it is ready, so a slow one skips states instead of queueing them. Each answer is read
-//! from one state. If the changes do not fit into one answer, a [`Cursor`] carries all that the next request
-//! needs, so any server can continue.
+//! from one state. If the changes do not fit into one answer, it lists all keys instead, which costs no more than
+//! their size. A [`Cursor`] carries all that the next part of a list needs, so any server can continue.
 
 use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use axum::extract::{Extension, Request, State};
 use quorate_api::problem::code;
-use quorate_api::service::MAX_WAIT;
+use quorate_api::service::{MAX_WAIT, NOT_FINALIZED};
 use quorate_cluster::node::{ReadLevel, ReadPoint};
 use quorate_machine::registry::from_params;
-use quorate_machine::{EventFilter, Position, Reader};
+use quorate_machine::versions::VERSION_7;
+use quorate_machine::{EventFilter, Reader};
 use quorate_ports::{Caller, ErrorResponse};
-use quorate_service::Service as _;
 use quorate_service::tables::Damage;
-use quorate_services::kv::{Changed, Kv, has_overdue_keys};
+use quorate_service::{Refusal, Service as _};
+use quorate_services::kv::{Changed, Kv};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use tokio::time::{Instant, timeout_at};
 
 use super::delta::{KeyDelta, Listed, PartLimit};
 use super::{MAX_PREFIX, check_keys, next_event, permit};
-use crate::http::{Answer, App, Shared, query};
-use crate::pipeline::find_service;
+use crate::http::App;
 
 /// The name of this query of the service `kv`.
 pub(in crate::http) const NAME: &str = "changes";
@@ -34,8 +33,8 @@ pub(in crate::http) const NAME: &str = "changes";
 const ANSWER_BYTES: usize = 8 << 20;
 const CHANGED_KEYS: usize = 16_384;
 const LISTED_KEYS: u32 = 1_000;
-/// A request fails once this many answers have left the client further behind.
-const MAX_SETBACKS: u32 = 16;
+/// A request fails once its list would begin more often than this.
+const MAX_LISTS: u32 = 8;
 
 /// The parameters, besides those of the read level.
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -58,25 +57,20 @@ pub(in crate::http) struct Params {
     wait_ms: u64,
 }
 
-/// Where the next answer continues. As text: `REVISION.N:LAG:SETBACKS`, and `:NAME` during a listing.
+/// Where a list continues. As text: `REVISION:LISTS:NAME`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Cursor {
-    after: Position,
-    listed: Listed,
-    /// By how many revisions `after` was behind the server.
-    lag: u64,
-    /// How often the lag has grown, or the listing has begun anew.
-    setbacks: u32,
+    /// The client has the keys up to `name`, as they were at this revision.
+    revision: u64,
+    /// How often the list has begun.
+    lists: u32,
+    name: String,
 }
 
 impl fmt::Display for Cursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { after: (revision, event), listed, lag, setbacks } = self;
-        write!(f, "{revision}.{event}:{lag}:{setbacks}")?;
-        match listed {
-            Listed::Through(name) => write!(f, ":{name}"),
-            Listed::Nothing | Listed::All => Ok(()),
-        }
+        let Self { revision, lists, name } = self;
+        write!(f, "{revision}:{lists}:{name}")
     }
 }
 
@@ -85,28 +79,16 @@ impl FromStr for Cursor {
 
     fn from_str(text: &str) -> Result<Self, ErrorResponse> {
         let parse = || {
-            let mut fields = text.splitn(4, ':');
-            let (revision, event) = fields.next()?.split_once('.')?;
+            let mut fields = text.splitn(3, ':');
             Some(Self {
-                after: (revision.parse().ok()?, event.parse().ok()?),
-                lag: fields.next()?.parse().ok()?,
-                setbacks: fields.next()?.parse().ok().filter(|setbacks| *setbacks <= MAX_SETBACKS)?,
-                listed: fields.next().map_or(Listed::All, |name| Listed::Through(name.to_owned())),
+                revision: fields.next()?.parse().ok()?,
+                lists: fields.next()?.parse().ok().filter(|lists| (1..=MAX_LISTS).contains(lists))?,
+                name: fields.next()?.to_owned(),
             })
         };
         parse()
             .ok_or_else(|| ErrorResponse::bad_request("the cursor is invalid; pass the `next` of an answer"))
     }
-}
-
-/// The route. Most requests reach [`answer`] as a query of the service instead.
-pub(in crate::http) async fn get(
-    State(app): Shared,
-    Extension(caller): Extension<Caller>,
-    mut request: Request,
-) -> Answer {
-    app.pipeline.identify(&caller).await?;
-    query::ask(&app, &caller, find_service(&app.node, Kv::NAME)?.name(), NAME, &mut request).await
 }
 
 /// Returns the JSON of the answer. `fields` are the URL's parameters, without those of the read level.
@@ -122,20 +104,26 @@ pub(in crate::http) async fn answer(
     let until = Instant::now() + MAX_WAIT.min(Duration::from_millis(params.wait_ms));
     let mut poll = Poll::new(app, caller, level, params)?;
     let point = app.pipeline.read_point(caller, level).await?;
-    let first = poll.read(point).await?;
-    if first.has_news() || Instant::now() >= until {
-        return poll.finish(first, point).await;
+    if !poll.filter.topics.is_empty() && !app.pipeline.has_version(VERSION_7).await? {
+        let text =
+            "keys have no revisions yet, so nobody can wait for one; run `quorate cluster upgrade finalize`";
+        return Err(Refusal::new(NOT_FINALIZED, text).into());
+    }
+    let is_last = Instant::now() >= until;
+    let first = poll.read(point, is_last).await?;
+    if is_last || first.has_news() {
+        return Ok(encode(first, point));
     }
     let _permit = permit(app, caller)?;
     let _parked = is_http2.then(|| app.slots.park());
     let subscription = app.hub.open_poll(&poll.filter);
     loop {
         // Also right after subscribing: the event may have come just before.
-        let read = poll.read(point).await?;
+        let read = poll.read(point, false).await?;
         if read.has_news() {
             let is_stale = matches!(level, ReadLevel::Stale { .. });
             let point = if is_stale { app.pipeline.read_point(caller, level).await? } else { point };
-            return poll.finish(read, point).await;
+            return Ok(encode(read, point));
         }
         match timeout_at(until, next_event(app, caller, &subscription)).await {
             Ok(woken) => woken?,
@@ -144,8 +132,13 @@ pub(in crate::http) async fn answer(
     }
     // A server that is cut off must not claim that nothing has happened.
     let point = app.pipeline.read_point(caller, level).await?;
-    let last = poll.read(point).await?;
-    poll.finish(last, point).await
+    Ok(encode(poll.read(point, true).await?, point))
+}
+
+fn encode(mut changed: Changed, point: ReadPoint) -> Vec<u8> {
+    changed.age_ms = point.age.map(|age| age.as_millis() as u64);
+    // This type always has a JSON form.
+    serde_json::to_vec(&changed).unwrap_or_default()
 }
 
 /// The result of one read of the state.
@@ -167,8 +160,10 @@ struct Poll<'a> {
     filter: EventFilter,
     /// The parameter `after`.
     first_after: Option<String>,
-    start: Cursor,
-    has_cursor: bool,
+    /// The revision of the client's keys.
+    since: u64,
+    /// How often the client's list has begun; 0 without a cursor.
+    lists: u32,
     delta: KeyDelta,
     limit: PartLimit,
 }
@@ -190,16 +185,16 @@ impl<'a> Poll<'a> {
                 return Err(ErrorResponse::bad_request("with `key`, leave out `prefix` and `after`"));
             }
         }
-        let has_cursor = cursor.is_some();
-        let start = match cursor {
+        let (since, lists, listed) = match cursor {
             Some(_) if since != 0 => {
                 return Err(ErrorResponse::bad_request("pass either `since` or `cursor`"));
             }
-            Some(cursor) => cursor.parse()?,
-            None => {
-                let listed = if since == 0 { Listed::Nothing } else { Listed::All };
-                Cursor { after: (since, u32::MAX), listed, lag: u64::MAX, setbacks: 0 }
+            Some(cursor) => {
+                let Cursor { revision, lists, name } = cursor.parse()?;
+                (revision, lists, Listed::Through(name))
             }
+            None if since == 0 => (0, 0, Listed::Nothing),
+            None => (since, 0, Listed::All),
         };
         let bytes = app.node.state().memory().scale(ANSWER_BYTES);
         Ok(Self {
@@ -208,20 +203,21 @@ impl<'a> Poll<'a> {
             level,
             filter: EventFilter { service: None, topics: key.into_iter().collect(), prefix },
             first_after,
-            delta: KeyDelta::new(start.after, start.listed.clone()),
-            start,
-            has_cursor,
+            since,
+            lists,
+            delta: KeyDelta::new((since, u32::MAX), listed),
             limit: PartLimit { bytes, changed: CHANGED_KEYS, listed: LISTED_KEYS },
         })
     }
 
-    /// Reads the next answer. One without news moves the poll to its revision.
-    async fn read(&mut self, point: ReadPoint) -> Result<Changed, ErrorResponse> {
+    /// Reads the next answer. One without news moves the poll to its revision. Keys that have expired without an
+    /// event are no news unless the read `is_last`, because each further request would find them again at once.
+    async fn read(&mut self, point: ReadPoint, is_last: bool) -> Result<Changed, ErrorResponse> {
         let Self { app, caller, .. } = *self;
         loop {
             let step = app.pipeline.look_as(caller, |machine, user| {
                 match check_keys(&app.node, user, &self.filter) {
-                    Ok(()) => self.step(machine, point).map(Ok),
+                    Ok(()) => self.step(machine, point, is_last).map(Ok),
                     Err(missing) => Ok(Err(missing)),
                 }
             });
@@ -233,41 +229,39 @@ impl<'a> Poll<'a> {
                 Step::TooFast => {
                     let text = "these keys change faster than this connection can read them, so they never \
                                 arrive as one state. Read a longer prefix, or use a faster connection";
-                    return Err(ErrorResponse::new(409, code::TOO_FAST, text));
+                    return Err(Refusal::new("too_fast", text).into());
                 }
             }
         }
     }
 
-    /// Encodes the answer. While expired keys have no events yet, only a list shows that they are gone.
-    async fn finish(mut self, mut changed: Changed, point: ReadPoint) -> Result<Vec<u8>, ErrorResponse> {
-        let is_overdue =
-            |machine: &Reader<'_>| Ok(machine.view_at(Kv::NAME, point.clocks, has_overdue_keys)?.0);
-        if !self.has_cursor && !changed.all && self.app.pipeline.look(is_overdue)? {
-            self.delta = KeyDelta::new(self.delta.after(), Listed::Nothing);
-            let listed = self.read(point).await?;
-            if self.filter.topics.is_empty() || listed.keys.iter().any(|row| row.value.is_none()) {
-                changed = listed;
-            }
-        }
-        changed.age_ms = point.age.map(|age| age.as_millis() as u64);
-        // This type always has a JSON form.
-        Ok(serde_json::to_vec(&changed).unwrap_or_default())
-    }
-
-    fn step(&mut self, machine: &Reader<'_>, point: ReadPoint) -> Result<Step, Damage> {
+    fn step(&mut self, machine: &Reader<'_>, point: ReadPoint, is_last: bool) -> Result<Step, Damage> {
         let revision = machine.revision();
         let now = (revision, u32::MAX);
         if self.delta.after() > now {
             return Ok(Step::Behind(revision));
         }
-        if !self.delta.is_full(self.limit) {
-            self.delta.note_table(machine, &self.filter)?;
-            if self.delta.after() < now {
-                return Ok(Step::Again);
+        self.delta.note_table(machine, &self.filter)?;
+        if self.delta.is_full(self.limit) {
+            self.delta.list_anew(now);
+        }
+        if self.delta.after() < now {
+            return Ok(Step::Again);
+        }
+        let mut changed = Changed::default();
+        changed.revision = revision;
+        if self.lists == 0 {
+            if !is_last && !self.delta.has_keys() {
+                return Ok(Step::Done(changed));
             }
+            machine
+                .view_at(Kv::NAME, point.clocks, |view| self.delta.note_mass_expiry(view, &self.filter))?;
         }
         let all = *self.delta.listed() == Listed::Nothing;
+        let lists = self.lists + u32::from(all);
+        if lists > MAX_LISTS {
+            return Ok(Step::TooFast);
+        }
         let skipping = match &self.first_after {
             Some(name) if all => Some(KeyDelta::new(now, Listed::Through(name.clone()))),
             _ => None,
@@ -278,48 +272,37 @@ impl<'a> Poll<'a> {
         if waits.uptime.is_some() {
             return Ok(Step::AwaitTick(revision));
         }
-        let mut changed = Changed::default();
+        if !self.delta.fits_into(&part) {
+            self.delta.list_anew(now);
+            return Ok(Step::Again);
+        }
         changed.keys = self.delta.advance(part);
         changed.all = all;
-        changed.revision = revision;
         changed.keys.retain(|row| Some(&row.key) > self.first_after.as_ref());
         changed.keys.sort_unstable_by(|one, other| one.key.cmp(&other.key));
-        if all && !self.filter.topics.is_empty() {
-            self.keep_news_of_key(&mut changed);
+        if !self.filter.topics.is_empty() {
+            self.keep_news_of_key(machine, &mut changed)?;
         }
-        if !self.delta.is_empty_at(revision) {
-            let Some(cursor) = self.cursor(revision, all) else { return Ok(Step::TooFast) };
-            changed.next = Some(cursor.to_string());
+        if let Listed::Through(name) = self.delta.listed() {
+            changed.next = Some(Cursor { revision, lists, name: name.clone() }.to_string());
         }
         Ok(Step::Done(changed))
     }
 
-    /// Corrects a listing of one key. If its events are no longer kept, its revision shows whether it has changed.
-    fn keep_news_of_key(&self, changed: &mut Changed) {
-        let (since, _) = self.start.after;
+    /// For one key, the revision decides. The events may be gone, or may be older than a key without a stamp.
+    fn keep_news_of_key(&self, machine: &Reader<'_>, changed: &mut Changed) -> Result<(), Damage> {
+        let since = self.since;
+        let is_lost = changed.all && machine.predecessor()?.is_some_and(|old| old.has_lost(since));
         changed.all = since == 0;
         changed.keys.retain(|row| match row.value {
             None => since > 0,
-            Some(_) => row.mod_revision.is_none_or(|written| written > since),
+            Some(_) => is_lost || row.mod_revision > Some(since),
         });
-    }
-
-    /// `None` if the client does not catch up.
-    fn cursor(&self, revision: u64, has_begun_anew: bool) -> Option<Cursor> {
-        let after = self.delta.resume_after();
-        let lag = revision - after.0;
-        let is_setback = lag > self.start.lag || has_begun_anew;
-        let setbacks = self.start.setbacks + u32::from(is_setback);
-        (setbacks <= MAX_SETBACKS).then(|| Cursor {
-            after,
-            listed: self.delta.listed().clone(),
-            lag,
-            setbacks,
-        })
+        Ok(())
     }
 
     fn behind(&self, revision: u64) -> ErrorResponse {
-        let (wanted, _) = self.start.after;
+        let wanted = self.since;
         if matches!(self.level, ReadLevel::Stale { .. }) {
             let text = format!("this server has not reached revision {wanted}; ask another server");
             return ErrorResponse::new(503, code::NOT_READY, text);

@@ -5,13 +5,14 @@
 //! after the first part. The events name both keys. The second part then has the new `a`, and the rest of the list.
 //!
 //! Invariant: a key with the client's prefix is current at the client, or it is in `changed`, or the listing has
-//! not reached it, or it has an event after `after`. So if none of these is left, the client has one state.
+//! not reached it, or it has an event after `after`, or it has expired without an event. The last part has the
+//! keys of that last kind. So the client then has one state.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 
 use quorate_machine::{EventFilter, Position, Reader};
 use quorate_service::tables::Damage;
-use quorate_service::{Service as _, View};
+use quorate_service::{Event, Service as _, View};
 use quorate_services::Listing;
 use quorate_services::counter::Counter;
 use quorate_services::kv::{self, Row};
@@ -22,7 +23,7 @@ use super::PAGE;
 /// The services whose events are changes of keys.
 pub(super) const SERVICES: [&str; 2] = [Counter::NAME, Register::NAME];
 
-/// Limits one part. The last key may exceed `bytes`.
+/// Limits one part. Its changed keys and its listed ones can each have `bytes`, and one more key.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct PartLimit {
     pub(super) bytes: usize,
@@ -47,9 +48,8 @@ pub(super) enum Listed {
 pub(super) struct KeyDelta {
     /// The events up to here are noted.
     after: Position,
-    /// The keys that have changed since they were sent, each with the position before its first event.
-    changed: VecDeque<(String, Position)>,
-    names: BTreeSet<String>,
+    /// The keys that have changed since they were sent.
+    changed: BTreeSet<String>,
     listed: Listed,
 }
 
@@ -63,7 +63,7 @@ pub(super) struct Part {
 
 impl KeyDelta {
     pub(super) fn new(after: Position, listed: Listed) -> Self {
-        Self { after, changed: VecDeque::new(), names: BTreeSet::new(), listed }
+        Self { after, changed: BTreeSet::new(), listed }
     }
 
     pub(super) fn after(&self) -> Position {
@@ -72,11 +72,6 @@ impl KeyDelta {
 
     pub(super) fn listed(&self) -> &Listed {
         &self.listed
-    }
-
-    /// The position from which a new delta, with the same [listing](Self::listed), misses nothing.
-    pub(super) fn resume_after(&self) -> Position {
-        self.changed.front().map_or(self.after, |(_, before)| *before)
     }
 
     /// Whether there are keys to send, even without further events.
@@ -95,21 +90,15 @@ impl KeyDelta {
             Listed::Through(last) => topic <= last.as_str(),
             Listed::All => true,
         };
-        was_sent && SERVICES.contains(&service) && !self.names.contains(topic)
+        was_sent && SERVICES.contains(&service) && !self.changed.contains(topic)
     }
 
     /// Notes events, which must be all that the client's filter accepts up to `through`.
-    pub(super) fn note<'a>(
-        &mut self,
-        events: impl IntoIterator<Item = (Position, &'a str, &'a str)>,
-        through: Position,
-    ) {
-        for (position, service, topic) in events {
+    pub(super) fn note<'a>(&mut self, events: impl IntoIterator<Item = &'a Event>, through: Position) {
+        for Event { service, topic, .. } in events {
             if self.wants(service, topic) {
-                self.names.insert(topic.to_owned());
-                self.changed.push_back((topic.to_owned(), self.after));
+                self.changed.insert(topic.to_string());
             }
-            self.after = position;
         }
         self.after = through;
     }
@@ -126,23 +115,46 @@ impl KeyDelta {
         match machine.events_by_topic(self.after, PAGE, wanted)? {
             Ok((events, next)) => {
                 let through = if events.len() < PAGE { now } else { next };
-                self.note(events.iter().map(|(at, event)| (*at, &*event.service, &*event.topic)), through);
+                self.note(events.iter().map(|(_, event)| event), through);
             }
-            Err(_) => *self = Self::new(now, Listed::Nothing),
+            Err(_) => self.list_anew(now),
         }
         Ok(())
     }
 
-    /// Reads changed keys, and then listed ones. With topics, a listing has just those, even if they are absent.
+    /// Begins to list all keys if too many have expired to name them. Call it before the first part of a state.
+    pub(super) fn note_mass_expiry(&mut self, view: &View<'_>, filter: &EventFilter) {
+        if filter.topics.is_empty() && kv::expired(view, &filter.prefix).is_none() {
+            self.list_anew(self.after);
+        }
+    }
+
+    /// Forgets what the client has.
+    pub(super) fn list_anew(&mut self, now: Position) {
+        *self = Self::new(now, Listed::Nothing);
+    }
+
+    /// Whether the part has all keys that are known to have changed.
+    pub(super) fn fits_into(&self, part: &Part) -> bool {
+        part.changed == self.changed.len()
+    }
+
+    /// Reads the next part.
     pub(super) fn read(&self, view: &View<'_>, filter: &EventFilter, limit: PartLimit) -> Part {
+        let mut part = self.read_changed_and_listed(view, filter, limit);
+        if self.listed != Listed::Nothing && part.listed == Listed::All && self.fits_into(&part) {
+            let expired = expired(view, filter);
+            let sent = BTreeSet::from_iter(part.keys.iter().map(|row| &row.key));
+            let unsent = Vec::from_iter(expired.into_iter().filter(|row| !sent.contains(&row.key)));
+            part.keys.extend(unsent);
+        }
+        part
+    }
+
+    /// With topics, a listing has just those, even if they are absent.
+    fn read_changed_and_listed(&self, view: &View<'_>, filter: &EventFilter, limit: PartLimit) -> Part {
         let get = |key: &String| kv::get(view, key.clone()).row;
-        let mut bytes = 0;
-        let mut fits = |row: &Row| {
-            let has_room = bytes < limit.bytes;
-            bytes += row.key.len() + row.bytes().map_or(0, <[u8]>::len);
-            has_room
-        };
-        let mut keys = Vec::from_iter(self.changed.iter().map(|(key, _)| get(key)).take_while(&mut fits));
+        let mut keys = take_bytes(self.changed.iter().map(get), limit.bytes);
         let changed = keys.len();
         let after = match &self.listed {
             Listed::Nothing => None,
@@ -157,19 +169,17 @@ impl KeyDelta {
             (topics.into_iter().map(get).collect(), None)
         };
         let count = rows.len();
-        keys.extend(rows.into_iter().take_while(&mut fits));
-        let listed = match keys[changed..].last() {
-            _ if keys.len() == changed + count => next.map_or(Listed::All, Listed::Through),
-            Some(last) => Listed::Through(last.key.clone()),
-            None => self.listed.clone(),
-        };
+        let rows = take_bytes(rows, limit.bytes);
+        let next = if rows.len() < count { rows.last().map(|last| last.key.clone()) } else { next };
+        let listed = next.map_or(Listed::All, Listed::Through);
+        keys.extend(rows);
         Part { keys, changed, listed }
     }
 
     /// Counts a part as sent, and returns its keys.
     pub(super) fn advance(&mut self, part: Part) -> Vec<Row> {
-        for (key, _) in self.changed.drain(..part.changed) {
-            self.names.remove(&key);
+        for _ in 0..part.changed {
+            self.changed.pop_first();
         }
         self.listed = part.listed;
         part.keys
@@ -179,4 +189,28 @@ impl KeyDelta {
     pub(super) fn is_empty_at(&self, revision: u64) -> bool {
         !self.has_keys() && self.after >= (revision, u32::MAX)
     }
+}
+
+fn take_bytes(rows: impl IntoIterator<Item = Row>, most: usize) -> Vec<Row> {
+    let mut bytes = 0;
+    let fits = |row: &Row| {
+        let has_room = bytes < most;
+        let value = row.bytes().unwrap_or_default();
+        // JSON needs up to six bytes for a control character.
+        bytes += row.key.len() + value.len() + 5 * value.iter().filter(|byte| **byte < b' ').count();
+        has_room
+    };
+    rows.into_iter().take_while(fits).collect()
+}
+
+/// The keys that have expired without an event. During a mass expiry, a listing has left out all but those that
+/// have expired since it began.
+fn expired(view: &View<'_>, filter: &EventFilter) -> Vec<Row> {
+    if filter.topics.is_empty() {
+        return kv::expired(view, &filter.prefix).unwrap_or_default();
+    }
+    let may_have_expired =
+        |key: &&String| kv::expired(view, key).is_none_or(|rows| rows.iter().any(|row| row.key == **key));
+    let rows = filter.topics.iter().filter(may_have_expired).map(|key| kv::get(view, key.clone()).row);
+    rows.filter(|row| row.value.is_none()).collect()
 }

@@ -47,7 +47,7 @@ const POLLS: usize = GROUPS;
 
 /// An event that was just applied.
 pub(super) struct Published {
-    pub(super) position: Position,
+    position: Position,
     pub(super) event: Event,
     /// The event in each [`Format`] in which a watch has wanted it.
     encoded: [OnceLock<Bytes>; Format::COUNT],

@@ -57,7 +57,7 @@ impl KeyWatch {
             return true;
         }
         let Next::Events(events, next) = subscription.next(self.after(), most_bytes) else { return true };
-        self.delta.note(events.iter().map(|it| (it.position, &*it.event.service, &*it.event.topic)), next);
+        self.delta.note(events.iter().map(|published| &published.event), next);
         !events.is_empty() || self.delta.has_keys() || self.next.more
     }
 
@@ -75,6 +75,12 @@ impl KeyWatch {
         if !self.delta.is_full(limit(most_bytes)) {
             self.delta.note_table(machine, filter)?;
         }
+        if !self.next.more {
+            if self.delta.is_empty_at(now.0) {
+                return Ok(None);
+            }
+            machine.view(Kv::NAME, |view| self.delta.note_mass_expiry(view, filter))?;
+        }
         if *self.delta.listed() == Listed::Nothing {
             self.next = Changes::default();
             self.next.all = true;
@@ -82,9 +88,6 @@ impl KeyWatch {
         let part = machine.view(Kv::NAME, |view| self.delta.read(view, filter, limit(most_bytes)))?;
         let keys = self.delta.advance(part);
         let more = !self.delta.is_empty_at(now.0);
-        if keys.is_empty() && !more && !self.next.more && !self.next.all {
-            return Ok(None);
-        }
         let mut part = self.next.clone();
         part.keys = keys.into_iter().map(Row::without_details).collect();
         part.more = more;

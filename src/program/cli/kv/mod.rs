@@ -104,7 +104,7 @@ enum Action {
         #[arg(value_parser = config::name)]
         prefix: Option<String>,
         /// Fail if no quorum confirms the keys for this time, such as 10s [default: keep waiting]
-        #[arg(long, value_name = "TIME", value_parser = config::duration)]
+        #[arg(long, value_name = "TIME", value_parser = config::timeout)]
         max_silence: Option<Duration>,
     },
 }

@@ -3,8 +3,9 @@
 import math
 import time
 import weakref
-from collections.abc import ItemsView, Iterator, Mapping, ValuesView
+from collections.abc import ItemsView, Mapping
 from types import MappingProxyType
+from typing import NoReturn
 
 from typing_extensions import Self
 
@@ -74,11 +75,11 @@ class AsyncFollow:
         return self._begun
 
 
-class AsyncMirror(Mapping[str, Value]):
-    """A read-only dict of keys, by their whole names, that stays current in the background.
+class AsyncMirror:
+    """The values of keys, by their whole names. It stays current in the background.
 
-    Reading it sends no request. It raises once the mirror has failed or is closed, and with the code `unconfirmed`
-    while its `age` exceeds `max_silence`.
+    Reading it sends no request. It raises once the mirror has failed or is closed, with the code `unconfirmed`
+    while its `age` exceeds `max_silence`, and with the refusal `too_fast` while the keys change too fast.
     """
 
     def __init__(self, caller: AsyncCaller, bridge: AsyncBridge, reflection: Reflection) -> None:
@@ -103,17 +104,25 @@ class AsyncMirror(Mapping[str, Value]):
     def __getitem__(self, key: str) -> Value:
         return self.snapshot()[key]
 
-    def __iter__(self) -> Iterator[str]:
-        return iter(self.snapshot())
+    def get(self, key: str, default: Value | None = None) -> Value | None:
+        return self.snapshot().get(key, default)
+
+    def __contains__(self, key: str) -> bool:
+        return key in self.snapshot()
 
     def __len__(self) -> int:
         return len(self.snapshot())
 
     def items(self) -> ItemsView[str, Value]:
+        """All keys with their values, from one state."""
         return self.snapshot().items()
 
-    def values(self) -> ValuesView[Value]:
-        return self.snapshot().values()
+    def __iter__(self) -> NoReturn:
+        # Otherwise `dict(mirror)` would read each value from another state.
+        raise TypeError("a mirror changes while you iterate; use its items() or its snapshot()")
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__}, confirmed {self.age:.1f} s ago; snapshot() has its keys>"
 
     async def __aenter__(self) -> Self:
         return self

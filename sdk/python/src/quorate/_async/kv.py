@@ -14,6 +14,7 @@ from .._core.request import Read, check_name, encode_item
 from .._core.timer import Duration, positive, seconds
 from .._core.writes import KV, DeleteOptions, SetOptions, value_of
 from .._engine.follower import Puller, Reflection
+from .._engine.patience import Patience
 from .caller import AsyncCaller
 from .follow import AsyncFollow, AsyncMirror
 
@@ -143,9 +144,18 @@ class AsyncKv:
             raise TypeError(f"after must be a revision, not {type(after).__name__}")
         parts = Parts(after, key=check_name("key", key))
         until = time.monotonic() + (math.inf if timeout is None else seconds("timeout", timeout))
-        transport = (await self._caller.bridge()).engine.transport
+        bridge = await self._caller.bridge()
+        patience = Patience(bridge.engine.runtime, "wait", key)
         while True:
-            answer = await self._caller.get(parts.request(min(max(until - time.monotonic(), 0), transport.slice())))
+            wait = min(max(until - time.monotonic(), 0), bridge.engine.transport.slice())
+            try:
+                answer = await self._caller.get(parts.request(wait))
+            except RefusedError as error:
+                # The token's file may get a new one.
+                if error.code != "unauthenticated" or error.is_lasting or time.monotonic() >= until:
+                    raise
+                await bridge.run(patience.pause, error)
+                continue
             parts.advance(answer)
             for row in answer["keys"]:
                 if (entry := entry_of(key, row)) or after:
@@ -164,7 +174,7 @@ class AsyncKv:
         return AsyncFollow(self._caller, check_prefix(prefix), _silence(max_silence))
 
     async def mirror(self, prefix: str = "", *, max_silence: Duration | None = None) -> AsyncMirror:
-        """Returns a local dict of the keys with this prefix, which stays current in the background.
+        """Returns a local copy of the keys with this prefix, which stays current in the background.
 
         It fails if it cannot read the keys now, but outlasts a later outage. With `max_silence`, its reads raise
         while no quorum has confirmed the keys for that long.

@@ -8,6 +8,8 @@ from .request import Read, Request, query
 from .writes import KV, value_of
 
 Value = str | bytes
+# The refusal for keys that change faster than they arrive.
+TOO_FAST = "too_fast"
 # The new values of some keys. None stands for a key that was deleted, or has expired.
 Changes = dict[str, Value | None]
 
@@ -26,10 +28,16 @@ class Parts:
         return self._cursor is None
 
     def request(self, wait: float = 0) -> Request:
-        if self._cursor is not None:
-            return query(KV, "changes", {**self._params, "cursor": self._cursor})
-        wait_ms = int(wait * 1000) if self._since else 0
-        return query(KV, "changes", {**self._params, "since": self._since, "wait_ms": wait_ms})
+        position: dict[str, object] = {"cursor": self._cursor}
+        if self._cursor is None:
+            position = {"since": self._since, "wait_ms": int(wait * 1000) if self._since else 0}
+        request = query(KV, "changes", {**self._params, **position})
+        request.may_arrive_slowly = True
+        return request
+
+    def begin_again(self) -> None:
+        """Drops an unfinished state."""
+        self._cursor = None
 
     def advance(self, answer: Mapping[str, Any]) -> None:
         self._cursor = answer["next"]
@@ -48,6 +56,9 @@ class Copy:
         if answer["all"]:
             self._pending = dict.fromkeys(self._keys)
         self._pending.update((row["key"], value_of(row)) for row in answer["keys"])
+
+    def begin_again(self) -> None:
+        self._pending = {}
 
     def complete(self) -> Changes:
         """Applies the answers of one state, and returns what they have changed."""

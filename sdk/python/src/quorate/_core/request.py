@@ -59,6 +59,8 @@ class Request:
     is_stream: bool = False
     # For a long poll, the seconds for which the server may hold it. `target` then has a query.
     wait: float = 0
+    # Whether the time limit ends with the head of the response, so that a long body can cross a slow link.
+    may_arrive_slowly: bool = False
 
 
 def query(service: str, name: str, params: Mapping[str, object]) -> Request:

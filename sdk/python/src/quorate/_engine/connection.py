@@ -10,6 +10,8 @@ from .._runtime.forks import between_forks
 
 _HEAD_BYTES = 1 << 20
 _BODY_BYTES = 64 << 20
+# A body without a deadline has failed if no byte arrives for this long.
+_BODY_SILENCE = 3
 _RECORD_BYTES = 1 << 14
 
 
@@ -107,11 +109,11 @@ class Connection:
             size += await self.receive(deadline - time.monotonic())
         return self.response
 
-    async def finish(self, deadline: float) -> None:
-        """Waits for the rest of the response, or until it is too large."""
+    async def finish(self, deadline: float | None) -> None:
+        """Waits for the rest of the response, or until it is too large. Without a deadline, while bytes arrive."""
         size = 0
         while not self.response.is_complete and size <= _BODY_BYTES:
-            size += await self.receive(deadline - time.monotonic())
+            size += await self.receive(_BODY_SILENCE if deadline is None else deadline - time.monotonic())
 
     async def receive(self, timeout: float) -> int:
         """Adds the next bytes to `response`, and returns their number."""

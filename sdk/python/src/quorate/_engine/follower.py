@@ -4,16 +4,16 @@ import math
 import time
 from collections import deque
 
-from .._core.changes import Changes, Copy, Parts, Value, apply, unconfirmed
+from .._core.changes import TOO_FAST, Changes, Copy, Parts, Value, apply, unconfirmed
 from .._core.errors import Error
 from .._runtime.waits import Flag
 from .engine import Engine
 from .patience import Patience
 
-# On a slow link, a request gets twice the time of the last one, up to this.
-_TIMEOUT_MAX = 300
 # The time after which a caller asks again, in case the reader got no thread.
 _PATIENCE = 1
+# An answer counts as current for a call that begins this soon after it, as in a loop with short time limits.
+_FRESH = 0.1
 
 
 class Puller:
@@ -29,20 +29,18 @@ class Puller:
         self._patience = Patience(engine.runtime, "follow", prefix)
         self._parts = Parts(prefix=prefix)
         self._copy = Copy()
-        # How long the last request took, beyond its wait.
-        self._last_request = 0.0
 
     async def pull(self) -> Changes | None:
         """Sends one request. Returns the changes, which may be none, if its answer completes a state."""
-        slice = self._transport.slice()
-        # A long poll takes a slow answer for a hung server. A plain query has more patience.
-        wait = 0 if self._last_request > slice else min(slice, self.max_silence / 4)
-        timeout = max(self._timeout, min(2 * self._last_request, _TIMEOUT_MAX))
-        request, begun = self._parts.request(wait), time.monotonic()
+        request = self._parts.request(min(self._transport.slice(), self.max_silence / 4))
+        begun = time.monotonic()
         try:
-            answer = await self._transport.query(request, timeout)
-        finally:
-            self._last_request = time.monotonic() - begun - request.wait
+            answer = await self._transport.query(request, self._timeout)
+        except Error as error:
+            if error.refusal == TOO_FAST:
+                self._parts.begin_again()
+                self._copy.begin_again()
+            raise
         self._parts.advance(answer)
         self._copy.add(answer)
         if not self._parts.is_whole:
@@ -70,39 +68,61 @@ class Follower:
         self._puller = puller
         self._reader = engine.runtime.spawn(self._read, after=math.inf, is_long=True)
         self._changed = Flag(engine.runtime)
-        self._error: Error | None = None
         self._is_wanted = False
-        self._has_begun = False
-        # At most one result, with the time of its request. Any thread may take it.
-        self._results: deque[tuple[Changes, float]] = deque()
+        # What the task has pulled: the changes, the start of their request, and its end. Any thread may take them.
+        self._results: deque[tuple[Changes, float, float] | Error] = deque()
+        # The changes that arrived while nobody waited. They are returned with those of a newer state.
+        self._unreturned: Changes = {}
+        # When the current silence becomes an error. It outlasts an interrupted call.
+        self._deadline: float | None = None
         # When a quorum last confirmed the state that the caller has.
         self.confirmed = -math.inf
         self.is_closed = False
 
     async def next(self) -> Changes | None:
         """Returns None once it is closed."""
-        begun, limit = time.monotonic(), self._puller.max_silence
-        # The time that the caller has spent elsewhere is no silence of the cluster.
-        since = self.confirmed if begun - self.confirmed < limit / 2 else begun
+        begun = time.monotonic()
         try:
-            while True:
+            while not self.is_closed:
                 self._changed.clear()
-                if self.is_closed:
-                    return None
-                if self._results:
-                    changes, self.confirmed = self._results.popleft()
+                if (changes := self._take(begun)) is not None:
                     return changes
-                if error := self._error:
-                    self._error = None
-                    raise error
-                now = time.monotonic()
-                if (left := max(since, self.confirmed) + limit - now) <= 0:
-                    raise unconfirmed(self._puller.prefix, now - self.confirmed if self._has_begun else limit)
                 self._is_wanted = True
                 self._reader.demand()
-                await self._changed.wait(min(left, _PATIENCE))
+                await self._changed.wait(min(self._time_left(), _PATIENCE))
+            return None
         finally:
             self._is_wanted = False
+
+    def _take(self, begun: float) -> Changes | None:
+        """Returns the changes for a caller who has waited since `begun`, if there are any."""
+        while self._results:
+            result = self._results.popleft()
+            if isinstance(result, Error):
+                raise result
+            changes, asked, answered = result
+            self._unreturned.update(changes)
+            self._deadline = None
+            is_news = bool(self._unreturned) or self.confirmed == -math.inf
+            if is_news and answered < begun - _FRESH:
+                continue
+            self.confirmed = asked
+            if is_news:
+                changes, self._unreturned = dict(sorted(self._unreturned.items())), {}
+                return changes
+        return None
+
+    def _time_left(self) -> float:
+        """Raises if the silence has lasted too long."""
+        now, limit = time.monotonic(), self._puller.max_silence
+        age = 0 if self.confirmed == -math.inf else now - self.confirmed
+        if self._deadline is None:
+            # A caller who was busy for the whole limit must still give a healthy cluster the time to answer.
+            self._deadline = now + max(limit - age, limit / 2)
+        if now < self._deadline:
+            return self._deadline - now
+        self._deadline = None
+        raise unconfirmed(self._puller.prefix, age or limit)
 
     async def close(self) -> None:
         self.stop()
@@ -114,18 +134,12 @@ class Follower:
 
     async def _read(self) -> float:
         try:
-            while self._is_wanted and not self._results and not self._error and not self.is_closed:
-                changes = await self._puller.pull_patiently()
-                if changes is None:
-                    continue
-                if changes or not self._has_begun:
-                    self._has_begun = True
+            while self._is_wanted and not self._results and not self.is_closed:
+                if (changes := await self._puller.pull_patiently()) is not None:
                     self._is_wanted = False
-                    self._results.append((changes, self._puller.asked))
-                else:
-                    self.confirmed = self._puller.asked
+                    self._results.append((changes, self._puller.asked, time.monotonic()))
         except Error as error:
-            self._error = error
+            self._results.append(error)
         self._changed.set()
         return math.inf
 
@@ -168,6 +182,7 @@ class Reflection:
             apply(keys, changes)
             self._keys = keys
         self.confirmed = self._puller.asked
+        self._failure = None
 
     async def _keep_current(self) -> float:
         try:
@@ -175,4 +190,6 @@ class Reflection:
                 self._apply(await self._puller.pull_patiently())
         except Error as error:
             self._failure = error
+            if error.refusal == TOO_FAST:
+                return 0
         return math.inf

@@ -171,7 +171,7 @@ class Http:
             if request.is_stream and is_ours and is_success and _has_events(response):
                 return connection
             if not response.is_complete:
-                await connection.finish(deadline)
+                await connection.finish(None if request.may_arrive_slowly else deadline)
             status, body = response.status, _json(response)
         except BaseException as error:
             if overdue is not None and isinstance(error, SilenceError):

@@ -15,6 +15,7 @@ from .._core.request import Read, check_name, encode_item
 from .._core.timer import Duration, positive, seconds
 from .._core.writes import KV, DeleteOptions, SetOptions, value_of
 from .._engine.follower import Puller, Reflection
+from .._engine.patience import Patience
 from .caller import Caller
 from .follow import Follow, Mirror
 
@@ -144,9 +145,18 @@ class Kv:
             raise TypeError(f"after must be a revision, not {type(after).__name__}")
         parts = Parts(after, key=check_name("key", key))
         until = time.monotonic() + (math.inf if timeout is None else seconds("timeout", timeout))
-        transport = (self._caller.bridge()).engine.transport
+        bridge = self._caller.bridge()
+        patience = Patience(bridge.engine.runtime, "wait", key)
         while True:
-            answer = self._caller.get(parts.request(min(max(until - time.monotonic(), 0), transport.slice())))
+            wait = min(max(until - time.monotonic(), 0), bridge.engine.transport.slice())
+            try:
+                answer = self._caller.get(parts.request(wait))
+            except RefusedError as error:
+                # The token's file may get a new one.
+                if error.code != "unauthenticated" or error.is_lasting or time.monotonic() >= until:
+                    raise
+                bridge.run(patience.pause, error)
+                continue
             parts.advance(answer)
             for row in answer["keys"]:
                 if (entry := entry_of(key, row)) or after:
@@ -165,7 +175,7 @@ class Kv:
         return Follow(self._caller, check_prefix(prefix), _silence(max_silence))
 
     def mirror(self, prefix: str = "", *, max_silence: Duration | None = None) -> Mirror:
-        """Returns a local dict of the keys with this prefix, which stays current in the background.
+        """Returns a local copy of the keys with this prefix, which stays current in the background.
 
         It fails if it cannot read the keys now, but outlasts a later outage. With `max_silence`, its reads raise
         while no quorum has confirmed the keys for that long.
