@@ -120,6 +120,31 @@ async fn a_key_is_gone_although_its_removal_is_far_behind() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_list_has_no_key_of_a_lease_that_has_ended_between_its_parts() {
+    let [server, ..] = &simulated::start(quorate_storage::task::Blocking::Inline, kv::all).await;
+    let lease = server.post("locks/create_lease", &json!({ "ttl_ms": 600_000 })).await["lease"].take();
+    let set = |key: String| json!({ "kv": { "set": { "key": key, "value": 1, "lease": lease } } });
+    for batch in 0..3 {
+        server.post("batch", &(0..3_000).map(|key| set(format!("{batch}/{key}"))).collect()).await;
+    }
+    let mut listed = BTreeMap::new();
+    let mut position = Some("since=0".to_owned());
+    while let Some(params) = position {
+        let (_, text) = server.ask(&format!("GET /v1/kv/changes?prefix=2/&{params}"), "").await;
+        let answer: Value = text.parse().unwrap();
+        if answer["all"] == true {
+            listed.clear();
+        }
+        listed.extend(values(&answer).into_iter().map(|(key, value)| (key.to_owned(), value.clone())));
+        if params == "since=0" {
+            server.post("locks/revoke_lease", &json!({ "lease": lease })).await;
+        }
+        position = answer["next"].as_str().map(|next| format!("cursor={next}"));
+    }
+    assert_eq!(listed.values().filter(|value| !value.is_null()).count(), 0);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_successor_never_arrives_without_the_expiry_of_its_predecessor() {
     let [server, ..] = &simulated::start(quorate_storage::task::Blocking::Inline, kv::all).await;
     let lease = server.post("locks/create_lease", &json!({ "ttl_ms": 600_000 })).await["lease"].take();

@@ -146,7 +146,8 @@ enum Step {
     Done(Changed),
     /// More events are to be noted. The state is released in between, so that commands can run.
     Again,
-    /// A key has expired by the primary's clock, but not yet in the state at this revision.
+    /// A key has expired by the primary's clock, but not yet in the state at this revision. Or too many expired
+    /// keys await their removal.
     AwaitTick(u64),
     /// The state has only this revision, and the client has a later one.
     Behind(u64),
@@ -269,9 +270,9 @@ impl<'a> Poll<'a> {
         let delta = skipping.as_ref().unwrap_or(&self.delta);
         let (part, waits) =
             machine.view_at(Kv::NAME, point.clocks, |view| delta.read(view, &self.filter, self.limit))?;
-        if waits.uptime.is_some() {
+        let Some(part) = part.filter(|_| waits.uptime.is_none()) else {
             return Ok(Step::AwaitTick(revision));
-        }
+        };
         if !self.delta.fits_into(&part) {
             self.delta.list_anew(now);
             return Ok(Step::Again);

@@ -139,16 +139,17 @@ impl KeyDelta {
         part.changed == self.changed.len()
     }
 
-    /// Reads the next part.
-    pub(super) fn read(&self, view: &View<'_>, filter: &EventFilter, limit: PartLimit) -> Part {
+    /// Reads the next part. `None` if it is the last of several, and too many keys have expired to name them. Their
+    /// events will name them, so read again later.
+    pub(super) fn read(&self, view: &View<'_>, filter: &EventFilter, limit: PartLimit) -> Option<Part> {
         let mut part = self.read_changed_and_listed(view, filter, limit);
         if self.listed != Listed::Nothing && part.listed == Listed::All && self.fits_into(&part) {
-            let expired = expired(view, filter);
+            let expired = expired(view, filter)?;
             let sent = BTreeSet::from_iter(part.keys.iter().map(|row| &row.key));
             let unsent = Vec::from_iter(expired.into_iter().filter(|row| !sent.contains(&row.key)));
             part.keys.extend(unsent);
         }
-        part
+        Some(part)
     }
 
     /// With topics, a listing has just those, even if they are absent.
@@ -203,14 +204,13 @@ fn take_bytes(rows: impl IntoIterator<Item = Row>, most: usize) -> Vec<Row> {
     rows.into_iter().take_while(fits).collect()
 }
 
-/// The keys that have expired without an event. During a mass expiry, a listing has left out all but those that
-/// have expired since it began.
-fn expired(view: &View<'_>, filter: &EventFilter) -> Vec<Row> {
+/// The keys that have expired without an event. `None` if there are too many to tell.
+fn expired(view: &View<'_>, filter: &EventFilter) -> Option<Vec<Row>> {
     if filter.topics.is_empty() {
-        return kv::expired(view, &filter.prefix).unwrap_or_default();
+        return kv::expired(view, &filter.prefix);
     }
     let may_have_expired =
         |key: &&String| kv::expired(view, key).is_none_or(|rows| rows.iter().any(|row| row.key == **key));
     let rows = filter.topics.iter().filter(may_have_expired).map(|key| kv::get(view, key.clone()).row);
-    rows.filter(|row| row.value.is_none()).collect()
+    Some(rows.filter(|row| row.value.is_none()).collect())
 }

@@ -50,6 +50,11 @@ impl KeyWatch {
         self.delta.after()
     }
 
+    /// Whether the client has only some parts of a group.
+    pub(super) fn is_within_group(&self) -> bool {
+        self.next.more
+    }
+
     /// Notes the hub's events. That spares a search of the table, which also has the events of all other keys.
     /// Returns false if there is certainly nothing to [read](Self::read).
     pub(super) fn note_hub(&mut self, subscription: &Subscription, most_bytes: usize) -> bool {
@@ -58,10 +63,11 @@ impl KeyWatch {
         }
         let Next::Events(events, next) = subscription.next(self.after(), most_bytes) else { return true };
         self.delta.note(events.iter().map(|published| &published.event), next);
-        !events.is_empty() || self.delta.has_keys() || self.next.more
+        !events.is_empty() || self.delta.has_keys() || self.is_within_group()
     }
 
-    /// Reads the next part and its position. `None` if no key has changed, or this server is behind the client.
+    /// Reads the next part and its position. `None` if no key has changed, if this server is behind the client, or
+    /// if the end of a group must wait for the removal of expired keys.
     pub(super) fn read(
         &mut self,
         machine: &Reader<'_>,
@@ -75,7 +81,7 @@ impl KeyWatch {
         if !self.delta.is_full(limit(most_bytes)) {
             self.delta.note_table(machine, filter)?;
         }
-        if !self.next.more {
+        if !self.is_within_group() {
             if self.delta.is_empty_at(now.0) {
                 return Ok(None);
             }
@@ -86,6 +92,7 @@ impl KeyWatch {
             self.next.all = true;
         }
         let part = machine.view(Kv::NAME, |view| self.delta.read(view, filter, limit(most_bytes)))?;
+        let Some(part) = part else { return Ok(None) };
         let keys = self.delta.advance(part);
         let more = !self.delta.is_empty_at(now.0);
         let mut part = self.next.clone();
@@ -106,7 +113,7 @@ impl KeyWatch {
     /// Notes that no key has changed up to its position, so that the next positions follow a sign of life.
     pub(super) fn note_idle(&mut self) {
         let (revision, _) = self.after();
-        if revision > self.complete {
+        if revision > self.complete && !self.is_within_group() {
             self.complete = revision;
             self.number = 0;
         }

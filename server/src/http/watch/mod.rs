@@ -534,9 +534,10 @@ impl Watch {
     }
 
     /// Returns something to send when there are no events: the position that the watch has reached,
-    /// or a comment if the client knows that position.
+    /// or a comment if the client knows that position, or still lacks keys before it.
     fn sign_of_life(&mut self) -> Vec<u8> {
-        if self.acknowledged == Some(self.after) {
+        if self.acknowledged == Some(self.after) || self.keys.as_ref().is_some_and(KeyWatch::is_within_group)
+        {
             return b":\n\n".to_vec();
         }
         self.acknowledged = Some(self.after);
