@@ -50,7 +50,7 @@ impl Kv {
         results
             .into_iter()
             .find_map(std::result::Result::err)
-            .map_or(Ok(()), |refused| Err(Error::Refused(refused.into())))
+            .map_or(Ok(()), |refused| Err(Error::Refused(refused)))
     }
 }
 

@@ -121,8 +121,10 @@ impl KvFollow {
         loop {
             let slice = long_poll::slice(self.client.open_polls());
             let wait = self.max_silence.map_or(slice, |limit| slice.min(limit / 4));
+            // A caller who drops each call sooner than the server answers would never get a confirmation.
+            let is_overdue = self.age().is_some_and(|age| age > 2 * wait);
             let begun = Instant::now();
-            let part = self.parts.poll(wait).await;
+            let part = self.parts.poll(if is_overdue { Duration::ZERO } else { wait }).await;
             if part.as_ref().is_err_and(|error| error.is_refusal(TOO_FAST)) {
                 self.pending.clear();
             }

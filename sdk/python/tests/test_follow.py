@@ -126,3 +126,18 @@ def test_short_waits_neither_hide_a_silence_nor_return_an_old_state(name):
 
     with DevCluster() as cluster:
         asyncio.run(main(cluster))
+
+
+def test_a_change_between_short_waits_arrives(quorate_cluster, name):
+    async def main():
+        async with quorate.AsyncClient(quorate_cluster.servers) as client:
+            changes = client.kv.follow(name)
+            await anext(changes)
+            for step in range(10):
+                with contextlib.suppress(asyncio.TimeoutError):
+                    return await asyncio.wait_for(anext(changes), 0.05)
+                if step == 0:
+                    await client.kv.set(name, "off")
+                await asyncio.sleep(1.3)
+
+    assert asyncio.run(main()) == {name: "off"}

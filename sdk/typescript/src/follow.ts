@@ -129,7 +129,7 @@ export class Follow implements AsyncGenerator<KeyChanges, void> {
         return Promise.resolve({ done: true, value: undefined });
     }
 
-    async throw(error: unknown): Promise<never> {
+    async throw(error: unknown): Promise<IteratorResult<KeyChanges, void>> {
         await this.return();
         throw error;
     }

@@ -168,19 +168,18 @@ test("a lock's timer counts from before the request that renewed it", async () =
     await end(client.close());
 });
 
-test("a watch resumes after its last position, through an outage, and repeats nothing", async () => {
+test("a watch resumes after its last position, repeats nothing, and fails in a long outage", async () => {
     const events = (text: string) => new Response(text, { headers: { "content-type": "text/event-stream" } });
     const streams = [
         "id: 5.0\nevent: t\ndata: 1\n\nid: 7\n\nid: 8.0\ndata: cut",
+        null,
         "id: 7.3\ndata: 0\n\nid: 8.0\nevent: t\ndata: 2\n\n",
     ];
-    const outageEnd = performance.now() + 10_000;
     const { client, to } = stub(
         ({ path }) => {
             if (!path.startsWith("/v1/watch")) return undefined;
-            return streams.length === 1 && performance.now() < outageEnd
-                ? problem(503, "no_primary")
-                : events(streams.shift() ?? "");
+            const stream = streams.shift();
+            return stream ? events(stream) : problem(503, "no_primary");
         },
         [A],
         { timeoutMs: 1_000 },
@@ -190,7 +189,7 @@ test("a watch resumes after its last position, through an outage, and repeats no
     expect(await end(watch.next())).toMatchObject({ value: { topic: "t", data: 1, position: "5.0" } });
     expect(await end(watch.next())).toMatchObject({ value: { topic: "t", data: 2, position: "8.0" } });
     expect(to("/v1/watch").at(-1)?.headers["last-event-id"]).toBe("7");
-    await watch.return();
+    expect(await end(watch.next())).toMatchObject({ code: "no_primary" });
 });
 
 test("a cluster that is replaced during a call refuses it, and ends a watch although a server is down", async () => {

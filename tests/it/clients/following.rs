@@ -1,6 +1,6 @@
 //! A follower is current, or it knows that it is not. The same for watches, mirrors, waits and lists.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Pipeline};
 use quorate_harness::relay::{Mode, Relay};
@@ -183,6 +183,23 @@ async fn a_prefix_is_deleted_across_pages_and_counted() {
     for name in drivers.names() {
         assert_eq!(writer.kv().get(&name).await.expect("a get"), Some(b"stays".to_vec()));
     }
+}
+
+#[tokio::test]
+async fn dropped_calls_of_a_rust_follower_still_confirm_its_state() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client().build().expect("a client");
+    let mut follow = client.kv().follow("config/");
+    follow.next().await.expect("the first state");
+    let begun = Instant::now();
+    until("the state is confirmed again", async || {
+        timeout(Duration::from_millis(200), follow.next()).await.expect_err("no change");
+        match follow.age() {
+            Some(age) if age + Duration::from_secs(1) < begun.elapsed() => Ok(()),
+            age => Err(format!("{age:?}")),
+        }
+    })
+    .await;
 }
 
 #[tokio::test]

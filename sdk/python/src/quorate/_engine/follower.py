@@ -24,6 +24,8 @@ class Puller:
         self.max_silence = max_silence
         # When the request began that returned the last state.
         self.asked = -math.inf
+        # Whether the server is to answer at once, also without a change.
+        self.is_urgent = False
         self._transport = engine.transport
         self._timeout = timeout
         self._patience = Patience(engine.runtime, "follow", prefix)
@@ -32,7 +34,8 @@ class Puller:
 
     async def pull(self) -> Changes | None:
         """Sends one request. Returns the changes, which may be none, if its answer completes a state."""
-        request = self._parts.request(min(self._transport.slice(), self.max_silence / 4))
+        wait = 0 if self.is_urgent else min(self._transport.slice(), self.max_silence / 4)
+        request = self._parts.request(wait)
         begun = time.monotonic()
         try:
             answer = await self._transport.query(request, self._timeout)
@@ -104,7 +107,9 @@ class Follower:
             self._unreturned.update(changes)
             self._deadline = None
             is_news = bool(self._unreturned) or self.confirmed == -math.inf
-            if is_news and answered < begun - _FRESH:
+            # An old result is held back only once, because the caller may never wait long enough for a fresh one.
+            self._puller.is_urgent = is_news and answered < begun - _FRESH and not self._puller.is_urgent
+            if self._puller.is_urgent:
                 continue
             self.confirmed = asked
             if is_news:
