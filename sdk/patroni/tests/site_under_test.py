@@ -115,6 +115,10 @@ class Member:
     def connect(self):
         return psycopg.connect(host="127.0.0.1", port=self.port, user="postgres", autocommit=True)
 
+    def is_writable(self):
+        with self.connect() as database:
+            return database.execute("SHOW transaction_read_only").fetchone() == ("off",)
+
     def orders(self):
         with self.connect() as database:
             return [order for (order,) in database.execute("SELECT id FROM orders ORDER BY id")]

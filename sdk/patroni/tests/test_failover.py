@@ -22,10 +22,9 @@ def test_postgresql_fails_over_only_when_its_own_primary_dies():
         assert first.answers("primary") and not site.was_demoted(first)
 
         first.kill()
-        until("the standby is promoted", lambda: second.answers("primary"))
+        # Patroni's health check passes once it has the lock, which is before PostgreSQL accepts writes.
+        until("the standby is promoted", lambda: second.answers("primary") and second.is_writable())
         site.insert(second, range(20, 30))
         assert second.orders() == list(range(30))
-        leaders = [
-            row["Member"] for row in json.loads(site.patronictl("list", "-f", "json")) if row["Role"] == "Leader"
-        ]
-        assert leaders == [second.name]
+        members = json.loads(site.patronictl("list", "-f", "json"))
+        assert [row["Member"] for row in members if row["Role"] == "Leader"] == [second.name]

@@ -6,7 +6,7 @@ import pytest
 from patroni.postgresql.mpp import get_mpp
 from quorate.testing import DevCluster
 
-from site_under_test import PACKAGE, until
+from site_under_test import PACKAGE
 
 _spec = importlib.util.spec_from_file_location("patroni_quorate", PACKAGE / "src/patroni/dcs/quorate.py")
 store = importlib.util.module_from_spec(_spec)
@@ -28,20 +28,18 @@ def test_a_leader_takes_its_expired_key_again_unless_another_has_it():
         assert second.attempt_to_acquire_leader() and not first.update_leader(seen, None)
 
 
-def test_a_member_follows_a_cluster_that_has_replaced_its_own():
+def test_a_member_enters_a_cluster_that_has_replaced_its_own_only_after_a_restart():
     with DevCluster() as cluster:
         first = member(cluster, "pg1")
         first.get_cluster()
+        first.set_retry_timeout(1)
         cluster.dev("down", "--clean")
         cluster.dev("up", "1", "--bare", "--base-port", str(int(cluster.servers[0].rpartition(":")[2]) - 1))
 
-        def is_loaded():
-            try:
-                return first.get_cluster() is not None
-            except store.QuorateError:
-                return False
-
-        until("it reads the new cluster", is_loaded, 30)
+        for _ in range(3):
+            with pytest.raises(store.QuorateError):
+                first.get_cluster()
+        assert member(cluster, "pg1").attempt_to_acquire_leader()
 
 
 def test_a_misspelt_setting_is_refused():

@@ -86,8 +86,8 @@ class Quorate(AbstractDCS):
         # A misspelt `servers` would otherwise select the cluster of the user's login.
         if unknown := config.keys() - _SETTINGS - _PATRONI_SETTINGS:
             raise ValueError(f"the section quorate has no setting {min(unknown)!r}; use {', '.join(sorted(_SETTINGS))}")
-        self._settings = {name: config[name] for name in _SETTINGS & config.keys()}
-        self._client = quorate.Client(**self._settings)
+        # It stays with its first cluster. A member that moved to a restored one by itself could become a second leader.
+        self._client = quorate.Client(**{name: config[name] for name in _SETTINGS & config.keys()})
         self._ttl = int(config.get("ttl") or 30)
         self._has_revisions = False
         self._watcher: threading.Thread | None = None
@@ -110,20 +110,7 @@ class Quorate(AbstractDCS):
         self, path: str, loader: Callable[[Any], Cluster | dict[int, Cluster]]
     ) -> Cluster | dict[int, Cluster]:
         with _failing_as_store():
-            try:
-                return loader(path)
-            except quorate.Error as error:
-                if error.code == "wrong_cluster":
-                    self._reconnect()
-                raise
-
-    def _reconnect(self) -> None:
-        """Follows a restored cluster from the next cycle on, unless the setting `cluster` names the old one."""
-        logger.warning("Quorate: the cluster was replaced, reconnecting")
-        self._has_revisions = False
-        self._client.close()
-        self._client = quorate.Client(**self._settings)
-        self.set_retry_timeout(self._retry_timeout)
+            return loader(path)
 
     def _read(self, path: str) -> Keys:
         if not self._has_revisions:
