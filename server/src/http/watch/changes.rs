@@ -251,12 +251,8 @@ impl<'a> Poll<'a> {
         }
         let mut changed = Changed::default();
         changed.revision = revision;
-        if self.lists == 0 {
-            if !is_last && !self.delta.has_keys() {
-                return Ok(Step::Done(changed));
-            }
-            machine
-                .view_at(Kv::NAME, point.clocks, |view| self.delta.note_mass_expiry(view, &self.filter))?;
+        if self.lists == 0 && !is_last && !self.delta.has_keys() {
+            return Ok(Step::Done(changed));
         }
         let all = *self.delta.listed() == Listed::Nothing;
         let lists = self.lists + u32::from(all);
@@ -270,6 +266,11 @@ impl<'a> Poll<'a> {
         let delta = skipping.as_ref().unwrap_or(&self.delta);
         let (part, waits) =
             machine.view_at(Kv::NAME, point.clocks, |view| delta.read(view, &self.filter, self.limit))?;
+        if part.is_none() && lists == 0 && self.filter.topics.is_empty() {
+            // Too many keys have expired to name them.
+            self.delta.list_anew(now);
+            return Ok(Step::Again);
+        }
         let Some(part) = part.filter(|_| waits.uptime.is_none()) else {
             return Ok(Step::AwaitTick(revision));
         };
