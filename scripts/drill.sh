@@ -13,5 +13,9 @@ if [[ $faults == upgrade* && ! -v QUORATE_OLD_BIN ]] && git -C "$ROOT" cat-file 
     QUORATE_OLD_BIN=$(release_program "$RELEASE" "$build")
     export QUORATE_OLD_BIN=${QUORATE_OLD_BIN:?the older release has failed to build}
 fi
+if [[ " $* " == *" --buggy "* && -z ${QUORATE_BIN:-} ]]; then
+    export QUORATE_BIN=$TARGET/release/examples/buggy
+    cargo_build "$QUORATE_BIN" --release --example buggy
+fi
 (cd "$ROOT" && source scripts/lib/tools.sh && install_clients)
 harness release drill "$@"

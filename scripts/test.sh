@@ -29,7 +29,7 @@ source scripts/lib/release_checks.sh
 cores=$(nproc)
 WIDTH=([processes]=$((cores * 2)) [units]=$cores [others]=$cores)
 # The examples are programs that some tests start.
-readonly ALL_TESTS=(build --tests --example={fragile,guard,next_version,turnstile})
+readonly ALL_TESTS=(build --tests --example={buggy,fragile,guard,next_version,turnstile})
 
 queue_rest() {
     # These mostly wait for the end of a challenge.

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::panics::PanicCount;
+
 /// The whole answer to `POST /v1/cluster/checkup`. A value is absent if it does not apply, or if the
 /// server is too old to measure it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,6 +48,9 @@ pub struct Report {
     /// Up to 20 names that have both a counter and a register.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub shared_names: Vec<String>,
+    /// The callbacks of users' services that have failed in the last 24 hours.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub panics: Vec<PanicCount>,
     /// Why the last DNS look-up of a member has failed, by the member's name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub dns_errors: BTreeMap<String, String>,

@@ -28,6 +28,7 @@ pub mod manager;
 pub mod membership;
 pub mod nodes;
 pub mod overview;
+pub mod panics;
 pub mod paths;
 pub mod problem;
 pub mod service;

@@ -50,6 +50,8 @@ pub const CLUSTER: &str = "/v1/cluster";
 pub mod cluster {
     /// Recent throughput and latency.
     pub const ACTIVITY: &str = "/v1/cluster/activity";
+    /// The calls of users' services that the servers have skipped.
+    pub const PANICS: &str = "/v1/cluster/panics";
     /// The last administrative acts.
     pub const AUDIT: &str = "/v1/cluster/audit";
     /// Replaces the certificate authority.

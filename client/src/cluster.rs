@@ -14,6 +14,7 @@ use quorate_api::log::{DetailedPage, LogPage};
 use quorate_api::membership::{MemberOp, Members, MembersChange, Transfer};
 use quorate_api::nodes::Nodes;
 use quorate_api::overview::Overview;
+use quorate_api::panics::Panics;
 use quorate_api::paths;
 use quorate_api::settings::{Settings, SettingsChange};
 use quorate_api::status::{OwnStatus, ServerStatus};
@@ -302,6 +303,11 @@ impl Client {
         let request = body(&AuthorityChange { replace });
         let request = Request::post(paths::cluster::AUTHORITY, request, repeat);
         self.administer(&request).await
+    }
+
+    /// The last failed call of each callback in the cluster's own services.
+    pub async fn panics(&self) -> Result<Reply<Panics>> {
+        self.get(paths::cluster::PANICS, Vec::new()).await
     }
 
     /// The last administrative acts, oldest first.

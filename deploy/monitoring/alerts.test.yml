@@ -64,6 +64,7 @@ tests:
       - {series: 'quorate_queue_completions_total{job="quorate", instance="a", queue="q"}', values: 0+5x60}
       - {series: 'quorate_queue_dead_letters{job="quorate", instance="a", queue="q"}', values: 0x60}
       - {series: 'quorate_schedules_stopped{job="quorate", instance="a"}', values: 0x60}
+      - {series: 'quorate_service_panics_total{job="quorate", instance="a", service="s", callback="apply"}', values: 3x60}
     promql_expr_test:
       - &never {expr: 'count_over_time(ALERTS{alertstate="firing"}[1h])', eval_time: 1h, exp_samples: []}
 
@@ -197,6 +198,7 @@ tests:
       - {series: 'quorate_queue_completions_total{job="quorate", instance="a", queue="q"}', values: 0+5x20}
       - {series: 'quorate_queue_dead_letters{job="quorate", instance="a", queue="q"}', values: 1x20}
       - {series: 'quorate_schedules_stopped{job="quorate", instance="a"}', values: 1x20}
+      - {series: 'quorate_service_panics_total{job="quorate", instance="a", service="s", callback="apply"}', values: 0x15 1x5}
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 20m
@@ -216,6 +218,7 @@ tests:
           - {labels: '{alertname="QuorateJobsFail"}', value: 1}
           - {labels: '{alertname="QuorateDeadLetters"}', value: 1}
           - {labels: '{alertname="QuorateScheduleStopped"}', value: 1}
+          - {labels: '{alertname="QuorateServicePanics"}', value: 1}
           - {labels: '{alertname="QuorateServerRestarts"}', value: 1}
           - {labels: '{alertname="QuorateDetectorUnwatched"}', value: 1}
           - {labels: '{alertname="QuorateNoManagerActs"}', value: 1}

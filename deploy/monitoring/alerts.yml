@@ -233,6 +233,16 @@ groups:
           summary: A job schedule of {{ or $labels.quorate $labels.job }} does not fire.
           description: "`quorate doctor` names it, and the cause."
 
+      - alert: QuorateServicePanics
+        # A server that catches up sees old failures, so the server with the fewest counts.
+        expr: min by (job, quorate, service, callback) (increase(quorate_service_panics_total[15m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            {{ $labels.callback }} of the service {{ $labels.service }} in {{ or $labels.quorate $labels.job }} has
+            panicked about {{ $value | printf "%.0f" }} times in 15 minutes.
+          description: "The servers skip those calls. `quorate cluster panics` prints the last one."
+
   - name: quorate-repair
     rules:
       - alert: QuorateServerRestarts

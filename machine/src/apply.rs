@@ -3,6 +3,7 @@
 mod enclosed;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 
 use quorate_service::codec;
 use quorate_service::tables::{Damage, Rows, Tables};
@@ -13,12 +14,12 @@ use super::bounds::Bounds;
 use super::budget::{self, Budget};
 use super::limits::Call;
 use super::meter::{Meter, MeteredRows, Usage};
-use super::panics::{Callback, Running};
+use super::panics::{self, Callback};
 use super::replies::{self, Admission};
 use super::sessions::{self, SessionCommand, SessionReply};
 use super::system::{self, SystemCommand, SystemReply};
 use super::uptime::Clocks;
-use super::versions::{FIRST_RELEASE, ServiceVersion, VERSION_3, VERSION_4};
+use super::versions::{FIRST_RELEASE, ServiceVersion, VERSION_3, VERSION_4, VERSION_7};
 use super::{
     ApplyError, ErasedService, Machine, Registry, checkpoints, events, fence, idempotency, state_size,
 };
@@ -106,7 +107,10 @@ impl Machine {
         self.check_build()?;
         self.at_checkpoint = false;
         self.budget = Budget::default();
+        self.in_flight.land(entry);
         let deltas = EntryReader::new(entry).map_err(ApplyError::Entry)?;
+        let is_void = deltas.dry_run().is_some_and(|marks| marks.revision != self.revision);
+        self.guard.begin(deltas.dry_run().map(|marks| marks.failed.clone()).unwrap_or_default());
         let Header { time, uptime, key_clock, bounds } = deltas.header();
         let Bounds { entry_bytes, full_at, rations_replies, is_disk_overgrown, is_nearly_full, room } =
             bounds.unwrap_or(Bounds::NONE);
@@ -131,10 +135,16 @@ impl Machine {
                 last.filter(|last| last.name == delta.service && !matches!(last.target, Target::System));
             let service = last.insert(same.unwrap_or_else(|| self.resolve(delta.service)));
             self.revision += 1;
-            outcomes.push(match service.lacks(delta.body) {
-                true => Outcome { revision: self.revision, result: too_new(&delta) },
-                false => self.apply_delta(rows, &delta, service.target, service.seed, step)?,
+            outcomes.push(if is_void {
+                Outcome { revision: self.revision, result: panics::void() }
+            } else if service.lacks(delta.body) {
+                Outcome { revision: self.revision, result: too_new(&delta) }
+            } else {
+                self.apply_delta(rows, &delta, service.target, service.seed, step)?
             });
+            if self.guard.has_skipped() {
+                self.record_skipped(rows, &delta)?;
+            }
         }
         self.close_session(rows)?;
         self.continue_upkeep(rows)?;
@@ -358,7 +368,7 @@ impl Machine {
                 let result = sessions::apply(&mut tables, command, sender, self.clocks, self.id_base);
                 intact(tables)?;
                 if let Ok(SessionReply { session, created: true, .. }) = result {
-                    self.owners.opened(session, sender.principal);
+                    Arc::make_mut(&mut self.owners).opened(session, sender.principal);
                 }
                 if let Some(session) = closed.filter(|_| result.is_ok()) {
                     self.session_ended(rows, session)?;
@@ -405,6 +415,9 @@ impl Machine {
                 };
                 let at = self.access_at(delta.author.principal);
                 let result = self.change_access(rows, |tables| access::apply(tables, command, &at))?;
+                if self.versions.cluster >= VERSION_7 {
+                    self.end_orphans(rows)?;
+                }
                 Ok(encoded(result))
             }
             Target::Service { place, version } => self.run_service(rows, call_for(delta, place, version)),
@@ -450,7 +463,9 @@ impl Machine {
     /// Whether the entry has no room for this call.
     #[inline]
     fn postpones(&self, call: &Call<'_>) -> bool {
-        self.budget.postpones(call.spender()) || self.meter.postpones(call.sender())
+        self.budget.postpones(call.spender())
+            || self.meter.postpones(call.sender())
+            || self.guard.postpones(call.place)
     }
 
     /// Runs a command that is not part of an atomic batch, if the entry has room for it.
@@ -479,10 +494,7 @@ impl Machine {
         };
         let mut rows = MeteredRows::new(rows);
         let events = self.emitted.bytes();
-        self.running = Some(Running { place: call.place, callback: None });
-        let result =
-            self.call(&mut rows, call, apply)?.unwrap_or_else(|full| Some(DeltaResult::Refused(full)));
-        self.running = None;
+        let result = self.call(&mut rows, call, apply)?;
         self.budget.spend(call.spender(), spent);
         let reply = result.as_ref().map_or(0, reply_size);
         let usage = Usage { rows: rows.written(), events: self.emitted.bytes() - events, reply };
@@ -515,17 +527,25 @@ impl Machine {
         callback: Callback,
     ) -> Result<(), ApplyError> {
         for place in 0..self.registry.iter().count() {
-            let Some(version) = self.version_of(self.registry.at(place)) else { continue };
-            let upkeep = Call { place, version, session, principal: None, command: None, is_atomic: false };
-            self.running = Some(Running { place, callback: Some(callback) });
-            let called = self.call(rows, upkeep, |service, tables, context| match callback {
-                Callback::Tick => service.tick(tables, context),
-                Callback::SessionEnded => service.session_ended(tables, context),
-                Callback::Restored => service.restored(tables, context),
-                Callback::Cloned => service.cloned(tables, context),
+            let service = self.registry.at(place);
+            let Some(version) = self.version_of(service) else { continue };
+            if callback == Callback::Tick && self.reader(rows).paused_until(service, callback)?.is_some() {
+                continue;
+            }
+            let call =
+                Call { place, version, callback, session, principal: None, command: None, is_atomic: false };
+            self.call(rows, call, |service, tables, context| {
+                match callback {
+                    Callback::Tick => service.tick(tables, context),
+                    Callback::SessionEnded => service.session_ended(tables, context),
+                    Callback::Restored => service.restored(tables, context),
+                    Callback::Cloned => service.cloned(tables, context),
+                    Callback::Apply | Callback::NextDeadline | Callback::NextUptimeDeadline => {
+                        unreachable!("{callback:?} has a result")
+                    }
+                }
+                None
             })?;
-            self.running = None;
-            debug_assert!(called.is_ok(), "only commands are refused");
         }
         Ok(())
     }
@@ -539,14 +559,18 @@ impl Machine {
             let at = self.access_at(0);
             self.change_access(rows, |tables| access::tick(tables, &at))?;
         }
+        if self.versions.cluster >= VERSION_7 {
+            self.end_orphans(rows)?;
+        }
         self.sweep_keys(rows)?;
+        self.check_deadlines(rows)?;
         self.each_service(rows, 0, Callback::Tick)
     }
 
     /// Notifies all services of the end of a session.
     pub(super) fn session_ended(&mut self, rows: &mut dyn Rows, session: u64) -> Result<(), ApplyError> {
         self.sessions.ended(session);
-        self.owners.ended(session);
+        Arc::make_mut(&mut self.owners).ended(session);
         self.each_service(rows, session, Callback::SessionEnded)
     }
 
@@ -563,14 +587,28 @@ impl Machine {
 /// The call that runs a delta's command in the service at `place`.
 fn call_for<'a>(delta: &Delta<'a>, place: usize, version: u32) -> Call<'a> {
     let principal = Some(delta.author.principal).filter(|principal| *principal != 0);
-    Call { place, version, session: delta.session, principal, command: Some(delta.body), is_atomic: false }
+    Call {
+        place,
+        version,
+        callback: Callback::Apply,
+        session: delta.session,
+        principal,
+        command: Some(delta.body),
+        is_atomic: false,
+    }
 }
 
 /// The texts of the refusals that the machine gives to commands of services.
 fn refusal_text(key: &str) -> Option<&'static str> {
-    [state_size::refusal_text, fence::refusal_text, enclosed::refusal_text, idempotency::refusal_text]
-        .into_iter()
-        .find_map(|text| text(key))
+    [
+        state_size::refusal_text,
+        fence::refusal_text,
+        enclosed::refusal_text,
+        idempotency::refusal_text,
+        panics::refusal_text,
+    ]
+    .into_iter()
+    .find_map(|text| text(key))
 }
 
 fn encoded<R: serde::Serialize>(result: Result<R, Refusal>) -> DeltaResult {

@@ -27,6 +27,8 @@ pub(super) type Spender = (usize, u64);
 pub(super) struct Budget {
     total: usize,
     spent: BTreeMap<Spender, usize>,
+    /// The number of sessions that have ended with their tokens.
+    pub(super) orphans: usize,
 }
 
 impl Budget {

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::KeyClock;
 use crate::bounds::{Bounds, Room};
+use crate::panics::Marks;
 
 /// Maximum number of deltas in a log entry.
 pub const MAX_DELTAS_PER_ENTRY: usize = 4096;
@@ -157,15 +158,25 @@ pub struct Header {
 /// | uptime | the first run |
 /// | key clock | the first run, after the uptime |
 /// | bounds | the first run, after the clocks |
+/// | dry run | the first run, after the bounds. The list of its failed calls follows it |
 /// | author | a run whose author differs from that of the run before it (nobody, for the first run) |
 /// | fence | each run with a fence |
 ///
 /// Release 0.2.0 knows only authors, and stops at the other marks. So they need cluster version 3, and
-/// the bounds need version 5. Their room and the key clock need version 7.
-pub fn encode_entry_with<'a, I>(Header { time, uptime, key_clock, bounds }: Header, commands: I) -> Bytes
+/// the bounds need version 5. Their room, the key clock and the dry run need version 7.
+pub fn encode_entry_with<'a, I>(header: Header, commands: I) -> Bytes
 where
     I: IntoIterator<Item = &'a Command, IntoIter: Clone>,
 {
+    encode_marked_entry(header, None, commands)
+}
+
+/// Like [`encode_entry_with`], with the result of a dry run.
+pub fn encode_marked_entry<'a, I>(header: Header, dry_run: Option<&Marks>, commands: I) -> Bytes
+where
+    I: IntoIterator<Item = &'a Command, IntoIter: Clone>,
+{
+    let Header { time, uptime, key_clock, bounds } = header;
     let mut commands = commands.into_iter();
     let mut entry = Vec::with_capacity(HEADER_BYTES + commands.clone().map(Command::size).sum::<usize>());
     let mut author = Author::default();
@@ -195,6 +206,10 @@ where
         if let Some(Room { limit, free }) = room {
             push_mark(ROOM_MARK, (limit, free), &mut entry);
         }
+    }
+    if let Some(Marks { revision, failed }) = dry_run {
+        push_mark(DRY_RUN_MARK, (*revision, 0), &mut entry);
+        codec::push_item(failed, &mut entry);
     }
     while let Some(first) = commands.next() {
         let more = commands.clone().zip(1..).take_while(|(command, nth)| first.is_followed_by(command, *nth));
@@ -250,6 +265,7 @@ const NEARLY_FULL_MARK: u64 = 6;
 const ROOM_MARK: u64 = 7;
 const KEY_CLOCK_MARK: u64 = 8;
 const ORIGIN_MARK: u64 = 9;
+const DRY_RUN_MARK: u64 = 10;
 
 fn push_mark(kind: u64, values: (u64, u64), entry: &mut Vec<u8>) {
     push_head((values.0, values.1, kind, "", 0), entry);
@@ -274,6 +290,7 @@ fn sequence_in_run(session: u64, first: u64, nth: u64) -> Option<u64> {
 pub struct EntryReader<'a> {
     rest: &'a [u8],
     header: Header,
+    dry_run: Option<Marks>,
     /// The number of remaining deltas.
     left: usize,
     head: Head<'a>,
@@ -304,9 +321,13 @@ impl<'a> EntryReader<'a> {
             is_nearly_full: take_mark(NEARLY_FULL_MARK, &mut rest).is_some(),
             room: take_mark(ROOM_MARK, &mut rest).map(|(limit, free)| Room { limit, free }),
         });
+        let dry_run = match take_mark(DRY_RUN_MARK, &mut rest) {
+            Some((revision, _)) => Some(Marks { revision, failed: codec::take(&mut rest)? }),
+            None => None,
+        };
         let header = Header { time, uptime, key_clock, bounds };
         let (head, author) = ((0, 0, 0, "", 0), Author::default());
-        Ok(Self { rest, header, left, head, nth: 0, author, fence: None })
+        Ok(Self { rest, header, dry_run, left, head, nth: 0, author, fence: None })
     }
 
     /// See [`Delta::time`].
@@ -317,6 +338,11 @@ impl<'a> EntryReader<'a> {
     /// What the primary has added to the commands.
     pub fn header(&self) -> Header {
         self.header
+    }
+
+    /// What the dry run of the entry has found, if it had one.
+    pub fn dry_run(&self) -> Option<&Marks> {
+        self.dry_run.as_ref()
     }
 
     /// The number of remaining deltas according to the header, which may be damaged.
@@ -383,20 +409,21 @@ pub fn decode_entry(entry: &[u8]) -> Result<Vec<Delta<'_>>, CodecError> {
     EntryReader::new(entry)?.collect()
 }
 
-/// Encodes the first `count` deltas of an entry as an entry of their own, with the same header.
+/// Encodes the first `count` deltas of an entry as an entry of their own, with the same header and marks.
 ///
 /// # Errors
 /// As [`decode_entry`].
 pub fn shorten_entry(entry: &[u8], count: usize) -> Result<Bytes, CodecError> {
     let deltas = EntryReader::new(entry)?;
     let header = deltas.header();
+    let dry_run = deltas.dry_run().cloned();
     let mut commands = Vec::new();
     for delta in deltas.take(count) {
         let Delta { session, sequence, acked, service, body, author, fence, .. } = delta?;
         let (service, body) = (service.to_owned().into(), Bytes::copy_from_slice(body));
         commands.push(Command { session, sequence, acked, service, body, author, fence });
     }
-    Ok(encode_entry_with(header, &commands))
+    Ok(encode_marked_entry(header, dry_run.as_ref(), &commands))
 }
 
 /// The outcome of one delta.
@@ -545,6 +572,25 @@ mod tests {
         let entry = encode_entry_with(header, &[]);
         assert_eq!(entry.as_ref(), [1, 250, 0, 40, 0, 2, 0, 0, 3, 0, 8, 0, 0, 9, 0, 9, 0, 0]);
         assert_eq!(EntryReader::new(&entry).unwrap().header(), header);
+    }
+
+    #[test]
+    fn the_encoding_of_a_dry_run_is_pinned_and_survives_shortening() {
+        use crate::panics::{Cause, Mark};
+        let undecodable = Cause::Undecodable { table: "t".to_owned(), message: "m".to_owned() };
+        let causes = [Cause::Panic("p".to_owned()), Cause::Runaway, undecodable];
+        let failed = causes.into_iter().zip(4..).map(|(cause, call)| Mark { call, cause }).collect();
+        let marks = Marks { revision: 9, failed };
+        let commands = [command(3, 2, 1, 7), command(3, 3, 1, 8)];
+        let entry = encode_marked_entry(Header { time: 250, ..Header::default() }, Some(&marks), &commands);
+        let short = shorten_entry(&entry, 1).unwrap();
+        let wanted = [
+            &[1, 250, 1, 9, 0, 10, 0, 0][..],
+            b"\x03\x04\x00\x01p\x05\x01\x06\x02\x01t\x01m",
+            b"\x03\x02\x01\x07counter\x01\x01\x07",
+        ];
+        assert_eq!(short.as_ref(), wanted.concat(), "the log format has changed, so old logs cannot be read");
+        assert_eq!(EntryReader::new(&short).unwrap().dry_run(), Some(&marks));
     }
 
     #[test]

@@ -84,9 +84,23 @@ pub(super) struct Kept {
     pub(super) last: LastEvents,
     /// Copies of the blocks stored since [`Self::collect`]; `None` if nobody wants them.
     collected: Option<Vec<Vec<u8>>>,
+    /// Whether events are dropped instead of stored. No service can read them, so a dry run needs none.
+    is_discarding: bool,
 }
 
 impl Kept {
+    pub(super) fn discarding() -> Self {
+        Self {
+            blocks: VecDeque::new(),
+            events: 0,
+            bytes: 0,
+            stamps: VecDeque::new(),
+            last: LastEvents::unused(),
+            collected: None,
+            is_discarding: true,
+        }
+    }
+
     pub(super) fn find(tables: &View<'_>) -> Self {
         let evicted = tables.get(&STATE, &()).unwrap_or_default();
         let mut kept = Self { last: LastEvents::unknown_through(evicted.through), ..Self::default() };
@@ -119,6 +133,9 @@ impl Kept {
 
     /// Stores the emitted events. Call [`Self::evict`] next.
     pub(super) fn store(&mut self, tables: &mut Tables<'_>, emitted: &mut Emitted) {
+        if self.is_discarding {
+            return emitted.finish(|_, _| ());
+        }
         for &(position, topic) in emitted.topics() {
             self.last.note(position, topic);
         }

@@ -49,6 +49,11 @@ impl LastEvents {
         Self { slots: vec![(0, 0); SLOTS].into(), unknown }
     }
 
+    /// Has no slots, so it must not be used.
+    pub(super) fn unused() -> Self {
+        Self { slots: Box::default(), unknown: (0, 0) }
+    }
+
     pub(super) fn note(&mut self, position: Position, hash: TopicHash) {
         self.slots[slot(hash.service)] = position;
         self.slots[slot(hash.topic)] = position;

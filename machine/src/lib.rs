@@ -68,6 +68,8 @@ mod system;
 mod uptime;
 pub mod versions;
 
+use std::sync::Arc;
+
 use quorate_service::Millis;
 use quorate_service::codec::CodecError;
 use quorate_service::events::Emitted;
@@ -83,7 +85,7 @@ pub use self::fence::LOCKS_SERVICE;
 pub use self::last_events::EventFilter;
 use self::meter::Meter;
 use self::owners::Owners;
-use self::panics::Running;
+use self::panics::{Guard, InFlight, Running};
 pub use self::reader::{QueryError, Reader};
 pub use self::registry::{BadRequest, ErasedService, Registry};
 use self::replies::Live;
@@ -158,7 +160,8 @@ pub struct Machine {
     lacks: Vec<String>,
     /// The revision of the permissions; 0 without an authority. A copy of its row.
     permissions: u64,
-    owners: Owners,
+    /// A fork shares them until one of the two changes them.
+    owners: Arc<Owners>,
     /// A copy of the setting `principal-share`.
     share: Share,
     /// A copy of the setting `max-state-size`.
@@ -192,6 +195,8 @@ pub struct Machine {
     tick_did_work: bool,
     at_checkpoint: bool,
     running: Option<Running>,
+    guard: Guard,
+    in_flight: InFlight,
     unusable: bool,
 }
 
@@ -220,7 +225,7 @@ impl Machine {
             versions: Versions::default(),
             lacks: Vec::new(),
             permissions,
-            owners,
+            owners: Arc::new(owners),
             share: Share::default(),
             max_state_size: None,
             state_size: None,
@@ -241,6 +246,8 @@ impl Machine {
             tick_did_work: false,
             at_checkpoint: false,
             running: None,
+            guard: Guard::default(),
+            in_flight: InFlight::default(),
             unusable: false,
         };
         machine.read_system(rows)?;

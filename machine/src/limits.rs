@@ -1,7 +1,9 @@
 //! Enforces the limits on the size of the state, and on what a principal holds.
 //!
 //! Some work is too large for one log entry: the first count of the state, and the end of a token's
-//! sessions. It takes one step after each entry, and a tick is due until it is done.
+//! sessions. An entry takes one step of it, and a tick is due until it is done.
+
+use std::sync::Arc;
 
 use quorate_service::tables::draft::{self, Changes, Draft};
 use quorate_service::tables::{Damage, Rows, Tables};
@@ -9,13 +11,15 @@ use quorate_service::{Context, Refusal};
 
 use crate::bounds::{ROW_OVERHEAD, is_nearly_full, memory_reserve};
 use crate::budget::Spender;
+use crate::delta::DeltaResult;
 use crate::fence::LOCKS_SERVICE;
+use crate::panics::{Callback, Running};
 use crate::sessions::{self, MAX_SESSIONS, Sender};
 use crate::state_size::{self, Count, Growth, Overdraft};
-use crate::versions::{VERSION_3, VERSION_4, VERSION_5};
+use crate::versions::{VERSION_3, VERSION_4, VERSION_5, VERSION_7};
 use crate::{ApplyError, ErasedService, Machine, access, meter, reader, system};
 
-/// Maximum number of sessions that end after one entry, because their tokens have ended.
+/// Maximum number of sessions that end in one entry, because their tokens have ended.
 const ORPHANS_PER_ENTRY: usize = 1_024;
 
 /// A call of a service.
@@ -25,6 +29,7 @@ pub(super) struct Call<'a> {
     pub(super) place: usize,
     /// The version as which it has to behave.
     pub(super) version: u32,
+    pub(super) callback: Callback,
     pub(super) session: u64,
     pub(super) principal: Option<u64>,
     /// The encoded command. Calls without one, such as ticks, cannot be refused.
@@ -34,6 +39,10 @@ pub(super) struct Call<'a> {
 }
 
 impl Call<'_> {
+    pub(super) fn running(&self) -> Running {
+        Running { place: self.place, callback: self.callback, session: self.session }
+    }
+
     pub(super) fn spender(&self) -> Spender {
         (self.place, self.principal.unwrap_or(0))
     }
@@ -44,40 +53,81 @@ impl Call<'_> {
 }
 
 impl Machine {
-    /// Runs `work` on the tables of a service. A command that would take the state beyond its limit
-    /// is refused, and leaves neither rows nor events. Locks and leases have a reserve beyond the limit.
-    pub(super) fn call<R>(
+    /// Runs `work` on the tables of a service, and returns the result if the call is a command. One that would
+    /// take the state beyond its limit is refused, and leaves neither rows nor events. Locks and leases have a
+    /// reserve beyond the limit.
+    #[inline(always)]
+    pub(super) fn call(
         &mut self,
         rows: &mut dyn Rows,
         call: Call<'_>,
-        work: impl FnOnce(&dyn ErasedService, &mut Tables<'_>, &mut Context<'_>) -> R,
-    ) -> Result<Result<R, Box<Refusal>>, Damage> {
-        let (service, at) = (self.registry.at(call.place), self.moment(call.version, call.principal));
-        let is_nearly_full = self.is_nearly_full();
-        let basis = self.basis();
-        let run = |rows: &mut dyn Rows, emitted: &mut _| {
-            let mut tables =
-                Tables::new(rows, &self.scratch, service.name()).at_uptime(at.uptime).with_basis(basis);
-            let mut context = Context::new(service.name(), at, call.session, emitted)
-                .with_extra_ids(self.extra_ids)
-                .with_skipped_ids(self.skipped_ids)
-                .with_max_written(self.meter.limit())
-                .with_atomic(call.is_atomic)
-                .with_nearly_full(is_nearly_full);
-            let result = work(service, &mut tables, &mut context);
-            tables.damage().map_or(Ok((result, context.allowed_growth())), Err)
+        mut work: impl FnMut(&dyn ErasedService, &mut Tables<'_>, &mut Context<'_>) -> Option<DeltaResult>,
+    ) -> Result<Option<DeltaResult>, Damage> {
+        self.running = Some(call.running());
+        let result = if self.guards(self.registry.at(call.place)) {
+            self.call_guarded(rows, call, &mut work)?
+        } else if self.has_limits() {
+            self.call_on_draft(rows, call, work)?
+        } else {
+            self.call_on(rows, call, work)?.0
         };
-        if self.state_size.is_none() && self.full_at.is_none() && !self.is_disk_overgrown {
-            return run(rows, &mut self.emitted).map(|(result, _)| Ok(result));
-        }
-        let (mut draft, mark) = (Draft { rows, changes: Changes::new() }, self.emitted.mark());
-        let (result, allowed_growth) = run(&mut draft, &mut self.emitted)?;
+        self.running = None;
+        Ok(result)
+    }
+
+    #[inline]
+    fn has_limits(&self) -> bool {
+        self.state_size.is_some() || self.full_at.is_some() || self.is_disk_overgrown
+    }
+
+    /// Runs `work` on these rows. Also returns its [`Context::allowed_growth`].
+    #[inline(always)]
+    fn call_on(
+        &mut self,
+        rows: &mut dyn Rows,
+        call: Call<'_>,
+        work: impl FnOnce(&dyn ErasedService, &mut Tables<'_>, &mut Context<'_>) -> Option<DeltaResult>,
+    ) -> Result<(Option<DeltaResult>, u64), Damage> {
+        let service = self.registry.at(call.place);
+        let at = self.moment(call.version, call.principal);
+        let is_nearly_full = self.is_nearly_full();
+        let mut tables =
+            Tables::new(rows, &self.scratch, service.name()).at_uptime(at.uptime).with_basis(self.basis());
+        let mut context = Context::new(service.name(), at, call.session, &mut self.emitted)
+            .with_extra_ids(self.extra_ids)
+            .with_skipped_ids(self.skipped_ids)
+            .with_max_written(self.meter.limit())
+            .with_atomic(call.is_atomic)
+            .with_nearly_full(is_nearly_full);
+        let result = work(service, &mut tables, &mut context);
+        tables.damage().map_or(Ok((result, context.allowed_growth())), Err)
+    }
+
+    /// Runs `work` on a draft. Discards that if a limit forbids it, or if a user's service refuses the command.
+    #[inline(never)]
+    pub(super) fn call_on_draft(
+        &mut self,
+        rows: &mut dyn Rows,
+        call: Call<'_>,
+        work: impl FnOnce(&dyn ErasedService, &mut Tables<'_>, &mut Context<'_>) -> Option<DeltaResult>,
+    ) -> Result<Option<DeltaResult>, Damage> {
+        let events = self.emitted.mark();
+        let mut draft = Draft { rows, changes: Changes::new() };
+        let (result, allowed_growth) = self.call_on(&mut draft, call, work)?;
         let changes = draft.changes;
-        let committed = self.commit_within_limits(rows, call, &changes, allowed_growth.cast_signed())?;
-        if committed.is_err() {
-            self.emitted.rewind(mark);
+        let service = self.registry.at(call.place);
+        let is_refused = matches!(result, Some(DeltaResult::Refused(_)));
+        if is_refused && self.guards(service) && !service.refusal_keeps_changes(call.version) {
+            self.emitted.rewind(events);
+        } else if !self.has_limits() {
+            draft::commit(rows, &changes)?;
+        } else if let Err(full) =
+            self.commit_within_limits(rows, call, &changes, allowed_growth.cast_signed())?
+        {
+            self.emitted.rewind(events);
+            return Ok(Some(DeltaResult::Refused(full)));
         }
-        Ok(committed.map(|()| result))
+        Ok(result)
     }
 
     /// Whether the data is close to its share of the memory, or to `max-state-size`.
@@ -232,11 +282,11 @@ impl Machine {
 
     pub(super) fn find_former_owners(&mut self, rows: &dyn Rows) -> Result<(), Damage> {
         reader::view(rows, &self.scratch, access::NAMESPACE, |view| {
-            self.owners.find_former(|id| access::principal_by_id(view, id).is_some());
+            Arc::make_mut(&mut self.owners).find_former(|id| access::principal_by_id(view, id).is_some());
         })
     }
 
-    /// Whether [`Self::continue_upkeep`] has work.
+    /// Whether [`Self::continue_upkeep`] or [`Self::end_orphans`] has work.
     pub(super) fn has_upkeep(&self) -> bool {
         self.has_orphans() || self.state_size.as_ref().is_some_and(|count| !count.is_complete())
     }
@@ -250,14 +300,25 @@ impl Machine {
             count.step(rows)?;
             self.store_state_size(rows)?;
         }
-        if self.has_orphans() {
-            self.settle_sessions(rows)?;
-            for session in Vec::from_iter(self.owners.orphans().take(ORPHANS_PER_ENTRY)) {
-                if self.change(rows, sessions::NAMESPACE, |tables| sessions::end_orphan(tables, session))? {
-                    self.session_ended(rows, session)?;
-                } else {
-                    self.owners.ended(session);
-                }
+        if self.versions.cluster < VERSION_7 {
+            self.end_orphans(rows)?;
+        }
+        Ok(())
+    }
+
+    /// Ends sessions whose tokens have ended. This calls users' services, so from cluster version 7 on, only
+    /// ticks and the commands of `access` do it. Other entries then need no dry run.
+    pub(super) fn end_orphans(&mut self, rows: &mut dyn Rows) -> Result<(), ApplyError> {
+        if !self.has_orphans() {
+            return Ok(());
+        }
+        self.settle_sessions(rows)?;
+        for session in Vec::from_iter(self.owners.orphans().take(ORPHANS_PER_ENTRY - self.budget.orphans)) {
+            self.budget.orphans += 1;
+            if self.change(rows, sessions::NAMESPACE, |tables| sessions::end_orphan(tables, session))? {
+                self.session_ended(rows, session)?;
+            } else {
+                Arc::make_mut(&mut self.owners).ended(session);
             }
         }
         Ok(())

@@ -8,7 +8,7 @@ use quorate_service::tables::View;
 use crate::reply_rows::ByNumber;
 use crate::session_row::OWNERS;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Owners {
     by_session: ByNumber<u64>,
     /// No set is empty.

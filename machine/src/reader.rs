@@ -8,12 +8,13 @@ use quorate_service::tables::{Basis, Damage, PrimaryClocks, Rows, Scratch, View}
 use quorate_service::{Context, Event, Lookup, Millis, Position, QueryContext, Refusal, Waits};
 
 use super::access::{self, Act, Authority, JoinToken, Principal};
+use super::panics::{CallError, Callback, Cause, MAX_QUERY_WORK, contain};
 use super::provenance::Provenance;
 use super::registry::BadRequest;
 use super::session_row::Session;
 use super::versions::{VERSION_5, Versions};
 use super::{
-    ApplyError, Checkpoint, Compacted, ErasedService, EventFilter, KeyClock, Machine, Predecessor,
+    ApplyError, Checkpoint, Compacted, ErasedService, EventFilter, KeyClock, Machine, Predecessor, Registry,
     SessionInfo, Settings, Slew, absences, archive, backups, checkpoints, detectors, events, removals,
     sessions, settings, system,
 };
@@ -35,6 +36,10 @@ impl<'a> Reader<'a> {
     /// The revision: the number of deltas applied so far.
     pub fn revision(&self) -> u64 {
         self.machine.revision
+    }
+
+    pub(super) fn registry(&self) -> &Registry {
+        &self.machine.registry
     }
 
     /// The logged time.
@@ -78,7 +83,7 @@ impl<'a> Reader<'a> {
         }
         let is_secured = self.permissions() != 0;
         let tokens = if is_secured { self.view(access::NAMESPACE, access::next_deadline)? } else { None };
-        self.earliest(tokens, |service, view| service.next_deadline(view))
+        self.earliest(tokens, Callback::NextDeadline, None)
     }
 
     /// The uptime at which a tick is due; `None` if no deadline is on that clock.
@@ -86,7 +91,7 @@ impl<'a> Reader<'a> {
     /// # Errors
     /// [`Damage`] if a row cannot be read.
     pub fn next_uptime_deadline(&self) -> Result<Option<Millis>, Damage> {
-        self.earliest(self.own_uptime_deadline()?, |service, view| service.next_uptime_deadline(view))
+        self.earliest(self.own_uptime_deadline()?, Callback::NextUptimeDeadline, None)
     }
 
     /// The uptime at which the next session or idempotency key expires.
@@ -101,9 +106,8 @@ impl<'a> Reader<'a> {
     /// # Errors
     /// [`Damage`] if a row cannot be read.
     pub fn expiry_backlog(&self) -> Result<Option<Millis>, Damage> {
-        let of_others = self.earliest(self.own_uptime_deadline()?, |service, view| {
-            (service.name() != KEYS_SERVICE).then(|| service.next_uptime_deadline(view))?
-        })?;
+        let of_others =
+            self.earliest(self.own_uptime_deadline()?, Callback::NextUptimeDeadline, Some(KEYS_SERVICE))?;
         let is_due = |deadline: Option<Millis>, now| deadline.is_some_and(|deadline| deadline <= now);
         if is_due(of_others, self.uptime()) || is_due(self.next_deadline()?, self.time()) {
             return Ok(None);
@@ -116,17 +120,17 @@ impl<'a> Reader<'a> {
         self.machine.tick_did_work || self.machine.has_upkeep()
     }
 
-    /// The earliest of `next` and the deadlines of the services that may run.
+    /// The earliest of `next` and the deadlines of the services that may run, `except` one.
     fn earliest(
         &self,
         mut next: Option<Millis>,
-        deadline_of: impl Fn(&dyn ErasedService, &View<'_>) -> Option<Millis>,
+        callback: Callback,
+        except: Option<&str>,
     ) -> Result<Option<Millis>, Damage> {
-        for service in
-            self.machine.registry.iter().filter(|service| self.versions().of(service.name()).is_some())
-        {
-            let deadline = self.view(service.name(), |view| deadline_of(&**service, view))?;
-            next = next.into_iter().chain(deadline).min();
+        for service in self.machine.registry.iter() {
+            if self.versions().of(service.name()).is_some() && except != Some(service.name()) {
+                next = next.into_iter().chain(self.deadline_of(&**service, callback)?).min();
+            }
         }
         Ok(next)
     }
@@ -407,17 +411,33 @@ impl<'a> Reader<'a> {
     /// Passes the tables of a service to `look`, which finds the name behind an id.
     ///
     /// # Errors
-    /// [`Damage`] if a row cannot be read.
+    /// [`CallError`].
     pub fn look_up(
         &self,
         service: &dyn ErasedService,
         look: impl FnOnce(&View<'_>, &Context<'_>) -> Option<Lookup>,
-    ) -> Result<Option<Lookup>, Damage> {
+    ) -> Result<Option<Lookup>, CallError> {
         let Some(version) = self.machine.version_of(service) else { return Ok(None) };
         let mut nothing = Emitted::default();
         let context = Context::new(service.name(), self.machine.moment(version, None), 0, &mut nothing)
             .with_extra_ids(self.machine.extra_ids);
-        self.view(service.name(), |view| look(view, &context))
+        Ok(self.read_service(service, PrimaryClocks::default(), |view| look(view, &context))?.0)
+    }
+
+    /// Like [`Self::view_at`], for code of the `service` that may have a bug.
+    fn read_service<R>(
+        &self,
+        service: &dyn ErasedService,
+        primary: PrimaryClocks,
+        read: impl FnOnce(&View<'_>) -> R,
+    ) -> Result<(R, Waits), CallError> {
+        let limited = |view: &View<'_>| {
+            if service.has_dry_run() {
+                view.limit_work(MAX_QUERY_WORK);
+            }
+            read(view)
+        };
+        contain(service, || self.view_at(service.name(), primary, limited))
     }
 
     /// The last checkpoints, oldest first.
@@ -449,10 +469,12 @@ impl<'a> Reader<'a> {
             return (Err(QueryError::UnknownService), Waits::default());
         };
         let context = QueryContext { revision: self.revision(), time: self.time() };
-        match self.view_at(service.name(), primary, |view| service.query(view, &context, name, params)) {
+        match self
+            .read_service(&**service, primary.into(), |view| service.query(view, &context, name, params))
+        {
             Ok((Ok(answer), waits)) => (answer.map_err(QueryError::from), waits),
             Ok((Err(bad), _)) => (Err(bad.into()), Waits::default()),
-            Err(damage) => (Err(damage.into()), Waits::default()),
+            Err(error) => (Err(error.into()), Waits::default()),
         }
     }
 
@@ -549,9 +571,21 @@ pub enum QueryError {
     /// The service refused the query.
     #[error("{}", .0.detail)]
     Refused(Refusal),
+    /// The service has a bug.
+    #[error("the service panicked in a query: {0}")]
+    Failed(Cause),
     /// A row cannot be read. The node must stop.
     #[error(transparent)]
     Damage(#[from] Damage),
+}
+
+impl From<CallError> for QueryError {
+    fn from(error: CallError) -> Self {
+        match error {
+            CallError::Failed(cause) => Self::Failed(cause),
+            CallError::Damage(damage) => Self::Damage(damage),
+        }
+    }
 }
 
 impl From<Refusal> for QueryError {

@@ -51,22 +51,11 @@ pub fn request(registry: &Registry, service: &str, body: &[u8]) -> Option<Reques
     }
 }
 
-impl Request {
-    pub(crate) fn is_command(&self) -> bool {
-        matches!(self, Self::Post(_) | Self::Atomic(_))
-    }
-
-    /// Names the request without its fields.
-    pub(crate) fn name(&self) -> String {
-        match self {
-            Self::Post(call) => format!("the command {}", call.name),
-            Self::Atomic(_) => "an atomic batch".to_owned(),
-            Self::Close(_) | Self::Tick => self.to_string(),
-        }
-    }
-}
-
 impl Call {
+    pub(crate) fn name(&self) -> &str {
+        &self.name
+    }
+
     fn decode(registry: &Registry, Part { service, body }: Part<'_>) -> Option<Self> {
         let (name, fields) = match registry.get(service)?.command_to_json(body).ok()? {
             Value::Object(tagged) if tagged.len() == 1 => tagged.into_iter().next()?,

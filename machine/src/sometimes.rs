@@ -57,4 +57,6 @@ marks! {
     RETRY: "a retry gets the stored reply",
     LATE_COPY: "a copy of a command arrives after its client has stopped waiting",
     UNKNOWN_SESSION: "a command arrives after the end of its session",
+    SKIPPED_CALL: "a call that has failed in its dry run is skipped",
+    VOID_ENTRY: "an entry meets another state than in its dry run",
 }

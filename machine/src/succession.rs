@@ -77,6 +77,8 @@ impl Machine {
         now: Millis,
     ) -> Result<u64, ApplyError> {
         self.check_build()?;
+        // The marks of the last entry say nothing about the calls below.
+        self.guard.begin(Vec::new());
         let Succession { predecessor: cluster_id, keep_tokens, keep_schedule } = succession;
         if let Some(replaced) = &mut replaced {
             replaced.clusters.extend(cluster_id.iter().chain(fork.map(|fork| &fork.original)).cloned());

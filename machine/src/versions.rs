@@ -10,7 +10,7 @@
 //! | 4 | 0.4.0 | The settings `remove-after`, `event-retention` and `max-events-size`, the archive, atomic batches, lists of fences, one sequence of fencing tokens, unique jobs, pauses of queues, keyed jobs in order, room for locks, sessions and TTLs in a full state, and turns among leases that have ended. |
 //! | 5 | 0.5.0 | The record of a logged time that is ahead, the bounds in log entries, workers with several jobs, schedules, idempotency keys, and the settings `backup-conflict`, `backup-keep`, `call-former-peers`, `cluster-name`, `idempotency-ttl`, `limit-by-memory` and `replaces`. |
 //! | 6 | 0.6.0 | The terms of the primaries that write backups, updates of tokens, the mark of a repeated idempotency key, details of jobs, rate limits of queues, and resizes that pass over silent workers. |
-//! | 7 | 0.7.0 | Shares and smaller rows for idempotency keys, final removals of servers, permissions for renewals, cancellations that free a unique key, changes of jobs and schedules that check what the caller saw, the revisions of keys, one kind for each name, TTLs that count outages, and the service `kv`. |
+//! | 7 | 0.7.0 | Shares and smaller rows for idempotency keys, final removals of servers, permissions for renewals, cancellations that free a unique key, changes of jobs and schedules that check what the caller saw, the revisions of keys, one kind for each name, TTLs that count outages, the service `kv`, the marks of dry runs, refusals that discard the changes of users' services, and sessions that end in the delta that ends their token. |
 
 use std::collections::BTreeMap;
 use std::fmt::Display;

@@ -19,6 +19,7 @@ use quorate_tls::HttpCertificate;
 use tokio::time::Instant;
 
 use crate::backups::Backups;
+use crate::panics::count_of;
 use crate::pipeline::{Pipeline, RequestError};
 
 /// How long the disk is measured.
@@ -31,6 +32,8 @@ const LIMIT: Duration = Duration::from_secs(10);
 const STATE_FULL_PERCENT: u64 = 99;
 /// What the status says then.
 pub(crate) const STATE_FULL: &str = "the data has reached max-state-size";
+/// The doctor reports a failed call of a service for a day. The data that caused it may be gone by then.
+const PANIC_IS_RECENT_MS: u64 = 24 * 3_600_000;
 
 /// Measures everything except the fault detectors.
 pub(crate) async fn report(
@@ -68,6 +71,9 @@ pub(crate) async fn report(
     report.data_memory_limit_bytes = memory.limit.into_iter().chain(memory.own_limit).min();
     report.idempotency_keys = pipeline.look(|reader| fullest_key_share(reader, memory))?;
     report.shared_names = pipeline.shared_names().await?;
+    let panics = pipeline.look(|reader| reader.panics())?;
+    let recent = panics.iter().filter(|record| node.wall() < record.time + PANIC_IS_RECENT_MS);
+    report.panics = recent.map(count_of).collect();
     if let Some(damage) = &*node.state().damage().borrow() {
         report.checkup.disk_error = Some(damage.clone());
     }

@@ -4,7 +4,8 @@ use std::borrow::Cow;
 
 use serde::Serialize;
 
-use crate::events::Emitted;
+use crate::events::{BLOCK_BYTES, Emitted};
+use crate::tables::Runaway;
 
 /// The first cluster version in which events may be packed.
 const PACKS_SINCE: u32 = 3;
@@ -40,6 +41,8 @@ pub struct Context<'a> {
     spent: usize,
     allowed_growth: u64,
     max_written: usize,
+    /// See [`Self::limit_events`].
+    max_blocks: usize,
     extra_ids: u64,
     skipped_ids: u64,
     is_atomic: bool,
@@ -67,6 +70,7 @@ impl<'a> Context<'a> {
             spent: 0,
             allowed_growth: 0,
             max_written: usize::MAX,
+            max_blocks: usize::MAX,
             extra_ids: 0,
             skipped_ids: 0,
             is_atomic: false,
@@ -228,10 +232,19 @@ impl<'a> Context<'a> {
         self.spent
     }
 
+    /// Makes [`Self::emit`] unwind with [`Runaway`] once the call's events have about this many bytes.
+    #[doc(hidden)]
+    pub fn limit_events(&mut self, bytes: u64) {
+        self.max_blocks = self.emitted.blocks() + 1 + bytes as usize / BLOCK_BYTES;
+    }
+
     /// Publishes `event` on `topic`. Watches receive events in order. Control characters in the
     /// topic are replaced by spaces.
     pub fn emit(&mut self, topic: impl AsRef<str>, event: &impl Serialize) {
         self.emitted.push(self.at.revision, self.service, &printable(topic.as_ref()), event);
+        if self.emitted.blocks() > self.max_blocks {
+            Runaway::unwind();
+        }
     }
 
     /// Like [`Self::emit`], but faster: the event is stored in binary. Watches get the same JSON if it

@@ -27,6 +27,13 @@ pub trait Service: Send + Sync + 'static {
     /// behaviour of an existing command changes, and keep the old behaviour while
     /// [`Context::version`] is lower.
     const VERSION: u32 = 1;
+    /// Whether the primary tries each call before it logs it. After a panic or an endless loop, all servers
+    /// then skip that call. With `false`, the primary does less work and calls have no limit on their rows,
+    /// but such a bug stops every server.
+    const DRY_RUN: bool = true;
+    /// Whether the service ships with Quorate. It has no dry run, and checks before it writes.
+    #[doc(hidden)]
+    const IS_BUILT_IN: bool = false;
     /// Whether [`Self::api_schemas`] leaves no type to trace. The code for that is then not compiled.
     #[doc(hidden)]
     const HAS_ALL_API_SCHEMAS: bool = false;
@@ -52,14 +59,20 @@ pub trait Service: Send + Sync + 'static {
     ///
     /// # Errors
     /// A [`Refusal`], if the command is not allowed, such as a purchase without enough stock. It is
-    /// remembered for retries like a reply. Changes to `tables` before a refusal are kept, so check
-    /// first, then write, or use [`Tables::all_or_nothing`].
+    /// remembered for retries like a reply. It discards the command's rows and events, unless
+    /// [`Self::refusal_keeps_changes`] is true.
     fn apply(
         &self,
         tables: &mut Tables<'_>,
         context: &mut Context<'_>,
         command: Self::Command,
     ) -> Result<Self::Reply, Refusal>;
+
+    /// Whether a refused command keeps its rows and events, for example to count failed logins. `version` is
+    /// the finalized [`Self::VERSION`]. Like `apply`, the answer may only change with that.
+    fn refusal_keeps_changes(&self, _version: u32) -> bool {
+        false
+    }
 
     /// Answers a query. The tables do not change while it runs.
     ///

@@ -222,6 +222,7 @@ impl Content for i64 {
 
 impl Service for Counter {
     const NAME: &'static str = COUNTERS.service;
+    const IS_BUILT_IN: bool = true;
     const HAS_ALL_API_SCHEMAS: bool = cfg!(feature = "schemas");
     const COMMANDS_ALWAYS_DECODE: bool = true;
     type Command = Command;

@@ -145,6 +145,7 @@ struct WasReset<'a> {
 
 impl Service for Limits {
     const NAME: &'static str = "quorate-limits";
+    const IS_BUILT_IN: bool = true;
     const HAS_ALL_API_SCHEMAS: bool = cfg!(feature = "schemas");
     type Command = Command;
     type Reply = Taken;

@@ -163,6 +163,7 @@ pub fn whole_number(text: &str) -> Option<i64> {
 
 impl Service for Redis {
     const NAME: &'static str = strings::SERVICE;
+    const IS_BUILT_IN: bool = true;
     const HAS_ALL_API_SCHEMAS: bool = cfg!(feature = "schemas");
     const LIMITS_LISTS: bool = true;
     type Command = Command;

@@ -283,6 +283,7 @@ impl Content for Data {
 
 impl Service for Register {
     const NAME: &'static str = REGISTERS.service;
+    const IS_BUILT_IN: bool = true;
     const HAS_ALL_API_SCHEMAS: bool = cfg!(feature = "schemas");
     const COMMANDS_ALWAYS_DECODE: bool = true;
     type Command = Command;

@@ -26,7 +26,8 @@ pub struct Session(u64);
 /// [`Kit::outage`].
 ///
 /// For each call, the kit checks that both replicas agree, that the encoded command can be decoded
-/// again, that the reply can be written as JSON, and that a refusal changes no rows.
+/// again, and that the reply can be written as JSON. As on a server, a refusal discards the command's rows
+/// and events. A panic fails the test, except at an [older version](Kit::at_version), where the call is skipped.
 pub struct Kit<S> {
     service: Arc<S>,
     replicas: Replicas,

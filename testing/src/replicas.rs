@@ -2,7 +2,9 @@
 
 use std::fmt::Debug;
 
-use quorate_machine::delta::{Command, Header, Outcome, SYSTEM_SERVICE, encode_entry_with};
+use bytes::Bytes;
+use quorate_machine::delta::{Command, Header, Outcome, SYSTEM_SERVICE};
+use quorate_machine::panics::{Halt, Panic};
 use quorate_machine::versions::Versions;
 use quorate_machine::{ApplyError, BadRequest, KeyClock, Machine, QueryError, Reader, Registry, Succession};
 use quorate_service::Millis;
@@ -54,6 +56,21 @@ impl Replica {
         self.hash();
         let (revision, time) = (self.machine.revision(), self.machine.time());
         *self = Self::open(self.machine.registry().clone(), std::mem::take(&mut self.rows), revision, time);
+    }
+
+    /// Encodes the next entry as a primary does, with a dry run.
+    pub(crate) fn propose(&mut self, header: Header, commands: &[Command]) -> Result<Bytes, Halt> {
+        self.machine.propose(&mut self.rows, header, commands.iter(), &|| ())
+    }
+
+    /// A call that was skipped after `revision`, and must fail the test. At an older version of its service, it
+    /// must not: a mended build keeps the panic for that version.
+    pub(crate) fn panic_after(&self, revision: u64) -> Option<Panic> {
+        let reader = self.reader();
+        let built = self.machine.registry().versions();
+        let version = |versions: &Versions, service: &str| versions.of(service).map(|it| it.version);
+        let mut panics = reader.panics_after(revision).expect("rows can be read").into_iter();
+        panics.find(|panic| version(reader.versions(), &panic.service) == version(built, &panic.service))
     }
 
     pub(crate) fn reader(&self) -> Reader<'_> {
@@ -111,15 +128,22 @@ impl Replicas {
     /// as the time, except in an [outage](Self::outage).
     ///
     /// # Panics
-    /// If the replicas differ, or no registered service knows a command.
+    /// If the replicas differ, no registered service knows a command, or a service panics at its current
+    /// version. At an older one, the call is skipped, as on a server.
     pub fn apply(&mut self, time: Millis, commands: &[Command]) -> Vec<Outcome> {
         let passed = time.saturating_sub(self.reader().time());
         let outage = passed.min(std::mem::take(&mut self.outage));
         let uptime = Some(self.reader().uptime() + passed - outage);
         let logged = self.reader().key_clock();
         let key_clock = Some(KeyClock { downtime: logged.downtime + outage, ..logged });
-        let entry = encode_entry_with(Header { time, uptime, key_clock, bounds: None }, commands);
-        self.apply_entry(&entry).expect("commands of these services")
+        let revision = self.reader().revision();
+        let entry = self.first.propose(Header { time, uptime, key_clock, bounds: None }, commands);
+        let entry = entry.unwrap_or_else(|halt| panic!("{halt}"));
+        let outcomes = self.apply_entry(&entry).expect("commands of these services");
+        if let Some(panic) = self.first.panic_after(revision) {
+            panic!("{panic}");
+        }
+        outcomes
     }
 
     /// Applies one encoded entry on both replicas.

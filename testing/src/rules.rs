@@ -10,14 +10,12 @@ use quorate_service::{Service, codec};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Rule {
-    /// No method panics.
+    /// No method panics, or loops over the tables without end.
     NeverPanic,
     /// The same commands always give the same results.
     Deterministic,
     /// All state is in the tables.
     StateInTables,
-    /// A refused command changes no row.
-    RefuseBeforeWriting,
     /// Each refusal of a command has a text.
     RefusalsHaveTexts,
     /// Commands, replies, rows, queries and answers can be encoded and decoded.
@@ -40,7 +38,6 @@ impl fmt::Display for Rule {
             Self::StateInTables => {
                 "Keep all state in tables. The fields of a service do not survive a restart or a snapshot."
             }
-            Self::RefuseBeforeWriting => "Check first, then write. A refusal does not roll back writes.",
             Self::RefusalsHaveTexts => "Give each refusal of a command a key and a text.",
             Self::Serializable => "Use only types that can be decoded again, and written as JSON.",
             Self::SameFormat => {
@@ -86,8 +83,9 @@ pub(crate) fn check_result(
 ) -> Result<Vec<u8>, Breach> {
     let mut json = Vec::new();
     match result {
-        DeltaResult::Refused(_) if has_written => {
-            Err(Rule::RefuseBeforeWriting.broken("the refused command changed rows: check first, then write"))
+        // Servers roll back only the refusals of users' services.
+        DeltaResult::Refused(_) if has_written && service.is_built_in() => {
+            Err(Rule::Invariant.broken("a built-in service changed rows before it refused the command"))
         }
         DeltaResult::Refused(refusal) if refusal.reason.is_none() || refusal.detail == refusal.code => {
             Err(Rule::RefusalsHaveTexts.broken(format_args!(

@@ -54,7 +54,7 @@ impl Script {
     /// Set `UPDATE_GOLDENFILES=1` in the environment to write the results to the file.
     ///
     /// # Panics
-    /// If a result differs from the file.
+    /// If a result differs from the file, or a service panics at its current version.
     pub fn run(registry: Registry, path: impl AsRef<Path>) {
         let path = path.as_ref();
         goldenscript::run(&mut Self::new(registry), path).unwrap_or_else(|error| {
@@ -171,6 +171,7 @@ impl Script {
         let line = match answer {
             Ok(json) => format!("200 {}", String::from_utf8(json)?),
             Err(QueryError::Refused(refusal)) => refused(&refusal),
+            Err(failed @ QueryError::Failed(_)) => panic!("{failed}"),
             Err(problem) => format!("400 bad_request: {problem}"),
         };
         Ok(line + &waits.topic.map(|(topic, _)| format!("\n  waits for {topic}")).unwrap_or_default())

@@ -1,4 +1,4 @@
-//! A bug in a user's service on real processes, and the guide's way to mend it.
+//! A bug in a user's service on real processes, and the guide's two ways to mend it.
 
 use quorate::client::ReadLevel;
 use quorate_harness::{Cluster, PATIENCE, Setup, ensure, example};
@@ -30,7 +30,7 @@ async fn a_query_that_panics_is_asked_once_and_stops_no_server() {
 }
 
 #[tokio::test]
-async fn a_command_that_panics_is_named_and_a_mended_build_continues() {
+async fn a_panic_without_a_dry_run_is_named_and_a_mended_build_continues() {
     let mut cluster = fragile(Setup::nodes(3)).await;
     cluster.cli("client add 5").await.expect(0);
     cluster.cli("call shares divide among=0 note=<$secret> --timeout 2s").await.ok().expect_err("no reply");
@@ -64,5 +64,53 @@ async fn a_command_that_panics_is_named_and_a_mended_build_continues() {
     cluster.restart_all().await;
     assert_eq!(cluster.cli("client get").await.expect(0).stdout, "5\n");
     cluster.cli("call shares divide among=0 note=").await.fails(1, "nobody");
+    cluster.equal_hashes().await;
+}
+
+#[tokio::test]
+async fn no_bug_stops_a_server_and_a_rolling_upgrade_mends_it() {
+    let mut cluster = Cluster::with(Setup { program: Some(example("buggy")), ..Setup::nodes(3) }).await;
+    let backups = cluster.dir().join("backups").display().to_string();
+    cluster.cli(&format!("backup schedule --every 1h --to {backups}")).await.expect(0);
+    cluster.until("a backup exists", async || cluster.run(&["backup", "verify", &backups]).await.ok()).await;
+    cluster.cli("call buggy count name=ada").await.expect(0).says("value: 1");
+    for bug in ["loop", "changed_row", "panic"] {
+        cluster.cli(&format!("call buggy count name=ada bug={bug} --timeout 60s")).await.fails(1, "panicked");
+    }
+    cluster.cli("query buggy count name=ada bug=changed_row").await.fails(1, "its table counts");
+    cluster.cli("call buggy count name=tripwire").await.expect(0);
+    let printed = async || cluster.cli("cluster panics").await.expect(0).stdout;
+    let has_all =
+        async || ensure(printed().await.matches("> TIME").count() == 4, "not each callback has failed");
+    cluster.until("the other callbacks fail", has_all).await;
+    assert!(printed().await.contains("\n> POST buggy/count {\"name\":\"ada\",\"bug\":\"panic\"}\n---\n"));
+    cluster
+        .cli("doctor")
+        .await
+        .expect(1)
+        .says("[skipped_calls]")
+        .says("service buggy, callback apply: 3 skipped");
+    let metrics = cluster.http.ok(&(cluster.url("S1") + "/metrics")).await.expect("metrics");
+    assert!(
+        metrics.contains("quorate_service_panics_total{service=\"buggy\",callback=\"apply\"} 3\n"),
+        "{metrics}"
+    );
+    cluster.cli("call buggy count name=ada").await.expect(0).says("value: 2");
+    assert!(cluster.names().iter().all(|name| !cluster.server(name).log().contains("server exited")));
+
+    for name in cluster.names() {
+        cluster.server_mut(&name).env.push(("MENDED".to_owned(), "1".to_owned()));
+        cluster.terminate(&name).await;
+        cluster.restart(&name).await;
+        cluster.settled().await;
+        cluster.cli("call buggy count name=ada bug=panic").await.fails(1, "panicked");
+    }
+    let mut verify = cluster.command(&["backup", "verify", &backups]);
+    verify.env("MENDED", "1");
+    quorate_harness::cli::run(verify).await.expect(0);
+    cluster.soon("cluster upgrade finalize").await;
+    cluster.cli("call buggy count name=ada bug=panic").await.fails(1, "mended");
+    cluster.cli("query buggy count name=ada").await.expect(0).says("value: 2");
+    cluster.cli("cluster panics").await.expect(0).says("No call has panicked");
     cluster.equal_hashes().await;
 }

@@ -1,4 +1,4 @@
-//! A program whose service has a bug, for tests/linked/panics.rs. With the variable `MENDED`, it stands for the
+//! A program whose service has a bug and no dry run, for tests/linked/panics.rs. With the variable `MENDED`, it stands for the
 //! next build, which has none.
 
 use std::process::ExitCode;
@@ -25,6 +25,7 @@ impl Shares {
 
 impl Service for Shares {
     const NAME: &'static str = "shares";
+    const DRY_RUN: bool = false;
     type Command = Request;
     type Reply = u64;
     type Query = Request;

@@ -1,20 +1,36 @@
-//! A panic in a service or in a log subscriber: the server fails with the cause, and never
-//! continues half broken.
+//! A panic in a service fails one command. After one in a log subscriber, the server never continues
+//! half broken.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use quorate_cluster::error::Attempt;
-use quorate_machine::delta::Command;
+use quorate_machine::delta::{Command, DeltaResult};
 use quorate_service::Service as _;
 use quorate_service::codec;
 use tokio::time::timeout;
 
+use crate::support::client::Client;
 use crate::support::tally::{Tally, TallyCommand};
 use crate::support::{Cluster, Options, PATIENCE, within};
 
 #[tokio::test(start_paused = true)]
-async fn a_panic_in_a_service_stops_the_server_with_the_cause() {
+async fn a_panic_in_a_service_refuses_only_its_command() {
+    let cluster = Cluster::start_three().await;
+    cluster.finalize().await;
+    let command = Command::sessionless(Tally::NAME, codec::encode(&TallyCommand::Panic));
+    for node in cluster.nodes.all() {
+        let outcome = node.propose(command.clone(), within(5_000)).await.expect("an outcome");
+        assert!(matches!(&outcome.result, DeltaResult::Refused(it) if it.code == "panicked"), "{outcome:?}");
+    }
+    Client::open(&cluster.nodes, "after").await.add().await;
+    for node in cluster.nodes.all() {
+        assert!(timeout(PATIENCE, node.failed()).await.is_err(), "{} has stopped", node.name());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn before_version_7_a_panic_in_a_service_stops_the_server_with_the_cause() {
     let cluster = Cluster::single(Options::default()).await;
     let node = cluster.primary_node().await;
     let command = Command::sessionless(Tally::NAME, codec::encode(&TallyCommand::Panic));

@@ -35,6 +35,15 @@ pub trait ErasedService: Send + Sync {
     /// [`Service::VERSION`].
     fn version(&self) -> u32;
 
+    /// Whether the service ships with Quorate.
+    fn is_built_in(&self) -> bool;
+
+    /// Whether it is a user's service with [`Service::DRY_RUN`].
+    fn has_dry_run(&self) -> bool;
+
+    /// [`Service::refusal_keeps_changes`].
+    fn refusal_keeps_changes(&self, version: u32) -> bool;
+
     /// The version, and the number of commands.
     fn service_version(&self) -> ServiceVersion;
 
@@ -172,6 +181,18 @@ impl<S: Service> ErasedService for S {
 
     fn version(&self) -> u32 {
         S::VERSION
+    }
+
+    fn is_built_in(&self) -> bool {
+        S::IS_BUILT_IN
+    }
+
+    fn has_dry_run(&self) -> bool {
+        S::DRY_RUN && !S::IS_BUILT_IN
+    }
+
+    fn refusal_keeps_changes(&self, version: u32) -> bool {
+        Service::refusal_keeps_changes(self, version)
     }
 
     fn service_version(&self) -> ServiceVersion {

@@ -99,6 +99,11 @@ impl Registry {
         self
     }
 
+    /// Whether the calls of any service need a dry run.
+    pub fn has_dry_runs(&self) -> bool {
+        self.iter().any(|service| service.has_dry_run())
+    }
+
     /// The service with this name, if it is registered.
     pub fn get(&self, name: &str) -> Option<&Arc<dyn ErasedService>> {
         self.iter().find(|service| service.name() == name)
@@ -131,6 +136,11 @@ impl Registry {
     /// The service at an index from [`Self::place_of`].
     pub(super) fn at(&self, place: usize) -> &dyn ErasedService {
         &*self.services[place]
+    }
+
+    /// Like [`Self::at`], for a caller that must not borrow the registry.
+    pub(super) fn shared_at(&self, place: usize) -> &Arc<dyn ErasedService> {
+        &self.services[place]
     }
 
     /// The names of all services, in order.

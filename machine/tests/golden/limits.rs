@@ -4,7 +4,7 @@ use quorate_machine::absences::Absence;
 use quorate_machine::access::{AccessCommand, Authority};
 use quorate_machine::delta::{ACCESS_SERVICE, Author, Command, DeltaResult, SYSTEM_SERVICE, encode_entry};
 use quorate_machine::detectors::{Addresses, Update};
-use quorate_machine::versions::{FIRST_RELEASE, Versions};
+use quorate_machine::versions::{FIRST_RELEASE, VERSION_6, Versions};
 use quorate_machine::{
     MAX_SESSIONS, Machine, RESERVED_SESSIONS, Reader, Registry, Succession, SystemCommand,
 };
@@ -202,7 +202,9 @@ fn sessions_end_with_their_token_once_version_3_is_finalized() {
         replicas.ask(|reader| (reader.session_count().unwrap(), reader.next_deadline().unwrap()))
     };
     assert_eq!(after(0, revoke("web")), (1_505, Some(5)), "release 0.2.0 keeps them");
-    assert_eq!(after(0, finalize()), (481, Some(0)));
+    let version_6 = Versions { cluster: VERSION_6, ..registry().versions().clone() };
+    assert_eq!(after(0, system(SystemCommand::Finalize(version_6))), (481, Some(0)));
+    assert_eq!(after(0, finalize()), (481, Some(0)), "from version 7, only a tick continues");
     assert_eq!(after(0, system(SystemCommand::Tick)), (5, Some(5)));
     assert_eq!(after(0, access(AccessCommand::RotateToken { name: "app".to_owned(), hash: [9; 32] })).0, 5);
     assert_eq!(after(5, system(SystemCommand::Tick)).0, 2);

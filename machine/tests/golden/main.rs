@@ -7,6 +7,7 @@ mod atomic;
 mod bounds;
 mod coordination;
 mod limits;
+mod panics;
 mod script;
 mod services;
 mod versions;

@@ -281,6 +281,8 @@ export interface components {
             idempotency_keys?: components["schemas"]["IdempotencyShare"] | null;
             /** @description Up to 20 names that have both a counter and a register. */
             shared_names?: string[];
+            /** @description The callbacks of users' services that have failed in the last 24 hours. */
+            panics?: components["schemas"]["PanicCount"][];
             /** @description Why the last DNS look-up of a member has failed, by the member's name. */
             dns_errors?: {
                 [key: string]: string;
@@ -656,6 +658,32 @@ export interface components {
         JoinTokens: {
             /** @description The tokens with which servers can still join. The one that expires first comes first. */
             join_tokens: components["schemas"]["JoinToken"][];
+        };
+        /** @description The last failed call of a callback. It contains users' data. */
+        LastPanic: {
+            /** @description The name of the service. */
+            service: string;
+            /** @description `apply`, `tick`, `session_ended`, `next_deadline` or `next_uptime_deadline`. */
+            callback: string;
+            /**
+             * Format: uint64
+             * @description The number of failed calls at the finalized version of the service.
+             */
+            count: number;
+            /**
+             * Format: uint64
+             * @description The logged time of the last one, in milliseconds since the Unix epoch.
+             */
+            time_ms: number;
+            /**
+             * Format: uint64
+             * @description The revision at which the servers have skipped the call.
+             */
+            revision: number;
+            /** @description The first 512 bytes of the panic's message, or why else the call has failed. */
+            cause: string;
+            /** @description Lines that repeat the call in a golden script. */
+            script: string;
         };
         /** @description The connection from one member to another. */
         Link: {
@@ -1260,6 +1288,28 @@ export interface components {
             last_log_term: number | null;
             /** @description The state from which a restore or a recovery created the cluster, if one did. */
             predecessor?: components["schemas"]["Predecessor"] | null;
+        };
+        /** @description How often a callback of a service has failed. */
+        PanicCount: {
+            /** @description The name of the service. */
+            service: string;
+            /** @description `apply`, `tick`, `session_ended`, `next_deadline` or `next_uptime_deadline`. */
+            callback: string;
+            /**
+             * Format: uint64
+             * @description The number of failed calls at the finalized version of the service.
+             */
+            count: number;
+            /**
+             * Format: uint64
+             * @description The logged time of the last one, in milliseconds since the Unix epoch.
+             */
+            time_ms: number;
+        };
+        /** @description The answer to `GET /v1/cluster/panics`. */
+        Panics: {
+            /** @description One for each callback that has failed at the finalized version of its service. */
+            panics: components["schemas"]["LastPanic"][];
         };
         /** @description A planned membership change. */
         PlannedChange: {

@@ -429,6 +429,16 @@ pub(super) const NO_RESTORE: Kind = Kind {
             `quorate backup create DEST`",
 };
 
+pub(super) const SKIPPED_CALLS: Kind = Kind {
+    code: "skipped_calls",
+    severity: Severity::Warning,
+    title: "calls of a service panic, and the servers skip them",
+    cause: "The service has a bug. A skipped call changes nothing, and its client gets the refusal `panicked`. \
+            All other commands continue.",
+    fix: "`quorate cluster panics` prints the last call as lines for a golden script. Mend the service with a new \
+          VERSION, and keep the panic for the old one. Then do a rolling upgrade, and finalize it.",
+};
+
 pub(super) const STOPPED_SCHEDULE: Kind = Kind {
     code: "stopped_schedule",
     severity: Severity::Warning,
@@ -526,7 +536,8 @@ pub const SERVICE_PANICKED: Kind = Kind {
     code: "service_panicked",
     severity: Severity::Error,
     title: "a service panics at a command in the log",
-    cause: "The service has a bug. Each server applies that command, and stops there. No data is lost.",
+    cause: "The service has a bug that no dry run has seen. Each server that applies the command stops there. \
+            No data is lost.",
     fix: "Change the service so that it refuses or handles this command, and change nothing else. Check the \
             new build with this command, and start it on all servers. These lines repeat the command in a \
             golden script:",

@@ -164,9 +164,19 @@ impl Facts {
             finding::NOT_FINALIZED.given(self.not_finalized()),
             finding::NO_BACKUP.given(self.no_backup().filter(|_| can_back_up)),
             finding::ARCHIVE_OLD.given(self.old_archive()),
+            finding::SKIPPED_CALLS.given(self.skipped_calls()),
             finding::STOPPED_SCHEDULE.given(schedules.map(|(name, error)| format!("{name}: {error}"))),
         ];
         findings.into_iter().flatten()
+    }
+
+    /// All servers count the same calls, but some may lag.
+    fn skipped_calls(&self) -> Vec<String> {
+        let total = |report: &&Report| report.panics.iter().map(|panics| panics.count).sum::<u64>();
+        let panics = self.reports.iter().max_by_key(total).into_iter().flat_map(|report| &report.panics);
+        panics
+            .map(|it| format!("service {}, callback {}: {} skipped", it.service, it.callback, it.count))
+            .collect()
     }
 
     fn either(&self, for_servers: Kind, for_nodes: Kind) -> Kind {

@@ -56,6 +56,7 @@ pub(super) async fn metrics(State(app): Shared) -> Answer {
     add_restore(&mut scrape, &app.backups)?;
     add_locks(&mut scrape, &app.pipeline).await?;
     jobs::add(&mut scrape, &app.pipeline)?;
+    super::panics::add_metric(&mut scrape, &app.pipeline)?;
     add_ports(&mut scrape, &app);
     app.pipeline.metrics().add_to(&mut scrape);
     Ok(scrape.into_response())

@@ -24,6 +24,7 @@ mod nodes;
 mod openapi;
 mod operations;
 mod options;
+mod panics;
 mod query;
 mod renewals;
 mod responses;

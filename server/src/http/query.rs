@@ -10,7 +10,7 @@ use axum::http::Version;
 use quorate_api::problem::code;
 use quorate_cluster::node::{Node, ReadLevel, ReadPoint};
 use quorate_cluster::stages;
-use quorate_machine::{BadRequest, QueryError};
+use quorate_machine::{BadRequest, QueryError, Waits};
 use quorate_ports::{Caller, ErrorResponse};
 use quorate_service::{Millis, Refusal, Service as _};
 use quorate_services::kv::Kv;
@@ -105,9 +105,14 @@ impl Query<'_> {
                     let mut permitted = user.check_query(registry, service, name, fields);
                     if permitted.is_err()
                         && let Some(service) = registry.get(service)
-                        && may_query(machine, user, &**service, name, fields)?
                     {
-                        permitted = Ok(());
+                        match may_query(machine, user, &**service, name, fields) {
+                            Ok(true) => permitted = Ok(()),
+                            Ok(false) => {}
+                            Err(error) => {
+                                return Ok(Ok((machine.revision(), (Err(error.into()), Waits::default()))));
+                            }
+                        }
                     }
                     Ok(permitted
                         .map(|()| (machine.revision(), machine.ask(service, name, fields, point.clocks))))
@@ -140,6 +145,7 @@ impl Query<'_> {
             QueryError::UnknownService => {
                 RequestError::unknown_service(service, app.node.state().registry()).into()
             }
+            QueryError::Failed(cause) => as_refusal(&Panicked::log("a query", service, &cause)),
             QueryError::Damage(damage) => failed(&app.node, damage).into(),
         }
     }

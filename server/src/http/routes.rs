@@ -21,6 +21,7 @@ use quorate_api::log::{DetailedPage, LogQuery};
 use quorate_api::membership::{Members, MembersChange, Transfer};
 use quorate_api::nodes::{Nodes, Publish};
 use quorate_api::overview::{Memory, Overview};
+use quorate_api::panics::Panics;
 use quorate_api::paths;
 use quorate_api::session::{CloseSessions, Open, Session, SessionPage, SessionQuery, SessionsClosed};
 use quorate_api::settings::{Settings, SettingsChange};
@@ -37,7 +38,7 @@ pub(crate) use super::route::Needs;
 use super::route::{Refuses, Reply, Route, route};
 use super::{
     Answer, Shared, batch, cluster, dashboard, events, gateway, json, metrics, nodes, openapi, operations,
-    query, session_admin, sessions, tokens, transfer, watch,
+    panics, query, session_admin, sessions, tokens, transfer, watch,
 };
 
 const GET: MethodFilter = MethodFilter::GET;
@@ -212,6 +213,10 @@ fn status_routes() -> Vec<Route> {
             .diagnostic()
             .about("getBackupStatus", "Returns the schedule of backups, and the age of the newest one.")
             .returns::<BackupStatus>(),
+        route(GET, paths::cluster::PANICS, ADMIN, Refuses::Nothing, panics::list)
+            .about("listPanics", "Lists the last failed call of each callback in your own services.")
+            .guide("guides/writing-a-service.md#when-it-panics")
+            .returns::<Panics>(),
         route(POST, paths::cluster::CHECKUP, ADMIN, Refuses::Both, operations::checkup)
             .diagnostic()
             .about("runCheckup", "Makes this server measure its disk and its connections, for the doctor.")

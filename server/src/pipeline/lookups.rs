@@ -5,15 +5,15 @@ use quorate_cluster::node::ReadLevel;
 use quorate_cluster::stages::{self, Stage};
 use quorate_machine::access::Level;
 use quorate_machine::delta::Command;
+use quorate_machine::panics::CallError;
 use quorate_machine::{ErasedService, Reader};
-use quorate_service::tables::Damage;
 use quorate_service::{Lookup, Names, Service as _};
 use quorate_services::keyspace::Store;
 use quorate_services::redis::Redis;
 
-use super::{Pipeline, RequestError, deadline};
+use super::{Pipeline, RequestError, deadline, failed};
 use crate::access::User;
-use crate::panics::contain;
+use crate::panics::{Panicked, contain};
 
 /// Checks the permissions for the commands of one request.
 pub(super) struct PermissionCheck<'a> {
@@ -65,11 +65,15 @@ impl<'a> PermissionCheck<'a> {
         service: &dyn ErasedService,
         command: &Command,
     ) -> Result<Option<Lookup>, RequestError> {
-        contain("the permission check of a command", service.name(), || {
-            self.pipeline.look(|reader| {
-                reader.look_up(service, |view, context| service.command_lookup(view, context, &command.body))
-            })
-        })?
+        let found = self.pipeline.look(|reader| {
+            Ok(reader.look_up(service, |view, context| service.command_lookup(view, context, &command.body)))
+        })?;
+        found.map_err(|error| match error {
+            CallError::Failed(cause) => {
+                Panicked::log("the permission check of a command", service.name(), &cause).into()
+            }
+            CallError::Damage(damage) => failed(self.pipeline.node(), damage),
+        })
     }
 }
 
@@ -81,7 +85,7 @@ pub(crate) fn may_query(
     service: &dyn ErasedService,
     name: &str,
     params: &str,
-) -> Result<bool, Damage> {
+) -> Result<bool, CallError> {
     let found = reader.look_up(service, |view, context| service.query_lookup(view, context, name, params))?;
     let names = match &found {
         Some(Lookup::Name(name)) => Names::Prefix(name),

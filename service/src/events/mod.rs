@@ -173,6 +173,11 @@ impl Emitted {
         self.full.iter().map(|(extent, _)| extent.bytes).sum::<usize>() + self.encoded.len()
     }
 
+    /// The number of complete blocks since the last [`Self::finish`].
+    pub(crate) fn blocks(&self) -> usize {
+        self.full.len()
+    }
+
     /// Whether a block is complete, so that it should be written before the end of the log entry.
     pub fn is_much(&self) -> bool {
         !self.full.is_empty()

@@ -11,7 +11,8 @@ use crate::context::Context;
 
 impl Tables<'_> {
     /// Runs `part` of a command. If it fails, its changes to the tables and its events are discarded.
-    /// Calls can be nested.
+    /// Calls can be nested. A refusal discards the whole command anyway, so use this to continue after a
+    /// part has failed.
     ///
     /// ```
     /// use quorate_service::{Context, Refusal, Table, Tables};
@@ -43,7 +44,9 @@ impl Tables<'_> {
         let mut tables = Tables::new(&mut draft, self.scratch, self.scope.namespace)
             .at_uptime(self.uptime)
             .with_basis(self.basis);
+        tables.scope.allowance = self.scope.allowance.clone();
         let result = part(&mut tables, context);
+        self.scope.allowance = tables.scope.allowance.clone();
         if let Some(damage) = tables.damage() {
             self.scope.note_damage(damage);
         }

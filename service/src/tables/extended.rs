@@ -92,11 +92,9 @@ impl Tables<'_> {
     /// Sets the row at `key` to the record that `encode` appends to an empty buffer.
     #[doc(hidden)]
     pub fn put_record<K: Key, V>(&mut self, table: &Table<K, V>, key: &K, encode: impl FnOnce(&mut Vec<u8>)) {
-        self.write(table, key, |rows, scratch, row| {
-            let mut record = scratch.empty();
-            encode(&mut record);
-            rows.put(row, &record)
-        });
+        let mut record = self.scratch.empty();
+        encode(&mut record);
+        self.write(table, key, record.len(), |rows, row| rows.put(row, &record));
     }
 }
 

@@ -7,6 +7,7 @@
 //! the tables record [`Damage`], and the read returns `None`. After each apply or query, the caller
 //! checks for damage and discards the result. So a damaged replica never acknowledges anything.
 
+mod allowance;
 #[doc(hidden)]
 pub mod draft;
 mod extended;
@@ -20,6 +21,9 @@ use std::io;
 use std::marker::PhantomData;
 use std::ops::{Bound, ControlFlow};
 
+use allowance::Allowance;
+#[doc(hidden)]
+pub use allowance::Runaway;
 #[doc(hidden)]
 pub use extended::Extended;
 pub use key::Key;
@@ -71,7 +75,7 @@ impl<K, V> Table<K, V> {
     }
 }
 
-/// Rows that are damaged or inconsistent. The server must stop.
+/// Rows that are damaged or inconsistent. The server must stop, unless a user's service is the cause.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Damage {
     /// A row cannot be read.
@@ -79,7 +83,19 @@ pub enum Damage {
     Row {
         /// The escaped key of the row.
         row: String,
-        /// The error of the store or the codec.
+        /// The error of the store.
+        cause: String,
+    },
+    /// A row does not have the type of its table.
+    #[error("row {row} cannot be read: {cause}")]
+    Undecodable {
+        /// The service that owns the table.
+        service: &'static str,
+        /// The name of the table.
+        table: &'static str,
+        /// The escaped key of the row.
+        row: String,
+        /// The error of the codec.
         cause: String,
     },
     /// A stored count would become negative.
@@ -130,19 +146,30 @@ pub struct Tables<'a> {
     basis: Basis,
 }
 
-/// The namespace, and the first damage found.
+/// The namespace, the first damage found, and the work that is left.
 struct Scope {
     namespace: &'static str,
     damage: RefCell<Option<Damage>>,
+    allowance: Allowance,
 }
 
 impl Scope {
     fn new(namespace: &'static str) -> Self {
-        Self { namespace, damage: RefCell::new(None) }
+        Self { namespace, damage: RefCell::new(None), allowance: Allowance::default() }
     }
 
     fn note(&self, row: &[u8], cause: impl ToString) {
         self.note_damage(Damage::row(row, cause));
+    }
+
+    #[cold]
+    fn note_undecodable<K, V>(&self, table: &Table<K, V>, row: &[u8], cause: impl ToString) {
+        self.note_damage(Damage::Undecodable {
+            service: table.namespace(self.namespace),
+            table: table.name,
+            row: row.escape_ascii().to_string(),
+            cause: cause.to_string(),
+        });
     }
 
     /// Records damage. Keeps the first one.
@@ -160,16 +187,9 @@ impl Scope {
     ) -> Option<R> {
         let mut buffer = scratch.key.borrow_mut();
         let row = buffer.row(table.namespace(self.namespace), table.name, key);
-        let cause = match rows.get(row) {
-            Ok(None) => return None,
-            Ok(Some(value)) => match decode(&value) {
-                Ok(value) => return Some(value),
-                Err(e) => e.to_string(),
-            },
-            Err(e) => e.to_string(),
-        };
-        self.note(row, cause);
-        None
+        let value = rows.get(row).map_err(|e| self.note(row, e)).ok().flatten();
+        self.allowance.read(value.as_ref().map_or(0, |value| value.len()));
+        decode(&value?).map_err(|e| self.note_undecodable(table, row, e)).ok()
     }
 
     fn range<K: Key, V, R>(
@@ -196,16 +216,18 @@ impl Scope {
             Bound::Excluded(key) => Bound::Excluded(row(key)),
             Bound::Unbounded => Bound::Excluded(end_of(&prefix)),
         };
+        self.allowance.seek();
         let scanned = rows.scan(as_slice(&from), as_slice(&to), &mut |row, value| {
+            self.allowance.read(value.len());
             let key = K::decode(&row[prefix.len()..]);
             match (key, decode(value)) {
                 (Some(key), Ok(value)) => each(key, value),
                 (None, _) => {
-                    self.note(row, "its key does not decode");
+                    self.note_undecodable(table, row, "its key does not decode");
                     ControlFlow::Break(())
                 }
                 (_, Err(e)) => {
-                    self.note(row, e);
+                    self.note_undecodable(table, row, e);
                     ControlFlow::Break(())
                 }
             }
@@ -246,6 +268,12 @@ impl<'a> View<'a> {
         self.scope.range(self.rows, table, bounds, decode::<V>, each);
     }
 
+    /// Makes reads unwind with [`Runaway`] once they have done this much work.
+    #[doc(hidden)]
+    pub fn limit_work(&self, work: u64) {
+        self.scope.allowance.limit(work);
+    }
+
     /// The damage that a read found, if any. All results of this view are then invalid.
     pub fn damage(self) -> Option<Damage> {
         self.scope.damage.into_inner()
@@ -275,7 +303,8 @@ impl<'a> Tables<'a> {
 
     /// Sets the value at `key`.
     pub fn put<K: Key, V: Serialize>(&mut self, table: &Table<K, V>, key: &K, value: &V) {
-        self.write(table, key, |rows, scratch, row| rows.put(row, &scratch.encode(value)));
+        let value = self.scratch.encode(value);
+        self.write(table, key, value.len(), |rows, row| rows.put(row, &value));
     }
 
     /// Sets the value at a key that has never had a row. This is faster than [`Self::put`], because
@@ -289,32 +318,35 @@ impl<'a> Tables<'a> {
     /// Like [`Self::put_new`], for any value that has the same encoding as `V`.
     #[doc(hidden)]
     pub fn put_new_as<K: Key, V>(&mut self, table: &Table<K, V>, key: &K, value: &impl Serialize) {
-        self.write(table, key, |rows, scratch, row| {
-            rows.put_new(row, &scratch.encode(value));
+        let value = self.scratch.encode(value);
+        self.write(table, key, value.len(), |rows, row| {
+            rows.put_new(row, &value);
             Ok(())
         });
     }
 
     /// Removes the row at `key`, if there is one.
     pub fn remove<K: Key, V>(&mut self, table: &Table<K, V>, key: &K) {
-        self.write(table, key, |rows, _, row| rows.remove(row));
+        self.write(table, key, 0, |rows, row| rows.remove(row));
     }
 
     fn write<K: Key, V>(
         &mut self,
         table: &Table<K, V>,
         key: &K,
-        write: impl FnOnce(&mut dyn Rows, &Scratch, &[u8]) -> io::Result<()>,
+        value_bytes: usize,
+        write: impl FnOnce(&mut dyn Rows, &[u8]) -> io::Result<()>,
     ) {
         let mut buffer = self.scratch.key.borrow_mut();
         let row = buffer.row(table.namespace(self.scope.namespace), table.name, key);
-        if let Err(e) = write(self.rows, self.scratch, row) {
+        self.scope.allowance.write(row.len() + value_bytes);
+        if let Err(e) = write(self.rows, row) {
             self.scope.note(row, e);
         }
     }
 
     /// Checks a rule that must always hold, whatever clients send, such as "every session has a
-    /// row". If it does not hold, the server stops.
+    /// row". If it does not hold, the call fails as after a panic.
     pub fn check(&self, holds: bool, rule: &'static str) {
         if !holds {
             self.scope.note_damage(Damage::Rule { service: self.scope.namespace, rule });
@@ -322,7 +354,7 @@ impl<'a> Tables<'a> {
     }
 
     /// Subtracts `by` from a count that the service stores. If the count would become negative, the
-    /// rows are inconsistent: the count stays unchanged, and the server stops.
+    /// rows are inconsistent: the count stays unchanged, and the call fails as after a panic.
     pub fn count_down<N>(&self, name: &'static str, count: &mut N, by: N)
     where
         N: Copy + Into<u64> + TryFrom<u64>,
@@ -336,13 +368,19 @@ impl<'a> Tables<'a> {
         }
     }
 
+    /// Makes reads and writes unwind with [`Runaway`] once they have done this much work.
+    #[doc(hidden)]
+    pub fn limit_work(&self, work: u64) {
+        self.scope.allowance.limit(work);
+    }
+
     /// Encodes `value` into a reused buffer.
     #[doc(hidden)]
     pub fn encode(&self, value: &impl Serialize) -> RefMut<'_, Vec<u8>> {
         self.scratch.encode(value)
     }
 
-    /// The damage that a read or write found, if any. The node must then stop.
+    /// The damage that a read or write found, if any. All results of these tables are then invalid.
     pub fn damage(self) -> Option<Damage> {
         self.scope.damage.into_inner()
     }

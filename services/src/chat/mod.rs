@@ -48,6 +48,7 @@ pub struct Chat;
 
 impl Service for Chat {
     const NAME: &'static str = SERVICE;
+    const IS_BUILT_IN: bool = true;
     const HAS_ALL_API_SCHEMAS: bool = cfg!(feature = "schemas");
     type Command = Command;
     type Reply = Reply;

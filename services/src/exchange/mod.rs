@@ -39,6 +39,7 @@ pub struct Exchange;
 
 impl Service for Exchange {
     const NAME: &'static str = "exchange";
+    const IS_BUILT_IN: bool = true;
     const HAS_ALL_API_SCHEMAS: bool = cfg!(feature = "schemas");
     const LIMITS_LISTS: bool = true;
     type Command = Command;

@@ -90,6 +90,7 @@ pub struct Jobs;
 
 impl Service for Jobs {
     const NAME: &'static str = stored::SERVICE;
+    const IS_BUILT_IN: bool = true;
     const HAS_ALL_API_SCHEMAS: bool = cfg!(feature = "schemas");
     type Command = Command;
     type Reply = Reply;

@@ -144,6 +144,7 @@ pub enum Query {
 
 impl Service for Keys {
     const NAME: &'static str = expiry::SERVICE;
+    const IS_BUILT_IN: bool = true;
     const HAS_ALL_API_SCHEMAS: bool = cfg!(feature = "schemas");
     const LIMITS_LISTS: bool = true;
     type Command = Command;

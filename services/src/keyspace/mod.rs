@@ -51,6 +51,7 @@ pub enum Query {}
 
 impl Service for Store {
     const NAME: &'static str = strings::OWNER;
+    const IS_BUILT_IN: bool = true;
     const HAS_ALL_API_SCHEMAS: bool = true;
     const LIMITS_LISTS: bool = true;
     type Command = Command;

@@ -59,6 +59,7 @@ pub enum Answer {
 
 impl Service for Kv {
     const NAME: &'static str = "quorate-kv";
+    const IS_BUILT_IN: bool = true;
     const HAS_ALL_API_SCHEMAS: bool = cfg!(feature = "schemas");
     type Command = Command;
     type Reply = Reply;

@@ -57,6 +57,7 @@ pub struct Locks;
 
 impl Service for Locks {
     const NAME: &'static str = stored::SERVICE;
+    const IS_BUILT_IN: bool = true;
     const HAS_ALL_API_SCHEMAS: bool = cfg!(feature = "schemas");
     type Command = Command;
     type Reply = Reply;

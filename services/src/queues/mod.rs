@@ -32,6 +32,7 @@ pub struct Queues;
 
 impl Service for Queues {
     const NAME: &'static str = "quorate-queues";
+    const IS_BUILT_IN: bool = true;
     const HAS_ALL_API_SCHEMAS: bool = cfg!(feature = "schemas");
     const LIMITS_LISTS: bool = true;
     type Command = Command;

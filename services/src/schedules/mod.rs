@@ -26,6 +26,7 @@ pub struct Schedules;
 
 impl Service for Schedules {
     const NAME: &'static str = "quorate-schedules";
+    const IS_BUILT_IN: bool = true;
     const HAS_ALL_API_SCHEMAS: bool = cfg!(feature = "schemas");
     type Command = Command;
     type Reply = Changed;

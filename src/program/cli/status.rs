@@ -7,6 +7,7 @@ use comfy_table::presets::{NOTHING, UTF8_FULL_CONDENSED};
 use comfy_table::{CellAlignment, ContentArrangement, Table};
 use quorate_api::cluster::{AbsentServer, DetailedStatus};
 use quorate_api::log::{DetailedDelta, DetailedPage};
+use quorate_api::panics::{LastPanic, Panics};
 use quorate_api::status::{Checkpoint, Role, ServerState};
 use quorate_api::tokens::Audit;
 use quorate_api::view::{Health, Replica, Standing, View, Viewed};
@@ -347,6 +348,23 @@ pub(crate) fn render_audit(audit: &Audit) -> String {
         table.add_row([revision, time(act.time_ms), by, cell(&act.act), cell(&act.subject)]);
     }
     trimmed(&table)
+}
+
+/// Formats the output of `quorate cluster panics`. It is a golden script, so all other text is a comment.
+pub(crate) fn render_panics(Panics { panics }: &Panics) -> String {
+    if panics.is_empty() {
+        return "# No call has panicked.".to_owned();
+    }
+    let blocks = panics.iter().map(|LastPanic { of, revision, cause, script }| {
+        format!(
+            "# {}, in {}: {} skipped, the last at revision {revision}\n# {}\n{script}\n---",
+            of.service,
+            of.callback,
+            of.count,
+            cause.escape_debug()
+        )
+    });
+    Vec::from_iter(blocks).join("\n\n")
 }
 
 /// Formats the logged time of a delta. Those of `cluster init` have none.

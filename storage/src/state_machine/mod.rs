@@ -15,6 +15,7 @@ mod flush;
 mod install;
 mod positions;
 mod progress;
+mod propose;
 mod replica;
 mod room;
 mod snapshots;

@@ -3,8 +3,9 @@
 
 use std::io;
 
-use quorate_machine::delta::Outcome;
-use quorate_machine::panics::Halt;
+use bytes::Bytes;
+use quorate_machine::delta::{Command, Header, Outcome};
+use quorate_machine::panics::{Halt, Panic};
 use quorate_machine::{Checkpoint, Machine, Reader, Registry};
 use quorate_service::tables::Rows as _;
 
@@ -74,7 +75,10 @@ impl Replica {
     ) -> io::Result<Vec<Outcome>> {
         assert!(self.applied.as_ref() < Some(&log_id), "{log_id} is applied after {:?}", self.applied);
         let outcomes = match payload {
-            Payload::Blank => Vec::new(),
+            Payload::Blank => {
+                self.machine.withdraw_all();
+                Vec::new()
+            }
             Payload::Membership(membership) => {
                 self.membership = StoredMembership::new(Some(log_id), membership.clone());
                 Vec::new()
@@ -93,6 +97,9 @@ impl Replica {
                     sometimes::RETRY_FROM_SNAPSHOT
                         .reach_if(outcomes.iter().any(|outcome| outcome.revision <= installed));
                 }
+                if self.machine.had_marks() {
+                    self.reader().panics_after(revision).map_err(damaged)?.iter().for_each(log_skipped);
+                }
                 self.at_checkpoint |= self.machine.at_checkpoint();
                 outcomes
             }
@@ -100,6 +107,23 @@ impl Replica {
         self.rows.cache_reads();
         self.applied = Some(log_id);
         Ok(outcomes)
+    }
+
+    /// See [`Machine::propose`].
+    pub(super) fn propose<'a>(
+        &mut self,
+        header: Header,
+        commands: impl Iterator<Item = &'a Command> + Clone,
+        step: &dyn Fn(),
+    ) -> io::Result<Bytes> {
+        let entry = self.machine.propose(&mut self.rows, header, commands, step).map_err(halted)?;
+        self.rows.cache_reads();
+        Ok(entry)
+    }
+
+    /// See [`Machine::withdraw`].
+    pub(super) fn withdraw(&mut self, entry: &[u8]) {
+        self.machine.withdraw(entry);
     }
 
     /// Collects the events of the next entries, until [`Self::take_events`].
@@ -189,6 +213,17 @@ impl Replica {
     }
 }
 
+fn log_skipped(panic: &Panic) {
+    tracing::error!(
+        service = panic.service,
+        revision = panic.revision,
+        during = panic.during,
+        cause = %panic.cause,
+        fix = "`quorate cluster panics` prints the call",
+        "service panicked in a dry run, call skipped"
+    );
+}
+
 /// Converts the error of an entry. The panic of a service says nothing about the disk, and stays a value
 /// that [`DiskError::panic`](crate::node_disk::DiskError::panic) finds.
 fn halted(halt: Halt) -> io::Error {
@@ -200,7 +235,7 @@ fn halted(halt: Halt) -> io::Error {
                 service = panic.service,
                 revision = panic.revision,
                 during = panic.during,
-                cause = panic.message,
+                cause = %panic.cause,
                 fix = "`doctor --offline DIR` prints the command. Fix the service, and start that build",
                 "service panicked"
             );

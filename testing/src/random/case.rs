@@ -3,6 +3,7 @@
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::strategy::Union;
+use quorate_machine::versions::CLUSTER_VERSION;
 use quorate_service::Millis;
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +20,8 @@ pub(super) struct Case {
     pub(super) seed: u64,
     /// The version of the service that the cluster has finalized at the start.
     pub(super) version: u32,
+    /// The cluster version. It is older only in a recording.
+    pub(super) cluster_version: u32,
     pub(super) steps: Vec<Step>,
 }
 
@@ -69,6 +72,7 @@ pub(super) fn cases(
     case.prop_map(move |(is_upgrade, steps)| Case {
         seed,
         version: version - u32::from(is_upgrade && version > 1),
+        cluster_version: CLUSTER_VERSION,
         steps,
     })
     .boxed()

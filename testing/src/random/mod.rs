@@ -3,7 +3,7 @@
 //! Each seed gives a case: the user's commands, mixed with what a cluster adds to them. The search plays
 //! all cases three times, so that each round can break other rules:
 //!
-//! 1. On one server. This finds panics, writes before a refusal, and broken invariants.
+//! 1. On one server. This finds panics, endless loops over the tables, and broken invariants.
 //! 2. On another server, a second later. A difference means that the service is not deterministic.
 //! 3. On a server that restarts. A difference now means that there is state outside the tables.
 //!

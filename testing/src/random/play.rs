@@ -4,15 +4,14 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_machine::delta::{
-    Command, DeltaResult, SESSION_SERVICE, SYSTEM_SERVICE, encode_entry_with_uptime,
-};
-use quorate_machine::panics::Halt;
+use quorate_machine::delta::{Command, DeltaResult, Header, SESSION_SERVICE, SYSTEM_SERVICE};
+use quorate_machine::panics::{Cause, Halt};
+use quorate_machine::versions::Versions;
 use quorate_machine::{
     QueryError, Registry, SessionCommand, SessionReply, SystemCommand, TTL_BOUNDS, script,
 };
 use quorate_service::tables::{MemRows, row_hash};
-use quorate_service::{Event, Millis, Position, Refusal, Service, codec};
+use quorate_service::{Event, Millis, Position, Refusal, Service, View, codec};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -128,7 +127,8 @@ struct Server<'a, S> {
 impl<'a, S: Service> Server<'a, S> {
     fn new(subject: &'a Subject<S>, case: &Case, restarts: Restarts) -> Self {
         let (service, registry) = subject.start();
-        let versions = at_version(&registry, S::NAME, case.version);
+        let versions =
+            Versions { cluster: case.cluster_version, ..at_version(&registry, S::NAME, case.version) };
         let replica = Replica::new(registry, &versions);
         let is_upgrading = case.version < S::VERSION;
         let mut lines = Vec::from_iter(is_upgrading.then(|| format!("VERSION {} {}", S::NAME, case.version)));
@@ -269,10 +269,10 @@ impl<'a, S: Service> Server<'a, S> {
     fn ask(&mut self, url: &str) -> Result<Value, Breach> {
         self.write(format!("GET {}/{url}", S::NAME));
         let (name, params) = url.split_once('?').unwrap_or((url, ""));
-        let answer = quiet::catch(|| self.replica.reader().query(S::NAME, name, params));
-        match answer.map_err(query_panicked)? {
+        match self.replica.reader().query(S::NAME, name, params) {
             Ok(json) => Ok(serde_json::from_slice(&json).unwrap_or_default()),
             Err(QueryError::Refused(refusal)) => Ok(json!({ "refusal": refusal.code })),
+            Err(ref error @ QueryError::Failed(ref cause)) => Err(failed(cause, error)),
             Err(error) => {
                 Err(Rule::Serializable.broken(format_args!("a server cannot answer the query: {error}")))
             }
@@ -297,10 +297,12 @@ impl<'a, S: Service> Server<'a, S> {
     }
 
     fn apply(&mut self, command: &Command) -> Result<DeltaResult, Breach> {
-        let entry = encode_entry_with_uptime(self.time, Some(self.uptime), std::slice::from_ref(command));
-        let result = apply(&mut self.replica, &entry);
+        let revision = self.replica.machine.revision();
+        let header = Header { time: self.time, uptime: Some(self.uptime), ..Header::default() };
+        let entry = self.replica.propose(header, std::slice::from_ref(command)).map_err(halted)?;
+        let result = apply(&mut self.replica, &entry)?;
         self.log.push(entry.to_vec());
-        result
+        self.replica.panic_after(revision).map_or(Ok(result), |panic| Err(failed(&panic.cause, &panic)))
     }
 
     /// Collects the events since the last call, and returns them as JSON.
@@ -320,10 +322,11 @@ impl<'a, S: Service> Server<'a, S> {
     /// Reads the deadlines, as a primary does after each entry, and checks the invariant.
     fn check(&mut self) -> Result<(), Breach> {
         let reader = self.replica.reader();
-        reader
-            .next_deadline()
-            .and(reader.next_uptime_deadline())
-            .map_err(|it| Rule::Serializable.broken(it))?;
+        if !self.is_upgrading {
+            let deadlines =
+                |view: &View<'_>| (self.service.next_deadline(view), self.service.next_uptime_deadline(view));
+            reader.view(S::NAME, deadlines).map_err(|it| Rule::Serializable.broken(it))?;
+        }
         let state =
             State { service: &*self.service, reader, events: &self.events, asking: RefCell::default() };
         let Err(panic) = quiet::catch(|| (self.subject.invariant)(&state)) else { return Ok(()) };
@@ -343,10 +346,22 @@ impl<'a, S: Service> Server<'a, S> {
 
 /// Applies an entry with one command.
 fn apply(replica: &mut Replica, entry: &[u8]) -> Result<DeltaResult, Breach> {
-    match replica.machine.apply_or_halt(&mut replica.rows, entry, &|| ()) {
-        Ok(mut outcomes) => Ok(outcomes.remove(0).result),
-        Err(Halt::Panic(panic)) => Err(Rule::NeverPanic.broken(quiet::with_place(&panic.to_string()))),
-        Err(Halt::Error(error)) => Err(Rule::Serializable.broken(error)),
+    let mut outcomes = replica.machine.apply_or_halt(&mut replica.rows, entry, &|| ()).map_err(halted)?;
+    Ok(outcomes.remove(0).result)
+}
+
+fn halted(halt: Halt) -> Breach {
+    match halt {
+        Halt::Panic(panic) => failed(&panic.cause, &panic),
+        Halt::Error(error) => Rule::Serializable.broken(error),
+    }
+}
+
+fn failed(cause: &Cause, detail: impl ToString) -> Breach {
+    match cause {
+        Cause::Panic(_) => Rule::NeverPanic.broken(quiet::with_place(&detail.to_string())),
+        Cause::Runaway => Rule::NeverPanic.broken(detail),
+        Cause::Undecodable { .. } => Rule::Serializable.broken(detail),
     }
 }
 

@@ -6,6 +6,7 @@ use std::fs;
 use std::path::Path;
 
 use quorate_machine::ErasedService;
+use quorate_machine::versions::VERSION_6;
 use quorate_service::Service;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -23,11 +24,18 @@ const CASES: usize = 16;
 #[derive(Serialize, Deserialize)]
 struct Line {
     seed: u64,
+    /// The cluster version at which the old build ran. Release 0.6.0 did not write it.
+    #[serde(default = "version_6")]
+    cluster_version: u32,
     step: Step,
     /// How the old build has decoded the step's command.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     command: Option<Value>,
     seen: Seen,
+}
+
+fn version_6() -> u32 {
+    VERSION_6
 }
 
 /// Plays the recordings in `dir`. Records the first of these `cases` if the user wants that.
@@ -68,12 +76,19 @@ fn record<S: Service>(subject: &Subject<S>, case: &Case) -> Result<String, Failu
     let case = Case {
         seed: case.seed,
         version: S::VERSION,
+        cluster_version: case.cluster_version,
         steps: case.steps.iter().filter(is_kept).cloned().collect(),
     };
     let trace = subject.play(&case, Restarts::Skip)?;
     let service = (subject.service)();
     let lines = case.steps.into_iter().zip(trace.seen).map(|(step, seen)| {
-        let line = Line { seed: case.seed, command: command_of(&service, &step), step, seen };
+        let line = Line {
+            seed: case.seed,
+            cluster_version: case.cluster_version,
+            command: command_of(&service, &step),
+            step,
+            seen,
+        };
         serde_json::to_string(&line).expect("a line is JSON") + "\n"
     });
     Ok(lines.collect())
@@ -90,7 +105,7 @@ fn read(file: &Path) -> Vec<Line> {
 
 /// Plays one recorded case, and returns its first difference. One that clients can see takes precedence.
 fn compare<S: Service>(subject: &Subject<S>, version: u32, lines: &[Line]) -> Option<Failure> {
-    let seed = lines.first()?.seed;
+    let Line { seed, cluster_version, .. } = *lines.first()?;
     let service = (subject.service)();
     if let Some(line) = lines.iter().find(|line| command_of(&service, &line.step) != line.command) {
         let [old, new] = [line.command.clone(), command_of(&service, &line.step)]
@@ -98,7 +113,8 @@ fn compare<S: Service>(subject: &Subject<S>, version: u32, lines: &[Line]) -> Op
         let detail = format!("the old build logs {old}, and this build reads that as {new}");
         return Some(Failure::new(seed, Rule::SameFormat.broken(detail), &[]));
     }
-    let case = Case { seed, version, steps: lines.iter().map(|line| line.step.clone()).collect() };
+    let case =
+        Case { seed, version, cluster_version, steps: lines.iter().map(|line| line.step.clone()).collect() };
     let trace = match subject.play(&case, Restarts::Skip) {
         Ok(trace) => trace,
         Err(failure) => return Some(failure),

@@ -47,6 +47,10 @@ pub(crate) struct Plan {
     /// Inject no fault, but do what operators do. No guard may then fire. Needs root
     #[arg(long, conflicts_with = "hard")]
     pub(crate) calm: bool,
+    /// Add a service in which one command in a hundred panics, loops or meets a changed row. QUORATE_BIN
+    /// must be the example `buggy`, which is the default then
+    #[arg(long, conflicts_with = "calm")]
+    pub(crate) buggy: bool,
     /// The servers' `disk-reserve`, such as 16MiB [default: their own default]
     #[arg(long, value_name = "BYTES")]
     pub(crate) disk_reserve: Option<String>,
@@ -187,13 +191,14 @@ impl Plan {
             Style::Hard => "--hard ",
             Style::Calm => "--calm ",
         };
+        let buggy = if self.buggy { "--buggy " } else { "" };
         let reserve =
             self.disk_reserve.as_ref().map_or(String::new(), |bytes| format!("--disk-reserve {bytes} "));
         let tight = self.tight_disk.map_or(String::new(), |mib| format!("--tight-disk {mib} "));
         let control = self.control.and_then(|control| control.to_possible_value());
         let control = control.map_or(String::new(), |value| format!("--control {} ", value.get_name()));
         format!(
-            "{new}{old}scripts/drill.sh {style}{control}{reserve}{tight}{length} --seed {seed} --nodes {nodes}{only}"
+            "{new}{old}scripts/drill.sh {style}{buggy}{control}{reserve}{tight}{length} --seed {seed} --nodes {nodes}{only}"
         )
     }
 }

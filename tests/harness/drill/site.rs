@@ -48,6 +48,8 @@ pub(crate) struct Site {
     pub(crate) ballast: Option<Ballast>,
     /// Those of the calm drill.
     pub(crate) calm: Option<Calm>,
+    /// Whether the program has the service `buggy`, whose calls may panic.
+    pub(crate) is_buggy: bool,
     upgrading: AtomicBool,
 }
 
@@ -78,6 +80,7 @@ impl Site {
             proxy_runs,
             ballast: None,
             calm: None,
+            is_buggy: plan.buggy,
             upgrading,
         }
     }

@@ -37,6 +37,8 @@ pub(crate) struct Config {
     pub(crate) redis: bool,
     /// Whether the servers have job queues, and clients use one.
     pub(crate) jobs: bool,
+    /// Whether the servers have a service with bugs, and so do dry runs.
+    pub(crate) buggy: bool,
     /// A light load and no faults, to measure the simulator's speed.
     pub(crate) quiet: bool,
     /// Whether empty servers found the cluster together, as with `--peers`.
@@ -70,6 +72,8 @@ impl Config {
             coordinates: seed.is_multiple_of(3),
             redis: seed % 5 == 3,
             jobs: seed.is_multiple_of(4),
+            // Never with locks or jobs. Their checkers note when the journal is called, and would count dry runs.
+            buggy: seed % 6 == 1,
             quiet: false,
             founds: false,
         }
@@ -92,6 +96,7 @@ impl Config {
             coordinates: false,
             redis: false,
             jobs: false,
+            buggy: false,
             quiet: true,
             founds: false,
         }
@@ -109,6 +114,7 @@ impl fmt::Display for Config {
         )?;
         f.write_str(if self.coordinates { ", with locks" } else { "" })?;
         f.write_str(if self.jobs { ", with jobs" } else { "" })?;
+        f.write_str(if self.buggy { ", with a buggy service" } else { "" })?;
         f.write_str(if self.redis { ", with Redis clients" } else { "" })
     }
 }

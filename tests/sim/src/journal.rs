@@ -76,6 +76,8 @@ pub(crate) enum Answer {
 
 impl Service for Journal {
     const NAME: &'static str = "journal";
+    // So most seeds propose as the stock program does.
+    const DRY_RUN: bool = false;
     type Command = Command;
     type Reply = Change;
     type Query = Query;

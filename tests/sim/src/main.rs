@@ -6,6 +6,7 @@
 
 mod agent;
 mod appends;
+mod buggy;
 mod checkers;
 mod clients;
 mod cluster;

@@ -21,6 +21,7 @@ use quorate_services::redis::Redis;
 use quorate_services::register::Register;
 use tokio::sync::Notify;
 
+use crate::buggy::{Buggy, IS_MENDED, SOWN_IN_ONE};
 use crate::cluster::{Cluster, DATA, HTTP_PORT, Machine, PEER_PORT, Provision, REDIS_PORT};
 use crate::http;
 use crate::journal::Journal;
@@ -159,6 +160,11 @@ fn configure(cluster: &Cluster, machine: &Machine, launch: Launch) -> Builder {
     if cluster.config.jobs {
         builder = builder.service(Jobs).service(Queues);
     }
+    if cluster.config.buggy && IS_MENDED.get() {
+        builder = builder.service(Buggy::<2> { has_own_bug: false });
+    } else if cluster.config.buggy {
+        builder = builder.service(Buggy::<1> { has_own_bug: machine.name() == "S2" });
+    }
     match launch.gfd {
         Some(url) => builder.detector(url),
         None => builder,
@@ -188,6 +194,8 @@ fn fail(machine: &Machine, error: &ServerError) -> i32 {
     trace!("the server ends: {error}");
     let is_explained = match error.failure_kind() {
         FailureKind::Other if matches!(machine.provision(), Provision::Copy { .. }) => true,
+        // It returns with the mended build.
+        FailureKind::Other if error.to_string().contains(SOWN_IN_ONE) => true,
         // No fault destroys the data of a majority.
         FailureKind::OnlyCopy => false,
         FailureKind::MustRejoin | FailureKind::Damaged | FailureKind::DirectoryLost => {

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use futures_util::future::OptionFuture;
+use futures_util::future::{Either, OptionFuture, ready};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader, RaftError};
 use quorate_machine as machine;
@@ -24,10 +24,12 @@ use quorate_machine::SystemCommand;
 use quorate_machine::delta::{
     self, Author, Command, DeltaResult, Header, MAX_DELTAS_PER_ENTRY, Outcome, SYSTEM_SERVICE,
 };
+use quorate_machine::panics::is_void;
 use quorate_service::codec;
-use quorate_storage::raft_types::{Deltas, NodeId, term_of};
+use quorate_storage::raft_types::{NodeId, term_of};
 use quorate_storage::state_machine::State;
 use tokio::sync::Mutex;
+use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::admission::Admission;
@@ -73,6 +75,8 @@ pub(crate) struct Proposer {
     /// One for each [`Ration`]. They take only commands that pass overload or a low disk.
     express: [Arc<Queue>; Ration::COUNT],
     turn: Arc<Mutex<()>>,
+    /// Held from the dry run of an entry until openraft has it, so that both see one order.
+    order: parking_lot::Mutex<()>,
 }
 
 impl Proposer {
@@ -94,8 +98,9 @@ impl Proposer {
             queue
         });
         let turn = Arc::default();
+        let order = parking_lot::Mutex::default();
         let proposer =
-            Self { core, lifecycle, state, lanes, clock, admission, capacity, queue, express, turn };
+            Self { core, lifecycle, state, lanes, clock, admission, capacity, queue, express, turn, order };
         (Arc::new(proposer), inboxes)
     }
 
@@ -367,11 +372,19 @@ impl Proposer {
                 && commands.clone().all(|it| it.service != delta::ACCESS_SERVICE)
         };
         let header = self.header(only_renews).await?;
-        let entry = delta::encode_entry_with(header, commands);
         let _in_flight = self.clock.uptime.begin_entry();
         sometimes::ENTRY.reach();
-        stages::end(Stage::Queue);
-        match self.core.raft.client_write(Deltas(entry)).await {
+        let (entry, write) = {
+            let _order = self.order.lock();
+            let entry = self.state.propose(header, commands).map_err(|e| self.lifecycle.broken(&e))?;
+            stages::end(Stage::Queue);
+            (entry.clone(), started(self.core.raft.client_write(entry)))
+        };
+        match write.await {
+            Ok(written) if is_void(&written.data.0) => {
+                let text = "the log has changed since the dry run of the command; retry";
+                Err(NodeError::not_applied(Code::NoPrimary, text).retry_after(20))
+            }
             Ok(written) => {
                 let committed = self.state.log().committed_at(written.log_id.index);
                 stages::end_at(Stage::Commit, committed.unwrap_or_else(Instant::now));
@@ -389,7 +402,10 @@ impl Proposer {
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(ForwardToLeader {
                 reason: ForwardReason::LeaseExpired | ForwardReason::LeadershipTransfer,
                 ..
-            }))) => Err(self.core.no_primary()),
+            }))) => {
+                self.state.withdraw(&entry);
+                Err(self.core.no_primary())
+            }
             // `ForwardToLeader` with another reason does not prove that the entry was not appended
             // before.
             Err(RaftError::APIError(
@@ -455,6 +471,16 @@ impl Proposer {
                 Err(NodeError::unknown(Code::Timeout, text))
             }
         }
+    }
+}
+
+/// Polls `future` once, so that a message that it sends is in its queue when this returns.
+fn started<F: Future>(future: F) -> impl Future<Output = F::Output> {
+    let mut future = Box::pin(future);
+    // A task that has used up its budget would otherwise yield before it sends.
+    match unconstrained(&mut future).now_or_never() {
+        Some(output) => Either::Left(ready(output)),
+        None => Either::Right(future),
     }
 }
 

@@ -19,6 +19,8 @@ enum Bug {
     PanicInApply,
     PanicInTick,
     PanicInQuery,
+    /// Version 2 mends the panic in `apply`.
+    PanicAtVersion1,
     WallClock,
     WallClockInSeconds,
     RandomNumber,
@@ -132,7 +134,7 @@ impl<const VERSION: u32> Sown<VERSION> {
             tables.put(&MISSES, &desk, &1);
         }
         let ticket = next.ok_or_else(|| Refusal::of("nobody_waits").with("desk", &desk))?;
-        if self.bug == Bug::PanicInApply {
+        if self.bug == Bug::PanicInApply || (self.bug == Bug::PanicAtVersion1 && context.version() == 1) {
             context.emit("display", &ticket.who.chars().next().expect("a name has an initial"));
         }
         tables.remove(&WAITING, &(desk.clone(), ticket.number));
@@ -229,6 +231,12 @@ fn a_panic_is_found_and_its_script_repeats_it() {
 }
 
 #[test]
+fn a_mended_build_may_keep_the_panic_for_the_old_version() {
+    find(test_of::<1>(Bug::PanicAtVersion1), Rule::NeverPanic, 2);
+    test_of::<2>(Bug::PanicAtVersion1).run();
+}
+
+#[test]
 fn a_query_that_panics_in_the_invariant_is_no_broken_invariant() {
     let test = test_of::<1>(Bug::PanicInQuery)
         .queries(Just(0).prop_map(|number| Query::Show { desk: String::new(), number }))
@@ -259,8 +267,13 @@ fn state_outside_the_tables_is_found() {
 }
 
 #[test]
-fn a_write_before_a_refusal_is_found() {
-    find(test_of::<1>(Bug::WriteBeforeRefusal), Rule::RefuseBeforeWriting, 1);
+fn a_write_before_a_refusal_is_discarded_but_not_in_a_recording_of_cluster_version_6() {
+    let test = || {
+        test_of::<1>(Bug::WriteBeforeRefusal)
+            .invariant(|state| assert_eq!(state.view(|view| view.get(&MISSES, &"visa".to_owned())), None))
+    };
+    test().run();
+    assert_eq!(test().recordings(RECORDINGS).search().unwrap_err().rule, Rule::Invariant);
 }
 
 #[test]

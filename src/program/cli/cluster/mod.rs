@@ -137,6 +137,10 @@ enum ClusterAction {
     #[command(after_help = "Example:\n  quorate cluster audit\n\n\
                       Only secured clusters keep an audit log.")]
     Audit,
+    /// Print the calls of your own services that have panicked, as lines for a golden script
+    #[command(after_help = "Example:\n  quorate cluster panics\n\n\
+                      It prints the last failed call of each callback, until a new version of the service is finalized.")]
+    Panics,
     /// List or close client sessions
     #[command(subcommand, after_help = "Example:\n  quorate cluster sessions list")]
     Sessions(SessionsAction),
@@ -416,6 +420,10 @@ async fn perform(client: &Client, action: &ClusterAction, node: Option<&Path>) -
         }
         ClusterAction::Log { from, limit, .. } => log::read(client, *from, limit.unwrap_or(log::LIMIT)).await,
         ClusterAction::Events { limit, .. } => events::read(client, *limit).await,
+        ClusterAction::Panics => {
+            let reply = client.panics().await?;
+            Ok(Printed::new(status::render_panics(&reply), reply.body))
+        }
         ClusterAction::Audit => {
             let reply = client.audit().await?;
             Ok(Printed::new(status::render_audit(&reply), reply.body))

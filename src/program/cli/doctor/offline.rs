@@ -72,10 +72,8 @@ pub(super) async fn findings(dirs: &[PathBuf], registry: &Registry) -> Result<Ve
 fn panicked(panics: &[(&str, Panic)]) -> Option<Finding> {
     let evidence = panics.iter().map(|(dir, panic)| format!("{dir}: {panic}"));
     let mut found = finding::SERVICE_PANICKED.given(evidence)?;
-    let (_, Panic { time, request, .. }) = panics.first()?;
-    let request =
-        request.as_ref().map_or("# Scripts cannot express this command.".to_owned(), |it| format!("> {it}"));
+    let (_, first) = panics.first()?;
     // Not in `commands`, which are for a shell.
-    found.fix += &format!("\n> TIME {time}\n{request}");
+    found.fix += &format!("\n{}", first.script);
     Some(found)
 }

@@ -28,6 +28,9 @@ pub(super) async fn restores(site: &Site, loads: &Loads) -> Result<(), String> {
     if site.has_archive().await {
         moments(site, loads).await?;
     }
+    if site.is_buggy {
+        mended_build_replays(site).await?;
+    }
 
     let mut restored = Cluster::new(Setup { secured: true, ..Setup::bare(1) }).await;
     let mut restore = restored.server("S1").command(&["cluster", "restore"]);
@@ -38,6 +41,18 @@ pub(super) async fn restores(site: &Site, loads: &Loads) -> Result<(), String> {
     let origin = restored.own_status("S1").await?.predecessor.ok_or("the new cluster has no predecessor")?;
     site.timeline.say(format_args!("restored the backup of revision {}", origin.revision));
     loads.verify_restored(&restored.client().build().expect("a client"), origin.revision).await
+}
+
+/// The mended build reaches the archive's hashes from each backup that is left.
+async fn mended_build_replays(site: &Site) -> Result<(), String> {
+    let mut verify = cli::quorate_command();
+    verify.args(["backup", "verify"]).arg(&site.backups).env("MENDED", "1");
+    let verified = cli::run_within(10 * READ_LIMIT, verify).await.ok()?;
+    site.timeline.say(format_args!("the mended build says: {}", verified.text().trim()));
+    let panics = site.must("cluster panics").await.stdout;
+    let count = panics.lines().find(|line| line.contains("in apply")).ok_or("no command has panicked")?;
+    site.timeline.say(count.trim_start_matches("# "));
+    Ok(())
 }
 
 async fn moments(site: &Site, loads: &Loads) -> Result<(), String> {

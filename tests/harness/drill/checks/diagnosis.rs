@@ -48,7 +48,8 @@ impl Sight {
         let found = serde_json::from_str(&run.stdout)
             .ok()
             .filter(|it: &Findings| it.findings.is_empty() == (run.code == 0));
-        let findings = found.ok_or(format!("the doctor fails on {observer}: {}", run.text()))?.findings;
+        let mut findings = found.ok_or(format!("the doctor fails on {observer}: {}", run.text()))?.findings;
+        findings.retain(|finding| !(site.is_buggy && finding.code == "skipped_calls"));
         let scrapes = join_all(site.reachable().into_iter().map(async |name| {
             let url = site.cluster.url(&name) + METRICS;
             Some((name, site.http().ok(&url).await.ok()?))

@@ -20,12 +20,19 @@ impl Logs {
             for line in site.cluster.server(&name).log().lines().skip(*read) {
                 let gives_way = site.calm.is_some() && line.contains("stepping down");
                 let rule = broken_rule(line, &troubles).or(gives_way.then_some("needless hand-over"));
-                found.extend(rule.map(|rule| (rule, format!("{name}: {line}"))));
+                if !(site.is_buggy && rule == Some("panic") && is_contained(line)) {
+                    found.extend(rule.map(|rule| (rule, format!("{name}: {line}"))));
+                }
                 *read += 1;
             }
         }
         found
     }
+}
+
+/// Whether the line is about a panic of the service `buggy` that has stopped no server.
+fn is_contained(line: &str) -> bool {
+    line.contains("call skipped") || (line.contains("a sown bug") && !line.contains("service panicked"))
 }
 
 pub(super) fn broken_rule(line: &str, troubles: &[Trouble]) -> Option<&'static str> {

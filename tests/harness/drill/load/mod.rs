@@ -5,6 +5,7 @@
 
 mod actor;
 mod adds;
+mod bugs;
 mod completions;
 mod holders;
 mod keys;
@@ -88,6 +89,9 @@ const NEWER_LOADS: &[Load] = &[
     ("holder-typescript", &["locks", "jobs"], Proxied, |actor| Box::pin(holders::driven(actor))),
 ];
 
+/// Only with `--buggy`. An upgrade adds its service.
+const BUGS: Load = (bugs::NAME, &[bugs::NAME], Direct, |actor| Box::pin(bugs::run(actor)));
+
 pub(crate) struct Loads {
     shared: Arc<Shared>,
     names: BTreeSet<&'static str>,
@@ -135,6 +139,9 @@ impl Loads {
         let Some(loads) = self.postponed.take_if(|_| !site.is_upgrading()) else { return };
         for load in loads {
             self.add(site, load, driver::missing(load.0.trim_start_matches(holders::PREFIX)).await).await;
+        }
+        if site.is_buggy {
+            self.add(site, &BUGS, None::<&str>).await;
         }
     }
 

@@ -3,7 +3,7 @@
 //! `mix` says what they do in this seed. `load` starts the writes and reads, which `recorder` sends
 //! through the Rust client. `repeater` repeats writes on purpose, and `watcher` follows the events.
 //! `auditor` reads from the servers that lag behind. `atomic` puts writes into atomic batches. In some
-//! seeds, the clients of `coordination`, `jobs` or `redis` run beside them.
+//! seeds, the clients of `coordination`, `jobs`, `redis` or `pokers` run beside them.
 
 mod atomic;
 mod auditor;
@@ -11,6 +11,7 @@ mod coordination;
 mod jobs;
 mod load;
 mod mix;
+mod pokers;
 mod recorder;
 mod redis;
 mod repeater;
@@ -33,6 +34,7 @@ use tokio::time::{Instant, sleep};
 use self::coordination::Coordination;
 use self::jobs::JobClients;
 use self::mix::Mix;
+use self::pokers::Pokers;
 use self::recorder::Recorder;
 use self::redis::RedisClients;
 use crate::checkers::{self, Observer};
@@ -60,6 +62,7 @@ pub(crate) struct Clients {
     coordination: Option<Rc<Coordination>>,
     jobs: Option<Rc<JobClients>>,
     redis: Option<Rc<RedisClients>>,
+    pokers: Option<Rc<Pokers>>,
 }
 
 impl Clients {
@@ -82,6 +85,7 @@ impl Clients {
                 .then(|| Coordination::new(cluster, Rc::clone(&recorder))),
             jobs: cluster.config.jobs.then(|| JobClients::new(cluster, Rc::clone(&recorder))),
             redis: cluster.config.redis.then(|| RedisClients::new(cluster)),
+            pokers: cluster.config.buggy.then(|| Pokers::new(cluster)),
             recorder,
             observer: Observer::start(cluster),
             load: Cell::default(),
@@ -98,6 +102,7 @@ impl Clients {
         self.coordination.iter().for_each(Coordination::start);
         self.jobs.iter().for_each(JobClients::start);
         self.redis.iter().for_each(RedisClients::start);
+        self.pokers.iter().for_each(Pokers::start);
     }
 
     /// Returns when any server has acknowledged a new write. It has no time limit.
@@ -119,6 +124,9 @@ impl Clients {
 
     /// Stops the clients, and checks their history. All faults must have ended.
     pub(crate) async fn finish(self) -> Result<(), Broken> {
+        if let Some(pokers) = &self.pokers {
+            pokers.finish().await?;
+        }
         self.load.get().into_iter().for_each(Process::kill);
         if let Some(coordination) = &self.coordination {
             coordination.stop().await?;

@@ -24,7 +24,7 @@ pub(crate) use self::random::{Rng, pick, rng};
 pub(crate) use self::system::cpu_time;
 pub(crate) use self::time::{now, stamp};
 pub(crate) use self::trace::{print_trace, trace};
-pub(crate) use self::verdict::{Broken, broken, fail, fail_on_panic};
+pub(crate) use self::verdict::{Broken, SOWN, broken, fail, fail_on_panic};
 
 /// Makes this thread the world of `seed`. It must be a new thread, on which no library has drawn
 /// random numbers yet. `timing` varies only the network and the randomness of the processes.

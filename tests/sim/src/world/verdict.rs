@@ -12,6 +12,9 @@ use super::trace::trace;
 /// panic does the same.
 const WRONG_ASSERTION: &str = "read_log_entries received reversed range";
 
+/// The message of the panics that a simulated user's service has on purpose.
+pub(crate) const SOWN: &str = "a sown bug";
+
 thread_local! {
     static BROKEN: OnceCell<Broken> = const { OnceCell::new() };
 }
@@ -41,14 +44,14 @@ pub(crate) fn broken() -> Option<Broken> {
     BROKEN.with(|first| first.get().cloned())
 }
 
-/// Lets every panic fail the run, also one that tokio or the product catches.
+/// Lets every panic fail the run, also one that tokio or the product catches, unless it is [`SOWN`].
 pub(crate) fn fail_on_panic() {
     std::panic::set_hook(Box::new(|panic| {
         let process =
             Process::try_current().map_or("the simulator".to_owned(), |process| process.to_string());
         let place = panic.location().map(ToString::to_string).unwrap_or_default();
         let message = panic.payload_as_str().unwrap_or("no message");
-        if message.contains(WRONG_ASSERTION) {
+        if message.contains(WRONG_ASSERTION) || message.starts_with(SOWN) {
             return trace!("ignored: {message}");
         }
         fail(Broken::new("assertion", format!("{message} ({process} at {place})")));
