@@ -31,6 +31,8 @@ pub struct LastPanic {
     /// The callback, and its count.
     #[serde(flatten)]
     pub of: PanicCount,
+    /// What was running, such as `the command take`.
+    pub during: String,
     /// The revision at which the servers have skipped the call.
     pub revision: u64,
     /// The first 512 bytes of the panic's message, or why else the call has failed.

@@ -103,7 +103,7 @@ pub mod code {
     pub const OVERLOADED: &str = "overloaded";
     /// 500: an internal error of the server.
     pub const FAILED: &str = "failed";
-    /// 500: a query, a hook or the decoder of a command has panicked. A retry would panic too.
+    /// 500: a service or a hook has panicked. A retry would panic too.
     pub const PANICKED: &str = "panicked";
     /// 503: no primary is known.
     pub const NO_PRIMARY: &str = "no_primary";

@@ -24,6 +24,7 @@ use crate::manager::{Hello, ManagerStatus};
 use crate::membership::{Members, MembersChange, Transfer};
 use crate::nodes::{Nodes, Publish};
 use crate::overview::{Memory, Overview};
+use crate::panics::Panics;
 use crate::problem::{Problem, code};
 use crate::service::Stamped;
 use crate::session::{CloseSessions, Open, Session, SessionPage, SessionsClosed};
@@ -161,6 +162,7 @@ fn check_response(exchange: &Exchange<'_>) {
         }
         (JSON, _, ["cluster", "sessions"]) => unchanged::<SessionsClosed>(body),
         (JSON, _, ["cluster", "authority"]) => unchanged::<AuthorityChanged>(body),
+        (JSON, _, ["cluster", "panics"]) => unchanged::<Panics>(body),
         (JSON, _, ["cluster", "audit"]) => unchanged::<Audit>(body),
         (JSON, _, ["cluster", "version" | "finalize"]) => unchanged::<ClusterVersion>(body),
         (JSON, _, ["cluster", "backups"]) if exchange.request.starts_with("GET") => {

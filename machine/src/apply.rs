@@ -13,8 +13,9 @@ use super::access::{self, AccessCommand};
 use super::bounds::Bounds;
 use super::budget::{self, Budget};
 use super::limits::Call;
+use super::marks::{self, Callback};
 use super::meter::{Meter, MeteredRows, Usage};
-use super::panics::{self, Callback};
+use super::panics;
 use super::replies::{self, Admission};
 use super::sessions::{self, SessionCommand, SessionReply};
 use super::system::{self, SystemCommand, SystemReply};
@@ -143,7 +144,7 @@ impl Machine {
                 self.apply_delta(rows, &delta, service.target, service.seed, step)?
             });
             if self.guard.has_skipped() {
-                self.record_skipped(rows, &delta)?;
+                self.record_skipped(rows, Some(&delta))?;
             }
         }
         self.close_session(rows)?;
@@ -363,6 +364,9 @@ impl Machine {
                     | SessionCommand::OpenShared { .. }
                     | SessionCommand::KeepAlive { .. } => None,
                 };
+                if closed.is_some() && self.guard.postpones_session_ends() {
+                    return Ok(DeltaResult::Refused(budget::refusal().into()));
+                }
                 let sender = self.sender(rows, delta.author.principal)?;
                 let mut tables = Tables::new(rows, &self.scratch, sessions::NAMESPACE);
                 let result = sessions::apply(&mut tables, command, sender, self.clocks, self.id_base);
@@ -403,7 +407,9 @@ impl Machine {
                     self.data_hash = hash.map(|hash| (number, hash));
                 }
                 if changes_copies {
+                    let old = self.versions.clone();
                     self.read_system(rows)?;
+                    self.forget_mended(rows, &old)?;
                     self.check_build()?;
                     self.follow_size_limit(rows)?;
                 }
@@ -462,10 +468,14 @@ impl Machine {
 
     /// Whether the entry has no room for this call.
     #[inline]
-    fn postpones(&self, call: &Call<'_>) -> bool {
-        self.budget.postpones(call.spender())
+    fn postpones(&mut self, call: &Call<'_>) -> bool {
+        let has_spent_too_much = self.budget.postpones(call.spender());
+        if has_spent_too_much && self.versions.cluster >= VERSION_7 {
+            self.budget.postpone_all_of(call.sender());
+        }
+        has_spent_too_much
+            || self.budget.postpones_all_of(call.sender())
             || self.meter.postpones(call.sender())
-            || self.guard.postpones(call.place)
     }
 
     /// Runs a command that is not part of an atomic batch, if the entry has room for it.
@@ -551,9 +561,16 @@ impl Machine {
     }
 
     fn tick(&mut self, rows: &mut dyn Rows) -> Result<(), ApplyError> {
-        let ended = self.change(rows, sessions::NAMESPACE, |tables| sessions::tick(tables, self.uptime()))?;
-        for session in ended {
-            self.session_ended(rows, session)?;
+        let uptime = self.uptime();
+        for due @ (_, session) in
+            self.change(rows, sessions::NAMESPACE, |tables| sessions::due(tables, uptime))?
+        {
+            if self.guard.postpones_session_ends() {
+                break;
+            }
+            if self.change(rows, sessions::NAMESPACE, |tables| sessions::expire(tables, due, uptime))? {
+                self.session_ended(rows, session)?;
+            }
         }
         if self.permissions != 0 {
             let at = self.access_at(0);
@@ -605,7 +622,7 @@ fn refusal_text(key: &str) -> Option<&'static str> {
         fence::refusal_text,
         enclosed::refusal_text,
         idempotency::refusal_text,
-        panics::refusal_text,
+        marks::refusal_text,
     ]
     .into_iter()
     .find_map(|text| text(key))

@@ -5,12 +5,15 @@
 //!
 //! Invariants:
 //! - After one command of a spender is postponed, so are all its later ones in that entry. Sending
-//!   them again therefore keeps their order.
-//! - The first command of a spender in an entry always runs, whatever others have spent.
+//!   them again therefore keeps their order. From cluster version 7, that includes the sender's commands for
+//!   other services.
+//! - The first command of a spender in an entry does not wait for what others have spent.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_service::{POSTPONED, Refusal};
+
+use crate::meter::Sender;
 
 /// What all commands of an entry may spend, in bytes.
 const ENTRY_BYTES: usize = 8 << 20;
@@ -27,6 +30,8 @@ pub(super) type Spender = (usize, u64);
 pub(super) struct Budget {
     total: usize,
     spent: BTreeMap<Spender, usize>,
+    /// The senders that have a postponed command.
+    waiting: BTreeSet<Sender>,
     /// The number of sessions that have ended with their tokens.
     pub(super) orphans: usize,
 }
@@ -37,6 +42,16 @@ impl Budget {
             self.total += bytes;
             *self.spent.entry(spender).or_default() += bytes;
         }
+    }
+
+    /// Makes the sender's further commands wait for a later entry.
+    pub(super) fn postpone_all_of(&mut self, sender: Sender) {
+        self.waiting.insert(sender);
+    }
+
+    #[inline]
+    pub(super) fn postpones_all_of(&self, sender: Sender) -> bool {
+        self.waiting.contains(&sender)
     }
 
     pub(super) fn total(&self) -> usize {

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::KeyClock;
 use crate::bounds::{Bounds, Room};
-use crate::panics::Marks;
+use crate::marks::Marks;
 
 /// Maximum number of deltas in a log entry.
 pub const MAX_DELTAS_PER_ENTRY: usize = 4096;
@@ -576,7 +576,7 @@ mod tests {
 
     #[test]
     fn the_encoding_of_a_dry_run_is_pinned_and_survives_shortening() {
-        use crate::panics::{Cause, Mark};
+        use crate::marks::{Cause, Mark};
         let undecodable = Cause::Undecodable { table: "t".to_owned(), message: "m".to_owned() };
         let causes = [Cause::Panic("p".to_owned()), Cause::Runaway, undecodable];
         let failed = causes.into_iter().zip(4..).map(|(cause, call)| Mark { call, cause }).collect();

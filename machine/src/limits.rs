@@ -13,7 +13,7 @@ use crate::bounds::{ROW_OVERHEAD, is_nearly_full, memory_reserve};
 use crate::budget::Spender;
 use crate::delta::DeltaResult;
 use crate::fence::LOCKS_SERVICE;
-use crate::panics::{Callback, Running};
+use crate::marks::{Callback, Running};
 use crate::sessions::{self, MAX_SESSIONS, Sender};
 use crate::state_size::{self, Count, Growth, Overdraft};
 use crate::versions::{VERSION_3, VERSION_4, VERSION_5, VERSION_7};
@@ -314,6 +314,9 @@ impl Machine {
         }
         self.settle_sessions(rows)?;
         for session in Vec::from_iter(self.owners.orphans().take(ORPHANS_PER_ENTRY - self.budget.orphans)) {
+            if self.guard.postpones_session_ends() {
+                break;
+            }
             self.budget.orphans += 1;
             if self.change(rows, sessions::NAMESPACE, |tables| sessions::end_orphan(tables, session))? {
                 self.session_ended(rows, session)?;

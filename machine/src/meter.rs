@@ -120,6 +120,15 @@ impl Rows for MeteredRows<'_> {
         self.rows.scan(from, to, each)
     }
 
+    fn scan_past_removed(
+        &self,
+        from: Bound<&[u8]>,
+        to: Bound<&[u8]>,
+        each: &mut EachRow<'_>,
+    ) -> io::Result<u64> {
+        self.rows.scan_past_removed(from, to, each)
+    }
+
     fn put(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
         self.written += ROW_BYTES + key.len() + value.len();
         self.rows.put(key, value)

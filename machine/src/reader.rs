@@ -8,7 +8,8 @@ use quorate_service::tables::{Basis, Damage, PrimaryClocks, Rows, Scratch, View}
 use quorate_service::{Context, Event, Lookup, Millis, Position, QueryContext, Refusal, Waits};
 
 use super::access::{self, Act, Authority, JoinToken, Principal};
-use super::panics::{CallError, Callback, Cause, MAX_QUERY_WORK, contain};
+use super::contain::{CallError, MAX_WORK, contain, work_limit};
+use super::marks::{Callback, Cause};
 use super::provenance::Provenance;
 use super::registry::BadRequest;
 use super::session_row::Session;
@@ -425,17 +426,19 @@ impl<'a> Reader<'a> {
     }
 
     /// Like [`Self::view_at`], for code of the `service` that may have a bug.
-    fn read_service<R>(
+    pub(super) fn read_service<R>(
         &self,
         service: &dyn ErasedService,
         primary: PrimaryClocks,
         read: impl FnOnce(&View<'_>) -> R,
     ) -> Result<(R, Waits), CallError> {
         let limited = |view: &View<'_>| {
-            if service.has_dry_run() {
-                view.limit_work(MAX_QUERY_WORK);
+            if !service.is_built_in() {
+                view.limit_work(work_limit(service, MAX_WORK));
             }
-            read(view)
+            let result = read(view);
+            view.resume_failure();
+            result
         };
         contain(service, || self.view_at(service.name(), primary, limited))
     }

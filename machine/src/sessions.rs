@@ -359,28 +359,30 @@ pub(super) fn next_deadline(tables: &View<'_>) -> Option<Millis> {
     first
 }
 
-/// Expires the sessions that are due at `uptime`, and returns their numbers.
-pub(super) fn tick(tables: &mut Tables<'_>, uptime: Millis) -> Vec<u64> {
-    let (mut due, mut ended) = (Vec::new(), Vec::new());
+/// The sessions that a tick at `uptime` looks at, each after its deadline.
+pub(super) fn due(tables: &Tables<'_>, uptime: Millis) -> Vec<(Millis, u64)> {
+    let mut due = Vec::new();
     let last = (uptime, u64::MAX);
     tables.range(&DEADLINES, (Bound::Unbounded, Bound::Included(&last)), |key, ()| {
         due.push(key);
         if due.len() < EXPIRIES_PER_TICK { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     });
-    for key @ (_, id) in due {
-        tables.remove(&DEADLINES, &key);
-        let Some(mut session) = Session::read(tables, id) else {
-            tables.check(false, "every deadline has a session");
-            continue;
-        };
-        session.deadline = session.last_used_uptime.saturating_add(session.ttl_ms);
-        if session.deadline <= uptime {
-            end(tables, id, session);
-            ended.push(id);
-        } else {
-            tables.put(&DEADLINES, &(session.deadline, id), &());
-            session.write(tables, id);
-        }
+    due
+}
+
+/// Ends a session that is [`due`], and returns true. One that was used meanwhile gets a new deadline.
+pub(super) fn expire(tables: &mut Tables<'_>, key @ (_, id): (Millis, u64), uptime: Millis) -> bool {
+    tables.remove(&DEADLINES, &key);
+    let Some(mut session) = Session::read(tables, id) else {
+        tables.check(false, "every deadline has a session");
+        return false;
+    };
+    session.deadline = session.last_used_uptime.saturating_add(session.ttl_ms);
+    if session.deadline <= uptime {
+        end(tables, id, session);
+        return true;
     }
-    ended
+    tables.put(&DEADLINES, &(session.deadline, id), &());
+    session.write(tables, id);
+    false
 }

@@ -9,7 +9,7 @@
 use quorate_service::Millis;
 use quorate_service::tables::Rows;
 
-use crate::panics::Callback;
+use crate::marks::Callback;
 use crate::provenance::{self, Fork, ManualFork, Replaced, Role};
 use crate::system::Predecessor;
 use crate::versions::VERSION_7;
@@ -77,8 +77,6 @@ impl Machine {
         now: Millis,
     ) -> Result<u64, ApplyError> {
         self.check_build()?;
-        // The marks of the last entry say nothing about the calls below.
-        self.guard.begin(Vec::new());
         let Succession { predecessor: cluster_id, keep_tokens, keep_schedule } = succession;
         if let Some(replaced) = &mut replaced {
             replaced.clusters.extend(cluster_id.iter().chain(fork.map(|fork| &fork.original)).cloned());
@@ -125,9 +123,8 @@ impl Machine {
         }
         let at = self.access_at(0);
         self.change_access(rows, |tables| access::end_tokens(tables, keep_tokens, &at))?;
-        for session in self.change(rows, sessions::NAMESPACE, sessions::end_all)? {
-            self.session_ended(rows, session)?;
-        }
+        let ended = self.change(rows, sessions::NAMESPACE, sessions::end_all)?;
+        self.end_sessions_of_predecessor(rows, ended)?;
         self.skipped_ids = gap;
         self.each_service(rows, 0, Callback::Restored)?;
         if fork.is_some_and(|fork| fork.role == Role::Clone) {

@@ -8,7 +8,7 @@ use quorate_service::{Millis, Refusal};
 use serde::{Deserialize, Serialize};
 
 use super::versions::Versions;
-use super::{absences, archive, backups, checkpoints, detectors, panics, removals, settings, slew};
+use super::{absences, archive, backups, checkpoints, detectors, removals, settings, slew};
 
 /// The namespace of the system's tables.
 pub(super) const NAMESPACE: &str = crate::delta::SYSTEM_SERVICE;
@@ -174,15 +174,13 @@ pub(super) fn apply(tables: &mut Tables<'_>, command: SystemCommand, at: At) -> 
             apply(tables, SystemCommand::Finalize(versions), at)
         }
         SystemCommand::Finalize(versions) => {
-            let old = Versions::read(tables);
-            let lost = old.beyond(&versions);
+            let lost = Versions::read(tables).beyond(&versions);
             if !lost.is_empty() {
                 let detail =
                     format!("versions cannot be lowered: the cluster already uses {}", lost.join(", "));
                 return Err(Refusal::new("downgrade", detail));
             }
             versions.write(tables);
-            panics::forget_mended(tables, &old, &versions);
             if archive::end(tables).is_some() {
                 // So a restore to a later moment replays no entry of the old version.
                 backups::make_due(tables);

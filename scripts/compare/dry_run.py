@@ -1,6 +1,6 @@
 """Measures the price of the dry run: python3 -B scripts/compare/dry_run.py OLD NEW
 
-Both are builds of benches/own-service. They take turns on fresh clusters, and get the same load from NEW.
+Both are builds of benches/own-service. They take turns on fresh clusters, and get the same load from OLD.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ def main() -> None:
         ratios = []
         for number in range(ROUNDS):
             order = (flags.old, flags.new) if number % 2 else (flags.new, flags.old)
-            rates = {program: rate(program, flags.new, clients, links if is_distant else None) for program in order}
+            rates = {program: rate(program, flags.old, clients, links if is_distant else None) for program in order}
             ratios.append(rates[flags.new] / rates[flags.old])
         place = "20 ms apart" if is_distant else "on one machine"
         print(f"{clients} in flight, {place}: {statistics.median(ratios):.2f}x ({min(ratios):.2f} to {max(ratios):.2f})")

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate_api::checkup::{Checkup, IdempotencyShare, Link, Report};
+use quorate_api::panics::PanicCount;
 use quorate_cluster::node::{MemoryUse, Node};
 use quorate_cluster::open_files::Budget;
 use quorate_machine::Reader;
@@ -71,13 +72,18 @@ pub(crate) async fn report(
     report.data_memory_limit_bytes = memory.limit.into_iter().chain(memory.own_limit).min();
     report.idempotency_keys = pipeline.look(|reader| fullest_key_share(reader, memory))?;
     report.shared_names = pipeline.shared_names().await?;
-    let panics = pipeline.look(|reader| reader.panics())?;
-    let recent = panics.iter().filter(|record| node.wall() < record.time + PANIC_IS_RECENT_MS);
-    report.panics = recent.map(count_of).collect();
+    report.panics = recent_panics(pipeline)?;
     if let Some(damage) = &*node.state().damage().borrow() {
         report.checkup.disk_error = Some(damage.clone());
     }
     Ok(report)
+}
+
+/// The callbacks of users' services that have failed lately.
+pub(crate) fn recent_panics(pipeline: &Pipeline) -> Result<Vec<PanicCount>, RequestError> {
+    let now = pipeline.node().wall();
+    let records = pipeline.look(|reader| reader.panics())?;
+    Ok(records.iter().filter(|record| now < record.time + PANIC_IS_RECENT_MS).map(count_of).collect())
 }
 
 fn fullest_key_share(reader: &Reader<'_>, memory: MemoryUse) -> Result<Option<IdempotencyShare>, Damage> {

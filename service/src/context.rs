@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use serde::Serialize;
 
 use crate::events::{BLOCK_BYTES, Emitted};
-use crate::tables::Runaway;
+use crate::runaway::Runaway;
 
 /// The first cluster version in which events may be packed.
 const PACKS_SINCE: u32 = 3;
@@ -43,6 +43,7 @@ pub struct Context<'a> {
     max_written: usize,
     /// See [`Self::limit_events`].
     max_blocks: usize,
+    has_too_many_events: bool,
     extra_ids: u64,
     skipped_ids: u64,
     is_atomic: bool,
@@ -71,6 +72,7 @@ impl<'a> Context<'a> {
             allowed_growth: 0,
             max_written: usize::MAX,
             max_blocks: usize::MAX,
+            has_too_many_events: false,
             extra_ids: 0,
             skipped_ids: 0,
             is_atomic: false,
@@ -238,13 +240,20 @@ impl<'a> Context<'a> {
         self.max_blocks = self.emitted.blocks() + 1 + bytes as usize / BLOCK_BYTES;
     }
 
+    /// Unwinds if the call has exceeded [`Self::limit_events`], also if the service has caught that before.
+    #[doc(hidden)]
+    pub fn resume_failure(&self) {
+        if self.has_too_many_events && !std::thread::panicking() {
+            Runaway::unwind();
+        }
+    }
+
     /// Publishes `event` on `topic`. Watches receive events in order. Control characters in the
     /// topic are replaced by spaces.
     pub fn emit(&mut self, topic: impl AsRef<str>, event: &impl Serialize) {
         self.emitted.push(self.at.revision, self.service, &printable(topic.as_ref()), event);
-        if self.emitted.blocks() > self.max_blocks {
-            Runaway::unwind();
-        }
+        self.has_too_many_events |= self.emitted.blocks() > self.max_blocks;
+        self.resume_failure();
     }
 
     /// Like [`Self::emit`], but faster: the event is stored in binary. Watches get the same JSON if it

@@ -12,6 +12,7 @@ mod needs;
 #[doc(hidden)]
 pub mod principals;
 mod refusal;
+mod runaway;
 mod schemas;
 mod service;
 pub mod tables;
@@ -24,6 +25,8 @@ pub use self::needs::Names;
 #[doc(hidden)]
 pub use self::needs::{Level, Need};
 pub use self::refusal::{Reason, Refusal};
+#[doc(hidden)]
+pub use self::runaway::Runaway;
 pub use self::schemas::Schemas;
 pub use self::service::{Lookup, Service};
 #[doc(hidden)]

@@ -117,8 +117,12 @@ impl Replicas {
     /// If the replicas differ.
     pub fn restore(&mut self, now: Millis) {
         self.reopen();
+        let revision = self.reader().revision();
         for Replica { machine, rows } in [&mut self.first, &mut self.second] {
             machine.succeed(rows, Succession::default(), now).expect("rows can be read");
+        }
+        if let Some(panic) = self.first.panic_after(revision) {
+            panic!("{panic}");
         }
         self.outage = 0;
         self.reopen();

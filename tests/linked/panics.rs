@@ -90,6 +90,8 @@ async fn no_bug_stops_a_server_and_a_rolling_upgrade_mends_it() {
         .expect(1)
         .says("[skipped_calls]")
         .says("service buggy, callback apply: 3 skipped");
+    let overview = cluster.http.ok(&(cluster.url("S1") + "/v1/cluster/overview")).await.expect("an overview");
+    assert!(overview.contains("service buggy, callback apply: 3 skipped"), "{overview}");
     let metrics = cluster.http.ok(&(cluster.url("S1") + "/metrics")).await.expect("metrics");
     assert!(
         metrics.contains("quorate_service_panics_total{service=\"buggy\",callback=\"apply\"} 3\n"),

@@ -1,7 +1,8 @@
 //! Applies the commands in an [`Envelope`]. An atomic batch runs on a draft of the rows.
 //!
 //! Invariants:
-//! - A refused atomic batch leaves the rows, the events and the machine's copies of rows unchanged.
+//! - A refused atomic batch leaves the rows, the events and the machine's copies of rows unchanged. The
+//!   exception is a single command whose service keeps the changes of its refusals.
 //! - The commands of a batch share a revision, but each has its own `Context::new_id`.
 
 use quorate_service::tables::Rows;
@@ -21,8 +22,10 @@ const MAX_ROWS: usize = 32_768;
 /// an entry, it cannot postpone its later commands.
 const MAX_BYTES: usize = 4 << 20;
 
+const TOO_LARGE_CODE: &str = "batch_too_large";
 /// The keys of the refusals. Their texts are not part of the state.
 const TOO_LARGE: &str = "batch_too_large.atomic";
+const KEEPS_CHANGES: &str = "not_atomic.keeps_changes";
 const BEYOND_MEMORY: &str = "batch_too_large.memory";
 
 impl Machine {
@@ -73,10 +76,18 @@ impl Machine {
         if calls.iter().any(|call| self.postpones(call)) {
             return Ok(DeltaResult::Refused(budget::refusal().into()));
         }
+        // Its refusal would undo the others, and so would evade a count of failed logins.
+        let keeping = calls.iter().position(|call| self.keeps_refusal(call));
+        if let (Some(index), 2..) = (keeping, calls.len()) {
+            let refusal = Refusal::of(KEEPS_CHANGES).with_status(400).rendered(refusal_text);
+            return Ok(DeltaResult::Refused(envelope::refusal_at(index, refusal).into()));
+        }
         let (mark, state_size, extra_ids) = (self.emitted.mark(), self.state_size.clone(), self.extra_ids);
         let overdraft = self.overdraft;
         let mut draft = Draft { rows: &*rows, changes: Changes::new() };
         let mut result = self.run_on_draft(&mut draft, calls, step)?;
+        let is_kept = keeping.is_some()
+            && matches!(&result, DeltaResult::Refused(refusal) if refusal.code != TOO_LARGE_CODE);
         if let (Some((identity, parts)), DeltaResult::Reply(reply)) = (key, &result) {
             let urgency = |registry: &Registry| Urgency::of(registry, parts);
             if let Some(full) = self.store_key(&mut draft, identity, self.revision, reply, urgency)? {
@@ -84,7 +95,7 @@ impl Machine {
             }
         }
         let changes = draft.changes;
-        if matches!(result, DeltaResult::Reply(_)) {
+        if is_kept || matches!(result, DeltaResult::Reply(_)) {
             draft::commit(rows, &changes)?;
             self.change(rows, system::NAMESPACE, |tables| {
                 tables.put(&system::EXTRA_IDS, &(), &self.extra_ids)
@@ -98,6 +109,12 @@ impl Machine {
             self.overdraft = overdraft;
         }
         Ok(result)
+    }
+
+    /// Whether the call's service keeps the changes of its refusals.
+    fn keeps_refusal(&self, call: &Call<'_>) -> bool {
+        let service = self.registry.at(call.place);
+        self.guards(service) && service.refusal_keeps_changes(call.version)
     }
 
     /// Runs the commands of an atomic batch until one is refused.
@@ -115,6 +132,7 @@ impl Machine {
             let refused = |refusal| DeltaResult::Refused(envelope::refusal_at(index, refusal).into());
             let reply = match self.run_command(draft, *call)? {
                 DeltaResult::Reply(reply) => reply,
+                postponed if postponed.is_postponed() => return Ok(postponed),
                 DeltaResult::Refused(refusal) => return Ok(refused(*refusal)),
                 other => return Ok(other),
             };
@@ -162,6 +180,10 @@ pub(super) fn refusal_text(key: &str) -> Option<&'static str> {
         BEYOND_MEMORY => Some(
             "with the memory of these servers, an atomic batch may write {bytes} bytes, and this command takes \
              it beyond that: nothing was changed. Split the batch. A new TTL writes the whole value again",
+        ),
+        KEEPS_CHANGES => Some(
+            "this command's service keeps the changes of its refusals, so it cannot share an atomic batch: nothing \
+             was changed. Send it alone",
         ),
         _ => None,
     }

@@ -7,48 +7,30 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_service::tables::{Damage, Rows, Tables};
+use quorate_service::tables::{Damage, PrimaryClocks, Rows, Tables, View};
 use quorate_service::{Context, Millis};
-use serde::{Deserialize, Serialize};
 
-use super::cause::{CallError, Cause, MAX_WORK, contain};
-use super::{Callback, Running};
+use crate::contain::{CallError, MAX_WORK, contain, work_limit};
 use crate::delta::DeltaResult;
 use crate::limits::Call;
+use crate::marks::{Callback, Cause, Mark, Running};
 use crate::versions::VERSION_7;
-use crate::{ErasedService, Machine, Reader, sometimes};
+use crate::{ApplyError, ErasedService, Machine, Reader, budget, sometimes};
 
-/// After this many failed calls, an entry postpones the remaining commands of their service. An endless
-/// loop takes far longer than a panic, so one of them is enough.
-const MAX_FAILURES: u32 = 8;
-/// The work that a call may do after an endless loop of its service in the same entry. The end of a session
-/// cannot be postponed, and a thousand of them may follow.
+/// After this many failed calls of a service in one entry, each sender that adds another must wait for a later entry.
+const MAX_FAILURES: u32 = 256;
+/// The work that a command may do after another of its service has looped in the same entry. One that needs more
+/// is postponed.
 const WORK_AFTER_RUNAWAY: u64 = MAX_WORK / 256;
+/// A restore cannot postpone the end of a session. After this many endless loops, it gives each further one
+/// [`WORK_AFTER_RUNAWAY`], or it could take hours.
+const MAX_RUNAWAYS_IN_RESTORE: u32 = 64;
 
-/// What a dry run has found. It is part of the entry.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Marks {
-    /// The revision before the entry in the dry run. At any other, the marks prove nothing, and the entry
-    /// is [void](super::is_void).
-    pub revision: u64,
-    /// The calls that have failed, in order.
-    pub failed: Vec<Mark>,
-}
-
-/// A call that every replica skips.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Mark {
-    /// Its number among the entry's calls of users' services, from 0.
-    pub call: u32,
-    /// What went wrong in the dry run.
-    pub cause: Cause,
-}
-
-/// The failed calls of one service in the current entry.
+/// The failed calls of one callback in the current entry.
 #[derive(Default)]
 struct Failures {
     count: u32,
-    has_runaway: bool,
+    runaways: u32,
 }
 
 /// The calls of users' services in the current entry.
@@ -59,8 +41,8 @@ pub(crate) struct Guard {
     pub(super) marks: Vec<Mark>,
     /// The number of the next call.
     calls: u32,
-    /// By the place of the service in the registry.
-    failures: BTreeMap<usize, Failures>,
+    /// By the place of the service in the registry, and the callback.
+    failures: BTreeMap<(usize, Callback), Failures>,
     /// The skipped calls of the current delta. An atomic batch would discard their rows, so they are written
     /// after it.
     pub(super) unrecorded: Vec<(Running, Cause)>,
@@ -70,12 +52,6 @@ impl Guard {
     /// Begins an entry with these marks.
     pub(crate) fn begin(&mut self, marks: Vec<Mark>) {
         *self = Self { is_dry_run: self.is_dry_run, marks, ..Self::default() };
-    }
-
-    /// Whether the commands of the service at `place` must wait for a later entry.
-    #[inline]
-    pub(crate) fn postpones(&self, place: usize) -> bool {
-        self.failures.get(&place).is_some_and(|it| it.has_runaway || it.count >= MAX_FAILURES)
     }
 
     /// Whether the current delta has skipped a call.
@@ -99,15 +75,21 @@ impl Guard {
 
     fn skip(&mut self, call: Running, cause: Cause) {
         sometimes::SKIPPED_CALL.reach();
-        let failures = self.failures.entry(call.place).or_default();
+        let failures = self.failures.entry((call.place, call.callback)).or_default();
         failures.count += 1;
-        failures.has_runaway |= cause == Cause::Runaway;
+        failures.runaways += u32::from(cause == Cause::Runaway);
         self.unrecorded.push((call, cause));
     }
 
-    fn max_work(&self, place: usize) -> u64 {
-        let has_runaway = self.failures.get(&place).is_some_and(|it| it.has_runaway);
-        if has_runaway { WORK_AFTER_RUNAWAY } else { MAX_WORK }
+    /// Whether further sessions must end in a later entry, because a `session_ended` has looped in this one.
+    pub(crate) fn postpones_session_ends(&self) -> bool {
+        self.failures.iter().any(|((_, callback), it)| *callback == Callback::SessionEnded && it.runaways > 0)
+    }
+
+    /// Whether the call gets only [`WORK_AFTER_RUNAWAY`].
+    fn has_low_limit(&self, call: &Call<'_>) -> bool {
+        let most = if call.command.is_some() { 1 } else { MAX_RUNAWAYS_IN_RESTORE };
+        self.failures.get(&(call.place, call.callback)).is_some_and(|it| it.runaways >= most)
     }
 }
 
@@ -139,8 +121,16 @@ impl Machine {
                 Err(CallError::Damage(damage)) => return Err(damage),
             },
         };
+        let is_command = call.command.is_some();
+        if is_command && cause == Cause::Runaway && self.guard.has_low_limit(&call) {
+            self.budget.postpone_all_of(call.sender());
+            return Ok(Some(DeltaResult::Refused(budget::refusal().into())));
+        }
         let refusal = cause.refusal(self.registry.at(call.place).name());
         self.guard.skip(call.running(), cause);
+        if is_command && self.guard.failures[&(call.place, call.callback)].count >= MAX_FAILURES {
+            self.budget.postpone_all_of(call.sender());
+        }
         Ok(Some(DeltaResult::Refused(refusal.into())))
     }
 
@@ -152,20 +142,38 @@ impl Machine {
         work: &mut Work<'_>,
     ) -> Result<Option<DeltaResult>, CallError> {
         let service = Arc::clone(self.registry.shared_at(call.place));
-        let max_work = self.guard.max_work(call.place);
+        let most = if self.guard.has_low_limit(&call) { WORK_AFTER_RUNAWAY } else { MAX_WORK };
+        let max_work = work_limit(&*service, most);
         let events = self.emitted.mark();
         let limited = |service: &dyn ErasedService, tables: &mut Tables<'_>, context: &mut Context<'_>| {
-            if service.has_dry_run() {
-                tables.limit_work(max_work);
-                context.limit_events(max_work);
-            }
-            work(service, tables, context)
+            tables.limit_work(max_work);
+            context.limit_events(max_work);
+            let result = work(service, tables, context);
+            tables.resume_failure();
+            context.resume_failure();
+            result
         };
         let result = contain(&*service, || self.call_on_draft(rows, call, limited));
         if result.is_err() {
             self.emitted.rewind(events);
         }
         result
+    }
+
+    /// Ends the sessions in the first state of a new cluster, and skips each `session_ended` that fails. One server
+    /// computes that state, and the others copy it, so it needs no marks.
+    pub(crate) fn end_sessions_of_predecessor(
+        &mut self,
+        rows: &mut dyn Rows,
+        sessions: Vec<u64>,
+    ) -> Result<(), ApplyError> {
+        self.guard = Guard { is_dry_run: true, ..Guard::default() };
+        for session in sessions {
+            self.session_ended(rows, session)?;
+        }
+        self.record_skipped(rows, None)?;
+        self.guard = Guard::default();
+        Ok(())
     }
 
     /// Only the primary asks a service for its deadlines. If that fails, it logs a tick. The dry run of that tick
@@ -203,41 +211,49 @@ impl Machine {
 }
 
 impl Reader<'_> {
-    /// The deadline that `callback` of a service returns. A user's service that fails in it has none. Instead, a
-    /// tick is due to record the failure, and another one when the callback may be tried again.
+    /// The deadline that `callback` of a service returns. One that fails in a service with a dry run is none.
+    /// Instead, a tick is due to record the failure, and another one when the callback may be tried again.
     pub(crate) fn deadline_of(
         &self,
         service: &dyn ErasedService,
         callback: Callback,
     ) -> Result<Option<Millis>, Damage> {
+        if !service.has_dry_run() || self.versions().cluster < VERSION_7 {
+            return self.view(service.name(), |view| ask_deadline(service, callback, view));
+        }
+        // No deadline can be met while the ticks rest.
+        if let Some(end) = self.paused_until(service, Callback::Tick)? {
+            return Ok((callback == Callback::NextUptimeDeadline).then_some(end));
+        }
         if let Some(end) = self.paused_until(service, callback)? {
             return Ok(Some(end));
         }
-        let is_recorded = service.has_dry_run() && self.versions().cluster >= VERSION_7;
         match self.try_deadline(service, callback) {
             Ok(deadline) => Ok(deadline),
-            Err(CallError::Failed(_)) => Ok(is_recorded.then(|| callback.clock(self.time(), self.uptime()))),
+            Err(CallError::Failed(_)) => Ok(Some(callback.clock(self.time(), self.uptime()))),
             Err(CallError::Damage(damage)) => Err(damage),
         }
     }
 
-    fn try_deadline(
+    /// Asks a user's service for one of its two deadlines.
+    ///
+    /// # Errors
+    /// [`CallError`].
+    pub fn try_deadline(
         &self,
         service: &dyn ErasedService,
         callback: Callback,
     ) -> Result<Option<Millis>, CallError> {
-        let ask = || {
-            self.view(service.name(), |view| {
-                if service.has_dry_run() {
-                    view.limit_work(MAX_WORK);
-                }
-                if callback == Callback::NextDeadline {
-                    service.next_deadline(view)
-                } else {
-                    service.next_uptime_deadline(view)
-                }
-            })
-        };
-        if service.is_built_in() { ask().map_err(CallError::Damage) } else { contain(service, ask) }
+        Ok(self
+            .read_service(service, PrimaryClocks::default(), |view| ask_deadline(service, callback, view))?
+            .0)
+    }
+}
+
+fn ask_deadline(service: &dyn ErasedService, callback: Callback, view: &View<'_>) -> Option<Millis> {
+    if callback == Callback::NextDeadline {
+        service.next_deadline(view)
+    } else {
+        service.next_uptime_deadline(view)
     }
 }

@@ -13,7 +13,6 @@
 //!
 //! A panic without a mark stops the replica: see [`Halt`].
 
-mod cause;
 mod dry_run;
 mod guard;
 mod record;
@@ -22,18 +21,16 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use quorate_service::Millis;
 use quorate_service::tables::Rows;
-use serde::{Deserialize, Serialize};
 
-pub use self::cause::{CallError, Cause, panic_text};
-pub(crate) use self::cause::{MAX_QUERY_WORK, contain, refusal_text};
 pub use self::dry_run::is_void;
 pub(crate) use self::dry_run::{InFlight, void};
 pub(crate) use self::guard::Guard;
-pub use self::guard::{Mark, Marks};
 pub use self::record::Record;
-pub(crate) use self::record::forget_mended;
+pub use crate::contain::{CallError, panic_text};
 use crate::delta::{EntryReader, Outcome};
 use crate::envelope::Part;
+use crate::marks::Running;
+pub use crate::marks::{Callback, Cause, Mark, Marks};
 use crate::script::{self, Request};
 use crate::{ApplyError, Machine, Registry};
 
@@ -86,59 +83,21 @@ impl FailedCall<'_> {
                     .unwrap_or_default()
             }),
             Callback::Tick | Callback::NextDeadline | Callback::NextUptimeDeadline => Some(Request::Tick),
-            Callback::SessionEnded => Some(Request::Close(self.session)),
+            // The first session of a script has this number.
+            Callback::SessionEnded => Some(Request::Close(1)),
             Callback::Restored | Callback::Cloned => None,
         };
         let during = match &request {
             Some(Request::Post(call)) => format!("the command {}", call.name()),
             Some(Request::Atomic(_)) => "an atomic batch".to_owned(),
+            Some(Request::Close(_)) => format!("session_ended of session {}", self.session),
             _ => self.callback.name().to_owned(),
         };
+        let open = if self.callback == Callback::SessionEnded { "> OPEN 60000\n" } else { "" };
         let line =
             request.map_or("# Scripts cannot express this command.".to_owned(), |it| format!("> {it}"));
-        let script = format!("> TIME {}\n{line}", self.time);
+        let script = format!("> TIME {}\n{open}{line}", self.time);
         Panic { service: self.service.to_owned(), revision: self.revision, during, cause, script }
-    }
-}
-
-/// The code of a service that the machine has called, and that has not returned yet.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Running {
-    /// The place of the service in the registry.
-    pub(crate) place: usize,
-    pub(crate) callback: Callback,
-    pub(crate) session: u64,
-}
-
-/// The methods of a service that the machine calls. Rows store this type, so append new variants.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "each variant is the method of `Service` with that name")]
-pub enum Callback {
-    Apply,
-    Tick,
-    SessionEnded,
-    NextDeadline,
-    NextUptimeDeadline,
-    Restored,
-    Cloned,
-}
-
-impl Callback {
-    /// The callbacks that a dry run tries.
-    pub const TRIED: [Self; 5] =
-        [Self::Apply, Self::Tick, Self::SessionEnded, Self::NextDeadline, Self::NextUptimeDeadline];
-
-    /// The name of the method.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Apply => "apply",
-            Self::Tick => "tick",
-            Self::SessionEnded => "session_ended",
-            Self::NextDeadline => "next_deadline",
-            Self::NextUptimeDeadline => "next_uptime_deadline",
-            Self::Restored => "restored",
-            Self::Cloned => "cloned",
-        }
     }
 }
 

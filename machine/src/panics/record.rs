@@ -6,7 +6,7 @@ use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
 use quorate_service::Millis;
-use quorate_service::tables::{Damage, Rows, Table, Tables};
+use quorate_service::tables::{Damage, Rows, Table};
 use serde::{Deserialize, Serialize};
 
 use super::{Callback, Cause, FailedCall, Panic, Running};
@@ -61,27 +61,36 @@ fn key(service: &str, callback: Callback) -> (String, String) {
     (service.to_owned(), callback.name().to_owned())
 }
 
-/// Removes the records of the services whose version rises from `old` to `new`.
-pub(crate) fn forget_mended(tables: &mut Tables<'_>, old: &Versions, new: &Versions) {
-    for (name, service) in &old.services {
-        if new.services.get(name).is_some_and(|new| new.version > service.version) {
-            Callback::TRIED.into_iter().for_each(|callback| tables.remove(&RECORDS, &key(name, callback)));
-        }
-    }
-}
-
 impl Machine {
+    /// Removes the records of the services whose finalized version has risen above `old`.
+    pub(crate) fn forget_mended(&self, rows: &mut dyn Rows, old: &Versions) -> Result<(), Damage> {
+        self.change(rows, system::NAMESPACE, |tables| {
+            for (name, service) in &old.services {
+                if self.versions.services.get(name).is_some_and(|new| new.version > service.version) {
+                    Callback::TRIED
+                        .into_iter()
+                        .for_each(|callback| tables.remove(&RECORDS, &key(name, callback)));
+                }
+            }
+        })
+    }
+
     /// Whether the last entry had calls to skip.
     pub fn had_marks(&self) -> bool {
         !self.guard.marks.is_empty()
     }
 
-    /// Counts the calls that `delta` has skipped.
+    /// Counts the calls that were skipped, in `delta` if there is one.
     #[cold]
-    pub(crate) fn record_skipped(&mut self, rows: &mut dyn Rows, delta: &Delta<'_>) -> Result<(), Damage> {
+    pub(crate) fn record_skipped(
+        &mut self,
+        rows: &mut dyn Rows,
+        delta: Option<&Delta<'_>>,
+    ) -> Result<(), Damage> {
         for (Running { place, callback, session }, cause) in std::mem::take(&mut self.guard.unrecorded) {
             let service = self.registry.at(place).name();
             let key = key(service, callback);
+            let command = if callback == Callback::Apply { delta } else { None };
             self.change(rows, system::NAMESPACE, |tables| {
                 let record = Record {
                     service: service.to_owned(),
@@ -92,8 +101,8 @@ impl Machine {
                     revision: self.revision,
                     session,
                     cause,
-                    delta: (callback == Callback::Apply)
-                        .then(|| (delta.service.to_owned(), Bytes::copy_from_slice(delta.body))),
+                    delta: command
+                        .map(|delta| (delta.service.to_owned(), Bytes::copy_from_slice(delta.body))),
                 };
                 tables.put(&RECORDS, &key, &record);
             })?;

@@ -1,5 +1,7 @@
 //! An object-safe trait for services, whose input and output are bytes and JSON.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
 use quorate_service::codec::{self, CodecError};
 use quorate_service::tables::{Tables, View};
 use quorate_service::{Context, Lookup, Millis, Names, Need, QueryContext, Refusal, Service};
@@ -192,7 +194,7 @@ impl<S: Service> ErasedService for S {
     }
 
     fn refusal_keeps_changes(&self, version: u32) -> bool {
-        Service::refusal_keeps_changes(self, version)
+        or_default(|| Service::refusal_keeps_changes(self, version))
     }
 
     fn service_version(&self) -> ServiceVersion {
@@ -204,7 +206,7 @@ impl<S: Service> ErasedService for S {
     }
 
     fn refusal_text(&self, key: &str) -> Option<&'static str> {
-        Service::refusal_text(self, key)
+        or_default(|| Service::refusal_text(self, key))
     }
 
     fn restored(&self, tables: &mut Tables<'_>, context: &mut Context<'_>) {
@@ -356,15 +358,15 @@ impl<S: Service> ErasedService for S {
     }
 
     fn runs_when_full(&self, body: &[u8]) -> bool {
-        codec::decode(body).is_ok_and(|command| Service::runs_when_full(self, &command))
+        or_default(|| codec::decode(body).is_ok_and(|command| Service::runs_when_full(self, &command)))
     }
 
     fn passes_overload(&self, body: &[u8]) -> bool {
-        codec::decode(body).is_ok_and(|command| Service::passes_overload(self, &command))
+        or_default(|| codec::decode(body).is_ok_and(|command| Service::passes_overload(self, &command)))
     }
 
     fn frees_space(&self, body: &[u8]) -> bool {
-        codec::decode(body).is_ok_and(|command| Service::frees_space(self, &command))
+        or_default(|| codec::decode(body).is_ok_and(|command| Service::frees_space(self, &command)))
     }
 
     fn identity<'a>(&self, body: &'a [u8]) -> &'a [u8] {
@@ -382,6 +384,11 @@ impl<S: Service> ErasedService for S {
     fn topic_names<'a>(&self, topic: &'a str) -> Names<'a> {
         Service::topic_names(self, topic)
     }
+}
+
+/// Runs a method that only classifies. Many places call those, also in `apply`, and none may fail for that.
+fn or_default<R: Default>(method: impl FnOnce() -> R) -> R {
+    catch_unwind(AssertUnwindSafe(method)).unwrap_or_default()
 }
 
 /// Decodes `{"reset":{}}` as a variant without fields, which serde only reads from `"reset"`.

@@ -77,6 +77,8 @@ class Member:
             "postgresql": {
                 "listen": address,
                 "connect_address": address,
+                # The PATH can mix the programs of two versions.
+                "bin_dir": str(Path(shutil.which("postgres")).resolve().parent),
                 "data_dir": str(self._data),
                 "pgpass": str(site.directory / f"{name}.pgpass"),
                 "authentication": {"superuser": {"username": "postgres"}, "replication": {"username": "copier"}},
@@ -165,6 +167,15 @@ class Site:
         before = until("Quorate has settled", lambda: self._settled_after(term=0))
         self.cluster.dev("kill", before["primary"])
         until("Quorate has settled again", lambda: self._settled_after(before["term"]))
+
+    def wait_for_an_older_primary(self):
+        """A detector delays each restart longer while its server keeps dying within 10 s of its start."""
+
+        def is_old():
+            status = self._settled_after(term=0)
+            return status and any(s["name"] == status["primary"] and s["uptime_secs"] > 10 for s in status["servers"])
+
+        until("Quorate's primary has run for 10 s", is_old)
 
     def _settled_after(self, term):
         status = json.loads(self.quorate("cluster", "status", "--json"))

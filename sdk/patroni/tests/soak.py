@@ -24,6 +24,7 @@ def main(kills):
         writer = threads.submit(write, primary, stop)
         try:
             for kill in range(1, kills + 1):
+                site.wait_for_an_older_primary()
                 site.kill_quorate_primary()
                 assert not writer.done(), writer.exception()
                 assert primary.answers("primary") and not site.was_demoted(primary), f"a demotion after kill {kill}"

@@ -675,6 +675,8 @@ export interface components {
              * @description The logged time of the last one, in milliseconds since the Unix epoch.
              */
             time_ms: number;
+            /** @description What was running, such as `the command take`. */
+            during: string;
             /**
              * Format: uint64
              * @description The revision at which the servers have skipped the call.

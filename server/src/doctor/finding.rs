@@ -538,7 +538,8 @@ pub const SERVICE_PANICKED: Kind = Kind {
     title: "a service panics at a command in the log",
     cause: "The service has a bug that no dry run has seen. Each server that applies the command stops there. \
             No data is lost.",
-    fix: "Change the service so that it refuses or handles this command, and change nothing else. Check the \
+    fix: "If another server has applied the command, start this one with that server's build. Otherwise change \
+            the service so that it refuses or handles this command, and change nothing else. Check the \
             new build with this command, and start it on all servers. These lines repeat the command in a \
             golden script:",
 };

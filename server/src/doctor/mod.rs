@@ -29,3 +29,4 @@ const AWAY_LIMIT: Duration = Duration::from_secs(4);
 pub fn checkup_limit(member: &MemberStatus) -> Duration {
     if member.state == Some(ServerState::Away) { AWAY_LIMIT } else { CHECKUP_LIMIT }
 }
+pub(crate) use self::rules::skipped_calls;

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_api::checkup::{Checkup, Report};
 use quorate_api::cluster::MEMORY_FULL;
 use quorate_api::doctor::{Finding, Severity};
+use quorate_api::panics::PanicCount;
 use quorate_api::status::{Role, ServerState};
 use quorate_api::version::ClusterVersion;
 use quorate_machine::versions::{FIRST_RELEASE, OLDEST_SERVED};
@@ -164,19 +165,16 @@ impl Facts {
             finding::NOT_FINALIZED.given(self.not_finalized()),
             finding::NO_BACKUP.given(self.no_backup().filter(|_| can_back_up)),
             finding::ARCHIVE_OLD.given(self.old_archive()),
-            finding::SKIPPED_CALLS.given(self.skipped_calls()),
+            skipped_calls(self.most_panics()),
             finding::STOPPED_SCHEDULE.given(schedules.map(|(name, error)| format!("{name}: {error}"))),
         ];
         findings.into_iter().flatten()
     }
 
     /// All servers count the same calls, but some may lag.
-    fn skipped_calls(&self) -> Vec<String> {
+    fn most_panics(&self) -> &[PanicCount] {
         let total = |report: &&Report| report.panics.iter().map(|panics| panics.count).sum::<u64>();
-        let panics = self.reports.iter().max_by_key(total).into_iter().flat_map(|report| &report.panics);
-        panics
-            .map(|it| format!("service {}, callback {}: {} skipped", it.service, it.callback, it.count))
-            .collect()
+        self.reports.iter().max_by_key(total).map_or(&[], |report| &report.panics)
     }
 
     fn either(&self, for_servers: Kind, for_nodes: Kind) -> Kind {
@@ -480,6 +478,13 @@ fn state_size(server: &Report) -> Option<String> {
 fn idempotency_keys(server: &Report) -> Option<String> {
     let share = server.idempotency_keys.as_ref()?;
     Some(format!("{}: {}", share.owner, usage(share.bytes, share.limit_bytes.max(1), STATE_WARN_PERCENT)?))
+}
+
+/// The finding for the callbacks of users' services that have failed.
+pub(crate) fn skipped_calls(panics: &[PanicCount]) -> Option<Finding> {
+    let evidence =
+        |it: &PanicCount| format!("service {}, callback {}: {} skipped", it.service, it.callback, it.count);
+    finding::SKIPPED_CALLS.given(panics.iter().map(evidence))
 }
 
 fn shared_names(server: &Report) -> Option<String> {

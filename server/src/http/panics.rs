@@ -17,8 +17,8 @@ pub(super) async fn list(State(app): Shared, Extension(caller): Extension<Caller
     app.pipeline.read_point(&caller, ReadLevel::Linearizable).await?;
     let records = app.pipeline.look_as(&caller, |reader, _| reader.panics())?;
     let panics = records.iter().map(|record| {
-        let Panic { revision, cause, script, .. } = record.last(app.node.state().registry());
-        LastPanic { of: count_of(record), revision, cause: cause.to_string(), script }
+        let Panic { during, revision, cause, script, .. } = record.last(app.node.state().registry());
+        LastPanic { of: count_of(record), during, revision, cause: cause.to_string(), script }
     });
     to_json(&Panics { panics: panics.collect() })
 }

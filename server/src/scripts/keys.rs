@@ -32,7 +32,10 @@ impl Keys {
     }
 
     fn are_written_by(&self, registry: &Registry, part: Part<'_>) -> bool {
-        let Some(service) = registry.get(part.service) else { return false };
+        // A user's service has only its own tables.
+        let Some(service) = registry.get(part.service).filter(|service| service.is_built_in()) else {
+            return false;
+        };
         let mut changes = false;
         service.check_command(part.body, &mut |need| {
             changes |= need.level >= Level::Write

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::{Bound, ControlFlow, RangeBounds};
 
-use super::rows::{EachRow, Rows};
+use super::rows::{EachRow, Rows, STORED_ROW_STEPS};
 use super::{Damage, Tables};
 use crate::context::Context;
 
@@ -46,7 +46,6 @@ impl Tables<'_> {
             .with_basis(self.basis);
         tables.scope.allowance = self.scope.allowance.clone();
         let result = part(&mut tables, context);
-        self.scope.allowance = tables.scope.allowance.clone();
         if let Some(damage) = tables.damage() {
             self.scope.note_damage(damage);
         }
@@ -89,15 +88,28 @@ impl Rows for Draft<'_> {
     }
 
     fn scan(&self, from: Bound<&[u8]>, to: Bound<&[u8]>, each: &mut EachRow<'_>) -> io::Result<()> {
+        self.scan_past_removed(from, to, each).map(drop)
+    }
+
+    fn scan_past_removed(
+        &self,
+        from: Bound<&[u8]>,
+        to: Bound<&[u8]>,
+        each: &mut EachRow<'_>,
+    ) -> io::Result<u64> {
         let changed = self.changes.range::<[u8], _>((from, Bound::Unbounded));
         let mut changed =
             changed.take_while(|(key, _)| RangeBounds::<[u8]>::contains(&(from, to), &key[..])).peekable();
         let mut flow = ControlFlow::Continue(());
-        self.rows.scan(from, to, &mut |key, value| {
+        let mut steps = 0;
+        let steps_below = self.rows.scan_past_removed(from, to, &mut |key, value| {
             let mut is_replaced = false;
             while let Some((other, new)) = changed.next_if(|(other, _)| other[..] <= *key) {
                 is_replaced = other == key;
-                flow = new.as_ref().map_or(ControlFlow::Continue(()), |new| each(other, new));
+                match new {
+                    Some(new) => flow = each(other, new),
+                    None => steps += if is_replaced { STORED_ROW_STEPS } else { 1 },
+                }
                 flow?;
             }
             if !is_replaced {
@@ -106,10 +118,15 @@ impl Rows for Draft<'_> {
             flow
         })?;
         if flow.is_continue() {
-            let mut added = changed.filter_map(|(key, value)| Some((key, value.as_ref()?)));
-            let _ = added.try_for_each(|(key, value)| each(key, value));
+            for (key, new) in changed {
+                match new {
+                    Some(new) if each(key, new).is_break() => break,
+                    Some(_) => {}
+                    None => steps += 1,
+                }
+            }
         }
-        Ok(())
+        Ok(steps_below + steps)
     }
 
     fn put(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
@@ -176,6 +193,25 @@ mod tests {
             Err(())
         });
         assert_eq!((result, tables.damage()), (Err(()), Some(Damage::Rule { service: "s", rule: "a rule" })));
+    }
+
+    #[test]
+    fn a_loop_pays_for_the_removed_rows_that_it_passes() {
+        let (mut rows, scratch) = (MemRows::default(), Scratch::default());
+        let mut tables = Tables::new(&mut rows, &scratch, "s");
+        (0..1_000).for_each(|key| tables.put(&SEEN, &key, &()));
+        let mut draft = Draft { rows: &rows, changes: Changes::new() };
+        let mut tables = Tables::new(&mut draft, &scratch, "s");
+        (0..2_000).for_each(|key| tables.remove(&SEEN, &key));
+        tables.limit_work(100_000);
+        let mut rounds = 0;
+        let look = || loop {
+            tables.range(&SEEN, (Bound::Unbounded, Bound::Unbounded), |_, ()| ControlFlow::Break(()));
+            rounds += 1;
+        };
+        let Err(payload) = std::panic::catch_unwind(std::panic::AssertUnwindSafe(look));
+        assert!(payload.is::<crate::Runaway>());
+        assert_eq!(rounds, 9, "each round passes 1,000 stored rows, and 1,000 in the draft");
     }
 
     fn scan(rows: &dyn Rows, from: Bound<&[u8]>, to: Bound<&[u8]>, most: usize) -> Vec<Vec<u8>> {

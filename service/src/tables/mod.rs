@@ -5,7 +5,7 @@
 //!
 //! Reads do not return storage errors, so services need not handle them. If a row cannot be read,
 //! the tables record [`Damage`], and the read returns `None`. After each apply or query, the caller
-//! checks for damage and discards the result. So a damaged replica never acknowledges anything.
+//! checks for damage and discards the result; in a call with a limit, the read unwinds instead. So a damaged replica never acknowledges anything.
 
 mod allowance;
 #[doc(hidden)]
@@ -23,11 +23,11 @@ use std::ops::{Bound, ControlFlow};
 
 use allowance::Allowance;
 #[doc(hidden)]
-pub use allowance::Runaway;
-#[doc(hidden)]
 pub use extended::Extended;
 pub use key::Key;
 pub use mem_rows::MemRows;
+#[doc(hidden)]
+pub use rows::STORED_ROW_STEPS;
 pub use rows::{EachRow, Rows, Scratch, row_hash};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -174,6 +174,7 @@ impl Scope {
 
     /// Records damage. Keeps the first one.
     fn note_damage(&self, damage: Damage) {
+        self.allowance.fail(&damage);
         self.damage.borrow_mut().get_or_insert(damage);
     }
 
@@ -217,7 +218,7 @@ impl Scope {
             Bound::Unbounded => Bound::Excluded(end_of(&prefix)),
         };
         self.allowance.seek();
-        let scanned = rows.scan(as_slice(&from), as_slice(&to), &mut |row, value| {
+        let scanned = rows.scan_past_removed(as_slice(&from), as_slice(&to), &mut |row, value| {
             self.allowance.read(value.len());
             let key = K::decode(&row[prefix.len()..]);
             match (key, decode(value)) {
@@ -232,8 +233,9 @@ impl Scope {
                 }
             }
         });
-        if let Err(e) = scanned {
-            self.note(&prefix, e);
+        match scanned {
+            Ok(steps) => self.allowance.spend(steps),
+            Err(e) => self.note(&prefix, e),
         }
     }
 }
@@ -268,10 +270,16 @@ impl<'a> View<'a> {
         self.scope.range(self.rows, table, bounds, decode::<V>, each);
     }
 
-    /// Makes reads unwind with [`Runaway`] once they have done this much work.
+    /// Makes reads unwind with [`Runaway`](crate::Runaway) once they have done this much work, and with any [`Damage`].
     #[doc(hidden)]
     pub fn limit_work(&self, work: u64) {
         self.scope.allowance.limit(work);
+    }
+
+    /// Unwinds again if the service has caught the unwinding of [`Self::limit_work`].
+    #[doc(hidden)]
+    pub fn resume_failure(&self) {
+        self.scope.allowance.spend(0);
     }
 
     /// The damage that a read found, if any. All results of this view are then invalid.
@@ -368,10 +376,16 @@ impl<'a> Tables<'a> {
         }
     }
 
-    /// Makes reads and writes unwind with [`Runaway`] once they have done this much work.
+    /// Makes reads and writes unwind with [`Runaway`](crate::Runaway) once they have done this much work, and with any [`Damage`].
     #[doc(hidden)]
     pub fn limit_work(&self, work: u64) {
         self.scope.allowance.limit(work);
+    }
+
+    /// Unwinds again if the service has caught the unwinding of [`Self::limit_work`].
+    #[doc(hidden)]
+    pub fn resume_failure(&self) {
+        self.scope.allowance.spend(0);
     }
 
     /// Encodes `value` into a reused buffer.

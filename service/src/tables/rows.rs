@@ -15,6 +15,9 @@ use crate::codec;
 /// A callback that receives the key and value of each row, until it breaks.
 pub type EachRow<'a> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'a;
 
+/// Passing a removed row that is still stored takes about as long as passing this many in a draft.
+pub const STORED_ROW_STEPS: u64 = 8;
+
 /// The rows of one replica, ordered by key.
 ///
 /// After an error, the replica must stop.
@@ -30,6 +33,18 @@ pub trait Rows {
     /// # Errors
     /// If a row cannot be read.
     fn scan(&self, from: Bound<&[u8]>, to: Bound<&[u8]>, each: &mut EachRow<'_>) -> io::Result<()>;
+
+    /// Like [`Self::scan`]. Returns the work of passing rows that were removed: 1 for each in memory, and
+    /// [`STORED_ROW_STEPS`] for each that is still stored.
+    #[doc(hidden)]
+    fn scan_past_removed(
+        &self,
+        from: Bound<&[u8]>,
+        to: Bound<&[u8]>,
+        each: &mut EachRow<'_>,
+    ) -> io::Result<u64> {
+        self.scan(from, to, each).map(|()| 0)
+    }
 
     /// Sets the value at `key`.
     ///

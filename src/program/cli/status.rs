@@ -355,9 +355,9 @@ pub(crate) fn render_panics(Panics { panics }: &Panics) -> String {
     if panics.is_empty() {
         return "# No call has panicked.".to_owned();
     }
-    let blocks = panics.iter().map(|LastPanic { of, revision, cause, script }| {
+    let blocks = panics.iter().map(|LastPanic { of, during, revision, cause, script }| {
         format!(
-            "# {}, in {}: {} skipped, the last at revision {revision}\n# {}\n{script}\n---",
+            "# {}, in {}: {} skipped, the last at revision {revision}, in {during}\n# {}\n{script}\n---",
             of.service,
             of.callback,
             of.count,

@@ -20,7 +20,7 @@ use std::cell::RefCell;
 use std::io;
 use std::ops::Bound;
 
-use quorate_service::tables::{EachRow, Rows};
+use quorate_service::tables::{EachRow, Rows, STORED_ROW_STEPS};
 
 pub use self::cache::Changes;
 use self::cache::{CACHE_BYTES, RowCache};
@@ -183,16 +183,26 @@ impl Rows for OverlaidRows {
     }
 
     fn scan(&self, from: Bound<&[u8]>, to: Bound<&[u8]>, each: &mut EachRow<'_>) -> io::Result<()> {
+        self.scan_past_removed(from, to, each).map(drop)
+    }
+
+    fn scan_past_removed(
+        &self,
+        from: Bound<&[u8]>,
+        to: Bound<&[u8]>,
+        each: &mut EachRow<'_>,
+    ) -> io::Result<u64> {
         if is_empty(from, to) {
-            return Ok(());
+            return Ok(0);
         }
+        let mut steps = 0;
         let [mut live, mut frozen] =
             self.cache.added().map(|keys| keys.range::<[u8], _>((from, to)).map(|key| &**key).peekable());
         let mut store = self.store.scan(from, to);
         let mut stored = self.slow_reads.time(|| store.next()).transpose()?;
         loop {
             let keys = [live.peek().copied(), frozen.peek().copied(), stored.as_ref().map(|(key, _)| &**key)];
-            let Some(key) = keys.into_iter().flatten().min() else { return Ok(()) };
+            let Some(key) = keys.into_iter().flatten().min() else { return Ok(steps) };
             live.next_if(|added| *added == key);
             frozen.next_if(|added| *added == key);
             let in_store =
@@ -203,8 +213,10 @@ impl Rows for OverlaidRows {
                 (None, Some(None)) => self.stored(key)?.map(Cow::Owned),
                 (None, short) => short.flatten().map(Cow::Borrowed),
             };
-            if value.is_some_and(|value| each(key, &value).is_break()) {
-                return Ok(());
+            match value {
+                Some(value) if each(key, &value).is_break() => return Ok(steps),
+                Some(_) => {}
+                None => steps += STORED_ROW_STEPS,
             }
             if in_store.is_some() {
                 stored = store.next().transpose()?;

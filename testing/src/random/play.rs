@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_machine::delta::{Command, DeltaResult, Header, SESSION_SERVICE, SYSTEM_SERVICE};
-use quorate_machine::panics::{Cause, Halt};
+use quorate_machine::panics::{CallError, Callback, Cause, Halt};
 use quorate_machine::versions::Versions;
 use quorate_machine::{
     QueryError, Registry, SessionCommand, SessionReply, SystemCommand, TTL_BOUNDS, script,
 };
 use quorate_service::tables::{MemRows, row_hash};
-use quorate_service::{Event, Millis, Position, Refusal, Service, View, codec};
+use quorate_service::{Event, Millis, Position, Refusal, Service, codec};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -323,9 +323,14 @@ impl<'a, S: Service> Server<'a, S> {
     fn check(&mut self) -> Result<(), Breach> {
         let reader = self.replica.reader();
         if !self.is_upgrading {
-            let deadlines =
-                |view: &View<'_>| (self.service.next_deadline(view), self.service.next_uptime_deadline(view));
-            reader.view(S::NAME, deadlines).map_err(|it| Rule::Serializable.broken(it))?;
+            for callback in [Callback::NextDeadline, Callback::NextUptimeDeadline] {
+                reader.try_deadline(&*self.service, callback).map_err(|error| match error {
+                    CallError::Failed(cause) => {
+                        failed(&cause, format_args!("the service panicked in {}: {cause}", callback.name()))
+                    }
+                    CallError::Damage(damage) => Rule::Serializable.broken(damage),
+                })?;
+            }
         }
         let state =
             State { service: &*self.service, reader, events: &self.events, asking: RefCell::default() };

@@ -2,6 +2,10 @@
 
 mod service;
 
+use std::borrow::Cow;
+use std::io;
+use std::ops::Bound;
+
 use bytes::Bytes;
 use quorate_machine::access::{AccessCommand, Authority};
 use quorate_machine::delta::{
@@ -10,8 +14,10 @@ use quorate_machine::delta::{
 };
 use quorate_machine::panics::{Cause, Halt, is_void};
 use quorate_machine::versions::{VERSION_6, Versions};
-use quorate_machine::{Machine, QueryError, Reader, Registry, SessionCommand, SystemCommand, envelope};
-use quorate_service::tables::{MemRows, Rows as _, Scratch, Tables};
+use quorate_machine::{
+    ApplyError, Machine, QueryError, Reader, Registry, SessionCommand, Succession, SystemCommand, envelope,
+};
+use quorate_service::tables::{EachRow, MemRows, Rows, Scratch, Tables};
 use quorate_service::{Millis, Refusal, codec};
 
 use self::service::{Bug, Buggy, Change};
@@ -145,23 +151,32 @@ fn a_failed_command_changes_nothing_and_its_retry_gets_the_same() {
 }
 
 #[test]
-fn an_endless_loop_fails_and_postpones_the_later_commands_of_its_service() {
+fn an_endless_loop_fails_and_a_second_one_waits_with_all_later_commands_of_its_sender() {
     for bug in [Bug::ReadLoop, Bug::RangeLoop, Bug::WriteLoop, Bug::EventLoop] {
         let mut pair = Pair::new();
-        let results = pair.run(&[add(None), add(bug), add(None), open(None, None)]);
-        panicked(&results[1]);
-        assert!(results[2].is_postponed() && matches!(results[3], DeltaResult::Reply(_)), "{bug:?}");
-        assert_eq!(pair.reader().panics_after(0).unwrap()[0].cause, Cause::Runaway);
-        assert_eq!((pair.run(&[add(None)]), pair.sum()), (vec![reply(2_u64)], 2));
+        pair.run(&[open(None, None)]);
+        let of_other = Command { session: 1, sequence: 1, ..add(None) };
+        let results =
+            pair.run(&[add(bug), add(None), envelope::atomic(&[add(bug)], &[]), add(None), of_other]);
+        panicked(&results[0]);
+        assert_eq!(
+            Vec::from_iter(results.iter().map(DeltaResult::is_postponed)),
+            [false, false, true, true, false]
+        );
+        assert!(!results[2].is_withheld_reply());
+        assert_eq!(pair.reader().panics_after(0).unwrap()[0].cause, Cause::Runaway, "{bug:?}");
+        assert_eq!((pair.sum(), pair.counts()), (2, vec![("apply", 1)]));
     }
 }
 
 #[test]
-fn an_entry_tries_only_eight_commands_that_panic() {
+fn many_panics_postpone_only_their_sender() {
     let mut pair = Pair::new();
-    let results = pair.run(&vec![add(Bug::Panic); 10]);
-    assert_eq!(results.iter().position(DeltaResult::is_postponed), Some(8));
-    assert_eq!(pair.counts(), [("apply", 8)]);
+    pair.run(&[open(None, None)]);
+    let of_other = Command { session: 1, sequence: 1, ..add(None) };
+    let results = pair.run(&[vec![add(Bug::Panic); 256], vec![add(None), of_other]].concat());
+    assert!(results[256].is_postponed());
+    assert_eq!((&results[257], pair.counts()), (&reply(1_u64), vec![("apply", 256)]));
 }
 
 #[test]
@@ -185,6 +200,7 @@ fn a_tick_that_fails_is_skipped_and_rests() {
         pair.run(&[system(SystemCommand::Tick)]);
         assert_eq!((pair.sum(), pair.counts()), (0, vec![("tick", count)]));
         assert!(!pair.reader().ticks_make_progress());
+        assert_eq!(pair.reader().next_uptime_deadline(), Ok(Some(1_000 + 10_000 * count)));
     }
 }
 
@@ -253,6 +269,84 @@ fn a_refusal_discards_its_changes_from_version_7_unless_the_service_keeps_them()
         );
         assert_eq!((pair.sum(), pair.counts()), (sum, vec![]));
     }
+}
+
+#[test]
+fn a_batch_or_an_idempotency_key_evades_no_count_of_refusals() {
+    let mut pair = Pair::at(mended_build().versions());
+    pair.primary = Replica::new(mended_build(), mended_build().versions());
+    let results = pair.run(&[envelope::atomic(&[add(None), add(Bug::Refusal)], &[])]);
+    assert!(matches!(&results[0], DeltaResult::Refused(refusal) if refusal.code == "not_atomic"));
+    pair.run(&[
+        envelope::atomic(&[add(Bug::Refusal)], &[]),
+        envelope::idempotent(&[add(Bug::Refusal)], &[], "key"),
+    ]);
+    assert_eq!(pair.sum(), 2);
+}
+
+#[test]
+fn a_loop_in_session_ended_postpones_the_end_of_other_sessions() {
+    let mut pair = Pair::new();
+    pair.run(&[vec![open(None, Some(1_000)); 3], vec![arm("session_ended", Bug::WriteLoop)]].concat());
+    assert!(pair.run(&[close(1), close(2)])[1].is_postponed());
+    pair.time += 1_000;
+    pair.run(&[system(SystemCommand::Tick)]);
+    assert_eq!((pair.reader().session_count(), pair.counts()), (Ok(1), vec![("session_ended", 2)]));
+}
+
+#[test]
+fn a_service_cannot_catch_its_own_failure() {
+    for bug in [Bug::WriteLoop, Bug::EventLoop, Bug::ChangedRow] {
+        let command = Command::sessionless("buggy", codec::encode(&Change::Catch { bug }));
+        panicked(&Pair::new().run(&[command])[0]);
+    }
+}
+
+#[test]
+fn a_restore_skips_a_session_ended_that_fails() {
+    let mut pair = Pair::new();
+    pair.run(&[open(None, None), open(None, None), arm("session_ended", Bug::Panic)]);
+    let Replica { machine, rows } = &mut pair.follower;
+    machine.succeed(rows, Succession::default(), 2_000).unwrap();
+    assert_eq!((pair.reader().session_count(), pair.counts()), (Ok(0), vec![("session_ended", 2)]));
+}
+
+/// The service's rows cannot be read.
+struct BadDisk(MemRows);
+
+impl Rows for BadDisk {
+    fn get(&self, key: &[u8]) -> io::Result<Option<Cow<'_, [u8]>>> {
+        if key.starts_with(b"buggy\0") { Err(io::Error::other("a bad sector")) } else { self.0.get(key) }
+    }
+
+    fn scan(&self, from: Bound<&[u8]>, to: Bound<&[u8]>, each: &mut EachRow<'_>) -> io::Result<()> {
+        self.0.scan(from, to, each)
+    }
+
+    fn put(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
+        self.0.put(key, value)
+    }
+
+    fn put_new(&mut self, key: &[u8], value: &[u8]) {
+        self.0.put_new(key, value);
+    }
+
+    fn remove(&mut self, key: &[u8]) -> io::Result<()> {
+        self.0.remove(key)
+    }
+
+    fn hash(&self) -> u128 {
+        self.0.hash()
+    }
+}
+
+#[test]
+fn a_panic_after_a_failed_read_hides_no_damage() {
+    let Replica { mut machine, rows } = Pair::new().primary;
+    let mut rows = BadDisk(rows);
+    let halt = machine.propose(&mut rows, Header::default(), [add(Bug::Panic)].iter(), &|| ()).unwrap_err();
+    assert!(matches!(halt, Halt::Error(ApplyError::Damage(_))), "{halt}");
+    assert!(matches!(machine.reader(&rows).query("buggy", "changed", ""), Err(QueryError::Damage(_))));
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! A service with a bug of each kind.
 
 use std::ops::{Bound::Unbounded, ControlFlow};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use quorate_service::{Context, Millis, QueryContext, Readable, Refusal, Service, Table, Tables, View};
 use serde::{Deserialize, Serialize};
@@ -38,6 +39,10 @@ pub(super) enum Change {
         callback: String,
         bug: Bug,
     },
+    /// Like `Add`, but it hides any panic.
+    Catch {
+        bug: Bug,
+    },
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -63,7 +68,7 @@ fn read_with(tables: &impl Readable, bug: Option<Bug>) {
         Some(Bug::RangeLoop) => loop {
             tables.range(&SUM, (Unbounded, Unbounded), |(), _| ControlFlow::Continue(()));
         },
-        Some(Bug::ChangedRow) => drop(tables.get(&CHANGED_SUM, &())),
+        Some(Bug::ChangedRow) => assert!(tables.get(&CHANGED_SUM, &()).is_some(), "the sum exists"),
         _ => {}
     }
 }
@@ -111,6 +116,9 @@ impl<const VERSION: u32, const DRY_RUN: bool> Service for Buggy<VERSION, DRY_RUN
     fn apply(&self, tables: &mut Tables, context: &mut Context, command: Change) -> Result<u64, Refusal> {
         match command {
             Change::Add { bug } => add(tables, context, bug),
+            Change::Catch { bug } => {
+                catch_unwind(AssertUnwindSafe(|| add(tables, context, Some(bug)))).unwrap_or(Ok(0))
+            }
             Change::Arm { callback, bug } => {
                 tables.put(&ARMED, &callback, &bug);
                 Ok(0)

@@ -16,8 +16,9 @@ use quorate_ports::Caller;
 
 use super::processes::processes;
 use super::{POLL_LIMIT, ask, dev_processes};
+use crate::checkup::recent_panics;
 use crate::dev::MANAGER;
-use crate::doctor::{Facts, Silence, not_served};
+use crate::doctor::{Facts, Silence, not_served, skipped_calls};
 use crate::http::{Answer, App, Shared, cluster, diagnosis_token, nodes, to_json};
 use crate::tolerance::failures_tolerated;
 
@@ -58,6 +59,7 @@ pub(in crate::http) async fn overview(
     // The pipeline would wait for a primary that might know such a token. Only the node's owner has one.
     let is_diagnosis_token = diagnosis_token::expiry(&app, &headers)?.is_some();
     if is_diagnosis_token || app.pipeline.check_cluster(&caller, Level::Read).await.is_ok() {
+        overview.findings.extend(skipped_calls(&recent_panics(&app.pipeline)?));
         overview.backups = Some(app.backups.status()?);
         overview.archive_age_ms = app.backups.archive_age_ms()?;
     }

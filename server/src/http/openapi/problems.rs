@@ -63,11 +63,7 @@ const CODES: &[(&str, &[u16], &str)] = &[
          `retry_after_ms`.",
     ),
     (code::FAILED, &[500], "The server could not complete the request."),
-    (
-        code::PANICKED,
-        &[500],
-        "A query, a hook or the decoder of a command has a bug. Nothing was done; do not retry.",
-    ),
+    (code::PANICKED, &[500], "A service or a hook has a bug. Nothing was done; do not retry."),
     (code::NO_PRIMARY, &[503], "No primary is known; an election takes less than a second."),
     (code::NOT_READY, &[503], "The server has not caught up yet."),
     (code::SHUTTING_DOWN, &[503], "The server is stopping."),
