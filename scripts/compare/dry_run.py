@@ -16,7 +16,7 @@ from systems import Quorate, run
 
 # The number of calls in flight, and whether the servers are 20 ms apart.
 LOADS = [(1_000, False), (1, False), (1_000, True), (16, True)]
-ROUNDS = 5
+ROUNDS = 3
 SECS = 2
 
 

@@ -2,7 +2,7 @@
 
 use quorate::client::ReadLevel;
 use quorate_harness::{Cluster, PATIENCE, Setup, ensure, example};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 async fn fragile(setup: Setup) -> Cluster {
     Cluster::with(Setup { program: Some(example("fragile")), ..setup }).await
@@ -115,4 +115,22 @@ async fn no_bug_stops_a_server_and_a_rolling_upgrade_mends_it() {
     cluster.cli("query buggy count name=ada").await.expect(0).says("value: 2");
     cluster.cli("cluster panics").await.expect(0).says("No call has panicked");
     cluster.equal_hashes().await;
+}
+
+#[tokio::test]
+async fn an_administrator_closes_all_sessions_although_the_end_of_each_loops() {
+    let cluster = Cluster::with(Setup { program: Some(example("buggy")), ..Setup::bare(1) }).await;
+    let mut sessions = Vec::new();
+    for _ in 0..3 {
+        let client = cluster.client().build().expect("a client");
+        client.command::<Value>("buggy", "count", &json!({ "name": "snare" })).await.expect("a count");
+        sessions.push(client);
+    }
+    let open =
+        async || cluster.cli("cluster sessions list --json").await.expect(0).json()["sessions"].clone();
+    let ids =
+        Vec::from_iter(open().await.as_array().expect("a list").iter().map(|it| it["session"].to_string()));
+    assert_eq!(ids.len(), 3);
+    cluster.cli(&format!("cluster sessions close {}", ids.join(" "))).await.expect(0);
+    assert_eq!(open().await, json!([]));
 }

@@ -15,6 +15,8 @@ const COUNTS: Table<String, u64> = Table::new("counts");
 const CHANGED: Table<String, Changed> = Table::new("counts");
 /// While the count with this name exists, all other callbacks panic.
 const TRIPWIRE: &str = "tripwire";
+/// While this one exists, `session_ended` loops.
+const SNARE: &str = "snare";
 
 #[derive(Deserialize)]
 struct Changed {
@@ -81,6 +83,9 @@ impl<const VERSION: u32> Service for Buggy<VERSION> {
     }
 
     fn session_ended(&self, tables: &mut Tables, context: &mut Context) {
+        if context.version() == 1 && count(tables, &SNARE.to_owned(), None) > 0 {
+            (0..u64::MAX).for_each(|_| tables.put(&COUNTS, &"x".repeat(10_000), &0));
+        }
         self.tick(tables, context);
     }
 

@@ -147,7 +147,8 @@ impl Machine {
         let events = self.emitted.mark();
         let limited = |service: &dyn ErasedService, tables: &mut Tables<'_>, context: &mut Context<'_>| {
             tables.limit_work(max_work);
-            context.limit_events(max_work);
+            // A short event takes about four times its bytes in memory.
+            context.limit_events(max_work / 4);
             let result = work(service, tables, context);
             tables.resume_failure();
             context.resume_failure();

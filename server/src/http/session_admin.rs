@@ -10,6 +10,7 @@ use quorate_api::session::{
     CloseSessions, MAX_SESSIONS_PER_REQUEST, OpenSession, SessionOwner, SessionPage, SessionQuery,
     SessionsClosed,
 };
+use quorate_cluster::error::{Code, NodeError};
 use quorate_machine::access::unknown_token;
 use quorate_machine::delta::{Command, DeltaResult, Outcome, SESSION_SERVICE};
 use quorate_machine::{Reader, SessionCommand};
@@ -19,7 +20,6 @@ use quorate_service::tables::Damage;
 
 use super::cluster::parse;
 use super::{Answer, App, Shared, to_json};
-use crate::pipeline::deadline;
 use crate::pipeline::lookups::catch_up;
 
 /// The number of sessions on a page, unless the request sets a limit.
@@ -102,7 +102,14 @@ pub(super) async fn close_foreign(
     let close = |&session: &u64| {
         Command::sessionless(SESSION_SERVICE, codec::encode(&SessionCommand::Close { session }))
     };
-    Ok(app.node.propose_all(Vec::from_iter(ids.iter().map(close)), deadline()).await?)
+    let outcomes = app.pipeline.propose_own(caller, ids.iter().map(close).collect()).await?;
+    let open = outcomes.iter().filter(|outcome| outcome.result.is_postponed()).count();
+    if open > 0 {
+        let text =
+            format!("{open} of these sessions are still open, because a service loops at their end; retry");
+        return Err(NodeError::unknown(Code::Timeout, text).into());
+    }
+    Ok(outcomes)
 }
 
 fn check_open(app: &App, ids: &[u64]) -> Result<(), ErrorResponse> {

@@ -239,6 +239,15 @@ impl Pipeline {
         outcomes?.pop().ok_or_else(no_outcome)
     }
 
+    /// Like [`Self::propose_to_the_end`], for commands that this server sends in its own name.
+    pub(crate) async fn propose_own(
+        &self,
+        caller: &Caller,
+        commands: Vec<Command>,
+    ) -> Result<Vec<Outcome>, RequestError> {
+        self.propose_to_the_end(caller, &User::Unlimited, &Arc::new(commands), deadline()).await
+    }
+
     /// Has the commands of `user` applied. Their permissions have been checked.
     pub(super) async fn propose_until(
         &self,

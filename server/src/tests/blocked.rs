@@ -56,6 +56,8 @@ impl Gate {
 
 impl Service for Gate {
     const NAME: &'static str = "gate";
+    // So that a command blocks all members.
+    const DRY_RUN: bool = false;
     type Command = GateCommand;
     type Reply = u64;
     type Query = GateQuery;
