@@ -577,7 +577,7 @@ mod tests {
     #[test]
     fn the_encoding_of_a_dry_run_is_pinned_and_survives_shortening() {
         use crate::marks::{Cause, Mark};
-        let undecodable = Cause::Undecodable { table: "t".to_owned(), message: "m".to_owned() };
+        let undecodable = Cause::Undecodable { table: String::from("t"), message: "m".to_owned() };
         let causes = [Cause::Panic("p".to_owned()), Cause::Runaway, undecodable];
         let failed = causes.into_iter().zip(4..).map(|(cause, call)| Mark { call, cause }).collect();
         let marks = Marks { revision: 9, failed };

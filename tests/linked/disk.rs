@@ -24,7 +24,7 @@ use quorate_machine::backups::{Record, Run};
 use quorate_machine::bounds::{Bounds, Room};
 use quorate_machine::delta::{
     ACCESS_SERVICE, Author, Command, DeltaResult, Header, SESSION_SERVICE, SYSTEM_SERVICE, encode_entry,
-    encode_entry_with, encode_entry_with_uptime,
+    encode_entry_with, encode_entry_with_uptime, encode_marked_entry,
 };
 use quorate_machine::detectors::{Addresses, Update};
 use quorate_machine::provenance::{self, Fork, Replaced};
@@ -578,6 +578,21 @@ fn the_bytes_of_growth_beyond_a_full_memory_never_change() {
     let rows = replicas.rows().iter().map(|(key, value)| row(key, value));
     let excess = String::from_iter(rows.filter(|row| row.contains("memory_excess")));
     check("excess", &format!("{}\n{excess}", entry.escape_ascii()));
+}
+
+#[test]
+fn the_bytes_of_a_skipped_call_never_change() {
+    use quorate_machine::panics::{Cause, Mark, Marks};
+    let mut replicas = Replicas::new(quorate::Registry::new().with(tickets::Tickets));
+    let call = codec::encode(&tickets::Command::Call { desk: "visa".to_owned() });
+    let marks =
+        Marks { revision: 0, failed: vec![Mark { call: 0, cause: Cause::Panic("a bug".to_owned()) }] };
+    let header = Header { time: 7, ..Header::default() };
+    let entry = encode_marked_entry(header, Some(&marks), &[Command::sessionless("tickets", call)]);
+    replicas.apply_entry(&entry).expect("an entry");
+    let rows = replicas.rows().iter().map(|(key, value)| row(key, value));
+    let record = String::from_iter(rows.filter(|row| row.contains("panics")));
+    check("panics", &format!("{}\n{record}", entry.escape_ascii()));
 }
 
 #[test]

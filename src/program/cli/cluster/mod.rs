@@ -37,7 +37,6 @@ use crate::config::{self, Config};
 const EXAMPLE: &str = "\
 Examples:
   quorate cluster status
-  quorate cluster promote S4
   quorate cluster set mode active";
 const INIT_EXAMPLE: &str = "\
 Example:
@@ -137,7 +136,7 @@ enum ClusterAction {
     #[command(after_help = "Example:\n  quorate cluster audit\n\n\
                       Only secured clusters keep an audit log.")]
     Audit,
-    /// Print the calls of your own services that have panicked, as lines for a golden script
+    /// Print the failed calls of your own services, as lines for a golden script
     #[command(after_help = "Example:\n  quorate cluster panics\n\n\
                       It prints the last failed call of each callback, until a new version of the service is finalized.")]
     Panics,
