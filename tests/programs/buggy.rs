@@ -7,6 +7,11 @@ use quorate::{Context, Millis, QueryContext, Readable, Refusal, Service, Table, 
 use quorate_service::Names;
 use serde::{Deserialize, Serialize};
 
+/// As in the stock program, for which the hard drill's limits on memory are set.
+#[cfg(feature = "jemalloc")]
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
 /// Counts by name.
 struct Buggy<const VERSION: u32>;
 
