@@ -461,9 +461,14 @@ impl Machine {
     }
 
     pub(super) fn access_at(&self, principal: u64) -> access::At {
-        let is_version_3 = self.versions.cluster >= VERSION_3;
-        let is_version_4 = self.versions.cluster >= VERSION_4;
-        access::At { revision: self.revision, time: self.time(), principal, is_version_3, is_version_4 }
+        access::At {
+            revision: self.revision,
+            time: self.time(),
+            principal,
+            is_version_3: self.versions.cluster >= VERSION_3,
+            is_version_4: self.versions.cluster >= VERSION_4,
+            is_version_7: self.versions.cluster >= VERSION_7,
+        }
     }
 
     /// Whether the entry has no room for this call.

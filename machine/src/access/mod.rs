@@ -34,6 +34,8 @@ pub(super) const NAMESPACE: &str = crate::delta::ACCESS_SERVICE;
 
 /// Maximum number of tokens, those of joining servers included.
 const MAX_TOKENS: u64 = 10_000;
+/// From version 7, this many more administrators can log in, so that somebody can revoke the other tokens.
+const RESERVED_TOKENS: u64 = 100;
 /// Maximum number of permissions of a token.
 const MAX_GRANTS: usize = 64;
 /// Maximum length of the name of a token, in bytes.
@@ -245,6 +247,11 @@ impl Row {
         self.clone().into_principal(0).is_admin()
     }
 
+    /// The number of tokens from which the cluster refuses a new secret for this one.
+    fn token_limit(&self, at: &At) -> u64 {
+        if at.is_version_7 && self.is_admin() { MAX_TOKENS + RESERVED_TOKENS } else { MAX_TOKENS }
+    }
+
     fn into_principal(self, id: u64) -> Principal {
         let Self { name, allow, created, expires, .. } = self;
         Principal { id, name, allow, created, expires }
@@ -310,6 +317,7 @@ pub(super) struct At {
     /// Whether the cluster has finalized version 3.
     pub(super) is_version_3: bool,
     pub(super) is_version_4: bool,
+    pub(super) is_version_7: bool,
 }
 
 /// Applies a command.
@@ -341,7 +349,7 @@ pub(super) fn apply(
         }
         AccessCommand::CreateToken { name, hash, allow, ttl_ms } => {
             let expires = ttl_ms.map(|ttl| at.time.saturating_add(ttl));
-            create(tables, Row { name, hash, allow, created: at.time, expires }, at.revision)?
+            create(tables, Row { name, hash, allow, created: at.time, expires }, at)?
         }
         AccessCommand::RotateToken { name, hash } => rotate(tables, &name, hash, 0, at)?,
         AccessCommand::RotateWithGrace { name, hash, grace_ms } => rotate(tables, &name, hash, grace_ms, at)?,
@@ -364,7 +372,8 @@ pub(super) fn apply(
                 return Err(Refusal::new("bad_token", "`uses` must be at least 1").with_status(400));
             }
             let expires = at.time.saturating_add(ttl_ms);
-            let is_new = add(tables, Hash(hash), &Token::Server { uses, expires }, Some(expires))?;
+            let is_new =
+                add(tables, Hash(hash), &Token::Server { uses, expires }, Some(expires), MAX_TOKENS)?;
             if is_new && at.is_version_3 && at.principal != 0 {
                 tables.put(&CREATORS, &Hash(hash), &at.principal);
             }
@@ -398,7 +407,7 @@ pub(super) fn apply(
     Ok(reply)
 }
 
-fn create(tables: &mut Tables<'_>, row: Row, revision: u64) -> Result<bool, Refusal> {
+fn create(tables: &mut Tables<'_>, row: Row, at: &At) -> Result<bool, Refusal> {
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.' | '@');
     if !(1..=MAX_NAME_BYTES).contains(&row.name.len()) || !row.name.chars().all(plain) {
         return Err(bad_token(format!(
@@ -418,9 +427,9 @@ fn create(tables: &mut Tables<'_>, row: Row, revision: u64) -> Result<bool, Refu
             }
         };
     }
-    add(tables, Hash(row.hash), &Token::Caller(revision), row.expires)?;
-    tables.put(&NAMES, &row.name, &revision);
-    tables.put(&PRINCIPALS, &revision, &row);
+    add(tables, Hash(row.hash), &Token::Caller(at.revision), row.expires, row.token_limit(at))?;
+    tables.put(&NAMES, &row.name, &at.revision);
+    tables.put(&PRINCIPALS, &at.revision, &row);
     Ok(true)
 }
 
@@ -467,7 +476,7 @@ fn rotate(
     if row.hash == hash {
         return Ok(false);
     }
-    add(tables, Hash(hash), &Token::Caller(id), row.expires)?;
+    add(tables, Hash(hash), &Token::Caller(id), row.expires, row.token_limit(at))?;
     match grace_ms {
         0 => end_secrets(tables, id, &row, at),
         _ => grace::begin(tables, id, &row, at.time.saturating_add(grace_ms)),
@@ -523,7 +532,13 @@ fn check_other_admin(tables: &Tables<'_>, id: u64, row: &Row) -> Result<(), Refu
 }
 
 /// Adds the hash of a token. Returns false if it is there already.
-fn add(tables: &mut Tables<'_>, hash: Hash, token: &Token, expires: Option<Millis>) -> Result<bool, Refusal> {
+fn add(
+    tables: &mut Tables<'_>,
+    hash: Hash,
+    token: &Token,
+    expires: Option<Millis>,
+    limit: u64,
+) -> Result<bool, Refusal> {
     if let Some(old) = tables.get(&TOKENS, &hash) {
         // The same token for servers, after a retry. Its number of uses may be lower by now.
         return match (old, token) {
@@ -532,8 +547,8 @@ fn add(tables: &mut Tables<'_>, hash: Hash, token: &Token, expires: Option<Milli
         };
     }
     let mut counts = tables.get(&COUNTS, &()).unwrap_or_default();
-    if counts.tokens >= MAX_TOKENS {
-        let text = format!("there are {MAX_TOKENS} tokens: revoke some that are no longer used");
+    if counts.tokens >= limit {
+        let text = format!("there are {limit} tokens: revoke some that are no longer used");
         return Err(Refusal::new("too_many_tokens", text).with_status(429));
     }
     counts.tokens += 1;

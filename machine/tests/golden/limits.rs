@@ -330,3 +330,19 @@ fn a_shared_session_serves_only_tokens_that_have_opened_it_and_still_expires() {
     let rows = replicas.rows().iter().filter(|(key, _)| key.starts_with(b"session\0"));
     assert_eq!(rows.count(), 1, "only the counts are left");
 }
+
+#[test]
+fn an_administrator_can_log_in_at_the_limit_of_tokens() {
+    let mut replicas = Replicas::new(registry());
+    replicas.apply(0, &secure());
+    let numbered = |number: u16| {
+        let mut hash = [0; 32];
+        hash[..2].copy_from_slice(&number.to_le_bytes());
+        let allow = vec!["shelf=read".parse().expect("a permission")];
+        access(AccessCommand::CreateToken { name: format!("t{number}"), hash, allow, ttl_ms: None })
+    };
+    for some in Vec::from_iter((4..10_000).map(numbered)).chunks(2_000) {
+        replicas.apply(0, some);
+    }
+    assert_eq!(statuses(&mut replicas, &[numbered(10_000), token("login", "*=admin", None)]), [429, 200]);
+}
