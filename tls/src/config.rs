@@ -107,9 +107,6 @@ pub(crate) fn of_client(
         None => builder.with_no_client_auth(),
     };
     config.resumption = Resumption::disabled();
-    // The cluster's certificate is the same for all host names. So the client does not send the host
-    // name, which others on the network could read.
-    config.enable_sni = false;
     config.alpn_protocols = protocols.iter().map(|name| name.to_vec()).collect();
     Ok(Arc::new(config))
 }

@@ -150,6 +150,20 @@ fn refused(result: Result<Option<Subject>, String>, cause: &str) {
     assert!(error.contains(cause), "no {cause:?} in {error:?}");
 }
 
+/// A load balancer may route by it.
+#[test]
+fn a_client_sends_the_host_name() {
+    let (keys, _dir) = found(CLUSTER, &TestClock::new());
+    let config = client_config(&keys.authority_pem()).unwrap();
+    let mut client = ClientConnection::new(config, ServerName::try_from("db.example").unwrap()).unwrap();
+    let mut hello = Vec::new();
+    client.write_tls(&mut hello).unwrap();
+    let mut server = ServerConnection::new(keys.port_config()).unwrap();
+    server.read_tls(&mut &hello[..]).unwrap();
+    server.process_new_packets().unwrap();
+    assert_eq!(server.server_name(), Some("db.example"));
+}
+
 #[test]
 fn servers_of_one_cluster_recognize_each_other_at_any_address() {
     let clock = TestClock::new();

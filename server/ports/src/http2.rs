@@ -93,6 +93,9 @@ where
     let requests = Requests::default();
     let connection = Builder::new(requests.clone())
         .max_concurrent_streams(if is_among_first { MAX_STREAMS } else { FEW_STREAMS })
+        // A client may cancel all its requests while the server stalls. The default, 20, would close the
+        // connection, and with it the client's other requests and watches.
+        .max_pending_accept_reset_streams(MAX_STREAMS as usize)
         .max_header_list_size(MAX_HEAD)
         .serve_connection(TokioIo::new(stream), service);
     let mut connection = pin!(connection);

@@ -31,6 +31,7 @@ pub mod pipelined;
 mod port;
 pub mod probe;
 mod problem;
+mod request_body;
 mod response;
 pub mod shares;
 pub mod slots;

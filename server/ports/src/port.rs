@@ -24,6 +24,7 @@ use crate::line::Greeter;
 use crate::origin::{self, Allowed, Verdict};
 use crate::parse_errors::ErrorExplainer;
 use crate::problem::ErrorResponse;
+use crate::request_body::RequestBody;
 use crate::response::{ConnectionClosed, TrackedBody};
 use crate::slots::{ConnectionSlot, InFlight, Kind};
 use crate::socket::{Connection, UNSENT_BYTES};
@@ -200,7 +201,7 @@ impl Port {
         let answer = &answer;
         // One future for all steps: each further layer would hold a copy of the request.
         let service = service_fn(|request: Request<Incoming>| {
-            let mut request = request.map(Body::new);
+            let mut request = request.map(|body| Body::new(RequestBody::new(body)));
             if let Some(member) = &member {
                 request.extensions_mut().insert(member.clone());
             }

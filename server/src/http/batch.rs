@@ -21,7 +21,6 @@ use quorate_machine::registry::EncodedCommands;
 use quorate_machine::{ErasedService, envelope, passes_overload};
 use quorate_ports::{Caller, ErrorResponse, input};
 
-use super::body::Bodies;
 use super::copies::{self, Awaited};
 use super::fences::Fences;
 use super::gateway::{self, CommandHeaders};
@@ -41,15 +40,10 @@ pub(super) async fn post(
     Extension(caller): Extension<Caller>,
     request: Request,
 ) -> Answer {
-    let user = match app.pipeline.identify(&caller).await {
-        Ok(user) => user,
-        Err(error) => return Err(Bodies::refuse(request.into_body(), error.into())),
-    };
+    let user = app.pipeline.identify(&caller).await?;
     // To parse a large batch takes a good part of the work for which there is no time.
-    if request.body().size_hint().lower() > LARGE as u64
-        && let Err(error) = app.pipeline.check_wait()
-    {
-        return Err(Bodies::refuse(request.into_body(), error.into()));
+    if request.body().size_hint().lower() > LARGE as u64 {
+        app.pipeline.check_wait()?;
     }
     let mut series = SeriesId::default();
     let (answer, stages) = stages::timed(pin!(run(&app, &caller, &user, request, &mut series))).await;

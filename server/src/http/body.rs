@@ -29,9 +29,6 @@ const MAX_BODIES: usize = 192 << 20;
 /// A body up to this size is not counted: the number of connections limits the memory of small
 /// bodies.
 const SMALL: usize = 16 << 10;
-/// How much of a refused body is read and discarded, and for how long. If a socket is closed while
-/// it holds unread bytes, the client may never see the response.
-const DISCARD: (usize, Duration) = (64 << 20, Duration::from_secs(3));
 
 /// Reads bodies within the common memory limit.
 pub(super) struct Bodies {
@@ -73,13 +70,12 @@ impl Bodies {
                 None => Box::pin(in_time(collecting)).await,
             }
         };
-        let Some(collected) = collected else {
+        collected.unwrap_or_else(|| {
             let text = format!(
                 "the body did not arrive within {BODY_TIMEOUT:?}; send it faster, or send less at once"
             );
-            return Err(ErrorResponse::new(408, code::BAD_REQUEST, text));
-        };
-        collected.inspect_err(|_| discard(stream))
+            Err(ErrorResponse::new(408, code::BAD_REQUEST, text))
+        })
     }
 
     /// Reads the whole body. One of unknown length takes its room as it arrives.
@@ -104,13 +100,6 @@ impl Bodies {
             Some(_room) => Bytes::from_owner(Counted { bytes, _room }),
             None => bytes,
         })
-    }
-
-    /// Discards the body of a caller without a valid token, so that it takes no memory. Returns the
-    /// error for the caller.
-    pub(super) fn refuse(body: Body, problem: ErrorResponse) -> ErrorResponse {
-        discard(body.into_data_stream());
-        problem
     }
 
     /// Extends the `room` of a body to this many bytes.
@@ -156,20 +145,6 @@ async fn in_time<T>(work: impl Future<Output = T>) -> Option<T> {
         }
     }
     None
-}
-
-/// Reads and discards the rest of a body, while the response is already being sent.
-fn discard(mut stream: BodyDataStream) {
-    let (most, limit) = DISCARD;
-    tokio::spawn(timeout(limit, async move {
-        let mut seen = 0;
-        while let Some(Ok(bytes)) = stream.next().await {
-            seen += bytes.len();
-            if seen > most {
-                break;
-            }
-        }
-    }));
 }
 
 fn too_large() -> ErrorResponse {

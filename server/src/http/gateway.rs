@@ -20,7 +20,6 @@ use quorate_machine::number::whole;
 use quorate_machine::{BadRequest, ErasedService, envelope};
 use quorate_ports::{Caller, ErrorResponse, input};
 
-use super::body::Bodies;
 use super::copies::{self, Awaited};
 use super::fences::Fences;
 use super::{Answer, App, Shared, idempotency, json_for, kv, release_head};
@@ -127,8 +126,7 @@ async fn execute(
     name: &str,
     request: &mut Request,
 ) -> Answer {
-    let user = app.pipeline.identify(caller).await;
-    let user = user.map_err(|error| Bodies::refuse(take(request.body_mut()), error.into()))?;
+    let user = app.pipeline.identify(caller).await?;
     input::check_not_atomic(request.headers())?;
     let (session, fences) = CommandHeaders::read(request.headers())?;
     let copies = copies::read(request.headers())?;

@@ -18,7 +18,6 @@ use quorate_service::Names;
 use tokio::time::timeout;
 use tower::ServiceExt as _;
 
-use super::body::Bodies;
 use super::{Answer, App};
 use crate::access::User;
 use crate::pipeline::RequestError;
@@ -67,10 +66,7 @@ async fn not_found(uri: Uri) -> ErrorResponse {
 /// Checks a local call, and passes it to the program's handler. Its response stays as it is.
 pub(super) async fn call(app: &App, caller: &Caller, request: Request) -> Answer {
     let (mut head, body) = request.into_parts();
-    let token = match check(app, caller, &head).await {
-        Ok(token) => token,
-        Err(problem) => return Err(Bodies::refuse(body, problem)),
-    };
+    let token = check(app, caller, &head).await?;
     let body = app.bodies.read_raw(body).await?;
     let (server, is_primary) = (app.node.name().to_owned(), app.node.is_primary());
     head.extensions.insert(LocalCall { server, is_primary, token });

@@ -1,5 +1,7 @@
 //! HTTP/2 connections with very many requests, and clients that misuse them.
 
+use std::time::Duration;
+
 use axum::http::header::CONTENT_LENGTH;
 use axum::http::{Method, Request};
 use bytes::Bytes;
@@ -177,7 +179,8 @@ async fn an_http2_client_that_cancels_all_requests_is_disconnected() {
     cluster
         .until("the server closes the connection", async || {
             let mut frames = Vec::new();
-            for _ in 0..100 {
+            // More than a client can have in progress.
+            for _ in 0..2 * MANY {
                 frames.extend(frame(1, 5, next, &head));
                 frames.extend(frame(3, 0, next, &8_u32.to_be_bytes()));
                 next += 2;
@@ -189,4 +192,23 @@ async fn an_http2_client_that_cancels_all_requests_is_disconnected() {
         })
         .await;
     cluster.check_serves().await;
+}
+
+#[tokio::test]
+async fn requests_that_are_cancelled_during_a_stall_leave_the_connection_open() {
+    let cluster = Cluster::start(1).await;
+    let (address, url) = (cluster.server("S1").listen.address(), cluster.url("S1"));
+    let (sender, _driver) = connect(&address, &client::Builder::new()).await;
+    add(&sender, &url).await.expect("an answer");
+    cluster.pause("S1");
+    let mut waiting = Vec::new();
+    for _ in 0..200 {
+        waiting.push(send(&sender, Method::GET, &format!("{url}/healthz"), b"").await.expect("sent"));
+    }
+    // Each pause lets the connection's task write its frames.
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    drop(waiting);
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    cluster.resume("S1");
+    assert_eq!(add(&sender, &url).await.expect("the connection is open").0, 200);
 }

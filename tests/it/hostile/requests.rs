@@ -186,3 +186,22 @@ async fn unusual_names_are_stored_unchanged() {
         list["counters"].as_array().expect("rows").iter().filter_map(|row| row["name"].as_str()).collect();
     assert_eq!(listed, names);
 }
+
+#[tokio::test]
+async fn a_refusal_before_the_body_has_arrived_leaves_the_connection_usable() {
+    let cluster = Cluster::start(1).await;
+    let address = cluster.server("S1").listen.address();
+    let mut connection = wire::Connection::open(&address).await.expect("a connection");
+    let refused = [
+        ("/v1/counter/add", "Quorate-Session: x\r\n", 400),
+        ("/v1/counter/add?amount=1", "", 400),
+        ("/v1/batch", "Quorate-Session: x\r\n", 400),
+        ("/v1/nothing/add", "", 404),
+    ];
+    for (path, header, status) in refused {
+        let head = format!("POST {path} HTTP/1.1\r\nHost: {address}\r\n{header}Content-Length: 2\r\n\r\n");
+        connection.send(head.as_bytes()).await.expect("the connection is open");
+        assert_eq!(connection.answer().await.expect("an answer").status, status, "{path}");
+        connection.send(b"{}").await.expect("the connection is open");
+    }
+}
