@@ -142,3 +142,51 @@ test("one survivor of a secured cluster serves the page and the login", async ({
     await page.reload();
     await expect(region(page, "Summary")).toContainText("The cluster cannot write");
 });
+
+test("a dialog acts on the cluster as it is when the user confirms", async ({ page, ownCluster }) => {
+    const cluster = await ownCluster("5", "--bare");
+    const old = await cluster.primary();
+    const [next, via] = ["S1", "S2", "S3"].filter((name) => name !== old);
+    await open(page, cluster.url(via));
+    await page.getByRole("button", { name: `Kill ${old}`, exact: true }).click();
+    const dialog = page.getByRole("dialog");
+    await expect(dialog).toContainText("An election follows");
+    await cluster.run("cluster", "transfer", next);
+    await expect(dialog).not.toContainText("An election follows");
+    await expect(page.locator(".server.leads h3")).toHaveText(next);
+    await dialog.getByRole("button", { name: "Kill", exact: true }).click();
+    await expect(page.getByText("It was not the primary.")).toBeVisible();
+    await page.evaluate("scrollTo(0, 0)");
+    await expect(page.getByText("Longest pause", { exact: true })).toBeInViewport();
+});
+
+test("a hidden tab shows an outage in its title, and a command that works", async ({ page, ownCluster }) => {
+    const cluster = await ownCluster("1", "--bare");
+    await open(page, cluster.url());
+    await expect(region(page, "Summary")).toContainText(HEALTHY);
+    const setHidden = (value: boolean) =>
+        page.evaluate(`Object.defineProperty(document, "hidden", { value: ${value}, configurable: true });
+            document.dispatchEvent(new Event("visibilitychange"))`);
+    await setHidden(true);
+    await cluster.dev("down");
+    await expect(page).toHaveTitle(/^No connection/);
+    await setHidden(false);
+    await expect(region(page, "What to do").locator("code")).toHaveText(/QUORATE_DIR=.* dev status$/);
+});
+
+test("an action that needs another server asks to accept its certificate", async ({ page, ownCluster }) => {
+    const cluster = await ownCluster("3", "--bare", "--tls");
+    // As a browser does that has accepted only the certificate of S1.
+    await page.route(
+        (url) => url.origin !== cluster.url("S1"),
+        (route) => route.abort(),
+    );
+    await open(page, cluster.url("S1"), "", cluster.adminToken);
+    await page.getByRole("button", { name: "Kill S1", exact: true }).click();
+    const dialog = page.getByRole("dialog");
+    await dialog.getByRole("button", { name: "Kill", exact: true }).click();
+    await expect(dialog.getByRole("alert")).toContainText(`Open ${cluster.url("S2")}/ui/`);
+    await dialog.getByRole("button", { name: "Close" }).last().click();
+    await act(page, "Pause", "S3", "dev pause S3");
+    await expect(server(page, "S3")).toContainText("Paused");
+});

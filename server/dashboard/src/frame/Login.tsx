@@ -33,7 +33,8 @@ export function Login({ rejected }: { rejected?: Error }) {
                 <button class="primary">Log in</button>
                 <p class="muted">
                     To see what is wrong, run <code>sudo quorate node dashboard</code> on any node. It prints
-                    a token, even in an outage.
+                    a token, even in an outage. For a trial cluster, <code>quorate dev up</code> names the
+                    file with the token.
                 </p>
                 <p class="muted">
                     The first token is in the file <code>admin.token</code>. An administrator creates others

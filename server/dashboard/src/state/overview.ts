@@ -2,13 +2,15 @@
 
 import { client, get, hasQuorum } from "../client";
 import { Store } from "../store";
-import { sleep, whileVisible } from "../time";
+import { sleep } from "../time";
 import type { Overview } from "../types";
 import type { Loaded } from "./hooks";
 
 const PATH = "/v1/cluster/overview";
 const CALM_POLL_MS = 1_000;
 const BUSY_POLL_MS = 300;
+/** A hidden tab needs the health only for its title. */
+const HIDDEN_POLL_MS = 5_000;
 /** Trying many paused servers takes long. After this time, the page marks its data as old meanwhile. */
 const LATE_MS = 5_000;
 export const SILENCE = new Error("The servers are silent.");
@@ -21,21 +23,27 @@ let isSearching = false;
 /** Polls until the returned function is called. It polls faster during a failover or a repair. */
 export function followOverview(): () => void {
     overview.set({});
-    return whileVisible(async (signal) => {
-        while (!signal.aborted) {
-            pause = new AbortController();
-            const late = setTimeout(fail, LATE_MS, SILENCE);
-            try {
-                accept(await get<Overview>(PATH, { signal }));
-            } catch (error) {
-                if (!signal.aborted) fail(error);
-            }
-            clearTimeout(late);
-            const { data, error } = overview.value;
-            const isChanging = !error && !(data?.writable && data.cluster.repaired !== false);
-            await sleep(isChanging ? BUSY_POLL_MS : CALM_POLL_MS, pause.signal);
+    const end = new AbortController();
+    document.addEventListener("visibilitychange", refreshOverview, { signal: end.signal });
+    void poll(end.signal);
+    return () => end.abort();
+}
+
+async function poll(signal: AbortSignal): Promise<void> {
+    while (!signal.aborted) {
+        pause = new AbortController();
+        const late = setTimeout(fail, LATE_MS, SILENCE);
+        try {
+            accept(await get<Overview>(PATH, { signal }));
+        } catch (error) {
+            if (!signal.aborted) fail(error);
         }
-    });
+        clearTimeout(late);
+        const { data, error } = overview.value;
+        const isChanging = !error && !(data?.writable && data.cluster.repaired !== false);
+        const visibleMs = isChanging ? BUSY_POLL_MS : CALM_POLL_MS;
+        await sleep(document.hidden ? HIDDEN_POLL_MS : visibleMs, pause.signal);
+    }
 }
 
 /** Polls at once, because an action has changed the cluster. */

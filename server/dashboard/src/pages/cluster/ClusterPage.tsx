@@ -41,12 +41,12 @@ export function ClusterPage() {
                     {data && (
                         <>
                             <Card title="Servers" aside={isOld ? <Stale of={loaded} /> : invitation}>
-                                <Topology overview={data} isOld={isOld} />
                                 <FailoverTime
                                     now={data.time_ms}
                                     isWritable={data.writable && !isOld}
                                     events={events.data ?? []}
                                 />
+                                <Topology overview={data} isOld={isOld} />
                             </Card>
                             <Activity overview={data} events={events.data ?? []} />
                         </>

@@ -22,7 +22,7 @@ export function Diagnosis({ loaded: { data, error } }: { loaded: Loaded<Overview
                     Check your network, and whether the servers run. This page recovers by itself. On a
                     server's machine:
                 </p>
-                <Copyable text={data?.dev ? "quorate dev status" : "quorate doctor"} />
+                <Copyable text={firstCommand(data)} />
                 {data && (
                     <p class="row">
                         Or open the page of another server:{" "}
@@ -45,6 +45,14 @@ export function Diagnosis({ loaded: { data, error } }: { loaded: Loaded<Overview
             <Findings findings={data.findings} />
         </Card>
     );
+}
+
+/** The command with which to look for the servers. `quorate dev` may need a variable to find them. */
+function firstCommand(overview: Overview | undefined): string {
+    const [process] = overview?.dev ?? [];
+    if (!process) return "quorate doctor";
+    const [{ action, command }] = process.actions;
+    return `${command.slice(0, command.lastIndexOf(` ${action} ${process.name}`))} status`;
 }
 
 /** Whether the cluster is settled, and the manager's plan. Without a primary, no manager acts. */

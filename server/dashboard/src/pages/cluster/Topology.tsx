@@ -20,8 +20,11 @@ const MIN_SERVER_WIDTH = 170;
  */
 export function Topology({ overview, isOld }: { overview: Overview; isOld: boolean }) {
     const [ref, width] = useWidth();
-    const [dialog, setDialog] = useState<ActionDialogProps>();
+    const [opened, setOpened] = useState<ActionDialogProps>();
     const all = servers(overview);
+    // The cluster can change while the dialog is open, for example by an election.
+    const offered = all.flatMap((server) => actions(server, all, overview));
+    const dialog = opened && (offered.find(({ title }) => title === opened.title) ?? opened);
     const isColumn = width < all.length * MIN_SERVER_WIDTH;
     return (
         <div ref={ref} class={`topology ${isColumn ? "in-column" : "in-row"} ${isOld ? "old" : ""}`}>
@@ -32,14 +35,14 @@ export function Topology({ overview, isOld }: { overview: Overview; isOld: boole
                         <Box
                             server={server}
                             actions={isOld ? [] : actions(server, all, overview)}
-                            open={setDialog}
+                            open={setOpened}
                         />
                         {server.detector && <Detector viewed={server.detector} />}
                     </li>
                 ))}
             </ul>
             <Supervisors overview={overview} />
-            {dialog && <ActionDialog {...dialog} onClose={() => setDialog(undefined)} />}
+            {dialog && <ActionDialog {...dialog} onClose={() => setOpened(undefined)} />}
         </div>
     );
 }

@@ -1,6 +1,6 @@
 // What an administrator can do to a server.
 
-import { client, post } from "../../client";
+import { client, get, hasCode, post } from "../../client";
 import { may } from "../../state/access";
 import { refreshOverview } from "../../state/overview";
 import type { Overview } from "../../types";
@@ -25,6 +25,20 @@ const DEV_ACTIONS: Record<string, { label: string; effect: string; deed?: string
     resume: { label: "Resume", effect: "Its process gets SIGCONT, and catches up." },
     start: { label: "Start", effect: "Its process starts again, and catches up." },
 };
+
+/** Fails with the remedy if the browser may not trust the server's certificate. It tells no page that. */
+async function checkReachable(url: string): Promise<void> {
+    if (!url.startsWith("https:")) return;
+    try {
+        await get("/v1/status", { server: url });
+    } catch (error) {
+        if (!hasCode(error, "unreachable")) throw error;
+        const remedy = `Open ${url}/ui/ in another tab, accept its certificate, and try again.`;
+        throw new Error(`Nothing was done, because the browser cannot reach another server. ${remedy}`, {
+            cause: error,
+        });
+    }
+}
 
 /** The actions that fit the state of `target`; none for a token that may not use them. */
 export function actions(target: Server, all: Server[], overview: Overview): ActionDialogProps[] {
@@ -54,12 +68,14 @@ export function actions(target: Server, all: Server[], overview: Overview): Acti
     };
 
     // A server cannot report its own end, so another one acts.
-    const helper = all.find((server) => server.isUp && server !== target)?.url;
+    const others = all.filter((server) => server.isUp && server !== target);
+    const helper = (others.find((server) => server.name === overview.server) ?? others[0])?.url;
     const isVoter = cluster.membership.voters.includes(name);
     const devActions = Object.entries(DEV_ACTIONS).flatMap(([action, { label, effect, deed }]) => {
         const command = target.process?.actions.find((offered) => offered.action === action)?.command;
         if (!command || !helper) return [];
-        const send = () => {
+        const send = async () => {
+            await checkReachable(helper);
             if (deed && overview.server === name) client.value.prefer(helper);
             return post("/v1/cluster/dev", { action, name }, { server: helper });
         };
