@@ -254,6 +254,7 @@ fn supervise(
                 biased;
                 () = signals.stop() => return Ok(false),
                 followed = roaming::follow(&mut settings, data) => followed.map_err(unusable(data))?,
+                never = waiting::feed_watchdog() => match never {},
             }
             let node = arguments(&settings)?;
             tokio::select! {

@@ -206,3 +206,31 @@ async fn a_node_adopts_holds_and_stops_its_server_and_notifies_systemd() {
     machine.finish().await.expect(7);
     assert!(!machine.data.join("identity.json").exists());
 }
+
+#[tokio::test]
+async fn a_node_that_looks_for_its_address_feeds_the_watchdog() {
+    let cluster = Cluster::new(Setup::nodes(1)).await;
+    let machine = cluster.server("S1");
+    machine.init_node().await.expect(0);
+    // The node knows no other member, so it contacts nobody.
+    let file = machine.data.join("node/settings.json");
+    let mut settings: serde_json::Value = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();
+    settings["addresses"]["host"] = json!("203.0.113.77");
+    settings["addresses"]["found"] = json!(true);
+    fs::write(&file, settings.to_string()).unwrap();
+
+    let sockets = tempfile::tempdir().expect("a directory with a short path");
+    let path = sockets.path().join("notify");
+    let systemd = tokio::net::UnixDatagram::bind(&path).expect("a socket");
+    let mut command = machine.node(&[]);
+    command.env("NOTIFY_SOCKET", &path).env("WATCHDOG_USEC", "400000").env_remove("WATCHDOG_PID");
+    machine.start(command);
+    machine.until_says("looking for its new one").await;
+    let fed = async {
+        let mut buffer = [0; 64];
+        while !buffer.starts_with(b"WATCHDOG=1") {
+            systemd.recv(&mut buffer).await.expect("a message");
+        }
+    };
+    tokio::time::timeout(quorate_harness::PATIENCE, fed).await.expect("the watchdog starves");
+}

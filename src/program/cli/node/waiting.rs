@@ -20,8 +20,6 @@ pub(super) const PULSE: Duration = Duration::from_secs(1);
 pub(super) fn until_stopped<T>(
     work: impl Future<Output = Result<T, CliError>>,
 ) -> Result<Option<T>, CliError> {
-    // A service manager must not end the wait, or hold back the start of the other machines.
-    let (stage, stages) = watch::channel(Stage::Started);
     runtime()?.block_on(async {
         let mut signals = Signals::listen()
             .map_err(|error| CliError::failed(format!("cannot listen for signals: {error}")))?;
@@ -29,16 +27,24 @@ pub(super) fn until_stopped<T>(
             biased;
             () = signals.stop() => Ok(None),
             done = work => done.map(Some),
-            never = systemd::notify(stages) => match never {},
-            never = pulse(stage) => match never {},
+            never = feed_watchdog() => match never {},
         }
     })
 }
 
-async fn pulse(stage: watch::Sender<Stage>) -> Infallible {
-    loop {
-        stage.send_replace(Stage::Started);
-        tokio::time::sleep(PULSE).await;
+/// Tells systemd that the node is ready and lives. It must not end a wait, or hold back the start of the other
+/// machines.
+pub(super) async fn feed_watchdog() -> Infallible {
+    let (stage, stages) = watch::channel(Stage::Started);
+    let pulse = async {
+        loop {
+            stage.send_replace(Stage::Started);
+            tokio::time::sleep(PULSE).await;
+        }
+    };
+    tokio::select! {
+        never = systemd::notify(stages) => never,
+        never = pulse => never,
     }
 }
 
