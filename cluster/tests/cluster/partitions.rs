@@ -202,3 +202,23 @@ async fn without_a_majority_requests_fail_because_there_is_no_primary() {
         .unwrap();
     cluster.finish().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_status_that_waits_for_the_silent_primary_names_the_one_elected_meanwhile() {
+    let cluster = Cluster::start_three().await;
+    let old = cluster.primary().await;
+    cluster.net.isolate(&old);
+    let ask = async |name: &String| {
+        let node = cluster.node(name);
+        let status = node.cluster_status().await.unwrap();
+        node.is_primary().then(|| (status.primary, Some(name.clone())))
+    };
+    let others = cluster.others(&old);
+    let mut of_winner = None;
+    while of_winner.is_none() {
+        let (first, second) = tokio::join!(ask(&others[0]), ask(&others[1]));
+        of_winner = first.or(second);
+    }
+    let (named, winner) = of_winner.unwrap();
+    assert_eq!(named, winner);
+}

@@ -235,7 +235,15 @@ impl Node {
         let voters: Vec<NodeId> = config.membership().voter_ids().collect();
         let members: Vec<_> = config.membership().nodes().map(|(id, info)| (*id, info.clone())).collect();
         let asked = join_all(members.iter().map(|(id, info)| self.ask_with_reason(*id, info)));
-        let (answers, reversions) = tokio::join!(asked, fencing.reversions());
+        let leader_before = core.working_leader();
+        let (mut answers, reversions) = tokio::join!(asked, fencing.reversions());
+        // An election may have ended during the wait for a silent member. The winner has answered before it.
+        if let Some(leader) = core.working_leader()
+            && leader_before != Some(leader)
+            && let Some(at) = members.iter().position(|(id, _)| *id == leader)
+        {
+            answers[at] = self.ask_with_reason(leader, &members[at].1).await;
+        }
         let member = |((node_id, info), (status, reason)): ((NodeId, NodeInfo), (_, _))| {
             let reversion = reversions.iter().find(|reversion| reversion.node_id == node_id);
             MemberStatus {
