@@ -24,6 +24,9 @@ pub struct Report {
     /// What is wrong with the server's health, by the names of the causes, such as `slow_reads`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub health_causes: Vec<String>,
+    /// The damage that the server has found in its tables.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub damage: Option<String>,
     /// Seconds until its `--http-cert` expires; negative afterwards.
     pub http_certificate_secs: Option<i64>,
     /// The checkpoint at which the voters' state hashes differ, if none can get a majority.
@@ -42,6 +45,9 @@ pub struct Report {
     /// The memory that they may take: the cluster's limit, or less if this server has less memory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub data_memory_limit_bytes: Option<u64>,
+    /// Whether the cluster refuses new data because its voters use far more memory than the rows need.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub memory_is_wasted: bool,
     /// The fullest share of idempotency keys; absent if there are no keys, or if the data has no limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub idempotency_keys: Option<IdempotencyShare>,

@@ -118,6 +118,6 @@ queue_ignored_tests() {
     # scripts/test.sh release runs it.
     take ignored it::node::stopping::
     # Other tests start these as their child processes.
-    take ignored storage::{damage::worker,power_cut::writer,rules::directory::holder}_process
+    take ignored storage::{damage::worker,power_cut::writer,rules::directory::holder,rules::repairs::threadless}_process
     [[ ! -s $scratch/ignored ]] || fail "scripts/lib/extra.sh does not name these ignored tests: $(<"$scratch/ignored")"
 }

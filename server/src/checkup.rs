@@ -70,12 +70,11 @@ pub(crate) async fn report(
     let memory = pipeline.memory_use()?;
     report.data_memory_bytes = Some(memory.data);
     report.data_memory_limit_bytes = memory.limit.into_iter().chain(memory.own_limit).min();
+    report.memory_is_wasted = memory.is_wasted;
     report.idempotency_keys = pipeline.look(|reader| fullest_key_share(reader, memory))?;
     report.shared_names = pipeline.shared_names().await?;
     report.panics = recent_panics(pipeline)?;
-    if let Some(damage) = &*node.state().damage().borrow() {
-        report.checkup.disk_error = Some(damage.clone());
-    }
+    report.damage = node.state().damage().borrow().clone();
     Ok(report)
 }
 

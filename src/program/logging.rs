@@ -21,6 +21,9 @@ use tracing_subscriber::{EnvFilter, Registry};
 /// exits and logs the cause.
 const QUIET: &str =
     "openraft=error,openraft::raft=off,openraft::core::heartbeat=off,openraft::core::sm::handle=off";
+/// The same for the libraries that use the crate `log`. sled's errors are the only record of why its
+/// background thread has failed. Its warnings are about the remains of a crash.
+const QUIET_LOG: &str = "sled=error,rustls=off";
 /// `jobs work` reports failed attempts itself.
 const QUIET_WORKER: &str = "quorate_client::worker=error";
 const LEVELS: [&str; 6] = ["error", "warn", "info", "debug", "trace", "off"];
@@ -35,7 +38,7 @@ const WAITING_INTERVAL: Duration = Duration::from_secs(60);
 /// If `directives` is invalid; the text explains why.
 pub(crate) fn start(directives: &str) -> Result<(), String> {
     let directives = match directives {
-        "info" | "warn" => format!("{directives},{QUIET},{QUIET_WORKER}"),
+        "info" | "warn" => format!("{directives},{QUIET},{QUIET_LOG},{QUIET_WORKER}"),
         other => other.to_owned(),
     };
     // `EnvFilter` takes a misspelled level for the name of a module.

@@ -161,6 +161,20 @@ pub(crate) fn when_unlocked<R>(mut open: impl FnMut() -> io::Result<R>) -> io::R
     open()
 }
 
+/// Whether `error` shows that a file has wrong contents. An unknown error does not: a server that takes
+/// intact files for damaged gives up its vote, and sets them aside.
+pub(crate) fn is_damage(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
+}
+
+/// The error for a thread that cannot start. The operating system's own has the kind `WouldBlock`, which
+/// here means that another process has the lock.
+pub(crate) fn no_thread(error: impl std::fmt::Display) -> io::Error {
+    io::Error::other(format!(
+        "cannot start a thread: {error}. Raise the limit on threads, such as `TasksMax` or `--pids-limit`"
+    ))
+}
+
 /// The size of some files, in bytes.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct TreeSize {

@@ -6,6 +6,7 @@ quorate_machine::marks! {
     PURGE: "flushed entries are purged",
     TORN_TAIL: "recovery cuts a torn tail",
     LOST_TAIL: "recovery finds that the log ends before its mark",
+    LOG_RENEWED: "a damaged log is replaced without a loss",
     SYNC_FAILS: "a sync of the log fails",
     TRUNCATION: "uncommitted entries are replaced",
     READ_FROM_DISK: "an entry is read that has left the cache",

@@ -10,6 +10,7 @@ mod cli;
 mod clients;
 mod clusters;
 mod command_line;
+mod damage;
 mod detectors;
 mod dev;
 mod dev_watch;

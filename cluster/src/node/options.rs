@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use quorate_machine::Registry;
@@ -65,6 +66,8 @@ pub struct NodeOptions {
     /// If the replica has lost entries that it had acknowledged, move it aside and join as a new
     /// replica. Without this, the node does not start.
     pub rejoin: bool,
+    /// The node sets this while it waits for the cluster to accept that new replica.
+    pub awaits_rejoin: Arc<AtomicBool>,
     /// The services that the cluster runs.
     pub registry: Registry,
     /// Accepts connections from peers.

@@ -237,6 +237,8 @@ export interface components {
             archive_age_ms?: number | null;
             /** @description What is wrong with the server's health, by the names of the causes, such as `slow_reads`. */
             health_causes?: string[];
+            /** @description The damage that the server has found in its tables. */
+            damage?: string | null;
             /**
              * Format: int64
              * @description Seconds until its `--http-cert` expires; negative afterwards.
@@ -277,6 +279,8 @@ export interface components {
              * @description The memory that they may take: the cluster's limit, or less if this server has less memory.
              */
             data_memory_limit_bytes?: number | null;
+            /** @description Whether the cluster refuses new data because its voters use far more memory than the rows need. */
+            memory_is_wasted?: boolean;
             /** @description The fullest share of idempotency keys; absent if there are no keys, or if the data has no limit. */
             idempotency_keys?: components["schemas"]["IdempotencyShare"] | null;
             /** @description Up to 20 names that have both a counter and a register. */

@@ -159,6 +159,14 @@ pub(super) const LOGGED_TIME_AHEAD: Kind = Kind {
     fix: "Check the clocks with `timedatectl`, and wait. To restore a moment of this span, give --at a revision.",
 };
 
+pub(super) const DAMAGED_TABLES: Kind = Kind {
+    title: "the tables of {names} are damaged",
+    cause: "The disk has changed data. The server returns no damaged value, but cannot write a backup.",
+    fix: "Check the disk. The server fetches a new copy once another one is the primary, so start all \
+            dead servers. If no server is intact, restore a backup with `quorate cluster restore`.",
+    ..DAMAGED
+};
+
 pub(super) const SLOW_DISK: Kind = Kind {
     code: "slow_disk",
     severity: Severity::Warning,
@@ -294,8 +302,15 @@ pub(super) const MEMORY_FULL: Kind = Kind {
     title: "the cluster refuses new data",
     cause: "The servers need the rest of their memory to run. Reads and deletions still work.",
     fix: "Delete data, such as finished jobs (`quorate jobs purge`). Or restart the servers with more memory, \
-          one at a time. If the data needs much less than they use, a restart alone returns the waste.",
+          one at a time.",
     ..DATA_MEMORY
+};
+
+pub(super) const MEMORY_WASTED: Kind = Kind {
+    cause: "Most voters have nearly used up their memory, although the data needs less. Reads still work.",
+    fix: "Restart the servers one at a time, each after `quorate cluster safe-to-stop NAME`. If that does \
+          not last, give them more memory.",
+    ..MEMORY_FULL
 };
 
 pub(super) const STATE_SIZE: Kind = Kind {

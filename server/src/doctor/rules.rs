@@ -72,6 +72,7 @@ impl Facts {
         findings.extend(self.with_commands(full_disk, &full, free_space));
         findings.extend(self.with_commands(no_room, &stuck, free_space));
         findings.extend(hashes_differ.given(self.hashes_differ()));
+        findings.extend(finding::DAMAGED_TABLES.on(&self.each_report(|report| report.damage.clone())));
         findings.extend(not_served(self.version.version));
         findings.extend(self.dns(&outage));
         findings.extend(self.supervision(&outage));
@@ -85,7 +86,9 @@ impl Facts {
         }
         if self.can_commit() {
             findings.extend(finding::STATE_FULL.given(self.missing(STATE_FULL)));
-            findings.extend(finding::MEMORY_FULL.given(self.missing(MEMORY_FULL)));
+            let memory_full =
+                if self.wastes_memory() { finding::MEMORY_WASTED } else { finding::MEMORY_FULL };
+            findings.extend(memory_full.given(self.missing(MEMORY_FULL)));
             findings.extend(self.either(finding::REMOVED, finding::REMOVED_NODE).on(&self.removed(&outage)));
             findings.extend(self.redundancy(&outage, !findings.is_empty()));
         }
@@ -156,7 +159,7 @@ impl Facts {
         let schedules = self.reports.iter().flat_map(|report| &report.schedule_errors);
         let findings = [
             finding::BACKUP_MISSING.on(&self.each_report(backup_missing)),
-            finding::LOW_MEMORY.on(&self.each_report(low_memory)),
+            finding::LOW_MEMORY.on(&self.each_report(low_memory)).filter(|_| !self.wastes_memory()),
             finding::DATA_MEMORY.on(&self.each_report(data_memory)).filter(|_| !is_full),
             finding::STATE_SIZE.given(nearly_full),
             finding::IDEMPOTENCY_KEYS.given(self.reports.iter().find_map(idempotency_keys)),
@@ -169,6 +172,10 @@ impl Facts {
             finding::STOPPED_SCHEDULE.given(schedules.map(|(name, error)| format!("{name}: {error}"))),
         ];
         findings.into_iter().flatten()
+    }
+
+    fn wastes_memory(&self) -> bool {
+        self.reports.iter().any(|report| report.memory_is_wasted)
     }
 
     /// All servers count the same calls, but some may lag.

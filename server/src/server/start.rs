@@ -1,6 +1,7 @@
 //! Starts the node, and then the ports and the background tasks that use it.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use futures_util::future::BoxFuture;
 use quorate_api::paths;
@@ -33,6 +34,11 @@ use crate::scripts::Scripts;
 use crate::text_port::TextPort;
 use crate::{cluster_name, schedules};
 
+/// What a starting server says while it cannot use its directory. It names no file, because it cannot check
+/// the caller's token.
+const AWAITS_REJOIN: &str = "has damaged or lost files, and waits for a majority to let it rejoin (if most \
+                             servers wait like this, stop them and run `quorate recover plan DIR…`)";
+
 impl Bound {
     /// Starts the server. This returns when the server has read its state from disk, or has joined
     /// its cluster. `/healthz` already answers during that time. Afterwards the server may still
@@ -62,9 +68,6 @@ impl Bound {
         let insecure = insecure_address.is_some();
         let Self { options, info, listener, address, peer_listener, text_listener, redis_listeners } = self;
         let doing = match node_disk::inhabited_on(options.fs(), &options.data)? {
-            true if options.rejoin => {
-                "is replaying its log, or is rejoining the cluster because it lost log entries"
-            }
             true => "is replaying its log",
             false => "is joining its cluster",
         };
@@ -78,6 +81,8 @@ impl Bound {
         let resolver = options.host.dial.resolver().inspect(|resolver| resolver.load(&options.data));
         let (url, peer, own) = (info.url.clone(), info.peer.clone(), info.clone());
         let node_options = options.node_options(info, peer_listener, handshakes);
+        let awaits_rejoin = Arc::clone(&node_options.awaits_rejoin);
+        let doing = || if awaits_rejoin.load(Ordering::Relaxed) { AWAITS_REJOIN } else { doing }.to_owned();
         let checking = check_not_replaced(options.fs(), &options.data, &options.credentials);
         let starting = async move {
             checking.await?;
@@ -85,7 +90,7 @@ impl Bound {
         };
         let node = tokio::select! {
             node = starting => node?,
-            never = http::starting::answer(&listener, || doing.to_owned(), &options.host.medium, &options.data, None, &http_options) => match never {},
+            never = http::starting::answer(&listener, doing, &options.host.medium, &options.data, None, &http_options) => match never {},
             never = redis::refuse(&redis_listeners, is_secured) => match never {},
         };
         node.publish_ports(redis_listeners.ports());
@@ -177,6 +182,7 @@ impl Builder {
             token: self.token.clone(),
             secret: self.secret.clone(),
             rejoin: self.rejoin,
+            awaits_rejoin: Arc::default(),
             registry: self.registry.clone(),
             peer_listener: Box::new(peer_listener),
             dial: Arc::clone(&self.host.dial),

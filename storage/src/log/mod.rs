@@ -16,8 +16,10 @@ mod group_commit;
 mod mark;
 mod open;
 mod renewal;
+mod salvage;
 mod segments;
 mod tail;
+mod verification;
 
 #[cfg(test)]
 mod tests;
@@ -40,12 +42,13 @@ use self::extent::Extent;
 use self::group_commit::{SyncCallback, SyncProgress, failed};
 pub(crate) use self::mark::FILE as MARK_FILE;
 use self::mark::MarkFile;
-pub(crate) use self::renewal::{DAMAGED as DAMAGED_DIR, begin_after};
+pub(crate) use self::renewal::{DAMAGED as DAMAGED_DIR, DamagedLog};
 #[cfg(any(test, fuzzing))]
 pub use self::segments::fuzz;
 use self::segments::{Page, SegmentLog, Writer};
 pub(crate) use self::segments::{intact_batches, segment_number};
 pub use self::tail::{LostTail, TornTail};
+pub use self::verification::Verified;
 use crate::observer::Observer;
 use crate::raft_types::{Entry, LogId, TypeConfig, Vote, term_of};
 use crate::sometimes;
@@ -273,6 +276,7 @@ impl DeltaLog {
         loop {
             let Page { on_disk, cached } = self.inner.lock().log.page(from, to, max_bytes);
             let Some(on_disk) = on_disk else { return Ok(cached) };
+            sometimes::READ_FROM_DISK.reach();
             match on_disk.read() {
                 Ok(entries) => return Ok(entries.into_iter().chain(cached).collect()),
                 Err(error) if on_disk.is_in(&self.inner.lock().log) => return Err(error),

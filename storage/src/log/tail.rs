@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use super::LogMark;
 use super::mark::MarkFile;
 use crate::fs::FileSystem;
-use crate::raft_types::LogId;
 use crate::sometimes;
 
 /// An incomplete write at the end of the log, which a crash interrupted. It is ignored and
@@ -72,15 +71,6 @@ pub struct LostTail {
     pub damage: Option<String>,
 }
 
-impl LostTail {
-    /// Whether tables that contain all entries up to `applied` contain everything that is lost.
-    ///
-    /// False if unreadable records follow the mark: after a power cut, the mark can be outdated.
-    pub(crate) fn is_covered_by(&self, applied: Option<&LogId>) -> bool {
-        self.wanted.last.as_ref() <= applied && self.written <= self.wanted.end
-    }
-}
-
 impl std::error::Error for LostTail {}
 
 impl fmt::Display for LostTail {
@@ -114,9 +104,15 @@ impl fmt::Display for LostTail {
 
 /// Checks that the log reaches the newest known mark. Returns the number of the mark in `dir`.
 pub(super) fn check_mark(fs: &dyn FileSystem, dir: &Path, tail: &Tail, flushed: &LogMark) -> io::Result<u64> {
-    let (number, noted) = MarkFile::read(fs, dir)?.unwrap_or_default();
-    check_end(tail, if noted.end > flushed.end { &noted } else { flushed })?;
+    let (number, wanted) = newest_mark(fs, dir, flushed)?;
+    check_end(tail, &wanted)?;
     Ok(number)
+}
+
+/// Returns the number of the mark in `dir`, and the newer of that mark and `flushed`.
+pub(super) fn newest_mark(fs: &dyn FileSystem, dir: &Path, flushed: &LogMark) -> io::Result<(u64, LogMark)> {
+    let (number, noted) = MarkFile::read(fs, dir)?.unwrap_or_default();
+    Ok((number, if noted.end > flushed.end { noted } else { flushed.clone() }))
 }
 
 /// Checks that the log reaches `wanted`, the newest known mark, and is readable up to its end.

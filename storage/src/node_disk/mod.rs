@@ -10,7 +10,7 @@
 //! DIR/incomplete      exists only while the directory is being created
 //! DIR/fenced.json     exists if this replica must not start again: it lost acknowledged entries
 //! DIR/set-aside/      the fenced replica, after the server has rejoined
-//! DIR/log-damaged/    the old log of a server without peers, if its end was lost but is in the tables
+//! DIR/log-damaged/    the old log, after a damaged one was replaced
 //! DIR/predecessor.json  after a recovery: the servers of the old cluster, which this one stops
 //! DIR/secrets         the keys of a server in a secured cluster
 //! DIR/admin.token     the token of the first administrator, in the directory of the first server
@@ -21,6 +21,7 @@
 mod contents;
 mod creation;
 mod error;
+mod log_repair;
 mod opening;
 
 pub use self::contents::{check_new, check_new_on, inhabited, inhabited_on};
@@ -28,5 +29,8 @@ pub use self::creation::{Founding, create, create_on};
 pub(crate) use self::creation::{begin, complete};
 pub use self::error::DiskError;
 pub(crate) use self::error::io_at;
-pub use self::opening::{NodeDisk, open, open_on};
+pub use self::log_repair::LogRepair;
+pub(crate) use self::log_repair::Means;
+pub(crate) use self::opening::open_with;
+pub use self::opening::{NodeDisk, mend_log, open, open_on};
 pub use crate::fs::free_bytes;

@@ -7,10 +7,11 @@ use quorate_machine::{Reader, Registry};
 
 use super::contents::{INCOMPLETE, check_access, ignore_absent, occupied};
 use super::error::{DiskError, io_at, unreadable};
+use super::log_repair::{Damage, LogRepair, Means, lost_tail};
 use crate::fence::{self, Fence};
-use crate::fs::FileSystem;
+use crate::files;
 use crate::identity::{Identity, Stored};
-use crate::log::{DAMAGED_DIR, DeltaLog, LogOptions, LostTail, MARK_FILE, TornTail, begin_after};
+use crate::log::{DeltaLog, LogOptions, MARK_FILE, TornTail};
 use crate::medium::Medium;
 use crate::raft_types::{LogId, StoredMembership};
 use crate::state_machine::{Flushed, State};
@@ -29,12 +30,14 @@ pub struct NodeDisk {
     pub state: State,
     /// Incomplete writes at the end of the log, left by a crash, that were removed.
     pub torn: Vec<TornTail>,
+    /// How the log was replaced, if it was damaged.
+    pub repair: Option<LogRepair>,
 }
 
 /// Opens a server's directory. Must run within a tokio runtime.
 ///
 /// # Errors
-/// [`DiskError`]; [`DiskError::TailLost`] if the end of the log is missing. An error changes
+/// [`DiskError`]; [`DiskError::TailLost`] if entries that the tables lack are lost. An error changes
 /// nothing on disk, except that a torn tail may have been cut.
 pub fn open(dir: &Path, registry: Registry, options: &LogOptions) -> Result<NodeDisk, DiskError> {
     open_on(&Medium::default(), dir, registry, options)
@@ -49,6 +52,27 @@ pub fn open_on(
     dir: &Path,
     registry: Registry,
     options: &LogOptions,
+) -> Result<NodeDisk, DiskError> {
+    open_with(medium, dir, registry, options, Means::OwnFiles)
+}
+
+/// Mends the log of the stopped server in `dir` with the entries of the servers in `copies`, of which
+/// it needs only the identity and the log. Returns `None` if the log is intact.
+///
+/// # Errors
+/// As [`open`]. The log is then unchanged.
+pub fn mend_log(dir: &Path, registry: Registry, copies: &[PathBuf]) -> Result<Option<LogRepair>, DiskError> {
+    let disk = open_with(&Medium::default(), dir, registry, &LogOptions::default(), Means::Copies(copies))?;
+    Ok(disk.repair)
+}
+
+/// [`open_on`], with these `means` to repair the log.
+pub(crate) fn open_with(
+    medium: &Medium,
+    dir: &Path,
+    registry: Registry,
+    options: &LogOptions,
+    means: Means<'_>,
 ) -> Result<NodeDisk, DiskError> {
     let fs = &*medium.fs;
     let fenced =
@@ -86,7 +110,7 @@ pub fn open_on(
     // The tables come first: their last flush recorded how far the log must reach.
     let unusable = |path: &Path, membership: &StoredMembership, error: io::Error| match error.kind() {
         io::ErrorKind::WouldBlock => DiskError::InUse(dir.to_owned()),
-        io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof | io::ErrorKind::Other => {
+        _ if files::is_damage(&error) => {
             let cause = format!("{} is damaged: {error}", path.display());
             DiskError::Damaged { dir: dir.to_owned(), fence: fence_for(&identity, membership, cause) }
         }
@@ -105,10 +129,17 @@ pub fn open_on(
         return Err(incomplete(dir, &identity, &membership, &missing));
     }
     let open_log = || medium.open_log(dir, options, &flushed.meta().mark);
-    let opened = match open_log() {
-        Err(error) if renew_log(fs, &identity, flushed.meta(), dir, &error) => open_log(),
-        opened => opened,
-    };
+    let mut opened = open_log();
+    let mut repair = None;
+    if let Err(error) = &opened
+        && files::is_damage(error)
+    {
+        let damage = Damage { fs, dir, identity: &identity, flush: flushed.meta(), error };
+        repair = damage.repair(means).map_err(io(log_dir.clone()))?;
+    }
+    if repair.is_some() {
+        opened = open_log();
+    }
     let (log, torn) = opened.map_err(|error| match lost_tail(&error) {
         Some(lost) => {
             let fence = fence_for(&identity, &membership, lost.to_string());
@@ -133,7 +164,7 @@ pub fn open_on(
         .map_err(|error| unusable(&state_dir, &membership, error))?;
     let checked = state.read(|reader| check_program(dir, &identity, state.registry(), reader));
     checked.map_err(io_at(dir))??;
-    Ok(NodeDisk { identity, log, state, torn })
+    Ok(NodeDisk { identity, log, state, torn, repair })
 }
 
 /// Checks that this program has the services and versions that the directory needs.
@@ -165,40 +196,6 @@ fn check_joined(log: &DeltaLog, flush: &FlushMeta) -> io::Result<()> {
         show(purged)
     );
     Err(io::Error::new(io::ErrorKind::InvalidData, text))
-}
-
-fn lost_tail(error: &io::Error) -> Option<&LostTail> {
-    error.get_ref()?.downcast_ref()
-}
-
-/// Replaces a log that lost its end with a new one, if this server is the only voter and its tables
-/// contain everything that is lost. Returns whether it did.
-fn renew_log(
-    fs: &dyn FileSystem,
-    identity: &Identity,
-    flush: &FlushMeta,
-    dir: &Path,
-    error: &io::Error,
-) -> bool {
-    let Some((lost, applied)) = lost_tail(error).zip(flush.applied) else { return false };
-    let is_only_voter = flush.membership.membership().voter_ids().eq([identity.node_id]);
-    if !is_only_voter || !lost.is_covered_by(Some(&applied)) {
-        return false;
-    }
-    match begin_after(fs, dir, lost, applied) {
-        Ok(()) => {
-            tracing::error!(
-                cause = %lost,
-                kept = %dir.join(DAMAGED_DIR).display(),
-                "the end of the log was lost, but the tables contain it: continuing with a new log. Check the disk"
-            );
-            true
-        }
-        Err(error) => {
-            tracing::warn!(%error, "cannot replace the damaged log");
-            false
-        }
-    }
 }
 
 fn incomplete(dir: &Path, identity: &Identity, membership: &StoredMembership, missing: &str) -> DiskError {

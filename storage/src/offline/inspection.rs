@@ -18,7 +18,8 @@ use crate::files;
 use crate::fs::{File, FileSystem as _, Os};
 use crate::identity::{self, Identity};
 use crate::log::{self, LogOptions};
-use crate::node_disk::{self, DiskError, NodeDisk, io_at};
+use crate::medium::Medium;
+use crate::node_disk::{self, DiskError, LogRepair, Means, NodeDisk, io_at};
 use crate::raft_types::StoredMembership;
 use crate::state_machine::{Standing, State, link};
 
@@ -28,8 +29,8 @@ pub struct Inspection {
     pub identity: Identity,
     /// The fence, if the server must not start with this directory.
     pub fence: Option<Fence>,
-    /// The log is damaged, but the server can start: it has no peers, and its tables have all entries.
-    pub needs_new_log: bool,
+    /// What the log needs, if it is damaged. The other fields describe the result of that repair.
+    pub repair: Option<LogRepair>,
     /// The term of the server's last vote.
     pub term: u64,
     /// The state after the last entry that the server knew to be committed.
@@ -58,6 +59,19 @@ impl Inspection {
     /// # Errors
     /// [`DiskError::InUse`] if the server is running. Otherwise, why it could not start.
     pub async fn of(dir: &Path, registry: Registry) -> Result<Self, DiskError> {
+        Self::with(dir, registry, Means::OwnFiles).await
+    }
+
+    /// Like [`Self::of`], but also accepts a log that has lost entries. It takes them from the servers'
+    /// directories `copies`, or else keeps only the intact beginning. [`Self::repair`] tells which.
+    ///
+    /// # Errors
+    /// As [`Self::of`].
+    pub async fn of_remains(dir: &Path, registry: Registry, copies: &[PathBuf]) -> Result<Self, DiskError> {
+        Self::with(dir, registry, Means::CopiesOrLoss(copies)).await
+    }
+
+    async fn with(dir: &Path, registry: Registry, means: Means<'_>) -> Result<Self, DiskError> {
         let lock = files::lock(&Os, dir).map_err(|error| match error.kind() {
             io::ErrorKind::WouldBlock => DiskError::InUse(dir.to_owned()),
             _ => io_at(dir)(error),
@@ -68,8 +82,9 @@ impl Inspection {
         let copy = copy(dir).map_err(|error| DiskError::NoCopy { dir: dir.to_owned(), error })?;
         // The operator does not know the copy.
         let rename = |text: String| text.replace(&*copy.path().to_string_lossy(), &dir.to_string_lossy());
-        let opened = node_disk::open(copy.path(), registry, &LogOptions::default());
-        let NodeDisk { identity, mut log, state, .. } = opened.map_err(|error| match error {
+        let opened =
+            node_disk::open_with(&Medium::default(), copy.path(), registry, &LogOptions::default(), means);
+        let NodeDisk { identity, mut log, state, repair, .. } = opened.map_err(|error| match error {
             DiskError::Services { lacks, .. } => DiskError::Services { dir: dir.to_owned(), lacks },
             DiskError::Io { error, .. } => DiskError::NoCopy { dir: dir.to_owned(), error },
             DiskError::Program(_) => error,
@@ -92,7 +107,7 @@ impl Inspection {
         Ok(Self {
             identity,
             fence,
-            needs_new_log: copy.path().join(log::DAMAGED_DIR).exists(),
+            repair,
             term,
             committed,
             tail,

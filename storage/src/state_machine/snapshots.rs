@@ -88,8 +88,9 @@ impl State {
 
     /// Records an error of a read if it means that the tables are damaged.
     fn note_damage(&self, error: &io::Error) {
-        let is_damage = matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof);
-        if is_damage && self.shared.damage.send_replace(Some(error.to_string())).is_none() {
+        if crate::files::is_damage(error)
+            && self.shared.damage.send_replace(Some(error.to_string())).is_none()
+        {
             tracing::error!(%error, "tables damaged, no snapshot can be written; fetching another server's copy");
         }
     }

@@ -7,10 +7,11 @@
 //! The handles here only read. All changes go through the one [`Writer`].
 
 use std::cell::Cell;
+use std::error::Error as _;
 use std::io;
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 
 use parking_lot::Mutex;
 use quorate_service::codec;
@@ -32,6 +33,22 @@ const FALLBACK_CACHE_BYTES: usize = 64 << 20;
 fn cache_bytes() -> usize {
     let share = Ram::read().and_then(|ram| usize::try_from(ram.limit / 100 * WARN_PERCENT).ok());
     share.unwrap_or(FALLBACK_CACHE_BYTES)
+}
+
+/// The maximum size of the thread pool with which sled reads and writes its files.
+const POOL_THREADS: usize = 4;
+
+/// Starts rayon's global pool, unless the program has done that. sled would start it with a thread for
+/// each core, and panic if it cannot, which looks like damage.
+fn start_thread_pool() -> io::Result<()> {
+    // rayon tries only once in a process.
+    static FAILURE: LazyLock<Option<String>> = LazyLock::new(|| {
+        let threads = std::thread::available_parallelism().map_or(1, |cores| cores.get().min(POOL_THREADS));
+        let pool = rayon::ThreadPoolBuilder::new().num_threads(threads).thread_name(|_| "tables".to_owned());
+        // The error for a pool that exists has no source.
+        pool.build_global().err()?.source().map(ToString::to_string)
+    });
+    FAILURE.as_ref().map_or(Ok(()), |cause| Err(files::no_thread(cause)))
 }
 
 /// Rows in a sled tree. sled's handles are `Send` but not `Sync`, so each thread needs its own.
@@ -76,6 +93,7 @@ impl SledStore {
     /// # Errors
     /// If the tree is damaged, or another process has it open.
     pub fn open(dir: &Path) -> io::Result<Self> {
+        start_thread_pool()?;
         files::when_unlocked(|| Self::open_once(dir))
     }
 

@@ -77,8 +77,9 @@ pub enum JoinError {
     #[error(
         "the data directory {dir} cannot be used: {cause}. This server cannot rejoin, because neither --join \
          nor the directory has the address of another server of the cluster. If there are other servers, add \
-         --join HOST:PORT,…. If there are none, keep a copy of the directory and follow \"Lost log entries\" \
-         in the Troubleshooting chapter of the Quorate book to start the server with what is left"
+         --join HOST:PORT,…. If there are none, keep the directory: \
+         `quorate recover plan {}` shows what is left",
+        quorate_text::shell::path(std::path::Path::new(.dir))
     )]
     Alone {
         /// The data directory.

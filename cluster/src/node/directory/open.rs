@@ -3,6 +3,7 @@
 //! replica.
 
 use std::path::Path;
+use std::sync::atomic::Ordering;
 
 use quorate_storage::fence::{self, Fence};
 use quorate_storage::node_disk::{self, DiskError, NodeDisk};
@@ -111,7 +112,9 @@ async fn rejoin(options: &mut NodeOptions, fence: &Fence) -> Result<(), StartErr
     if options.join.iter().all(|peer| *peer == options.info.peer) {
         return Err(JoinError::Alone { dir, cause: fence.cause.clone() }.into());
     }
+    options.awaits_rejoin.store(true, Ordering::Relaxed);
     let admitted = join::admission(options, Some(fence.node_id)).await?;
+    options.awaits_rejoin.store(false, Ordering::Relaxed);
     let io = |error| DiskError::Io { path: options.dir.join(fence::FILE), error };
     fence.write_on(&*options.medium.fs, &options.dir).map_err(io)?;
     let kept = fence.set_aside(&*options.medium.fs, &options.dir).map_err(io)?;

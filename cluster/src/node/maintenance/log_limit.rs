@@ -18,6 +18,7 @@ use quorate_storage::state_machine::State;
 use tokio::time::Instant;
 
 use super::flush_turns::FlushTurns;
+use super::scrub::Scrub;
 use crate::node::requests::admission::Admission;
 use crate::node::shared::core::{Core, POLL, RETRY_PAUSE};
 use crate::node::shared::lanes::Lanes;
@@ -57,8 +58,14 @@ pub(crate) struct LogLimit {
 impl LogLimit {
     pub(crate) async fn run(self) {
         let mut receivers = Receivers::new();
+        let mut scrub = Scrub::new();
         loop {
             self.core.pace(POLL).await;
+            if let Some(damaged) = scrub.step(self.state.log(), self.flushed()).await
+                && let Err(e) = self.core.raft.trigger().purge_log(damaged).await
+            {
+                return self.lifecycle.fail(&e);
+            }
             if let Err(e) = self.enforce(&mut receivers).await {
                 return self.lifecycle.fail(&e);
             }

@@ -31,6 +31,8 @@ pub struct MemoryUse {
     pub limit: Option<u64>,
     /// The limit if all voters had this server's memory.
     pub own_limit: Option<u64>,
+    /// Whether `limit` is lowered, because the voters use far more memory than the rows need.
+    pub is_wasted: bool,
 }
 
 impl MemoryUse {
@@ -106,10 +108,13 @@ impl Capacity {
 
     fn usage_of(&self, machine: &Reader<'_>, size: DataSize) -> MemoryUse {
         let mut limit = if machine.is_limited_by_memory() { self.memory().map(data_limit) } else { None };
-        if self.is_tight.load(Ordering::Relaxed) {
-            limit = limit.map(|limit| limit.min(size.memory));
+        let is_wasted =
+            self.is_tight.load(Ordering::Relaxed) && limit.is_some_and(|limit| size.memory < limit);
+        if is_wasted {
+            limit = Some(size.memory);
         }
-        MemoryUse { data: size.memory, limit, own_limit: self.state.memory().limit().map(data_limit) }
+        let own_limit = self.state.memory().limit().map(data_limit);
+        MemoryUse { data: size.memory, limit, own_limit, is_wasted }
     }
 }
 

@@ -67,6 +67,7 @@ async fn start_with(Setup { disk_reserve, secured }: Setup) -> Node {
         token: None,
         secret: None,
         rejoin: false,
+        awaits_rejoin: Arc::default(),
         registry: Registry::new(),
         peer_listener: Box::new(peer_listener),
         dial: Arc::new(TcpDial),

@@ -417,6 +417,7 @@ impl Cluster {
             token: server.token.clone(),
             secret: server.secret.clone(),
             rejoin: false,
+            awaits_rejoin: Arc::default(),
             registry: Registry::new().with(Tally),
             peer_listener: Box::new(self.net.listen(name, &server.address)),
             dial: self.net.dial_from(name),

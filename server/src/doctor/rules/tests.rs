@@ -435,3 +435,28 @@ fn a_witness_beside_four_voters_is_reported() {
     });
     assert!(said.contains("idle_witness"), "{said}");
 }
+
+#[test]
+fn damaged_tables_are_an_error_and_no_slow_disk() {
+    let [found] = &findings(|facts| facts.reports[0].damage = Some("a checksum fails".to_owned()))[..] else {
+        panic!("not one finding")
+    };
+    assert_eq!((&*found.code, &found.severity), ("damaged", &Severity::Error));
+}
+
+#[test]
+fn wasted_memory_needs_a_restart_and_no_deletion() {
+    for is_wasted in [true, false] {
+        let all = findings(|facts| {
+            facts.cluster.missing.push(MEMORY_FULL.to_owned());
+            facts.reports[0].memory_bytes = Some(950);
+            facts.reports[0].memory_is_wasted = is_wasted;
+        });
+        assert_eq!(all[0].code, "data_memory");
+        assert_eq!(
+            all.iter().any(|found| found.fix.to_lowercase().contains("delete")),
+            !is_wasted,
+            "{all:?}"
+        );
+    }
+}

@@ -33,9 +33,9 @@ pub(super) async fn findings(dirs: &[PathBuf], registry: &Registry) -> Result<Ve
         };
         let Inspection { identity, committed, .. } = &found;
         let (server, revision) = (&identity.name, found.last.revision);
-        if found.needs_new_log {
+        if found.repair.is_some() {
             damaged.push(format!(
-                "{name}: the log is damaged; {server} can start from its tables without a loss"
+                "{name}: the log is damaged; {server} repairs it at its next start, without a loss"
             ));
         } else {
             Output::note(&format!(

@@ -101,7 +101,7 @@ async fn recover(
         )?);
     }
 
-    let found = Inspection::of(dir, registry.clone()).await.map_err(CliError::failed)?;
+    let found = Inspection::of_remains(dir, registry.clone(), &[]).await.map_err(CliError::failed)?;
     let survivor = Survivor::stopped(dir, &found)?;
     let own = replace::own_info(dir, &found)?;
     let membership = found.membership.membership();
@@ -231,7 +231,7 @@ fn next_steps_of_node(dir: &Path, verify: &str) -> String {
 
 /// Recovers a copy, and starts it on free loopback ports.
 async fn drill(dir: &Path, registry: &Registry) -> Result<(), CliError> {
-    let found = Inspection::of(dir, registry.clone()).await.map_err(CliError::failed)?;
+    let found = Inspection::of_remains(dir, registry.clone(), &[]).await.map_err(CliError::failed)?;
     let (survivor, copy) = (Survivor::stopped(dir, &found)?, scratch()?);
     let snapshot = found.snapshot().await.map_err(CliError::failed)?;
     let server = Server::builder(&survivor.name, copy.path()).services(registry.clone()).disk_reserve(0);

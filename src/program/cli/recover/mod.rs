@@ -3,6 +3,7 @@
 mod apply;
 mod backups;
 mod challenge;
+mod mend;
 mod plan;
 mod replace;
 mod survivor;
@@ -26,7 +27,7 @@ const EXAMPLE: &str = "\
 Example:
   quorate recover plan /var/lib/quorate
 
-If a majority of the servers is permanently lost, start with `plan`. Each step prints the next one.";
+If a majority of the servers is damaged or lost, start with `plan`. Each step prints the next one.";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLE)]
@@ -39,6 +40,8 @@ pub(crate) struct RecoverArgs {
 enum Action {
     /// Show what the remaining servers hold, which one to recover, and what may be lost
     Plan(plan::Flags),
+    /// Repair the damaged logs of stopped servers with each other's entries
+    Mend(mend::Flags),
     /// Turn a stopped server into a new single-member cluster that keeps its data
     Apply(apply::Flags),
     /// Check that a recovered or restored cluster works, and show the state it started from
@@ -56,6 +59,7 @@ pub(crate) fn run(
         Action::Plan(flags) => {
             runtime()?.block_on(plan::run(flags, &Config::load(file, "cluster")?, registry))?
         }
+        Action::Mend(flags) => runtime()?.block_on(mend::run(flags, registry))?,
         Action::Apply(flags) => {
             runtime()?.block_on(apply::run(flags, &Config::load(file, "server")?, registry))?
         }

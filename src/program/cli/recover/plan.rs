@@ -48,6 +48,9 @@ struct Plan<'a> {
     survivor: Option<&'a Survivor>,
     /// The members that were not found, or that cannot continue.
     destroyed: Vec<&'a str>,
+    /// The command that mends damaged logs. It comes before any recovery.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    mend: Option<String>,
     /// How the scheduled backups compare with the survivor.
     #[serde(skip_serializing_if = "Option::is_none")]
     backups: Option<String>,
@@ -63,7 +66,7 @@ pub(super) async fn run(flags: Flags, config: &Config, registry: &Registry) -> R
         Vec::new()
     };
     for dir in &flags.dirs {
-        match Inspection::of(dir, registry.clone()).await {
+        match Inspection::of_remains(dir, registry.clone(), &flags.dirs).await {
             Ok(found) => servers.push(Survivor::stopped(dir, &found)?),
             Err(DiskError::Unusable(cause)) => Output::note(&format!("skipped: {cause}")),
             Err(DiskError::Io { path, error }) if error.kind() == std::io::ErrorKind::NotFound => {
@@ -87,12 +90,16 @@ pub(super) async fn run(flags: Flags, config: &Config, registry: &Registry) -> R
     let destroyed = Vec::from_iter(lost.map(|(_, name)| name.as_str()).collect::<BTreeSet<_>>());
     let newest = servers.iter().max_by_key(|server| server.membership).unwrap_or(best);
     let is_needed = best.replaced_by.is_some() || !newest.has_quorum(remains);
-    let survivor = is_needed.then_some(best);
+    let mend = servers.iter().any(|server| server.needs_mending).then(|| {
+        let dirs = Vec::from_iter(flags.dirs.iter().map(shell::path));
+        format!("quorate recover mend {}", dirs.join(" "))
+    });
+    let survivor = (is_needed && mend.is_none()).then_some(best);
     let backups = match survivor.filter(|best| best.replaced_by.is_none()).and_then(Survivor::scheduled_to) {
         Some(to) => Some(compare_backups(best, &to).await),
         None => None,
     };
-    let plan = Plan { servers: &servers, survivor, destroyed, backups };
+    let plan = Plan { servers: &servers, survivor, destroyed, mend, backups };
     let own_dir = connection.node.as_deref().filter(|_| connection.node_name().as_ref() == Some(&best.name));
     let text = format!("{}\n\n{}", plan.table(), whole(plan.advice(own_dir).join("\n")));
     connection.output().reply(&Printed::local(text, &plan))?;
@@ -178,6 +185,15 @@ impl Plan<'_> {
             .iter()
             .filter_map(|server| Some(format!("{}: {}.", server.name, server.defect.as_ref()?)));
         let mut lines: Vec<String> = defects.collect();
+        if let Some(command) = &self.mend {
+            let damaged = self.servers.iter().filter(|server| server.needs_mending);
+            lines.extend(damaged.map(|server| {
+                format!("{}: its log is damaged, but can be mended without a loss.", server.name)
+            }));
+            lines.push("Run this on each of these machines, and start the servers:".to_owned());
+            lines.push(format!("  {command}"));
+            return lines;
+        }
         let Some(best) = self.survivor else {
             lines.push("No recovery is needed, because a majority of the voters remains.".to_owned());
             lines.push(
@@ -206,6 +222,12 @@ impl Plan<'_> {
                 "Warning: {name} and {} had different data at their last checkpoint. One of them is wrong.",
                 other.name
             ));
+        }
+        if best.is_cut && self.servers.len() < best.members.len() {
+            lines.push(
+                "Another server may have these entries. Name a copy of each server's identity.json and log/ too."
+                    .to_owned(),
+            );
         }
         lines.extend(self.backups.clone());
         let reason = if self.servers.len() == 1 {

@@ -10,6 +10,7 @@ use quorate_policy::epochs::{Epoch, Locations};
 use quorate_policy::quorum::Quorum;
 use quorate_server::restore::stored_locations;
 use quorate_storage::fs::Os;
+use quorate_storage::node_disk::LogRepair;
 use quorate_storage::offline::{Inspection, Tail};
 use quorate_storage::raft_types::{NodeId, term_of};
 use serde::Serialize;
@@ -40,6 +41,11 @@ pub(in crate::cli) struct Survivor {
     pub(super) witness: bool,
     /// Why the server cannot simply continue as a member.
     pub(in crate::cli) defect: Option<String>,
+    /// Whether its log needs `quorate recover mend`. The other fields describe the mended one.
+    pub(super) needs_mending: bool,
+    /// Whether entries of its log are lost. The other fields describe the intact beginning.
+    #[serde(skip)]
+    pub(super) is_cut: bool,
     /// Whether its state is known to differ from the majority's.
     pub(super) differs: bool,
     pub(super) term: u64,
@@ -91,7 +97,15 @@ impl Survivor {
         }
         let (identity, membership) = (found.identity.clone(), found.membership.membership());
         let locations = stored_locations(&Os, dir, &identity.cluster_id);
+        let loss = match &found.repair {
+            Some(LogRepair::Cut { lost }) => {
+                Some(format!("its log is damaged; a recovery of it loses {lost}"))
+            }
+            _ => None,
+        };
         Ok(Self {
+            needs_mending: found.repair == Some(LogRepair::FromCopies) && found.fence.is_none(),
+            is_cut: loss.is_some(),
             root: found.provenance.root(&identity.cluster_id).to_owned(),
             polled: locations.as_ref().map(|it| (it.current.clone(), it.epoch.clone())),
             replaced_by: locations.filter(Locations::is_replaced),
@@ -105,6 +119,7 @@ impl Survivor {
                 .fence
                 .as_ref()
                 .map(|fence| format!("it is fenced: {}", fence.cause))
+                .or(loss)
                 .or(absurd(found.term)),
             differs: false,
             term: found.term,
@@ -154,6 +169,8 @@ impl Survivor {
             dir: None,
             witness: server.role == Some(Role::Witness),
             defect: server.term.and_then(absurd),
+            needs_mending: false,
+            is_cut: false,
             differs: server.state == Some(ServerState::Differs),
             term: server.term.unwrap_or_default(),
             last_log: own.last_log_term.zip(server.last_log).unwrap_or_default(),

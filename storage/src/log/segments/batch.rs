@@ -115,6 +115,26 @@ impl Header {
         }
         (digest.finalize() == self.digest).then_some(entries)
     }
+
+    /// The entries of a damaged batch, in order. `None` stands for one or more that cannot be read.
+    pub(super) fn intact_entries(&self, batch: &[u8]) -> Vec<Option<Entry>> {
+        let content = &batch[..batch.len().min(HEADER + self.length as usize)];
+        let (mut entries, mut digest, mut at) = (Vec::new(), crc32fast::Hasher::new(), HEADER);
+        while let Some(length) = u32_at(content, at + 4).map(|length| length as usize)
+            && length >= ENTRY
+            && let Some(record) = content.get(at..at + length)
+        {
+            entries.push(read_entry(record).ok());
+            digest.update(&record[..4]);
+            at += length;
+        }
+        if digest.finalize() != self.digest {
+            // A wrong length may have led into a client's value, which can look like an entry.
+            entries.truncate(entries.iter().take_while(|entry| entry.is_some()).count());
+            entries.push(None);
+        }
+        entries
+    }
 }
 
 /// `length`, rounded up to whole blocks.

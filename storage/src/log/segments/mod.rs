@@ -17,6 +17,7 @@ pub mod fuzz;
 mod index;
 mod page;
 mod recovery;
+mod scan;
 mod writer;
 
 use std::collections::VecDeque;
@@ -33,6 +34,7 @@ use self::index::Index;
 pub(super) use self::page::Page;
 use self::recovery::Recovered;
 pub(crate) use self::recovery::intact_batches;
+pub(super) use self::scan::{BatchBounds, scan};
 pub(super) use self::writer::Writer;
 use self::writer::{Job, Jobs, Position};
 use super::LogOptions;

@@ -12,7 +12,6 @@ use crate::fs::{FileSystem, Open};
 use crate::log::extent::payload_size;
 use crate::log::tail::damaged;
 use crate::raft_types::{Entry, LogId};
-use crate::sometimes;
 use crate::task::Blocking;
 
 /// Consecutive entries. The cache has the newest ones, so those on disk come first.
@@ -21,7 +20,7 @@ pub(in crate::log) struct Page {
     pub(in crate::log) cached: Vec<Entry>,
 }
 
-/// At least one entry that is not in the cache.
+/// At least one entry to read from its file.
 pub(in crate::log) struct OnDisk {
     fs: Arc<dyn FileSystem>,
     dir: PathBuf,
@@ -44,12 +43,26 @@ impl SegmentLog {
                 None => entries.push((log_id, location)),
             }
         }
-        let on_disk = (!entries.is_empty()).then(|| OnDisk {
-            fs: Arc::clone(&self.fs),
-            dir: self.dir.clone(),
-            entries,
-        });
-        Page { on_disk, cached }
+        Page { on_disk: (!entries.is_empty()).then(|| self.on_disk(entries)), cached }
+    }
+
+    /// Like [`Self::page`], but ignores the cache. Also returns the index of the last selected entry.
+    pub(in crate::log) fn stored(&self, from: u64, to: u64, max_bytes: usize) -> Option<(OnDisk, u64)> {
+        let (mut entries, mut bytes) = (Vec::new(), 0);
+        for index in from.max(self.index.range().start)..to {
+            let Some((log_id, (location, _))) = self.log_id(index).zip(self.index.get(index)) else { break };
+            entries.push((log_id, location));
+            bytes += location.span.length as usize;
+            if bytes >= max_bytes {
+                break;
+            }
+        }
+        let last = entries.last()?.0.index;
+        Some((self.on_disk(entries), last))
+    }
+
+    fn on_disk(&self, entries: Vec<(LogId, Location)>) -> OnDisk {
+        OnDisk { fs: Arc::clone(&self.fs), dir: self.dir.clone(), entries }
     }
 }
 
@@ -66,7 +79,6 @@ impl OnDisk {
     }
 
     pub(in crate::log) fn read(&self) -> io::Result<Vec<Entry>> {
-        sometimes::READ_FROM_DISK.reach();
         let mut entries = Vec::with_capacity(self.entries.len());
         for run in self.entries.chunk_by(|(_, a), (_, b)| a.segment == b.segment) {
             let file = self.fs.open(&self.dir.join(disk::name(run[0].1.segment)), Open::READ)?;

@@ -127,8 +127,8 @@ impl Writer {
             (Running::Task(tokio::spawn(work.run_as_task(queue)).abort_handle()), Jobs::Task(jobs))
         } else {
             let (jobs, queue) = channel();
-            let thread =
-                std::thread::Builder::new().name("delta-log".to_owned()).spawn(|| work.run(queue))?;
+            let thread = std::thread::Builder::new().name("delta-log".to_owned()).spawn(|| work.run(queue));
+            let thread = thread.map_err(crate::files::no_thread)?;
             (Running::Thread(jobs.clone(), Some(thread)), Jobs::Thread(jobs))
         };
         Ok((Self { running, _lock: lock }, jobs))

@@ -6,6 +6,7 @@ mod directory;
 mod flushes;
 mod formats;
 mod installs;
+mod repairs;
 mod root;
 mod snapshots;
 

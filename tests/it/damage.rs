@@ -1,0 +1,143 @@
+//! Flipped bits in the logs of real servers. The tests run the commands that the program advises.
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt as _;
+
+use quorate_harness::{Cluster, Setup, ensure};
+use serde_json::json;
+
+const NAMES: [&str; 3] = ["S1", "S2", "S3"];
+
+fn value(key: &str) -> String {
+    format!("<the value of {key}>")
+}
+
+/// Writes the keys, each in an entry of its own, and waits until all servers have them.
+async fn write(cluster: &Cluster, keys: &[&str]) {
+    let client = cluster.client().build().unwrap();
+    for key in keys {
+        client.register(*key).set(&value(key)).await.unwrap();
+    }
+    cluster.equal_hashes().await;
+}
+
+async fn check(cluster: &Cluster, keys: &[&str]) {
+    for key in keys {
+        cluster.soon(&format!("kv get {key}")).await.says(&value(key));
+    }
+}
+
+async fn flush(cluster: &Cluster) {
+    for name in cluster.names() {
+        let reply =
+            cluster.http.post(&format!("{}/v1/cluster/snapshot", cluster.url(&name)), &json!({})).await;
+        assert_eq!(reply.unwrap().status, 200);
+    }
+}
+
+/// Flips a bit of the entry that has written `key`.
+fn flip(cluster: &Cluster, name: &str, key: &str) {
+    let value = value(key);
+    for file in fs::read_dir(cluster.server(name).data.join("log")).unwrap() {
+        let path = file.unwrap().path();
+        let bytes = fs::read(&path).unwrap();
+        if let Some(at) = bytes.windows(value.len()).position(|window| window == value.as_bytes()) {
+            let file = File::options().write(true).open(path).unwrap();
+            return file.write_all_at(&[bytes[at] ^ 1], at as u64).unwrap();
+        }
+    }
+    panic!("the log of {name} lacks {key}");
+}
+
+/// Writes the keys `a`, `b` and `c` so that no server's tables have them, and kills all servers.
+async fn kill_before_a_flush(cluster: &Cluster) {
+    loop {
+        write(cluster, &["old"]).await;
+        flush(cluster).await;
+        let tables = async || {
+            let mut flushed = Vec::new();
+            for name in cluster.names() {
+                flushed.push(cluster.status(&name).await.unwrap()["flushed"].as_u64().unwrap());
+            }
+            flushed
+        };
+        let before = tables().await;
+        write(cluster, &["a", "b", "c"]).await;
+        if tables().await == before {
+            return cluster.kill9_all();
+        }
+    }
+}
+
+/// The command that the plan for `dirs` advises.
+async fn advice(cluster: &Cluster, dirs: &str) -> String {
+    let plan = cluster.cli(&format!("recover plan {dirs}")).await.expect(0).stdout;
+    let command = plan.lines().find_map(|line| line.strip_prefix("  quorate "));
+    command.unwrap_or_else(|| panic!("no command in {plan}")).to_owned()
+}
+
+#[tokio::test]
+async fn all_servers_start_after_damage_to_the_same_old_entry() {
+    for servers in [1, 3] {
+        let cluster = Cluster::start(servers).await;
+        write(&cluster, &["old"]).await;
+        flush(&cluster).await;
+        write(&cluster, &["new"]).await;
+        cluster.kill9_all();
+        cluster.names().iter().for_each(|name| flip(&cluster, name, "old"));
+        cluster.restart_all().await;
+        check(&cluster, &["old", "new"]).await;
+    }
+}
+
+#[tokio::test]
+async fn servers_that_all_wait_to_rejoin_name_the_way_out_and_keep_their_cluster() {
+    let cluster = Cluster::with(Setup::bare(3).flags(&["--rejoin"])).await;
+    let id = cluster.cluster_status().await.unwrap().cluster_id.clone();
+    kill_before_a_flush(&cluster).await;
+    for (name, key) in NAMES.into_iter().zip(["a", "b", "c"]) {
+        flip(&cluster, name, key);
+        cluster.start_server(name);
+    }
+    let names_the_plan = async || {
+        let run = cluster.cli(&format!("doctor --timeout 1s --servers {}", cluster.urls().join(","))).await;
+        ensure(format!("{}{}", run.stdout, run.stderr).contains("quorate recover plan"), run)
+    };
+    cluster.until("the doctor names the plan", names_the_plan).await;
+    cluster.kill9_all();
+
+    cluster.cli(&advice(&cluster, "S1 S2 S3").await).await.expect(0);
+    cluster.cli("doctor --offline S1 S2 S3").await.expect(0);
+    cluster.restart_all().await;
+    check(&cluster, &["old", "a", "b", "c"]).await;
+    assert_eq!(cluster.cluster_status().await.unwrap().cluster_id, id);
+}
+
+#[tokio::test]
+async fn an_entry_without_an_intact_copy_is_given_up_only_with_consent() {
+    let cluster = Cluster::start(1).await;
+    kill_before_a_flush(&cluster).await;
+    flip(&cluster, "S1", "b");
+    cluster.cli("recover mend S1").await.expect(1);
+    let command = advice(&cluster, "S1").await;
+    cluster.cli(&command.replace(" --accept-loss", "")).await.expect(2);
+    cluster.cli(&command).await.expect(0);
+    cluster.restart("S1").await;
+    check(&cluster, &["old", "a"]).await;
+    assert!(!cluster.cli("kv get c").await.stdout.contains(&value("c")));
+}
+
+#[tokio::test]
+async fn a_running_server_finds_damage_in_its_log_and_purges_it() {
+    let cluster = Cluster::start(1).await;
+    write(&cluster, &["old"]).await;
+    let revision = cluster.equal_hashes().await;
+    flush(&cluster).await;
+    flip(&cluster, "S1", "old");
+    cluster.until_logged("S1", "log damaged").await;
+    cluster.until_purged("S1", revision - 1).await;
+    write(&cluster, &["new"]).await;
+    cluster.kill9("S1");
+    cluster.restart("S1").await;
+    check(&cluster, &["old", "new"]).await;
+}
