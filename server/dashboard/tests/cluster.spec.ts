@@ -162,8 +162,11 @@ test("a dialog acts on the cluster as it is when the user confirms", async ({ pa
 
 test("a hidden tab shows an outage in its title, and a command that works", async ({ page, ownCluster }) => {
     const cluster = await ownCluster("1", "--bare");
+    await cluster.dev("down");
+    const named = `QUORATE_DIR=${cluster.dir}/.local/state/quorate/dev`;
+    await cluster.shell(`${named} quorate dev up 1 --bare --base-port ${cluster.basePort}`);
     await open(page, cluster.url());
-    await expect(region(page, "Summary")).toContainText(HEALTHY);
+    await expect(region(page, "Summary")).toContainText("S1 is the primary");
     const setHidden = (value: boolean) =>
         page.evaluate(`Object.defineProperty(document, "hidden", { value: ${value}, configurable: true });
             document.dispatchEvent(new Event("visibilitychange"))`);

@@ -50,8 +50,9 @@ export function Diagnosis({ loaded: { data, error } }: { loaded: Loaded<Overview
 /** The command with which to look for the servers. `quorate dev` may need a variable to find them. */
 function firstCommand(overview: Overview | undefined): string {
     const [process] = overview?.dev ?? [];
-    if (!process) return "quorate doctor";
-    const [{ action, command }] = process.actions;
+    const [offered] = process?.actions ?? [];
+    if (!process || !offered) return "quorate doctor";
+    const { action, command } = offered;
     return `${command.slice(0, command.lastIndexOf(` ${action} ${process.name}`))} status`;
 }
 
