@@ -14,9 +14,9 @@ fn value(key: &str) -> String {
 
 /// Writes the keys, each in an entry of its own, and waits until all servers have them.
 async fn write(cluster: &Cluster, keys: &[&str]) {
-    let client = cluster.client().build().unwrap();
+    let client = cluster.client().build().expect("a client");
     for key in keys {
-        client.register(*key).set(&value(key)).await.unwrap();
+        client.register(*key).set(&value(key)).await.expect("a write");
     }
     cluster.equal_hashes().await;
 }
@@ -31,42 +31,53 @@ async fn flush(cluster: &Cluster) {
     for name in cluster.names() {
         let reply =
             cluster.http.post(&format!("{}/v1/cluster/snapshot", cluster.url(&name)), &json!({})).await;
-        assert_eq!(reply.unwrap().status, 200);
+        assert_eq!(reply.expect("an answer").status, 200);
     }
 }
 
 /// Flips a bit of the entry that has written `key`.
 fn flip(cluster: &Cluster, name: &str, key: &str) {
-    let value = value(key);
-    for file in fs::read_dir(cluster.server(name).data.join("log")).unwrap() {
-        let path = file.unwrap().path();
-        let bytes = fs::read(&path).unwrap();
-        if let Some(at) = bytes.windows(value.len()).position(|window| window == value.as_bytes()) {
-            let file = File::options().write(true).open(path).unwrap();
-            return file.write_all_at(&[bytes[at] ^ 1], at as u64).unwrap();
-        }
-    }
-    panic!("the log of {name} lacks {key}");
+    flip_first_bit(cluster, name, &value(key));
 }
 
-/// Writes the keys `a`, `b` and `c` so that no server's tables have them, and kills all servers.
-async fn kill_before_a_flush(cluster: &Cluster) {
-    loop {
-        write(cluster, &["old"]).await;
-        flush(cluster).await;
-        let tables = async || {
-            let mut flushed = Vec::new();
-            for name in cluster.names() {
-                flushed.push(cluster.status(&name).await.unwrap()["flushed"].as_u64().unwrap());
-            }
-            flushed
-        };
-        let before = tables().await;
-        write(cluster, &["a", "b", "c"]).await;
-        if tables().await == before {
-            return cluster.kill9_all();
+fn flip_back(cluster: &Cluster, name: &str, key: &str) {
+    flip_first_bit(cluster, name, &value(key).replace('<', "="));
+}
+
+fn flip_first_bit(cluster: &Cluster, name: &str, value: &str) {
+    for file in fs::read_dir(cluster.server(name).data.join("log")).expect("the log") {
+        let path = file.expect("a file").path();
+        let bytes = fs::read(&path).expect("its bytes");
+        if let Some(at) = bytes.windows(value.len()).position(|window| window == value.as_bytes()) {
+            let file = File::options().write(true).open(path).expect("a file");
+            return file.write_all_at(&[bytes[at] ^ 1], at as u64).expect("a write");
         }
     }
+    panic!("the log of {name} lacks {value}");
+}
+
+/// Writes three keys that no server's tables get, kills all servers, and returns the keys.
+async fn kill_before_a_flush(cluster: &Cluster) -> [String; 3] {
+    write(cluster, &["old"]).await;
+    // A server also flushes by itself, every few seconds. Only its files show whether that has happened.
+    for round in 0..10 {
+        let keys = ["a", "b", "c"].map(|key| format!("{key}{round}"));
+        flush(cluster).await;
+        write(cluster, &[&keys[0], &keys[1], &keys[2]]).await;
+        cluster.kill9_all();
+        let mut has_flushed = false;
+        for name in cluster.names() {
+            flip(cluster, &name, &keys[0]);
+            has_flushed |=
+                cluster.cli(&format!("doctor --offline {name}")).await.stdout.contains("without a loss");
+            flip_back(cluster, &name, &keys[0]);
+        }
+        if !has_flushed {
+            return keys;
+        }
+        cluster.restart_all().await;
+    }
+    panic!("a server has flushed in each round");
 }
 
 /// The command that the plan for `dirs` advises.
@@ -94,8 +105,8 @@ async fn all_servers_start_after_damage_to_the_same_old_entry() {
 async fn servers_that_all_wait_to_rejoin_name_the_way_out_and_keep_their_cluster() {
     let cluster = Cluster::with(Setup::bare(3).flags(&["--rejoin"])).await;
     let id = cluster.cluster_status().await.unwrap().cluster_id.clone();
-    kill_before_a_flush(&cluster).await;
-    for (name, key) in NAMES.into_iter().zip(["a", "b", "c"]) {
+    let [a, b, c] = kill_before_a_flush(&cluster).await;
+    for (name, key) in NAMES.into_iter().zip([&a, &b, &c]) {
         flip(&cluster, name, key);
         cluster.start_server(name);
     }
@@ -109,22 +120,22 @@ async fn servers_that_all_wait_to_rejoin_name_the_way_out_and_keep_their_cluster
     cluster.cli(&advice(&cluster, "S1 S2 S3").await).await.expect(0);
     cluster.cli("doctor --offline S1 S2 S3").await.expect(0);
     cluster.restart_all().await;
-    check(&cluster, &["old", "a", "b", "c"]).await;
+    check(&cluster, &["old", &a, &b, &c]).await;
     assert_eq!(cluster.cluster_status().await.unwrap().cluster_id, id);
 }
 
 #[tokio::test]
 async fn an_entry_without_an_intact_copy_is_given_up_only_with_consent() {
     let cluster = Cluster::start(1).await;
-    kill_before_a_flush(&cluster).await;
-    flip(&cluster, "S1", "b");
+    let [a, b, c] = kill_before_a_flush(&cluster).await;
+    flip(&cluster, "S1", &b);
     cluster.cli("recover mend S1").await.expect(1);
     let command = advice(&cluster, "S1").await;
     cluster.cli(&command.replace(" --accept-loss", "")).await.expect(2);
     cluster.cli(&command).await.expect(0);
     cluster.restart("S1").await;
-    check(&cluster, &["old", "a"]).await;
-    assert!(!cluster.cli("kv get c").await.stdout.contains(&value("c")));
+    check(&cluster, &["old", &a]).await;
+    assert!(!cluster.cli(&format!("kv get {c}")).await.stdout.contains(&value(&c)));
 }
 
 #[tokio::test]

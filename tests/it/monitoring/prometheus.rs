@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::Stdio;
 
 use quorate_harness::http::{Http, Keys};
-use quorate_harness::{Cluster, Port, Process, Server, Setup, cli, until};
+use quorate_harness::{Cluster, Port, Process, Server, Setup, cli, example, until};
 use regex::Regex;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -112,7 +112,8 @@ fn dashboard_queries() -> Vec<String> {
 #[tokio::test]
 #[ignore = "needs Prometheus"]
 async fn every_query_returns_data_and_the_alerts_notice_each_lost_machine() {
-    let mut cluster = Cluster::with(Setup::nodes(1)).await;
+    // Only a program with a service of its own counts panics.
+    let mut cluster = Cluster::with(Setup { program: Some(example("buggy")), ..Setup::nodes(1) }).await;
     ALL[1..].iter().for_each(|name| cluster.add(name));
     let a = cluster.server("S1");
     let token = async |name, permission| {
