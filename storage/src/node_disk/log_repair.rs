@@ -80,7 +80,7 @@ impl Damage<'_> {
                 log.add_copy(copy)?;
             }
         }
-        if (log.reaches_mark() || ends_at_mark)
+        if log.reaches_mark()
             && let Some(entries) = log.entries()
         {
             log.replace_with(entries)?;

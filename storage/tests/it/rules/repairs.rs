@@ -138,9 +138,11 @@ async fn a_server_with_peers_does_not_rely_on_its_mark_alone() {
     append(&mut disk.log, [marked(2, 33)]).await;
     drop(disk);
     std::fs::write(dir.path().join("log-mark"), old_mark).unwrap();
+    let other = copy_of(&dir);
     let (file, bytes) = log_files(&dir).pop().unwrap();
     std::fs::write(file, &bytes[..used(&bytes) / 2]).unwrap();
     assert!(matches!(refusal(open(dir.path())), DiskError::TailLost { .. }));
+    assert!(matches!(mend(&dir, &other), Err(DiskError::TailLost { .. })));
 }
 
 #[tokio::test]
