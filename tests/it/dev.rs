@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 use quorate_harness::family::Family;
 use quorate_harness::http::trusting;
 use quorate_harness::port::dev::{HTTP, REDIS, RM, TEXT};
-use quorate_harness::{Cluster, PATIENCE, Port, Setup, cli, example, root, temp_dir, until};
+use quorate_harness::{Cluster, PATIENCE, Port, Setup, cli, ensure, example, root, temp_dir, until};
 use serde_json::{Value, json};
 
 /// Sends a line to a port, and returns the first line of the reply.
@@ -261,6 +261,28 @@ fn a_held_server_of_a_secured_cluster_starts_without_a_quorum() {
     user.dev("kill S1 --stay", 0);
     // The detector accepts a token for 10 s after its last check, and nothing shows when that ends.
     std::thread::sleep(std::time::Duration::from_secs(11));
+    user.dev("start S1", 0);
+}
+
+#[tokio::test]
+async fn the_manager_of_a_secured_cluster_takes_s1_back_after_it_has_removed_it() {
+    let (user, base) = (User::new(), Port::reserve_base());
+    user.dev(&format!("up --tls --base-port {}", base.number), 0);
+    let cluster = |line: &str| {
+        let mut command = user.command(&user.program);
+        command.arg("cluster").args(line.split(' ')).args(["--servers", &base.plus(HTTP + 2).address()]);
+        command.env("QUORATE_CA", user.dir().join("keys/ca.pem"));
+        text_of(command.env("QUORATE_TOKEN_FILE", user.dir().join("keys/admin.token")), 0)
+    };
+    cluster("set stabilization 500ms");
+    cluster("transfer S2");
+    user.dev("kill S1 --stay", 0);
+    until("the manager has removed S1", async || {
+        let members = cluster("members");
+        ensure(!members.contains("S1"), members)
+    })
+    .await;
+    // It returns only when S1 votes again.
     user.dev("start S1", 0);
 }
 

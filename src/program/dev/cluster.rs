@@ -204,8 +204,9 @@ impl Cluster {
             Name::Rm => _ = command.args(["rm", "--listen", &listen, "--gfd", &gfd]),
         }
         if matches!(name, Name::Gfd | Name::Rm) && self.dir.is_secured() {
-            let host = self.dir.servers().into_iter().find(|server| self.dir.has_data(*server));
-            command.arg("--identity").arg(self.dir.data(host.unwrap_or(Name::FIRST)));
+            // The servers refuse the certificate of a removed member. The manager removes a dead server,
+            // but keeps a dead witness. Both processes wait until the witness has joined and has keys.
+            command.arg("--identity").arg(self.dir.data(Name::WITNESS));
         }
         if self.options.transcript {
             command.env("QUORATE_TRANSCRIPT", "true");

@@ -120,6 +120,15 @@ impl Cluster {
                 self.admit(server).await?;
             }
             self.launch(name).await?;
+            if matches!(name, Name::Gfd | Name::Rm)
+                && self.dir.is_secured()
+                && !self.dir.has_data(Name::WITNESS)
+            {
+                let start = self.hint(&format!("start {}", Name::WITNESS));
+                return Ok(format!(
+                    "Started {name}. It needs the witness's certificate, and waits for {start}."
+                ));
+            }
             // In a secured cluster, a detector answers only after its server has joined.
             within(BRIEF, async || self.process(name).is_none() || self.answers(name).await).await;
             self.require_alive(name).await?;
