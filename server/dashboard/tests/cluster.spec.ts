@@ -1,6 +1,7 @@
 import type { Page } from "@playwright/test";
 
 import { expect, expectAccessible, open, test } from "./harness";
+import { acceptCertificate, answer } from "./steps";
 
 const region = (page: Page, name: string) => page.getByRole("region", { name });
 const server = (page: Page, name: string) =>
@@ -156,8 +157,12 @@ test("a dialog acts on the cluster as it is when the user confirms", async ({ pa
     await expect(page.locator(".server.leads h3")).toHaveText(next);
     await dialog.getByRole("button", { name: "Kill", exact: true }).click();
     await expect(page.getByText("It was not the primary.")).toBeVisible();
-    await page.evaluate("scrollTo(0, 0)");
-    await expect(page.getByText("Longest pause", { exact: true })).toBeInViewport();
+
+    // In this window, the servers form a column, and the last one is far down the page.
+    await page.setViewportSize({ width: 1280, height: 720 });
+    await expect(page.locator(".topology")).toHaveClass(/in-column/);
+    await act(page, "Kill", "S5", "dev kill S5");
+    await expect(page.getByText("You killed S5.")).toBeInViewport();
 });
 
 test("a hidden tab shows an outage in its title, and a command that works", async ({ page, ownCluster }) => {
@@ -177,19 +182,52 @@ test("a hidden tab shows an outage in its title, and a command that works", asyn
     await expect(region(page, "What to do").locator("code")).toHaveText(/QUORATE_DIR=.* dev status$/);
 });
 
-test("an action that needs another server asks to accept its certificate", async ({ page, ownCluster }) => {
-    const cluster = await ownCluster("3", "--bare", "--tls");
-    // As a browser does that has accepted only the certificate of S1.
-    await page.route(
-        (url) => url.origin !== cluster.url("S1"),
-        (route) => route.abort(),
-    );
-    await open(page, cluster.url("S1"), "", cluster.adminToken);
-    await page.getByRole("button", { name: "Kill S1", exact: true }).click();
-    const dialog = page.getByRole("dialog");
-    await dialog.getByRole("button", { name: "Kill", exact: true }).click();
-    await expect(dialog.getByRole("alert")).toContainText(`Open ${cluster.url("S2")}/ui/`);
-    await dialog.getByRole("button", { name: "Close" }).last().click();
-    await act(page, "Pause", "S3", "dev pause S3");
-    await expect(server(page, "S3")).toContainText("Paused");
+test("a tab follows a failover to servers that were added after it was opened", async ({
+    page,
+    ownCluster,
+}) => {
+    const cluster = await ownCluster("1", "--bare");
+    await open(page, cluster.url());
+    await page.getByRole("button", { name: "Run the doctor" }).click();
+    await cluster.dev("up", "3", "--bare");
+    const members = `${cluster.url()}/ui/members.json`;
+    await expect.poll(async () => (await page.request.get(members)).json()).toHaveLength(3);
+
+    // The page asks a second time, so it has seen the new policy, and waits for the dialog.
+    await page.waitForRequest(members);
+    await page.waitForRequest(members);
+    const reloaded = page.waitForEvent("load");
+    await page.getByRole("button", { name: "Cancel" }).click();
+    await reloaded;
+
+    await act(page, "Kill", "S1", "dev kill S1");
+    await expect(region(page, "Servers")).toContainText(/\d msYou killed S1/);
+    await expect(region(page, "Summary")).toContainText(/S[23] is the primary. S1 is dead/);
+});
+
+test.describe("in a browser that checks certificates", () => {
+    test.use({ ignoreHTTPSErrors: false });
+
+    test("Kill asks to accept the certificate of another server, and then works", async ({
+        page,
+        ownCluster,
+    }) => {
+        const cluster = await ownCluster("3", "--bare", "--tls");
+        await acceptCertificate(page, cluster.url("S1"));
+        await open(page, cluster.url("S1"), "", cluster.adminToken);
+        await page.getByRole("button", { name: "Kill S1", exact: true }).click();
+        await answer(page, "Kill");
+        await expect(page.getByRole("dialog").getByRole("alert")).toContainText(
+            `Open ${cluster.url("S2")}/ui/`,
+        );
+
+        await acceptCertificate(page, cluster.url("S2"));
+        await answer(page, "Kill");
+        await expect(region(page, "Servers")).toContainText(/\d msYou killed S1/);
+        await expect(region(page, "Summary")).toContainText(/S[23] is the primary. S1 is dead/);
+
+        // The browser still does not trust S3, so this must go through S2.
+        await act(page, "Start", "S1", "dev start S1");
+        await expect(region(page, "Summary")).toContainText(HEALTHY);
+    });
 });

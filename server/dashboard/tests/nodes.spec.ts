@@ -1,13 +1,11 @@
-import { X509Certificate } from "node:crypto";
-
 import { expect, expectAccessible, open, test } from "./harness";
+import { acceptCertificate, answer, button } from "./steps";
 
 // As for a user, the browser does not know the cluster's CA.
 test.use({ ignoreHTTPSErrors: false });
 
 test("the owner of the last node checks its certificate, logs in, and reads one finding", async ({
     page,
-    context,
     nodes,
 }) => {
     nodes.powerOff("db1");
@@ -16,15 +14,7 @@ test("the owner of the last node checks its certificate, logs in, and reads one 
     const origin = nodes.url("db3");
     expect(advice).toContain(`${origin}/ui`);
 
-    const warning = await context.newPage();
-    await expect(warning.goto(`${origin}/ui`)).rejects.toThrow("ERR_CERT_AUTHORITY_INVALID");
-    await warning.locator("#error-code").click();
-    const [pem] = /-----BEGIN.*?END CERTIFICATE-----/s.exec(await warning.locator("body").innerText())!;
-    expect(advice).toContain(new X509Certificate(pem).fingerprint256.replaceAll(":", "").toLowerCase());
-    await warning.locator("#details-button").click();
-    await warning.locator("#proceed-link").click();
-    await expect(warning.getByLabel("Token")).toBeVisible();
-    await warning.close();
+    expect(advice).toContain(await acceptCertificate(page, origin));
 
     await open(page, origin, "", token.trim());
     await expect(page.getByRole("navigation").getByRole("link")).toHaveText(["Cluster"]);
@@ -36,4 +26,32 @@ test("the owner of the last node checks its certificate, logs in, and reads one 
     await expect(page.getByRole("region", { name: "Events" })).toContainText("db1");
     await expect(summary).toContainText("Last backup");
     await expectAccessible(page);
+});
+
+test("an administrator moves the primary, and sees a node fail and return", async ({ page, nodes }) => {
+    const summary = page.getByRole("region", { name: "Summary" });
+    const { primary } = JSON.parse(nodes.on("db1", "cluster", "status", "--json").stdout);
+    const [target, other] = ["db1", "db2", "db3"].filter((name) => name !== primary);
+    for (const name of [target, other]) await acceptCertificate(page, nodes.url(name));
+    await open(page, nodes.url(target), "", nodes.adminToken);
+    await expect(summary).toContainText("The cluster is healthy and can write");
+
+    // Only a trial cluster lets the page kill a server.
+    await expect(page.getByRole("region", { name: "Servers" }).getByRole("button")).toHaveText([
+        "Make primary",
+        "Make primary",
+    ]);
+    await button(page, `Make primary ${target}`).click();
+    await answer(page, "Make primary");
+    await expect(summary).toContainText(`${target} is the primary`);
+
+    nodes.powerOff(target);
+    await expect(page.getByText(`via ${other}`)).toBeVisible();
+    await expect(summary).toContainText(new RegExp(`can write.* is the primary. ${target} is dead`));
+    await expect(page.getByRole("region", { name: "What is wrong" })).toContainText(
+        `quorate node --data ${nodes.dir}/${target}`,
+    );
+
+    nodes.powerOn(target);
+    await expect(summary).toContainText("The cluster is healthy and can write");
 });

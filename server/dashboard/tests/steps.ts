@@ -1,4 +1,6 @@
-// Steps that the tests of the pages Data, Locks, Jobs and Services share.
+// Steps that the tests of several pages share.
+
+import { X509Certificate } from "node:crypto";
 
 import type { Page } from "@playwright/test";
 
@@ -66,4 +68,17 @@ export async function runInstead(page: Page, cluster: Cluster): Promise<string> 
     const line = await page.getByRole("dialog").locator(".command-line code").innerText();
     await page.keyboard.press("Escape");
     return cluster.shell(line);
+}
+
+/** Accepts a server's certificate in another tab, as a user does. Returns its SHA-256 fingerprint. */
+export async function acceptCertificate(page: Page, origin: string): Promise<string> {
+    const tab = await page.context().newPage();
+    await expect(tab.goto(`${origin}/ui/`)).rejects.toThrow("ERR_CERT_AUTHORITY_INVALID");
+    await tab.locator("#error-code").click();
+    const [pem] = /-----BEGIN.*?END CERTIFICATE-----/s.exec(await tab.locator("body").innerText())!;
+    await tab.locator("#details-button").click();
+    await tab.locator("#proceed-link").click();
+    await expect(tab.getByLabel("Token")).toBeVisible();
+    await tab.close();
+    return new X509Certificate(pem).fingerprint256.replaceAll(":", "").toLowerCase();
 }

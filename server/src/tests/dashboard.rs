@@ -63,8 +63,10 @@ async fn every_built_file_is_served() {
     let secured = Secured::plain(|builder| builder).await;
     for file in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/ui")).unwrap().map(Result::unwrap) {
         let path = format!("/ui/{}", file.file_name().display()).replace("index.html", "");
-        let served = send(secured.request("", "GET", &path)).await.bytes().await.unwrap();
-        assert!(served == std::fs::read(file.path()).unwrap(), "{path}");
+        let served = send(secured.request("", "GET", &path)).await.text().await.unwrap();
+        let built = std::fs::read_to_string(file.path()).unwrap();
+        let is_static = |line: &&str| !line.contains(r#"<meta name="members""#);
+        assert!(served.lines().filter(is_static).eq(built.lines().filter(is_static)), "{path}");
     }
 }
 

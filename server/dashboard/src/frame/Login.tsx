@@ -32,13 +32,14 @@ export function Login({ rejected }: { rejected?: Error }) {
                 <ErrorNote error={error ?? rejected} />
                 <button class="primary">Log in</button>
                 <p class="muted">
-                    To see what is wrong, run <code>sudo quorate node dashboard</code> on any node. It prints
-                    a token, even in an outage. For a trial cluster, <code>quorate dev up</code> names the
-                    file with the token.
+                    The first token is in the file <code>admin.token</code>. For a trial cluster,{" "}
+                    <code>quorate dev up</code> has printed its path. An administrator creates other tokens
+                    with <code>quorate token create</code>.
                 </p>
                 <p class="muted">
-                    The first token is in the file <code>admin.token</code>. An administrator creates others
-                    with <code>quorate token create</code>.
+                    If the servers run as <code>quorate node</code>, run{" "}
+                    <code>sudo quorate node dashboard</code> on any of them. It prints a token that shows what
+                    is wrong, even in an outage.
                 </p>
             </form>
         </main>

@@ -5,6 +5,7 @@ import { Store } from "../store";
 import { sleep } from "../time";
 import type { Overview } from "../types";
 import type { Loaded } from "./hooks";
+import { renewPolicy } from "./policy";
 
 const PATH = "/v1/cluster/overview";
 const CALM_POLL_MS = 1_000;
@@ -62,6 +63,7 @@ function accept(data: Overview): void {
     const isLed = servers.some(({ name, ready }) => name === primary && ready);
     hasQuorum.set(data.writable || isLed);
     overview.set({ data, at: Date.now() });
+    void renewPolicy(data);
     if (!data.writable) void searchMajority();
 }
 

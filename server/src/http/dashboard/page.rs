@@ -1,6 +1,6 @@
 //! Serves the files of the dashboard. `server/dashboard/` in the repository builds them into `server/ui/`.
 //!
-//! They contain no data, so they need no token.
+//! They contain no data but the members' addresses, so they need no token.
 
 use std::sync::LazyLock;
 
@@ -25,7 +25,10 @@ const PROTECTION: [(HeaderName, &str); 5] = [
     (HeaderName::from_static("cross-origin-resource-policy"), "same-origin"),
 ];
 
-static INDEX: &[u8] = include_bytes!("../../../ui/index.html");
+static INDEX: &str = include_str!("../../../ui/index.html");
+/// The attributes of the element that tells the page which members its policy names. A script cannot
+/// read the policy itself.
+const NO_MEMBERS: &str = r#"name="members" content="""#;
 
 static ASSETS: LazyLock<[Asset; 3]> = LazyLock::new(|| {
     [
@@ -68,14 +71,22 @@ pub(in crate::http) fn respond(request: &Request<Body>, members: &MemberOrigins)
     if request.uri().path() == "/" {
         return Some(Redirect::temporary(paths::UI).into_response());
     }
-    let file = match request.uri().path().strip_prefix(paths::UI)? {
-        // Its policy changes with the membership, so it is not cached.
+    let path = request.uri().path().strip_prefix(paths::UI)?;
+    // They change with the membership, so responses that contain them are not cached.
+    let sources = members.csp_sources();
+    let uncached = |content_type: &'static str, text: String| {
+        ([(header::CONTENT_TYPE, content_type), (header::CACHE_CONTROL, "no-store")], text).into_response()
+    };
+    let file = match path {
         "" | "/" => {
-            ([(header::CONTENT_TYPE, "text/html; charset=utf-8"), (header::CACHE_CONTROL, "no-store")], INDEX)
-                .into_response()
+            // A source has no character that HTML would need escaped.
+            let listed = format!(r#"name="members" content="{}""#, sources.join(" "));
+            uncached("text/html; charset=utf-8", INDEX.replacen(NO_MEMBERS, &listed, 1))
         }
+        // An open page asks whether a reload would let it reach more members.
+        "/members.json" => uncached("application/json", serde_json::json!(sources).to_string()),
         path => ASSETS.iter().find(|asset| asset.path == path)?.respond(request),
     };
-    let policy = [vec![format!("{POLICY}; connect-src 'self'")], members.csp_sources()].concat().join(" ");
+    let policy = [vec![format!("{POLICY}; connect-src 'self'")], sources].concat().join(" ");
     Some((PROTECTION, [(header::CONTENT_SECURITY_POLICY, policy)], file).into_response())
 }
