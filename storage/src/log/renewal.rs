@@ -11,7 +11,7 @@ use std::path::Path;
 use super::extent::Extent;
 use super::salvage::{LastBatches, Salvage};
 use super::tail::newest_mark;
-use super::{DIR, LogMark, segments};
+use super::{DIR, Headers, LogMark, segments};
 use crate::files;
 use crate::fs::FileSystem;
 use crate::raft_types::{Entry, LogId};
@@ -39,8 +39,9 @@ impl<'a> DamagedLog<'a> {
         dir: &'a Path,
         applied: Option<LogId>,
         flushed: &LogMark,
+        headers: Headers,
     ) -> io::Result<Self> {
-        let mut salvage = Salvage::after(applied);
+        let mut salvage = Salvage::after(applied, headers);
         let LastBatches { last, last_is_whole, previous } = salvage.add(fs, &dir.join(DIR))?;
         let (_, mark) = newest_mark(fs, dir, flushed)?;
         let written = last.as_ref().map_or(0, |batch| batch.to);

@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
-use super::segments::{self, BatchBounds};
+use super::segments::{self, BatchBounds, Headers};
 use crate::fs::FileSystem;
 use crate::raft_types::{Entry, LogId, log_id, term_of};
 
@@ -26,6 +26,7 @@ use crate::raft_types::{Entry, LogId, log_id, term_of};
 pub(super) struct Salvage {
     /// The last entry that the tables contain.
     applied: Option<LogId>,
+    headers: Headers,
     entries: BTreeMap<LogId, Entry>,
     /// For the first entry of a term, the entry before it.
     predecessors: BTreeMap<LogId, LogId>,
@@ -43,8 +44,14 @@ pub(super) struct LastBatches {
 }
 
 impl Salvage {
-    pub(super) fn after(applied: Option<LogId>) -> Self {
-        Self { applied, entries: BTreeMap::new(), predecessors: BTreeMap::new(), newest: BTreeMap::new() }
+    pub(super) fn after(applied: Option<LogId>, headers: Headers) -> Self {
+        Self {
+            applied,
+            headers,
+            entries: BTreeMap::new(),
+            predecessors: BTreeMap::new(),
+            newest: BTreeMap::new(),
+        }
     }
 
     /// The index of the first entry that the tables lack.
@@ -58,7 +65,7 @@ impl Salvage {
         // The entries that the log certainly had at this point. Each unreadable part clears them,
         // because it may have been a truncation.
         let mut present = BTreeMap::<u64, LogId>::new();
-        segments::scan(fs, dir, |batch, entries| {
+        segments::scan(fs, dir, self.headers, |batch, entries| {
             if batches.last.as_ref().is_none_or(|last| last.to != batch.from) {
                 present.clear();
             }

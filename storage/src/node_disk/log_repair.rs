@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use crate::fs::FileSystem;
 use crate::identity::Identity;
-use crate::log::{DAMAGED_DIR, DamagedLog, LostTail};
+use crate::log::{DAMAGED_DIR, DamagedLog, Headers, LostTail};
 use crate::sometimes;
 use crate::store::FlushMeta;
 
@@ -14,7 +14,7 @@ use crate::store::FlushMeta;
 pub(crate) enum Means<'a> {
     /// The server's own files, as in each start.
     OwnFiles,
-    /// Also the logs in these directories.
+    /// Also the logs in these directories, and the correction of a flipped bit in a header.
     Copies(&'a [PathBuf]),
     /// If these do not suffice, the log loses its end. No server may start on the result.
     CopiesOrLoss(&'a [PathBuf]),
@@ -51,7 +51,8 @@ impl Damage<'_> {
     /// Replaces the log if the `means` allow it. Otherwise nothing changes.
     pub(super) fn repair(&self, means: Means<'_>) -> io::Result<Option<LogRepair>> {
         let Self { fs, dir, identity, flush, error } = *self;
-        let mut log = DamagedLog::read(fs, dir, flush.applied, &flush.mark)?;
+        let read = |headers| DamagedLog::read(fs, dir, flush.applied, &flush.mark, headers);
+        let log = read(Headers::AsFound)?;
         // Without its last batch, the log can only rely on the mark, which a power cut may have set
         // back. A server with peers has the safer way of a rejoin.
         let ends_at_mark = lost_tail(error).is_some_and(|lost| lost.written <= lost.wanted.end);
@@ -70,6 +71,8 @@ impl Damage<'_> {
         }
 
         let (Means::Copies(copies) | Means::CopiesOrLoss(copies)) = means else { return Ok(None) };
+        drop(log);
+        let mut log = read(Headers::Corrected)?;
         // Before the copies are added, so that `recover apply`, which has none, keeps the same entries.
         let beginning = log.intact_beginning();
         for copy in copies {

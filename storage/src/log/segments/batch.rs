@@ -88,6 +88,17 @@ impl Header {
         codec::decode(record).ok().filter(Self::is_possible)
     }
 
+    /// Reads a header in which one bit has flipped. At this length, CRC-32 has a Hamming distance of at
+    /// least 5, so the bit is unique, and up to three flipped bits never lead to a wrong header.
+    pub(super) fn read_corrected(batch: &[u8]) -> Option<Self> {
+        let damaged: [u8; HEADER] = *batch.first_chunk()?;
+        (0..HEADER * 8).find_map(|bit| {
+            let mut header = damaged;
+            header[bit / 8] ^= 1 << (bit % 8);
+            Self::read(&header)
+        })
+    }
+
     /// Whether a writer can have made this header. Larger numbers would overflow.
     fn is_possible(&self) -> bool {
         let Extent { last, purged, .. } = &self.extent;

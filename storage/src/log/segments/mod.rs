@@ -34,6 +34,7 @@ use self::index::Index;
 pub(super) use self::page::Page;
 use self::recovery::Recovered;
 pub(crate) use self::recovery::intact_batches;
+pub(crate) use self::scan::Headers;
 pub(super) use self::scan::{BatchBounds, scan};
 pub(super) use self::writer::Writer;
 use self::writer::{Job, Jobs, Position};

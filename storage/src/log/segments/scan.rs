@@ -12,6 +12,16 @@ use crate::fs::{FileSystem, Open};
 use crate::log::extent::Extent;
 use crate::raft_types::Entry;
 
+/// Which headers count as intact.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Headers {
+    /// Only those that match their checksum.
+    AsFound,
+    /// Also those that do after the correction of one bit. No other server has a copy of a header, and
+    /// only the last one proves where the log ended.
+    Corrected,
+}
+
 /// What the intact header of a batch says.
 #[derive(Debug, Clone)]
 pub(in crate::log) struct BatchBounds {
@@ -28,6 +38,7 @@ pub(in crate::log) struct BatchBounds {
 pub(in crate::log) fn scan(
     fs: &dyn FileSystem,
     dir: &Path,
+    headers: Headers,
     mut visit: impl FnMut(BatchBounds, Vec<Option<Entry>>),
 ) -> io::Result<()> {
     let numbers = disk::numbers(fs, dir)?;
@@ -35,9 +46,15 @@ pub(in crate::log) fn scan(
     for number in numbers {
         let file = fs.read(&dir.join(disk::name(number)))?;
         let mut at = 0;
+        // A correction is slow, so it is tried only where the next batch would begin.
+        let mut next_batch = 0;
         while at < file.len() {
+            let mut header = Header::read(&file[at..]);
+            if header.is_none() && headers == Headers::Corrected && at == next_batch {
+                header = Header::read_corrected(&file[at..]);
+            }
             // A reused file also has the batches that were written under its old number.
-            let header = Header::read(&file[at..])
+            let header = header
                 .filter(|header| header.segment == number && header.log == *log.get_or_insert(header.log));
             let Some(header) = header else {
                 at += BLOCK;
@@ -45,6 +62,7 @@ pub(in crate::log) fn scan(
             };
             let entries = header.intact_entries(&file[at..]);
             at += header.batch_length() as usize;
+            next_batch = at;
             visit(BatchBounds { from: header.from, to: header.to, extent: header.extent }, entries);
         }
     }

@@ -145,6 +145,22 @@ async fn a_server_with_peers_does_not_rely_on_its_mark_alone() {
     assert!(matches!(mend(&dir, &other), Err(DiskError::TailLost { .. })));
 }
 
+/// The bits are in the checksum, the length and the record.
+#[tokio::test]
+async fn a_flipped_bit_in_the_last_header_is_mended_without_a_copy() {
+    let truth = killed_server(3).await;
+    for byte in [0, 4, 5, 20] {
+        let dir = copy_of(&truth);
+        let (file, mut bytes) = log_files(&dir).pop().unwrap();
+        let last_header = (used(&bytes) - 1) / 4096 * 4096;
+        bytes[last_header + byte] ^= 4;
+        std::fs::write(file, bytes).unwrap();
+        assert!(matches!(refusal(open(dir.path())), DiskError::TailLost { .. }));
+        assert_eq!(node_disk::mend_log(dir.path(), registry(), &[]).unwrap(), Some(LogRepair::FromCopies));
+        check_whole(&dir);
+    }
+}
+
 #[tokio::test]
 async fn without_a_copy_only_the_intact_beginning_is_offered() {
     let dir = killed_server(7).await;
