@@ -1,8 +1,8 @@
 //! Flipped bits in the logs of real servers. The tests run the commands that the program advises.
 
-use std::fs::{self, File};
-use std::os::unix::fs::FileExt as _;
+use std::fs;
 
+use quorate_harness::disk::flip_bit;
 use quorate_harness::{Cluster, Setup, ensure};
 use serde_json::json;
 
@@ -49,8 +49,7 @@ fn flip_first_bit(cluster: &Cluster, name: &str, value: &str) {
         let path = file.expect("a file").path();
         let bytes = fs::read(&path).expect("its bytes");
         if let Some(at) = bytes.windows(value.len()).position(|window| window == value.as_bytes()) {
-            let file = File::options().write(true).open(path).expect("a file");
-            return file.write_all_at(&[bytes[at] ^ 1], at as u64).expect("a write");
+            return flip_bit(&path, at as u64, 0);
         }
     }
     panic!("the log of {name} lacks {value}");

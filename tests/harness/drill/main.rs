@@ -7,6 +7,7 @@ mod ballast;
 mod batches;
 mod calm;
 mod checks;
+mod damage;
 mod load;
 mod nemesis;
 mod nginx;
@@ -114,6 +115,7 @@ fn conclude(mut site: Site, plan: &Plan) -> bool {
     let page = dir.with_extension("html");
     report::write(&record, plan.nodes, &plan.command(), &page).expect("the report");
     record.excuses.iter().for_each(|(excuse, times)| println!("Excused {times} times: {excuse}"));
+    report::recoveries(&record).iter().for_each(|line| println!("{line}"));
     println!("Report: {}", page.display());
     let has_failed = !record.violations.is_empty();
     if has_failed {

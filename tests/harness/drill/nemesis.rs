@@ -2,18 +2,20 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorate_harness::disk::flip_bit;
 use quorate_harness::dns::{Answers, Dns};
 use quorate_harness::net::Congestion;
 use quorate_harness::{Cluster, POLL, Server, Signal, process};
+use rand::SeedableRng as _;
+use rand::rngs::StdRng;
 use tokio::time::sleep;
 
 use crate::ballast::{Ballast, Filling};
+use crate::damage;
 use crate::operator::{self, Operator};
 use crate::plan::Plan;
 use crate::schedule::{Fault, Kind, LONGEST_PAUSE, Round, Severity};
@@ -41,6 +43,8 @@ pub(crate) struct Nemesis<'a> {
     is_passive: Cell<bool>,
     /// When the rotation that has begun can be finished.
     rotation: Cell<Option<Duration>>,
+    /// Chooses the bits of `damaged-logs`.
+    random: RefCell<StdRng>,
 }
 
 impl<'a> Nemesis<'a> {
@@ -48,7 +52,8 @@ impl<'a> Nemesis<'a> {
         let tight = plan.tight_disk.map_or(TIGHT, |mib| [u64::from(mib) << 20; 3]);
         let (full, congested, copy, is_passive, rotation) = Default::default();
         let (cluster, operator) = (&site.cluster, Operator::new(site));
-        Self { site, cluster, operator, tight, full, congested, copy, is_passive, rotation }
+        let random = RefCell::new(StdRng::seed_from_u64(plan.seed));
+        Self { site, cluster, operator, tight, full, congested, copy, is_passive, rotation, random }
     }
 
     /// Keeps full disks full, and nodes running. Never returns.
@@ -111,6 +116,7 @@ impl<'a> Nemesis<'a> {
             Kind::ClockStep => span.severity.of([", 2 s", ", 5 s", ", 15 s"]),
             Kind::Growth => span.severity.of([", counters", ", texts", ", texts"]),
             Kind::Kill => span.severity.of([", only the server", "", ""]),
+            Kind::DamagedLogs => span.severity.of([", SIGTERM", ", SIGKILL", ", SIGKILL, newest batches"]),
             _ => "",
         }
     }
@@ -230,6 +236,20 @@ impl<'a> Nemesis<'a> {
                 join_all(machines.iter().map(|name| operator.stop(kind, name))).await;
                 machines.iter().for_each(|name| cluster.plug(name, false));
             }
+            Kind::DamagedLogs => {
+                if severity == Severity::Mild {
+                    join_all(machines.iter().map(|name| operator.stop(kind, name))).await;
+                } else {
+                    fail(Trouble::Away, &|name| _ = operator.keep_down(name));
+                    cluster.kill9_all();
+                }
+                damage::flip_logs(
+                    site,
+                    machines,
+                    severity.of([0.5, 0.5, 1.0]),
+                    &mut self.random.borrow_mut(),
+                );
+            }
             Kind::StaggeredShutdown => {
                 let minority = machines.len() / 2;
                 for (n, name) in machines.iter().enumerate() {
@@ -243,6 +263,9 @@ impl<'a> Nemesis<'a> {
 
     async fn heal(&self, span: &Span) {
         let (Self { cluster, operator, .. }, &Span { kind, ref machines, .. }) = (self, span);
+        if kind == Kind::DamagedLogs {
+            return operator.restore_service(machines).await;
+        }
         if kind == Kind::TightDisk {
             self.judge("out of disk", self.ballast().shrink(self.site, filling(span)).await);
         }
@@ -320,11 +343,7 @@ fn filling(span: &Span) -> Filling {
 
 /// Flips one bit in each 64 KiB of a file.
 fn flip_bits(path: &Path) {
-    let file = File::options().read(true).write(true).open(path).expect("a file");
-    let mut byte = [0];
-    for at in (0..file.metadata().expect("a length").len()).step_by(64 << 10) {
-        file.read_exact_at(&mut byte, at)
-            .and_then(|()| file.write_all_at(&[byte[0] ^ 1], at))
-            .expect("a byte");
+    for at in (0..path.metadata().expect("a length").len()).step_by(64 << 10) {
+        flip_bit(path, at, 0);
     }
 }

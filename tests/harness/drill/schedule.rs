@@ -97,6 +97,8 @@ pub(crate) enum Kind {
     StaggeredShutdown,
     /// Delete the data of a minority, which then joins again
     Wipe,
+    /// Stop all nodes, flip one bit in the log of each, and start them (not with --hard)
+    DamagedLogs,
 }
 
 impl Display for Kind {
@@ -106,11 +108,12 @@ impl Display for Kind {
 }
 
 impl Kind {
-    /// The kinds of a drill. The nginx of the hard one cannot serve passive mode.
+    /// The kinds of a drill. The nginx of the hard one cannot serve passive mode, and
+    /// `recover plan` would have to copy and replay its data for each server.
     pub(crate) fn all(style: Style) -> Vec<Self> {
         let is_drawn = |kind: &Self| match style {
             Style::Plain => !kind.is_hard() && !kind.is_chore(),
-            Style::Hard => *kind != Self::Mode && !kind.is_chore(),
+            Style::Hard => !matches!(kind, Self::Mode | Self::DamagedLogs) && !kind.is_chore(),
             Style::Calm => kind.is_chore(),
         };
         Self::value_variants().iter().copied().filter(is_drawn).collect()
@@ -139,14 +142,14 @@ impl Kind {
             }
             Self::FlippedBit | Self::ClockStep | Self::Copy | Self::RollingRestart => FAILOVER,
             Self::SlowSnapshot | Self::SlowBackup | Self::Refill => LONGEST_PAUSE,
-            Self::MassDelete | Self::Suspend | Self::CpuQuota => LONGEST_PAUSE,
+            Self::MassDelete | Self::Suspend | Self::CpuQuota | Self::DamagedLogs => LONGEST_PAUSE,
             Self::Kill | Self::Pause | Self::Reboot | Self::PowerCut | Self::Wipe => FAILOVER,
         }
     }
 
-    /// Whether the machine gets a new replica.
+    /// Whether the machine may get a new replica.
     pub(crate) fn loses_data(self) -> bool {
-        matches!(self, Self::Wipe | Self::FlippedBit | Self::Refill)
+        matches!(self, Self::Wipe | Self::FlippedBit | Self::Refill | Self::DamagedLogs)
     }
 
     pub(crate) fn needs_network(self) -> bool {
@@ -177,6 +180,8 @@ impl Kind {
             | (Self::DnsLate, Self::Partition) => false,
             (first, second) if first.is_hard() || second.is_hard() => false,
             (first, _) if first.is_chore() => false,
+            // Any other fault would explain why the cluster does not return.
+            (_, Self::DamagedLogs) => false,
             // Any other fault would explain a lost lock.
             (first, second) if first.strikes_clients() != second.strikes_clients() => false,
             (first, Self::StaggeredShutdown) => !first.stops_servers(),
@@ -236,7 +241,7 @@ impl Schedule {
         let severity = [Severity::Mild, Severity::Medium, Severity::Harsh][self.random.random_range(0..3)];
         let strikes_all = may_strike_all && self.random.random_bool(0.4);
         let count = match kind {
-            Kind::Upgrade | Kind::TightDisk | Kind::StaggeredShutdown => self.nodes,
+            Kind::Upgrade | Kind::TightDisk | Kind::StaggeredShutdown | Kind::DamagedLogs => self.nodes,
             Kind::RotateCa | Kind::Mode | Kind::DnsSlow | Kind::DnsDown | Kind::Burst | Kind::Growth => 0,
             Kind::RollingRestart | Kind::Suspend | Kind::CpuQuota => self.nodes,
             Kind::SlowSnapshot | Kind::SlowBackup | Kind::MassDelete => 0,

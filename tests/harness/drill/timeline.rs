@@ -48,6 +48,8 @@ pub(crate) enum Trouble {
     DiskTight,
     /// Bits have flipped on its disk. It may replace its replica.
     Damaged,
+    /// It has started with a damaged log, and its server does not answer yet. It may replace its replica.
+    DamagedLog,
     /// It is slow, restarts, or has lost some links. The cluster need not notice.
     Degraded,
 }
@@ -91,6 +93,8 @@ pub(crate) struct Record {
     pub(crate) stalls: Vec<Range<Duration>>,
     /// How often each excuse has kept an event from counting as a violation.
     pub(crate) excuses: BTreeMap<&'static str, usize>,
+    /// How often the cluster has needed `quorate recover`.
+    pub(crate) recoveries: usize,
     pub(crate) is_hard: bool,
     pub(crate) left_out: Vec<String>,
     pub(crate) is_interrupted: bool,

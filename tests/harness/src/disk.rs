@@ -1,9 +1,10 @@
-//! A small disk: an ext4 file system in a file, mounted through a loop device. Needs root.
+//! Faults of disks: a flipped bit, and a small ext4 file system in a file. That is mounted through a
+//! loop device, which needs root.
 
 use std::fs::File;
 use std::os::fd::AsRawFd as _;
-use std::os::unix::fs::MetadataExt as _;
-use std::path::PathBuf;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Instant;
 
@@ -15,6 +16,14 @@ use crate::net::system;
 use crate::{PATIENCE, POLL, temp_dir};
 
 const BLOCK: u64 = 1 << 10;
+
+/// Flips a bit of the byte at `offset`, in place. Bit 0 is the lowest.
+pub fn flip_bit(path: &Path, offset: u64, bit: u8) {
+    let file = File::options().read(true).write(true).open(path).expect("a file");
+    let mut byte = [0];
+    file.read_exact_at(&mut byte, offset).expect("a byte");
+    file.write_all_at(&[byte[0] ^ (1 << bit)], offset).expect("a write");
+}
 
 /// Unmounted when dropped, which also frees the loop device.
 #[derive(Debug)]

@@ -159,8 +159,12 @@ impl Checks {
         for (rule, line) in self.logs.borrow_mut().read(site, self.round_began.get()) {
             self.report(site, rule, line);
         }
+        let hand_over = "an election: a repaired log lacks entries for the archive";
+        let mut hand_overs = std::iter::repeat_n(hand_over, self.logs.borrow().hand_overs);
         for (term, time) in self.replicas.borrow_mut().elections.drain(..) {
-            if !site.timeline.record().excuse(|record| liveness::excuse_for_election(record, &time)) {
+            let excuse =
+                |record: &_| liveness::excuse_for_election(record, &time).or_else(|| hand_overs.next());
+            if !site.timeline.record().excuse(excuse) {
                 self.report(site, "election without a fault", format!("term {term} began in {time:.1?}"));
             }
         }

@@ -1,4 +1,4 @@
-//! A term has one primary, a revision has one state hash, and only a wiped machine loses its vote.
+//! A term has one primary, a revision has one state hash, and only a wiped or damaged machine loses its vote.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

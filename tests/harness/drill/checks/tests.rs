@@ -81,6 +81,25 @@ fn a_full_disk_explains_an_exit_but_no_damage() {
 }
 
 #[test]
+fn a_damaged_log_explains_only_a_rejoin_because_of_that_log() {
+    let rejoin = |part| format!("part of this replica is lost cause=S1/{part} is damaged");
+    let rule = |line: &str| logs::broken_rule(line, &[Trouble::Away, Trouble::DamagedLog]);
+    assert_eq!(rule(&rejoin("log")), None);
+    assert_eq!(logs::broken_rule(&rejoin("log"), &[Trouble::Away]), Some("damaged files"));
+    assert_eq!(rule(&rejoin("state")), Some("damaged files"));
+    assert_eq!(rule("server fenced"), Some("lost replica"));
+    assert_eq!(rule("server exited"), Some("server ended"));
+}
+
+#[test]
+fn only_a_damaged_log_explains_a_hand_over_for_the_archive() {
+    let line = "the log lacks entries for the archive, handing the lead over";
+    assert!(logs::explains_election(line, &[Trouble::DamagedLog]));
+    assert!(!logs::explains_election(line, &[Trouble::Away]));
+    assert!(!logs::explains_election("leader elected", &[Trouble::DamagedLog]));
+}
+
+#[test]
 fn a_peak_is_no_growth() {
     assert!(growth::has_grown(&[10, 16, 17, 18], 5) && !growth::has_grown(&[10, 99, 15, 99], 5));
 }

@@ -16,6 +16,13 @@ pub(crate) fn verdict(record: &Record) -> String {
     format!("{interrupted}{} faults, {} violations", record.spans.len(), record.violations.len())
 }
 
+/// Says how often `damaged-logs` has needed an operator, if it has struck.
+pub(crate) fn recoveries(record: &Record) -> Option<String> {
+    let rounds = record.spans.iter().filter(|span| span.kind == Kind::DamagedLogs).count();
+    let needed = record.recoveries;
+    (rounds > 0).then(|| format!("{needed} of {rounds} rounds of damaged-logs needed `quorate recover`."))
+}
+
 /// `command` repeats the schedule.
 pub(crate) fn write(record: &Record, machines: usize, command: &str, path: &Path) -> std::io::Result<()> {
     let kinds = BTreeSet::from_iter(record.spans.iter().map(|span| span.kind));
@@ -30,6 +37,7 @@ pub(crate) fn write(record: &Record, machines: usize, command: &str, path: &Path
         colour = if record.violations.is_empty() && !record.is_interrupted { "green" } else { "red" },
         command = escape(command),
         left_out = escape(if left_out.is_empty() { "nothing" } else { &left_out }),
+        recoveries = recoveries(record).unwrap_or_default(),
         chart = chart::draw(record, &kinds, times.max().unwrap_or_default()),
         violations = String::from_iter(violations),
         pauses = String::from_iter(kinds.iter().map(|kind| pause_row(record, machines, *kind))),
