@@ -3,8 +3,10 @@
 mod compaction;
 mod demand;
 mod flat;
+mod flipped_bit;
 mod frames;
 mod journal;
+mod mending;
 mod pacing;
 mod packing;
 mod reads;
@@ -26,6 +28,7 @@ use quorate_service::Millis;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::flat::FlatStore;
+pub(crate) use self::mending::mend_values;
 pub use self::sled_store::{SledStore, catches_panics};
 use self::values::is_large;
 use crate::log::LogMark;

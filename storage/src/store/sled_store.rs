@@ -124,8 +124,18 @@ impl SledStore {
         journal::exists(dir)
     }
 
-    fn stored(&self, key: &[u8]) -> io::Result<Option<InlineArray>> {
+    /// The row `key` as sled has it: a value, or a [`Pointer`].
+    pub(super) fn stored(&self, key: &[u8]) -> io::Result<Option<InlineArray>> {
         self.shared.read(|| self.tree.get(key))
+    }
+
+    /// Calls `visit` with the key of each row, and its value or [`Pointer`].
+    pub(super) fn for_each_stored(&self, mut visit: impl FnMut(&[u8], &[u8])) -> io::Result<()> {
+        let mut rows = self.tree.range::<&[u8], _>((Bound::Excluded(META_ROW), Bound::Unbounded));
+        while let Some((key, stored)) = self.shared.read(|| rows.next().transpose())? {
+            visit(&key, &stored);
+        }
+        Ok(())
     }
 
     /// Lends the writer to `work`. If that fails, all later calls return the same error.

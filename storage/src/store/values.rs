@@ -61,6 +61,21 @@ impl Pointer {
         [&MAGIC[..], &offset.to_le_bytes(), &length.to_le_bytes(), &checksum.to_le_bytes()].concat()
     }
 
+    /// The length of the value, in bytes.
+    pub(super) fn length(self) -> usize {
+        self.length as usize
+    }
+
+    /// The CRC-32 of the value.
+    pub(super) fn checksum(self) -> u32 {
+        self.checksum
+    }
+
+    /// Whether `value` has the length and the checksum of this pointer.
+    pub(super) fn matches(self, value: &[u8]) -> bool {
+        value.len() == self.length() && crc32fast::hash(value) == self.checksum
+    }
+
     /// The bytes that the value takes in the file.
     pub(super) fn size(self) -> u64 {
         u64::from(self.length).next_multiple_of(UNIT)
@@ -113,9 +128,9 @@ impl ValueFile {
         let failed = |kind, cause: &dyn std::fmt::Display| {
             io::Error::new(kind, format!("the file {FILE} at byte {}: {cause}", pointer.offset))
         };
-        let mut value = vec![0; pointer.length as usize];
+        let mut value = vec![0; pointer.length()];
         self.file.read_exact_at(&mut value, pointer.offset).map_err(|e| failed(e.kind(), &e))?;
-        if crc32fast::hash(&value) != pointer.checksum {
+        if !pointer.matches(&value) {
             return Err(failed(io::ErrorKind::InvalidData, &"a value fails its checksum"));
         }
         Ok(value)
