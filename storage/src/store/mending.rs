@@ -1,13 +1,13 @@
-//! Repairs damaged large values in the tables of a stopped server.
+//! Repairs the tables of a stopped server: damaged large values, and flipped bits in pages.
 //!
 //! A pointer has the length and the checksum of its value. So it identifies the value in the tables of
 //! another server, whatever their position, and it locates a flipped bit.
 //!
 //! Invariants:
-//! - Only the bytes of damaged values change, never a row or a pointer. An interrupted repair can be
-//!   repeated.
-//! - A corrected bit is written only if the state hash confirms it. A wrong correction would pass the
-//!   checksum, and so hide the damage from a later repair that has a copy.
+//! - Only damaged bytes change, never a row or a pointer. An interrupted repair can be repeated.
+//! - A corrected value is written only if the state hash confirms it. A wrong correction would pass the
+//!   checksum, and so hide the damage from a later repair that has a copy. No server has a copy of
+//!   another's pages, so those are corrected at once.
 //! - The files of other servers are only read.
 
 use std::collections::BTreeMap;
@@ -17,17 +17,19 @@ use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use quorate_service::tables::row_hash;
+use rustix::io::Errno;
 use tempfile::TempDir;
 
 use super::values::{self, Pointer};
-use super::{SledStore, Store as _, flipped_bit};
+use super::{SledStore, Store as _, flipped_bit, slabs};
 use crate::files;
 use crate::fs::{FileSystem as _, Os};
 
 /// The link to the tables, in a data directory.
 const LINK: &str = "state";
 
-/// Rewrites the damaged large values of a stopped server. Returns whether it has rewritten anything.
+/// Rewrites the damaged large values of a stopped server, and corrects one flipped bit in each of its
+/// pages. Returns whether it has rewritten anything.
 ///
 /// `dir` is the server's data directory. `copies` are data directories of other servers of the same
 /// cluster; those that are in use or unreadable are skipped. The caller learns whether the repair is
@@ -38,15 +40,8 @@ const LINK: &str = "state";
 pub(crate) fn mend_values(dir: &Path, copies: &[PathBuf]) -> io::Result<bool> {
     let _lock = files::lock(&Os, dir)?;
     let tables = dir.join(LINK);
-    let mut repair = match Repair::survey(&tables) {
-        Ok(repair) => repair,
-        // No server has the directory. So the lock of the tables is that of a store in this process,
-        // which could not be closed after it met a damaged page.
-        Err(error) if files::is_damage(&error) || error.kind() == io::ErrorKind::WouldBlock => {
-            return Ok(false);
-        }
-        Err(error) => return Err(error),
-    };
+    let has_corrected_pages = unless_lost(slabs::correct(&tables))?.unwrap_or(false);
+    let Some(mut repair) = unless_lost(Repair::survey(&tables))? else { return Ok(has_corrected_pages) };
     for copy in copies {
         if repair.damaged.is_empty() || repair.corrections_suffice() {
             break;
@@ -56,7 +51,17 @@ pub(crate) fn mend_values(dir: &Path, copies: &[PathBuf]) -> io::Result<bool> {
             Err(error) => tracing::warn!(dir = %copy.display(), %error, "copy of the tables skipped"),
         }
     }
-    repair.finish()
+    Ok(repair.finish()? || has_corrected_pages)
+}
+
+/// `None` if the `result` shows that the journal or a page is beyond repair.
+fn unless_lost<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    // The errors of a store keep their kind, but not their code.
+    let bad_sector = io::Error::from(Errno::IO).kind();
+    match result {
+        Err(error) if files::is_damage(&error) || error.kind() == bad_sector => Ok(None),
+        result => result.map(Some),
+    }
 }
 
 /// The outcome of reading a value.
@@ -205,6 +210,7 @@ impl Donor {
         let pages = tempfile::tempdir()?;
         Os.make_private(pages.path())?;
         copy_pages(tables, pages.path())?;
+        slabs::correct(pages.path())?;
         let store = SledStore::open(pages.path())?;
         Ok(Self { store, values: open_values(tables)?, _pages: pages, _lock: lock })
     }

@@ -1,19 +1,22 @@
-//! Shortens sled's files of pages (*slabs*) after deletes.
+//! Shortens sled's files of pages (*slabs*) after deletes, and corrects flipped bits in them.
 //!
 //! Each slab has slots of one size, which is its name. sled moves pages to the first slots, but
 //! never shortens a slab that has become empty, or that had free slots when it was opened.
 
 use std::fs::File;
 use std::io;
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use super::compaction::MIN_WASTE;
-use super::journal;
+use super::{flipped_bit, journal};
 use crate::files::tree_size;
 use crate::fs::{Os, free_bytes};
 
 /// The number of slabs. The journal names each by its rank in size, from 1.
 const SLABS: usize = 78;
+/// A slot ends with the CRC-32 of its other bytes, xor this number.
+const CHECKSUM_MASK: u32 = 0xAF;
 
 pub(super) struct Slab {
     path: PathBuf,
@@ -38,25 +41,58 @@ pub(super) fn wasteful(dir: &Path, free: u64) -> io::Result<Option<Vec<Slab>>> {
 
 /// The slabs of the store in `dir`, if they are longer than [`MIN_WASTE`] in all.
 fn read(dir: &Path) -> io::Result<Option<Vec<Slab>>> {
-    let unknown = || io::Error::new(io::ErrorKind::InvalidData, "slabs/ does not match the journal");
-    let mut slabs = Vec::new();
-    for entry in std::fs::read_dir(dir.join("slabs"))? {
-        let entry = entry?;
-        let slot_bytes = entry.file_name().to_string_lossy().parse().map_err(|_| unknown())?;
-        slabs.push(Slab { path: entry.path(), slot_bytes, length: entry.metadata()?.len(), used: 0, end: 0 });
-    }
+    let mut slabs = list(dir)?;
     let length: u64 = slabs.iter().map(|slab| slab.length).sum();
     if length <= MIN_WASTE || slabs.len() != SLABS {
         return Ok(None);
     }
-    slabs.sort_unstable_by_key(|slab| slab.slot_bytes);
     for location in journal::pages(dir)?.locations() {
-        let (rank, slot) = ((location >> 56) as usize, location & (u64::MAX >> 8));
-        let slab = rank.checked_sub(1).and_then(|index| slabs.get_mut(index)).ok_or_else(unknown)?;
+        let (slab, offset) = locate(&mut slabs, location)?;
         slab.used += slab.slot_bytes;
-        slab.end = slab.end.max((slot + 1) * slab.slot_bytes);
+        slab.end = slab.end.max(offset + slab.slot_bytes);
     }
     Ok(Some(slabs))
+}
+
+/// The slabs of the store in `dir`, by rank, without their use.
+fn list(dir: &Path) -> io::Result<Vec<Slab>> {
+    let mut slabs = Vec::new();
+    for entry in std::fs::read_dir(dir.join("slabs"))? {
+        let entry = entry?;
+        let slot_bytes = entry.file_name().to_string_lossy().parse().map_err(|_| mismatch())?;
+        slabs.push(Slab { path: entry.path(), slot_bytes, length: entry.metadata()?.len(), used: 0, end: 0 });
+    }
+    slabs.sort_unstable_by_key(|slab| slab.slot_bytes);
+    Ok(slabs)
+}
+
+/// The slab, and the offset of the slot in it, for a `location` in the journal.
+fn locate(slabs: &mut [Slab], location: u64) -> io::Result<(&mut Slab, u64)> {
+    let (rank, slot) = ((location >> 56) as usize, location & (u64::MAX >> 8));
+    let slab = rank.checked_sub(1).and_then(|index| slabs.get_mut(index)).ok_or_else(mismatch)?;
+    let offset = slot * slab.slot_bytes;
+    Ok((slab, offset))
+}
+
+fn mismatch() -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, "slabs/ does not match the journal")
+}
+
+/// Corrects one flipped bit in each used slot of the closed store in `dir`. Returns whether it has
+/// corrected any. Only the state hash can confirm the result.
+pub(super) fn correct(dir: &Path) -> io::Result<bool> {
+    let pages = journal::pages(dir)?;
+    let mut slabs = match list(dir) {
+        Ok(slabs) if slabs.len() == SLABS => slabs,
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => return Err(mismatch()),
+    };
+    let mut is_corrected = false;
+    for location in pages.locations() {
+        let (slab, offset) = locate(&mut slabs, location)?;
+        is_corrected |= slab.correct(offset)?;
+    }
+    Ok(is_corrected)
 }
 
 /// The size of the slots of each slab.
@@ -80,6 +116,29 @@ pub(super) fn are_cramped(dir: &Path, free: u64) -> io::Result<bool> {
 }
 
 impl Slab {
+    /// Corrects one flipped bit in the slot at `offset`. Returns whether it had one.
+    fn correct(&self, offset: u64) -> io::Result<bool> {
+        let mut slot = vec![0; self.slot_bytes as usize];
+        if File::open(&self.path)?.read_exact_at(&mut slot, offset).is_err() {
+            // That page is lost, which sled reports.
+            return Ok(false);
+        }
+        let (page, stored) = slot.split_last_chunk_mut().ok_or_else(mismatch)?;
+        let expected = u32::from_le_bytes(*stored) ^ CHECKSUM_MASK;
+        let actual = crc32fast::hash(page);
+        match (expected ^ actual).count_ones() {
+            0 => return Ok(false),
+            // The bit is in the checksum.
+            1 => *stored = (actual ^ CHECKSUM_MASK).to_le_bytes(),
+            _ if flipped_bit::correct(page, expected).is_some() => {}
+            _ => return Ok(false),
+        }
+        let file = File::options().write(true).open(&self.path)?;
+        file.write_all_at(&slot, offset)?;
+        file.sync_data()?;
+        Ok(true)
+    }
+
     /// Cuts off the free slots at the end. No read of them may be running.
     pub(super) fn trim(&self) -> io::Result<()> {
         if self.end < self.length {

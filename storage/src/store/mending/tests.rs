@@ -168,6 +168,47 @@ fn damage_that_looks_like_a_flipped_bit_waits_for_a_copy() {
     assert!(server.mend(&[&copy]) && server.starts());
 }
 
+/// Flips a bit in each slot of each slab, in the byte that `at` picks for the size of the slot.
+fn flip_pages(server: &Server, at: impl Fn(usize) -> usize) {
+    for (slab, mut bytes) in contents(&server.tables().join("slabs")) {
+        let size: usize = slab.file_name().unwrap().to_str().unwrap().parse().unwrap();
+        bytes.chunks_mut(size).for_each(|slot| slot[at(size)] ^= 4);
+        fs::write(slab, bytes).unwrap();
+    }
+}
+
+#[test]
+fn flipped_bits_in_pages_are_corrected() {
+    let mut many = rows(1);
+    many.extend((0..5_000u32).map(|n| (format!("k{n}").into_bytes(), n.to_le_bytes().to_vec())));
+    let places: [fn(usize) -> usize; 3] = [|_| 0, |size| size - 5, |size| size - 1];
+    for at in places {
+        let [server, copy] = [(); 2].map(|()| Server::with(&many));
+        server.damage("a", zero);
+        flip_pages(&server, at);
+        flip_pages(&copy, at);
+        assert!(server.mend(&[&copy]) && server.starts());
+        assert!(copy.mend(&[]) && copy.starts());
+    }
+}
+
+/// sled cannot write after it has met a damaged page, but it would like to defragment these files.
+#[test]
+fn fragmented_tables_open_again_after_a_damaged_page() {
+    let many: Rows = (0..20_000u32).map(|n| (format!("k{n}").into_bytes(), vec![1])).collect();
+    let server = Server::with(&many);
+    let store = SledStore::open(&server.tables()).unwrap();
+    let meta = store.meta().unwrap().unwrap();
+    store.flush(&mut many.keys().map(|key| (key.clone(), Some(&[1][..]))), &meta).unwrap();
+    // The files after a crash, which leaves sled no time to move its pages.
+    let crashed = Server(tempfile::tempdir().unwrap());
+    fs::create_dir(crashed.0.path().join("state-1")).unwrap();
+    files::point(&Os, &crashed.0.path().join(LINK), "state-1").unwrap();
+    copy_pages(&server.tables(), &crashed.tables()).unwrap();
+    flip_pages(&crashed, |_| 0);
+    assert!(crashed.mend(&[]) && crashed.starts());
+}
+
 #[test]
 fn unreadable_pages_are_not_mended() {
     let [server, other, copy] = [(); 3].map(|()| Server::with(&rows(1)));
