@@ -337,18 +337,46 @@ async fn writes_resume_when_the_log_and_snapshot_files_hold_the_space() {
 async fn a_slow_follower_does_not_keep_the_log_beyond_its_limit() {
     let (cluster, names) = start(3).await;
     let primary = cluster.node(&names[0]);
-    // The log gets half of the room.
-    cluster.disk(&names[0]).sim().set_free(Some(RESERVE + 72 * MIB));
+    // For the receiver of a snapshot, the log gets half of the free space.
+    cluster.disk(&names[0]).sim().set_free(Some(RESERVE + 40 * MIB));
     cluster.net.limit(&names[0], &names[1], 1_000_000);
-    for _ in 0..60 {
+    for _ in 0..70 {
         put_mib(&primary).await;
         sleep(SECOND / 10).await;
         let bytes = primary.state().log().disk_bytes();
-        assert!(bytes <= 42 * MIB, "the log has {bytes} bytes");
+        assert!(bytes <= 58 * MIB, "the log has {bytes} bytes");
     }
     tally::await_commit(&primary, tally::add("hits")).await;
     assert!(!cluster.disk(&names[0]).list("snapshots").is_empty());
+    // The entries that were kept for it take a minute on this link.
+    sleep(40 * SECOND).await;
     eventually("it catches up", async || tally::held(&cluster.node(&names[1]), "hits") == 1).await;
+    cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refill_from_a_tight_disk_needs_one_snapshot_and_stops_no_writes() {
+    let (cluster, names) = start_with_a_server_behind().await;
+    let primary = cluster.node(&names[0]);
+    cluster.disk(&names[0]).sim().set_free(Some(RESERVE + 30 * MIB));
+    // The transfer takes over 10 s.
+    cluster.net.limit(&names[0], &names[2], 200_000);
+    cluster.start(&names[2]).await;
+    let has_snapshot = async || !cluster.disk(&names[0]).list("snapshots").is_empty();
+    eventually("the transfer begins", has_snapshot).await;
+    let last = cluster.status(&names[0]).last_log;
+    for _ in 0..40 {
+        put_mib(&primary).await;
+        sleep(SECOND / 10).await;
+    }
+    sleep(2 * SECOND).await;
+    let purged = || primary.state().log().purged().map_or(0, |id| id.index);
+    assert!(purged() <= last, "the receiver would need another snapshot");
+    cluster.net.limit(&names[0], &names[2], u32::MAX.into());
+    tally::await_commit(&primary, tally::add("hits")).await;
+    eventually("it catches up", async || tally::held(&cluster.node(&names[2]), "hits") == 151).await;
+    eventually("the log returns the space", async || primary.state().log().disk_bytes() < 16 * MIB).await;
+    assert!(primary.is_primary() && !cluster.status(&names[0]).disk_low);
     cluster.finish().await;
 }
 

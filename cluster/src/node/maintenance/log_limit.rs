@@ -4,8 +4,9 @@
 //! would stop writes, and below the reserve it gives back nearly all of its space. Within that limit, it
 //! keeps the last entries, and those that the archive lacks: the log is the archive's spool on every server.
 //!
-//! The receiver of a snapshot needs all later entries. Until it has caught up, the primary keeps them, within
-//! a higher limit.
+//! The receiver of a snapshot needs all later entries, or it needs another snapshot, and so on for as long as
+//! clients write. Until it has caught up, the primary therefore keeps them in up to half of the free space. That
+//! includes the reserve, which the log only borrows: it is purged as soon as other files need the space.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -75,8 +76,17 @@ impl LogLimit {
     async fn enforce(&self, receivers: &mut Receivers) -> Result<(), Fatal<TypeConfig>> {
         let (log, raft) = (self.state.log(), &self.core.raft);
         let (bytes, limit) = (log.disk_bytes(), self.limit());
-        log.limit_files(limit / FILES);
         let purgeable = self.purgeable(receivers);
+        if purgeable < u64::MAX {
+            self.admission.disk.lend_to_log(true);
+            log.limit_files(limit.max(bytes.min(MAX_BYTES)) / FILES);
+        } else {
+            // The loan ends only after the purge, or the disk would count as low until then.
+            if bytes <= limit {
+                self.admission.disk.lend_to_log(false);
+            }
+            log.limit_files(limit / FILES);
+        }
         if purgeable == 0 {
             return Ok(());
         }
@@ -114,9 +124,17 @@ impl LogLimit {
         if !is_sending && before.is_empty() {
             return u64::MAX;
         }
-        // If the state cannot be read, the server stops anyway.
-        let data = self.state.read_sized(|_, size| size.snapshot_bytes()).unwrap_or(0);
-        if self.state.log().disk_bytes() > self.limit_upto(MAX_BYTES + SNAPSHOT_FACTOR * data) {
+        let (bytes, limit) = (self.state.log().disk_bytes(), self.limit_for_receivers());
+        if bytes > limit {
+            if !before.is_empty() {
+                let hint = "free disk space on the primary, or write less until the member has caught up";
+                tracing::warn!(
+                    bytes,
+                    limit,
+                    hint,
+                    "log limit reached, a lagging member needs another snapshot"
+                );
+            }
             return u64::MAX;
         }
         let applied = self.applied();
@@ -136,13 +154,20 @@ impl LogLimit {
 
     /// The limit of the log, in bytes.
     fn limit(&self) -> u64 {
-        self.limit_upto(MAX_BYTES)
+        let room = self.free_without_log().saturating_sub(self.admission.disk.full_reserve());
+        (room / 2).clamp(MIN_BYTES, MAX_BYTES)
     }
 
-    fn limit_upto(&self, most: u64) -> u64 {
-        let disk = &self.admission.disk;
-        let room = disk.free().saturating_add(self.state.log().disk_bytes()).saturating_sub(disk.reserve());
-        (room / 2).clamp(MIN_BYTES, most)
+    /// The limit while the receiver of a snapshot catches up, in bytes.
+    fn limit_for_receivers(&self) -> u64 {
+        // If the state cannot be read, the server stops anyway.
+        let data = self.state.read_sized(|_, size| size.snapshot_bytes()).unwrap_or(0);
+        (self.free_without_log() / 2).clamp(MIN_BYTES, MAX_BYTES + SNAPSHOT_FACTOR * data)
+    }
+
+    /// The free space if the log were empty, in bytes.
+    fn free_without_log(&self) -> u64 {
+        self.admission.disk.free().saturating_add(self.state.log().disk_bytes())
     }
 
     fn applied(&self) -> u64 {

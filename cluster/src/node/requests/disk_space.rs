@@ -46,6 +46,10 @@ pub(crate) struct DiskSpace {
     headroom: AtomicU64,
     /// Free space at the last check, in bytes.
     free: AtomicU64,
+    /// Whether the log holds entries for the receiver of a snapshot.
+    lends_to_log: AtomicBool,
+    /// What that log had borrowed of the reserve at the last check, in bytes.
+    lent: AtomicU64,
     /// While the disk is nearly full: the part of `free` that accepted entries will still take.
     promised: AtomicU64,
     /// The bytes of entries that have used the allowance.
@@ -69,6 +73,8 @@ impl DiskSpace {
             reserve,
             headroom: AtomicU64::new(0),
             free: AtomicU64::new(UNKNOWN_SPACE),
+            lends_to_log: AtomicBool::new(false),
+            lent: AtomicU64::new(0),
             promised,
             allowance_used,
             claims,
@@ -92,6 +98,8 @@ impl DiskSpace {
         };
         let was_low = self.is_low();
         self.headroom.store(self.measure_headroom(free), Ordering::Relaxed);
+        let lent = self.measure_loan(free);
+        self.lent.store(lent, Ordering::Relaxed);
         self.free.store(free, Ordering::Relaxed);
         match (was_low, self.is_low()) {
             (false, true) => {
@@ -113,7 +121,24 @@ impl DiskSpace {
         // A snapshot must not cause a shortage, but it can end one: a follower may need it to get deletes.
         // It can also end an outage, which is worse than a shortage.
         let is_remedy = self.is_low() || self.is_stalled.load(Ordering::Relaxed) && free / 2 < self.reserve();
-        self.state.keep_free(if is_remedy { self.floor().max(free.min(reserve) / 2) } else { reserve });
+        let kept =
+            if is_remedy { self.floor().max(free.min(reserve) / 2) } else { reserve - lent.min(reserve / 2) };
+        self.state.keep_free(kept);
+    }
+
+    /// Sets whether the log may borrow from the reserve. Writes then continue while a purge would restore it.
+    pub(crate) fn lend_to_log(&self, lends: bool) {
+        self.lends_to_log.store(lends, Ordering::Relaxed);
+    }
+
+    /// Returns what the log has borrowed, which is at most half of the reserve. With plenty of `free` space, it
+    /// borrows nothing.
+    fn measure_loan(&self, free: u64) -> u64 {
+        let reserve = self.full_reserve();
+        if !self.lends_to_log.load(Ordering::Relaxed) || free / 2 >= reserve {
+            return 0;
+        }
+        self.state.log().disk_bytes().min(reserve / 2)
     }
 
     /// Returns the headroom. With plenty of `free` space, an upper bound is enough, which reads no directory.
@@ -140,8 +165,13 @@ impl DiskSpace {
         (disk.free != UNKNOWN_SPACE).then_some(disk)
     }
 
-    /// The free space at which writes stop, in bytes: the reserve and the headroom.
+    /// The free space at which writes stop, in bytes.
     pub(crate) fn reserve(&self) -> u64 {
+        self.full_reserve().saturating_sub(self.lent.load(Ordering::Relaxed))
+    }
+
+    /// The reserve and the headroom, in bytes, including what the log has borrowed.
+    pub(crate) fn full_reserve(&self) -> u64 {
         self.reserve.saturating_add(self.headroom.load(Ordering::Relaxed))
     }
 
