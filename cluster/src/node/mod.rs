@@ -365,6 +365,11 @@ impl Node {
         last
     }
 
+    /// Returns the time since a primary has confirmed this server's state. `None` if none has since the start.
+    pub fn state_age(&self) -> Option<Duration> {
+        self.parts.reader.state_age()
+    }
+
     /// Waits until this server may answer a query at `level`.
     ///
     /// # Errors

@@ -3,12 +3,13 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use quorate_cluster::error::Code;
 use quorate_cluster::node::{ReadLevel, ReadPoint};
 use quorate_cluster::stages::{self, Stage};
 use quorate_ports::Caller;
 use tokio::time::Instant;
 
-use super::{Pipeline, RequestError, deadline};
+use super::{NO_PRIMARY_PATIENCE, Pipeline, RequestError, deadline};
 
 /// Maximum age of the state that a secured cluster reads without asking the primary. A
 /// server that is cut off does not learn that a token was revoked.
@@ -36,11 +37,40 @@ impl Pipeline {
         };
         let note = |error: &RequestError| self.refusals.note(error, 1);
         let admitted = match level {
-            ReadLevel::Stale { .. } => self.serves().await,
+            ReadLevel::Stale { .. } => self.admit_stale().await,
             ReadLevel::Linearizable | ReadLevel::Lease => self.admit().await,
         };
         admitted.inspect_err(note)?;
         self.confirm(level, deadline()).await.inspect_err(note)
+    }
+
+    /// Checks the outage first, so that a witness names the same cause as the data servers.
+    async fn admit_stale(&self) -> Result<(), RequestError> {
+        if !self.knows_revocations() {
+            // Boxed, because it is rare, and would make the future of every query larger.
+            Box::pin(self.await_primary_for_tokens()).await?;
+        }
+        self.serves().await
+    }
+
+    /// Whether this server knows which tokens were revoked, except in the last [`MAX_STALE`].
+    fn knows_revocations(&self) -> bool {
+        !self.is_secured() || self.node.state_age().is_some_and(|age| age <= MAX_STALE)
+    }
+
+    /// Waits for a primary that can confirm this server's tokens. The error comes before the client gives up.
+    async fn await_primary_for_tokens(&self) -> Result<(), RequestError> {
+        self.node.await_primary(NO_PRIMARY_PATIENCE).await.map_err(|mut error| {
+            if error.code == Code::NoPrimary {
+                error.detail = format!(
+                    "this server cannot check whether the token was revoked, because no primary has confirmed its \
+                     state in the last {} s; {}",
+                    MAX_STALE.as_secs(),
+                    error.detail
+                );
+            }
+            error.into()
+        })
     }
 
     /// Asks the node for a read point, and measures how long a confirmation takes.
@@ -69,13 +99,13 @@ impl Pipeline {
         Ok(Box::pin(self.node.await_entry_after(revision, deadline())).await?)
     }
 
-    /// Checks that this server knows which tokens were revoked, except in the last [`MAX_STALE`]. In a
-    /// unsecured cluster, this does nothing.
+    /// Waits until this server [knows which tokens were revoked](Self::knows_revocations).
     ///
     /// # Errors
     /// If it had no contact to the primary for longer.
     pub(crate) async fn check_recent(&self) -> Result<(), RequestError> {
-        if self.is_secured() {
+        if !self.knows_revocations() {
+            self.await_primary_for_tokens().await?;
             self.node.read_point(ReadLevel::Stale { max_age: Some(MAX_STALE) }, deadline()).await?;
         }
         Ok(())

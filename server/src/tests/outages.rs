@@ -1,9 +1,12 @@
 //! What a server still does when other members are down.
 
+use std::cell::Cell;
+
 use quorate_storage::task::Blocking;
 use quorate_tls::{JoinToken, client_config};
 
 use super::*;
+use crate::Builder;
 
 /// Starts a server with TLS, and with the token `root`, which may do everything.
 pub(super) async fn over_tls() -> Secured {
@@ -66,6 +69,45 @@ async fn an_administrator_backs_up_a_survivor_that_has_no_confirmation() {
     assert!(!created.current && created.backup.manifest.revision >= revision, "{created:?}");
 }
 
+/// Clients report the answer that explains most. So it must come before their first attempt times out.
+#[tokio::test(start_paused = true)]
+async fn after_a_minute_of_an_outage_data_servers_and_witnesses_name_the_same_cause_at_once() {
+    for survivor_is_witness in [false, true] {
+        let started = Cell::new(0);
+        let configure = |builder: Builder| {
+            let is_third = started.replace(started.get() + 1) == 2;
+            builder.service(Counter).witness(is_third && survivor_is_witness)
+        };
+        let [first, second, third] = simulated::start(Blocking::Inline, configure).await;
+        secure(&first.handle, &[("ada", None)]).await;
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        first.handle.shutdown(PATIENCE).await.unwrap();
+        second.handle.shutdown(PATIENCE).await.unwrap();
+        tokio::time::sleep(Duration::from_secs(61)).await;
+
+        let header = format!("Authorization: Bearer {}\r\n", token("ada"));
+        for request in ["GET /v1/counter/get?read=stale", "GET /v1/log"] {
+            let answer = timeout(Duration::from_secs(1), third.ask_with(request, &header, "")).await;
+            let (status, problem) = answer.expect("an answer in time");
+            assert!(status == 503 && problem.contains("token"), "{status} {problem}");
+        }
+    }
+}
+
+/// Gives the cluster an authority, and tokens with these names and TTLs.
+async fn secure(server: &Handle, tokens: &[(&str, Option<u64>)]) {
+    let authority = Authority { certificates: vec![vec![1]], sealed_key: vec![2] };
+    propose(server, &AccessCommand::SetAuthority(authority)).await;
+    for &(name, ttl_ms) in tokens {
+        let allow = vec!["*=write".parse().unwrap()];
+        propose(
+            server,
+            &AccessCommand::CreateToken { name: name.to_owned(), hash: hash(name), allow, ttl_ms },
+        )
+        .await;
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_failed_primary_hands_over_without_waiting_for_its_requests() {
     let [first, second, third] = simulated::start(Blocking::Inline, |builder| builder.service(Counter)).await;
@@ -80,15 +122,7 @@ async fn a_failed_primary_hands_over_without_waiting_for_its_requests() {
 async fn a_token_is_refused_while_no_majority_of_clocks_shows_that_it_is_valid() {
     const HOUR: u64 = 3_600_000;
     let [first, second, third] = simulated::start(Blocking::Inline, |builder| builder.service(Counter)).await;
-    let create = |name: &str, ttl_ms| {
-        let allow = vec!["*=write".parse().unwrap()];
-        AccessCommand::CreateToken { name: name.to_owned(), hash: hash(name), allow, ttl_ms }
-    };
-    let authority =
-        AccessCommand::SetAuthority(Authority { certificates: vec![vec![1]], sealed_key: vec![2] });
-    for command in [authority, create("short", Some(HOUR / 2)), create("long", Some(2 * HOUR))] {
-        propose(&first.handle, &command).await;
-    }
+    secure(&first.handle, &[("short", Some(HOUR / 2)), ("long", Some(2 * HOUR))]).await;
     let statuses = async |name: &str| {
         let header = format!("Authorization: Bearer {}\r\n", token(name));
         let write = first.ask_with("POST /v1/counter/add", &header, r#"{"amount":1}"#).await;

@@ -201,7 +201,7 @@ impl Reader {
             ReadLevel::Linearizable => false,
             ReadLevel::Lease => true,
             ReadLevel::Stale { max_age } => {
-                let age = self.confirmed().map(|at| self.age(at));
+                let age = self.state_age();
                 if let Some(age) = age
                     && max_age.is_none_or(|max| age <= max)
                 {
@@ -226,6 +226,11 @@ impl Reader {
                 Err(e) => return Err(e),
             }
         }
+    }
+
+    /// The time since a primary has confirmed this server's state. `None` if none has since the start.
+    pub(crate) fn state_age(&self) -> Option<Duration> {
+        self.confirmed().map(|at| self.age(at))
     }
 
     /// Waits until this server has applied more than `revision`.
