@@ -181,7 +181,7 @@ impl Machine {
                 .full_at
                 .filter(|limit| growth.memory > allowed_growth && !(may_grow() && has_room(*limit)))
             {
-                return Ok(Err(state_size::memory_refusal(limit).into()));
+                return Ok(Err(self.memory_refusal(limit).into()));
             }
             // Locks pass, because the primary already limits the new ones during a shortage.
             if self.is_disk_overgrown && service.name() != LOCKS_SERVICE && !is_bounded() {
@@ -191,6 +191,15 @@ impl Machine {
         self.commit_counted(rows, changes, &growth)?;
         self.store_overdraft(rows, overdraft)?;
         Ok(Ok(()))
+    }
+
+    /// The memory can be full although the rows are far from their share. Deleting them would not help then.
+    fn memory_refusal(&self, limit: u64) -> Refusal {
+        if self.versions.cluster >= VERSION_7 && !self.is_memory_nearly_full {
+            state_size::wasted_memory_refusal(limit)
+        } else {
+            state_size::memory_refusal(limit)
+        }
     }
 
     /// Writes `changes` that belong to no service. They get no reserve: returns a refusal if they would
@@ -206,7 +215,7 @@ impl Machine {
         let refusal = match (exceeded, self.full_at) {
             _ if growth.total <= 0 => None,
             (Some(limit), _) => Some(state_size::refusal(bytes, limit)),
-            (None, Some(limit)) => Some(state_size::memory_refusal(limit)),
+            (None, Some(limit)) => Some(self.memory_refusal(limit)),
             (None, None) => self.is_disk_overgrown.then(state_size::disk_refusal),
         };
         if refusal.is_none() {

@@ -43,6 +43,7 @@ const UNCOUNTED: [&str; 5] =
 /// The keys of the refusals. Their texts are not part of the state.
 const STATE_FULL: &str = "state_full.limit";
 const MEMORY_FULL: &str = "state_full.memory";
+const MEMORY_WASTED: &str = "state_full.wasted";
 const DISK_FULL: &str = "state_full.disk";
 const NO_ROOM_FOR_REPLY: &str = "state_full.reply";
 
@@ -177,6 +178,10 @@ pub(super) fn memory_refusal(limit: u64) -> Refusal {
     Refusal::of(MEMORY_FULL).with("limit", limit).with_status(507).rendered(refusal_text)
 }
 
+pub(super) fn wasted_memory_refusal(limit: u64) -> Refusal {
+    Refusal::of(MEMORY_WASTED).with("limit", limit).with_status(507).rendered(refusal_text)
+}
+
 pub(super) fn disk_refusal() -> Refusal {
     Refusal::of(DISK_FULL).with_status(507).rendered(refusal_text)
 }
@@ -195,6 +200,10 @@ pub(super) fn refusal_text(key: &str) -> Option<&'static str> {
         MEMORY_FULL => Some(
             "the cluster's data has filled the {limit} bytes of memory that the servers have for it, and this \
              command would add more: nothing was changed. Delete data, or give the servers more memory",
+        ),
+        MEMORY_WASTED => Some(
+            "most servers have nearly used up their memory, although the data needs only {limit} bytes, and this \
+             command would add more: nothing was changed. Restart the servers one at a time",
         ),
         DISK_FULL => Some(
             "the cluster's disks are full, and this command would add data: nothing was changed. Delete data, \

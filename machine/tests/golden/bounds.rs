@@ -97,6 +97,22 @@ fn a_full_memory_refuses_only_growth() {
 }
 
 #[test]
+fn from_version_7_wasted_memory_has_its_own_refusal() {
+    for (cluster, is_nearly_full, remedy) in
+        [(7, false, "Restart"), (7, true, "Delete"), (6, false, "Delete")]
+    {
+        let mut versions = registry().versions().clone();
+        versions.cluster = cluster;
+        let mut replicas = Replicas::with_versions(registry(), &versions);
+        let note = single(&Write { rows: 1, bytes: 100 });
+        let results = apply(&mut replicas, Some(Bounds { is_nearly_full, ..FULL }), &[note]);
+        let DeltaResult::Refused(refusal) = &results[0] else { panic!("{results:?}") };
+        assert_eq!((&*refusal.code, refusal.status), ("state_full", 507));
+        assert!(refusal.detail.contains(remedy), "version {cluster}: {refusal:?}");
+    }
+}
+
+#[test]
 fn commands_that_pass_a_full_memory_grow_it_by_a_quarter_at_most() {
     let mut replicas = Replicas::new(registry());
     let full = Bounds { full_at: Some(4_000), ..ROOMY };

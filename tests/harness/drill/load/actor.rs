@@ -247,7 +247,7 @@ impl Actor {
 /// Why the hard drill's cluster may have refused a round that has begun at `since`.
 fn excuse_for_refusal(record: &Record, since: Duration, evidence: &str) -> Option<&'static str> {
     let mut faults = record.spans_after(since).filter(|_| record.is_hard);
-    if evidence.contains("Delete data") {
+    if ["Delete data", "Restart the servers"].iter().any(|remedy| evidence.contains(remedy)) {
         faults
             .any(|span| matches!(span.kind, Kind::Growth | Kind::TightDisk))
             .then_some("a refusal: the cluster is full")
