@@ -105,7 +105,18 @@ async fn create_token(secret: &ClusterSecret, urls: &[String]) -> Result<String,
     let client = Client::builder().servers(urls).tls_config(as_holder(secret)?).timeout(FOUNDING).build()?;
     let token = Secret::new().map_err(CliError::failed)?;
     let (hash, allow) = (Hash(token.hash()), vec![Grant::everything().to_string()]);
-    client.change_token(&TokenChange::Create { name: name.clone(), hash, allow, ttl_ms: None }).await?;
+    let create = TokenChange::Create { name: name.clone(), hash, allow, ttl_ms: None };
+    match client.change_token(&create).await {
+        Ok(_) => {}
+        // Each login leaves a token, so logins themselves can fill the table.
+        Err(error) if error.is_refusal("too_many_tokens") => {
+            return Err(CliError::failed(format!(
+                "cannot log in: {error}. `quorate token list` and `quorate token revoke NAME` need no login if \
+                 you give them --secret-file and --servers"
+            )));
+        }
+        Err(error) => return Err(error.into()),
+    }
     Output::note(&format!("created the administrator's token {name}; `quorate token revoke` ends it"));
     Ok(token.to_token().to_string())
 }
