@@ -1,9 +1,12 @@
 //! Helpers for files and directories: atomic writes, syncs, locks and remedies for errors.
 
+use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::Duration;
+
+use rustix::io::Errno;
 
 use crate::fs::{File, FileSystem, Open, Os};
 
@@ -62,6 +65,10 @@ pub(crate) fn remedy(path: &Path, error: &io::Error) -> String {
             ". Free some space on that disk, then start the server again".to_owned()
         }
         io::ErrorKind::NotADirectory => ". A file exists in place of a directory: move it away".to_owned(),
+        _ if is_unreadable(error) => {
+            ". Check the disk. If the error repeats, `quorate recover plan DIR…` shows the next step"
+                .to_owned()
+        }
         _ => String::new(),
     }
 }
@@ -165,6 +172,45 @@ pub(crate) fn when_unlocked<R>(mut open: impl FnMut() -> io::Result<R>) -> io::R
 /// intact files for damaged gives up its vote, and sets them aside.
 pub(crate) fn is_damage(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
+}
+
+/// Whether the disk could not read the data, as with a bad sector, or a wrong checksum in btrfs or ZFS.
+pub(crate) fn is_unreadable(error: &io::Error) -> bool {
+    Errno::from_io_error(error) == Some(Errno::IO)
+}
+
+/// A file that was read despite bad sectors.
+pub(crate) struct Remains {
+    /// Its contents, with zeros in the place of the unreadable blocks.
+    pub(crate) bytes: Vec<u8>,
+    /// The offsets of those blocks.
+    pub(crate) unreadable: BTreeSet<usize>,
+}
+
+impl Remains {
+    /// A bad sector makes a whole page of the kernel's cache unreadable.
+    const BLOCK: usize = 4096;
+
+    /// Reads the file at once, or else block by block.
+    pub(crate) fn read(fs: &dyn FileSystem, path: &Path) -> io::Result<Self> {
+        let mut unreadable = BTreeSet::new();
+        match fs.read(path) {
+            Err(error) if is_unreadable(&error) => {}
+            read => return Ok(Self { bytes: read?, unreadable }),
+        }
+        let file = fs.open(path, Open::READ)?;
+        let mut bytes = vec![0; file.size()? as usize];
+        for (offset, part) in (0..).step_by(Self::BLOCK).zip(bytes.chunks_mut(Self::BLOCK)) {
+            match file.read_exact_at(part, offset as u64) {
+                Err(error) if is_unreadable(&error) => {
+                    part.fill(0);
+                    unreadable.insert(offset);
+                }
+                read => read?,
+            }
+        }
+        Ok(Self { bytes, unreadable })
+    }
 }
 
 /// The error for a thread that cannot start. The operating system's own has the kind `WouldBlock`, which

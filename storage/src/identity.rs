@@ -11,6 +11,8 @@ use crate::{NEWEST_FORMAT_VERSION, OLDEST_FORMAT_VERSION, files};
 
 /// The name of the identity file, in a server's directory.
 pub const FILE: &str = "identity.json";
+/// The size up to which a flipped bit in that file is corrected, in bytes.
+const MAX_CORRECTED_BYTES: usize = 8 << 10;
 
 /// The identity of a server. Written when its directory is created. Only its format version changes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -74,17 +76,37 @@ impl Stored {
             }
             Err(e) => return Err(e.into()),
         };
+        Self::parse(&text).map(Some)
+    }
+
+    /// Reads a damaged file in which one bit has flipped. The checksum shows which one.
+    fn read_corrected(fs: &dyn FileSystem, dir: &Path) -> io::Result<Option<Self>> {
+        let damaged = fs.read(&dir.join(FILE))?;
+        // The search is quadratic, and a much larger file is no identity.
+        let bits = if damaged.len() <= MAX_CORRECTED_BYTES { 8 * damaged.len() } else { 0 };
+        Ok((0..bits).find_map(|bit| {
+            let mut bytes = damaged.clone();
+            bytes[bit / 8] ^= 1 << (bit % 8);
+            Self::parse(str::from_utf8(&bytes).ok()?).ok()
+        }))
+    }
+
+    fn encode(&self) -> io::Result<Vec<u8>> {
+        Ok((serde_json::to_string_pretty(self)? + "\n").into_bytes())
+    }
+
+    fn parse(text: &str) -> Result<Self, IdentityError> {
         // Check the version first, because other formats may have other fields.
         #[derive(Deserialize)]
         struct Version {
             format_version: u32,
         }
         let damaged = |e: serde_json::Error| IdentityError::Damaged(e.to_string());
-        let Version { format_version } = serde_json::from_str(&text).map_err(damaged)?;
+        let Version { format_version } = serde_json::from_str(text).map_err(damaged)?;
         if !(OLDEST_FORMAT_VERSION..=NEWEST_FORMAT_VERSION).contains(&format_version) {
             return Err(IdentityError::Format(format_version));
         }
-        let stored: Self = serde_json::from_str(&text).map_err(damaged)?;
+        let stored: Self = serde_json::from_str(text).map_err(damaged)?;
         let identity = &stored.identity;
         if stored.checksum != identity.checksum()? {
             return Err(IdentityError::Damaged("its checksum does not match".to_owned()));
@@ -95,7 +117,7 @@ impl Stored {
         if identity.node_id == 0 || !valid_cluster_id(&identity.cluster_id) {
             return Err(IdentityError::Damaged("its cluster id or node id is invalid".to_owned()));
         }
-        Ok(Some(stored))
+        Ok(stored)
     }
 }
 
@@ -121,6 +143,32 @@ impl Identity {
         Ok(Stored::read(fs, dir)?.map(|stored| stored.identity))
     }
 
+    /// Like [`Self::read`], but also accepts a file with one flipped bit.
+    ///
+    /// # Errors
+    /// [`IdentityError`].
+    pub fn read_corrected(dir: &Path) -> Result<Option<Self>, IdentityError> {
+        Self::read_corrected_on(&Os, dir)
+    }
+
+    pub(crate) fn read_corrected_on(fs: &dyn FileSystem, dir: &Path) -> Result<Option<Self>, IdentityError> {
+        match Self::read_on(fs, dir) {
+            Err(error @ (IdentityError::Damaged(_) | IdentityError::Format(_))) => {
+                Ok(Some(Stored::read_corrected(fs, dir)?.ok_or(error)?.identity))
+            }
+            read => read,
+        }
+    }
+
+    /// Rewrites the file in `dir` if one of its bits has flipped. Returns whether it has.
+    pub(crate) fn mend(fs: &dyn FileSystem, dir: &Path) -> io::Result<bool> {
+        let Err(IdentityError::Damaged(_) | IdentityError::Format(_)) = Stored::read(fs, dir) else {
+            return Ok(false);
+        };
+        let Some(stored) = Stored::read_corrected(fs, dir)? else { return Ok(false) };
+        files::write_atomically(fs, &dir.join(FILE), &stored.encode()?).map(|()| true)
+    }
+
     /// Writes the identity to `dir`, atomically and durably. The log mark must exist already,
     /// because the server does not start without it after this call.
     ///
@@ -135,8 +183,7 @@ impl Identity {
     }
 
     fn encode(&self) -> io::Result<Vec<u8>> {
-        let stored = Stored { identity: self.clone(), log_mark: true, checksum: self.checksum()? };
-        Ok((serde_json::to_string_pretty(&stored)? + "\n").into_bytes())
+        Stored { identity: self.clone(), log_mark: true, checksum: self.checksum()? }.encode()
     }
 
     /// Gives the directory `dir` the newest format version, so that older builds refuse it. Call it

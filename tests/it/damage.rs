@@ -1,10 +1,14 @@
-//! Flipped bits in the logs of real servers. The tests run the commands that the program advises.
+//! Damage to the files of real servers. The tests run the commands that the program advises.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
 
 use quorate_harness::disk::flip_bit;
-use quorate_harness::{Cluster, Setup, ensure};
+use quorate_harness::{Cluster, Setup, cli, ensure};
 use serde_json::json;
+
+use crate::history::sh;
 
 const NAMES: [&str; 3] = ["S1", "S2", "S3"];
 
@@ -45,11 +49,16 @@ fn flip_back(cluster: &Cluster, name: &str, key: &str) {
 }
 
 fn flip_first_bit(cluster: &Cluster, name: &str, value: &str) {
+    let (path, offset) = find_in_log(cluster, name, value);
+    flip_bit(&path, offset, 0);
+}
+
+fn find_in_log(cluster: &Cluster, name: &str, value: &str) -> (PathBuf, u64) {
     for file in fs::read_dir(cluster.server(name).data.join("log")).expect("the log") {
         let path = file.expect("a file").path();
         let bytes = fs::read(&path).expect("its bytes");
         if let Some(at) = bytes.windows(value.len()).position(|window| window == value.as_bytes()) {
-            return flip_bit(&path, at as u64, 0);
+            return (path, at as u64);
         }
     }
     panic!("the log of {name} lacks {value}");
@@ -148,6 +157,71 @@ async fn a_running_server_finds_damage_in_its_log_and_purges_it() {
     cluster.until_purged("S1", revision - 1).await;
     write(&cluster, &["new"]).await;
     cluster.kill9("S1");
+    cluster.restart("S1").await;
+    check(&cluster, &["old", "new"]).await;
+}
+
+/// S3 lacks the key `late`, and is the only server with usable tables. In one case, it is no longer a member.
+#[tokio::test]
+async fn a_recovery_takes_the_entries_of_a_log_whose_tables_are_lost() {
+    let (only_the_log, damaged_tables) = ("rm S1/state", "truncate --size 0 S1/state/slabs/*");
+    for harm in [only_the_log, damaged_tables] {
+        let cluster = Cluster::with(Setup { secured: false, ..Setup::bare(3) }).await;
+        write(&cluster, &["early"]).await;
+        flush(&cluster).await;
+        cluster.kill9("S3");
+        if harm == damaged_tables {
+            cluster.cli("cluster remove S3").await.expect(0);
+        }
+        cluster.run(&["kv", "set", "late", &value("late")]).await.expect(0);
+        cluster.kill9_all();
+        sh(&cluster, harm).await.expect(0);
+
+        let command = advice(&cluster, "S1 S3").await;
+        cluster.cli(&command.replace("--copy S1", "--copy S9")).await.expect(1);
+        cluster.cli(&command).await.expect(0);
+        cluster.restart("S3").await;
+        check(&cluster, &["early", "late"]).await;
+    }
+}
+
+#[tokio::test]
+async fn a_lone_server_with_intact_tables_is_never_a_dead_end() {
+    for harm in [
+        "rm -r S1/log",
+        "rm S1/log/*.wal",
+        "truncate --size 0 S1/log-mark",
+        "sed -i s/S1/S0/ S1/identity.json",
+    ] {
+        let cluster = Cluster::with(Setup { secured: false, ..Setup::bare(1) }).await;
+        write(&cluster, &["old"]).await;
+        cluster.terminate("S1").await;
+        sh(&cluster, harm).await.expect(0);
+        cluster.cli(&advice(&cluster, "S1").await).await.expect(0);
+        cluster.restart("S1").await;
+        check(&cluster, &["old"]).await;
+    }
+}
+
+#[tokio::test]
+async fn a_bad_sector_in_a_flushed_entry_is_damage_like_any_other() {
+    let mut cluster = Cluster::new(Setup::bare(1)).await;
+    let (library, setting) =
+        (cluster.compile_preload("tests/it/bad_block.c"), cluster.dir().join("bad-block"));
+    let variables = [("LD_PRELOAD", library), ("BAD_BLOCK", setting.display().to_string())];
+    cluster.server_mut("S1").env.extend(variables.map(|(name, value)| (name.to_owned(), value)));
+    cluster.launch().await;
+    write(&cluster, &["old"]).await;
+    flush(&cluster).await;
+    let (path, offset) = find_in_log(&cluster, "S1", &value("old"));
+    fs::write(setting, format!("{} {}", path.metadata().unwrap().ino(), offset / 4096 * 4096)).unwrap();
+    write(&cluster, &["new"]).await;
+    cluster.until_logged("S1", "log damaged, purging").await;
+    cluster.kill9("S1");
+
+    let server = cluster.server("S1");
+    let plan = server.command(&["recover", "plan", &server.data.to_string_lossy()]);
+    cli::run(plan).await.expect(0).says("No recovery is needed");
     cluster.restart("S1").await;
     check(&cluster, &["old", "new"]).await;
 }

@@ -130,6 +130,9 @@ pub trait File: Read + Write + Seek + Debug + Send + Sync {
         Err(io::ErrorKind::Unsupported.into())
     }
 
+    /// Asks the kernel to drop `length` bytes from its page cache.
+    fn evict(&self, _offset: u64, _length: u64) {}
+
     /// Makes the contents of a file, or the names in a directory, durable.
     fn sync_all(&self) -> io::Result<()>;
 

@@ -2,13 +2,14 @@
 
 use std::fs::{self, DirBuilder, DirEntry, Permissions};
 use std::io;
+use std::num::NonZeroU64;
 use std::os::unix::fs::{
     DirBuilderExt as _, FileExt, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _,
 };
 use std::path::{Path, PathBuf};
 
 use futures_util::future::BoxFuture;
-use rustix::fs::{Access, CWD, FallocateFlags, OFlags, RenameFlags};
+use rustix::fs::{Access, Advice, CWD, FallocateFlags, OFlags, RenameFlags};
 
 use super::{File, FileId, FileSystem, Metadata, Names, Open, Part};
 
@@ -159,6 +160,11 @@ impl File for fs::File {
 
     fn allocate(&self, offset: u64, length: u64) -> io::Result<()> {
         Ok(rustix::fs::fallocate(self, FallocateFlags::empty(), offset, length)?)
+    }
+
+    fn evict(&self, offset: u64, length: u64) {
+        // It is only advice. Without it, the reads still succeed.
+        let _ = rustix::fs::fadvise(self, offset, NonZeroU64::new(length), Advice::DontNeed);
     }
 
     fn punch_hole(&self, offset: u64, length: u64) -> io::Result<()> {

@@ -45,8 +45,8 @@ use self::mark::MarkFile;
 pub(crate) use self::renewal::{DAMAGED as DAMAGED_DIR, DamagedLog};
 #[cfg(any(test, fuzzing))]
 pub use self::segments::fuzz;
-pub(crate) use self::segments::{Headers, intact_batches, segment_number};
 use self::segments::{Page, SegmentLog, Writer};
+pub(crate) use self::segments::{intact_batches, segment_number};
 pub use self::tail::{LostTail, TornTail};
 pub use self::verification::Verified;
 use crate::observer::Observer;

@@ -1,6 +1,7 @@
-//! Replaces a damaged log with a new one that begins after the last flush.
+//! Replaces a damaged log with a new one that begins after the damage.
 //!
-//! The tables contain all entries up to that flush, so damage to those costs no more than a purge.
+//! The tables contain all entries up to the last flush, so damage to those costs no more than a purge.
+//! The intact ones after the damage stay, because the archive or a lagging peer may need them.
 //! The later entries come from the intact parts of the old files, or from other servers' files
 //! (`salvage.rs`). With all of them and the last vote, the server has forgotten nothing that it has
 //! acknowledged, and stays the same member.
@@ -11,7 +12,7 @@ use std::path::Path;
 use super::extent::Extent;
 use super::salvage::{LastBatches, Salvage};
 use super::tail::newest_mark;
-use super::{DIR, Headers, LogMark, segments};
+use super::{DIR, LogMark, segments};
 use crate::files;
 use crate::fs::FileSystem;
 use crate::raft_types::{Entry, LogId};
@@ -28,7 +29,12 @@ pub(crate) struct DamagedLog<'a> {
     extent: Extent,
     /// A position after all old records. The new log begins there, because log marks are positions.
     end: u64,
+    /// Whether the header of the last known batch is intact. Otherwise only the log mark tells where
+    /// the log ended, and after a power cut the mark can be outdated.
     reaches_mark: bool,
+    has_bad_blocks: bool,
+    /// The last entries of the other servers' logs.
+    ends_of_copies: Vec<LogId>,
 }
 
 impl<'a> DamagedLog<'a> {
@@ -39,17 +45,17 @@ impl<'a> DamagedLog<'a> {
         dir: &'a Path,
         applied: Option<LogId>,
         flushed: &LogMark,
-        headers: Headers,
     ) -> io::Result<Self> {
-        let mut salvage = Salvage::after(applied, headers);
-        let LastBatches { last, last_is_whole, previous } = salvage.add(fs, &dir.join(DIR))?;
+        let mut salvage = Salvage::after(applied);
+        let LastBatches { last, last_is_whole, previous, bad_blocks } = salvage.add(fs, &dir.join(DIR))?;
         let (_, mark) = newest_mark(fs, dir, flushed)?;
         let written = last.as_ref().map_or(0, |batch| batch.to);
-        let reaches_mark = last.is_some() && written >= mark.end;
+        let reaches_mark = last.is_some() && written >= mark.end && !bad_blocks.after_last_batch;
 
         // As in an intact log, an incomplete batch beyond the mark is a torn write.
         let known_before = previous.as_ref().map_or(0, |batch| batch.to).max(mark.end);
         let is_torn = !last_is_whole
+            && !bad_blocks.in_last_batch
             && last.as_ref().is_some_and(|batch| batch.to > mark.end && batch.from == known_before);
         let newest = if is_torn { previous } else { last };
 
@@ -58,55 +64,95 @@ impl<'a> DamagedLog<'a> {
             extent.last = mark.last;
             extent.vote = mark.vote;
         }
-        extent.purged = applied;
-        Ok(Self { fs, dir, salvage, extent, end: written.max(mark.end), reaches_mark })
+        Ok(Self {
+            fs,
+            dir,
+            salvage,
+            extent,
+            end: written.max(mark.end),
+            reaches_mark,
+            has_bad_blocks: bad_blocks.anywhere,
+            ends_of_copies: Vec::new(),
+        })
     }
 
-    /// Whether the header of the last known batch is intact. Otherwise only the log mark tells where
-    /// the log ended, and after a power cut the mark can be outdated.
-    pub(crate) fn reaches_mark(&self) -> bool {
-        self.reaches_mark
+    /// Whether the disk cannot read a part of the files.
+    pub(crate) fn has_bad_blocks(&self) -> bool {
+        self.has_bad_blocks
     }
 
     /// Also uses the entries in `other`, the directory of a server of the same cluster.
     pub(crate) fn add_copy(&mut self, other: &Path) -> io::Result<()> {
         for files in [other.join(DAMAGED), other.join(DIR)] {
             if self.fs.exists(&files)? {
-                self.salvage.add(self.fs, &files)?;
+                let batches = self.salvage.add(self.fs, &files)?;
+                self.ends_of_copies.extend(batches.last.and_then(|batch| batch.extent.last));
             }
         }
         Ok(())
     }
 
-    /// All entries that the tables lack; `None` if one is lost.
+    /// All entries that the tables lack; `None` if one is lost, or if the end of the log is unknown.
     pub(crate) fn entries(&self) -> Option<Vec<Entry>> {
-        self.salvage.entries_up_to(self.extent.last)
+        if self.reaches_mark { self.salvage.entries_up_to(self.extent.last) } else { None }
     }
 
-    /// The entries that the tables lack, up to the first lost one.
-    pub(crate) fn intact_beginning(&self) -> Vec<Entry> {
-        self.salvage.beginning(self.extent.last)
+    /// Whether another server's log is more recent than this one was.
+    pub(crate) fn is_behind_a_copy(&self) -> bool {
+        self.most_recent_end() > self.extent.last
     }
 
-    /// Says what is lost if only the entries `kept` follow the tables.
-    pub(crate) fn describe_loss(&self, kept: &[Entry]) -> String {
-        let first = self.salvage.first_index() + kept.len() as u64;
-        match self.extent.last.map(|id| id.index) {
-            Some(last) if last > first => format!("the entries {first} to {last}"),
-            Some(last) if last == first => format!("entry {first}"),
-            _ => format!("any entries from {first} on"),
+    /// The last entry of the most recent log. As in an election, that log has all acknowledged entries that
+    /// the others have.
+    fn most_recent_end(&self) -> Option<LogId> {
+        self.ends_of_copies.iter().copied().max().max(self.extent.last)
+    }
+
+    /// The most recent sequence of entries that continues the tables, from any of the logs.
+    pub(crate) fn most_recent_entries(&self) -> Vec<Entry> {
+        if let Some(entries) = self.salvage.entries_up_to(self.most_recent_end()) {
+            return entries;
         }
+        let ends = self.ends_of_copies.iter().copied().chain(self.extent.last);
+        let whole_logs = ends.filter_map(|end| self.salvage.entries_up_to(Some(end)));
+        let last = |entries: &Vec<Entry>| entries.last().map(|entry| entry.log_id);
+        whole_logs
+            .chain([self.salvage.beginning(self.most_recent_end())])
+            .max_by_key(last)
+            .unwrap_or_default()
     }
 
-    /// Replaces the log with one that has these `entries`. Keeps the old files in `DIR/log-damaged`.
+    /// Says which of the known entries are lost if only `kept` follow the tables. `None` if none is.
+    pub(crate) fn describe_loss(&self, kept: &[Entry]) -> Option<String> {
+        let first = self.first_after(kept);
+        let end = self.most_recent_end()?;
+        if Some(end) <= kept.last().map(|entry| entry.log_id).or(self.salvage.applied) {
+            return None;
+        }
+        Some(if end.index > first {
+            format!("the entries {first} to {}", end.index)
+        } else {
+            format!("entry {}", end.index)
+        })
+    }
+
+    /// The index of the first entry that neither the tables nor `kept` have.
+    pub(crate) fn first_after(&self, kept: &[Entry]) -> u64 {
+        self.salvage.first_index() + kept.len() as u64
+    }
+
+    /// Replaces the log with one in which these `entries` follow the tables. Keeps the old files in `DIR/log-damaged`.
     ///
     /// # Errors
     /// I/O errors. The log is then unchanged.
     pub(crate) fn replace_with(self, entries: Vec<Entry>) -> io::Result<()> {
-        let Self { fs, dir, salvage, extent, end, .. } = self;
+        let Self { fs, dir, mut salvage, extent, end, .. } = self;
         let indexes = entries.iter().map(|entry| entry.log_id.index);
         assert!(indexes.eq((salvage.first_index()..).take(entries.len())), "the new log would have a gap");
-        replace(fs, dir, DAMAGED, |new| segments::create(fs, new, end, &extent, entries.into_iter()))
+        let (purged, flushed) = salvage.take_flushed(extent.purged);
+        let extent = Extent { purged, ..extent };
+        let entries = flushed.into_iter().chain(entries);
+        replace(fs, dir, DAMAGED, |new| segments::create(fs, new, end, &extent, entries))
     }
 }
 

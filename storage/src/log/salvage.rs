@@ -18,19 +18,25 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
-use super::segments::{self, BatchBounds, Headers};
+use super::extent::payload_size;
+use super::segments::{self, BadBlocks, BatchBounds};
 use crate::fs::FileSystem;
 use crate::raft_types::{Entry, LogId, log_id, term_of};
 
-/// The intact entries that a server's tables lack, and what is known of their order.
+/// At most this much of the entries that the tables contain is kept, in bytes. A start holds them in memory.
+const MAX_FLUSHED_BYTES: usize = 32 << 20;
+
+/// The intact entries that a server's tables lack, the newest of the others, and what is known of their order.
 pub(super) struct Salvage {
     /// The last entry that the tables contain.
-    applied: Option<LogId>,
-    headers: Headers,
+    pub(super) applied: Option<LogId>,
     entries: BTreeMap<LogId, Entry>,
+    /// The newest entries up to `applied`, and their size in bytes.
+    flushed: BTreeMap<LogId, Entry>,
+    flushed_bytes: usize,
     /// For the first entry of a term, the entry before it.
     predecessors: BTreeMap<LogId, LogId>,
-    /// For each index, the entry that was found last.
+    /// For each index, the entry that a log has written last. Between logs, the higher term counts.
     newest: BTreeMap<u64, LogId>,
 }
 
@@ -41,14 +47,16 @@ pub(super) struct LastBatches {
     /// Whether all entries of `last` can be read.
     pub(super) last_is_whole: bool,
     pub(super) previous: Option<BatchBounds>,
+    pub(super) bad_blocks: BadBlocks,
 }
 
 impl Salvage {
-    pub(super) fn after(applied: Option<LogId>, headers: Headers) -> Self {
+    pub(super) fn after(applied: Option<LogId>) -> Self {
         Self {
             applied,
-            headers,
             entries: BTreeMap::new(),
+            flushed: BTreeMap::new(),
+            flushed_bytes: 0,
             predecessors: BTreeMap::new(),
             newest: BTreeMap::new(),
         }
@@ -65,7 +73,8 @@ impl Salvage {
         // The entries that the log certainly had at this point. Each unreadable part clears them,
         // because it may have been a truncation.
         let mut present = BTreeMap::<u64, LogId>::new();
-        segments::scan(fs, dir, self.headers, |batch, entries| {
+        let of_other_logs = std::mem::take(&mut self.newest);
+        let bad_blocks = segments::scan(fs, dir, |batch, entries| {
             if batches.last.as_ref().is_none_or(|last| last.to != batch.from) {
                 present.clear();
             }
@@ -89,22 +98,53 @@ impl Salvage {
             present.extend(batch.extent.last.map(|id| (id.index, id)));
             batches.previous = batches.last.replace(batch);
         })?;
-        Ok(batches)
+        for (index, id) in of_other_logs {
+            self.newest.entry(index).and_modify(|own| *own = id.max(*own)).or_insert(id);
+        }
+        Ok(LastBatches { bad_blocks, ..batches })
     }
 
     fn insert(&mut self, entry: Entry, predecessor: Option<LogId>) {
         let id = entry.log_id;
-        if id.index < self.first_index() {
-            return;
-        }
         if let Some(predecessor) = predecessor.filter(|before| term_of(before) != term_of(&id)) {
             self.predecessors.insert(id, predecessor);
+        }
+        if id.index < self.first_index() {
+            return self.insert_flushed(entry);
         }
         self.newest.insert(id.index, id);
         self.entries.entry(id).or_insert(entry);
     }
 
-    /// The entry before `id`, which must come after the first one that the tables lack.
+    fn insert_flushed(&mut self, entry: Entry) {
+        let size = |entry: &Entry| size_of::<Entry>() + payload_size(&entry.payload);
+        self.flushed_bytes += size(&entry);
+        self.flushed_bytes -= self.flushed.insert(entry.log_id, entry).as_ref().map_or(0, size);
+        while self.flushed_bytes > MAX_FLUSHED_BYTES
+            && let Some((_, oldest)) = self.flushed.pop_first()
+        {
+            self.flushed_bytes -= size(&oldest);
+        }
+    }
+
+    /// The intact entries that lead up to the end of the tables, and the id of the entry before them. They
+    /// begin after `purged`.
+    pub(super) fn take_flushed(&mut self, purged: Option<LogId>) -> (Option<LogId>, Vec<Entry>) {
+        let Some(mut id) = self.applied else { return (None, Vec::new()) };
+        let mut entries = Vec::new();
+        // The id of a predecessor is only certain if that entry exists.
+        while id.index > purged.map_or(0, |purged| purged.index)
+            && self.flushed.contains_key(&self.predecessor(id))
+            && let Some(entry) = self.flushed.remove(&id)
+        {
+            entries.push(entry);
+            id = self.predecessor(id);
+        }
+        entries.reverse();
+        (Some(id), entries)
+    }
+
+    /// The entry before `id`, which must not be the first one of a log.
     fn predecessor(&self, id: LogId) -> LogId {
         // If `id` begins its term, the guess is an entry that does not exist.
         self.predecessors.get(&id).copied().unwrap_or(log_id(term_of(&id), id.index - 1))

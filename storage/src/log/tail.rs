@@ -65,8 +65,6 @@ pub struct LostTail {
     pub reached: LogMark,
     /// The end of the log according to its mark.
     pub wanted: LogMark,
-    /// The end of the log's files, including unreadable records.
-    pub written: u64,
     /// Why the next record is unreadable; `None` if it is missing.
     pub damage: Option<String>,
 }
@@ -120,8 +118,7 @@ fn check_end(tail: &Tail, wanted: &LogMark) -> io::Result<()> {
     if tail.reached.end < wanted.end {
         sometimes::LOST_TAIL.reach();
         let (file, reached, damage) = (tail.file.clone(), tail.reached.clone(), tail.damage.clone());
-        let (offset, written) = (tail.offset, tail.written);
-        let lost = LostTail { file, offset, reached, wanted: wanted.clone(), written, damage };
+        let lost = LostTail { file, offset: tail.offset, reached, wanted: wanted.clone(), damage };
         return Err(io::Error::new(io::ErrorKind::InvalidData, lost));
     }
     match &tail.damage {

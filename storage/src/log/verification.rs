@@ -3,6 +3,7 @@
 use std::io;
 
 use super::DeltaLog;
+use crate::files::{is_damage, is_unreadable};
 
 /// The approximate number of bytes that one call reads.
 const STEP_BYTES: usize = 64 << 10;
@@ -12,7 +13,7 @@ const STEP_BYTES: usize = 64 << 10;
 pub struct Verified {
     /// The index of the last entry that the call covers.
     pub last: u64,
-    /// Set if one of the covered entries is damaged.
+    /// Set if one of the covered entries is damaged, or in a bad sector.
     pub damage: Option<io::Error>,
 }
 
@@ -27,11 +28,11 @@ impl DeltaLog {
             return Ok(None);
         };
         let log = self.clone();
-        let verifying = on_disk.blocking().run(move || match on_disk.read() {
+        let verifying = on_disk.blocking().run(move || match on_disk.read_uncached() {
             Ok(_) => Ok(None),
             // A purge has overtaken the read.
             Err(_) if !on_disk.is_in(&log.inner.lock().log) => Ok(None),
-            Err(error) if crate::files::is_damage(&error) => Ok(Some(error)),
+            Err(error) if is_damage(&error) || is_unreadable(&error) => Ok(Some(error)),
             Err(error) => Err(error),
         });
         Ok(Some(Verified { last, damage: verifying.await?? }))

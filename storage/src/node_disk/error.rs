@@ -184,7 +184,8 @@ const REJOIN: &str = "This server does not start, because it could vote for a pr
 
 const REMEDY: &str = "If the other servers are healthy, let this server rejoin as a new replica: move the \
                       directory away, then start the server with an empty directory and --join. For a node, \
-                      `quorate node token` on another node prints that command";
+                      `quorate node token` on another node prints that command. Otherwise, run `quorate \
+                      recover plan DIR`";
 
 fn identity_remedy(error: &IdentityError) -> &'static str {
     match error {

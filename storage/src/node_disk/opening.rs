@@ -7,7 +7,7 @@ use quorate_machine::{Reader, Registry};
 
 use super::contents::{INCOMPLETE, check_access, ignore_absent, occupied};
 use super::error::{DiskError, io_at, unreadable};
-use super::log_repair::{Damage, LogRepair, Means, lost_tail};
+use super::log_repair::{LogRepair, Means, Repair, lost_tail};
 use crate::fence::{self, Fence};
 use crate::files;
 use crate::identity::{Identity, Stored};
@@ -15,7 +15,7 @@ use crate::log::{DeltaLog, LogOptions, MARK_FILE, TornTail};
 use crate::medium::Medium;
 use crate::raft_types::{LogId, StoredMembership};
 use crate::state_machine::{Flushed, State};
-use crate::store::FlushMeta;
+use crate::store::{FlushMeta, mend_values};
 
 /// The format version of release 0.2.0.
 const FIRST_RELEASED_FORMAT: u32 = 6;
@@ -30,7 +30,7 @@ pub struct NodeDisk {
     pub state: State,
     /// Incomplete writes at the end of the log, left by a crash, that were removed.
     pub torn: Vec<TornTail>,
-    /// How the log was replaced, if it was damaged.
+    /// How the directory was repaired, if it was damaged.
     pub repair: Option<LogRepair>,
 }
 
@@ -56,8 +56,8 @@ pub fn open_on(
     open_with(medium, dir, registry, options, Means::OwnFiles)
 }
 
-/// Mends the log of the stopped server in `dir` with the entries of the servers in `copies`, of which
-/// it needs only the identity and the log. Returns `None` if the log is intact.
+/// Mends the log, the large values and the identity of the stopped server in `dir`. For the log, it needs only
+/// the identity and the log of the servers in `copies`. Returns `None` if the directory is intact.
 ///
 /// # Errors
 /// As [`open`]. The log is then unchanged.
@@ -85,6 +85,8 @@ pub(crate) fn open_with(
             false => DiskError::Fenced { dir, cause },
         });
     }
+    let mends = !matches!(means, Means::OwnFiles);
+    let mut is_mended = mends && Identity::mend(fs, dir).map_err(io_at(dir))?;
     let Stored { identity, log_mark, .. } =
         Stored::read(fs, dir).map_err(|error| unreadable(dir, error))?.ok_or_else(|| occupied(fs, dir))?;
     // A start raises the format only to that of the first release, so that a downgrade stays possible.
@@ -116,29 +118,37 @@ pub(crate) fn open_with(
         }
         _ => DiskError::Io { path: path.to_owned(), error },
     };
-    let flushed = Flushed::open(medium, dir)
-        .map_err(|error| unusable(&state_dir, &StoredMembership::default(), error))?;
+    let mut flushed = Flushed::open(medium, dir);
+    if mends
+        && flushed.as_ref().is_err_and(|error| error.kind() != io::ErrorKind::WouldBlock)
+        && mend_values(dir, &means.copies_of(fs, &identity)).map_err(io_at(&state_dir))?
+    {
+        is_mended = true;
+        flushed = Flushed::open(medium, dir);
+    }
+    let flushed = flushed.map_err(|error| unusable(&state_dir, &StoredMembership::default(), error))?;
     let membership = flushed.meta().membership.clone();
     let log_dir = dir.join("log");
     let io = |path: PathBuf| |error| DiskError::Io { path, error };
-    if !DeltaLog::exists(fs, dir).map_err(io(log_dir.clone()))? {
-        return Err(incomplete(dir, &identity, &membership, "log/"));
-    }
-    if log_mark && !DeltaLog::has_mark(fs, dir).map_err(io(dir.join(MARK_FILE)))? {
-        let missing = format!("readable {MARK_FILE}, which records where the log ended");
-        return Err(incomplete(dir, &identity, &membership, &missing));
-    }
+    let missing = if !DeltaLog::exists(fs, dir).map_err(io(log_dir.clone()))? {
+        Some("log/".to_owned())
+    } else if log_mark && !DeltaLog::has_mark(fs, dir).map_err(io(dir.join(MARK_FILE)))? {
+        Some(format!("readable {MARK_FILE}, which records where the log ended"))
+    } else {
+        None
+    };
+    let repairer = Repair { fs, dir, identity: &identity, flush: flushed.meta(), means };
     let open_log = || medium.open_log(dir, options, &flushed.meta().mark);
-    let mut opened = open_log();
-    let mut repair = None;
-    if let Err(error) = &opened
-        && files::is_damage(error)
-    {
-        let damage = Damage { fs, dir, identity: &identity, flush: flushed.meta(), error };
-        repair = damage.repair(means).map_err(io(log_dir.clone()))?;
+    let (opened, mut repair) = match missing {
+        Some(missing) if !means.accepts_loss() => {
+            return Err(incomplete(dir, &identity, &membership, &missing));
+        }
+        Some(_) => repairer.after_deletion().map(|repair| (open_log(), Some(repair))),
+        None => open_or_repair(&repairer, open_log),
     }
-    if repair.is_some() {
-        opened = open_log();
+    .map_err(io(log_dir.clone()))?;
+    if is_mended && matches!(repair, None | Some(LogRepair::FromOwnFiles)) {
+        repair = Some(LogRepair::FromCopies);
     }
     let (log, torn) = opened.map_err(|error| match lost_tail(&error) {
         Some(lost) => {
@@ -165,6 +175,28 @@ pub(crate) fn open_with(
     let checked = state.read(|reader| check_program(dir, &identity, state.registry(), reader));
     checked.map_err(io_at(dir))??;
     Ok(NodeDisk { identity, log, state, torn, repair })
+}
+
+/// The result of an attempt to open the log. Its error says what is wrong with the log.
+type OpenedLog = io::Result<(DeltaLog, Vec<TornTail>)>;
+
+/// Opens the log, and opens it again if it was replaced. Fails if the replacement does.
+fn open_or_repair(
+    repairer: &Repair<'_>,
+    open_log: impl Fn() -> OpenedLog,
+) -> io::Result<(OpenedLog, Option<LogRepair>)> {
+    if let Some(repair) = repairer.extend()? {
+        return Ok((open_log(), Some(repair)));
+    }
+    match open_log() {
+        Err(error) if files::is_damage(&error) || files::is_unreadable(&error) => {
+            match repairer.after(&error)? {
+                Some(repair) => Ok((open_log(), Some(repair))),
+                None => Ok((Err(error), None)),
+            }
+        }
+        opened => Ok((opened, None)),
+    }
 }
 
 /// Checks that this program has the services and versions that the directory needs.

@@ -14,13 +14,13 @@ use tempfile::TempDir;
 
 use super::tail::Tail;
 use crate::fence::Fence;
-use crate::files;
+use crate::files::{self, Remains};
 use crate::fs::{File, FileSystem as _, Os};
 use crate::identity::{self, Identity};
 use crate::log::{self, LogOptions};
 use crate::medium::Medium;
 use crate::node_disk::{self, DiskError, LogRepair, Means, NodeDisk, io_at};
-use crate::raft_types::StoredMembership;
+use crate::raft_types::{NodeInfo, StoredMembership};
 use crate::state_machine::{Standing, State, link};
 
 /// What the directory of a stopped server holds. No server can start there while this value exists.
@@ -41,6 +41,8 @@ pub struct Inspection {
     pub last: Standing,
     /// The membership after that entry.
     pub membership: StoredMembership,
+    /// The server's name and addresses; `None` if its own log has removed it from the cluster.
+    pub own_info: Option<NodeInfo>,
     /// The last checkpoints, oldest first.
     pub checkpoints: Vec<Checkpoint>,
     /// The settings of the cluster at the end of the log.
@@ -71,6 +73,15 @@ impl Inspection {
         Self::with(dir, registry, Means::CopiesOrLoss(copies)).await
     }
 
+    /// Like [`Self::of_remains`], but keeps all that a recovery can: the tables, and the most recent entries that
+    /// continue them in any of the logs.
+    ///
+    /// # Errors
+    /// As [`Self::of`].
+    pub async fn for_recovery(dir: &Path, registry: Registry, copies: &[PathBuf]) -> Result<Self, DiskError> {
+        Self::with(dir, registry, Means::Recovery(copies)).await
+    }
+
     async fn with(dir: &Path, registry: Registry, means: Means<'_>) -> Result<Self, DiskError> {
         let lock = files::lock(&Os, dir).map_err(|error| match error.kind() {
             io::ErrorKind::WouldBlock => DiskError::InUse(dir.to_owned()),
@@ -96,12 +107,19 @@ impl Inspection {
         let replayed = async {
             state.replay().await?;
             let committed = state.standing()?;
+            let committed_membership = state.applied_state()?.1;
             let tail = read_tail(&state, &committed, mark.last.map_or(0, |id| id.index + 1))?;
             log.save_committed(mark.last).await?;
             state.replay().await?;
-            Ok((committed, tail, state.standing()?, state.applied_state()?.1))
+            Ok((committed, committed_membership, tail, state.standing()?, state.applied_state()?.1))
         };
-        let (committed, tail, last, membership) = replayed.await.map_err(io_at(dir))?;
+        let (committed, committed_membership, tail, last, membership) = replayed.await.map_err(io_at(dir))?;
+        let info_in = |members: &StoredMembership| members.membership().get_node(&identity.node_id).cloned();
+        let mut own_info = info_in(&membership);
+        if let (None, Some(LogRepair::Extended { .. })) = (&own_info, &repair) {
+            // The cluster has removed this server while it was away. Its tables are still needed.
+            own_info = info_in(&committed_membership);
+        }
         let (term, checkpoints) =
             (mark.vote.map_or(0, |vote| vote.leader_id.term), state.checkpoints().borrow().clone());
         Ok(Self {
@@ -113,6 +131,7 @@ impl Inspection {
             tail,
             last,
             membership,
+            own_info,
             checkpoints,
             provenance: state
                 .read(|reader| reader.provenance().map_err(io::Error::other))
@@ -177,7 +196,11 @@ fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
         }
     } else if from.try_exists()? {
         // Not `fs::copy`, which would keep a file read-only.
-        io::copy(&mut fs::File::open(from)?, &mut fs::File::create(to)?)?;
+        match io::copy(&mut fs::File::open(from)?, &mut fs::File::create(to)?) {
+            // In the copy, a bad sector is damage like any other.
+            Err(error) if files::is_unreadable(&error) => fs::write(to, Remains::read(&Os, from)?.bytes)?,
+            copied => drop(copied?),
+        }
     }
     Ok(())
 }

@@ -24,6 +24,23 @@ pub(super) fn correct(bytes: &mut [u8], checksum: u32) -> Option<usize> {
     Some(bit / 8)
 }
 
+/// Corrects one flipped bit in a record that ends with its CRC-32, xor `mask`. Returns whether it has changed the
+/// record.
+pub(super) fn correct_record(record: &mut [u8], mask: u32) -> bool {
+    let Some((content, stored)) = record.split_last_chunk_mut() else { return false };
+    let expected = u32::from_le_bytes(*stored) ^ mask;
+    let actual = crc32fast::hash(content);
+    match (expected ^ actual).count_ones() {
+        0 => false,
+        // The bit is in the checksum.
+        1 => {
+            *stored = (actual ^ mask).to_le_bytes();
+            true
+        }
+        _ => correct(content, expected).is_some(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

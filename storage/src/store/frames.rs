@@ -8,14 +8,34 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
+use super::flipped_bit;
+
+const LENGTH_MASK: u64 = 0xFFFF_FFFF_FFFF;
+const CHECKSUM_MASK: u32 = 0xAF;
+
 /// Takes a frame from the beginning of `bytes`, if it is intact. Returns its compressed records.
 pub(super) fn take<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
     let found = bytes.first_chunk::<8>()?;
-    let length = u64::from_le_bytes(*found) & 0xFFFF_FFFF_FFFF;
+    let length = u64::from_le_bytes(*found) & LENGTH_MASK;
     let (frame, rest) = bytes.split_at_checked(usize::try_from(length + 8).ok()?)?;
     let rest = rest.strip_prefix(&checksum(frame)).filter(|_| *found == header(length))?;
     *bytes = rest;
     Some(&frame[8..])
+}
+
+/// Corrects one flipped bit in each frame of a file. Returns whether it has changed any.
+pub(super) fn correct(mut file: &mut [u8]) -> bool {
+    let mut is_corrected = false;
+    while let Some(found) = file.first_chunk::<8>().copied().map(u64::from_le_bytes) {
+        // The flipped bit may be in the length.
+        let lengths = (0..48).map(|bit| (found ^ 1 << bit) & LENGTH_MASK).chain([found & LENGTH_MASK]);
+        let is_close = |length: &u64| (u64::from_le_bytes(header(*length)) ^ found).count_ones() <= 1;
+        let Some(length) = lengths.rev().find(is_close) else { break };
+        let Some((frame, rest)) = file.split_at_mut_checked(length as usize + 12) else { break };
+        is_corrected |= flipped_bit::correct_record(frame, CHECKSUM_MASK);
+        file = rest;
+    }
+    is_corrected
 }
 
 /// The location and the whole last record of each page that exists, by its id.
@@ -74,5 +94,5 @@ fn header(length: u64) -> [u8; 8] {
 }
 
 fn checksum(frame: &[u8]) -> [u8; 4] {
-    (crc32fast::hash(frame) ^ 0xAF).to_le_bytes()
+    (crc32fast::hash(frame) ^ CHECKSUM_MASK).to_le_bytes()
 }

@@ -11,9 +11,10 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io;
+use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
+use super::flipped_bit;
 use super::frames::{self, Pages};
 use crate::files;
 use crate::fs::Os;
@@ -113,6 +114,30 @@ pub(super) fn make_ready(dir: &Path, make_room: impl FnOnce() -> io::Result<()>)
     let journal = intact(dir)?;
     make_room()?;
     journal.merge(dir)
+}
+
+/// Corrects one flipped bit in the position, and in each frame, of the closed store in `dir`. Returns whether it
+/// has changed a file.
+pub(super) fn correct(dir: &Path) -> io::Result<bool> {
+    if !exists(dir)? || intact(dir).is_ok() {
+        return Ok(false);
+    }
+    let rewrite = |path: &Path, correct: fn(&mut [u8]) -> bool| {
+        let mut bytes = std::fs::read(path)?;
+        let is_corrected = correct(&mut bytes);
+        if is_corrected {
+            let mut file = File::options().write(true).open(path)?;
+            file.write_all(&bytes)?;
+            file.sync_all()?;
+        }
+        io::Result::Ok(is_corrected)
+    };
+    let mut is_corrected = rewrite(&dir.join(FILE), |record| flipped_bit::correct_record(record, 0))?;
+    let Journal { snapshot, logs, .. } = Journal::find(dir)?;
+    for path in snapshot.iter().map(|(_, path)| path).chain(logs.values()) {
+        is_corrected |= rewrite(path, frames::correct)?;
+    }
+    Ok(is_corrected)
 }
 
 /// Makes the journal of the closed store in `dir` durable. A killed process may not have done that.

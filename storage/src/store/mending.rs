@@ -1,4 +1,4 @@
-//! Repairs the tables of a stopped server: damaged large values, and flipped bits in pages.
+//! Repairs the tables of a stopped server: damaged large values, and flipped bits in pages and their journal.
 //!
 //! A pointer has the length and the checksum of its value. So it identifies the value in the tables of
 //! another server, whatever their position, and it locates a flipped bit.
@@ -21,7 +21,7 @@ use rustix::io::Errno;
 use tempfile::TempDir;
 
 use super::values::{self, Pointer};
-use super::{SledStore, Store as _, flipped_bit, slabs};
+use super::{SledStore, Store as _, flipped_bit, journal, slabs};
 use crate::files;
 use crate::fs::{FileSystem as _, Os};
 
@@ -29,7 +29,7 @@ use crate::fs::{FileSystem as _, Os};
 const LINK: &str = "state";
 
 /// Rewrites the damaged large values of a stopped server, and corrects one flipped bit in each of its
-/// pages. Returns whether it has rewritten anything.
+/// pages and journal frames. Returns whether it has rewritten anything.
 ///
 /// `dir` is the server's data directory. `copies` are data directories of other servers of the same
 /// cluster; those that are in use or unreadable are skipped. The caller learns whether the repair is
@@ -40,7 +40,8 @@ const LINK: &str = "state";
 pub(crate) fn mend_values(dir: &Path, copies: &[PathBuf]) -> io::Result<bool> {
     let _lock = files::lock(&Os, dir)?;
     let tables = dir.join(LINK);
-    let has_corrected_pages = unless_lost(slabs::correct(&tables))?.unwrap_or(false);
+    let mut has_corrected_pages = unless_lost(journal::correct(&tables))?.unwrap_or(false);
+    has_corrected_pages |= unless_lost(slabs::correct(&tables))?.unwrap_or(false);
     let Some(mut repair) = unless_lost(Repair::survey(&tables))? else { return Ok(has_corrected_pages) };
     for copy in copies {
         if repair.damaged.is_empty() || repair.corrections_suffice() {

@@ -123,15 +123,8 @@ impl Slab {
             // That page is lost, which sled reports.
             return Ok(false);
         }
-        let (page, stored) = slot.split_last_chunk_mut().ok_or_else(mismatch)?;
-        let expected = u32::from_le_bytes(*stored) ^ CHECKSUM_MASK;
-        let actual = crc32fast::hash(page);
-        match (expected ^ actual).count_ones() {
-            0 => return Ok(false),
-            // The bit is in the checksum.
-            1 => *stored = (actual ^ CHECKSUM_MASK).to_le_bytes(),
-            _ if flipped_bit::correct(page, expected).is_some() => {}
-            _ => return Ok(false),
+        if !flipped_bit::correct_record(&mut slot, CHECKSUM_MASK) {
+            return Ok(false);
         }
         let file = File::options().write(true).open(&self.path)?;
         file.write_all_at(&slot, offset)?;

@@ -9,8 +9,10 @@ use std::time::Duration;
 use quorate_storage::log::{DeltaLog, Verified};
 use tokio::time::Instant;
 
-/// The pause before each pass, so that an idle server with a short log stays idle.
+/// The shortest pause before a pass, so that an idle server with a short log stays idle.
 const PAUSE: Duration = Duration::from_secs(10);
+/// Each pass reads the disk, so the pause after it is at least this many times as long.
+const PAUSE_FACTOR: u32 = 9;
 
 /// The position of a pass through the log.
 pub(super) struct Scrub {
@@ -34,7 +36,8 @@ impl Scrub {
             None
         });
         let Some(Verified { last, damage }) = verified else {
-            *self = Self::new();
+            *self =
+                Self { next: 0, begins: Instant::now() + PAUSE.max(PAUSE_FACTOR * self.begins.elapsed()) };
             return None;
         };
         self.next = last + 1;

@@ -19,6 +19,7 @@ use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
 use super::challenge::Terms;
+use super::mend::check_one_cluster;
 use super::replace::{self, Replaced};
 use super::survivor::Survivor;
 use crate::cli::founding::login;
@@ -51,6 +52,9 @@ pub(super) struct Flags {
     /// Servers that will never run with their data again (required, except with --drill or --replaces)
     #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
     destroyed: Vec<String>,
+    /// Also take the entries in the log of this other server's directory. May be repeated
+    #[arg(long = "copy", value_name = "DIR")]
+    copies: Vec<PathBuf>,
     /// Accept the loss of writes that only the other servers had
     #[arg(long, required_unless_present = "drill")]
     accept_loss: bool,
@@ -69,16 +73,30 @@ pub(super) struct Flags {
 pub(super) async fn run(flags: Flags, config: &Config, registry: &Registry) -> Result<(), CliError> {
     let dir = &config.require("data", flags.data, config::path)?;
     keep_private();
+    check_copies(dir, &flags.copies)?;
     if flags.drill {
-        return drill(dir, registry).await;
+        return drill(dir, &flags.copies, registry).await;
     }
     let consent = Consent { confirmation: flags.replaces, ..Consent::default() };
     let terms = Terms { consent, ignores_backups: flags.ignore_backups };
-    write_for_owner(dir, recover(dir, &flags.destroyed, &terms, registry)).await
+    write_for_owner(dir, recover(dir, &flags.copies, &flags.destroyed, &terms, registry)).await
+}
+
+/// A mistyped copy must not pass, because its entries would be lost.
+fn check_copies(dir: &Path, copies: &[PathBuf]) -> Result<(), CliError> {
+    if copies.is_empty() {
+        return Ok(());
+    }
+    check_one_cluster(&[&[dir.to_owned()], copies].concat())?;
+    match copies.iter().find(|copy| !copy.join("log").is_dir()) {
+        Some(copy) => Err(CliError::usage(format!("--copy {} has no log/", copy.display()))),
+        None => Ok(()),
+    }
 }
 
 async fn recover(
     dir: &Path,
+    copies: &[PathBuf],
     destroyed: &[String],
     terms: &Terms,
     registry: &Registry,
@@ -101,7 +119,7 @@ async fn recover(
         )?);
     }
 
-    let found = Inspection::of_remains(dir, registry.clone(), &[]).await.map_err(CliError::failed)?;
+    let found = Inspection::for_recovery(dir, registry.clone(), copies).await.map_err(CliError::failed)?;
     let survivor = Survivor::stopped(dir, &found)?;
     let own = replace::own_info(dir, &found)?;
     let membership = found.membership.membership();
@@ -122,6 +140,7 @@ async fn recover(
         check_destroyed(&survivor, &others, destroyed).await?;
     }
 
+    survivor.warnings().for_each(|warning| Output::note(&warning));
     let Replaced { cluster_id, kept_in } =
         replace::replace(dir, found, &survivor, None, registry, terms).await?;
     let done = format!(
@@ -230,8 +249,8 @@ fn next_steps_of_node(dir: &Path, verify: &str) -> String {
 }
 
 /// Recovers a copy, and starts it on free loopback ports.
-async fn drill(dir: &Path, registry: &Registry) -> Result<(), CliError> {
-    let found = Inspection::of_remains(dir, registry.clone(), &[]).await.map_err(CliError::failed)?;
+async fn drill(dir: &Path, copies: &[PathBuf], registry: &Registry) -> Result<(), CliError> {
+    let found = Inspection::for_recovery(dir, registry.clone(), copies).await.map_err(CliError::failed)?;
     let (survivor, copy) = (Survivor::stopped(dir, &found)?, scratch()?);
     let snapshot = found.snapshot().await.map_err(CliError::failed)?;
     let server = Server::builder(&survivor.name, copy.path()).services(registry.clone()).disk_reserve(0);
@@ -253,6 +272,6 @@ async fn drill(dir: &Path, registry: &Registry) -> Result<(), CliError> {
     Ok(Output::line(&format!(
         "The drill passed: a recovered copy of {} became ready. Nothing was changed.\n{}",
         survivor.name,
-        survivor.promise()
+        Vec::from_iter(survivor.warnings().chain([survivor.promise()])).join("\n")
     ))?)
 }

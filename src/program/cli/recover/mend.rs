@@ -1,4 +1,4 @@
-//! `quorate recover mend`: repairs the logs of stopped servers with each other's entries.
+//! `quorate recover mend`: repairs the directories of stopped servers with each other's data.
 
 use std::path::{Path, PathBuf};
 
@@ -15,9 +15,9 @@ const EXAMPLE: &str = "\
 Example:
   quorate recover mend /var/lib/quorate copy-of-S2 copy-of-S3
 
-Stop the servers first, and run the command on each machine, as the server's user or as root. A copy
-of another server's directory needs only identity.json and log/. No write is lost, and the cluster
-keeps its id. The old files are kept in DIR/log-damaged.";
+Stop the servers first, and run the command on each machine, as the server's user or as root. To mend
+a log, a copy of another server's directory needs only identity.json and log/. No write is lost, and
+the cluster keeps its id. The old log is kept in DIR/log-damaged.";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLE)]
@@ -39,9 +39,11 @@ pub(super) async fn run(Flags { dirs }: Flags, registry: &Registry) -> Result<()
         // Opening the tables writes files even if the mending fails, and the owner needs them too.
         let mending = async { Ok(node_disk::mend_log(dir, registry.clone(), &dirs)) };
         let outcome = match write_for_owner(dir, mending).await? {
-            Ok(None) => "the log is intact",
-            Ok(Some(LogRepair::FromOwnFiles | LogRepair::FromCopies)) => "the log is mended, without a loss",
-            Ok(Some(LogRepair::Cut { .. })) => unreachable!("mending accepts no loss"),
+            Ok(None) => "it is intact",
+            Ok(Some(LogRepair::FromOwnFiles | LogRepair::FromCopies)) => "it is mended, without a loss",
+            Ok(Some(LogRepair::Cut { .. } | LogRepair::Extended { .. })) => {
+                unreachable!("only a recovery does that")
+            }
             Err(DiskError::InUse(_)) => "its server runs, so it serves only as a copy",
             Err(error) => {
                 failures.push(error.fence().map_or_else(|| error.to_string(), |fence| fence.cause.clone()));
@@ -60,15 +62,16 @@ pub(super) async fn run(Flags { dirs }: Flags, registry: &Registry) -> Result<()
 }
 
 /// Whether `dir` is a copy of a server's log, and not of its whole directory.
-fn is_log_only(dir: &Path) -> bool {
+pub(super) fn is_log_only(dir: &Path) -> bool {
     dir.join("log").is_dir() && dir.join("state").symlink_metadata().is_err()
 }
 
-fn check_one_cluster(dirs: &[PathBuf]) -> Result<(), CliError> {
+pub(super) fn check_one_cluster(dirs: &[PathBuf]) -> Result<(), CliError> {
     let mut first = None;
     for dir in dirs {
         let shown = dir.display();
-        let identity = Identity::read(dir).map_err(|error| CliError::failed(format!("{shown}: {error}")))?;
+        let identity =
+            Identity::read_corrected(dir).map_err(|error| CliError::failed(format!("{shown}: {error}")))?;
         let Some(Identity { cluster_id, .. }) = identity else {
             return Err(CliError::failed(format!("{shown} has no identity.json. Name data directories")));
         };

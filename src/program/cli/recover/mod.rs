@@ -5,6 +5,7 @@ mod backups;
 mod challenge;
 mod mend;
 mod plan;
+mod remains;
 mod replace;
 mod survivor;
 mod token;
@@ -40,7 +41,7 @@ pub(crate) struct RecoverArgs {
 enum Action {
     /// Show what the remaining servers hold, which one to recover, and what may be lost
     Plan(plan::Flags),
-    /// Repair the damaged logs of stopped servers with each other's entries
+    /// Repair the damaged logs and values of stopped servers with each other's data
     Mend(mend::Flags),
     /// Turn a stopped server into a new single-member cluster that keeps its data
     Apply(apply::Flags),

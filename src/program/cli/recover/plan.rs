@@ -9,15 +9,14 @@ use futures_util::future::{join, join_all};
 use quorate_client::Client;
 use quorate_machine::Registry;
 use quorate_policy::epochs::Locations;
-use quorate_storage::node_disk::DiskError;
-use quorate_storage::offline::Inspection;
 use quorate_text::shell;
 use serde::Serialize;
 
 use super::backups::Comparison;
+use super::remains::{self, Remains};
 use super::survivor::{Survivor, membership_id};
 use crate::cli::admin::AdminFlags;
-use crate::cli::output::{CliError, Output, Printed};
+use crate::cli::output::{CliError, Printed};
 use crate::cli::status::{table, trimmed};
 use crate::cli::terminal::{cell, whole};
 use crate::config::Config;
@@ -54,6 +53,11 @@ struct Plan<'a> {
     /// How the scheduled backups compare with the survivor.
     #[serde(skip_serializing_if = "Option::is_none")]
     backups: Option<String>,
+    /// The directories whose logs a recovery also takes entries from.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    copies: Vec<PathBuf>,
+    #[serde(skip)]
+    remains: &'a Remains,
 }
 
 pub(super) async fn run(flags: Flags, config: &Config, registry: &Registry) -> Result<(), CliError> {
@@ -65,45 +69,53 @@ pub(super) async fn run(flags: Flags, config: &Config, registry: &Registry) -> R
     } else {
         Vec::new()
     };
+    let mut remains = Remains::default();
     for dir in &flags.dirs {
-        match Inspection::of_remains(dir, registry.clone(), &flags.dirs).await {
-            Ok(found) => servers.push(Survivor::stopped(dir, &found)?),
-            Err(DiskError::Unusable(cause)) => Output::note(&format!("skipped: {cause}")),
-            Err(DiskError::Io { path, error }) if error.kind() == std::io::ErrorKind::NotFound => {
-                Output::note(&format!("skipped: {} does not exist", path.display()));
-            }
-            // This directory may be the best one.
-            Err(error) => return Err(CliError::failed(error)),
-        }
+        servers.extend(remains.inspect(dir, &flags.dirs, registry).await?);
     }
-    let best = Survivor::best(&servers).ok_or_else(|| {
-        CliError::failed("no server has usable data. Restore a backup: `quorate cluster restore`")
-    })?;
-    if let Some(other) = servers.iter().find(|other| other.cluster_id != best.cluster_id) {
-        return Err(CliError::failed(format!(
-            "{} belongs to cluster {}, but {} to cluster {}. Name only servers of one cluster",
-            best.name, best.cluster_id, other.name, other.cluster_id
-        )));
-    }
-    let remains = |id| servers.iter().any(|server| server.node_id == id && server.defect.is_none());
-    let lost = best.members.iter().filter(|(id, name)| !remains(*id) && *name != best.name);
-    let destroyed = Vec::from_iter(lost.map(|(_, name)| name.as_str()).collect::<BTreeSet<_>>());
+    let best = best_of(&servers)?;
+    let runs = |id| servers.iter().any(|server| server.node_id == id && server.defect.is_none());
     let newest = servers.iter().max_by_key(|server| server.membership).unwrap_or(best);
-    let is_needed = best.replaced_by.is_some() || !newest.has_quorum(remains);
+    let is_needed = best.replaced_by.is_some() || !newest.has_quorum(runs);
     let mend = servers.iter().any(|server| server.needs_mending).then(|| {
         let dirs = Vec::from_iter(flags.dirs.iter().map(shell::path));
         format!("quorate recover mend {}", dirs.join(" "))
     });
-    let survivor = (is_needed && mend.is_none()).then_some(best);
+    let recovers = is_needed && mend.is_none();
+    let copies = if recovers { remains.logs_of(&best.cluster_id) } else { Vec::new() };
+    remains::extend(&mut servers, &copies, registry).await?;
+
+    let best = best_of(&servers)?;
+    let runs = |id| servers.iter().any(|server| server.node_id == id && server.defect.is_none());
+    let lost = best.members.iter().filter(|(id, name)| !runs(*id) && *name != best.name);
+    let destroyed = Vec::from_iter(lost.map(|(_, name)| name.as_str()).collect::<BTreeSet<_>>());
+    let survivor = recovers.then_some(best);
     let backups = match survivor.filter(|best| best.replaced_by.is_none()).and_then(Survivor::scheduled_to) {
         Some(to) => Some(compare_backups(best, &to).await),
         None => None,
     };
-    let plan = Plan { servers: &servers, survivor, destroyed, mend, backups };
+    let plan = Plan { servers: &servers, survivor, destroyed, mend, backups, copies, remains: &remains };
     let own_dir = connection.node.as_deref().filter(|_| connection.node_name().as_ref() == Some(&best.name));
     let text = format!("{}\n\n{}", plan.table(), whole(plan.advice(own_dir).join("\n")));
     connection.output().reply(&Printed::local(text, &plan))?;
     Ok(())
+}
+
+/// Fails unless there are servers, and all of one cluster.
+fn best_of(servers: &[Survivor]) -> Result<&Survivor, CliError> {
+    let best = Survivor::best(servers).ok_or_else(|| {
+        CliError::failed(
+            "no server has usable data. If other servers' directories exist, name them too. Otherwise restore a \
+             backup: `quorate cluster restore`",
+        )
+    })?;
+    match servers.iter().find(|other| other.cluster_id != best.cluster_id) {
+        Some(other) => Err(CliError::failed(format!(
+            "{} belongs to cluster {}, but {} to cluster {}. Name only servers of one cluster",
+            best.name, best.cluster_id, other.name, other.cluster_id
+        ))),
+        None => Ok(best),
+    }
 }
 
 async fn compare_backups(survivor: &Survivor, to: &str) -> String {
@@ -180,16 +192,14 @@ impl Plan<'_> {
 
     /// `own_dir` is the survivor's directory, if it is the node on this machine.
     fn advice(&self, own_dir: Option<&Path>) -> Vec<String> {
-        let defects = self
-            .servers
-            .iter()
-            .filter_map(|server| Some(format!("{}: {}.", server.name, server.defect.as_ref()?)));
-        let mut lines: Vec<String> = defects.collect();
+        let mut lines = Vec::from_iter(self.servers.iter().flat_map(Survivor::warnings));
         if let Some(command) = &self.mend {
             let damaged = self.servers.iter().filter(|server| server.needs_mending);
-            lines.extend(damaged.map(|server| {
-                format!("{}: its log is damaged, but can be mended without a loss.", server.name)
-            }));
+            lines.extend(
+                damaged.map(|server| {
+                    format!("{}: it is damaged, but can be mended without a loss.", server.name)
+                }),
+            );
             lines.push("Run this on each of these machines, and start the servers:".to_owned());
             lines.push(format!("  {command}"));
             return lines;
@@ -205,6 +215,17 @@ impl Plan<'_> {
         let (name, destroyed) = (&best.name, self.destroyed.join(","));
         let dir = best.dir.as_deref().map(Path::new).or(own_dir).map_or("DIR".to_owned(), shell::path);
         let mut command = format!("  quorate recover apply --data {dir} --accept-loss");
+        for copy in self.copies.iter().filter(|copy| best.dir.as_deref().map(Path::new) != Some(copy)) {
+            command += &format!(" --copy {}", shell::path(copy));
+        }
+        let elsewhere = self.remains.log_only_names();
+        if !elsewhere.is_empty() {
+            lines.push(format!(
+                "Only the log of {} is here. First run this plan on each machine that has the rest: if its \
+                 directory can be mended, a recovery may be needless.",
+                elsewhere.join(",")
+            ));
+        }
         if let Some(Locations { epoch, current, .. }) = &best.replaced_by {
             lines.push(format!(
                 "Cluster {} has replaced this one. A recovery stops it, and loses all its writes.",
@@ -223,7 +244,7 @@ impl Plan<'_> {
                 other.name
             ));
         }
-        if best.is_cut && self.servers.len() < best.members.len() {
+        if best.is_cut && self.servers.len() + self.remains.without_tables() < best.members.len() {
             lines.push(
                 "Another server may have these entries. Name a copy of each server's identity.json and log/ too."
                     .to_owned(),

@@ -32,7 +32,7 @@ pub(in crate::cli) struct Replaced {
 pub(super) fn own_info(dir: &Path, found: &Inspection) -> Result<NodeInfo, CliError> {
     let node_id = found.identity.node_id;
     CopyMark::of(Arc::new(Os), dir, node_id).check_absent().map_err(CliError::failed)?;
-    found.membership.membership().get_node(&node_id).cloned().ok_or_else(|| {
+    found.own_info.clone().ok_or_else(|| {
         CliError::failed(format!(
             "{} is not a member of its cluster. Recover another server, or restore a backup",
             found.identity.name

@@ -41,11 +41,14 @@ pub(in crate::cli) struct Survivor {
     pub(super) witness: bool,
     /// Why the server cannot simply continue as a member.
     pub(in crate::cli) defect: Option<String>,
-    /// Whether its log needs `quorate recover mend`. The other fields describe the mended one.
+    /// Whether it needs `quorate recover mend`. The other fields describe the result.
     pub(super) needs_mending: bool,
     /// Whether entries of its log are lost. The other fields describe the intact beginning.
     #[serde(skip)]
     pub(super) is_cut: bool,
+    /// The entries of another server's log that a recovery of this one loses, in words.
+    #[serde(skip)]
+    pub(super) out_of_reach: Option<String>,
     /// Whether its state is known to differ from the majority's.
     pub(super) differs: bool,
     pub(super) term: u64,
@@ -106,6 +109,10 @@ impl Survivor {
         Ok(Self {
             needs_mending: found.repair == Some(LogRepair::FromCopies) && found.fence.is_none(),
             is_cut: loss.is_some(),
+            out_of_reach: match &found.repair {
+                Some(LogRepair::Extended { lost }) => lost.clone(),
+                _ => None,
+            },
             root: found.provenance.root(&identity.cluster_id).to_owned(),
             polled: locations.as_ref().map(|it| (it.current.clone(), it.epoch.clone())),
             replaced_by: locations.filter(Locations::is_replaced),
@@ -171,6 +178,7 @@ impl Survivor {
             defect: server.term.and_then(absurd),
             needs_mending: false,
             is_cut: false,
+            out_of_reach: None,
             differs: server.state == Some(ServerState::Differs),
             term: server.term.unwrap_or_default(),
             last_log: own.last_log_term.zip(server.last_log).unwrap_or_default(),
@@ -207,6 +215,14 @@ impl Survivor {
             .iter()
             .zip(&other.checkpoint)
             .any(|(own, other)| own.revision == other.revision && own != other)
+    }
+
+    /// Says what is wrong with this server, and which entries a recovery of it is known to lose.
+    pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
+        let gap = self.out_of_reach.iter().map(|lost| {
+            format!("another log is more recent, but has a gap after this one; a recovery of it loses {lost}")
+        });
+        self.defect.clone().into_iter().chain(gap).map(|warning| format!("{}: {warning}.", self.name))
     }
 
     /// Says what a recovery of this server keeps and what it may lose.

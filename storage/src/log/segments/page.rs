@@ -5,7 +5,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use super::batch::read_entry;
+use super::batch::{BLOCK, padded, read_entry};
 use super::index::Location;
 use super::{SegmentLog, disk};
 use crate::fs::{FileSystem, Open};
@@ -48,11 +48,15 @@ impl SegmentLog {
 
     /// Like [`Self::page`], but ignores the cache. Also returns the index of the last selected entry.
     pub(in crate::log) fn stored(&self, from: u64, to: u64, max_bytes: usize) -> Option<(OnDisk, u64)> {
-        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let (mut entries, mut bytes) = (Vec::<(LogId, Location)>::new(), 0);
         for index in from.max(self.index.range().start)..to {
             let Some((log_id, (location, _))) = self.log_id(index).zip(self.index.get(index)) else { break };
+            // The disk also reads the unused rest of each batch.
+            let before = entries.last().map(|(_, before)| before).filter(|it| it.segment == location.segment);
+            let end_before = before.map_or(location.span.offset, |it| it.span.offset + it.span.length);
+            let gap = (location.span.offset.saturating_sub(end_before) as usize).min(BLOCK);
+            bytes += gap + location.span.length as usize;
             entries.push((log_id, location));
-            bytes += location.span.length as usize;
             if bytes >= max_bytes {
                 break;
             }
@@ -76,6 +80,17 @@ impl OnDisk {
         self.entries
             .iter()
             .all(|(id, location)| log.index.get(id.index).is_some_and(|(now, _)| now == *location))
+    }
+
+    /// Like [`Self::read`], but from the disk. The page cache would hide what has changed there.
+    pub(in crate::log) fn read_uncached(&self) -> io::Result<Vec<Entry>> {
+        for run in self.entries.chunk_by(|(_, a), (_, b)| a.segment == b.segment) {
+            let (first, last) = (run[0].1, run[run.len() - 1].1);
+            let start = u64::from(first.span.offset) / BLOCK as u64 * BLOCK as u64;
+            let end = padded(u64::from(last.span.offset + last.span.length));
+            self.fs.open(&self.dir.join(disk::name(first.segment)), Open::READ)?.evict(start, end - start);
+        }
+        self.read()
     }
 
     pub(in crate::log) fn read(&self) -> io::Result<Vec<Entry>> {

@@ -192,6 +192,22 @@ fn flipped_bits_in_pages_are_corrected() {
     }
 }
 
+/// The bits are in the length of a frame, in its checksums, and in its records.
+#[test]
+fn a_flipped_bit_in_the_journal_is_corrected() {
+    for at in [0, 5, 6, 12, 19] {
+        let server = Server::with(&rows(1));
+        assert!(server.starts());
+        let files = contents(&server.tables().join("metadata")).into_iter().map(|(path, _)| path);
+        for path in files.chain([server.tables().join("position")]) {
+            let mut bytes = fs::read(&path).unwrap();
+            bytes.get_mut(at).into_iter().for_each(|byte| *byte ^= 8);
+            fs::write(path, bytes).unwrap();
+        }
+        assert!(server.mend(&[]) && server.starts(), "byte {at}");
+    }
+}
+
 /// sled cannot write after it has met a damaged page, but it would like to defragment these files.
 #[test]
 fn fragmented_tables_open_again_after_a_damaged_page() {

@@ -103,6 +103,16 @@ async fn damage_to_a_flushed_entry_does_not_prevent_a_start() {
     }
 }
 
+/// The archive, or a lagging peer, may still need them.
+#[tokio::test]
+async fn a_repair_keeps_the_flushed_entries_after_the_damage() {
+    let dir = killed_server(1).await;
+    flip(&dir, 1, 5);
+    let log = open(dir.path()).unwrap().log;
+    assert_eq!(log.purged(), Some(log_id(1, 6)));
+    assert_eq!(read_all(&log)[..14], Vec::from_iter((7..=FLUSHED).map(|index| marked(1, index))));
+}
+
 #[tokio::test]
 async fn a_truncated_entry_does_not_stand_in_for_a_damaged_one() {
     let (dir, other) = (killed_server(1).await, killed_server(7).await);
@@ -147,7 +157,7 @@ async fn a_server_with_peers_does_not_rely_on_its_mark_alone() {
 
 /// The bits are in the checksum, the length and the record.
 #[tokio::test]
-async fn a_flipped_bit_in_the_last_header_is_mended_without_a_copy() {
+async fn a_flipped_bit_in_the_last_header_does_not_prevent_a_start() {
     let truth = killed_server(3).await;
     for byte in [0, 4, 5, 20] {
         let dir = copy_of(&truth);
@@ -155,8 +165,6 @@ async fn a_flipped_bit_in_the_last_header_is_mended_without_a_copy() {
         let last_header = (used(&bytes) - 1) / 4096 * 4096;
         bytes[last_header + byte] ^= 4;
         std::fs::write(file, bytes).unwrap();
-        assert!(matches!(refusal(open(dir.path())), DiskError::TailLost { .. }));
-        assert_eq!(node_disk::mend_log(dir.path(), registry(), &[]).unwrap(), Some(LogRepair::FromCopies));
         check_whole(&dir);
     }
 }
@@ -173,6 +181,38 @@ async fn without_a_copy_only_the_intact_beginning_is_offered() {
     assert_eq!(found.repair, Some(LogRepair::Cut { lost: "the entries 30 to 32".to_owned() }));
     drop(found);
     assert!(refusal(open(dir.path())).fence().is_some(), "the inspection has changed the directory");
+}
+
+#[tokio::test]
+async fn a_recovery_loses_only_what_follows_an_entry_without_any_copy() {
+    let (dir, other) = (killed_server(7).await, killed_server(3).await);
+    for (dir, own_damage) in [(&dir, 26), (&other, 27)] {
+        flip(dir, 2, own_damage);
+        flip(dir, 2, 31);
+    }
+    let found = Inspection::for_recovery(dir.path(), registry(), &[other.path().to_owned()]).await.unwrap();
+    assert_eq!(found.last.applied, Some(log_id(2, 30)));
+    assert_eq!(found.repair, Some(LogRepair::Cut { lost: "the entries 31 to 32".to_owned() }));
+}
+
+#[tokio::test]
+async fn a_recovery_continues_an_intact_log_as_far_as_a_more_recent_one_allows() {
+    let (dir, other) = (killed_server(7).await, killed_server(3).await);
+    let mut disk = open(other.path()).unwrap();
+    // A later primary has replaced the last entry.
+    disk.log.save_vote(&Vote::new_committed(3, 2)).await.unwrap();
+    disk.log.truncate_after(Some(log_id(2, 31))).await.unwrap();
+    append(&mut disk.log, (32..36).map(|index| marked(3, index))).await;
+    drop(disk);
+    let copies = [other.path().to_owned()];
+    let recover = async || {
+        let found = Inspection::for_recovery(dir.path(), registry(), &copies).await.unwrap();
+        (found.last.applied, found.repair)
+    };
+    assert_eq!(recover().await, (Some(log_id(3, 35)), Some(LogRepair::Extended { lost: None })));
+    flip(&other, 3, 34);
+    let lost = Some("the entries 34 to 35".to_owned());
+    assert_eq!(recover().await, (Some(log_id(3, 33)), Some(LogRepair::Extended { lost })));
 }
 
 /// The bits are also in headers, lengths and checksums.
