@@ -101,6 +101,7 @@ queue_ignored_tests() {
     ignored heavy curl it::book::console::
 
     ignored others 'root ip' it::root:: storage::{power_cut,rules}::root::
+    ignored others 'root ip nc openssl' linked::advice::
     ignored others 'curl openssl' it::callers::openssl_gets
     ignored others chromium it::web::browser::
     ignored others 'prometheus promtool' it::monitoring::prometheus::

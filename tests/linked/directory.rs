@@ -39,8 +39,8 @@ async fn a_directory_of_an_earlier_build_gives_the_same_state() {
     assert_eq!(found, (REVISION, STATE_HASH));
 }
 
-#[tokio::test]
-async fn a_server_starts_with_a_directory_of_an_earlier_build() {
+/// Starts S1 with the directory of [`unpack`].
+pub(crate) async fn start_at_version_1() -> Cluster {
     let cluster = Cluster::with(Setup::bare(1)).await;
     cluster.kill9("S1");
     let data = &cluster.server("S1").data;
@@ -49,6 +49,12 @@ async fn a_server_starts_with_a_directory_of_an_earlier_build() {
     std::fs::rename(data.with_file_name("data"), data).expect("the earlier directory in its place");
     cluster.start_server("S1");
     cluster.wait_ready("S1").await;
+    cluster
+}
+
+#[tokio::test]
+async fn a_server_starts_with_a_directory_of_an_earlier_build() {
+    let cluster = start_at_version_1().await;
     cluster.cli("client get hits").await.fails(1, "upgrade finalize");
     cluster.cli("cluster upgrade finalize").await.expect(0);
     let url = cluster.url("S1");

@@ -2,7 +2,10 @@
 
 use quorate::client::ReadLevel;
 use quorate_harness::{Cluster, PATIENCE, Setup, ensure, example};
+use quorate_server::doctor::finding::Kind;
 use serde_json::{Value, json};
+
+use crate::advice::Doctor;
 
 async fn fragile(setup: Setup) -> Cluster {
     Cluster::with(Setup { program: Some(example("fragile")), ..setup }).await
@@ -29,8 +32,8 @@ async fn a_query_that_panics_is_asked_once_and_stops_no_server() {
     assert_eq!(cluster.running().len(), 3);
 }
 
-#[tokio::test]
-async fn a_panic_without_a_dry_run_is_named_and_a_mended_build_continues() {
+/// The test of the doctor's advice.
+pub(crate) async fn a_panic_without_a_dry_run_is_named_and_a_mended_build_continues(kind: Kind) {
     let mut cluster = fragile(Setup::nodes(3)).await;
     cluster.cli("client add 5").await.expect(0);
     cluster.cli("call shares divide among=0 note=<$secret> --timeout 2s").await.ok().expect_err("no reply");
@@ -49,8 +52,11 @@ async fn a_panic_without_a_dry_run_is_named_and_a_mended_build_continues() {
 
     let dir = cluster.server(&primary).data.display().to_string();
     let offline = ["doctor", "--offline", &dir];
-    let found = cluster.run(&offline).await.expect(1).says("[service_panicked]");
-    found
+    Doctor::offline(&cluster, &[&primary]).finds(kind).await;
+    cluster
+        .run(&offline)
+        .await
+        .expect(1)
         .says("the service shares panicked at revision ")
         .says("in the command divide: attempt to divide by zero")
         .says("\n> POST shares/divide {\"among\":0,\"note\":\"\\u003c\\u0024secret>\"}\n");

@@ -3,6 +3,7 @@
 //! It supports the next cluster version, its counters behave differently, and it has a new service.
 
 use std::process::ExitCode;
+use std::sync::OnceLock;
 
 use quorate::services::counter::Counter;
 use quorate::{Context, QueryContext, Refusal, Registry, Service, Table, Tables, View};
@@ -52,14 +53,18 @@ impl Service for NextCounter {
 struct Novelty;
 
 const VALUE: Table<(), u32> = Table::new("value");
+static LEAKED: OnceLock<Vec<u8>> = OnceLock::new();
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Command {
     /// Stores the cluster version.
     Touch {},
-    /// Stores the process id. This bug gives each replica another state, for `quorate doctor` to find.
+    /// Stores the process id, unless `MENDED` is set. This bug gives each replica another state, for `quorate
+    /// doctor` to find.
     Diverge {},
+    /// Fills this much memory, once in each process.
+    Leak { mib: usize },
 }
 
 impl Service for Novelty {
@@ -72,7 +77,12 @@ impl Service for Novelty {
     fn apply(&self, tables: &mut Tables, context: &mut Context, command: Command) -> Result<(), Refusal> {
         let value = match command {
             Command::Touch {} => context.cluster_version(),
+            Command::Diverge {} if std::env::var_os("MENDED").is_some() => 0,
             Command::Diverge {} => std::process::id(),
+            Command::Leak { mib } => {
+                LEAKED.get_or_init(|| vec![1; mib << 20]);
+                0
+            }
         };
         tables.put(&VALUE, &(), &value);
         Ok(())

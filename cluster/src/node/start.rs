@@ -194,6 +194,15 @@ impl Node {
         });
         let changes =
             Arc::new(Changes::new(core.clone(), lifecycle.clone(), proposer.clone(), journal.clone()));
+        let checkpoints = Arc::new(Checkpoints::new(
+            core.clone(),
+            lifecycle.clone(),
+            state.clone(),
+            lanes.clone(),
+            proposer.clone(),
+            leadership.clone(),
+            journal.clone(),
+        ));
         let joins = Arc::new(Joins::new(
             core.clone(),
             lanes.clone(),
@@ -201,6 +210,7 @@ impl Node {
             proposer.clone(),
             changes.clone(),
             reports.clone(),
+            checkpoints.clone(),
             keyring.clone(),
         ));
         let membership = Membership::new(
@@ -213,15 +223,6 @@ impl Node {
             joins.clone(),
             Absences::new(core.clone(), state.clone(), clock.clone(), proposer.clone()),
         );
-        let checkpoints = Arc::new(Checkpoints::new(
-            core.clone(),
-            lifecycle.clone(),
-            state.clone(),
-            lanes.clone(),
-            proposer.clone(),
-            leadership.clone(),
-            journal.clone(),
-        ));
         let flush_turns = Arc::new(FlushTurns::new(core.clone(), lanes.clone(), state.clone()));
         let file_watch = Arc::new(FileWatch::new(core.clone(), lifecycle.clone(), state.clone(), presence));
         let log_view = LogView::new(state.clone());

@@ -12,6 +12,7 @@ use quorate_api::version::ClusterVersion;
 use quorate_api::view::Viewed;
 use quorate_cluster::transport::tls::WITHOUT_DATA;
 use quorate_policy::quorum::Quorum;
+use quorate_resolver::UNRESOLVED;
 
 use super::commands::SYSTEM_DATA;
 use super::place::Place;
@@ -70,8 +71,9 @@ impl Facts {
 
     /// Whether a link fails because its name has no address.
     pub(super) fn is_unresolved(&self, link: &Link) -> bool {
-        let mut causes = self.reports.iter().filter_map(|report| report.dns_errors.get(&link.name));
-        link.error.as_ref().is_some_and(|error| causes.any(|cause| error.contains(cause)))
+        // The two texts differ while a look-up waits for a silent name server.
+        self.reports.iter().any(|report| report.dns_errors.contains_key(&link.name))
+            && link.error.as_ref().is_some_and(|error| error.contains(UNRESOLVED))
     }
 
     pub(super) fn servers(&self) -> impl Iterator<Item = &ServerStatus> {

@@ -14,6 +14,7 @@ use quorate_api::problem::code;
 use quorate_client::internals::parse_server;
 use quorate_client::{DEFAULT_SERVERS, DEFAULT_TIMEOUT, Error};
 use quorate_resolver::Resolver;
+use quorate_storage::identity::Identity;
 use quorate_tls::rustls::ClientConfig;
 use quorate_tls::rustls::time_provider::DefaultTimeProvider;
 use quorate_tls::{ClusterSecret, KeyError, Keyring, Role};
@@ -176,6 +177,10 @@ pub(super) fn not_a_node(dir: &Path) -> CliError {
 /// Adds an administrator's certificate, if the cluster is secured, and uses the node's last good addresses.
 fn with_keys(dir: &Path, mut connection: Connection) -> Result<Connection, CliError> {
     Resolver::system().load(dir);
+    // A peer may run with the disk of an earlier cluster, which has the same CA. The node says which one is meant.
+    if let (None, Ok(Some(identity))) = (&connection.cluster, Identity::read(dir)) {
+        connection.cluster = Some(identity.cluster_id);
+    }
     let tls = keys(dir)?.map(|keyring| keyring.renewing_administrator_config());
     (connection.tls, connection.node) = (tls.transpose().map_err(CliError::failed)?, Some(dir.to_owned()));
     Ok(connection)

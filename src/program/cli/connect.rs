@@ -229,7 +229,7 @@ pub(crate) struct Connection {
     is_default_timeout: bool,
     discovers: bool,
     /// The id of the cluster to use. `None`: that of all the servers.
-    cluster: Option<String>,
+    pub(super) cluster: Option<String>,
     /// The client certificate that replaces a CA and a token.
     pub(super) tls: Option<Arc<ClientConfig>>,
     /// The data directory of the node that replaces a login.

@@ -42,7 +42,7 @@ use crate::node::consensus::leadership::Leadership;
 use crate::node::consensus::snapshot_receiver::{self, SENT_STATE};
 use crate::node::events::journal::Journal;
 use crate::node::requests::proposer::Proposer;
-use crate::node::shared::core::Core;
+use crate::node::shared::core::{Core, RETRY_PAUSE};
 use crate::node::shared::lanes::Lanes;
 use crate::node::shared::lifecycle::Lifecycle;
 use crate::raft_network::snapshot_limit;
@@ -188,6 +188,22 @@ impl Checkpoints {
         }
         self.note_majority(verdict);
         verdict
+    }
+
+    /// On the primary, before a server joins. While no hash has a majority, a person chooses the right state by
+    /// choosing the primary. A replay of the log could give the new server yet another state, so this purges the
+    /// first entry. An empty server then needs a snapshot.
+    pub(crate) async fn prevent_replay(&self, deadline: Instant) -> Result<()> {
+        let trigger = self.core.raft.trigger();
+        while self.no_majority_at.load(Ordering::Relaxed) > 0 && self.state.log().purged().is_none() {
+            // openraft ignores a purge that no flush covers.
+            let is_asked = trigger.snapshot().await.is_ok() && trigger.purge_log(0).await.is_ok();
+            if !is_asked || Instant::now() >= deadline {
+                return Err(NodeError::not_applied(Code::NotReady, "the primary cannot purge its log yet"));
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+        Ok(())
     }
 
     /// The id of an event about this server's state at a checkpoint.

@@ -194,7 +194,7 @@ fn disks_of_another_cluster_are_one_finding_that_does_not_blame_the_network() {
 fn a_failed_look_up_is_the_cause_only_of_what_it_breaks() {
     for (error, code, severity) in [
         (None, "dns", Severity::Warning),
-        (Some("s3:9001: no such name"), "dns", Severity::Error),
+        (Some("s3:9001: cannot resolve s3: no name server has answered"), "dns", Severity::Error),
         (Some("timed out"), "unreachable", Severity::Error),
     ] {
         let found = among_nodes(|facts| {

@@ -38,6 +38,7 @@ use super::changes::{CHANGE_TIMEOUT, Change, Changes};
 use crate::error::{Code, NAME_TAKEN, NodeError};
 use crate::message::{Found, JoinReply, JoinRequest, JoinWithToken, Removal, Request};
 use crate::node::directory::join::check_name;
+use crate::node::maintenance::checkpoints::Checkpoints;
 use crate::node::peers::moves;
 use crate::node::peers::reports::Reports;
 use crate::node::requests::proposer::Proposer;
@@ -63,6 +64,7 @@ pub(crate) struct Joins {
     proposer: Arc<Proposer>,
     changes: Arc<Changes>,
     reports: Arc<Reports>,
+    checkpoints: Arc<Checkpoints>,
     removed: RemovedServers,
     conflicts: Conflicts,
     /// Held while a server is added, and from a final removal to its record. Otherwise the server could
@@ -73,6 +75,7 @@ pub(crate) struct Joins {
 }
 
 impl Joins {
+    #[expect(clippy::too_many_arguments, reason = "each is another part of the node")]
     pub(crate) fn new(
         core: Arc<Core>,
         lanes: Arc<Lanes>,
@@ -80,6 +83,7 @@ impl Joins {
         proposer: Arc<Proposer>,
         changes: Arc<Changes>,
         reports: Arc<Reports>,
+        checkpoints: Arc<Checkpoints>,
         keyring: Option<Keyring>,
     ) -> Self {
         let (removed, conflicts) = (RemovedServers::default(), Conflicts::default());
@@ -90,6 +94,7 @@ impl Joins {
             proposer,
             changes,
             reports,
+            checkpoints,
             removed,
             conflicts,
             additions: Mutex::default(),
@@ -140,6 +145,7 @@ impl Joins {
     async fn add(&self, id: NodeId, info: &NodeInfo, seen: Option<LogId>) -> Result<LogId> {
         let _adding = self.additions.lock().await;
         self.check_may_return(&info.name, id).await?;
+        self.checkpoints.prevent_replay(Instant::now() + CHANGE_TIMEOUT).await?;
         let added =
             self.changes.submit(Change::AddNodes(BTreeMap::from([(id, info.clone())])), true, seen).await?;
         tracing::info!(node_id = id, name = %info.name, peer = %info.peer, "learner added");
