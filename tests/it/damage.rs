@@ -186,6 +186,29 @@ async fn a_recovery_takes_the_entries_of_a_log_whose_tables_are_lost() {
 }
 
 #[tokio::test]
+async fn the_advised_recovery_fills_a_gap_from_a_server_that_lagged() {
+    // A server also flushes by itself, every few seconds. Then the damage does no harm.
+    for _ in 0..10 {
+        let cluster = Cluster::with(Setup { secured: false, ..Setup::bare(3) }).await;
+        write(&cluster, &["gap"]).await;
+        cluster.kill9("S3");
+        for key in ["kept", "lost"] {
+            cluster.run(&["kv", "set", key, &value(key)]).await.expect(0);
+        }
+        cluster.kill9_all();
+        flip(&cluster, "S1", "gap");
+        if cluster.cli("doctor --offline S1").await.stdout.contains("without a loss") {
+            continue;
+        }
+        flip(&cluster, "S1", "lost");
+        cluster.cli(&advice(&cluster, "S1 S3").await).await.expect(0);
+        cluster.restart("S3").await;
+        return check(&cluster, &["gap", "kept"]).await;
+    }
+    panic!("S1 has flushed in each round");
+}
+
+#[tokio::test]
 async fn a_lone_server_with_intact_tables_is_never_a_dead_end() {
     for harm in [
         "rm -r S1/log",

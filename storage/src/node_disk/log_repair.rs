@@ -34,7 +34,10 @@ impl Means<'_> {
         let (Self::Copies(copies) | Self::CopiesOrLoss(copies) | Self::Recovery(copies)) = self else {
             return Vec::new();
         };
-        let is_of_cluster = |copy: &&PathBuf| matches!(Identity::read_corrected_on(fs, copy), Ok(Some(other)) if other.cluster_id == own.cluster_id);
+        let is_of_cluster = |copy: &&PathBuf| {
+            let identity = Identity::read_corrected_on(fs, copy).ok().flatten();
+            identity.is_some_and(|other| other.cluster_id == own.cluster_id)
+        };
         copies.iter().filter(is_of_cluster).cloned().collect()
     }
 }

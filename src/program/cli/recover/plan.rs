@@ -82,7 +82,7 @@ pub(super) async fn run(flags: Flags, config: &Config, registry: &Registry) -> R
         format!("quorate recover mend {}", dirs.join(" "))
     });
     let recovers = is_needed && mend.is_none();
-    let copies = if recovers { remains.logs_of(&best.cluster_id) } else { Vec::new() };
+    let copies = if recovers { remains.copies(&best.cluster_id, &servers) } else { Vec::new() };
     remains::extend(&mut servers, &copies, registry).await?;
 
     let best = best_of(&servers)?;

@@ -74,10 +74,17 @@ impl Remains {
         }
     }
 
-    /// The directories that belong to this cluster.
-    pub(super) fn logs_of(&self, cluster_id: &str) -> Vec<PathBuf> {
+    /// The directories of this cluster whose logs a recovery should read. If all `servers` are whole, the best one
+    /// needs none.
+    pub(super) fn copies(&self, cluster_id: &str, servers: &[Survivor]) -> Vec<PathBuf> {
         let logs = self.0.iter().filter(|log| log.identity.cluster_id == cluster_id);
-        logs.map(|log| log.dir.clone()).collect()
+        let mut copies = Vec::from_iter(logs.map(|log| log.dir.clone()));
+        if !copies.is_empty() {
+            // A whole log may fill a gap in another one.
+            let whole = servers.iter().filter(|server| !server.is_cut);
+            copies.extend(whole.filter_map(|server| server.dir.as_ref().map(PathBuf::from)));
+        }
+        copies
     }
 
     /// The names of the servers of which only a log was given.

@@ -201,7 +201,9 @@ impl Survivor {
 
     /// Selects the server with the most recent log, as an election would (Ongaro 2014, §3.6.1).
     pub(super) fn best(all: &[Self]) -> Option<&Self> {
-        all.iter().rev().max_by_key(|survivor| (!survivor.differs, survivor.last_log, !survivor.witness))
+        all.iter().rev().max_by_key(|survivor| {
+            (!survivor.differs, survivor.last_log, !survivor.witness, !survivor.is_cut)
+        })
     }
 
     /// Whether the nodes for which `remains` is true can elect a primary.

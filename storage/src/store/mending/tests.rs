@@ -198,7 +198,7 @@ fn a_flipped_bit_in_the_journal_is_corrected() {
     for at in [0, 5, 6, 12, 19] {
         let server = Server::with(&rows(1));
         assert!(server.starts());
-        let files = contents(&server.tables().join("metadata")).into_iter().map(|(path, _)| path);
+        let files = contents(&server.tables().join("metadata")).into_keys();
         for path in files.chain([server.tables().join("position")]) {
             let mut bytes = fs::read(&path).unwrap();
             bytes.get_mut(at).into_iter().for_each(|byte| *byte ^= 8);
