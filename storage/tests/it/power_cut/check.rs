@@ -9,7 +9,7 @@ use quorate_storage::raft_types::Payload;
 use super::history::{Found, History, View};
 use crate::support::{self, entry, read_all, term_of};
 
-/// Whether the server in `dir` has set a damaged log aside, and continues after its last flush.
+/// Whether the server in `dir` has set a damaged log aside, and continues with a new one.
 pub(crate) fn has_new_log(dir: &Path) -> bool {
     dir.join("log-damaged").exists()
 }
@@ -30,12 +30,13 @@ pub(crate) async fn check(disk: &NodeDisk, history: &History, renewed: bool) -> 
     let state = log.get_log_state().await.unwrap();
     let flush = disk.state.last_flush();
     let applied = flush.applied.as_ref().map_or(0, |id| id.index);
+    let purged = state.last_purged_log_id.map(|id| id.index);
     let found = Found {
         vote: log.read_vote().await.unwrap().map_or(0, |vote| vote.leader_id.term),
-        purged: state.last_purged_log_id.map(|id| id.index),
+        purged,
         last: state.last_log_id.map_or(0, |id| id.index),
         entries: entries.iter().map(|entry| (entry.log_id.index, term_of(&entry.log_id))).collect(),
-        renewed_after: renewed.then_some(applied),
+        renewed_after: renewed.then_some(purged.unwrap_or(applied).min(applied)),
     };
     let mut view = history.explain(&found).unwrap_or_else(|why| panic!("{why}"));
 

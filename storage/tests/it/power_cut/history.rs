@@ -143,7 +143,8 @@ pub(crate) struct Found {
     pub(crate) last: u64,
     /// Index and term of the readable entries.
     pub(crate) entries: Vec<(u64, u64)>,
-    /// The index of the last flush, if the start has replaced a damaged log with one that begins there.
+    /// If the start has replaced a damaged log: the index after which the new one begins, at most that of the
+    /// last flush.
     pub(crate) renewed_after: Option<u64>,
 }
 
