@@ -213,14 +213,19 @@ impl Reader {
                 false
             }
         };
+        let mut last_refusal = None;
         loop {
+            let is_cut_short = Instant::now() + ROUND_TIMEOUT > deadline;
             match self.wait(Kind { lease, catches_up: true }, deadline).await {
                 Ok(Round { index, begun }) => {
                     let stale = matches!(level, ReadLevel::Stale { .. });
                     return Ok(ReadPoint { age: stale.then(|| self.age(begun)), clocks: index.clocks });
                 }
+                // A retry that had too little time says less than the error before it.
+                Err(e) if e.code == Code::Timeout && is_cut_short => return Err(last_refusal.unwrap_or(e)),
                 Err(e) if Instant::now() + RETRY_PAUSE >= deadline => return Err(e),
                 Err(e) if matches!(e.code, Code::NoPrimary | Code::NotPrimary) => {
+                    last_refusal = Some(e);
                     Box::pin(self.core.leader_may_change(RETRY_PAUSE)).await;
                 }
                 Err(e) => return Err(e),

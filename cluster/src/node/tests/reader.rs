@@ -2,11 +2,14 @@
 
 use std::time::Duration;
 
+use quorate_storage::raft_types::Vote;
 use tokio::time::Instant;
 
 use super::{start, within};
 use crate::error::Code;
+use crate::message::raft::Append;
 use crate::node::ReadLevel;
+use crate::node::requests::reader::{self, Reader};
 
 const STALE: ReadLevel = ReadLevel::Stale { max_age: None };
 
@@ -43,5 +46,37 @@ async fn a_server_whose_state_hash_differs_rejects_reads() {
         assert_eq!(error.code, Code::NotReady, "{error:?}");
         assert!(error.detail.contains("checkpoint 3"), "{error}");
     }
+    node.abandon().await;
+}
+
+#[tokio::test]
+async fn a_read_whose_last_retry_runs_out_of_time_says_that_there_is_no_primary() {
+    let node = start().await;
+    let parts = &node.parts;
+    // A server that has voted for another one, and does not elect itself again.
+    parts.core.raft.runtime_config().elect(false);
+    let heartbeat = Append {
+        vote: Vote::new_committed(9, 2),
+        prev_log_id: None,
+        entries: Vec::new(),
+        leader_commit: None,
+    };
+    parts.follower.heartbeat(heartbeat).await.unwrap();
+    tokio::time::pause();
+    // While the clock is paused, this returns when all tasks wait, so the metrics are current.
+    tokio::time::sleep(Duration::from_millis(1)).await;
+    let (reader, inbox) = Reader::new(
+        parts.core.clone(),
+        parts.lifecycle.clone(),
+        parts.state.clone(),
+        parts.lanes.clone(),
+        parts.clock.clone(),
+    );
+    // Only the first rounds run, so the retry after them waits until its deadline.
+    let mut rounds = Box::pin(reader::run(reader.clone(), inbox));
+    let first_rounds = tokio::time::timeout(Duration::from_millis(100), &mut rounds);
+    let (read, _) = tokio::join!(reader.read_point(ReadLevel::Linearizable, within(1_000)), first_rounds);
+    assert_eq!(read.unwrap_err().code, Code::NoPrimary);
+    drop(rounds);
     node.abandon().await;
 }
