@@ -16,7 +16,7 @@ use quorate::Registry;
 use quorate_machine::delta::{Command, DeltaResult, SESSION_SERVICE, encode_entry};
 use quorate_machine::{MAX_EVENTS, Machine, SessionCommand, TTL_BOUNDS};
 use quorate_service::{Millis, codec};
-use quorate_storage::rows::OverlaidRows;
+use quorate_storage::rows::{Inventory, OverlaidRows};
 use quorate_storage::store::SledStore;
 
 /// The server's allocator.
@@ -69,7 +69,7 @@ impl Load {
         let dir = support::disk_dir("apply");
         let store = SledStore::open(dir.path()).expect("a new store");
         let registry = quorate::services::registry();
-        let rows = OverlaidRows::new(Box::new(store), 0);
+        let rows = OverlaidRows::new(Box::new(store), 0, Inventory::default());
         let machine = Machine::new(registry.clone(), &rows, 0, 0).expect("a new machine");
         let mut load = Self { machine, rows, registry, sessions, made: 0, _dir: dir };
         // The session ids of a new machine begin at 1.

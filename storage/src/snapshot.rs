@@ -28,6 +28,7 @@ use crate::data_size::DataSize;
 use crate::files;
 use crate::fs::{FileSystem, Open, Os};
 use crate::identity::valid_cluster_id;
+use crate::rows::Inventory;
 use crate::store::{FlushMeta, Row, Store};
 
 const MAGIC: &[u8; 8] = b"QRSNAP\x00\x01";
@@ -221,7 +222,7 @@ pub(crate) struct Verified<'a> {
     fs: &'a dyn FileSystem,
     path: &'a Path,
     pub(crate) meta: FlushMeta,
-    pub(crate) size: DataSize,
+    size: DataSize,
     /// Its cluster has finalized version 3, so its tables keep large values apart.
     pub(crate) separates_values: bool,
 }
@@ -250,11 +251,15 @@ impl<'a> Verified<'a> {
     }
 
     /// Fills the empty `store`, and destroys the file meanwhile to free its space. The last rows are not synced.
-    pub(crate) fn move_to(&self, store: &dyn Store) -> io::Result<FlushMeta> {
+    /// Adds each row to `inventory`.
+    pub(crate) fn move_to(&self, store: &dyn Store, inventory: &mut Inventory) -> io::Result<FlushMeta> {
         let file = self.fs.open(self.path, Open::WRITE)?;
         let (mut freed, mut step) = (0, 0);
-        self.load(store, |bytes| {
-            step += bytes;
+        self.load(store, |rows| {
+            for (key, value) in rows {
+                inventory.add(key, value);
+                step += DataSize::of(key, Some(value)).snapshot_bytes();
+            }
             if step < STEP_BYTES {
                 return Ok(());
             }
@@ -267,18 +272,18 @@ impl<'a> Verified<'a> {
         })
     }
 
-    /// Fills the empty `store`, as [`load`] does. Passes the size of each group of rows to `loaded`.
+    /// Fills the empty `store`, as [`load`] does. Passes each group of rows to `loaded`.
     pub(crate) fn load(
         &self,
         store: &dyn Store,
-        mut loaded: impl FnMut(u64) -> io::Result<()>,
+        mut loaded: impl FnMut(&[(&[u8], &[u8])]) -> io::Result<()>,
     ) -> io::Result<FlushMeta> {
         if self.separates_values {
             store.separate_values()?;
         }
         read_rows(self.fs.open(self.path, Open::READ)?, |rows| {
             store.fill(&rows)?;
-            loaded(rows.iter().map(|(key, value)| DataSize::of(key, Some(value)).snapshot_bytes()).sum())
+            loaded(&rows)
         })
     }
 }

@@ -29,8 +29,8 @@ impl Replay {
     /// If the snapshot is damaged, or this program cannot run it; I/O errors.
     pub fn load(dir: &Path, registry: Registry, snapshot: &Path) -> io::Result<Self> {
         let store = SledStore::open(dir)?;
-        let flushed = fill(&store, snapshot)?;
-        let rows = OverlaidRows::new(Box::new(store), flushed.hash);
+        let (flushed, inventory) = fill(&store, snapshot)?;
+        let rows = OverlaidRows::new(Box::new(store), flushed.hash, inventory);
         let machine =
             Machine::new(registry, &rows, flushed.revision, flushed.time).map_err(io::Error::other)?;
         machine.reader(&rows).check_build().map_err(io::Error::other)?;

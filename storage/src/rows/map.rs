@@ -38,7 +38,7 @@ impl Entry {
 }
 
 /// The table uses the lowest and the highest bits of a hash.
-fn widen(hash: u32) -> u64 {
+pub(super) fn widen(hash: u32) -> u64 {
     (u64::from(hash) << 32) | u64::from(hash)
 }
 

@@ -5,8 +5,10 @@
 //! - A flush only changes rows of the store that are in the cache, so a read never sees a partial
 //!   flush.
 //! - `hash` is the wrapping sum of [`row_hash`](quorate_service::tables::row_hash) over all rows.
+//! - The [`Inventory`] covers all rows, also those that are not flushed.
 
 mod cache;
+mod inventory;
 mod key_count;
 mod map;
 mod row;
@@ -24,6 +26,7 @@ use quorate_service::tables::{EachRow, Rows, STORED_ROW_STEPS};
 
 pub use self::cache::Changes;
 use self::cache::{CACHE_BYTES, RowCache};
+pub use self::inventory::Inventory;
 use self::key_count::KeyCount;
 pub use self::key_count::{Classify, Counts};
 use self::row::Row;
@@ -43,37 +46,35 @@ pub struct OverlaidRows {
     reads: RefCell<Vec<Row>>,
     store: Box<dyn Store>,
     hash: u128,
-    /// How the size of the rows has changed since they were created.
-    growth: DataSize,
+    inventory: Inventory,
     slow_reads: SlowReads,
     /// One for each set of tables that [`Self::count_keys`] was called for.
     key_counts: Vec<KeyCount>,
 }
 
 impl OverlaidRows {
-    /// Creates the rows over `store`, whose rows have the hash `hash`.
-    pub fn new(store: Box<dyn Store>, hash: u128) -> Self {
-        Self::within(Memory::of_process(), store, hash)
+    /// Creates the rows over `store`, whose rows have this `hash` and this `inventory`.
+    pub fn new(store: Box<dyn Store>, hash: u128, inventory: Inventory) -> Self {
+        Self::within(Memory::of_process(), store, hash, inventory)
     }
 
     /// Like [`Self::new`], with a cache that suits this `memory`.
-    pub(crate) fn within(memory: Memory, store: Box<dyn Store>, hash: u128) -> Self {
+    pub(crate) fn within(memory: Memory, store: Box<dyn Store>, hash: u128, inventory: Inventory) -> Self {
         let cache = RowCache::new(memory.scale(CACHE_BYTES));
-        let growth = DataSize::default();
         Self {
             cache,
             reads: RefCell::default(),
             store,
             hash,
-            growth,
+            inventory,
             slow_reads: SlowReads::default(),
             key_counts: Vec::new(),
         }
     }
 
-    /// How the size of the rows has changed since they were created.
-    pub(crate) fn growth(&self) -> DataSize {
-        self.growth
+    /// The size of all rows.
+    pub(crate) fn size(&self) -> DataSize {
+        self.inventory.size()
     }
 
     /// From now on, adds the time of slow reads to this sum.
@@ -137,7 +138,11 @@ impl OverlaidRows {
         self.cache.release_frozen(most)
     }
 
+    /// Reads a row that is not in the cache.
     fn stored(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
+        if !self.inventory.may_have(key) {
+            return Ok(None);
+        }
         self.slow_reads.time(|| self.store.get(key))
     }
 
@@ -163,8 +168,7 @@ impl OverlaidRows {
                 }
             }
         };
-        let old = DataSize::of(key, self.cache.value(slot));
-        self.growth = self.growth.plus(DataSize::of(key, value)).minus(old);
+        self.inventory.change(key, self.cache.value(slot), value);
         self.hash = self.hash.wrapping_add(self.cache.set(slot, value, is_blind));
         Ok(())
     }

@@ -68,8 +68,8 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 }
 
 /// The rows of `store`, with room for only a few in the cache.
-fn cramped(store: Box<dyn Store>, hash: u128) -> OverlaidRows {
-    OverlaidRows { cache: RowCache::new(1_000), ..OverlaidRows::new(store, hash) }
+fn cramped(store: Box<dyn Store>, hash: u128, inventory: Inventory) -> OverlaidRows {
+    OverlaidRows { cache: RowCache::new(1_000), ..OverlaidRows::new(store, hash, inventory) }
 }
 
 /// The tables and the model with their expected contents.
@@ -81,8 +81,6 @@ struct Run<'a> {
     model: Model,
     /// All keys that have ever had a row.
     used: BTreeSet<Key>,
-    /// The size of the rows at the last start.
-    first_size: DataSize,
     /// The hash, the size and the model at the start of the running flush, until it has written its rows.
     frozen: Option<(u128, DataSize, Model)>,
     /// The model as of the last written flush.
@@ -95,7 +93,7 @@ struct Run<'a> {
 
 impl<'a> Run<'a> {
     fn new(medium: &'a Medium, dir: &'a Path) -> Self {
-        let mut rows = cramped(medium.open_store(dir).unwrap(), 0);
+        let mut rows = cramped(medium.open_store(dir).unwrap(), 0, Inventory::default());
         let scratch = Scratch::default();
         for (namespace, table) in &NEIGHBOURS {
             let mut tables = Tables::new(&mut rows, &scratch, namespace);
@@ -111,7 +109,6 @@ impl<'a> Run<'a> {
             scratch,
             model: Model::new(),
             used: BTreeSet::new(),
-            first_size: DataSize::default(),
             frozen: None,
             flushed: Model::new(),
             neighbours,
@@ -165,8 +162,7 @@ impl<'a> Run<'a> {
     fn freeze(&mut self) {
         if !self.rows.is_frozen() {
             self.rows.freeze();
-            self.frozen =
-                Some((self.rows.hash(), self.first_size.plus(self.rows.growth()), self.model.clone()));
+            self.frozen = Some((self.rows.hash(), self.rows.size(), self.model.clone()));
         }
     }
 
@@ -174,7 +170,7 @@ impl<'a> Run<'a> {
         if let Some((hash, size, model)) = self.frozen.take_if(|_| self.rows.copy_frozen(rows)) {
             let (mut changes, meta) = (self.rows.take_frozen(), FlushMeta { hash, ..FlushMeta::default() });
             self.rows.store().flush(&mut changes.sorted(), &meta).unwrap();
-            assert_eq!(check_hash(self.rows.store(), &meta).unwrap(), size);
+            assert_eq!(check_hash(self.rows.store(), &meta).unwrap().size(), size);
             self.flushed = model;
         } else if self.frozen.is_none() && self.rows.is_frozen() {
             self.rows.release_frozen(rows);
@@ -190,11 +186,11 @@ impl<'a> Run<'a> {
 
     fn restart(&mut self) {
         // A frozen batch that was never written is lost, as after a kill.
-        self.rows = OverlaidRows::new(self.nothing.handle(), 0);
+        self.rows = OverlaidRows::new(self.nothing.handle(), 0, Inventory::default());
         let store = self.medium.open_store(self.dir).unwrap();
         let meta = store.meta().unwrap().unwrap();
-        self.first_size = check_hash(&*store, &meta).unwrap();
-        self.rows = cramped(store, meta.hash);
+        let inventory = check_hash(&*store, &meta).unwrap();
+        self.rows = cramped(store, meta.hash, inventory);
         self.frozen = None;
         self.model = self.flushed.clone();
         assert_eq!(self.rows.dirty_bytes(), 0);
@@ -330,7 +326,8 @@ fn a_row_put_and_removed_between_two_flushes_takes_no_memory() {
 #[test]
 fn a_row_that_does_not_decode_is_reported_as_damage() {
     let dir = tempfile::tempdir().unwrap();
-    let mut rows = OverlaidRows::new(Medium::default().open_store(dir.path()).unwrap(), 0);
+    let mut rows =
+        OverlaidRows::new(Medium::default().open_store(dir.path()).unwrap(), 0, Inventory::default());
     let scratch = Scratch::default();
     const AS_NUMBER: Table<Key, u64> = Table::new("table");
     let key = ("k".to_owned(), 1);

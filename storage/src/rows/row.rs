@@ -59,6 +59,7 @@ impl Row {
 /// Bytes that are inline if there are at most `N`, and otherwise shared between clones.
 #[derive(Clone)]
 pub(super) enum Blob<const N: usize> {
+    /// The length, and the bytes, padded with zeros.
     Inline(u8, [u8; N]),
     Shared(Arc<[u8]>),
 }
@@ -109,13 +110,41 @@ impl<const N: usize> PartialEq for Blob<N> {
 impl<const N: usize> Eq for Blob<N> {}
 
 impl<const N: usize> Ord for Blob<N> {
+    /// The order of the bytes. Each new row takes dozens of comparisons, and whole words need no call of `memcmp`.
+    #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
-        (**self).cmp(&**other)
+        let (Self::Inline(length, bytes), Self::Inline(other_length, other_bytes)) = (self, other) else {
+            return (**self).cmp(&**other);
+        };
+        let ((words, rest), (other_words, other_rest)) = (bytes.as_chunks(), other_bytes.as_chunks());
+        for (word, other_word) in words.iter().zip(other_words) {
+            if word != other_word {
+                return u64::from_be_bytes(*word).cmp(&u64::from_be_bytes(*other_word));
+            }
+        }
+        (rest, length).cmp(&(other_rest, other_length))
     }
 }
 
 impl<const N: usize> PartialOrd for Blob<N> {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_have_the_order_of_their_bytes() {
+        let ends: [&[u8]; 6] = [b"", b"\0", b"\0\0", b"\0\x01", b"\x01\0", b"\xff"];
+        let with_ends = |length| ends.map(|end| [&vec![1; length], end].concat());
+        let keys = Vec::from_iter((0..50).flat_map(with_ends));
+        for one in &keys {
+            for other in &keys {
+                assert_eq!(Key::from(&one[..]).cmp(&Key::from(&other[..])), one.cmp(other));
+            }
+        }
     }
 }

@@ -10,12 +10,12 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use super::{Applied, Positions, Replica, State, damaged, to_the_end};
-use crate::data_size::DataSize;
 use crate::files;
 use crate::fs::FileSystem;
 use crate::identity::Identity;
 use crate::log::LogMark;
 use crate::raft_types::{Entry, LogId};
+use crate::rows::Inventory;
 use crate::snapshot::{self, Verified};
 use crate::sometimes;
 use crate::store::{FlushMeta, Store};
@@ -133,7 +133,7 @@ impl State {
         self.shared.build_room.store(0, Ordering::Relaxed);
         let dir = self.shared.dir.join(format!("state-{}", next_number(fs, &self.shared.dir)?));
         // The snapshot has been verified, so only the disk can still fail.
-        let store = self.write_tables(&verified, &dir).inspect_err(|error| {
+        let (store, inventory) = self.write_tables(&verified, &dir).inspect_err(|error| {
             self.shared.failed_builds.lock().push(io::Error::new(error.kind(), error.to_string()));
             // The next start removes any leftovers.
             let _ = fs.remove_dir_all(&dir);
@@ -142,18 +142,20 @@ impl State {
             fs: Arc::clone(self.fs()),
             store: Mutex::new(Some(store)),
             meta: Box::new(verified.meta),
-            size: verified.size,
+            inventory,
         })
     }
 
-    fn write_tables(&self, snapshot: &Verified<'_>, dir: &Path) -> io::Result<Box<dyn Store>> {
+    fn write_tables(&self, snapshot: &Verified<'_>, dir: &Path) -> io::Result<(Box<dyn Store>, Inventory)> {
         let store = self.shared.medium.open_store(dir)?;
-        let filled = snapshot.move_to(&*store).and_then(|meta| store.flush(&mut std::iter::empty(), &meta));
+        let mut inventory = Inventory::default();
+        let filled = snapshot.move_to(&*store, &mut inventory);
+        let filled = filled.and_then(|meta| store.flush(&mut std::iter::empty(), &meta));
         if let Err(error) = filled.and_then(|()| store.settle()) {
             store.abandon();
             return Err(error);
         }
-        Ok(store)
+        Ok((store, inventory))
     }
 
     /// Checks that failed calls of [`Self::build`] have not left too much behind. Call it regularly.
@@ -243,7 +245,7 @@ impl State {
         .await
     }
 
-    async fn install_now(&self, built: Built) -> io::Result<FlushMeta> {
+    async fn install_now(&self, mut built: Built) -> io::Result<FlushMeta> {
         // This closes and removes the tables that a snapshot reads.
         let _reader = self.shared.reader.lock().await;
         let _gate = self.shared.gate.lock().await;
@@ -256,11 +258,12 @@ impl State {
         let dir = &self.shared.dir;
         let old_dir = dir.join(self.fs().read_link(&dir.join("state"))?);
         let state = self.clone();
-        let size = built.size;
+        let inventory = std::mem::take(&mut built.inventory);
         self.shared.switches.fetch_add(1, Ordering::SeqCst);
         let (store, meta) = self.run(move || state.switch(built, mark)).await?;
         let mut replica =
-            Replica::new(self.shared.registry.clone(), store, meta.clone(), size, self.memory())?.installed();
+            Replica::new(self.shared.registry.clone(), store, meta.clone(), inventory, self.memory())?
+                .installed();
         replica.rows_mut().report_to(self.shared.slow_reads.clone());
         replica.reader().check_build().map_err(io::Error::other)?;
         let checkpoints = replica.checkpoints()?;
@@ -354,7 +357,7 @@ pub struct Built {
     /// Stays open. Otherwise the install would read all pages again, before the allocator has released them.
     store: Mutex<Option<Box<dyn Store>>>,
     meta: Box<FlushMeta>,
-    size: DataSize,
+    inventory: Inventory,
 }
 
 impl Built {

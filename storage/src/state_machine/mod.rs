@@ -53,7 +53,7 @@ use crate::log::DeltaLog;
 use crate::medium::Medium;
 use crate::raft_types::{LogId, StoredMembership};
 use crate::ram::Memory;
-use crate::rows::{Classify, Counts, SlowReads};
+use crate::rows::{Classify, Counts, Inventory, SlowReads};
 use crate::store::{FlushMeta, Store};
 use crate::task::Blocking;
 
@@ -132,7 +132,7 @@ pub struct Flushed {
     medium: Medium,
     store: Box<dyn Store>,
     meta: FlushMeta,
-    size: DataSize,
+    inventory: Inventory,
     lock: Box<dyn File>,
 }
 
@@ -164,8 +164,8 @@ impl Flushed {
         // Opened by its real name, because a later install points the link at another directory.
         let store = medium.open_store(&dir.join(link(fs, dir)?))?;
         let meta = store.meta()?.unwrap_or_default();
-        let size = check_hash(&*store, &meta)?;
-        Ok(Self { medium: medium.clone(), store, meta, size, lock })
+        let inventory = check_hash(&*store, &meta)?;
+        Ok(Self { medium: medium.clone(), store, meta, inventory, lock })
     }
 
     /// The position of the last flush.
@@ -241,10 +241,10 @@ impl State {
     /// # Errors
     /// `InvalidData` if they are damaged.
     pub fn new(dir: &Path, registry: Registry, log: DeltaLog, flushed: Flushed) -> io::Result<Self> {
-        let Flushed { medium, store, meta, size, lock } = flushed;
+        let Flushed { medium, store, meta, inventory, lock } = flushed;
         let applied = Applied { log_id: meta.applied, revision: meta.revision };
         applied.log_id.into_iter().for_each(|id| log.note_applied(id));
-        let mut replica = Replica::new(registry.clone(), store, meta.clone(), size, medium.memory)?;
+        let mut replica = Replica::new(registry.clone(), store, meta.clone(), inventory, medium.memory)?;
         let slow_reads = SlowReads::default();
         replica.rows_mut().report_to(slow_reads.clone());
         let checkpoints = replica.checkpoints()?;
@@ -544,11 +544,11 @@ impl State {
 }
 
 /// Compares the hash of all rows with the hash of the last flush, to detect lost and damaged rows.
-/// Returns the size of the rows.
-pub(crate) fn check_hash(store: &dyn Store, meta: &FlushMeta) -> io::Result<DataSize> {
+/// Returns their inventory.
+pub(crate) fn check_hash(store: &dyn Store, meta: &FlushMeta) -> io::Result<Inventory> {
     use std::ops::Bound::Unbounded;
     let (mut hash, mut progress) = (0u128, Progress::start());
-    let mut size = DataSize::default();
+    let mut inventory = Inventory::default();
     for (rows, row) in store.range(Unbounded, Unbounded).enumerate() {
         // To read the clock for each row would slow the start down.
         if rows % 256 == 0 && progress.is_due() {
@@ -556,10 +556,10 @@ pub(crate) fn check_hash(store: &dyn Store, meta: &FlushMeta) -> io::Result<Data
         }
         let (key, value) = row?;
         hash = hash.wrapping_add(quorate_service::tables::row_hash(&key, &value));
-        size = size.plus(DataSize::of(&key, Some(&value)));
+        inventory.add(&key, &value);
     }
     if hash == meta.hash {
-        return Ok(size);
+        return Ok(inventory);
     }
     Err(damaged("the hash of the tables differs from the hash that the last flush recorded"))
 }

@@ -14,7 +14,7 @@ use crate::data_size::DataSize;
 use crate::log::LogMark;
 use crate::raft_types::{LogId, Payload, StoredMembership};
 use crate::ram::Memory;
-use crate::rows::OverlaidRows;
+use crate::rows::{Inventory, OverlaidRows};
 use crate::sometimes;
 use crate::store::{FlushMeta, Store};
 
@@ -22,8 +22,6 @@ use crate::store::{FlushMeta, Store};
 pub(super) struct Replica {
     machine: Machine,
     rows: OverlaidRows,
-    /// The size of the rows when they were loaded.
-    first_size: DataSize,
     flush_bytes: usize,
     applied: Option<LogId>,
     membership: StoredMembership,
@@ -36,21 +34,20 @@ pub(super) struct Replica {
 }
 
 impl Replica {
-    /// Loads the replica from `store`, whose last flush is `meta`, and whose rows have this `size`.
+    /// Loads the replica from `store`, whose last flush is `meta`, and whose rows have this `inventory`.
     pub(super) fn new(
         registry: Registry,
         store: Box<dyn Store>,
         meta: FlushMeta,
-        size: DataSize,
+        inventory: Inventory,
         memory: Memory,
     ) -> io::Result<Self> {
         let FlushMeta { applied, membership, revision, time, hash, .. } = meta;
-        let rows = OverlaidRows::within(memory, store, hash);
+        let rows = OverlaidRows::within(memory, store, hash, inventory);
         let machine = Machine::new(registry, &rows, revision, time).map_err(damaged)?;
         Ok(Self {
             machine,
             rows,
-            first_size: size,
             flush_bytes: DirtyLimits::within(memory).flush,
             applied,
             membership,
@@ -150,7 +147,7 @@ impl Replica {
     }
 
     pub(super) fn size(&self) -> DataSize {
-        self.first_size.plus(self.rows.growth())
+        self.rows.size()
     }
 
     /// For flushes and counts. Only the machine may change rows.

@@ -11,7 +11,7 @@ use rand::{Rng as _, RngExt as _, SeedableRng as _};
 
 use super::values::{FILE, MAX_SHORT, Pointer};
 use super::*;
-use crate::rows::OverlaidRows;
+use crate::rows::{Inventory, OverlaidRows};
 
 type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 
@@ -331,7 +331,10 @@ fn a_scan_does_not_read_the_values_of_removed_or_replaced_rows() {
     let dir = tempfile::tempdir().unwrap();
     let store = separated(dir.path());
     put(&store, &rows_of(10, 1_000, 1));
-    let (mut rows, mut found) = (OverlaidRows::new(store.handle(), 0), Vec::new());
+    let mut inventory = Inventory::default();
+    rows_of(10, 1_000, 1).iter().for_each(|(key, value)| inventory.add(key, value));
+    let mut rows = OverlaidRows::new(store.handle(), 0, inventory);
+    let mut found = Vec::new();
     (0..9).for_each(|number| rows.remove(&key(number)).unwrap());
     rows.put(&key(9), b"new").unwrap();
     // Any read of a value now fails.
