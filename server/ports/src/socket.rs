@@ -9,12 +9,28 @@ use std::net::SocketAddr;
 
 use futures_util::future::BoxFuture;
 use quorate_cluster::transport::{Listen, Stream, socket};
-use tokio::net::{TcpListener, TcpStream};
+use socket2::SockRef;
+use tokio::net::{TcpListener, TcpStream, ToSocketAddrs};
 use tokio::sync::Mutex;
 
 /// How many unsent bytes the TLS library, and again the kernel, may hold for a connection. By default, a client
 /// that stops reading would hold megabytes. Bytes in flight do not count, so long links keep their speed.
 pub(crate) const UNSENT_BYTES: usize = 16 << 10;
+
+/// How many new connections may wait for a port. After a failover, all clients connect to the new primary at once.
+/// The kernel drops the attempts beyond this number, and each of those clients tries again only after a second.
+/// `net.core.somaxconn` can lower it.
+const BACKLOG: i32 = 4_096;
+
+/// Listens on `address`, with a longer queue than tokio's 128.
+///
+/// # Errors
+/// If the address cannot be bound.
+pub async fn bind(address: impl ToSocketAddrs) -> io::Result<TcpListener> {
+    let listener = TcpListener::bind(address).await?;
+    SockRef::from(&listener).listen(BACKLOG)?;
+    Ok(listener)
+}
 
 /// Where the connections of a port come from.
 pub enum Listener {
@@ -104,5 +120,24 @@ impl Accept for Listener {
             Self::Tcp(listener) => Connection::Tcp(listener.connection().await?),
             Self::Simulated(listener) => Connection::Simulated(listener.lock().await.accept().await?.0),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_port_queues_more_than_128_connections() {
+        let listener = bind("127.0.0.1:0").await.unwrap();
+        let mut waiting = Vec::new();
+        for _ in 0..300 {
+            // Nobody accepts, so a connection beyond the queue would never be made.
+            let connecting = TcpStream::connect(listener.local_addr().unwrap());
+            waiting.push(tokio::time::timeout(Duration::from_secs(20), connecting).await.unwrap().unwrap());
+        }
+        assert_eq!(waiting.len(), 300);
     }
 }

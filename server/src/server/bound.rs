@@ -2,7 +2,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
-use quorate_ports::socket::Listener;
+use quorate_ports::socket::{self, Listener};
 use quorate_service::Service as _;
 use quorate_services::keys::Keys;
 use quorate_services::keyspace::Store;
@@ -147,7 +147,7 @@ impl Bound {
 /// Listens on `address`. Returns the listener with its actual address.
 async fn listen(address: &str) -> Result<(TcpListener, SocketAddr), ServerError> {
     let bound = async {
-        let listener = TcpListener::bind(address).await?;
+        let listener = socket::bind(address).await?;
         let address = listener.local_addr()?;
         Ok((listener, address))
     };

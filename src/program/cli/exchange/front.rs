@@ -30,7 +30,6 @@ use quorate_ports::origin::Allowed;
 use quorate_ports::outlet;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep};
 
 use super::Caching;
@@ -72,7 +71,7 @@ pub(super) async fn serve(
     let cannot = |error: std::io::Error| {
         CliError::failed(format!("cannot listen on {listen}: {error}. {}", bind_hint(&error)))
     };
-    let listener = TcpListener::bind(listen).await.map_err(cannot)?;
+    let listener = quorate_ports::socket::bind(listen).await.map_err(cannot)?;
     let address = listener.local_addr().map_err(cannot)?;
     let front = Front { client: client.clone(), timeout, exchange: cache.exchange(client), legacy_codes };
     let router = Router::new()
