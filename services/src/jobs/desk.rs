@@ -73,7 +73,7 @@ impl<'x, 't, 'c> Desk<'x, 't, 'c> {
         self.queue.is_idle() && !has_settings(self.tables, &self.name)
     }
 
-    /// Moves a job from its current state to `state`.
+    /// Moves a job from its current state to `state`. A job that would be ready is delayed if its key has no token.
     pub(super) fn set_state(&mut self, id: u64, job: &mut Job, state: State) {
         self.unplace(id, job);
         let count = self.queue.counts.of(job.state);
@@ -82,6 +82,7 @@ impl<'x, 't, 'c> Desk<'x, 't, 'c> {
     }
 
     pub(super) fn enter(&mut self, id: u64, job: &mut Job, state: State) {
+        let state = if state == State::Ready { self.ready_or_throttled(id, job) } else { state };
         job.state = state;
         *self.queue.counts.of(state) += 1;
         if matches!(state, State::Done | State::Cancelled | State::Dead) {

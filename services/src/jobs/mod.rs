@@ -74,6 +74,8 @@ use super::tokens;
 
 /// The cluster version from which jobs have details, and a resize passes over silent members.
 const VERSION_6: u32 = 6;
+/// The cluster version from which a job is ready only if its key has a token.
+const VERSION_7: u32 = 7;
 /// Maximum number of jobs that one tick makes ready, and of leases that it checks. The next tick
 /// continues with the rest.
 const PER_TICK: usize = if cfg!(test) { 3 } else { 512 };

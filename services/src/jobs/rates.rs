@@ -2,6 +2,10 @@
 //!
 //! A job whose key has no token is delayed, so that other keys pass it. If the queue has no token, its jobs stay
 //! ready, and a tick wakes the workers when it has one again. A new limit for the keys ends these delays.
+//!
+//! A key's token is checked when its job would become ready. Only that job can take the token, so a search need not
+//! step over the keys that wait, however many there are. It still checks, for jobs that were ready before the limit
+//! fell, or before cluster version 7.
 
 use std::ops::Bound::{Excluded, Included};
 use std::ops::ControlFlow;
@@ -14,7 +18,7 @@ use super::desk::{Desk, JOBS, QUEUES, ensure_queue};
 use super::ring::Slots;
 use super::stored::{Job, RATES, SERVICE};
 pub use super::stored::{Rate, Rates};
-use super::{State, check_queue, unknown_queue};
+use super::{State, VERSION_7, check_queue, unknown_queue};
 use crate::buckets::{Buckets, Size};
 use crate::index::{Deadlines, ROW_COST};
 use crate::limits::Take;
@@ -108,6 +112,18 @@ pub(crate) fn limit(
 }
 
 impl Desk<'_, '_, '_> {
+    /// The state of a job that is about to become ready.
+    pub(super) fn ready_or_throttled(&mut self, id: u64, job: &mut Job) -> State {
+        if job.own_key().is_none() || self.context.cluster_version() < VERSION_7 {
+            return State::Ready;
+        }
+        let rates = self.tables.get(&RATES, &self.name).unwrap_or_default();
+        let Some(time) = self.wait_for_key(job, rates) else { return State::Ready };
+        job.due_ms = self.context.time() + time;
+        self.tables.put(&THROTTLED, &(self.name.clone(), id), &());
+        State::Delayed
+    }
+
     /// Like [`Self::pick`], for a job that may begin now.
     pub(super) fn pick_within_rates(&mut self, slots: &Slots, cursor: u32) -> Option<(u64, u32)> {
         let Some(rates) = self.tables.get(&RATES, &self.name) else { return self.pick(slots, cursor) };
@@ -119,10 +135,7 @@ impl Desk<'_, '_, '_> {
                 break;
             }
             let mut job = self.tables.get(&JOBS, &id)?;
-            let bucket = self.bucket_of(&job).zip(rates.key_limit);
-            let Some(time) = bucket.and_then(|(name, rate)| self.wait_for(&name, rate.size(SLACK_MS))) else {
-                return Some((id, cursor));
-            };
+            let Some(time) = self.wait_for_key(&job, rates) else { return Some((id, cursor)) };
             job.due_ms = self.context.time() + time;
             self.set_state(id, &mut job, State::Delayed);
             self.tables.put(&THROTTLED, &(self.name.clone(), id), &());
@@ -143,7 +156,9 @@ impl Desk<'_, '_, '_> {
         for id in &ids {
             let Some(mut job) = self.tables.get(&JOBS, id) else { continue };
             self.set_state(*id, &mut job, State::Ready);
-            self.tables.put(&JOBS, id, &Job { due_ms: self.context.time(), ..job });
+            if job.state == State::Ready {
+                self.tables.put(&JOBS, id, &Job { due_ms: self.context.time(), ..job });
+            }
             self.save();
         }
         match ids.get(MAX_DELAYED - 1) {
@@ -169,6 +184,12 @@ impl Desk<'_, '_, '_> {
 
     fn bucket_of(&self, job: &Job) -> Option<String> {
         job.own_key().map(|key| format!("{}:{key}", self.name))
+    }
+
+    /// The time until the job's key has a token; `None` if it has one now, or needs none.
+    fn wait_for_key(&mut self, job: &Job, rates: Rates) -> Option<Millis> {
+        let rate = rates.key_limit?;
+        self.wait_for(&self.bucket_of(job)?, rate.size(SLACK_MS))
     }
 
     /// The time until the queue has a token for this job, or for an earlier one; `None` if the job may begin.

@@ -114,5 +114,5 @@ pub(crate) fn submit(
     let state = desk.first_state(id, &job);
     desk.enter(id, &mut job, state);
     desk.close();
-    Ok((id, state))
+    Ok((id, job.state))
 }
