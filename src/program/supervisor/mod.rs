@@ -6,7 +6,9 @@
 //! the client's timer. So the command also ends in time if the holder is paused or killed. If the
 //! watchdog is killed, the holder inherits the processes, and kills them.
 
+mod channel;
 mod inherited;
+mod pool;
 mod protocol;
 pub(super) mod signals;
 mod tree;
@@ -15,28 +17,26 @@ pub(super) mod watchdog;
 use std::ffi::OsString;
 use std::future::pending;
 use std::io;
-use std::os::fd::{AsFd as _, AsRawFd as _, RawFd};
 use std::os::unix::process::ExitStatusExt as _;
 use std::pin::pin;
-use std::process::{ExitStatus, Stdio};
+use std::process::ExitStatus;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use nix::sys::signal::{SigSet, Signal, kill};
-use nix::unistd::Pid;
+use nix::sys::signal::{Signal, kill};
 use parking_lot::Mutex;
-use quorate_agent::process::children::{self, Own};
+use quorate_agent::process::children;
 use quorate_machine::span;
-use rustix::io::{FdFlags, fcntl_setfd};
 use rustix::process::{getpid, set_child_subreaper};
-use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
-use tokio::net::UnixStream;
-use tokio::process::{Child, ChildStderr, ChildStdin, ChildStdout, Command};
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _};
+use tokio::net::unix::pipe;
 use tokio::time::sleep;
 
+use self::channel::PipeEnds;
 use self::inherited::Inherited;
-pub(super) use self::protocol::Mode;
-use self::protocol::{Answer, CHANNEL, CLOCK_CHECK, Order, Outcome, Report, Start, encode, now};
+pub(super) use self::pool::WatchdogPool;
+use self::pool::WatchdogProcess;
+use self::protocol::{Answer, CLOCK_CHECK, Mode, Order, Outcome, Report, Start, encode, now};
 use self::signals::Signals;
 use self::tree::DYING;
 
@@ -74,18 +74,23 @@ pub(super) enum Ended {
     WatchdogDied,
 }
 
-/// The holder's handle on a watchdog. If it is dropped, the watchdog ends the command.
+/// One command with its watchdog. If it is dropped, the watchdog ends the command.
 pub(super) struct Supervisor<'a> {
     work: &'a Work,
     mode: Mode,
-    watchdog: Child,
-    pid: Pid,
-    _own: Own,
-    channel: BufReader<UnixStream>,
-    /// See [`Start::stderr`].
-    stderr: RawFd,
-    /// The value of [`MARK`] that the command gets.
-    mark: Option<OsString>,
+    variables: Vec<(String, OsString)>,
+    watchdog: WatchdogProcess,
+    /// Where the watchdog goes afterwards.
+    pool: Option<&'a WatchdogPool>,
+    /// Set until the command starts, in [`Mode::Piped`].
+    pipe_ends: Option<PipeEnds>,
+}
+
+/// The holder's ends of a command's standard streams.
+pub(super) struct Pipes {
+    pub(super) stdin: pipe::Sender,
+    pub(super) stdout: pipe::Receiver,
+    pub(super) stderr: pipe::Receiver,
 }
 
 /// Keeps this process a subreaper while any watchdog runs.
@@ -114,42 +119,40 @@ impl Drop for Subreaper {
 }
 
 impl<'a> Supervisor<'a> {
-    /// Starts the watchdog. The command inherits its open files and its `variables`.
-    pub(super) fn new(work: &'a Work, mode: Mode, variables: Vec<(&str, OsString)>) -> io::Result<Self> {
-        let (channel, theirs) = std::os::unix::net::UnixStream::pair()?;
-        channel.set_nonblocking(true)?;
-        let channel = BufReader::new(UnixStream::from_std(channel)?);
-        let their_stderr = io::stderr().as_fd().try_clone_to_owned()?;
-        let stderr = their_stderr.as_raw_fd();
-        let mark = variables.iter().find(|(name, _)| *name == MARK).map(|(_, value)| value.clone());
-        // This path also works after an upgrade has replaced the program's file.
-        let mut command = Command::new("/proc/self/exe");
-        command.arg0(watchdog::NAME).envs(variables).env(CHANNEL, theirs.as_raw_fd().to_string());
-        if mode != Mode::Terminal {
-            command.process_group(0);
-        }
-        if mode == Mode::Piped {
-            command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        }
-        #[expect(unsafe_code, reason = "std cannot pass a further file or a signal mask to a child")]
-        // SAFETY: the closure only makes system calls, and allocates nothing.
-        unsafe {
-            command.pre_exec(move || {
-                SigSet::all().thread_block()?;
-                fcntl_setfd(&their_stderr, FdFlags::empty())?;
-                Ok(fcntl_setfd(&theirs, FdFlags::empty())?)
-            })
-        };
-        let (watchdog, own) = children::spawn(&mut command).map_err(|error| {
-            io::Error::other(format!("its watchdog, /proc/self/exe, does not start: {error}"))
-        })?;
-        let pid = Pid::from_raw(watchdog.id().ok_or(io::ErrorKind::NotFound)?.cast_signed());
-        Ok(Self { work, mode, watchdog, pid, _own: own, channel, stderr, mark })
+    /// Starts a watchdog for a command that takes the place of this process. The command also gets `variables`.
+    pub(super) fn new(work: &'a Work, variables: Vec<(&str, OsString)>) -> io::Result<Self> {
+        let mode = Mode::inherited();
+        Ok(Self::with(work, mode, variables, WatchdogProcess::start(mode)?))
     }
 
-    /// Takes the pipes of a command in [`Mode::Piped`].
-    pub(super) fn pipes(&mut self) -> Option<(ChildStdin, ChildStdout, ChildStderr)> {
-        Some((self.watchdog.stdin.take()?, self.watchdog.stdout.take()?, self.watchdog.stderr.take()?))
+    /// Like [`Self::new`], for a command whose standard streams are pipes. Its watchdog comes from `pool`.
+    pub(super) fn piped(
+        work: &'a Work,
+        variables: Vec<(&str, OsString)>,
+        pool: &'a WatchdogPool,
+    ) -> io::Result<(Self, Pipes)> {
+        let (their_stdin, stdin) = io::pipe()?;
+        let (stdout, their_stdout) = io::pipe()?;
+        let (stderr, their_stderr) = io::pipe()?;
+        let ends = [
+            their_stdin.into(),
+            their_stdout.into(),
+            their_stderr.into(),
+            stdout.try_clone()?.into(),
+            stderr.try_clone()?.into(),
+        ];
+        let pipes = Pipes {
+            stdin: pipe::Sender::from_owned_fd(stdin.into())?,
+            stdout: pipe::Receiver::from_owned_fd(stdout.into())?,
+            stderr: pipe::Receiver::from_owned_fd(stderr.into())?,
+        };
+        let supervisor = Self::with(work, Mode::Piped, variables, pool.take()?);
+        Ok((Self { pool: Some(pool), pipe_ends: Some(ends), ..supervisor }, pipes))
+    }
+
+    fn with(work: &'a Work, mode: Mode, variables: Vec<(&str, OsString)>, watchdog: WatchdogProcess) -> Self {
+        let variables = variables.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
+        Self { work, mode, variables, watchdog, pool: None, pipe_ends: None }
     }
 
     /// Runs the command, forwards `signals` to it, and returns when its processes have ended.
@@ -168,21 +171,30 @@ impl<'a> Supervisor<'a> {
         note: fn(&str),
     ) -> io::Result<Ended> {
         let subreaper = Subreaper::begin()?;
+        let begun = now();
         let report = self.follow(remaining, lost, on_dismissal, signals).await;
         if report.is_none() {
-            let (watchdog, mark) = (self.pid, self.mark.take());
+            let watchdog = self.watchdog.pid;
+            let mark = self.variables.into_iter().find(|(name, _)| name == MARK).map(|(_, value)| value);
             let is_of_other_attempt = move |process: &tree::Process| {
                 children::is_own(process.pid)
                     || mark.as_ref().is_some_and(|mark| process.variable(MARK).is_some_and(|it| *mark != *it))
             };
-            tokio::task::spawn_blocking(move || tree::kill_orphans_of(watchdog, is_of_other_attempt)).await?;
+            tokio::task::spawn_blocking(move || tree::kill_orphans_of(watchdog, begun, is_of_other_attempt))
+                .await?;
         }
         // In this order, init inherits the command's daemons, unless other commands run.
         drop(subreaper);
-        // This only fails if the watchdog has ended.
-        let _ = self.watchdog.kill().await;
+        let unneeded = match (self.pool, &report) {
+            (Some(pool), Some(Report { is_reusable: true, .. })) => pool.keep(self.watchdog),
+            _ => Some(self.watchdog),
+        };
+        if let Some(mut watchdog) = unneeded {
+            // This only fails if the watchdog has ended.
+            let _ = watchdog.child.kill().await;
+        }
 
-        let Some(Report { outcome, warnings }) = report else { return Ok(Ended::WatchdogDied) };
+        let Some(Report { outcome, warnings, .. }) = report else { return Ok(Ended::WatchdogDied) };
         warnings.iter().for_each(|warning| note(warning));
         match outcome {
             Outcome::Exited(status) => Ok(Ended::Exited(ExitStatus::from_raw(status))),
@@ -206,15 +218,19 @@ impl<'a> Supervisor<'a> {
         let deadline = move || now().saturating_add(remaining().saturating_sub(margin));
         let start = Start {
             words: words.clone(),
+            variables: self.variables.clone(),
             mode: self.mode,
             inherited: Inherited::at_start(),
-            stderr: self.stderr,
             deadline: deadline(),
             grace,
             linger,
             timeout,
         };
-        self.send(encode(&start)).await;
+        if let Some(ends) = self.pipe_ends.take() {
+            // Without them, the watchdog reports that the command has not started.
+            let _ = channel::send_pipes(self.watchdog.channel.get_ref(), ends).await;
+        }
+        self.send(encode(&Order::Start(start))).await;
 
         let (mut lost, mut line) = (pin!(lost.fuse()), Vec::new());
         loop {
@@ -225,7 +241,7 @@ impl<'a> Supervisor<'a> {
                 }
             };
             tokio::select! {
-                _ = self.channel.read_until(b'\n', &mut line) => {
+                _ = self.watchdog.channel.read_until(b'\n', &mut line) => {
                     match serde_json::from_slice::<Answer>(&std::mem::take(&mut line)).ok()? {
                         Answer::Dismissed => on_dismissal(),
                         Answer::Report(report) => return Some(report),
@@ -246,7 +262,7 @@ impl<'a> Supervisor<'a> {
     /// Errors mean that the watchdog has died, which the next read shows.
     async fn send(&mut self, line: Vec<u8>) {
         // A watchdog that somebody has paused would protect nothing.
-        let _ = kill(self.pid, Signal::SIGCONT);
-        let _ = self.channel.write_all(&line).await;
+        let _ = kill(self.watchdog.pid, Signal::SIGCONT);
+        let _ = self.watchdog.channel.write_all(&line).await;
     }
 }

@@ -1,11 +1,11 @@
 //! The messages between a holder and its watchdog: lines of JSON on a socket pair.
 //!
-//! The holder sends [`Start`], and then [`Order`]s. The watchdog's last [`Answer`] is a [`Report`].
+//! For each command, the holder sends [`Order::Start`], and then other orders. The watchdog's last
+//! [`Answer`] for it is a [`Report`].
 //! Both run the same executable, so the format needs no version.
 
 use std::ffi::OsString;
 use std::fs::File;
-use std::os::fd::RawFd;
 use std::time::Duration;
 
 use nix::time::ClockId;
@@ -26,7 +26,7 @@ pub(super) fn now() -> Duration {
 
 /// What a command shares with the holder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Mode {
+pub(super) enum Mode {
     /// The standard streams and the process group. To the terminal and the shell, both are one job.
     Terminal,
     /// The standard streams. A signal for the holder's group reaches the command once, as forwarded.
@@ -37,7 +37,7 @@ pub(crate) enum Mode {
 
 impl Mode {
     /// The mode for a command that takes the place of this process.
-    pub(crate) fn inherited() -> Self {
+    pub(super) fn inherited() -> Self {
         if File::open("/dev/tty").is_ok() { Self::Terminal } else { Self::Streams }
     }
 }
@@ -45,10 +45,10 @@ impl Mode {
 #[derive(Serialize, Deserialize)]
 pub(super) struct Start {
     pub(super) words: Vec<OsString>,
+    /// What the command gets besides the holder's environment.
+    pub(super) variables: Vec<(String, OsString)>,
     pub(super) mode: Mode,
     pub(super) inherited: Option<Inherited>,
-    /// The watchdog's copy of the holder's stderr, for warnings after the holder's death.
-    pub(super) stderr: RawFd,
     /// When all processes get SIGKILL, by [`now`].
     pub(super) deadline: Duration,
     /// The time between SIGTERM and SIGKILL.
@@ -59,10 +59,14 @@ pub(super) struct Start {
 
 #[derive(Serialize, Deserialize)]
 pub(super) enum Order {
+    Start(Start),
     /// Move the deadline to this time, if that is later.
     Postpone(Duration),
     /// Forward a signal. With `to_group`, the holder's process group already has it.
-    Signal { number: i32, to_group: bool },
+    Signal {
+        number: i32,
+        to_group: bool,
+    },
     /// End all processes, because the lease is lost.
     End,
 }
@@ -79,6 +83,8 @@ pub(super) struct Report {
     pub(super) outcome: Outcome,
     /// Lines for stderr.
     pub(super) warnings: Vec<String>,
+    /// Whether the watchdog can run another command.
+    pub(super) is_reusable: bool,
 }
 
 #[derive(Serialize, Deserialize)]

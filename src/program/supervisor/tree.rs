@@ -116,15 +116,18 @@ pub(super) fn kill_all(mut find: impl FnMut() -> Vec<Process>) -> Vec<Process> {
     left
 }
 
-/// Kills the former descendants of a child that is dying, and is not reaped yet. Older processes are
-/// spared: a shell may have started them before it executed this program. So are those that `is_foreign`
-/// accepts, with their descendants.
-pub(super) fn kill_orphans_of(child: Pid, is_foreign: impl Fn(&Process) -> bool) {
+/// Kills the former descendants of a child that is dying, and is not reaped yet. Processes that are
+/// older than the child, or than the boot time `since`, are spared: they may be the daemons of earlier commands, or
+/// a shell may have started them before it executed this program. So are those that `is_foreign` accepts, with their
+/// descendants.
+pub(super) fn kill_orphans_of(child: Pid, since: Duration, is_foreign: impl Fn(&Process) -> bool) {
     let Some(dead) = descendants(|process| process.pid == child).pop() else { return };
+    let first_tick = (since.as_millis() * u128::from(procfs::ticks_per_second()) / 1_000) as u64;
+    let is_newer =
+        |process: &Process| (process.start, process.pid) > (dead.start, child) && process.start >= first_tick;
     kill_all(|| {
-        let mut found = descendants(|process| {
-            process.pid == child || (process.start, process.pid) > (dead.start, child) && !is_foreign(process)
-        });
+        let mut found =
+            descendants(|process| process.pid == child || is_newer(process) && !is_foreign(process));
         found.retain(|process| process.pid != child);
         found
     });

@@ -4,14 +4,12 @@
 //! signals, and has a process group of its own. While the command runs, it waits for nothing but
 //! `poll`: not for the holder, the network or stderr.
 
-use std::fs::File;
-use std::io::{self, BufRead as _, BufReader, Write as _};
-use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd, RawFd};
-use std::os::unix::net::UnixStream;
+use std::io;
+use std::os::fd::{FromRawFd as _, OwnedFd, RawFd};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use nix::libc::{SI_KERNEL, STDERR_FILENO, dup2};
+use nix::libc::{SI_KERNEL, STDERR_FILENO};
 use nix::sys::prctl::set_name;
 use nix::sys::signal::{SigSet, Signal, kill, killpg};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
@@ -24,8 +22,9 @@ use rustix::process::{
 };
 use tokio::process::Command;
 
+use super::channel::Channel;
 use super::inherited::Inherited;
-use super::protocol::{Answer, CHANNEL, CLOCK_CHECK, Mode, Order, Outcome, Report, Start, encode, now};
+use super::protocol::{Answer, CHANNEL, CLOCK_CHECK, Mode, Order, Outcome, Report, Start, now};
 use super::signals::{Action, ENDING, FORWARDED, set_action};
 use super::tree::{self, Process, RESCAN};
 
@@ -45,37 +44,31 @@ fn serve(note: fn(&str)) -> io::Result<()> {
     // end the command's processes.
     let _ = set_name(c"watchdog");
     let number = std::env::var(CHANNEL).ok().and_then(|number| number.parse::<RawFd>().ok());
-    let socket = UnixStream::from(inherited_file(number.ok_or(io::ErrorKind::InvalidInput)?)?);
-    let (mut orders, mut line) = (BufReader::new(&socket), Vec::new());
-    orders.read_until(b'\n', &mut line)?;
-    let start: Start = serde_json::from_slice(&line)?;
-    let stderr = inherited_file(start.stderr)?;
-    // Without a reader, SIGPIPE would end a command that cleans up after the holder's death.
-    let _readers =
-        (start.mode == Mode::Piped).then(|| ["/proc/self/fd/1", "/proc/self/fd/2"].map(File::open));
-
-    socket.set_nonblocking(true)?;
-    let only = |outcome| Report { outcome, warnings: Vec::new() };
-    let report = if now() >= start.deadline.saturating_sub(start.grace) {
-        only(Outcome::Lost)
-    } else {
-        match Watchdog::start(start, orders) {
-            Ok(watchdog) => watchdog.supervise(),
-            Err(error) => only(Outcome::NotStarted(error.to_string())),
+    let mut channel = Channel::new(inherited_file(number.ok_or(io::ErrorKind::InvalidInput)?)?.into());
+    // The holder ends this process, or closes the channel, when it would no longer inherit the command's daemons.
+    while let Ok(order) = channel.receive() {
+        // Other orders were meant for the last command.
+        let Order::Start(start) = order else { continue };
+        channel.set_nonblocking(true)?;
+        let report = run_command(start, &mut channel);
+        channel.set_nonblocking(false)?;
+        let warnings = report.warnings.clone();
+        if channel.send(&Answer::Report(report)).is_err() {
+            warnings.iter().for_each(|warning| note(warning));
         }
-    };
-    socket.set_nonblocking(false)?;
-    let warnings = report.warnings.clone();
-    if (&socket).write_all(&encode(&Answer::Report(report))).is_err() {
-        #[expect(unsafe_code, reason = "std cannot replace stderr, which may be a pipe to the dead holder")]
-        // SAFETY: both descriptors are open, and stay open.
-        unsafe {
-            dup2(stderr.as_raw_fd(), STDERR_FILENO)
-        };
-        warnings.iter().for_each(|warning| note(warning));
     }
-    // The holder ends this process when it would no longer inherit the command's daemons.
-    io::copy(&mut &socket, &mut io::sink()).map(drop)
+    Ok(())
+}
+
+fn run_command(start: Start, channel: &mut Channel) -> Report {
+    let only = |outcome| Report { outcome, warnings: Vec::new(), is_reusable: false };
+    if now() >= start.deadline.saturating_sub(start.grace) {
+        return only(Outcome::Lost);
+    }
+    match Watchdog::start(start, channel) {
+        Ok(watchdog) => watchdog.supervise(),
+        Err(error) => only(Outcome::NotStarted(error.to_string())),
+    }
 }
 
 fn inherited_file(number: RawFd) -> io::Result<OwnedFd> {
@@ -89,10 +82,15 @@ fn inherited_file(number: RawFd) -> io::Result<OwnedFd> {
     Ok(file)
 }
 
-fn spawn(start: &Start) -> io::Result<Pid> {
+/// Starts the command. Without `streams`, it has the stdin, stdout and stderr of this process.
+fn spawn(start: &Start, streams: Option<[OwnedFd; 3]>) -> io::Result<Pid> {
     let (program, arguments) = start.words.split_first().ok_or(io::ErrorKind::InvalidInput)?;
     let mut command = Command::new(program);
-    search_path::restore_for(command.args(arguments).env_remove(CHANNEL));
+    command.args(arguments).env_remove(CHANNEL).envs(start.variables.iter().cloned());
+    search_path::restore_for(&mut command);
+    if let Some([stdin, stdout, stderr]) = streams {
+        command.stdin(stdin).stdout(stdout).stderr(stderr);
+    }
     if start.mode != Mode::Terminal {
         command.process_group(0);
     }
@@ -117,9 +115,9 @@ struct Watchdog<'a> {
     /// The holder's first message, with the latest deadline.
     terms: Start,
     /// `None` once the holder is gone.
-    orders: Option<BufReader<&'a UnixStream>>,
-    /// The part of the next order that has arrived.
-    line: Vec<u8>,
+    orders: Option<&'a mut Channel>,
+    /// See [`super::channel::PipeEnds`].
+    _readers: Option<[OwnedFd; 2]>,
     signals: SignalFd,
     holder: Pid,
     /// The process group and the session in which this process began.
@@ -138,14 +136,20 @@ struct Watchdog<'a> {
 }
 
 impl<'a> Watchdog<'a> {
-    fn start(terms: Start, orders: BufReader<&'a UnixStream>) -> io::Result<Self> {
+    fn start(terms: Start, orders: &'a mut Channel) -> io::Result<Self> {
         set_child_subreaper(Some(getpid()))?;
         // If the holder's parent ignores SIGCHLD, the kernel would discard the exit status.
         set_action(Signal::SIGCHLD, Action::Default)?;
         let wanted = SigSet::from_iter(ENDING.into_iter().chain(FORWARDED).chain([Signal::SIGCHLD]));
         let signals = SignalFd::with_flags(&wanted, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?;
         let (holder, group, session) = (getppid(), getpgrp(), getsid(None)?);
-        let command = spawn(&terms)?;
+        let pipes = if terms.mode == Mode::Piped { Some(orders.take_pipes()?) } else { None };
+        let (streams, readers) = pipes
+            .map(|[stdin, stdout, stderr, out_reader, error_reader]| {
+                ([stdin, stdout, stderr], [out_reader, error_reader])
+            })
+            .unzip();
+        let command = spawn(&terms, streams)?;
         if terms.mode == Mode::Terminal {
             // In another group of the session, this process would look like a shell to the kernel.
             // Ctrl-Z would then stop a job that nobody can continue. Only a group's leader fails here.
@@ -154,7 +158,7 @@ impl<'a> Watchdog<'a> {
         Ok(Self {
             terms,
             orders: Some(orders),
-            line: Vec::new(),
+            _readers: readers,
             signals,
             holder,
             group,
@@ -180,7 +184,8 @@ impl<'a> Watchdog<'a> {
         self.read_signals();
         let Some(status) = self.status else {
             let outcome = if self.is_lost { Outcome::Lost } else { Outcome::TimedOut };
-            return Report { outcome, warnings: self.end(Scope::All, "the command's processes") };
+            let warnings = self.end(Scope::All, "the command's processes");
+            return Report { outcome, warnings, is_reusable: false };
         };
         let limit = limit.min(now().saturating_add(self.terms.linger));
         let has_finished = self.empties(Scope::Session, |this| {
@@ -193,7 +198,9 @@ impl<'a> Watchdog<'a> {
             _ if status.exited() => (Outcome::Exited(status.as_raw()), Scope::Session),
             _ => (Outcome::Exited(status.as_raw()), Scope::All),
         };
-        Report { outcome, warnings: self.end(scope, "processes that outlived the command") }
+        let warnings = self.end(scope, "processes that outlived the command");
+        let has_children = self.reap();
+        Report { outcome, warnings, is_reusable: !has_children && !self.is_dismissed }
     }
 
     /// Sends SIGTERM, and SIGKILL after the grace period. Returns warnings that name the processes.
@@ -265,7 +272,7 @@ impl<'a> Watchdog<'a> {
         let limit = if self.is_lost { limit } else { limit.min(self.grace_begins()) };
         let pause = Timespec::try_from(limit.saturating_sub(now()).min(CLOCK_CHECK)).unwrap_or_default();
         let mut sources = vec![PollFd::new(&self.signals, PollFlags::IN)];
-        sources.extend(self.orders.iter().map(|orders| PollFd::new(orders.get_ref(), PollFlags::IN)));
+        sources.extend(self.orders.iter().map(|orders| PollFd::new(orders, PollFlags::IN)));
         // An error only ends the wait early.
         let _ = poll(&mut sources, Some(&pause));
 
@@ -283,11 +290,8 @@ impl<'a> Watchdog<'a> {
 
     fn read_orders(&mut self) {
         while let Some(orders) = &mut self.orders {
-            let read = orders.read_until(b'\n', &mut self.line);
-            if read.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
-                return;
-            }
-            match serde_json::from_slice(&std::mem::take(&mut self.line)) {
+            match orders.receive() {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
                 Ok(Order::Postpone(deadline)) => self.terms.deadline = self.terms.deadline.max(deadline),
                 Ok(Order::Signal { number, to_group }) => {
                     if let Ok(signal) = Signal::try_from(number) {
@@ -295,7 +299,7 @@ impl<'a> Watchdog<'a> {
                     }
                 }
                 Ok(Order::End) => self.is_lost = true,
-                Err(_) => (self.orders, self.is_lost) = (None, true),
+                Ok(Order::Start(_)) | Err(_) => (self.orders, self.is_lost) = (None, true),
             }
         }
     }
@@ -323,7 +327,7 @@ impl<'a> Watchdog<'a> {
         self.is_dismissed = true;
         if let Some(orders) = &mut self.orders {
             // This only fails if the holder is gone.
-            let _ = orders.get_mut().write_all(&encode(&Answer::Dismissed));
+            let _ = orders.send(&Answer::Dismissed);
         }
     }
 

@@ -48,6 +48,24 @@ async fn a_command_that_kills_its_watchdog_costs_only_its_own_attempt() {
 }
 
 #[tokio::test]
+async fn a_watchdog_serves_the_next_job_unless_its_command_has_left_a_process() {
+    let cluster = Cluster::start(1).await;
+    let mut ids = Vec::new();
+    for payload in ["plain", "daemon", "plain"] {
+        ids.push(submit(&cluster, &["--key", "k", "--attempts", "1"], payload).await);
+    }
+    let script = r#"if [ "$(cat)" = daemon ]; then setsid sleep 3 </dev/null >/dev/null 2>&1 & fi
+        echo "$PPID $QUORATE_JOB""#;
+    work_on(&cluster, &[], script).await;
+    let mut watchdogs = Vec::new();
+    for id in &ids {
+        let result = result(&cluster, id).await;
+        watchdogs.push(result.strip_suffix(&format!(" {id}")).expect("the job's own id").to_owned());
+    }
+    assert_eq!([watchdogs[1] == watchdogs[0], watchdogs[2] == watchdogs[1]], [true, false]);
+}
+
+#[tokio::test]
 async fn a_postponed_job_keeps_its_attempts_and_a_dead_letter_its_output() {
     let cluster = Cluster::start(1).await;
     let id = submit(&cluster, &["--attempts", "2", "--max-backoff", "10ms"], "x").await;

@@ -26,7 +26,7 @@ use crate::cli::executable::check_with_interpreter;
 use crate::cli::fences::Fences;
 use crate::cli::output::Output;
 use crate::cli::status;
-use crate::supervisor::{Ended, MARK, Mode, Supervisor, Work};
+use crate::supervisor::{Ended, MARK, Pipes, Supervisor, WatchdogPool, Work};
 
 /// Maximum time to wait for the command's pipes to close. Processes that it left in other sessions
 /// may hold them open.
@@ -41,6 +41,7 @@ const REPAIR_CHECK: Duration = Duration::from_millis(250);
 /// The command to run for each job.
 pub(super) struct Program {
     pub(super) work: Work,
+    pub(super) watchdogs: WatchdogPool,
     /// Exit codes that make a job a dead letter at once.
     pub(super) dead_on: Vec<i32>,
     /// Exit codes that return a job to its queue for later, and the delay.
@@ -82,7 +83,7 @@ impl Program {
             };
             let defect = match checked {
                 Ok(Err(defect)) => defect,
-                _ => match capture(&self.work, variables.to_vec(), task, &self.stop).await {
+                _ => match capture(self, variables.to_vec(), task).await {
                     Ok(captured) => return Some(captured),
                     Err(error) => format!("cannot run the command: {error}"),
                 },
@@ -177,18 +178,17 @@ impl Program {
 
 /// Runs the command, feeds it the payload, and reads its output. Fails if it cannot start.
 async fn capture(
-    work: &Work,
+    program: &Program,
     variables: Vec<(&'static str, OsString)>,
     task: &Task,
-    stop: &watch::Sender<Stop>,
 ) -> io::Result<Captured> {
-    let mut supervisor = Supervisor::new(work, Mode::Piped, variables)?;
+    let (supervisor, pipes) = Supervisor::piped(&program.work, variables, &program.watchdogs)?;
     // However the command now ends, that says nothing about the job.
     let on_dismissal = || {
         task.abandon();
-        stop.send_replace(Stop::Now);
+        program.stop.send_replace(Stop::Now);
     };
-    let (mut input, output, errors) = supervisor.pipes().ok_or(io::ErrorKind::BrokenPipe)?;
+    let Pipes { stdin: mut input, stdout: output, stderr: errors } = pipes;
     let (mut stdout, mut stderr) = (Vec::new(), Vec::new());
     let ended = {
         let feed = async move { input.write_all(task.claim.payload.as_bytes()).await };

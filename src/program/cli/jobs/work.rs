@@ -21,7 +21,7 @@ use crate::cli::connect::Connection;
 use crate::cli::output::{CliError, Exit, Output};
 use crate::config;
 use crate::node::addresses::machine_name;
-use crate::supervisor::{self, Work};
+use crate::supervisor::{self, WatchdogPool, Work};
 use quorate_agent::process::children;
 use quorate_agent::process::signals::{Received, Signals};
 use quorate_services::jobs::{MAX_DELAY_MS, MAX_LEASE_MS, MIN_LEASE_MS, SLOTS};
@@ -149,6 +149,7 @@ pub(super) async fn run(
     let lease = arguments.lease.unwrap_or(DEFAULT_LEASE);
     let (stop, stopped) = watch::channel(Stop::No);
     let program = Arc::new(Program {
+        watchdogs: WatchdogPool::default(),
         work: Work {
             words: arguments.command,
             ttl: lease,

@@ -15,7 +15,7 @@ use crate::cli::executable;
 use crate::cli::output::{CliError, Exit, Output};
 use crate::config::Config;
 use crate::supervisor::signals::{Signals, die_interrupted, exit_code};
-use crate::supervisor::{Ended, Mode, Supervisor, Work};
+use crate::supervisor::{Ended, Supervisor, Work};
 
 /// How long the wait for the lock lasts before a user at a terminal gets a note.
 const SILENT_WAIT: Duration = Duration::from_secs(1);
@@ -100,7 +100,7 @@ async fn run_under(
     variables: Vec<(&str, OsString)>,
     signals: &mut Signals,
 ) -> Result<Exit, CliError> {
-    let ended = match Supervisor::new(&plan.work, Mode::inherited(), variables) {
+    let ended = match Supervisor::new(&plan.work, variables) {
         Ok(supervisor) => {
             supervisor.run(|| guard.remaining(), guard.lost(), || {}, Some(signals), Output::note).await
         }
