@@ -11,6 +11,9 @@ use crate::error::BackupError;
 use crate::format::{self, Ancestry, BLOCK_BYTES, Block, Contents, MANIFEST};
 use crate::location::Location;
 
+/// The level of zstd. Its default, 3, takes twice as long.
+const COMPRESSION_LEVEL: i32 = 1;
+
 /// A backup that is being written.
 pub struct Upload(Stored);
 
@@ -43,9 +46,8 @@ impl Upload {
         }
         let bytes = Bytes::from(bytes);
         let source = bytes.clone();
-        let compressing = tokio::task::spawn_blocking(move || {
-            zstd::bulk::compress(&source, zstd::DEFAULT_COMPRESSION_LEVEL)
-        });
+        let compressing =
+            tokio::task::spawn_blocking(move || zstd::bulk::compress(&source, COMPRESSION_LEVEL));
         let compressed = compressing.await.map_err(io::Error::other)??;
         let (number, block) = (self.0.contents.blocks.len(), Block::of(&compressed));
         self.0.location.create(&Block::name(number), compressed.into()).await?;

@@ -34,6 +34,16 @@ impl<'a> Reader<'a> {
         Self { machine, rows }
     }
 
+    /// The rows of all namespaces, as they are stored.
+    pub fn rows(&self) -> &'a dyn Rows {
+        self.rows
+    }
+
+    /// See [`Machine::key_time`].
+    pub fn key_time(&self) -> Millis {
+        self.machine.key_time()
+    }
+
     /// The revision: the number of deltas applied so far.
     pub fn revision(&self) -> u64 {
         self.machine.revision

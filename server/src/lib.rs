@@ -67,4 +67,4 @@ pub use self::http::LocalCall;
 pub use self::metrics::SLOW_REQUEST;
 pub use self::server::{Bound, Builder, DISK_RESERVE, Handle, MAX_THREADS, Server, ServerError};
 #[doc(hidden)]
-pub use self::{restore_check::RestoreCheck, server::Host};
+pub use self::{restore_check::RestoreCheck, server::Host, server::RestoreOutcome};

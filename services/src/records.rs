@@ -390,6 +390,19 @@ pub fn has_kept(service: &str, reply: &[u8]) -> bool {
     }
 }
 
+/// How the rows of the keys with this prefix begin, in each table and database.
+pub fn row_prefixes(prefix: &str) -> Vec<Vec<u8>> {
+    let mut names =
+        vec![(i64::TABLE.prefix(""), prefix.to_owned()), (Data::TABLE.prefix(""), prefix.to_owned())];
+    for database in 0..quorate_redis::DATABASES {
+        names.push((
+            Other::TABLE.prefix(""),
+            strings::row_name(redis::Key { database, name: prefix.as_bytes() }),
+        ));
+    }
+    names.into_iter().map(|(table, name)| [table, name.into_bytes()].concat()).collect()
+}
+
 /// Turns the rows of a state into records, and sums up what it leaves out.
 pub struct Exporter<'a> {
     prefix: &'a [u8],

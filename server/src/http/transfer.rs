@@ -32,11 +32,13 @@ use tokio::sync::mpsc;
 use super::gateway::CommandHeaders;
 use super::{Answer, App, Shared, gateway, idempotency, to_json};
 use crate::access::User;
-use crate::export;
+use crate::export::{self, Excerpt};
 use crate::pipeline::{Rejects, RequestError, deadline, find_service};
 
 /// The size of the chunks of an export, in bytes.
 const CHUNK_BYTES: usize = 64 << 10;
+/// A larger export is read from a snapshot. This is about 30,000 small keys, on a server with ample memory.
+const EXCERPT_BYTES: usize = 4 << 20;
 /// An export ends if its client reads nothing for this long.
 const PATIENCE: Duration = Duration::from_secs(60);
 /// How many keys an import compares while it holds the state's lock. Each may have 1 MiB.
@@ -74,12 +76,29 @@ pub(super) async fn export(State(app): Shared, Extension(caller): Extension<Call
     Ok(([(CONTENT_TYPE, JSON_LINES)], Body::from_stream(body)).into_response())
 }
 
+/// Where the keys of an export come from.
+enum Source {
+    Excerpt(Excerpt),
+    Snapshot(std::fs::File),
+}
+
 async fn send_keys(app: &App, prefix: String, sender: mpsc::Sender<Bytes>) -> Result<Summary, String> {
-    let (snapshot, _) = app.backups.spool().await.map_err(|error| error.to_string())?;
-    let (mut snapshot, runtime) = (snapshot.into_std().await, Handle::current());
+    let max_bytes = app.node.state().memory().scale(EXCERPT_BYTES);
+    let excerpt = app.pipeline.look(|reader| Excerpt::read(reader, &prefix, max_bytes));
+    let source = match excerpt.map_err(|error| ErrorResponse::from(error).body().detail.clone())? {
+        Some(excerpt) => Source::Excerpt(excerpt),
+        None => {
+            let (snapshot, _) = app.backups.spool().await.map_err(|error| error.to_string())?;
+            Source::Snapshot(snapshot.into_std().await)
+        }
+    };
+    let runtime = Handle::current();
     let writing = tokio::task::spawn_blocking(move || {
         let mut out = BufWriter::with_capacity(CHUNK_BYTES, Chunks { sender, runtime });
-        let summary = export::write(&mut snapshot, &prefix, &mut out)?;
+        let summary = match source {
+            Source::Excerpt(excerpt) => excerpt.write(&prefix, &mut out)?,
+            Source::Snapshot(mut snapshot) => export::write(&mut snapshot, &prefix, &mut out)?,
+        };
         out.flush().map(|()| summary)
     });
     writing.await.map_err(io::Error::other).flatten().map_err(|error| format!("cannot export: {error}"))

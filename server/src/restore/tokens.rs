@@ -16,7 +16,6 @@ use super::catalog::Catalog;
 use super::error::RestoreError;
 use super::history::History;
 use super::source::Source;
-use crate::schedules;
 
 /// What becomes of the tokens that a successor lacks only because a person has restored it without them.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -68,19 +67,6 @@ impl Source {
             ));
         }
         self.replaced_by(replay)
-    }
-
-    /// The schedules that pause after a restore, because their authors' tokens are missing. `None` if the cluster
-    /// is not secured.
-    pub fn stopping_schedules(
-        &self,
-        registry: &Registry,
-        keeps_tokens: bool,
-    ) -> Result<Option<Vec<String>>, RestoreError> {
-        self.look(registry, |reader| {
-            let stopping = schedules::stopped_by(reader, |author| author.allow.retain(|_| keeps_tokens))?;
-            Ok((reader.permissions() != 0).then_some(stopping))
-        })
     }
 }
 

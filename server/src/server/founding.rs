@@ -19,6 +19,16 @@ use super::error::ServerError;
 #[cfg(doc)]
 use crate::Bound;
 use crate::restore::{Catalog, Moment, RestoreError, Source};
+use crate::schedules;
+
+/// What a restore has found in the old state.
+#[derive(Debug)]
+pub struct RestoreOutcome {
+    /// Whether the old cluster had tokens.
+    pub was_secured: bool,
+    /// The schedules that pause, because their authors' tokens are missing.
+    pub stopped_schedules: Vec<String>,
+}
 
 impl Builder {
     /// Creates a new cluster with this server as its only member, without starting the server. Its
@@ -49,10 +59,10 @@ impl Builder {
         succession: Succession,
     ) -> Result<String, ServerError> {
         let cluster_id = new_cluster_id();
-        self.restore_as(&cluster_id, snapshot, succession, None).await.map(|()| cluster_id)
+        self.restore_as(&cluster_id, snapshot, succession, None).await.map(|_| cluster_id)
     }
 
-    /// Like [`Self::restore_cluster`], for a recovery. That needs the id first, and replaces the old cluster.
+    /// Like [`Self::restore_cluster`], with a given id. A recovery also says which cluster it has `replaced`.
     #[doc(hidden)]
     pub async fn restore_as(
         &self,
@@ -60,15 +70,23 @@ impl Builder {
         snapshot: &Path,
         succession: Succession,
         replaced: Option<Replaced>,
-    ) -> Result<(), ServerError> {
+    ) -> Result<RestoreOutcome, ServerError> {
         node_disk::check_new_on(self.fs(), &self.data)?;
-        let (registry, now) = (self.registry.clone(), self.host.clock.wall());
-        let successor = Restored::load(&self.host.medium, &self.data, registry, snapshot)?
-            .succeed(succession, None, replaced, now)?;
-        let secured = self.secured || successor.was_secured;
+        let now = self.host.clock.wall();
+        let restored = Restored::load(&self.host.medium, &self.data, self.registry.clone(), snapshot)?;
+        let stopped_schedules = schedules::stopped_by(&restored.reader(), |author| {
+            if !succession.keep_tokens {
+                author.allow.clear();
+            }
+        })
+        .map_err(|damage| DiskError::Program(Box::new(damage.into())))?;
+        let successor = restored.succeed(succession, None, replaced, now)?;
+        let was_secured = successor.was_secured;
+        let secured = self.secured || was_secured;
         let info = self.clone().secured(secured).fixed_info()?;
         let (identity, founding) = self.found(cluster_id, successor.node_id, info, secured)?;
-        Ok(successor.complete(&identity, founding).await?)
+        successor.complete(&identity, founding).await?;
+        Ok(RestoreOutcome { was_secured, stopped_schedules })
     }
 
     /// Like [`Self::restore_cluster`], from the absolute path or the URL of a backup. For a backup location,

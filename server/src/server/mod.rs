@@ -26,6 +26,7 @@ mod tests;
 pub use self::bound::Bound;
 pub use self::builder::{Builder, DISK_RESERVE, MAX_THREADS, Server};
 pub use self::error::ServerError;
+pub use self::founding::RestoreOutcome;
 pub use self::handle::Handle;
 pub use self::host::Host;
 

@@ -11,7 +11,7 @@ mod source;
 
 pub use self::census::{Size, key_class, key_tables};
 pub(super) use self::list::{list, list_named};
-pub(super) use self::other::{OWNER, Other, key_name};
+pub(super) use self::other::{OWNER, Other, key_name, row_name};
 pub(super) use self::row::{Name, Named, Row};
 
 /// The service whose permissions cover these keys.

@@ -40,7 +40,7 @@ impl Content for Other {
 }
 
 /// The name of a key's row.
-pub(super) fn row_name(key: Key<'_>) -> String {
+pub(crate) fn row_name(key: Key<'_>) -> String {
     [key.database].iter().chain(key.name).copied().map(char::from).collect()
 }
 

@@ -9,9 +9,10 @@ use quorate_cluster::clock::{Clock as _, SystemClock};
 use quorate_machine::access::AccessCommand;
 use quorate_machine::delta::{ACCESS_SERVICE, Command};
 use quorate_machine::{Registry, Settings, Succession};
-use quorate_server::restore::{Moment, Source, moment};
+use quorate_server::restore::{Moment, moment};
 use quorate_service::codec;
 use quorate_storage::fence::{ADMIN_TOKEN, AUTHORITY};
+use quorate_storage::identity::new_cluster_id;
 use quorate_storage::node_disk;
 use quorate_text::shell;
 use quorate_tls::{JoinToken, Secret};
@@ -115,9 +116,11 @@ pub(super) fn restore(flags: RestoreFlags, config: &Config, registry: &Registry)
     let manifest = &source.backup.manifest;
     let predecessor = Some(manifest.cluster_id.clone()).filter(|id| !id.is_empty());
     let succession = Succession { predecessor, keep_tokens: flags.keep_security, keep_schedule: false };
-    let restored =
-        async { server.restore_cluster(&source.snapshot, succession).await.map_err(CliError::failed) };
-    runtime.block_on(write_for_owner(&arguments.data, restored))?;
+    let restored = async {
+        let restored = server.restore_as(&new_cluster_id(), &source.snapshot, succession, None).await;
+        restored.map_err(CliError::failed)
+    };
+    let old = runtime.block_on(write_for_owner(&arguments.data, restored))?;
     Output::note(&format!("restored {source}"));
     Output::note(&created(&arguments));
     if rustix::process::geteuid().is_root() && arguments.data.metadata().is_ok_and(is_only_for_root) {
@@ -126,27 +129,23 @@ pub(super) fn restore(flags: RestoreFlags, config: &Config, registry: &Registry)
             "only root can open the files. For a server of another user: `chown -R USER: {dir}`"
         ));
     }
-    note_lost_rights(&source, registry, flags.keep_security);
+    if old.was_secured {
+        note_lost_rights(&old.stopped_schedules, flags.keep_security);
+    }
     Output::note("the new cluster writes no backups until you run `quorate backup schedule`");
     Ok(())
 }
 
-/// Says what has ended with the tokens. The restore is complete, so an error is only a note.
-fn note_lost_rights(source: &Source, registry: &Registry, keeps_tokens: bool) {
-    match source.stopping_schedules(registry, keeps_tokens) {
-        Ok(Some(names)) => {
-            stopped_schedules(&names).inspect(|note| Output::note(note));
-            if !keeps_tokens {
-                Output::note(
-                    "the old access tokens no longer work, and their idempotency keys are forgotten. \
-                     `--keep-security` keeps both",
-                );
-            }
-        }
-        Ok(None) => {}
-        Err(error) => {
-            Output::note(&format!("cannot check the schedules, see `quorate jobs schedule list`: {error}"))
-        }
+/// Says what has ended with the tokens.
+fn note_lost_rights(schedules: &[String], keeps_tokens: bool) {
+    if let Some(note) = stopped_schedules(schedules) {
+        Output::note(&note);
+    }
+    if !keeps_tokens {
+        Output::note(
+            "the old access tokens no longer work, and their idempotency keys are forgotten. \
+             `--keep-security` keeps both",
+        );
     }
 }
 

@@ -17,7 +17,7 @@ use crate::log::{LogMark, LogOptions};
 use crate::medium::Medium;
 use crate::node_disk::{self, DiskError, Founding, io_at};
 use crate::raft_types::{NodeId, StoredMembership, Vote, log_id};
-use crate::rows::OverlaidRows;
+use crate::rows::{Inventory, OverlaidRows};
 use crate::snapshot::Verified;
 use crate::state_machine::check_hash;
 use crate::store::{FlushMeta, SledStore, Store};
@@ -30,18 +30,18 @@ const TERM: u64 = 1;
 /// # Errors
 /// `InvalidData` if the snapshot is damaged; other I/O errors.
 pub fn rebuild(snapshot: &Path, dir: &Path) -> io::Result<FlushMeta> {
-    fill(&SledStore::open(dir)?, snapshot)
+    fill(&SledStore::open(dir)?, snapshot).map(|(meta, _)| meta)
 }
 
-pub(super) fn fill(store: &dyn Store, snapshot: &Path) -> io::Result<FlushMeta> {
+pub(super) fn fill(store: &dyn Store, snapshot: &Path) -> io::Result<(FlushMeta, Inventory)> {
     fill_from(store, &Verified::new(&Os, snapshot)?)
 }
 
-fn fill_from(store: &dyn Store, snapshot: &Verified<'_>) -> io::Result<FlushMeta> {
+fn fill_from(store: &dyn Store, snapshot: &Verified<'_>) -> io::Result<(FlushMeta, Inventory)> {
     let meta = snapshot.load(store, |_| Ok(()))?;
     store.sync()?;
-    check_hash(store, &meta)?;
-    Ok(meta)
+    let inventory = check_hash(store, &meta)?;
+    Ok((meta, inventory))
 }
 
 /// A directory that has the tables of an old cluster, and no identity.
@@ -69,8 +69,8 @@ impl Restored {
     pub fn load(medium: &Medium, dir: &Path, registry: Registry, snapshot: &Path) -> Result<Self, DiskError> {
         let verified = Verified::new(&*medium.fs, snapshot).map_err(io_at(snapshot))?;
         let store = node_disk::begin(medium, dir)?;
-        let meta = fill_from(&*store, &verified).map_err(io_at(snapshot))?;
-        let rows = OverlaidRows::within(medium.memory, store, meta.hash);
+        let (meta, inventory) = fill_from(&*store, &verified).map_err(io_at(snapshot))?;
+        let rows = OverlaidRows::within(medium.memory, store, meta.hash, inventory);
         let machine = Machine::new(registry, &rows, meta.revision, meta.time).map_err(cannot_run)?;
         Ok(Self { medium: medium.clone(), dir: dir.to_owned(), machine, rows })
     }

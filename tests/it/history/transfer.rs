@@ -259,3 +259,20 @@ async fn an_import_from_a_redis_with_a_hash_fails_unless_it_may_skip() {
     assert_eq!(report["created"], 1);
     assert_eq!(report["left_out"].as_object().map(serde_json::Map::len), Some(2), "{report}");
 }
+
+#[tokio::test]
+async fn a_small_export_equals_its_part_of_a_large_one() {
+    let cluster = Cluster::start(1).await;
+    let small = [
+        json!({"counter": "a/counter", "value": -1}),
+        json!({"register": "a/text", "value": "x"}),
+        json!({"redis": "a/other", "database": 15, "value": "7"}),
+    ];
+    // Together they exceed what an export copies from the live state.
+    let large = (0..9).map(|n| json!({"register": format!("b/{n}"), "value": "x".repeat(500_000)}));
+    write_lines(&cluster, "keys", small.into_iter().chain(large));
+    sh(&cluster, "quorate import keys && quorate jobs submit x").await.expect(0);
+    let part = sh(&cluster, "quorate export --prefix a/ | grep '\"a/'").await.expect(0).complains(&["jobs"]);
+    let whole = sh(&cluster, "quorate export | grep '\"a/'").await.expect(0).complains(&["jobs"]);
+    assert_eq!((part.stdout.lines().count(), &part.stdout), (3, &whole.stdout));
+}

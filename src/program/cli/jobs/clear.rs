@@ -91,6 +91,9 @@ enum Verb {
 
 /// Cancels or retries those jobs that are still in the state in which they were listed. Returns their number.
 async fn change_if_unchanged(client: &Client, verb: Verb, jobs: &[JobRow]) -> Result<u64, Error> {
+    if jobs.is_empty() {
+        return Ok(0);
+    }
     let expected = jobs.iter().map(|job| Expected::new(&job.queue, job.id, job.state));
     let commands = Vec::from_iter(expected.map(match verb {
         Verb::Cancel => queues::Command::Cancel,
@@ -179,19 +182,30 @@ pub(super) async fn purge_all(
 
 /// `quorate jobs retry --dead`
 pub(super) async fn retry_dead(client: &Client, queue: &str, output: Output) -> Result<Exit, CliError> {
-    let dead = match client.jobs().dead(queue).await {
-        Ok(dead) => dead,
-        Err(error) => return refused(error, output),
-    };
     let mut count = 0;
-    for jobs in dead.chunks(WINDOW) {
-        match change_if_unchanged(client, Verb::Retry, jobs).await {
-            Ok(retried) => count += retried,
-            Err(error) => {
-                Output::note(&format!("put {} back before this error", counted(count, "job")));
-                return refused(error, output);
-            }
+    if let Err(error) = retry_pages(client, queue, &mut count).await {
+        if count > 0 {
+            Output::note(&format!("put {} back before this error", counted(count, "job")));
         }
+        return refused(error, output);
     }
     super::done(&Printed::new(count.to_string(), json!({ "jobs": count }).to_string()), output)
+}
+
+/// Retries the dead letters page by page, and adds their number to `count`. A job that dies again meanwhile is
+/// behind the position, so it is retried only once.
+async fn retry_pages(client: &Client, queue: &str, count: &mut u64) -> Result<(), Error> {
+    let read = async |after: Option<u64>| match after {
+        Some(after) => {
+            client.jobs().list(Some(queue), Some(State::Dead), after, WINDOW as u32).await.map(Some)
+        }
+        None => Ok(None),
+    };
+    let mut page = read(Some(0)).await?;
+    while let Some(Reply { data: JobList { jobs, next, .. }, .. }) = page {
+        let (retried, following) = tokio::join!(change_if_unchanged(client, Verb::Retry, &jobs), read(next));
+        *count += retried?;
+        page = following?;
+    }
+    Ok(())
 }
