@@ -19,6 +19,9 @@ use serde_json::value::RawValue;
 
 use crate::problem::Problem;
 
+/// Maximum number of queries in one `POST /v1/batch/read`.
+pub const MAX_QUERIES: usize = 1_000;
+
 /// One command of a batch. On the wire it is `{"counter":{"add":{"amount":5}}}`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Command {

@@ -59,5 +59,7 @@ pub const KEEP_ALIVE: &str = "keep-alive=1";
 /// The content type of a [`Problem`](crate::problem::Problem).
 pub const PROBLEM_JSON: &str = "application/problem+json";
 
+/// The content type of a value that is not UTF-8, for a request that accepts it.
+pub const BINARY: &str = "application/octet-stream";
 /// The content type of an export.
 pub const JSON_LINES: &str = "application/jsonl";

@@ -29,6 +29,10 @@ pub const SERVICE: &str = "/v1/{service}/{name}";
 pub const BATCH: &str = "/v1/batch";
 /// The keys that have changed since a revision.
 pub const KV_CHANGES: &str = "/v1/kv/changes";
+/// Reads many keys from one state.
+pub const KV_GET_MANY: &str = "/v1/kv/get_many";
+/// Runs several independent queries.
+pub const BATCH_READ: &str = "/v1/batch/read";
 /// Writes the keys of an import.
 pub const IMPORT: &str = "/v1/import";
 /// Streams the events of services.

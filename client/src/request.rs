@@ -108,6 +108,8 @@ pub(crate) struct Request<'a> {
     pub(crate) effort: Duration,
     /// Gets a successful response with JSON Lines unread, because it can have any length.
     pub(crate) lines: Option<&'a OnceLock<reqwest::Response>>,
+    /// Accepts a response with the bytes of a value instead of JSON, and gets those.
+    pub(crate) binary: Option<&'a OnceLock<Bytes>>,
 }
 
 impl<'a> Request<'a> {
@@ -131,6 +133,7 @@ impl<'a> Request<'a> {
             patience: None,
             effort: Duration::ZERO,
             lines: None,
+            binary: None,
         }
     }
 
@@ -164,6 +167,9 @@ impl<'a> Request<'a> {
         }
         if let Some(key) = self.idempotency_key {
             builder = builder.header(headers::IDEMPOTENCY_KEY, key);
+        }
+        if self.binary.is_some() {
+            builder = builder.header("accept", "application/json, application/octet-stream");
         }
         if let Some(body) = &self.body {
             builder = builder.header("content-type", "application/json").body(body.clone());

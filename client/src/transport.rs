@@ -446,6 +446,13 @@ impl Transport {
                 *unread = Some(Box::new(response));
                 Attempt::Reply(Bytes::new())
             }
+            Ok(response) if request.binary.is_some() && has_type(&response, headers::BINARY) => {
+                let attempt = read_answer(response).await;
+                if let (Attempt::Reply(body), Some(binary)) = (&attempt, request.binary) {
+                    binary.get_or_init(|| body.clone());
+                }
+                attempt
+            }
             Ok(response) => match request.lines {
                 Some(lines) if response.status().is_success() && has_type(&response, headers::JSON_LINES) => {
                     lines.get_or_init(|| response);

@@ -129,7 +129,7 @@ impl Hooked {
     ) -> Result<Option<Call>, Refusal> {
         let call = match &*command.service {
             Store::NAME => keyspace::command(&command.body).and_then(|json| Call::of_json(command, json)),
-            Kv::NAME => keys::of_kv(&command.body).and_then(|json| Call::of_json(command, json)),
+            Kv::NAME => keys::of_kv(&command.body)?.and_then(|json| Call::of_json(command, json)),
             Keys::NAME => Call::decode(registry, command).map(|mut call| {
                 keys::name_both_kinds(&mut call.fields);
                 call

@@ -11,6 +11,7 @@ mod inputs;
 mod kv;
 mod limits;
 mod local;
+mod many_keys;
 mod memory;
 mod metrics;
 mod needs;
@@ -322,6 +323,7 @@ async fn every_route_needs_its_permission() {
         let body = match &*path {
             "/v1/counter/add" => json!({ "name": "hits", "amount": 1 }),
             "/v1/batch" => json!([{ "counter": { "add": { "name": "hits", "amount": 1 } } }]),
+            "/v1/kv/get_many" => json!({ "keys": ["hits"] }),
             _ => json!({}),
         };
         for (caller, holder) in &callers {
@@ -336,7 +338,9 @@ async fn every_route_needs_its_permission() {
                 (_, Holder::Nobody) => Some(401),
                 (Needs::Write, Holder::Reader) => Some(403),
                 (Needs::Token | Needs::Write, _) | (Needs::Cluster(Level::Read), Holder::Reader) => None,
-                (Needs::Checked, Holder::Reader) if method == "GET" => None,
+                (Needs::Checked, Holder::Reader) if method == "GET" || path == "/v1/kv/get_many" => None,
+                // Each of its queries is refused by itself.
+                (Needs::Checked, _) if path == "/v1/batch/read" => None,
                 (Needs::Checked | Needs::Cluster(_), _) => Some(403),
             };
             let refused = Some(status).filter(|status| matches!(status, 401 | 403));

@@ -1,7 +1,11 @@
-//! Deletes the keys with a prefix, page by page.
+//! Deletes the keys with a prefix, step by step.
+//!
+//! Normally the servers find the keys of a step. They refuse that if they have hooks, which must see each name, if
+//! the token may write only some of the prefix, or until an upgrade is finalized. The client then lists the keys.
 
 use quorate_service::Service as _;
-use quorate_services::kv::{self, Page};
+use quorate_services::kv::{self, DeletePrefix, Page};
+use serde::Deserialize;
 use serde_json::json;
 
 use super::Kv;
@@ -34,8 +38,12 @@ impl Kv {
             let text = "an empty prefix would delete all keys; give at least one character";
             return Err(bad_request(text.to_owned()));
         }
-        let query = ListQuery { prefix: prefix.to_owned(), after: None, limit: Some(BATCH_KEYS) };
-        Ok(PrefixDeletion { kv: self.clone(), query, deleted: 0 })
+        Ok(PrefixDeletion {
+            kv: self.clone(),
+            step: DeletePrefix::new(prefix),
+            lists_keys: false,
+            deleted: 0,
+        })
     }
 
     /// Deletes keys in one batch, and adds those that existed to `deleted`. This method is not stable.
@@ -59,9 +67,18 @@ impl Kv {
 #[derive(Debug)]
 pub struct PrefixDeletion {
     kv: Kv,
-    query: ListQuery,
+    step: DeletePrefix,
+    /// Whether the servers have refused to find the keys.
+    lists_keys: bool,
     /// The number of keys that it has deleted so far.
     pub deleted: u64,
+}
+
+/// The reply to `delete_prefix`.
+#[derive(Deserialize)]
+struct Deleted {
+    deleted: u64,
+    next: Option<String>,
 }
 
 impl PrefixDeletion {
@@ -70,13 +87,33 @@ impl PrefixDeletion {
     /// # Errors
     /// As [`Kv::delete_each`].
     pub async fn step(&mut self) -> Result<bool> {
-        let page =
-            self.kv.client.list::<Page>(kv::Kv::NAME, &self.query, ReadLevel::Linearizable).await?.data;
+        self.step.after = if self.lists_keys {
+            self.delete_listed().await?
+        } else {
+            match self.kv.client.command::<Deleted>(kv::Kv::NAME, "delete_prefix", &self.step).await {
+                Ok(reply) => {
+                    self.deleted += reply.data.deleted;
+                    reply.data.next
+                }
+                Err(Error::Refused(_)) => {
+                    self.lists_keys = true;
+                    self.delete_listed().await?
+                }
+                Err(error) => return Err(error),
+            }
+        };
+        Ok(self.step.after.is_some())
+    }
+
+    /// Lists a page, and deletes its keys by name. Returns the page's `next`.
+    async fn delete_listed(&mut self) -> Result<Option<String>> {
+        let DeletePrefix { prefix, after, .. } = self.step.clone();
+        let query = ListQuery { prefix, after, limit: Some(BATCH_KEYS) };
+        let page = self.kv.client.list::<Page>(kv::Kv::NAME, &query, ReadLevel::Linearizable).await?.data;
         let keys = Vec::from_iter(page.keys.into_iter().map(|row| row.key));
         if !keys.is_empty() {
             self.kv.delete_each(&keys, &mut self.deleted).await?;
         }
-        self.query.after = page.next;
-        Ok(self.query.after.is_some())
+        Ok(page.next)
     }
 }

@@ -1,6 +1,6 @@
 //! Reads the keys with a prefix as one state.
 
-use std::collections::BTreeMap;
+use std::collections::VecDeque;
 
 use quorate_services::kv::Row;
 
@@ -12,12 +12,13 @@ use crate::Result;
 pub struct KvList {
     /// `None` once `rows` are one state.
     parts: Option<KvParts>,
-    rows: BTreeMap<String, Row>,
+    /// Sorted by name. Until the last part, it also has the keys that were deleted meanwhile.
+    rows: VecDeque<Row>,
 }
 
 impl KvList {
     pub(super) fn new(parts: KvParts) -> Self {
-        Self { parts: Some(parts), rows: BTreeMap::new() }
+        Self { parts: Some(parts), rows: VecDeque::new() }
     }
 
     /// Returns the next key, or `None` after the last one. The first call reads all keys.
@@ -30,16 +31,30 @@ impl KvList {
             if part.all {
                 self.rows.clear();
             }
-            for row in part.keys {
-                match row.value {
-                    Some(_) => self.rows.insert(row.key.clone(), row),
-                    None => self.rows.remove(&row.key),
-                };
+            let follows = self.rows.back().zip(part.keys.first()).is_none_or(|(old, new)| old.key < new.key);
+            self.rows.extend(part.keys);
+            if !follows {
+                self.keep_last_rows();
             }
             if part.next.is_none() {
                 self.parts = None;
+                self.rows.retain(|row| row.value.is_some());
             }
         }
-        Ok(self.rows.pop_first().map(|(_, row)| row))
+        Ok(self.rows.pop_front())
+    }
+
+    /// Sorts the rows by name, after a part has corrected keys of earlier ones.
+    fn keep_last_rows(&mut self) {
+        let mut rows = Vec::from(std::mem::take(&mut self.rows));
+        rows.sort_by(|one, other| one.key.cmp(&other.key));
+        rows.dedup_by(|later, earlier| {
+            let is_correction = later.key == earlier.key;
+            if is_correction {
+                std::mem::swap(later, earlier);
+            }
+            is_correction
+        });
+        self.rows = rows.into();
     }
 }

@@ -7,12 +7,13 @@ mod mirror;
 mod parts;
 mod wait;
 
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use quorate_api::problem::code;
 use quorate_service::Service as _;
 use quorate_services::keys::{Keys, Value};
-use quorate_services::kv::{self, Delete, Found, Row, Set};
+use quorate_services::kv::{self, Delete, Found, GetMany, Row, Set};
 use serde::Deserialize;
 
 pub use self::delete_prefix::PrefixDeletion;
@@ -21,7 +22,8 @@ pub use self::list::KvList;
 pub use self::mirror::{KeyValues, KvMirror};
 pub use self::parts::KvParts;
 pub use self::wait::KvWaited;
-use crate::{Client, KvWritten, ReadLevel, Reply, Result};
+use crate::request::{self, Path, Repeat, Request};
+use crate::{Client, Error, KvWritten, ReadLevel, Reply, Result, decode};
 
 /// The refusal of a write whose condition does not hold.
 const COMPARE_FAILED: &str = "compare_failed";
@@ -78,7 +80,7 @@ impl KvEntry {
 }
 
 impl Kv {
-    /// Sets the level of [`Self::get`], [`Self::read`] and [`Self::list`].
+    /// Sets the level of [`Self::get`], [`Self::get_many`], [`Self::read`] and [`Self::list`].
     #[must_use]
     pub fn read_level(self, level: ReadLevel) -> Self {
         Self { level, ..self }
@@ -89,7 +91,37 @@ impl Kv {
     /// # Errors
     /// As [`Client::query`].
     pub async fn get(&self, key: &str) -> Result<Option<Vec<u8>>> {
-        Ok(self.read(key).await?.bytes().map(<[u8]>::to_vec))
+        let binary = OnceLock::new();
+        let mut request = Request::get(Path::service(kv::Kv::NAME, "get"), vec![("key", key.to_owned())]);
+        self.level.add_to(&mut request.query);
+        request.binary = Some(&binary);
+        let row = match (self.client.call(&request, self.client.deadline()).await, binary.get()) {
+            (Ok(_), Some(bytes)) => return Ok(Some(bytes.to_vec())),
+            (Ok(answer), None) => decode(answer, false)?.data,
+            (Err(error), _) => self.read_counter(key, error).await?,
+        };
+        Ok(row.bytes().map(<[u8]>::to_vec))
+    }
+
+    /// Returns the values of up to 10,000 keys, in their order, from one state. They may have 8 MiB in all.
+    ///
+    /// ```no_run
+    /// # async fn example(kv: quorate_client::Kv) -> quorate_client::Result<()> {
+    /// let values = kv.get_many(&["config/color", "config/limit"]).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// As [`Client::query`]. Beyond the limits, the refusal is `too_large`.
+    pub async fn get_many(&self, keys: &[impl AsRef<str>]) -> Result<Vec<Option<Vec<u8>>>> {
+        let query = GetMany::new(keys.iter().map(|key| key.as_ref().to_owned()).collect());
+        let path = Path::service(kv::Kv::NAME, "get_many");
+        let mut request = Request::post(path, request::body(&query), Repeat::Read);
+        self.level.add_to(&mut request.query);
+        let reply: Reply<kv::KeyValues> =
+            decode(self.client.call(&request, self.client.deadline()).await?, false)?;
+        Ok(reply.data.values.iter().map(|value| value.as_ref()?.as_bytes().map(<[u8]>::to_vec)).collect())
     }
 
     /// Like [`Self::get`], and also says how the key is stored.
@@ -98,21 +130,26 @@ impl Kv {
     /// As [`Client::query`].
     pub async fn read(&self, key: &str) -> Result<Row> {
         match self.client.query(kv::Kv::NAME, "get", &[("key", key)], self.level).await {
-            Err(error) if error.code() == Some(code::FORBIDDEN) => self.read_counter(key).await.ok_or(error),
-            reply => Ok(reply?.data),
+            Ok(reply) => Ok(reply.data),
+            Err(error) => self.read_counter(key, error).await,
         }
     }
 
-    /// For a token that may read only counters.
-    async fn read_counter(&self, key: &str) -> Option<Row> {
+    /// For a token that may read only counters. Otherwise it returns `error`, that of the query `get`.
+    async fn read_counter(&self, key: &str, error: Error) -> Result<Row> {
         #[derive(Deserialize)]
         struct Counter {
             exists: bool,
             value: i64,
         }
+        if error.code() != Some(code::FORBIDDEN) {
+            return Err(error);
+        }
         let reply = self.client.query::<Counter>(Keys::NAME, "get", &[("counter", key)], self.level).await;
-        let Counter { exists, value } = reply.ok()?.data;
-        exists.then(|| Row::new(key.to_owned(), Some(value), None))
+        match reply.map(|reply| reply.data) {
+            Ok(Counter { exists: true, value }) => Ok(Row::new(key.to_owned(), Some(value), None)),
+            _ => Err(error),
+        }
     }
 
     /// Returns a key with its revision and its TTL, or `None` if it does not exist.

@@ -16,7 +16,15 @@ pub struct TooManyValues;
 /// # Errors
 /// If there are too many.
 pub fn check(json: &[u8]) -> Result<(), TooManyValues> {
-    if json.len() > MAX_VALUES && count(json) > MAX_VALUES { Err(TooManyValues) } else { Ok(()) }
+    let is_too_many = json.len() > MAX_VALUES && upper_bound(json) > MAX_VALUES && count(json) > MAX_VALUES;
+    if is_too_many { Err(TooManyValues) } else { Ok(()) }
+}
+
+/// Like [`count`], but also counts the signs in strings. The compiler vectorises this, so it is many times as fast.
+fn upper_bound(json: &[u8]) -> usize {
+    let in_chunk =
+        |chunk: &[u8]| chunk.iter().map(|byte| u8::from(matches!(byte, b',' | b'[' | b'{'))).sum::<u8>();
+    json.chunks(128).map(|chunk| usize::from(in_chunk(chunk))).sum()
 }
 
 /// Counts the signs after which an item or a field can begin.
@@ -47,5 +55,6 @@ mod tests {
         let list = |items: usize| format!("[{}0]", "0,".repeat(items - 1));
         assert_eq!(check(list(MAX_VALUES).as_bytes()), Ok(()));
         assert_eq!(check(list(MAX_VALUES + 1).as_bytes()), Err(TooManyValues));
+        assert_eq!(check(format!("{:?}", list(2 * MAX_VALUES)).as_bytes()), Ok(()));
     }
 }

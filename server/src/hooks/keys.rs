@@ -1,15 +1,21 @@
 //! Shows hooks each key of either kind as both a `counter` and a `register`, so that a hook which guards one kind
 //! misses no write to it.
 
-use quorate_service::codec;
+use quorate_service::{Refusal, codec};
 use quorate_services::redis::whole_number;
 use quorate_services::{keys, kv};
 use serde_json::Value;
 
 /// Returns a command of the service `kv` as JSON: a transaction of the service `keys` with the same writes.
-pub(super) fn of_kv(body: &[u8]) -> Option<Value> {
-    let command: kv::Command = codec::decode(body).ok()?;
-    serde_json::to_value(keys::Command::Transaction(command.transaction())).ok()
+///
+/// # Errors
+/// If the command does not name its keys, because it would then slip past a hook that guards one.
+pub(super) fn of_kv(body: &[u8]) -> Result<Option<Value>, Refusal> {
+    let Ok(command) = codec::decode::<kv::Command>(body) else { return Ok(None) };
+    let text =
+        "this server's hooks must see the name of each key: nothing was done. List the keys, and delete each";
+    let transaction = command.transaction().ok_or_else(|| Refusal::new("needs_names", text))?;
+    Ok(serde_json::to_value(keys::Command::Transaction(transaction)).ok())
 }
 
 /// Repeats each field `key` in the fields of a command as `counter` and as `register`.

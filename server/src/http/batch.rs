@@ -189,7 +189,7 @@ fn text_of(body: &[u8]) -> Result<&str, ErrorResponse> {
 
 fn encode(node: &Node, numbers: &Numbers, text: &str) -> Result<Encoded, ErrorResponse> {
     // One pass is enough if all commands are valid and for the same service.
-    for service in node.state().registry().iter() {
+    if let Some(service) = items::first_key(text).and_then(|name| node.state().registry().get(name)) {
         let name = service.name();
         // After a panic, the second pass finds the item.
         if let Ok(Some(commands)) = decoding(name, || service.batch_from_json(text, MAX_DELTAS_PER_ENTRY)) {

@@ -12,9 +12,12 @@ use axum::extract::Request;
 use axum::http::Method;
 use axum::response::{IntoResponse as _, Response};
 use quorate_ports::{Caller, input, unify};
+use quorate_service::Service as _;
+use quorate_services::kv::Kv;
 use tower::ServiceExt as _;
 
 use super::options::{self, StringInts};
+use super::query::many_keys;
 use super::{Answer, App, gateway, local, query};
 
 /// Answers one request, with integers as strings if its URL says `ints=string`. The request is
@@ -31,6 +34,9 @@ pub(super) async fn answer(app: &App, router: &Router, caller: &Caller, request:
     let named = gateway::named(app, request.uri()).map(|(service, name)| (service, name.to_owned()));
     let answer = match (checked, named) {
         (Err(problem), _) => Err(problem),
+        (_, Some((service, name))) if name == many_keys::NAME && service.name() == Kv::NAME => {
+            Box::pin(many_keys::ask(app, caller, request)).await
+        }
         (_, Some((service, name))) if request.method() == Method::POST => {
             gateway::run(app, caller, service, &name, request).await
         }

@@ -70,6 +70,12 @@ pub(super) fn parse(text: &str) -> Result<Vec<Item<'_>>, ErrorResponse> {
     })
 }
 
+/// Returns the first key of a batch's first item, which is usually its service. Reads nothing else, and undoes no
+/// escapes.
+pub(super) fn first_key(text: &str) -> Option<&str> {
+    text.split('"').nth(1)
+}
+
 /// Returns the first item of a batch, if others follow it. Reads nothing of them.
 pub(super) fn first_of_several(body: &[u8]) -> Option<Item<'_>> {
     let items = body.trim_ascii_start().strip_prefix(b"[")?;

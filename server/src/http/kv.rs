@@ -19,11 +19,10 @@ pub(super) fn command(node: &Node, service: &'static str, body: Bytes) -> (&'sta
     {
         return (service, body);
     }
-    match codec::decode::<kv::Command>(&body) {
-        Ok(command) if command.fits_transaction() => {
-            (Keys::NAME, codec::encode(&keys::Command::Transaction(command.transaction())).into())
-        }
-        _ => (service, body),
+    let command = codec::decode::<kv::Command>(&body).ok();
+    match command.filter(kv::Command::fits_transaction).and_then(kv::Command::transaction) {
+        Some(transaction) => (Keys::NAME, codec::encode(&keys::Command::Transaction(transaction)).into()),
+        None => (service, body),
     }
 }
 

@@ -1,12 +1,15 @@
 //! Handles queries at the three read levels.
 
+pub(super) mod batch;
+mod binary;
 mod long_poll;
+pub(super) mod many_keys;
 
 use std::pin::pin;
 use std::time::Duration;
 
 use axum::extract::{Extension, Path, Request, State};
-use axum::http::Version;
+use axum::http::{Uri, Version};
 use quorate_api::problem::code;
 use quorate_cluster::node::{Node, ReadLevel, ReadPoint};
 use quorate_cluster::stages;
@@ -57,30 +60,49 @@ pub(super) async fn ask(
 ) -> Answer {
     let (level, fields) = split_params(request.uri().query().unwrap_or_default())?;
     let is_http2 = request.version() == Version::HTTP_2;
+    let accepts_binary = name == "get" && service == Kv::NAME && binary::is_accepted(request.headers());
     release_head(request);
     if name == changes::NAME && service == Kv::NAME {
         let answer = Box::pin(changes::answer(app, caller, level, &fields, is_http2)).await?;
         return Ok(json_for(request, app.responses.admit(answer)?));
     }
     let query = Query { app, caller, service, name, fields: &fields, level };
-    let (first, stages) = stages::timed(pin!(async {
+    let first = pin!(async {
         let point = app.pipeline.read_point(caller, level).await?;
-        Ok::<_, RequestError>((point, query.answer(point).await?))
-    }))
-    .await;
+        if accepts_binary && let Some(bytes) = binary::read(app, caller, &fields, point) {
+            return Ok(First::Binary(bytes));
+        }
+        let (answer, wait) = query.answer(point).await?;
+        Ok::<_, RequestError>(wait.map_or(First::Final(answer), |wait| First::Waits(point, wait)))
+    });
     // The wait of a long poll is not measured.
-    let requests = &app.pipeline.metrics().requests;
-    requests.finished(requests.series("http", service), name, &stages);
-    let answer = match first? {
-        (_, (answer, None)) => answer,
+    let answer = match timed(app, service, name, first).await? {
+        First::Binary(bytes) => return Ok(binary::response(app.responses.admit(bytes)?)),
+        First::Final(answer) => answer,
         // Boxed, so that it does not make the future of other queries larger.
-        (point, (_, Some(wait))) => Box::pin(long_poll::hold(&query, point, wait, is_http2)).await,
+        First::Waits(point, wait) => Box::pin(long_poll::hold(&query, point, wait, is_http2)).await,
     };
     Ok(json_for(request, app.responses.admit(answer?)?))
 }
 
+/// Runs `read`, and counts it in the metrics as the query `name` of `service`.
+async fn timed<R>(app: &App, service: &str, name: &str, read: impl Future<Output = R>) -> R {
+    let (result, stages) = stages::timed(pin!(read)).await;
+    let requests = &app.pipeline.metrics().requests;
+    requests.finished(requests.series("http", service), name, &stages);
+    result
+}
+
 /// The answer to a query.
 type Json = Result<Vec<u8>, ErrorResponse>;
+
+/// The result of the first read for a query.
+enum First {
+    Binary(Vec<u8>),
+    Final(Json),
+    /// A long poll wants to wait on this topic, for this long.
+    Waits(ReadPoint, (String, Millis)),
+}
 
 /// A query, which may have to run several times.
 struct Query<'a> {
@@ -167,6 +189,17 @@ fn with_command_hint(node: &Node, service: &str, name: &str, text: String) -> St
         }
         Some(Err(BadRequest::UnknownName(_))) | None => text,
     }
+}
+
+/// The read level of a request whose fields are in its body.
+fn level_of(uri: &Uri) -> Result<ReadLevel, ErrorResponse> {
+    let (level, fields) = split_params(uri.query().unwrap_or_default())?;
+    if !fields.is_empty() {
+        return Err(ErrorResponse::bad_request(
+            "this URL takes only read and max_age_ms; send the rest in the body",
+        ));
+    }
+    Ok(level)
 }
 
 /// Splits the parameters into the read level, and the rest, which are the query's own fields.

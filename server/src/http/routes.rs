@@ -30,6 +30,7 @@ use quorate_api::tokens::{Audit, JoinTokens, Rotation, TokenChange, TokenUpdate,
 use quorate_api::version::{ClusterVersion, Finalize};
 use quorate_api::whoami::Whoami;
 use quorate_machine::access::Level;
+use quorate_services::kv::{GetMany, KeyValues};
 use schemars::{JsonSchema as _, SchemaGenerator};
 
 use self::Needs::{Checked, Token};
@@ -97,6 +98,20 @@ fn service_routes() -> Vec<Route> {
             .guide("reference/http.md#changes-of-keys")
             .params(watch::changes::Params::json_schema)
             .returns::<Object>(),
+        route(POST, paths::KV_GET_MANY, Checked, Refuses::Nothing, query::many_keys::post)
+            .about("getManyKeys", "Returns the values of up to 10,000 keys, from one state. It changes nothing.")
+            .guide("reference/http.md#many-reads")
+            .body::<GetMany>()
+            .returns::<KeyValues>(),
+        route(POST, paths::BATCH_READ, Checked, Refuses::Nothing, query::batch::post)
+            .about(
+                "runQueries",
+                "Runs up to 1,000 independent queries. The body is a list such as `[\"kv/get?key=a\"]`. It changes \
+                 nothing.",
+            )
+            .guide("reference/http.md#many-reads")
+            .body::<Vec<String>>()
+            .returns::<Vec<Object>>(),
         route(GET, paths::LOG, Token, Refuses::Nothing, cluster::log)
             .about(
                 "readLog",

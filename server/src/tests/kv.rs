@@ -121,6 +121,28 @@ async fn a_key_needs_the_permissions_of_both_kinds() {
 }
 
 #[tokio::test]
+async fn only_a_value_that_is_not_utf_8_is_sent_as_bytes_and_only_on_request() {
+    let secured = start().await;
+    secured.create("other", &["counter:x*=read", "register:x*=read"], None).await;
+    for (key, value) in [("bytes", json!({ "base64": "/wA=" })), ("text", json!("<b>")), ("number", json!(7))]
+    {
+        secured.post("admin", "/v1/kv/set", json!({ "key": key, "value": value })).await;
+    }
+    let get = async |caller, key: &str| {
+        let request = secured.request(caller, "GET", &format!("/v1/kv/get?key={key}"));
+        request.header("Accept", "application/json, application/octet-stream").send().await.unwrap()
+    };
+    let binary = get("admin", "bytes").await;
+    assert_eq!(binary.headers()["x-content-type-options"], "nosniff");
+    assert_eq!(binary.bytes().await.unwrap(), [255, 0][..]);
+    for key in ["text", "number", "absent"] {
+        assert_eq!(get("admin", key).await.headers()["content-type"], "application/json");
+    }
+    assert_eq!(get("other", "bytes").await.status(), 403);
+    assert_eq!(secured.get("admin", "/v1/kv/get?key=bytes").await.1["value"]["base64"], "/wA=");
+}
+
+#[tokio::test]
 async fn a_failed_condition_is_the_same_refusal_at_each_door() {
     let secured = start().await;
     let fields = json!({ "key": "k", "value": "x", "if_value": 7 });

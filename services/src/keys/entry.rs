@@ -70,7 +70,7 @@ impl<'a> Entry<'a> {
     }
 
     /// How many bytes were read.
-    pub(super) fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         self.counter.as_ref().map_or(0, Slot::size) + self.register.as_ref().map_or(0, Slot::size)
     }
 

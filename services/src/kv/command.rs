@@ -22,6 +22,30 @@ pub enum Command {
     Delete(#[serde(deserialize_with = "checked_delete")] Delete),
     /// Returns a value of up to 32 KiB, within an atomic batch. Elsewhere, use the query.
     Get(Name),
+    /// Removes up to 2,000 keys with a prefix. Repeat it with the reply's `next` until that is null. A server with
+    /// hooks refuses it with `needs_names`.
+    DeletePrefix(DeletePrefix),
+}
+
+/// The fields of `delete_prefix`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct DeletePrefix {
+    /// How the names begin: 1 to 256 bytes, without control characters.
+    #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = crate::names::MAX_NAME_BYTES)))]
+    pub prefix: String,
+    /// Only the keys after this name.
+    #[serde(default)]
+    pub after: Option<String>,
+}
+
+impl DeletePrefix {
+    /// The first step for this prefix.
+    pub fn new(prefix: impl Into<String>) -> Self {
+        Self { prefix: prefix.into(), after: None }
+    }
 }
 
 /// Selects a key.
@@ -239,5 +263,13 @@ pub enum Reply {
         /// The revision of the key's last write; 0 if it does not exist. Missing before cluster version 7.
         #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "appended::or_default")]
         mod_revision: Option<u64>,
+    },
+    /// The reply to `delete_prefix`.
+    #[non_exhaustive]
+    Deleted {
+        /// The number of keys that this step has removed.
+        deleted: u64,
+        /// Pass it as `after` to remove more keys. Null after the last step.
+        next: Option<String>,
     },
 }

@@ -15,6 +15,8 @@
 
 mod command;
 mod expired;
+mod many;
+mod prefix;
 mod read;
 mod transaction;
 mod write;
@@ -22,8 +24,9 @@ mod write;
 use quorate_service::{Context, Need, QueryContext, Refusal, Service, Tables, View};
 use serde::{Deserialize, Serialize};
 
-pub use self::command::{Command, Delete, Name, Reply, Set};
+pub use self::command::{Command, Delete, DeletePrefix, Name, Reply, Set};
 pub use self::expired::expired;
+pub use self::many::{GetMany, KeyValues, MAX_KEYS};
 pub use self::read::{Changed, Changes, Found, Page, Row, get, list};
 pub use self::transaction::explain;
 use crate::keys::{Key, Keys, Operation, run};
@@ -75,6 +78,7 @@ impl Service for Kv {
         match command {
             Command::Set(set) => write::set(tables, context, set),
             Command::Delete(delete) => write::delete(tables, context, delete),
+            Command::DeletePrefix(step) => prefix::delete(tables, context, step),
             Command::Get(Name { key }) => {
                 let read = run::single(tables, context, &Operation::get(Key::any(key)))?;
                 Ok(Reply::Read { value: read.value, mod_revision: read.mod_revision })
@@ -94,16 +98,17 @@ impl Service for Kv {
         crate::schemas::of::<Self, Answer>("Counters and registers as one kind of key.")
             .reply_to(&["get"], "Read")
             .reply_to(&["set", "delete"], "Written")
+            .reply_to(&["delete_prefix"], "Deleted")
             .answer_to(&["get"], "Found")
             .answer_to(&["list"], "Page")
     }
 
     fn refusal_text(&self, key: &str) -> Option<&'static str> {
-        write::refusal_text(key).or_else(|| Keys.refusal_text(key))
+        write::refusal_text(key).or_else(|| prefix::refusal_text(key)).or_else(|| Keys.refusal_text(key))
     }
 
     fn frees_space(&self, command: &Command) -> bool {
-        matches!(command, Command::Delete(_) | Command::Get(_))
+        matches!(command, Command::Delete(_) | Command::DeletePrefix(_) | Command::Get(_))
     }
 
     fn command_needs(&self, command: &Command, need: &mut dyn FnMut(Need<'_>)) {
@@ -111,6 +116,7 @@ impl Service for Kv {
             Command::Set(Set { key, .. }) | Command::Delete(Delete { key, .. }) => {
                 Key::any(key).to_write(need)
             }
+            Command::DeletePrefix(DeletePrefix { prefix, .. }) => Key::any(prefix).to_write(need),
             Command::Get(Name { key }) => Key::any(key).to_read(need),
         }
     }

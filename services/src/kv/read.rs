@@ -5,12 +5,10 @@
     reason = "the decoder for `serde(flatten)` names floats; no field has one"
 )]
 
-use std::collections::BTreeMap;
-
 use quorate_service::{Millis, Refusal, View};
 use serde::{Deserialize, Serialize};
 
-use crate::expiry::{self, End};
+use crate::expiry::{self, End, Extras};
 use crate::keys::{Entry, Key, Value};
 use crate::register::Data;
 use crate::{Listing, revisions};
@@ -149,18 +147,24 @@ pub fn list(view: &View<'_>, listing: &Listing) -> Result<Page, Refusal> {
     let registers = expiry::page::<Data>(view, listing)?;
     // Beyond the end of either page, a key may be missing.
     let mut next = counters.next.into_iter().chain(registers.next).min();
-    let mut both = BTreeMap::new();
-    for (key, (data, extras)) in registers.rows {
-        both.insert(key, (None, Some(data.bytes().to_vec()), extras));
-    }
-    for (key, (number, extras)) in counters.rows {
-        let hidden = both.remove(&key).and_then(|(_, bytes, _)| bytes);
-        both.insert(key, (Some(number), hidden, extras));
-    }
-    let covered = both.into_iter().take_while(|(key, _)| next.as_ref().is_none_or(|last| key <= last));
-    let mut keys = Vec::from_iter(covered.map(|(key, (number, bytes, extras))| {
+    let row = |key, number, bytes, extras: Extras| {
         Row::new(key, number, bytes).with_details(view, extras.revision(view), extras.end())
-    }));
+    };
+    let mut keys = Vec::with_capacity(counters.rows.len() + registers.rows.len());
+    for (key, (number, extras)) in counters.rows {
+        keys.push(row(key, Some(number), None, extras));
+    }
+    for (key, (data, extras)) in registers.rows {
+        keys.push(row(key, None, Some(data.bytes().to_vec()), extras));
+    }
+    // This merges two sorted runs. It is stable, so a counter comes before the register that it hides.
+    keys.sort_by(|one, other| one.key.cmp(&other.key));
+    keys.dedup_by(|register, counter| {
+        let is_hidden = register.key == counter.key;
+        counter.shared |= is_hidden;
+        is_hidden
+    });
+    keys.truncate(keys.partition_point(|row| next.as_ref().is_none_or(|last| row.key <= *last)));
     if keys.len() > listing.limit as usize {
         keys.truncate(listing.limit as usize);
         next = keys.last().map(|last| last.key.clone());

@@ -15,13 +15,15 @@ impl Command {
             Self::Set(set) => set.if_revision.is_none() && !set.keep_ttl,
             Self::Delete(delete) => delete.if_value.is_none() && delete.if_revision.is_none(),
             Self::Get(_) => true,
+            Self::DeletePrefix(_) => false,
         }
     }
 
-    /// A transaction with the writes of the command, which names each kind by itself.
+    /// A transaction with the writes of the command, which names each kind by itself. `None` if the command does
+    /// not name its keys.
     #[doc(hidden)]
-    pub fn transaction(self) -> Transaction {
-        match self {
+    pub fn transaction(self) -> Option<Transaction> {
+        Some(match self {
             Self::Set(set) => {
                 let expiry = set.wanted_expiry();
                 by_kind::set(&set.key, set.value, expiry, set.if_absent, set.if_value)
@@ -36,7 +38,8 @@ impl Command {
                 .when(Condition::exists(Key::counter(&key)))
                 .then(Operation::get(Key::counter(&key)))
                 .otherwise(Operation::get(Key::register(&key))),
-        }
+            Self::DeletePrefix(_) => return None,
+        })
     }
 }
 

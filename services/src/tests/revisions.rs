@@ -104,7 +104,7 @@ fn a_set_that_was_sent_before_finalize_runs_after_it() {
     let mut cluster = Cluster::at_version_6();
     cluster.finalize();
     let mut send = |set: Set| {
-        let body = codec::encode(&keys::Command::Transaction(kv::Command::Set(set).transaction()));
+        let body = codec::encode(&keys::Command::Transaction(kv::Command::Set(set).transaction().unwrap()));
         cluster.apply(Command::sessionless(Keys::NAME, body)).map(drop)
     };
     assert_eq!(send(Set::new("k", "off").if_absent()), Ok(()));

@@ -220,3 +220,9 @@ fn a_missing_name_is_stored_as_default() {
         assert_eq!(service.command_to_json(&body).unwrap()[command]["name"], "default");
     }
 }
+
+#[test]
+fn the_kv_command_delete_prefix() {
+    let fields = json!({"prefix": "a/", "after": "a/b"});
+    check("quorate-kv", "delete_prefix", fields, &[vec![3], text("a/"), vec![1], text("a/b")]);
+}

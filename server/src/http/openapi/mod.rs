@@ -90,7 +90,7 @@ fn route_operation(route: &Route, schemas: &mut Schemas) -> Value {
     let About { tag, id, text, guide, params, body, reply } = route.about;
     let shared: &[&str] = match (route.method_name(), route.path) {
         ("POST", paths::SERVICE) => parameters::OF_COMMAND,
-        ("GET", paths::SERVICE) => parameters::OF_QUERY,
+        ("GET", paths::SERVICE) | (_, paths::KV_GET_MANY | paths::BATCH_READ) => parameters::OF_QUERY,
         (_, paths::BATCH) => parameters::OF_BATCH,
         (_, paths::WATCH) => parameters::OF_WATCH,
         _ => &[],
@@ -121,6 +121,7 @@ fn route_operation(route: &Route, schemas: &mut Schemas) -> Value {
         Needs::Token => "token",
         Needs::Write => "SERVICE=write",
         Needs::Checked if route.method_name() == "GET" => "SERVICE=read",
+        Needs::Checked if [paths::KV_GET_MANY, paths::BATCH_READ].contains(&route.path) => "SERVICE=read",
         Needs::Checked => "SERVICE=write",
         Needs::Cluster(Level::Read) => "cluster=read",
         Needs::Cluster(Level::Write) => "cluster=write",

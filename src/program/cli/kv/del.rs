@@ -23,7 +23,7 @@ Examples:
   quorate kv del --prefix session/ --dry-run
   quorate kv del config/color --if-revision 17
 
-Many keys are deleted in batches of 400. If the command is interrupted or fails, it says how many it
+Many keys are deleted in several steps. If the command is interrupted or fails, it says how many it
 has deleted, and you can run it again. If a condition does not hold, the exit code is 1.";
 
 const BATCH_KEYS: usize = 400;
