@@ -117,6 +117,17 @@ where
 }
 
 #[tokio::test]
+async fn a_worker_asks_for_its_next_job_while_its_completion_is_on_the_way() {
+    let stub = queue(|path| (path == "/v1/jobs/complete").then_some(Act::Hang)).await;
+    let client = client(&[stub.url()]);
+    tokio::select! {
+        tally = work_once(client, |_| ready(Ok(String::new()))) => panic!("the worker has ended: {tally:?}"),
+        _ = stub.wait_for(TAKE, 2) => {}
+    }
+    assert_eq!(stub.seen(TAKE)[1].body["count"], 1);
+}
+
+#[tokio::test]
 async fn a_long_result_is_replaced_by_a_placeholder() {
     let fits = "x".repeat(MAX_RESULT_BYTES);
     for (result, is_stored) in [(fits, true), ("€".repeat(1 << 20), false)] {

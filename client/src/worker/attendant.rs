@@ -28,6 +28,8 @@ pub(super) enum Note {
     Refused(Error),
     /// The attempt with this token has failed by its time limit, but its handler still runs.
     Overdue(u64),
+    /// The handler with this token has returned a result, and only its completion is on the way.
+    Completing(u64),
     /// The handler has ended, and nothing is left to report.
     Finished {
         token: u64,
@@ -160,6 +162,9 @@ impl Attendant {
             (Some(Ok(result)), None) => Outcome::Done(storable_result(result.into_bytes())),
             (Some(Err(failed)), None) => Outcome::Failed { failed, still_running: false },
         };
+        if matches!(outcome, Outcome::Done(_)) && self.task.shared.borrow().attached.is_empty() {
+            self.note(Note::Completing(self.task.claim.token));
+        }
         self.report(outcome).await
     }
 

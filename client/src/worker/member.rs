@@ -1,6 +1,6 @@
 //! The membership of a worker in its queue.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,6 +29,8 @@ pub(super) struct Member {
     pub(super) owns: Vec<(u32, u32)>,
     /// The jobs whose handlers run or whose outcomes are being reported, by token.
     pub(super) jobs: BTreeMap<u64, Held>,
+    /// The tokens of those whose completions are on their way, and for whose places nothing was asked yet.
+    pub(super) completing: BTreeSet<u64>,
     /// The attempts whose handlers an outage has ended. They restart if a heartbeat confirms them.
     pub(super) interrupted: Vec<Held>,
     /// The member has received all its jobs up to this token.
@@ -141,6 +143,7 @@ impl Member {
             acknowledged: (0, Phase::Normal),
             owns: Vec::new(),
             jobs: BTreeMap::new(),
+            completing: BTreeSet::new(),
             interrupted: Vec::new(),
             after: 0,
             may_have_jobs: true,

@@ -1,5 +1,9 @@
 //! The main loop of a worker. It sends one command at a time, and each job's attendant sends its own.
+//!
+//! The worker asks for the next job while a completion is on its way, so that it does not wait for two commits in a
+//! row.
 
+use std::collections::BTreeSet;
 use std::future::{Future, pending};
 use std::pin::pin;
 use std::sync::Arc;
@@ -202,7 +206,9 @@ where
                     held.is_overdue = true;
                 }
             }
+            Note::Completing(token) => drop(member.completing.insert(token)),
             Note::Finished { token, is_settled } => {
+                member.completing.remove(&token);
                 // A job that may have killed a worker limits the concurrency, and no event announces a free place.
                 member.may_have_jobs =
                     member.may_have_jobs || member.jobs.values().any(|held| held.task.claim.attempt > 1);
@@ -278,7 +284,7 @@ where
         if std::mem::take(&mut self.owes_heartbeat) || is_due {
             return self.heartbeat(member, stop).await;
         }
-        let free = (self.worker.concurrency as usize).saturating_sub(active);
+        let free = (self.worker.concurrency as usize + member.completing.len()).saturating_sub(active);
         if stop == Stop::No && free > 0 && member.may_have_jobs {
             return self.take(member, free).await;
         }
@@ -299,19 +305,45 @@ where
         let sent = Moment::now();
         let link = Arc::clone(&member.link);
         let take = link.take(member.after, u32::try_from(free).unwrap_or(u32::MAX));
-        let Some(taken) = self.request(member, take).await? else { return Ok(()) };
+        let completing = std::mem::take(&mut member.completing);
+        // A job that ends meanwhile may set it again.
+        member.may_have_jobs = false;
+        let Some(taken) = self.request(member, take).await? else {
+            member.may_have_jobs = true;
+            return Ok(());
+        };
         let Taken { jobs, after, has_more, standing, revision, .. } = taken;
         member.update_standing(&standing, sent);
-        if !jobs.is_empty() && !self.has_time_to_begin(member) {
+        if !jobs.is_empty() {
+            // Their handlers have ended, so a slow completion need not hold up the heartbeats or the new jobs.
+            let _ = timeout(PAUSE, self.await_completions(member, &completing)).await;
+        }
+        // The end of the last job may have stopped the worker. It then returns the new jobs by leaving, if it may.
+        let is_unwanted = !completing.is_empty()
+            && *self.stop.borrow() != Stop::No
+            && !jobs.iter().any(|job| job.details.at_most_once);
+        if is_unwanted || !jobs.is_empty() && !self.has_time_to_begin(member) {
             // The next request returns the same jobs, if the worker still has them.
+            member.may_have_jobs = true;
             return Ok(());
         }
         jobs.into_iter().for_each(|job| self.begin(member, job, revision));
         member.after = after;
-        member.may_have_jobs = has_more;
+        member.may_have_jobs |= has_more;
         member.nothing_at = if has_more { member.nothing_at } else { revision };
         self.may_be_empty = true;
         Ok(())
+    }
+
+    /// Handles notes until the jobs with these tokens have finished.
+    async fn await_completions(&mut self, member: &mut Member, tokens: &BTreeSet<u64>) {
+        for token in tokens {
+            while member.jobs.contains_key(token)
+                && let Some(note) = member.notes.recv().await
+            {
+                self.handle_note(member, note);
+            }
+        }
     }
 
     /// Work that needs time to stop must not begin near the end of the lease.
