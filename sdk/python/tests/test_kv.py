@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 import quorate
-from support import patient
+from support import patient, problem
 
 
 def refused(call, *args, **options):
@@ -137,3 +137,29 @@ def test_servers_of_release_0_6_get_no_new_field_and_report_no_revision(proxy, n
         assert client.kv.entry(name) == quorate.Entry(name, "a", None, None, None)
     sent = [item["quorate-kv"] for _, items in proxy.batches for item in items]
     assert sent == [{"set": {"key": name, "value": "a"}}, {"delete": {"key": name}}]
+
+
+def test_get_many_returns_the_values_in_the_order_of_the_keys(client, name):
+    client.kv.set(f"{name}/a", 1)
+    client.kv.set(f"{name}/b", b"\xff")
+    assert client.kv.get_many(f"{name}/{key}" for key in "bxa") == [b"\xff", None, "1"]
+    assert refused(client.kv.get_many, ["a"] * 10_001).status == 413
+    with pytest.raises(TypeError):
+        client.kv.get_many(name)
+
+
+@pytest.mark.parametrize("is_found", [True, False])
+def test_delete_prefix_lists_the_keys_only_if_the_servers_refuse_to_find_them(client, proxy, name, is_found):
+    def refuse(items, forward):
+        if is_found or "delete_prefix" not in items[0]["quorate-kv"]:
+            return forward()
+        return 200, [{"refused": problem(409, "refused", refusal="needs_names")[1] | {"status": 409}}]
+
+    with client.pipeline() as pipeline:
+        for number in range(500):
+            pipeline.kv.set(f"{name}/{number}", number)
+    proxy.on_batch = refuse
+    with patient(quorate.Client, proxy) as proxied:
+        assert proxied.kv.delete_prefix(f"{name}/") == 500
+    assert any("/list" in path for _, path in proxy.requests) != is_found
+    assert not list(client.kv.list(f"{name}/"))

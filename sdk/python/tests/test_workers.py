@@ -12,7 +12,7 @@ import time
 import pytest
 
 import quorate
-from quorate._engine import hold, member
+from quorate._engine import hold, link, member
 from quorate._runtime.blocking import drive
 from quorate._runtime.threads import ThreadRuntime
 from support import claims, python, until
@@ -640,3 +640,19 @@ asyncio.run(main())
 """
     with python(code, quorate_cluster) as child:
         assert child.wait(120) == 0
+
+
+@pytest.mark.parametrize("is_lost", [False, True])
+def test_a_completion_takes_the_next_job_and_no_job_runs_twice(client, name, monkeypatch, is_lost):
+    complete_and_take, requests = link.Link.complete_and_take, []
+
+    async def recording(*args):
+        requests.append(await complete_and_take(*args))
+        return None if is_lost else requests[-1]
+
+    monkeypatch.setattr(link.Link, "complete_and_take", recording)
+    queue, ran = client.queue(name), []
+    numbers = [queue.submit("x", attempts=1) for _ in range(3)]
+    queue.work(lambda job: ran.append(job.id), lease=60, until_empty=True)
+    assert (ran, [queue.job(number)["state"] for number in numbers]) == (numbers, ["done"] * 3)
+    assert [job["id"] for taken in requests for job in taken["jobs"]] == numbers[1:]

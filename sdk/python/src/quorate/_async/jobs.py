@@ -132,7 +132,7 @@ class AsyncWorker:
         finally:
             job._end()
         try:
-            await bridge.run(member.finish, job, outcome)
+            await bridge.run(member.finish, job, outcome, self._is_inline and not self._is_stopped and not exit)
         finally:
             if exit:
                 raise exit

@@ -1,8 +1,10 @@
 """Keys, of which counters and registers are typed views."""
 
+import builtins
 import math
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable
+from typing import Any
 
 from typing_extensions import Unpack
 
@@ -10,15 +12,15 @@ from .._core import writes
 from .._core.changes import Parts, check_prefix
 from .._core.entry import Deleted, Entry, KeyRow, entry_of, revision_of, row_of
 from .._core.errors import RefusedError
-from .._core.request import Read, check_name, encode_item
+from .._core.request import Read, check_name, encode_item, query, query_with_body
 from .._core.timer import Duration, positive, seconds
-from .._core.writes import KV, DeleteOptions, SetOptions, value_of
+from .._core.writes import KV, DeleteOptions, SetOptions, decoded, value_of
 from .._engine.follower import Puller, Reflection
 from .._engine.patience import Patience
 from .caller import AsyncCaller
 from .follow import AsyncFollow, AsyncMirror
 
-# The number of keys that `delete_prefix` deletes in one step.
+# The number of keys that `delete_prefix` deletes in one step, if it has to name them.
 _DELETES = 400
 
 
@@ -34,8 +36,18 @@ class AsyncKv:
 
     async def get(self, key: str, default: str | None = None, *, read: Read = "linearizable") -> str | bytes | None:
         """Returns the value, or `default` if the key does not exist. By default, it includes all earlier writes."""
-        value = value_of(await self._caller.query(KV, "get", {"key": check_name("key", key), "read": read}))
+        request = query(KV, "get", {"key": check_name("key", key), "read": read})
+        request.accepts_binary = True
+        value = value_of(await self._caller.get(request))
         return default if value is None else value
+
+    async def get_many(self, keys: Iterable[str], *, read: Read = "linearizable") -> builtins.list[str | bytes | None]:
+        """Returns the values of up to 10,000 keys, in their order, from one state. They may have 8 MiB in all."""
+        if isinstance(keys, str):
+            raise TypeError("keys must be a list of names, not one str")
+        fields = {"keys": [check_name("key", key) for key in keys]}
+        answer = await self._caller.get(query_with_body(KV, "get_many", fields, read))
+        return [decoded(value) for value in answer["values"]]
 
     async def entry(self, key: str, *, read: Read = "linearizable") -> Entry | None:
         """Returns the value with its `mod_revision` and its `ttl`, or None if the key does not exist."""
@@ -93,41 +105,58 @@ class AsyncKv:
         """
         if not check_prefix(prefix):
             raise ValueError("an empty prefix would delete all keys; give at least one character")
-        deleted, after = 0, None
+        deleted = 0
+        after = None
+        lists_keys = False
         while True:
-            page = await self._caller.query(KV, "list", {"prefix": prefix, "after": after, "limit": _DELETES})
-            deletes = [encode_item({KV: {"delete": {"key": row["key"]}}}) for row in page["keys"]]
-            deleted += sum(reply["changed"] for reply in await self._caller.atomic(deletes, None))
-            if (after := page["next"]) is None:
+            try:
+                if lists_keys:
+                    step = await self._delete_listed(prefix, after)
+                else:
+                    step = await self._caller.call(KV, "delete_prefix", {"prefix": prefix, "after": after})
+            except RefusedError:
+                # Hooks need the names, and so do a narrower token and a cluster in an upgrade.
+                if lists_keys:
+                    raise
+                lists_keys = True
+                continue
+            deleted += int(step["deleted"])
+            if (after := step["next"]) is None:
                 return deleted
+
+    async def _delete_listed(self, prefix: str, after: str | None) -> dict[str, Any]:
+        page = await self._caller.query(KV, "list", {"prefix": prefix, "after": after, "limit": _DELETES})
+        deletes = [encode_item({KV: {"delete": {"key": row["key"]}}}) for row in page["keys"]]
+        replies = await self._caller.atomic(deletes, None)
+        return {"deleted": sum(reply["changed"] for reply in replies), "next": page["next"]}
 
     async def list(
         self, prefix: str = "", *, after: str | None = None, read: Read = "linearizable"
     ) -> AsyncIterator[tuple[str, str | bytes]]:
         """Yields the name and value of each key, ordered by name. It first reads them all, as one state."""
-        async for row in self.rows(prefix, after=after, read=read):
-            yield row.key, row.value
+        for row in await self._read_all(prefix, after, read):
+            yield row["key"], decoded(row["value"])
 
     async def rows(
         self, prefix: str = "", *, after: str | None = None, read: Read = "linearizable"
     ) -> AsyncIterator[KeyRow]:
         """Like `list`, but yields objects that also have the `mod_revision`."""
+        for row in await self._read_all(prefix, after, read):
+            yield row_of(row)
+
+    async def _read_all(self, prefix: str, after: str | None, read: Read) -> builtins.list[dict[str, Any]]:
+        """Returns the keys as the servers send them, ordered by name."""
         parts = Parts(prefix=check_prefix(prefix), after=after, read=read)
-        rows: dict[str, KeyRow] = {}
+        rows: dict[str, dict[str, Any]] = {}
         while True:
             answer = await self._caller.get(parts.request())
             parts.advance(answer)
             if answer["all"]:
                 rows.clear()
             for row in answer["keys"]:
-                if row["value"] is None:
-                    rows.pop(row["key"], None)
-                else:
-                    rows[row["key"]] = row_of(row)
+                rows[row["key"]] = row
             if parts.is_whole:
-                break
-        for key in sorted(rows):
-            yield rows[key]
+                return [rows[key] for key in sorted(rows) if rows[key]["value"] is not None]
 
     async def wait(self, key: str, *, after: int, timeout: Duration | None = None) -> Entry | Deleted | None:
         """Waits until the value of a key changes. Returns its entry, `Deleted`, or None after the timeout.

@@ -1,9 +1,12 @@
 """Requests of the HTTP API, as data."""
 
 import json
+import secrets
+from base64 import b64encode
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import lru_cache
+from functools import lru_cache, partial
+from itertools import chain
 from typing import Any, Literal
 from urllib.parse import quote
 
@@ -13,11 +16,36 @@ Item = Mapping[str, Mapping[str, object]]
 # The longest time for which a server holds a long poll, in seconds.
 _WAIT_MAX = 60
 
-_to_json = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
+# The content type of a value that is not UTF-8.
+BINARY = "application/octet-stream"
+# Holds the place of a `Base64` in JSON. It is random, so that no user's text contains it.
+_MARK = secrets.token_hex(16)
+
+_encoder = partial(json.JSONEncoder, ensure_ascii=False, allow_nan=False, separators=(",", ":"))
+_to_json = _encoder().encode
+
+
+@dataclass(frozen=True, slots=True)
+class Base64:
+    """Bytes that `encode` writes as a string. As a str, they would take thrice as long, in a search for escapes."""
+
+    data: bytes
 
 
 def encode(value: object) -> bytes:
-    return _to_json(value).encode()
+    blobs: list[bytes] = []
+
+    def mark(item: object) -> str:
+        if not isinstance(item, Base64):
+            raise TypeError(f"Object of type {type(item).__name__} is not JSON serializable")
+        blobs.append(b64encode(item.data))
+        return _MARK
+
+    text = _encoder(default=mark).encode(value).encode()
+    if not blobs:
+        return text
+    parts = text.split(_MARK.encode())
+    return b"".join(chain.from_iterable(zip(parts, [*blobs, b""], strict=True)))
 
 
 def encode_item(item: Item) -> bytes:
@@ -61,6 +89,8 @@ class Request:
     wait: float = 0
     # Whether the time limit ends with the head of the response, so that a long body can cross a slow link.
     may_arrive_slowly: bool = False
+    # Whether the response may be the bytes of a value. The reply is then `{"value": bytes}`.
+    accepts_binary: bool = False
 
 
 def query(service: str, name: str, params: Mapping[str, object]) -> Request:
@@ -72,6 +102,11 @@ def query(service: str, name: str, params: Mapping[str, object]) -> Request:
     wait = min(max(int(texts.pop("wait_ms")), 0) / 1000, _WAIT_MAX) if "wait_ms" in texts else 0
     pairs = "&".join([f"{_quote(str(key))}={_quote(text)}" for key, text in texts.items()])
     return Request("GET", f"/v1/{_quote(service)}/{_quote(name)}?{pairs}", wait=wait)
+
+
+def query_with_body(service: str, name: str, fields: Mapping[str, object], read: Read) -> Request:
+    """A query whose fields are too long for a URL."""
+    return Request("POST", query(service, name, {"read": read}).target, encode(fields))
 
 
 @lru_cache(maxsize=256)

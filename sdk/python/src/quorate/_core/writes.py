@@ -1,12 +1,12 @@
 """Builds the commands that both the handles and a pipeline send."""
 
-from base64 import b64decode, b64encode
+from base64 import b64decode
 from collections.abc import Mapping
 from typing import Any, NamedTuple, Protocol
 
 from typing_extensions import TypedDict
 
-from .request import check_name, encode, present
+from .request import Base64, check_name, encode, present
 from .timer import Duration, millis
 
 # The full names, because a user's service may have the short ones.
@@ -50,13 +50,16 @@ def replace(service: str, name: str, value: object, expires: Mapping[str, int]) 
 
 def value_of(row: Mapping[str, Any]) -> Any:
     """Reads the value in a reply. One that is not UTF-8 comes as bytes."""
-    value = row.get("value", row.get("text"))
+    return decoded(row.get("value", row.get("text")))
+
+
+def decoded(value: Any) -> Any:
     return b64decode(value["base64"]) if isinstance(value, dict) else value
 
 
 def _json_of(value: str | bytes | int) -> object:
     if isinstance(value, bytes | bytearray | memoryview):
-        return {"base64": b64encode(value).decode()}
+        return {"base64": Base64(bytes(value))}
     if isinstance(value, bool) or not isinstance(value, str | int):
         raise TypeError(f"a value must be a str, bytes or an int, not {type(value).__name__}")
     return value if isinstance(value, str) else str(int(value))

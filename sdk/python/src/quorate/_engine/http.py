@@ -13,7 +13,7 @@ from functools import lru_cache
 from typing import Any
 
 from .._core.credential import Credential
-from .._core.request import Request
+from .._core.request import BINARY, Request
 from .._core.retry import Failure, Kind, foreign, judge
 from .._core.servers import CLUSTER_ID, is_tls, keeps_secret
 from .._runtime.base import Runtime, SilenceError, WireError
@@ -172,7 +172,9 @@ class Http:
                 return connection
             if not response.is_complete:
                 await connection.finish(None if request.may_arrive_slowly else deadline)
-            status, body = response.status, _json(response)
+            status = response.status
+            is_binary = request.accepts_binary and is_success and response.header(b"content-type") == BINARY
+            body = {"value": bytes(response.body)} if is_binary and response.is_complete else _json(response)
         except BaseException as error:
             if overdue is not None and isinstance(error, SilenceError):
                 overdue.append((server, connection))
@@ -206,6 +208,8 @@ class Http:
             head += f"{name}: {value}\r\n"
         if request.is_stream:
             head += "Prefer: keep-alive=1\r\n"
+        if request.accepts_binary:
+            head += f"Accept: application/json, {BINARY}\r\n"
         if request.body:
             head += f"Content-Type: application/json\r\nContent-Length: {len(request.body)}\r\n"
         elif request.method == "POST":

@@ -8,7 +8,7 @@ from typing import Any
 
 from .._core.errors import Error, RefusedError
 from .._core.job import Failure, Job
-from .._core.request import present, urgent
+from .._core.request import Request, encode, present, urgent
 from .._core.session import Command, Fences
 from .._core.writes import QUEUES
 from .engine import FAREWELL, Engine
@@ -45,6 +45,21 @@ class Link:
     async def take(self, count: int) -> Any:
         """Returns the `jobs`, `after`, `has_more` and `standing`."""
         return await self._send("take", self._timeout, after=self.after, count=count)
+
+    async def complete_and_take(self, job: Job, result: str) -> Any:
+        """Sends both in one request, so that they share a commit. Both are idempotent.
+
+        Returns the reply to `take`, or None unless both have succeeded.
+        """
+        # The single commands know how to treat a lost fence.
+        if self._fences or await self._engine.inheritance.fences((), self._timeout):
+            return None
+        complete = {"id": job.id, "token": job.token, "result": result}
+        take = {"queue": self._queue, "member": self._member, "after": self.after, "count": 1}
+        body = encode([{"jobs": {"complete": complete}}, {QUEUES: {"take": take}}])
+        request = Request("POST", "/v1/batch", body, is_change=True, is_urgent=True)
+        completed, taken = await self._engine.transport.call(request, self._timeout)
+        return None if "refused" in completed or "refused" in taken else taken
 
     async def renew(self, jobs: Sequence[Job], *, takes_jobs: bool, timeout: float, last: bool = False) -> Any:
         """Returns the `lost` tokens, `has_more` and `standing`. The member's other jobs return to the queue."""

@@ -99,6 +99,8 @@ class Member:
         self._jobs: dict[int, _Held] = {}
         # Those of them whose handlers an outage has ended. They restart if a heartbeat confirms them.
         self._interrupted: list[_Held] = []
+        # The job that has come with the last completion, until `next` returns it.
+        self._taken: list[Job] = []
         # Handlers that have passed their time limit, and still run. They keep their keys.
         self._overdue: dict[int, Job] = {}
         # The epoch and phase of the ring that the cluster has announced, and that this has acknowledged.
@@ -141,6 +143,9 @@ class Member:
             self._changed.clear()
             if self._error:
                 raise self._error
+            if jobs := self._taken:
+                self._taken = []
+                return jobs
             if self._is_stopping and not self._jobs:
                 return []
             try:
@@ -176,7 +181,31 @@ class Member:
         # An event that arrives meanwhile sets it again.
         self._has_more = False
         sent = clock()
-        taken = await link.take(max(self._capacity - len(self._jobs), 0))
+        return self._accept(link, await link.take(max(self._capacity - len(self._jobs), 0)), sent)
+
+    async def _complete_and_take(self, held: _Held, result: str) -> bool:
+        """Returns False if the usual report must follow. The next `take` then returns any job of this one."""
+        job, link = held.job, held.link
+        is_plain = not (job._is_void or job.completion._items) and job._postponed_ms is None
+        is_busy = self._owes_heartbeat or self._asked > self._acknowledged or self._is_stopping
+        if not is_plain or is_busy or link is not self._link or not (self._has_more or job.key is not None):
+            return False
+        # An event that arrives meanwhile sets it again.
+        self._has_more = False
+        sent = clock()
+        taken = None
+        with suppress(Error):
+            taken = await link.complete_and_take(job, result)
+        if taken is None:
+            self._has_more = True
+            return False
+        held.is_reporting = False
+        self._drop(job, is_settled=True)
+        self._taken = self._accept(link, taken, sent)
+        return True
+
+    def _accept(self, link: Link, taken: Any, sent: float) -> list[Job]:
+        """Returns the jobs in the reply to a `take`, which this member now holds."""
         self._note(taken["standing"], sent)
         if taken["jobs"] and self._link is link:
             self._engage_stand_in(link)
@@ -224,8 +253,11 @@ class Member:
         limit = post.concurrency * min(lease, post.job_timeout or math.inf)
         self._stand_in = StandIn(engine, link, self._timer, self._listed, lease=lease, limit=limit)
 
-    async def finish(self, job: Job, outcome: str | Failure) -> None:
-        """Reports a handler's result or failure, unless its job is lost. If that ends the worker, `next` raises."""
+    async def finish(self, job: Job, outcome: str | Failure, takes_next: bool) -> None:
+        """Reports a handler's result or failure, unless its job is lost. If that ends the worker, `next` raises.
+
+        With `takes_next`, the caller calls `next` right afterwards, so the report may already ask for a job.
+        """
         held = self._jobs.get(job.token)
         if held and held.may_report():
             if self._error and job._is_void:
@@ -237,7 +269,11 @@ class Member:
                 return
             try:
                 held.is_reporting = True
-                await self._settle(held, outcome)
+                is_settled = False
+                if takes_next and isinstance(outcome, str):
+                    is_settled = await self._turn.run(self._complete_and_take, held, outcome)
+                if not is_settled:
+                    await self._settle(held, outcome)
             except BaseException as error:
                 # The work is done, and must not run again because the worker was interrupted.
                 if not isinstance(error, Exception | Stopped | GeneratorExit):

@@ -133,7 +133,7 @@ class Worker:
         finally:
             job._end()
         try:
-            bridge.run(member.finish, job, outcome)
+            bridge.run(member.finish, job, outcome, self._is_inline and not self._is_stopped and not exit)
         finally:
             if exit:
                 raise exit
