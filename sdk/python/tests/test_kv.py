@@ -143,7 +143,7 @@ def test_get_many_returns_the_values_in_the_order_of_the_keys(client, name):
     client.kv.set(f"{name}/a", 1)
     client.kv.set(f"{name}/b", b"\xff")
     assert client.kv.get_many(f"{name}/{key}" for key in "bxa") == [b"\xff", None, "1"]
-    assert refused(client.kv.get_many, ["a"] * 10_001).status == 413
+    assert refused(client.kv.get_many, ["a"] * 10_001).refusal == "too_large"
     with pytest.raises(TypeError):
         client.kv.get_many(name)
 

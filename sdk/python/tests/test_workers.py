@@ -653,6 +653,6 @@ def test_a_completion_takes_the_next_job_and_no_job_runs_twice(client, name, mon
     monkeypatch.setattr(link.Link, "complete_and_take", recording)
     queue, ran = client.queue(name), []
     numbers = [queue.submit("x", attempts=1) for _ in range(3)]
-    queue.work(lambda job: ran.append(job.id), lease=60, until_empty=True)
+    queue.worker(lambda job: ran.append(job.id), lease=60, until_empty=True).run()
     assert (ran, [queue.job(number)["state"] for number in numbers]) == (numbers, ["done"] * 3)
     assert [job["id"] for taken in requests for job in taken["jobs"]] == numbers[1:]

@@ -8,7 +8,7 @@ const SOURCE = new URL("../../../docs/book/src/reference/openapi.json", import.m
 const TARGET = new URL("../src/schema.ts", import.meta.url);
 /** The operations whose replies the client reads. */
 const OPERATIONS = `counter_add counter_get register_get keys_set keys_transaction limits_take
-    counter_list register_list kv_get_Query kv_list kv_delete
+    counter_list register_list kv_get_Query kv_list kv_delete kv_delete_prefix
     locks_create_lease locks_acquire locks_claim locks_collect locks_held locks_leader
     locks_leases locks_lease locks_lease_locks locks_lease_counters locks_force_revoke
     queues_submit queues_take queues_renew schedules_list

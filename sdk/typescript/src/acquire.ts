@@ -1,6 +1,6 @@
 // The wait for a lock.
 //
-// Each lock has a lease of its own. So one revocation takes back a claim, whether it waits, is held, or
+// No two locks share a lease at a time. So one revocation takes back a claim, whether it waits, is held, or
 // is still in flight. A repeated request finds the claim of an earlier one, so a waiter keeps its place
 // through an outage. A waiter must collect its grant, so the lock soon passes one that has gone.
 
@@ -9,6 +9,7 @@ import { isRefusal, OutcomeUnknownError, refused, RefusedError, withoutEffect } 
 import { Lease } from "./lease.js";
 import { checkOptions } from "./options.js";
 import type { Replies } from "./schema.js";
+import type { SpareLeases } from "./spares.js";
 import { duration, msUntil, Stopwatch } from "./time.js";
 
 const SHARED_PERMITS = 4_096;
@@ -38,6 +39,8 @@ export interface Grant {
     name: string;
     token: number;
     lease: Lease;
+    /** Gives up the lease, after the cluster has confirmed the release. */
+    returnLease: () => void;
 }
 
 interface Wait extends LockOptions {
@@ -48,7 +51,12 @@ interface Wait extends LockOptions {
 }
 
 /** Waits for a lock, through every temporary error. */
-export async function acquire(connection: Connection, name: string, options: LockOptions): Promise<Grant> {
+export async function acquire(
+    connection: Connection,
+    spares: SpareLeases,
+    name: string,
+    options: LockOptions,
+): Promise<Grant> {
     checkOptions(options, ["ttlMs", "waitMs", "permits", "shared", "value", "signal"]);
     if (options.shared && options.permits !== undefined)
         throw new TypeError("set shared or permits, not both");
@@ -59,21 +67,33 @@ export async function acquire(connection: Connection, name: string, options: Loc
             signal,
             deadline: options.waitMs === undefined ? performance.now() + FIRST_ANSWER_MS : deadline,
         };
-        for (;;) {
-            const create = () => Lease.create(connection, { ttlMs: options.ttlMs, signal });
-            const lease = await connection.persist(first, create).catch((error: unknown) => {
+        const create = () => Lease.create(connection, { ttlMs: options.ttlMs, signal });
+        const newLease = () =>
+            connection.persist(first, create).catch((error: unknown) => {
                 // Without any answer so far, the addresses are probably wrong, and cron jobs would pile up.
                 if (!connection.isTemporary(error) || !connection.transport.http.hasAnswered) throw error;
                 if (msUntil(deadline) === 0) throw error;
                 return connection.persist(wait, create);
             });
+        signal.throwIfAborted();
+        for (let spare = spares.take(options.ttlMs); ; spare = undefined) {
+            const lease = spare ?? (await newLease());
             try {
-                const token = await connection.persist(wait, () => claim(wait, lease));
+                let tries = 0;
+                const token = await connection.persist(wait, () => {
+                    tries++;
+                    return claim(wait, lease);
+                });
                 signal.throwIfAborted();
-                return { name, token, lease };
+                // The request of a failed try may still arrive, and only a revocation makes it harmless.
+                const returnLease = () =>
+                    tries === 1 ? spares.keep(lease, options.ttlMs) : void lease.abandon();
+                return { name, token, lease, returnLease };
             } catch (error) {
                 await lease.abandon();
                 if (error instanceof OutcomeUnknownError) throw withoutEffect(error);
+                // The lease may have ended while it was spare, or may be that of an earlier access token.
+                if (spare && (isRefusal(error, "lease_ended") || isRefusal(error, "not_owner"))) continue;
                 if (!isRefusal(error, "lease_ended")) throw error;
                 if (msUntil(deadline) === 0) throw notFree(name);
                 // After a pause of this program, it joins the queue again with a new lease.

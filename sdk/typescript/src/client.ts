@@ -30,6 +30,7 @@ import { Queue } from "./queue.js";
 import type { components } from "./schema.js";
 import { parseServer, Servers } from "./servers.js";
 import { Sessions } from "./session.js";
+import { SpareLeases } from "./spares.js";
 import { duration } from "./time.js";
 import { Token } from "./token.js";
 import { Transport } from "./transport.js";
@@ -83,6 +84,7 @@ export type Election = LockElection<Lock>;
 export class Client {
     readonly #connection: Connection;
     readonly #endings: Endings;
+    readonly #spares: SpareLeases;
     #fences: readonly number[] = [];
 
     /**
@@ -96,6 +98,7 @@ export class Client {
     constructor(servers?: string | readonly string[] | Client, options?: ClientOptions) {
         this.#connection = servers instanceof Client ? servers.#connection : connect(servers, options ?? {});
         this.#endings = servers instanceof Client ? servers.#endings : new Endings(this.#connection);
+        this.#spares = servers instanceof Client ? servers.#spares : new SpareLeases(this.#connection);
     }
 
     /** The id of the client's cluster, once it is known. */
@@ -185,7 +188,7 @@ export class Client {
 
     /** Waits for a lock, also through an outage. Locks are not reentrant. */
     async lock(name: string, options: LockOptions = {}): Promise<Lock> {
-        const grant = await acquire(this.#connection, name, options);
+        const grant = await acquire(this.#connection, this.#spares, name, options);
         return new HeldLock<Client>(this.#connection, grant, this.fenced(grant.token, ...this.#fences));
     }
 

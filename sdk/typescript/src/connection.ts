@@ -5,7 +5,8 @@ import type { Attempt } from "./attempt.js";
 import { Lane, numbers, servicePath, single } from "./batch.js";
 import type { Access } from "./briefs.js";
 import { closed, notApplied, QuorateError, RefusedError } from "./errors.js";
-import { type HttpRequest, type Limit, type Params, withParams } from "./http.js";
+import { Gets } from "./gets.js";
+import { ACCEPTS_BINARY, type HttpRequest, type Limit, type Params, withParams } from "./http.js";
 import { Inheritance, type InheritedFence, renewsOrReleases } from "./inherited.js";
 import { type Fields, toJson } from "./json.js";
 import { platform } from "./platform.js";
@@ -87,6 +88,10 @@ export class Connection {
     readonly #closeSockets: () => void;
     readonly #lanes = new Map<string, Lane>();
     readonly #queries = new Semaphore(platform.maxQueries);
+    readonly #gets = new Gets({
+        begin: (options, call) => track(this.#requests, this.begin(options, call)),
+        read: (request, patience) => this.#read(request, patience),
+    });
     readonly #commands = new Set<Promise<unknown>>();
     /** The calls in flight that are outside the session. */
     readonly #requests = new Set<Promise<unknown>>();
@@ -205,7 +210,29 @@ export class Connection {
     async query<T>(service: string, name: string, params: Params, options: ReadOptions = {}): Promise<T> {
         const waitMs = Number(params["wait_ms"]);
         if (waitMs > 0) return this.longPoll(service, name, params, { ...options, waitMs });
+        if (name === "get")
+            return this.#gets.get(queryPath(service, name, params, {}), options) as Promise<T>;
         return this.read({ method: "GET", path: queryPath(service, name, params, options) }, options);
+    }
+
+    /** Sends the query `get`. Its `value` can be a `Uint8Array`, and the other fields are then missing. */
+    async getValue<T>(
+        service: string,
+        params: Params,
+        options: ReadOptions = {},
+    ): Promise<T | { value: Uint8Array }> {
+        return this.#gets.get(queryPath(service, "get", params, {}), options, ACCEPTS_BINARY) as Promise<T>;
+    }
+
+    /** Sends a query whose fields are too long for a URL. */
+    async queryWithBody<T>(
+        service: string,
+        name: string,
+        fields: Fields,
+        options: ReadOptions = {},
+    ): Promise<T> {
+        const path = queryPath(service, name, {}, options);
+        return this.read({ method: "POST", path, body: JSON.stringify(fields) }, options);
     }
 
     /** Sends a request that changes nothing, and counts as a query. */
@@ -302,6 +329,7 @@ export class Connection {
         const cleanups = [...this.#cleanups];
         this.#closing.abort(closed());
         await Promise.allSettled(cleanups.map((cleanup) => cleanup()));
+        this.#gets.flush();
         this.transport.isClosed = true;
         // The end of the session would make their outcome unknown.
         await Promise.allSettled(this.#commands);

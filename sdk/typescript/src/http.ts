@@ -15,6 +15,7 @@ import type { Token } from "./token.js";
 const REPLY_MAX = 64 << 20;
 /** A request that may leave its server asks after this time whether it should. An election takes longer. */
 const PATIENCE_MS = 250;
+const DECODER = new TextDecoder();
 const PROBE = { method: "GET", path: "/healthz" };
 const CLUSTER_ID = /^[0-9a-f]{32}$/i;
 const FETCH = {
@@ -27,6 +28,9 @@ const FETCH = {
 /** The changes of keys can have megabytes. So they may take any time, unless no byte arrives for this long. */
 const BODY_SILENCE_MS = 3_000;
 const CHANGES = "/v1/quorate-kv/changes?";
+const BINARY = "application/octet-stream";
+/** With these headers, the reply to a get of a value that is not UTF-8 is `{ value: Uint8Array }`. */
+export const ACCEPTS_BINARY = { accept: `application/json, ${BINARY}` };
 /** The preference for a sign of life each second. */
 export const KEEP_ALIVE = "keep-alive=1";
 
@@ -38,7 +42,7 @@ export interface HttpRequest {
     method: string;
     path: string;
     body?: string | undefined;
-    headers?: Record<string, string>;
+    headers?: Record<string, string> | undefined;
     /** For a request that may take long: probe the server at this interval, and leave it if it hangs. */
     probeMs?: number;
 }
@@ -68,10 +72,17 @@ type Read<T> = (
 ) => Attempt<T> | Promise<Attempt<T>>;
 
 export function withParams(path: string, params: Params = {}): string {
-    const pairs = Object.entries(params).flatMap(([name, value]) =>
-        [value ?? []].flat().map((part) => `${encodeURIComponent(name)}=${encodeURIComponent(String(part))}`),
-    );
-    return pairs.length > 0 ? `${path}${path.includes("?") ? "&" : "?"}${pairs.join("&")}` : path;
+    let url = path;
+    let separator = path.includes("?") ? "&" : "?";
+    // This runs for each read, and `flatMap` would take most of its time.
+    for (const [name, value] of Object.entries(params)) {
+        if (value === undefined || value === null) continue;
+        for (const part of Array.isArray(value) ? value : [value]) {
+            url += `${separator}${encodeURIComponent(name)}=${encodeURIComponent(String(part))}`;
+            separator = "&";
+        }
+    }
+    return url;
 }
 
 export class Http {
@@ -99,7 +110,10 @@ export class Http {
     /** Sends a request whose reply is JSON. */
     json<T>(server: string, request: HttpRequest, limit: Limit): Promise<Attempt<T>> {
         return this.#attempt(server, request, limit, async (response, _, heard) => {
-            const value = await readJson(response, request.path.startsWith(CHANGES) ? heard : undefined);
+            const value =
+                request.headers === ACCEPTS_BINARY && response.headers.get("content-type") === BINARY
+                    ? { value: new Uint8Array(await readBytes(response)) }
+                    : await readJson(response, request.path.startsWith(CHANGES) ? heard : undefined);
             return value === undefined
                 ? stranger(server, response.status)
                 : { kind: "reply", value: value as T };
@@ -242,22 +256,41 @@ export class Http {
 
 /** Returns `undefined` if the body is not JSON. */
 async function readJson(response: Answer, heard?: () => void): Promise<unknown> {
-    const reader = response.body?.getReader();
-    const decoder = new TextDecoder();
-    let text = "";
-    heard?.();
-    for (let chunk; (chunk = await reader?.read())?.value;) {
-        heard?.();
-        text += decoder.decode(chunk.value, { stream: true });
-        if (text.length <= REPLY_MAX) continue;
-        await reader?.cancel();
-        throw new RangeError("its reply exceeds 64 MiB");
-    }
+    const bytes = await readBytes(response, heard);
     try {
-        return parseJson(text);
+        // Decoding a stream is several times as slow.
+        return parseJson(DECODER.decode(bytes));
     } catch {
         return undefined;
     }
+}
+
+/** The result may share its memory with other data. */
+async function readBytes(response: Answer, heard?: () => void): Promise<Uint8Array> {
+    const reader = response.body?.getReader();
+    const chunks: Uint8Array[] = [];
+    let length = 0;
+    heard?.();
+    for (let chunk; (chunk = await reader?.read())?.value;) {
+        heard?.();
+        chunks.push(chunk.value);
+        length += chunk.value.length;
+        if (length <= REPLY_MAX) continue;
+        await reader?.cancel();
+        throw new RangeError("its reply exceeds 64 MiB");
+    }
+    return concat(chunks, length);
+}
+
+function concat(chunks: Uint8Array[], length: number): Uint8Array {
+    if (chunks[0]?.length === length) return chunks[0];
+    const bytes = new Uint8Array(length);
+    let at = 0;
+    for (const chunk of chunks) {
+        bytes.set(chunk, at);
+        at += chunk.length;
+    }
+    return bytes;
 }
 
 async function readProblem(server: string, response: Answer): Promise<Failure> {

@@ -16,13 +16,25 @@ const MARKED = new RegExp(`"${MARK}(-?\\d+)"`, "g");
 /** Like `JSON.parse`, and throws the same errors. */
 export function parseJson(text: string): Json {
     const rounded = JSON.parse(text) as Json;
-    if (!/\d{16}/.test(text)) return rounded;
+    if (!hasLargeNumber(rounded)) return rounded;
     const marked = text.replace(STRING_OR_NUMBER, (token) =>
         /^-?\d+$/.test(token) && !Number.isSafeInteger(Number(token)) ? `"${MARK}${token}"` : token,
     );
     return JSON.parse(marked, (_, value: unknown) =>
         typeof value === "string" && value.startsWith(MARK) ? BigInt(value.slice(MARK.length)) : value,
     ) as Json;
+}
+
+/** This skips the strings, which a search in the text would have to read. */
+function hasLargeNumber(json: Json): boolean {
+    const open: unknown[] = [json];
+    while (open.length > 0) {
+        const value = open.pop();
+        if (typeof value === "number" && Math.abs(value) > Number.MAX_SAFE_INTEGER) return true;
+        if (typeof value === "object" && value !== null)
+            for (const inner of Object.values(value)) open.push(inner);
+    }
+    return false;
 }
 
 /** Like `JSON.stringify`, but writes a `bigint` as a number, and throws where that would lose a value. */

@@ -4,11 +4,11 @@ import type { KeyListOptions } from "./bulk.js";
 import { Parts } from "./changes.js";
 import type { Caller, CallOptions, Connection, ReadOptions } from "./connection.js";
 import { type Entry, entryOf, type KeyRow, revisionOf } from "./entry.js";
-import { isRefusal } from "./errors.js";
+import { isRefusal, RefusedError } from "./errors.js";
 import { Follow, type FollowOptions } from "./follow.js";
 import { Mirror } from "./mirror.js";
 import { CALL, checkOptions, READ } from "./options.js";
-import type { Replies } from "./schema.js";
+import type { components, Replies } from "./schema.js";
 import { duration, msUntil } from "./time.js";
 import {
     checkName,
@@ -36,8 +36,10 @@ export interface KeyWaitOptions {
 /** The result of `kv.wait`: the key's new entry, or that it was deleted or has expired. */
 export type Waited = (Entry & { deleted: false }) | { key: string; deleted: true };
 
-/** The number of keys that `deletePrefix` deletes in one step. */
+/** The number of keys that `deletePrefix` deletes in one step, if it has to name them. */
 const DELETES = 400;
+
+type Deleted = Pick<Replies["kv_delete_prefix"], "deleted" | "next">;
 
 /**
  * The keys, as `quorate kv` and Redis clients see them.
@@ -58,7 +60,19 @@ export class Kv {
     /** Returns `null` if the key does not exist. */
     async get(key: string, options?: ReadOptions): Promise<string | Uint8Array | null> {
         const params = { key: checkName("key", key) };
-        return valueOf((await this.#client.query<Replies["kv_get_Query"]>(KV, "get", params, options)).value);
+        checkOptions(options, READ);
+        const { value } = await this.#connection.getValue<Replies["kv_get_Query"]>(KV, params, options);
+        return value instanceof Uint8Array ? value : valueOf(value);
+    }
+
+    /** Returns the values of up to 10,000 keys, in their order, from one state. They may have 8 MiB in all. */
+    async getMany(keys: Iterable<string>, options?: ReadOptions): Promise<(string | Uint8Array | null)[]> {
+        checkOptions(options, READ);
+        if (typeof keys === "string") throw new TypeError("expected a list of keys, not one string");
+        const fields = { keys: Array.from(keys, (key) => checkName("key", key)) };
+        type Answer = components["schemas"]["KeyValues"];
+        const { values } = await this.#connection.queryWithBody<Answer>(KV, "get_many", fields, options);
+        return values.map(valueOf);
     }
 
     /** Returns the value with its revision and its TTL, or `null` if the key does not exist. */
@@ -104,14 +118,28 @@ export class Kv {
             throw new RangeError("an empty prefix would delete all keys; give at least one character");
         let deleted = 0;
         let after: string | undefined;
-        do {
-            const params = { prefix, after, limit: DELETES };
-            const page = await this.#client.query<Replies["kv_list"]>(KV, "list", params, options);
-            const existed = await Promise.all(page.keys.map(({ key }) => this.remove(key, options)));
-            deleted += existed.filter(Boolean).length;
-            after = page.next ?? undefined;
-        } while (after !== undefined);
-        return deleted;
+        let listsKeys = false;
+        for (;;) {
+            try {
+                const step: Deleted = listsKeys
+                    ? await this.#deleteListed(prefix, after, options)
+                    : await this.#client.call(KV, "delete_prefix", { prefix, after }, options);
+                deleted += step.deleted;
+                if (step.next === null) return deleted;
+                after = step.next;
+            } catch (error) {
+                // Hooks need the names, and so do a narrower token and a cluster in an upgrade.
+                if (listsKeys || !(error instanceof RefusedError)) throw error;
+                listsKeys = true;
+            }
+        }
+    }
+
+    async #deleteListed(prefix: string, after: string | undefined, options: CallOptions): Promise<Deleted> {
+        const params = { prefix, after, limit: DELETES };
+        const { keys, next } = await this.#client.query<Replies["kv_list"]>(KV, "list", params, options);
+        const existed = await Promise.all(keys.map(({ key }) => this.remove(key, options)));
+        return { deleted: existed.filter(Boolean).length, next };
     }
 
     /** Yields the keys with a prefix, in the order of their names. It first reads them all, as one state. */

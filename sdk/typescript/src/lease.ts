@@ -155,6 +155,11 @@ export class Lease {
         this.#forget();
     }
 
+    /** @internal Returns a handle that renews this lease again, after `stop`. */
+    resumed(): Lease {
+        return new Lease(this.#connection, this.id, this.ttlMs, this.#sinceRenewal);
+    }
+
     /** @internal Records a command that has renewed the lease. `began` was started before it was sent. */
     noteRenewal(began: Stopwatch): void {
         if (this.remainingMs === 0) this.lapses++;

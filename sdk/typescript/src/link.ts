@@ -37,8 +37,9 @@ export class Link {
         this.#member = member;
     }
 
-    take(count: number): Promise<Taken> {
-        return this.#command("quorate-queues", "take", { ...this.#own, count }, true);
+    /** With `followsCompletions`, it shares their request and their commit. */
+    take(count: number, followsCompletions: boolean): Promise<Taken> {
+        return this.#command("quorate-queues", "take", { ...this.#own, count }, !followsCompletions);
     }
 
     /** The fields of a `renew` that lists these jobs. */

@@ -26,6 +26,7 @@ export class HeldLock<Client> {
     readonly client: Client;
     readonly #connection: Connection;
     readonly #lease: Lease;
+    readonly #returnLease: () => void;
     /** The lease's lapses before the grant. One more loses the lock. */
     readonly #lapses: number;
     readonly #lost = new AbortController();
@@ -37,12 +38,13 @@ export class HeldLock<Client> {
     #loss: string | undefined;
 
     /** @internal */
-    constructor(connection: Connection, { name, token, lease }: Grant, client: Client) {
+    constructor(connection: Connection, { name, token, lease, returnLease }: Grant, client: Client) {
         this.name = name;
         this.token = token;
         this.client = client;
         this.#connection = connection;
         this.#lease = lease;
+        this.#returnLease = returnLease;
         this.#lapses = lease.lapses;
         onAbort(lease.signal, () => this.#lose("its lease has ended", lease.signal.reason));
         void countDown(() => this.remainingMs, this.#over.signal).then(() => this.#checkTimer());
@@ -94,15 +96,13 @@ export class HeldLock<Client> {
     async #release(options?: CallOptions): Promise<void> {
         this.#over.abort();
         this.#lease.stop();
+        let wasHeld = false;
         try {
-            const wasHeld = await this.#connection.end(
-                "release",
-                { name: this.name, token: this.token },
-                options,
-            );
+            wasHeld = await this.#connection.end("release", { name: this.name, token: this.token }, options);
             if (!wasHeld) this.#loss = GRANT_ENDED;
         } finally {
-            void this.#lease.abandon();
+            if (wasHeld) this.#returnLease();
+            else void this.#lease.abandon();
         }
     }
 

@@ -2,6 +2,9 @@
 //
 // The member sends one command at a time, and each of its jobs sends its own report. A heartbeat lists the
 // jobs that the member has, and the cluster takes all others back.
+//
+// The member asks for the next job while a completion is on its way, so that both share a commit. That job
+// begins only when the completion has freed its place.
 
 import { ignoreFailure, type QuorateError, type RefusedError, isRefusal } from "./errors.js";
 import { type Claim, type Handler, JobRun, type OnFailure, type Outcome, PLACEHOLDER } from "./job.js";
@@ -46,6 +49,10 @@ export class Member {
     #sinceStanding: Stopwatch;
     /** The jobs that count towards the concurrency, each with the end of its report. */
     readonly #jobs = new Map<JobRun, Promise<void>>();
+    /** Those of them that are not first attempts. */
+    readonly #retries = new Set<JobRun>();
+    /** Those of them whose completions are on their way, and for whose places nothing was asked yet. */
+    readonly #completing = new Set<JobRun>();
     /** Those of them whose handlers have ended after a loss. They restart if a heartbeat confirms them. */
     readonly #interrupted = new Set<JobRun>();
     /** Handlers that have passed their time limit, and still run. They keep their keys. */
@@ -152,7 +159,8 @@ export class Member {
             return this.#interrupted.forEach((job) => this.#drop(job, false));
         if (this.#standing.asked) return this.#acknowledge();
         if (msUntil(this.#heartbeatDue) === 0) return this.#heartbeat();
-        if (free > 0 && this.#mayHaveJobs && !signal.aborted) return this.#take(free);
+        const soonFree = free + this.#completing.size;
+        if (soonFree > 0 && this.#mayHaveJobs && !signal.aborted) return this.#take(soonFree);
         if (free > 0 && this.#unbegun > 0) return this.#take(Math.min(free, this.#unbegun));
         if (untilEmpty && this.#mayBeEmpty && this.#jobs.size === 0) return this.#checkEmpty();
         await within(new Promise<void>((resolve) => (this.#wake = resolve)), {
@@ -245,16 +253,19 @@ export class Member {
         const began = new Stopwatch();
         // An event that arrives meanwhile sets it again.
         this.#mayHaveJobs = false;
-        const taken = await this.#link.take(count).catch((error: unknown) => {
+        const reports = [...this.#completing].flatMap((job) => this.#jobs.get(job) ?? []);
+        this.#completing.clear();
+        const taken = await this.#link.take(count, reports.length > 0).catch((error: unknown) => {
             this.#mayHaveJobs = true;
             throw error;
         });
         this.#note(taken.standing, began);
         this.#mayHaveJobs ||= taken.has_more;
         this.#unbegun = taken.jobs.length;
+        if (reports.length > 0) await within(Promise.all(reports), { deadline: this.#heartbeatDue });
         for (const [at, claim] of taken.jobs.entries()) {
             if (this.#worker.connection.closing.aborted) return;
-            if (!this.#mayBegin(at)) {
+            if (!this.#mayBegin(at) || this.#jobs.size >= this.#capacity) {
                 // The next request returns the other jobs again, if the member still has them.
                 this.#mayHaveJobs = true;
                 return;
@@ -275,14 +286,17 @@ export class Member {
             this.#failure ??= { error };
             this.#drop(job, true);
         };
+        if (claim.attempt > 1) this.#retries.add(job);
         this.#jobs.set(job, this.#attend(job).catch(fail));
     }
 
     /** Frees a job's place. Unless it is settled, the next heartbeat returns it to the queue. */
     #drop(job: JobRun, isSettled: boolean): void {
         // A job that may have killed a worker limits the concurrency, and no event announces a free place.
-        this.#mayHaveJobs ||= [...this.#jobs.keys()].some((each) => each.claim.attempt > 1);
+        this.#mayHaveJobs ||= this.#retries.size > 0;
+        this.#retries.delete(job);
         this.#jobs.delete(job);
+        this.#completing.delete(job);
         this.#interrupted.delete(job);
         this.#mayBeEmpty = true;
         if (isSettled) return this.#wake();
@@ -296,6 +310,8 @@ export class Member {
         const deadline = performance.now() + jobTimeoutMs;
         const outcome = await (deadline === Infinity ? job.ended : within(job.ended, { deadline }));
         const mayRestart = outcome && job.loss && !job.claim.details?.at_most_once;
+        if (outcome && "result" in outcome && !job.loss && job.completion.items.length === 0)
+            this.#expectPlace(job);
         const isReported = outcome
             ? !job.loss && (await this.#report(job, outcome))
             : await this.#timeOut(job);
@@ -303,6 +319,13 @@ export class Member {
         if (!mayRestart) return this.#drop(job, isReported);
         this.#interrupted.add(job);
         this.#heartbeatSoon();
+    }
+
+    #expectPlace(job: JobRun): void {
+        this.#completing.add(job);
+        // The completion makes the next job of its key ready.
+        this.#mayHaveJobs ||= job.claim.key !== null;
+        this.#wake();
     }
 
     #timeOut(job: JobRun): Promise<boolean> {

@@ -66,6 +66,8 @@ export interface Platform {
     warn(message: string): void;
     /** Runs `task` after the code that is ready to run, so that its calls can share a request. */
     defer(task: () => void): void;
+    toBase64(bytes: Uint8Array): string;
+    fromBase64(text: string): Uint8Array;
     /** The maximum number of queries that one client has in flight. */
     maxQueries: number;
     /** Limits the requests that stay open, for all clients together. */
@@ -85,6 +87,8 @@ export class ConnectError extends Error {
 }
 
 export const BROWSER_WATCHES = 3;
+/** A call with many more arguments overflows the stack. */
+const ARGUMENTS_MAX = 8_192;
 
 // A browser opens six HTTP/1.1 connections to a host. Requests that stay open get four of them, so
 // that the renewal of a lock never waits for one.
@@ -100,6 +104,18 @@ export const platform: Platform = {
     warn: (message) => console.warn(`Quorate: ${message}`),
     // Not a timer: a hidden tab runs those only once a second.
     defer: (task) => queueMicrotask(task),
+    toBase64(bytes) {
+        let text = "";
+        for (let at = 0; at < bytes.length; at += ARGUMENTS_MAX)
+            text += String.fromCharCode(...bytes.subarray(at, at + ARGUMENTS_MAX));
+        return btoa(text);
+    },
+    fromBase64(text) {
+        const binary = atob(text);
+        const bytes = new Uint8Array(binary.length);
+        for (let at = 0; at < bytes.length; at++) bytes[at] = binary.charCodeAt(at);
+        return bytes;
+    },
     maxQueries: 3,
     watches: new Semaphore(BROWSER_WATCHES),
     longPolls: new Semaphore(1),

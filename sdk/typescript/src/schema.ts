@@ -615,6 +615,11 @@ export interface components {
             /** @description The errors, and then the warnings. Empty if the doctor finds nothing. */
             findings: components["schemas"]["Finding"][];
         };
+        /** @description The body of `POST /v1/kv/get_many`. */
+        GetMany: {
+            /** @description The names of up to 10,000 keys. Their values may have 8 MiB in all. */
+            keys: string[];
+        };
         /** @description A SHA-256 hash. In JSON, it has 64 hexadecimal digits. */
         Hash: string;
         /**
@@ -662,6 +667,11 @@ export interface components {
         JoinTokens: {
             /** @description The tokens with which servers can still join. The one that expires first comes first. */
             join_tokens: components["schemas"]["JoinToken"][];
+        };
+        /** @description The answer to `POST /v1/kv/get_many`. */
+        KeyValues: {
+            /** @description The value of each key, in the order of the request. A counter has its digits, and an absent key null. */
+            values: (components["schemas"]["Value"] | null)[];
         };
         /** @description The last failed call of a callback. It contains users' data. */
         LastPanic: {
@@ -1729,6 +1739,10 @@ export interface components {
              * @description Transfer only if the settings still have this revision.
              */
             if_settings?: number | null;
+        };
+        /** @description The number of a counter, the text of a register, or bytes that are not UTF-8. */
+        Value: (number | bigint) | string | {
+            base64: string;
         };
         /** @description All servers that were ever reported to the global fault detector. */
         View: {
@@ -3139,6 +3153,20 @@ export interface components {
                  * @description The new revision of the key; 0 after a delete. Missing before cluster version 7.
                  */
                 mod_revision?: number | null;
+                /**
+                 * Format: uint64
+                 * @description The revision at which the command was applied.
+                 */
+                revision: number;
+            };
+            kv_delete_prefix: {
+                /**
+                 * Format: uint64
+                 * @description The number of keys that this step has removed.
+                 */
+                deleted: number;
+                /** @description Pass it as `after` to remove more keys. Null after the last step. */
+                next: string | null;
                 /**
                  * Format: uint64
                  * @description The revision at which the command was applied.

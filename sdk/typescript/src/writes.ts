@@ -1,6 +1,7 @@
 // Builds the commands that both the handles and a pipeline send.
 
 import { type Fields, type Int, type Json, toJson } from "./json.js";
+import { platform } from "./platform.js";
 
 /** The full name, because a user's service may have the short one. */
 export const KV = "quorate-kv";
@@ -160,8 +161,7 @@ function expectedRevision(revision: number | null | undefined): number {
 }
 
 function jsonOf(value: KeyValue): Json {
-    if (value instanceof Uint8Array)
-        return { base64: btoa(Array.from(value, (byte) => String.fromCharCode(byte)).join("")) };
+    if (value instanceof Uint8Array) return { base64: platform.toBase64(value) };
     if (typeof value === "string" || typeof value === "bigint" || Number.isSafeInteger(value))
         return String(value);
     throw new TypeError("a value must be a string, a Uint8Array, an integer, or a bigint beyond 2^53");
@@ -173,7 +173,7 @@ export function valueOf(
 ): string | Uint8Array | null {
     if (value === undefined || value === null) return null;
     if (typeof value !== "object") return String(value);
-    return Uint8Array.from(atob(value.base64), (byte) => byte.charCodeAt(0));
+    return platform.fromBase64(value.base64);
 }
 
 /** Like `counterWrite`. It chooses the simplest command that has the options. */

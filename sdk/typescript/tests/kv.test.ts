@@ -1,5 +1,5 @@
 import { expect, test } from "vitest";
-import { connect, intercept, reply, stub } from "./support.js";
+import { connect, intercept, problem, reply, stub } from "./support.js";
 
 async function all<T>(items: AsyncIterable<T>): Promise<T[]> {
     const found = [];
@@ -177,4 +177,26 @@ test("a server without revisions gives null, not 0", async () => {
     const { kv } = stub(({ path }) => (path.startsWith("/v1/quorate-kv/") ? reply(old) : undefined)).client;
     expect(await kv.put("old", "a")).toBeNull();
     expect(await kv.entry("old")).toMatchObject({ value: "a", modRevision: null });
+});
+
+test("getMany returns the values in the order of the keys", async () => {
+    const { kv } = connect();
+    await Promise.all([kv.set("several/a", 1), kv.set("several/b", Uint8Array.of(255))]);
+    const values = await kv.getMany(new Set(["several/b", "several/absent", "several/a"]));
+    expect(values).toEqual([Uint8Array.of(255), null, "1"]);
+    await expect(kv.getMany("several/a")).rejects.toThrow(TypeError);
+    await expect(kv.getMany(Array(10_001).fill("a"))).rejects.toMatchObject({ status: 413 });
+});
+
+test.each([true, false])("deletePrefix counts its keys (the servers find them: %s)", async (isFound) => {
+    const refusal = problem(409, "refused", { refusal: "needs_names" });
+    const { fetch, to } = intercept(({ path }) =>
+        !isFound && path.endsWith("/delete_prefix") ? refusal : undefined,
+    );
+    const { kv } = connect({ fetch });
+    const prefix = `doomed/${isFound}/`;
+    await Promise.all(Array.from({ length: 2_100 }, (_, n) => kv.set(`${prefix}${n}`, n)));
+    expect(await kv.deletePrefix(prefix)).toBe(2_100);
+    expect(to("/v1/quorate-kv/list").length === 0).toBe(isFound);
+    expect(await all(kv.list(prefix))).toEqual([]);
 });

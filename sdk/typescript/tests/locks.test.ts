@@ -118,3 +118,36 @@ test("a lease is shown with all pages that the token may read", async () => {
     });
     expect(await client.leases.show(1)).toMatchObject({ locks: null, counters: ["a", "b"], registers: null });
 });
+
+/** Returns the lease of a lock's holder. */
+async function leaseOf(name: string): Promise<number> {
+    const { holders } = await connect().query<{ holders: { lease: number }[] }>("locks", "show", { name });
+    return holders[0]!.lease;
+}
+
+test("the lease of a released lock serves the next lock, but never two at once", async () => {
+    vi.useFakeTimers({ toFake: ["setTimeout", "clearTimeout"] });
+    onTestFinished(() => void vi.useRealTimers());
+    const client = connect();
+    const first = await client.lock("spare/first", LONG);
+    const lease = await leaseOf("spare/first");
+    await first.release();
+    const [second] = [await client.lock("spare/second", LONG), await client.lock("spare/third", LONG)];
+    expect([await leaseOf("spare/second"), (await leaseOf("spare/third")) === lease]).toEqual([lease, false]);
+    await first.release();
+    await expect(first.client.counter("spare").add()).rejects.toMatchObject({ refusal: "fenced" });
+    expect(await second.client.counter("spare").add()).toBe(1n);
+});
+
+test("a lock gets a new lease if the spare one has ended, and close revokes spare leases", async () => {
+    const client = connect();
+    const first = await client.lock("spare/ended", LONG);
+    const lease = await leaseOf("spare/ended");
+    await first.release();
+    await connect().leases.revoke(lease);
+    const second = await client.lock("spare/ended", { ...LONG, waitMs: 0 });
+    const next = await leaseOf("spare/ended");
+    await second.release();
+    await client.close();
+    expect(await connect().leases.revoke(next)).toBe(false);
+});

@@ -5,7 +5,7 @@ import { build } from "esbuild";
 import { expect, test, vi } from "vitest";
 import { Client } from "../src/node/index.js";
 import { run } from "./cluster.mjs";
-import { aborted, connect, shared } from "./support.js";
+import { aborted, connect, intercept, shared } from "./support.js";
 
 test("the default lease outlasts a blocked event loop, and payloads are JSON", async () => {
     const client = connect();
@@ -345,4 +345,18 @@ test.concurrent("a worker hides no rejection from Node", async ({ expect }) => {
     const reject = () => ["first", "second"].forEach((text) => Promise.reject(new Error(text)));
     queue.submit("").then(() => queue.work(reject, { untilEmpty: true }));`;
     expect((await run(process.execPath, ["-e", program], {}, shared.project)).stdout).toBe("second\n");
+});
+
+test("a completion shares its request with the next take, whose job begins only after it", async () => {
+    const { fetch, to } = intercept();
+    const queue = connect({ fetch }).queue("chained");
+    const ids = [await queue.submit(""), await queue.submit(""), await queue.submit("")];
+    const earlier: string[] = [];
+    const handler = async ({ id }: { id: number }) => {
+        if (id !== ids[0]) earlier.push((await queue.job(ids[ids.indexOf(id) - 1]!)).state);
+    };
+    await queue.work(handler, { leaseMs: 600_000, untilEmpty: true });
+    expect(earlier).toEqual(["done", "done"]);
+    const chained = to("/v1/batch").filter(({ body }) => /"complete".*"take"|"take".*"complete"/.test(body));
+    expect(chained.length).toBeGreaterThanOrEqual(2);
 });

@@ -79,6 +79,9 @@ pub enum Request {
     Add { timeout_ms: u64 },
     /// Returns the value of the counter.
     Get { timeout_ms: u64 },
+    /// Adds 1 while gets are in flight, and then gets twice at once. Returns the lowest of the last three values.
+    /// Only for the TypeScript client, which combines gets.
+    AddAmongGets { timeout_ms: u64 },
     /// Adds 1 `count` times. Returns all replies as `values`, and the time for them as `seconds`.
     Adds { count: i64, in_flight: usize },
     /// Adds 1 and then `amount` in one atomic batch, and returns the values of both replies.

@@ -27,6 +27,9 @@ Object.assign(platform, {
     onCrash,
     warn: (message) => process.emitWarning(message, "QuorateWarning"),
     defer: (task) => void realSetImmediate(task),
+    toBase64: ({ buffer, byteOffset, length }) => Buffer.from(buffer, byteOffset, length).toString("base64"),
+    // A copy, because a small `Buffer` shares its memory with others.
+    fromBase64: (text) => new Uint8Array(Buffer.from(text, "base64")),
     maxQueries: 128,
     watches: new Semaphore(Infinity),
     longPolls: new Semaphore(Infinity),

@@ -49,7 +49,11 @@ pub(super) async fn driven(actor: &Actor) -> Verdict {
     let (mut tally, timeout_ms) = (Tally::default(), 10_000);
     while actor.goes_on() {
         let (begin, added) = (actor.now(), i64::from(rand::random_bool(0.8)));
-        let request = if added == 1 { Request::Add { timeout_ms } } else { Request::Get { timeout_ms } };
+        let request = match added {
+            0 => Request::Get { timeout_ms },
+            _ if actor.name == "typescript" && rand::random_bool(0.5) => Request::AddAmongGets { timeout_ms },
+            _ => Request::Add { timeout_ms },
+        };
         let outcome = driver.call(request).await;
         actor.sample(begin, (!matches!(outcome, Outcome::Ok(_))).then_some(&driver.said));
         match outcome {

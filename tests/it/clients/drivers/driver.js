@@ -117,6 +117,17 @@ function operations(quorate, settings) {
   return {
     add: ({ timeout_ms }) => counter.add(1, { timeoutMs: timeout_ms }),
     get: ({ timeout_ms }) => counter.get({ timeoutMs: timeout_ms }),
+    async add_among_gets({ timeout_ms }) {
+      const getTwice = () => Promise.allSettled([1, 2].map(() => counter.get({ timeoutMs: timeout_ms })));
+      let isAdding = true;
+      const earlier = (async () => {
+        while (isAdding) await getTwice();
+      })();
+      const added = await counter.add(1, { timeoutMs: timeout_ms }).finally(() => (isAdding = false));
+      const later = (await getTwice()).filter(({ status }) => status === "fulfilled");
+      await earlier;
+      return Math.min(Number(added), ...later.map(({ value }) => Number(value)));
+    },
     async adds({ count, in_flight }) {
       const values = [];
       const start = performance.now();
