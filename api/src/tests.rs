@@ -179,7 +179,7 @@ fn check_response(exchange: &Exchange<'_>) {
             panic!("this test lacks the type of the response to {}", exchange.request)
         }
         (JSON, _, ["sessions", ..]) => unchanged::<Session>(body),
-        (JSON, _, ["batch"]) => unchanged::<Vec<Outcome>>(body),
+        (JSON, _, ["batch"] | ["batch", "read"]) => unchanged::<Vec<Outcome>>(body),
         (JSON, _, ["log"]) => unchanged::<DetailedPage>(body),
         // These have the types of the services.
         (JSON, _, ["import"]) | (JSON_LINES, _, ["cluster", "export"]) => {}
