@@ -33,6 +33,8 @@ parts:
   overview      the main loads beside etcd, NATS, one Redis, and a Redis with two replicas; a user's own
                 service beside pipelined INCR; a million counters beside a thousand; and the CPU time of the
                 serial thread. A round takes about 4 minutes
+  features      each feature through each client and the command line, on a small and a large input, beside etcd,
+                our own Redis port, BullMQ or xargs. It prints the worst rows first. A round takes about 2 minutes
   paced         writes at a fixed rate: with distant servers beside etcd, and with a million keys beside etcd
                 and NATS. A round takes about 6 minutes
   offered       the latency of Quorate and etcd at rising rates, up to overload
@@ -66,18 +68,19 @@ Needs Linux and Python 3.9, and for the peers:
   - nats-server, preferably 2.15 or later. Without it, the rows beside NATS are left out
   - redis-server, redis-cli and redis-benchmark
   - optionally valkey-server, which replaces redis-server where that has replicas
+  - for the part features: etcdctl and etcdutl beside etcd, node, npm, and Python 3.10 with pip
   - cargo and protoc, to build the load generators in benches/peer-load
-Without QUORATE_BIN, the path of a binary, the script builds one with cargo. The row service needs a
-second one, which it builds too, unless OWN_SERVICE_BIN names it.
+Without QUORATE_BIN, the path of a binary, the script builds one with cargo. The row service and the part
+features need a second one, which it builds too, unless OWN_SERVICE_BIN names it.
 
 Exit codes: 0 done, 1 failed, 2 wrong arguments.
 Example: scripts/compare.sh --quick --parts overview --rows add,incr
 """
 
-PARTS = ("overview", "paced", "offered", "overload", "clients", "tls", "locks", "transactions", "services", "scripts",
+PARTS = ("overview", "features", "paced", "offered", "overload", "clients", "tls", "locks", "transactions", "services", "scripts",
          *POINTS)
 # The peer that a part needs. Those of the overview depend on its rows.
-PEER_OF_PART = {**dict.fromkeys(("paced", "offered", "clients", "tls", "watchers", *report.COORDINATION), "etcd"),
+PEER_OF_PART = {**dict.fromkeys(("features", "paced", "offered", "clients", "tls", "watchers", *report.COORDINATION), "etcd"),
                 "redis": "redis", "scripts": "redis"}
 
 
@@ -116,6 +119,8 @@ def read_flags():
                         help="what to measure [default: all parts]")
     parser.add_argument("--rows", type=some_of("row", GROUPS), default=GROUPS, metavar="ROW,…",
                         help=f"rows of the overview [default: {','.join(GROUPS)}]")
+    parser.add_argument("--features", type=re.compile, default=re.compile(""), metavar="REGEX",
+                        help="rows of the part features, such as 'Node: get' or 'line: jobs' [default: all]")
     parser.add_argument("--tls", action="store_true",
                         help="measure only the part tls, which needs openssl 3")
     parser.add_argument("--baseline", metavar="PATH",
@@ -160,7 +165,7 @@ def build_quorate():
 def build_peer_load():
     """Returns the paths of the load generators, by name."""
     target, manifest = TARGET / "peer-load", ROOT / "benches/peer-load/Cargo.toml"
-    names = ("etcd-load", "nats-load", "overload", "redis-load", "watch-load")
+    names = ("etcd-features", "etcd-load", "nats-load", "overload", "redis-load", "watch-load")
     binaries = {name: target / "release" / name for name in names}
     find("cargo", "it builds the load generators for the peers; install Rust (https://rustup.rs)")
     if not binaries["etcd-load"].exists() and "PROTOC" not in os.environ:
@@ -181,10 +186,24 @@ def build_own_service() -> Path:
     return TARGET / "release/own-service"
 
 
+def install_libraries() -> Path:
+    """Builds our clients, and installs those of the peers. Returns the directory of the latter."""
+    directory = (TARGET / "features").resolve()
+    script = 'source scripts/lib/tools.sh; source scripts/lib/peers.sh; install_peers features "$1"'
+    subprocess.run(["bash", "-c", script, "compare.sh", directory], cwd=ROOT, stdout=sys.stderr, check=False)
+    if not directory.exists():
+        raise Failed("cannot install the libraries in benches/features; see the message above")
+    return directory
+
+
 def find_programs(flags):
     programs, peers = {}, {PEER_OF_PART.get(part) for part in flags.parts}
     if "overview" in flags.parts:
         peers |= {PEERS.get(group) for group in flags.rows}
+    if "features" in flags.parts:
+        # Its Rust client is in the program with the service tickets, and BullMQ needs Redis.
+        peers |= {"pipelined"}
+        programs["libraries"] = install_libraries()
     if "tls" in flags.parts:
         find("openssl", "install it (Debian: apt-get install openssl)")
     if "etcd" in peers:

@@ -13,7 +13,7 @@ from typing import Union
 
 from comparison import CONNECTIONS, COUNTER, FLUSH_CYCLE, KEYS, MANY, RANDOM, TURN, Comparison, Window, words
 from nats import Nats
-from rows import MILLION, MOMENTS, OURS, PEERS, ROWS, SERIAL_THREADS, Row
+from rows import MILLION, MOMENTS, OURS, PEERS, ROWS, SERIAL_THREADS, SHARED_CLIENT, Row
 from systems import Etcd, Quorate, Redis
 
 AnySystem = Union[Etcd, Nats, Quorate, Redis]
@@ -127,7 +127,8 @@ class Overview:
         elif isinstance(system, Redis) or row.op == "INCR":
             comparison.measure(system, key, comparison.incr_command(system, window, row.clients))
         else:
-            comparison.measure(system, key, comparison.bench_command(system, window, **flags))
+            command = comparison.bench_command(system, window, one_client=row.size == SHARED_CLIENT, **flags)
+            comparison.measure(system, key, command)
 
     def connections(self, row: Row, cluster: Etcd | Nats, flags: dict[str, object]) -> int:
         """The number of connections with which the peer is fastest in a trial."""

@@ -4,6 +4,7 @@ import time
 
 import report
 from comparison import ATTEMPTS, CONNECT_SECS, COUNTER, FLUSH_CYCLE, KEYS, RANDOM, TURN, WARMUP, Comparison, Window, say
+from features import measure_features
 from overload import measure_overload
 from overview import Overview
 from paced import measure_offered, measure_paced
@@ -167,7 +168,7 @@ def measure_part(comparison: Comparison, part: str) -> None:
     comparisons = {"clients": measure_clients, "tls": measure_tls, "services": measure_services, "redis": measure_redis,
                    "scripts": measure_scripts, "expiry": measure_expiry, "waiters": measure_waiters,
                    "watches": measure_watches, "paced": measure_paced, "offered": measure_offered,
-                   "overload": measure_overload}
+                   "overload": measure_overload, "features": measure_features}
     if part == "overview":
         Overview(comparison).measure()
     elif part == "watchers":

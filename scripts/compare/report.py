@@ -342,7 +342,22 @@ def curve_section(results, part):
     return title, text, table(head, rows), {part: (f"adds, by number of {name}", {"Quorate": keys})}
 
 
-SECTIONS = {"overview": overview_section, "baseline": baseline_section, "clients": clients_section, "tls": tls_section,
+def features_section(results):
+    rows = []
+    for ours in results.keys("quorate", "features"):
+        theirs = next((key for key in results.groups if key[0] != "quorate" and key[1:] == ours[1:]), None)
+        if theirs:
+            times = [results.values(key, "p50_us") for key in (ours, theirs)]
+            worst = statistics.median(our / their for our, their in zip(*times))
+            medians = (rounded(statistics.median(values)) for values in reversed(times))
+            rows.append((worst, [ours[4], ours[2], theirs[0], *medians, spread(*times)]))
+    head = ("interface", "feature", "compared with", "its µs", "Quorate µs", "ratio")
+    return ("Each feature through each interface", "The time for one operation, or for one run of a command. With "
+            "several calls in flight, it is the elapsed time divided by their number. A lower ratio is better, and the "
+            "worst rows come first.", table(head, [row for _, row in sorted(rows, reverse=True)], texts=3), {})
+
+
+SECTIONS = {"overview": overview_section, "features": features_section, "baseline": baseline_section, "clients": clients_section, "tls": tls_section,
             "paced": paced_section, "offered": offered_section, "overload": overload_section,
             **{part: partial(coordination_section, part=part) for part in COORDINATION},
             "services": services_section, "redis": redis_section, "scripts": scripts_section,

@@ -9,6 +9,8 @@ OURS = ("quorate", "baseline")
 MILLION = 1_000_000
 # The threads of a server while its serial thread is measured. With fewer, that thread also serves connections.
 SERIAL_THREADS = 4
+# The `size` of a row whose clients are tasks that share one client, as those of the peer share its connections.
+SHARED_CLIENT = 0
 
 
 class Row(NamedTuple):
@@ -33,6 +35,8 @@ ROWS = (
     Row("add", "add, 64 clients", "add", 64),
     Row("nats", "add, 1 client, p50", "add", 1, column="p50_us"),
     Row("nats", "add, 64 clients", "add", 64),
+    Row("nats", "add, 512 clients", "add", 512),
+    Row("nats", "add, 512 clients on one Rust client", "add", 512, SHARED_CLIENT),
     Row("distant", f"add, 1 client, p50, {ROUND_TRIP_MS} ms between servers", "add", 1, column="p50_us"),
     Row("distant", f"add, 256 clients, {ROUND_TRIP_MS} ms between servers", "add", 256),
     Row("get", "linearizable get, 1 client, p50", "get", 1, column="p50_us"),

@@ -34,7 +34,7 @@ queue_linters() {
     check units shellcheck lint_shell
     check units npm-packages npm run --prefix server/dashboard lint
     check units npm-packages npm run --prefix sdk/typescript lint
-    check units npm-packages eslint --config tests/it/redis/eslint.config.js tests/it/{redis,clients} benches/queues
+    check units npm-packages eslint --config tests/it/redis/eslint.config.js tests/it/{redis,clients} benches/{features,queues}
     check units pip-packages lint_python
     check units python3 test_comparison_scripts
     check units python3 scripts/promises.sh names

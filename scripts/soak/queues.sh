@@ -7,15 +7,10 @@ set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/../lib/process.sh"
 cd "$ROOT"
 source scripts/lib/tools.sh
+source scripts/lib/peers.sh
 
 build_quorate
-install_clients
 peers=$TARGET/queues
-install_peers() {
-    python3 -m pip install --quiet --target "$peers/python" --requirement benches/queues/requirements.txt &&
-        install -D -m 644 -t "$peers" benches/queues/package.json &&
-        npm install --ignore-scripts --no-audit --prefix "$peers"
-}
-install_into "$peers" install_peers benches/queues/{requirements.txt,package.json}
+install_peers queues "$peers"
 export PYTHONPATH=$peers/python:$ROOT/benches/queues:$ROOT/sdk/python/src:$PYTHONPATH NODE_PATH=$peers/node_modules
 exec python3 -B scripts/compare/queues.py --binary "$(realpath "$BIN")" --dir "$TARGET/compare" "$@"

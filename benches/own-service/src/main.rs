@@ -1,8 +1,10 @@
 //! The program `quorate` with the service `tickets`, as a user would build it. Its additional command `load`
-//! calls that service through one Rust client.
+//! calls that service through one Rust client, and `features SERVERS` times that client's other calls.
 
+mod features;
 mod load;
 
+use std::ffi::OsStr;
 use std::process::ExitCode;
 
 use clap::Parser as _;
@@ -14,11 +16,22 @@ use tickets::Tickets;
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> Result<ExitCode, Box<dyn std::error::Error>> {
-    if std::env::args_os().nth(1).is_none_or(|command| command != "load") {
-        return Ok(quorate::cli::run_with(std::env::args_os(), quorate::services::registry().with(Tickets)));
+    let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build();
+    match std::env::args_os().nth(1).as_deref().and_then(OsStr::to_str) {
+        Some("load") => {
+            let load = load::Load::parse_from(std::env::args_os().skip(1));
+            println!("{}", runtime()?.block_on(load.measure())?);
+        }
+        Some("features") => {
+            let servers = std::env::args().nth(2).ok_or("usage: own-service features SERVERS")?;
+            runtime()?.block_on(features::serve(&servers))?;
+        }
+        _ => {
+            return Ok(quorate::cli::run_with(
+                std::env::args_os(),
+                quorate::services::registry().with(Tickets),
+            ));
+        }
     }
-    let load = load::Load::parse_from(std::env::args_os().skip(1));
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    println!("{}", runtime.block_on(load.measure())?);
     Ok(ExitCode::SUCCESS)
 }
