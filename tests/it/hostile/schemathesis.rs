@@ -14,8 +14,10 @@ const CHECKS: &str = "not_a_server_error,status_code_conformance,content_type_co
 
 /// The changes that are harmless with random input, besides the commands of services. Others can make
 /// the server contact an address, write to a path, or stop a process that the request names.
-const HARMLESS: [&str; 9] = [
+const HARMLESS: [&str; 11] = [
     "runBatch",
+    "runQueries",
+    "getManyKeys",
     "openSession",
     "keepSessionAlive",
     "closeSession",
