@@ -1,4 +1,4 @@
-//! Writes the keys of a state as JSON Lines: from a snapshot file, or from an [`Excerpt`] of a live state.
+//! Writes the keys of a state as JSON Lines: from a snapshot file, or from an excerpt of a live state.
 
 use std::collections::BTreeMap;
 use std::fs::File;
