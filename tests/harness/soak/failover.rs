@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use quorate_harness::process::kill;
-use quorate_harness::wire::need_open_files;
 use quorate_harness::{Cluster, Load, Setup, Signal, ok, step, story};
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use crate::fill::send;
@@ -14,8 +13,6 @@ use crate::report::spread;
 /// Longer than the time between two heartbeats of a detector, from which it learns who leads.
 const CALM: Duration = Duration::from_secs(1);
 const BATCH: u64 = 2_000;
-/// How long each of many clients waits between its adds, so that they do not overload the machine.
-const PACE: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Copy)]
 enum Fault {
@@ -27,31 +24,32 @@ enum Fault {
 
 pub(crate) async fn run(rounds: u32) {
     let keys = if story::quick() { BATCH } else { 1_000_000 };
-    let crowd = if story::quick() { 20 } else { 900 };
-    need_open_files(8 * crowd as u64);
     let small = Cluster::with(Setup::nodes(3).production_timing()).await;
     let large = Cluster::with(Setup::nodes(3).production_timing()).await;
     step!("Give one of two clusters {keys} keys of 100 bytes");
     fill(&large, keys).await;
 
     let cases = [
-        ("kill -9 with little data", &small, Fault::Crash, 1),
-        ("kill -9 with many keys", &large, Fault::Crash, 1),
-        ("kill -9 with many clients", &small, Fault::Crash, crowd),
-        ("a frozen machine", &small, Fault::Freeze, 1),
+        ("kill -9 with little data", &small, Fault::Crash),
+        ("kill -9 with many keys", &large, Fault::Crash),
+        ("a frozen machine", &small, Fault::Freeze),
     ];
     step!("Let the primary fail in {rounds} rounds");
     let mut pauses = cases.map(|_| Vec::new());
+    let mut crowd_waits = Vec::new();
     for _ in 0..rounds {
         wear(&large, keys).await;
-        for ((_, cluster, fault, clients), pauses) in cases.iter().zip(&mut pauses) {
-            pauses.push(pause_by(cluster, *fault, *clients).await.as_millis());
+        for ((_, cluster, fault), pauses) in cases.iter().zip(&mut pauses) {
+            pauses.push(pause_by(cluster, *fault).await.as_millis());
         }
+        crowd_waits.push(wait_of_many_clients(&small).await.as_millis());
     }
     for ((what, ..), pauses) in cases.iter().zip(pauses) {
         let [shortest, median, longest] = spread(pauses);
         ok!("longest pause after {what}: median {median} ms, range {shortest} to {longest} ms");
     }
+    let [shortest, median, longest] = spread(crowd_waits);
+    ok!("p99.9 across kill -9 with many clients: median {median} ms, range {shortest} to {longest} ms");
 }
 
 /// Creates the registers that `quorate bench` uses.
@@ -72,23 +70,19 @@ async fn wear(cluster: &Cluster, keys: u64) {
         .await;
 }
 
-async fn pause_by(cluster: &Cluster, fault: Fault, clients: usize) -> Duration {
+async fn pause_by(cluster: &Cluster, fault: Fault) -> Duration {
     cluster.settled().await;
     sleep(CALM).await;
     let primary = cluster.primary().await;
     let pid = cluster.server(&primary).server_pid().expect("the primary runs");
     // Each load checks a counter of its own.
-    let load = Load::start(clients, &[&format!("hits-{}", rand::random::<u64>())], &cluster.client());
-    let load = load.paced(if clients > 1 { PACE } else { Duration::ZERO });
-    let adds = 50 + 8 * clients as u64;
-    load.progress(cluster, adds).await;
-    // The first add of each client has also opened its connection and its session.
-    load.forget_pauses();
+    let load = Load::start(1, &[&format!("hits-{}", rand::random::<u64>())], &cluster.client());
+    load.progress(cluster, 50).await;
     match fault {
         Fault::Crash => assert!(kill(Signal::KILL, pid)),
         Fault::Freeze => cluster.pause(&primary),
     }
-    load.progress(cluster, adds).await;
+    load.progress(cluster, 50).await;
     let pause = load.longest_pause();
     if let Fault::Freeze = fault {
         cluster.resume(&primary);
@@ -96,4 +90,22 @@ async fn pause_by(cluster: &Cluster, fault: Fault, clients: usize) -> Duration {
     load.verify(cluster).await;
     cluster.wait_all_ready().await;
     pause
+}
+
+/// Kills the primary while many clients each add twice a second, and returns the p99.9 of their latency. The load
+/// comes from `quorate bench`, because this program is not optimised, and would be slow with their TLS handshakes.
+async fn wait_of_many_clients(cluster: &Cluster) -> Duration {
+    let clients = if story::quick() { 20 } else { 900 };
+    cluster.settled().await;
+    let pid = cluster.server(&cluster.primary().await).server_pid().expect("the primary runs");
+    let bench = format!("bench --clients {clients} --rate {} --warmup 3 --secs 8 --json", 2 * clients);
+    let crash = async {
+        sleep(Duration::from_secs(7)).await;
+        assert!(kill(Signal::KILL, pid));
+    };
+    let (run, ()) = tokio::join!(cluster.cli(&bench), crash);
+    let result: Value = run.expect(0).parse();
+    assert_eq!(result["errors"], 0, "{result}");
+    cluster.wait_all_ready().await;
+    Duration::from_micros(result["p999_us"].as_u64().expect("a latency"))
 }

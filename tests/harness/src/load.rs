@@ -117,11 +117,6 @@ impl Load {
         Duration::from_millis(self.pace.longest_ms.load(Ordering::Relaxed))
     }
 
-    /// Makes [`Self::longest_pause`] ignore the adds so far.
-    pub fn forget_pauses(&self) {
-        self.pace.longest_ms.store(0, Ordering::Relaxed);
-    }
-
     /// Waits for `more` further acknowledged adds.
     pub async fn progress(&self, cluster: &Cluster, more: u64) {
         let goal = self.count() + more;
