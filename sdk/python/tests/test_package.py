@@ -5,6 +5,7 @@ import pytest
 import generate
 import guide
 import quorate
+import reference
 from support import IMPORTS, ROOT
 
 
@@ -13,6 +14,10 @@ def test_the_generated_modules_are_current():
     assert set(ROOT.glob("src/quorate/_sync/*.py")) <= set(modules)
     for path, text in modules.items():
         assert path.read_text(encoding="utf-8") == text, "run generate.py"
+
+
+def test_the_reference_is_current():
+    assert reference.PAGE.read_text(encoding="utf-8") == reference.page(), "run reference.py"
 
 
 @pytest.mark.parametrize(
