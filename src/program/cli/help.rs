@@ -4,8 +4,8 @@ use std::fmt::Write as _;
 
 use clap::{Arg, Command};
 
-use super::common::READS;
-use super::connect::CONNECTION;
+use super::connection::common::READS;
+use super::connection::connect::CONNECTION;
 
 /// The commands of `quorate` by task, the everyday ones first.
 const GROUPS: [(&str, &[&str]); 6] = [

@@ -3,64 +3,19 @@
 //! A command prints its result on stdout (with `--json`, the body of the HTTP response), and
 //! everything else on stderr. `src/program/exit.rs` lists the exit codes.
 
-mod addresses;
-mod admin;
-mod allow;
-mod authority;
-mod backup;
-mod bench;
-mod call;
-mod chat;
-mod client;
+mod args;
+mod backups;
 mod cluster;
-mod common;
-mod completions;
-mod confirm;
-mod connect;
-mod dashboard;
-mod delivery;
-mod detectors;
-mod dev;
+mod connection;
+mod directory;
 mod doctor;
-mod exchange;
-mod executable;
-mod export;
-mod fences;
-mod flags;
-mod founding;
-mod handover;
-mod health;
 mod help;
-mod hints;
-mod identity;
-mod import;
-mod jobs;
-mod join_token;
-mod kv;
-mod limit;
-mod lines;
-mod list;
-mod lock;
-mod log_flags;
-mod login;
-mod manager;
-mod members;
-mod node;
-pub(crate) mod output;
-mod profile;
-mod recover;
-mod rows;
-mod server_args;
-mod sessions;
-mod source;
-mod status;
-mod terminal;
+mod processes;
+mod security;
+mod services;
 #[cfg(test)]
 mod tests;
-mod tips;
-mod token;
-mod upgrade;
-mod words;
+mod text;
 
 use std::ffi::OsString;
 use std::io::IsTerminal as _;
@@ -71,14 +26,20 @@ use std::sync::{LazyLock, OnceLock};
 
 use clap::{CommandFactory, FromArgMatches as _, Parser, Subcommand};
 use clap_complete::Shell;
-use output::{CliError, Exit, Output};
 use quorate_machine::secrets;
 use quorate_ports::outlet;
 use quorate_tls::ClusterSecret;
-use server_args::ServerFlags;
 
+use self::args::{completions, flags, tips};
 #[cfg(any(test, fuzzing))]
-pub use self::import::fuzz as fuzz_import;
+pub use self::backups::import::fuzz as fuzz_import;
+use self::backups::{backup, export, import};
+use self::directory::recover;
+use self::processes::server_args::ServerFlags;
+use self::processes::{detectors, dev, health, hints, manager, node};
+use self::security::{login, token};
+use self::services::{bench, call, chat, client, exchange, jobs, kv, limit, lock};
+use self::text::output::{CliError, Exit, Output};
 use crate::config::{self, Config};
 use crate::node::store::{Settings, Store};
 use crate::server::Services;

@@ -3,8 +3,9 @@
 use quorate_stub::{Act, Seen, Stub, nobody, problem, usual};
 use serde_json::json;
 
-use super::output::{CliError, Exit};
-use super::{completions, dispatch, grammar, parse};
+use super::args::completions;
+use super::text::output::{CliError, Exit};
+use super::{dispatch, grammar, parse};
 
 fn parses(line: &str) -> bool {
     parse(line.split_whitespace()).is_ok()

@@ -1,4 +1,4 @@
-//! Exports and imports of running clusters. `src/program/cli/import/tests.rs` has the formats.
+//! Exports and imports of running clusters. `src/program/cli/backups/import/tests.rs` has the formats.
 
 use quorate_harness::{Cluster, Port, Process, Setup, ensure};
 use serde_json::{Value, json};

@@ -19,7 +19,7 @@ ROUTERS = {
     "an LFD": "agent/**/lfd/*.rs",
     "the manager": "agent/**/manager/*.rs",
     "detectors and the manager": "agent/**/web.rs",
-    "the front end": "src/program/cli/exchange/*.rs",
+    "the front end": "src/program/cli/services/exchange/*.rs",
 }
 Names = Iterator[tuple[str, str]]
 

@@ -6,7 +6,7 @@ use quorate_api::status::Role;
 use quorate_client::{Client, Error, MembershipChange};
 use quorate_machine::versions::VERSION_7;
 
-use crate::cli::output::Printed;
+use crate::cli::text::output::Printed;
 
 /// Note printed after a removal that the cluster cannot record yet.
 const NOT_FINAL: &str = "keep this server stopped, or erase its directory. Only a removal after `quorate \

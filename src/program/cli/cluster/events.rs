@@ -5,9 +5,9 @@ use quorate_client::{Client, ClusterEventReader, Error};
 use tokio::time::{Instant, sleep};
 
 use super::live::{self, IDLE_PAUSE, Live, QUIET, RETRY_PAUSE};
-use crate::cli::output::{CliError, Printed};
-use crate::cli::status::utc;
-use crate::cli::terminal;
+use crate::cli::text::output::{CliError, Printed};
+use crate::cli::text::status::utc;
+use crate::cli::text::terminal;
 
 /// The default of `--limit` with `--follow`.
 pub(super) const LIMIT: u32 = 100;

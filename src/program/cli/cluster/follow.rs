@@ -12,8 +12,8 @@ use tokio::time::{Instant, sleep};
 
 use super::live::{self, IDLE_PAUSE, Live, QUIET, RETRY_PAUSE};
 use super::log;
-use crate::cli::output::CliError;
-use crate::cli::status::{LOG_COLUMNS, log_row};
+use crate::cli::text::output::CliError;
+use crate::cli::text::status::{LOG_COLUMNS, log_row};
 
 /// Number of commands to ask for, which is the servers' limit.
 const PAGE: u32 = 1_000;

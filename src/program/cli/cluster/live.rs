@@ -10,14 +10,14 @@ use quorate_client::{Client, ClientBuilder, Error, Reply};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::time::sleep;
 
-use crate::cli::connect::{Connection, runtime};
-use crate::cli::output::{CliError, Output};
-use crate::cli::terminal::Size;
+use crate::cli::connection::connect::{Connection, runtime};
+use crate::cli::text::output::{CliError, Output};
+use crate::cli::text::terminal::Size;
 
 /// The pause after a request that failed in spite of the client's retries.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// The pause after an answer with nothing new.
-pub(in crate::cli) const IDLE_PAUSE: Duration = Duration::from_millis(200);
+pub(crate) const IDLE_PAUSE: Duration = Duration::from_millis(200);
 /// How often to check that the server is not cut off from the others.
 pub(super) const QUIET: Duration = Duration::from_secs(2);
 /// How often to check whether stdout still has a reader.
@@ -49,7 +49,7 @@ pub(super) fn run<'a>(
 }
 
 /// Runs `polling` until it ends, until Ctrl-C, or until the reader of stdout closes the pipe.
-pub(in crate::cli) async fn until_stopped(
+pub(crate) async fn until_stopped(
     polling: impl Future<Output = Result<(), CliError>>,
 ) -> Result<(), CliError> {
     tokio::select! {
@@ -70,7 +70,7 @@ async fn reader_gone() {
 }
 
 /// Writes to stdout on another thread, so that a reader that pauses does not delay Ctrl-C.
-pub(in crate::cli) async fn print(text: String) -> Result<(), CliError> {
+pub(crate) async fn print(text: String) -> Result<(), CliError> {
     let written = tokio::task::spawn_blocking(move || Output::raw(text.as_bytes()));
     Ok(written.await.map_err(CliError::failed)??)
 }
@@ -138,7 +138,7 @@ impl Live<'_> {
 
 /// Returns what replaces the screen's content by `text`, without scrolling. It changes no mode of the
 /// terminal, so there is nothing to restore at the end.
-pub(in crate::cli) fn frame(text: &str, size: Size) -> String {
+pub(crate) fn frame(text: &str, size: Size) -> String {
     // The cursor needs the last row.
     let room = usize::from(size.rows).saturating_sub(1).max(2);
     let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();

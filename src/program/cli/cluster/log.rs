@@ -4,10 +4,11 @@ use quorate_api::log::DetailedPage;
 use quorate_client::{Client, Error};
 use serde_json::Value;
 
-use crate::cli::connect::{Connection, runtime};
-use crate::cli::list::{LimitFlag, List, PAGE_ROWS, Page};
-use crate::cli::output::{CliError, Output, Printed};
-use crate::cli::{admin, status};
+use crate::cli::connection::admin;
+use crate::cli::connection::connect::{Connection, runtime};
+use crate::cli::text::list::{LimitFlag, List, PAGE_ROWS, Page};
+use crate::cli::text::output::{CliError, Output, Printed};
+use crate::cli::text::status;
 
 /// The default of `--limit` without `--from`.
 pub(super) const LIMIT: u32 = 100;

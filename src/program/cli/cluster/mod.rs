@@ -7,6 +7,8 @@ pub(super) mod live;
 mod log;
 mod resize;
 mod safe_to_stop;
+mod sessions;
+mod upgrade;
 mod waiting;
 mod watch;
 
@@ -23,15 +25,15 @@ use quorate_machine::Settings;
 use serde_json::Value;
 
 use self::change::Change;
-use super::admin::{self, AdminFlags};
-use super::authority;
-use super::connect::{Connection, runtime};
-use super::founding::{self, InitFlags, RestoreFlags};
-use super::output::{CliError, Exit, Printed};
-use super::sessions::SessionsAction;
-use super::status;
-use super::terminal::cell;
-use super::upgrade::UpgradeAction;
+use self::sessions::SessionsAction;
+use self::upgrade::UpgradeAction;
+use super::connection::admin::{self, AdminFlags};
+use super::connection::connect::{Connection, runtime};
+use super::directory::founding::{self, InitFlags, RestoreFlags};
+use super::security::authority;
+use super::text::output::{CliError, Exit, Printed};
+use super::text::status;
+use super::text::terminal::cell;
 use crate::config::{self, Config};
 
 const EXAMPLE: &str = "\

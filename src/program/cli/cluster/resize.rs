@@ -15,10 +15,10 @@ use tokio::time::sleep;
 
 use super::safe_to_stop::is_fit;
 use super::waiting::{PAUSE, WaitNotes};
-use crate::cli::admin;
-use crate::cli::connect::{Connection, runtime};
-use crate::cli::output::{CliError, Output, Printed};
-use crate::cli::terminal::whole;
+use crate::cli::connection::admin;
+use crate::cli::connection::connect::{Connection, runtime};
+use crate::cli::text::output::{CliError, Output, Printed};
+use crate::cli::text::terminal::whole;
 use crate::config;
 
 pub(super) const HELP: &str = "\

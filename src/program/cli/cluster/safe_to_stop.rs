@@ -15,9 +15,9 @@ pub(super) use self::judge::is_fit;
 use self::judge::{Answer, judge};
 use self::reservation::Reservation;
 use super::waiting::{PAUSE, WaitNotes};
-use crate::cli::connect::{Connection, runtime};
-use crate::cli::output::{CliError, Exit, Printed};
-use crate::cli::terminal::whole;
+use crate::cli::connection::connect::{Connection, runtime};
+use crate::cli::text::output::{CliError, Exit, Printed};
+use crate::cli::text::terminal::whole;
 use crate::config;
 use crate::node::store::Store;
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::cli::output::Output;
-use crate::cli::terminal::whole;
+use crate::cli::text::output::Output;
+use crate::cli::text::terminal::whole;
 
 /// Pause between two looks at the cluster.
 pub(super) const PAUSE: Duration = Duration::from_millis(500);

@@ -5,9 +5,9 @@ use std::time::{Duration, SystemTime};
 use tokio::time::sleep;
 
 use super::live::{self, Live, frame};
-use crate::cli::output::CliError;
-use crate::cli::status;
-use crate::cli::terminal;
+use crate::cli::text::output::CliError;
+use crate::cli::text::status;
+use crate::cli::text::terminal;
 use crate::config;
 
 const INTERVAL: Duration = Duration::from_secs(1);

@@ -12,10 +12,10 @@ use quorate_client::{Client, Error};
 use quorate_machine::Registry;
 use quorate_server::doctor::{Facts, Silence, checkup_limit};
 
-use super::admin::AdminFlags;
-use super::connect::runtime;
-use super::output::{CliError, Exit, Output, Printed};
-use super::terminal::whole;
+use super::connection::admin::AdminFlags;
+use super::connection::connect::runtime;
+use super::text::output::{CliError, Exit, Output, Printed};
+use super::text::terminal::whole;
 use crate::config::Config;
 
 const EXAMPLE: &str = "\

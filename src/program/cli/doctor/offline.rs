@@ -11,7 +11,7 @@ use quorate_server::doctor::finding::{self, Kind};
 use quorate_storage::node_disk::DiskError;
 use quorate_storage::offline::Inspection;
 
-use crate::cli::output::{CliError, Output};
+use crate::cli::text::output::{CliError, Output};
 use crate::node::store::Store;
 
 pub(super) async fn findings(dirs: &[PathBuf], registry: &Registry) -> Result<Vec<Finding>, CliError> {
