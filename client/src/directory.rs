@@ -16,7 +16,7 @@ use reqwest::Url;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
-use super::problem::Verdict;
+use super::problem::ErrorAction;
 use super::request::Request;
 use super::servers::{self, Directory, Route};
 use super::transport::{Attempt, Transport};
@@ -34,7 +34,7 @@ impl Transport {
         route: &mut Route,
         deadline: Instant,
     ) -> Option<Attempt> {
-        let Attempt::Verdict(_, Verdict::Final(received)) = &attempt else { return Some(attempt) };
+        let Attempt::Error(_, ErrorAction::Final(received)) = &attempt else { return Some(attempt) };
         let url = route.current();
         let is_candidate = match &*received.problem.code {
             code::NOT_A_SERVER => true,
@@ -51,8 +51,8 @@ impl Transport {
             Err(detail) => {
                 let problem =
                     Box::new(Problem { code: code::NOT_READY.into(), detail, ..Problem::default() });
-                let retry = Verdict::Retry { problem, maybe_applied: false, wait: None };
-                return Some(Attempt::Verdict(503, retry));
+                let retry = ErrorAction::Retry { problem, maybe_applied: false, wait: None };
+                return Some(Attempt::Error(503, retry));
             }
         }
         let next = self.servers.route();
@@ -128,8 +128,8 @@ impl Transport {
     ) -> Result<Option<T>, String> {
         let cause = match self.attempt(&Request::get(path, Vec::new()), url, until).await {
             Attempt::Reply(body) => return Ok(serde_json::from_slice(&body).ok()),
-            Attempt::Verdict(_, Verdict::Final(_) | Verdict::SessionLost(_)) => return Ok(None),
-            Attempt::Verdict(_, Verdict::Retry { problem, .. }) => problem.detail,
+            Attempt::Error(_, ErrorAction::Final(_) | ErrorAction::SessionLost(_)) => return Ok(None),
+            Attempt::Error(_, ErrorAction::Retry { problem, .. }) => problem.detail,
             Attempt::WrongCluster { cluster, .. } => format!("it belongs to cluster {cluster}"),
             Attempt::Broken { cause, .. } | Attempt::NotHttp(cause) | Attempt::Distrusted(cause) => cause,
         };

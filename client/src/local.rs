@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use super::error::{Error, History, Refused};
-use super::problem::{Verdict, wrong_cluster};
+use super::problem::{ErrorAction, wrong_cluster};
 use super::servers;
 use super::transport::Attempt;
 use super::{Client, Result, bad_request, encode};
@@ -158,13 +158,13 @@ impl Client {
         let (name, mut history) = (servers::name(server), History::default());
         let refused = |status, problem| Err(Error::Refused(Box::new(Refused::by(&name, status, problem))));
         let maybe_applied = match failed {
-            Attempt::Verdict(status, Verdict::Final(received) | Verdict::SessionLost(received)) => {
+            Attempt::Error(status, ErrorAction::Final(received) | ErrorAction::SessionLost(received)) => {
                 return refused(status, *received);
             }
             Attempt::WrongCluster { cluster, .. } => {
                 return refused(409, wrong_cluster(transport.cluster_id().unwrap_or_default(), &cluster));
             }
-            Attempt::Verdict(_, Verdict::Retry { problem, maybe_applied, .. }) => {
+            Attempt::Error(_, ErrorAction::Retry { problem, maybe_applied, .. }) => {
                 history.add(&name, problem.detail, Some(problem.code.into_owned()));
                 maybe_applied
             }

@@ -97,7 +97,7 @@ pub fn means_wrong_address(code: &str) -> bool {
 
 /// What an error response means for the request.
 #[derive(Debug, Clone)]
-pub(crate) enum Verdict {
+pub(crate) enum ErrorAction {
     /// The request was refused, and would be refused again.
     Final(Box<Received>),
     /// The session cannot tell whether the request was applied. The outcome is unknown, and the
@@ -108,22 +108,22 @@ pub(crate) enum Verdict {
 }
 
 /// Classifies an error response.
-pub(crate) fn judge(status: u16, body: &[u8]) -> Verdict {
+pub(crate) fn judge(status: u16, body: &[u8]) -> ErrorAction {
     let received = Box::new(Received::read(status, body));
     let problem = &received.problem;
     if is_of_session(&problem.code, problem.refusal.as_ref()) {
-        return Verdict::SessionLost(received);
+        return ErrorAction::SessionLost(received);
     }
     // A refusal by the service is stored like a reply.
     if problem.refusal.is_some() || [code::WRONG_HOST, code::PANICKED].contains(&&*problem.code) {
-        return Verdict::Final(received);
+        return ErrorAction::Final(received);
     }
     // 421: this server serves no clients. 429, 507: this server cannot accept the request now. 408,
     // other 5xx: it failed.
     if matches!(status, 408 | 421 | 429) || status >= 500 {
         let maybe_applied = maybe_applied(status, problem.outcome);
         let wait = problem.retry_after_ms.map(Duration::from_millis);
-        return Verdict::Retry { problem: Box::new(received.problem), maybe_applied, wait };
+        return ErrorAction::Retry { problem: Box::new(received.problem), maybe_applied, wait };
     }
-    Verdict::Final(received)
+    ErrorAction::Final(received)
 }

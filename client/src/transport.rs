@@ -41,7 +41,7 @@ use super::background::Background;
 use super::error::{AttemptEnd, Error};
 use super::hooks::{Call, Hooks};
 use super::pin::{Pin, is_cluster_id};
-use super::problem::{Received, Verdict, means_wrong_address};
+use super::problem::{ErrorAction, Received, means_wrong_address};
 use super::request::{Answer, Path, Request};
 use super::retry::{Retries, limit_of_wait};
 use super::servers::{self, Route, Servers};
@@ -274,15 +274,15 @@ impl Transport {
                     let attempts = retries.history.attempts() + 1;
                     return Ok(Answer { body, server: servers::name(&server), attempts, asked });
                 }
-                Attempt::Verdict(status, Verdict::Final(received))
+                Attempt::Error(status, ErrorAction::Final(received))
                     if means_wrong_address(&received.problem.code) =>
                 {
                     retries.stranger(&server, status, received).await?;
                 }
-                Attempt::Verdict(status, Verdict::Final(received)) => {
+                Attempt::Error(status, ErrorAction::Final(received)) => {
                     return Err(retries.refused(&server, status, received));
                 }
-                Attempt::Verdict(_, Verdict::SessionLost(received)) => {
+                Attempt::Error(_, ErrorAction::SessionLost(received)) => {
                     // If another server has already replied, this answer is expected, and the
                     // session is still valid.
                     if let Some(ticket) = request.ticket.filter(|ticket| !ticket.is_settled()) {
@@ -291,12 +291,12 @@ impl Transport {
                     return Err(retries.session_lost(&server, received.problem));
                 }
                 // The caller wants this server, and not the one that it points to.
-                Attempt::Verdict(status, Verdict::Retry { problem, .. })
+                Attempt::Error(status, ErrorAction::Retry { problem, .. })
                     if retries.route.is_named() && problem.code == code::NOT_PRIMARY =>
                 {
                     return Err(retries.refused(&server, status, Box::new(Received::of(*problem))));
                 }
-                Attempt::Verdict(_, Verdict::Retry { problem, maybe_applied, wait }) => {
+                Attempt::Error(_, ErrorAction::Retry { problem, maybe_applied, wait }) => {
                     Box::pin(self.check_hint(problem.primary.as_deref(), &mut retries.route, deadline)).await;
                     retries.problem(&server, problem, maybe_applied, wait).await?;
                 }
@@ -501,7 +501,7 @@ impl Transport {
             }
             // Boxed, so that it takes no memory in requests that succeed.
             let mut attempt = Box::pin(read_answer(response)).await;
-            if let Attempt::Verdict(_, Verdict::Final(received)) = &mut attempt
+            if let Attempt::Error(_, ErrorAction::Final(received)) = &mut attempt
                 && received.problem.code == code::UNAUTHENTICATED
             {
                 if std::mem::take(&mut may_repeat) && token.replace(&sent).await {

@@ -17,7 +17,7 @@ use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
 use super::error::{AttemptEnd, Error, History, NONE_TRUSTED, Refused};
-use super::problem::{Received, Verdict, means_wrong_address, wrong_cluster};
+use super::problem::{ErrorAction, Received, means_wrong_address, wrong_cluster};
 use super::request::Request;
 use super::servers::{self, Route};
 use super::sse::{SILENCE_MAX, SILENT, ServerSent, events, events_within};
@@ -303,7 +303,7 @@ impl Watch {
         let failed = transport.unless_directory(failed, route, deadline).await.ok_or(None)?;
         let name = servers::name(&server);
         match failed {
-            Attempt::Verdict(_, Verdict::Final(received))
+            Attempt::Error(_, ErrorAction::Final(received))
                 if means_wrong_address(&received.problem.code) && history.others_left(route) =>
             {
                 history.add_stranger(&name, received.problem.detail);
@@ -334,10 +334,10 @@ impl Watch {
                 }
                 route.next();
             }
-            Attempt::Verdict(status, Verdict::Final(received) | Verdict::SessionLost(received)) => {
+            Attempt::Error(status, ErrorAction::Final(received) | ErrorAction::SessionLost(received)) => {
                 return Err(Some(Error::Refused(Box::new(Refused::by(&name, status, *received)))));
             }
-            Attempt::Verdict(status, Verdict::Retry { problem, .. })
+            Attempt::Error(status, ErrorAction::Retry { problem, .. })
                 if route.is_named() && problem.code == code::NOT_PRIMARY =>
             {
                 return Err(Some(Error::Refused(Box::new(Refused::by(
@@ -346,7 +346,7 @@ impl Watch {
                     Received::of(*problem),
                 )))));
             }
-            Attempt::Verdict(_, Verdict::Retry { problem, .. }) => {
+            Attempt::Error(_, ErrorAction::Retry { problem, .. }) => {
                 transport.check_hint(problem.primary.as_deref(), route, deadline).await;
                 let cause = format!("{}: {}", problem.code, problem.detail);
                 history.add(&name, cause, Some(problem.code.into_owned()));

@@ -8,11 +8,11 @@ mod challenge;
 mod conflict;
 mod error;
 mod lineage;
+mod location_status;
 mod poll;
 mod prune;
 mod replaced;
 mod source;
-mod verdict;
 mod writer;
 
 use std::io;
@@ -40,11 +40,11 @@ pub use self::archive::is_record;
 pub(crate) use self::archive::takes_access_away;
 use self::conflict::Occasion;
 use self::error::{Error, Result};
+use self::location_status::LocationStatus;
 use self::poll::Current;
 pub(crate) use self::replaced::check_not_replaced;
 pub use self::replaced::stored_locations;
 use self::source::Source;
-use self::verdict::Verdict;
 use crate::pipeline::{Pipeline, deadline};
 use crate::restore_check::RestoreCheck;
 use crate::status::hex;
@@ -75,7 +75,7 @@ pub(crate) struct Backups {
     /// The last term in which this process has begun a writer's term.
     writer_term: AtomicU64,
     /// The result of the last check of the location.
-    verdict: watch::Sender<Verdict>,
+    location_status: watch::Sender<LocationStatus>,
     /// The run after which the periodic check has found a gap in the archive. Only a new backup closes it.
     gap_after: watch::Sender<Option<u64>>,
     /// Held during a backup, because each needs room for its snapshot file.
@@ -107,7 +107,7 @@ impl Backups {
             pipeline,
             credentials,
             restore_from,
-            verdict: watch::Sender::default(),
+            location_status: watch::Sender::default(),
             gap_after: watch::Sender::default(),
             writing: Mutex::default(),
             noting: Mutex::default(),

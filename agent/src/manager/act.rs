@@ -9,7 +9,7 @@ use quorate_api::membership::{MemberOp, MembersChange, Transfer};
 use quorate_api::problem::{Outcome, Problem, code};
 use quorate_api::settings::SettingsChange;
 use quorate_api::{headers, paths};
-use quorate_policy::policy::{Change, Down, Seen};
+use quorate_policy::membership::{Change, Down, Seen};
 use quorate_ports::client::{Client, chain};
 use serde::Serialize;
 

@@ -10,7 +10,7 @@ use axum::{Json, Router};
 use quorate_api::manager::{Hello, HelloServer, ManagerStatus, Next, Observed};
 use quorate_api::paths;
 use quorate_api::view::View;
-use quorate_policy::policy::{Plan, Seen};
+use quorate_policy::membership::{Plan, Seen};
 use quorate_ports::ClusterHeader;
 use quorate_ports::identity::{Kind, alive};
 use quorate_ports::input;

@@ -15,7 +15,7 @@ use quorate_client::internals::events;
 use quorate_cluster::node::CAUGHT_UP;
 use quorate_machine::Settings;
 use quorate_policy::hashes::DIFFER;
-use quorate_policy::policy::{
+use quorate_policy::membership::{
     self, Change, Down, Lasting, Look, Member, Observer, Other, Part, Seen, Watch, missing,
 };
 use quorate_ports::client::{Client, chain};
@@ -317,10 +317,10 @@ pub(super) fn seen(
 }
 
 /// Returns the settings for the policy, or the defaults while the cluster's settings are unknown.
-fn policy_settings(settings: Option<&Settings>) -> policy::Settings {
+fn policy_settings(settings: Option<&Settings>) -> membership::Settings {
     let defaults = Settings::default();
     let settings = settings.unwrap_or(&defaults);
-    policy::Settings {
+    membership::Settings {
         target_size: settings.target_size(),
         stabilization: settings.stabilization(),
         relaunch: settings.relaunch(),

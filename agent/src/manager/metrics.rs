@@ -4,7 +4,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use quorate_api::manager::ManagerStatus;
-use quorate_policy::policy::Change;
+use quorate_policy::membership::Change;
 use quorate_ports::metrics::Scrape;
 
 /// The values of the label `change`.

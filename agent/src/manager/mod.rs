@@ -1,5 +1,5 @@
 //! The replication manager. It observes the cluster and the view, and makes the changes that
-//! `quorate_policy::policy` decides, one at a time.
+//! `quorate_policy::membership` decides, one at a time.
 //!
 //! A manager stores nothing: after a restart, it gets all information from the servers and the
 //! global fault detector. Several managers may run. Each request for a change names the membership
@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use quorate_api::view::View;
 use quorate_machine::Settings;
-use quorate_policy::policy::{Change, Down, Observer, Plan, Seen, plan};
+use quorate_policy::membership::{Change, Down, Observer, Plan, Seen, plan};
 use quorate_ports::Port;
 use quorate_ports::client::Client;
 use quorate_ports::identity::Kind;

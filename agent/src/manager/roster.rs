@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_api::view::{Health, View};
-use quorate_policy::policy::Seen;
+use quorate_policy::membership::Seen;
 use quorate_ports::transcript::Transcript;
 
 use super::NAME;
@@ -74,7 +74,7 @@ impl Roster {
 mod tests {
     use std::time::Instant;
 
-    use quorate_policy::policy::Observer;
+    use quorate_policy::membership::Observer;
     use serde_json::json;
 
     use super::*;

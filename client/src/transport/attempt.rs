@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use crate::access;
 use crate::error::AttemptEnd;
-use crate::problem::{Verdict, judge, means_wrong_address};
+use crate::problem::{ErrorAction, judge, means_wrong_address};
 
 /// An answer that may take any time has failed if no byte arrives for this long.
 const BODY_SILENCE: Duration = Duration::from_secs(3);
@@ -25,7 +25,7 @@ const BODY_MAX: usize = 64 << 20;
 pub(crate) enum Attempt {
     Reply(Bytes),
     /// An error response, with its HTTP status.
-    Verdict(u16, Verdict),
+    Error(u16, ErrorAction),
     /// The answer was not HTTP.
     NotHttp(String),
     /// The server's certificate is not accepted, or the server does not use TLS. Nothing was sent.
@@ -60,8 +60,8 @@ impl Attempt {
     /// Whether a server that is no longer a member could be the cause.
     pub(super) fn may_have_left(&self) -> bool {
         match self {
-            Self::Verdict(_, Verdict::Final(received)) => means_wrong_address(&received.problem.code),
-            Self::Reply(_) | Self::Verdict(_, Verdict::SessionLost(_)) => false,
+            Self::Error(_, ErrorAction::Final(received)) => means_wrong_address(&received.problem.code),
+            Self::Reply(_) | Self::Error(_, ErrorAction::SessionLost(_)) => false,
             _ => true,
         }
     }
@@ -69,7 +69,7 @@ impl Attempt {
     /// Whether the connection leads to another host than the expected one.
     pub(super) fn is_from_stranger(&self) -> bool {
         match self {
-            Self::Verdict(_, Verdict::Final(received)) => received.problem.code == code::WRONG_HOST,
+            Self::Error(_, ErrorAction::Final(received)) => received.problem.code == code::WRONG_HOST,
             _ => matches!(self, Self::WrongCluster { .. }),
         }
     }
@@ -90,7 +90,7 @@ pub(super) async fn read_answer(response: reqwest::Response) -> Attempt {
     let status = response.status();
     match read_body(response).await {
         Ok(body) if status.is_success() => Attempt::Reply(body),
-        Ok(body) => Attempt::Verdict(status.as_u16(), judge(status.as_u16(), &body)),
+        Ok(body) => Attempt::Error(status.as_u16(), judge(status.as_u16(), &body)),
         Err(broken) => broken,
     }
 }
@@ -139,7 +139,7 @@ pub(super) fn unconfirmed(attempt: Attempt) -> Attempt {
         "the command was applied, but the server has not confirmed its copies. Let the proxy pass on the header Quorate-Copies"
             .to_owned();
     let problem = Box::new(Problem { code: code::TOO_FEW_COPIES.into(), detail, ..Problem::default() });
-    Attempt::Verdict(504, Verdict::Retry { problem, maybe_applied: true, wait: None })
+    Attempt::Error(504, ErrorAction::Retry { problem, maybe_applied: true, wait: None })
 }
 
 /// The error and all its causes.

@@ -30,7 +30,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{Attempt, Transport};
 use crate::error::AttemptEnd;
-use crate::problem::{Verdict, judge};
+use crate::problem::{ErrorAction, judge};
 use crate::request::{Numbers, Path, Repeat, Request};
 use crate::ticket::{Session, WINDOW};
 
@@ -302,7 +302,7 @@ impl Batch {
             Attempt::Reply(answer) => {
                 results_in(answer).filter(|results| results.len() == self.commands.len())
             }
-            Attempt::Verdict(_, Verdict::Final(_)) => None,
+            Attempt::Error(_, ErrorAction::Final(_)) => None,
             other => Some(vec![other.clone(); self.commands.len()]),
         };
         let Some(results) = results else {
@@ -326,7 +326,7 @@ fn results_in(answer: &Bytes) -> Option<Vec<Attempt>> {
         RawOutcome::Refused(problem) => {
             let text = problem.get().as_bytes();
             let status = serde_json::from_slice(text).ok().and_then(|problem: Problem| problem.status)?;
-            Some(Attempt::Verdict(status, judge(status, text)))
+            Some(Attempt::Error(status, judge(status, text)))
         }
     };
     items.into_iter().map(result).collect()

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use quorate_machine::Checkpoint;
 use quorate_machine::delta::{Author, Command, Outcome};
 use quorate_machine::versions::Versions;
-use quorate_policy::health::Report;
+use quorate_policy::health::HealthReport;
 use quorate_service::Millis;
 use quorate_storage::raft_types::{LogId, NodeId, NodeInfo, Vote};
 use quorate_tls::{ClusterKeys, Issued, Secret};
@@ -294,7 +294,7 @@ pub enum Reply {
     /// The reply to `Vacancy`; false if the place is gone, or a replica has taken it.
     Vacancy(bool),
     /// The reply to `Health`.
-    Health(Box<Report>),
+    Health(Box<HealthReport>),
     /// The reply to `ReadIndex` once there is a downtime, which there is only from cluster version 7.
     ReadIndexAfterOutage {
         /// The entry that the read must wait for.

@@ -10,7 +10,7 @@ use proptest::sample::Index;
 use proptest::test_runner::RngSeed;
 use quorate_machine::delta::DeltaResult;
 use quorate_machine::versions::{ServiceVersion, Versions};
-use quorate_policy::health::{Disk, Flush, Report, Wait};
+use quorate_policy::health::{Disk, Flush, HealthReport, Wait};
 use quorate_service::{Refusal, codec};
 use quorate_storage::raft_types::{Deltas, Entry, Payload, log_id};
 use serde::de::DeserializeOwned;
@@ -254,10 +254,10 @@ fn replies() -> Vec<Reply> {
     ]
 }
 
-fn health_report() -> Report {
+fn health_report() -> HealthReport {
     let secs = std::time::Duration::from_secs;
     let wait = |time| Wait { time: secs(time), since_long: Some(secs(time + 1)) };
-    Report {
+    HealthReport {
         sync: wait(1),
         sync_stalls_again: true,
         reads: wait(3),

@@ -47,7 +47,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use quorate_machine::delta::{Command, Delta, DeltaResult, Outcome, SYSTEM_SERVICE};
 use quorate_machine::{Checkpoint, SystemCommand};
-use quorate_policy::health::{Cause, Verdict};
+use quorate_policy::health::{Cause, HealthDecision};
 use quorate_service::tables::PrimaryClocks;
 use quorate_service::{Millis, codec};
 use quorate_standby::Standby;
@@ -150,7 +150,7 @@ struct Parts {
     file_watch: Arc<FileWatch>,
     journal: Arc<Journal>,
     event_file: Arc<EventFile>,
-    verdict: watch::Sender<Verdict>,
+    decision: watch::Sender<HealthDecision>,
     ports: OnceLock<OptionalPorts>,
     cursors: OnceLock<Arc<dyn CursorTable>>,
     probe_reader: OnceLock<Weak<dyn ProbeReader>>,
@@ -264,12 +264,12 @@ impl Node {
 
     /// All that is wrong with this server's health now.
     pub fn health_causes(&self) -> BTreeSet<Cause> {
-        self.parts.verdict.borrow().causes.clone()
+        self.parts.decision.borrow().causes.clone()
     }
 
     /// What is wrong with this server and with each voter that answers it, by their names.
     pub fn health_causes_by_name(&self) -> BTreeMap<String, BTreeSet<Cause>> {
-        let Verdict { causes, peer_causes, .. } = self.parts.verdict.borrow().clone();
+        let HealthDecision { causes, peer_causes, .. } = self.parts.decision.borrow().clone();
         let peers = peer_causes.into_iter().map(|(id, causes)| (self.parts.core.name_of(id), causes));
         peers.chain([(self.name().to_owned(), causes)]).collect()
     }

@@ -262,7 +262,7 @@ impl Node {
                 file_watch,
                 journal,
                 event_file,
-                verdict: watch::Sender::default(),
+                decision: watch::Sender::default(),
                 ports: OnceLock::new(),
                 cursors: OnceLock::new(),
                 probe_reader: OnceLock::new(),
@@ -379,7 +379,7 @@ impl Node {
 
     fn watch_health(&self) {
         let Parts { core, lanes, lifecycle, state, admission, proposer, reports, .. } = &*self.parts;
-        let verdicts = self.parts.verdict.subscribe();
+        let decisions = self.parts.decision.subscribe();
         let gauges = Arc::new(Gauges::default());
         let monitor = Monitor {
             core: core.clone(),
@@ -391,13 +391,13 @@ impl Node {
             journal: self.parts.journal.clone(),
             reports: reports.clone(),
             gauges: gauges.clone(),
-            verdict: self.parts.verdict.clone(),
+            decision: self.parts.decision.clone(),
         };
         lifecycle.cover("acting on the health", monitor.run());
-        let exchange = exchange::run(core.clone(), lanes.clone(), reports.clone(), verdicts.clone());
+        let exchange = exchange::run(core.clone(), lanes.clone(), reports.clone(), decisions.clone());
         lifecycle.cover("fetching health reports", exchange);
         let measuring =
-            gauges.measure(core.clone(), state.clone(), admission.clone(), proposer.clone(), verdicts);
+            gauges.measure(core.clone(), state.clone(), admission.clone(), proposer.clone(), decisions);
         lifecycle.run("measuring the disk and the memory", measuring);
     }
 

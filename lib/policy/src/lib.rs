@@ -6,7 +6,7 @@
 //!   servers, and decides when a server process is launched again.
 //! - [`epochs`] decides which cluster owns a backup location, and which must stop.
 //! - [`health`] decides when a server hands over, is not ready, or refuses growth.
-//! - [`policy`] derives the next membership change, and its reason, from the view and the state of
+//! - [`membership`] derives the next membership change, and its reason, from the view and the state of
 //!   the cluster.
 //! - [`quorum`] says which voters can elect and commit.
 //! - [`hashes`] describes how the state hashes of servers differ.
@@ -22,7 +22,7 @@
 //! ```
 //! use std::time::Duration;
 //!
-//! use quorate_policy::policy::{Change, Member, Seen, Settings, plan};
+//! use quorate_policy::membership::{Change, Member, Seen, Settings, plan};
 //!
 //! let hour = Duration::from_secs(3_600);
 //! let live = |id: u64, voter: bool| Member {
@@ -56,7 +56,7 @@ pub mod detect;
 pub mod epochs;
 pub mod hashes;
 pub mod health;
-pub mod policy;
+pub mod membership;
 pub mod quorum;
 
 /// A Raft node id. A server that returns with an empty disk gets a new one.

@@ -247,36 +247,36 @@ impl Allowed {
     }
 
     /// Decides by the head of a request whether to execute it.
-    pub fn check(&self, request: &Request<Body>) -> Verdict {
+    pub fn check(&self, request: &Request<Body>) -> OriginDecision {
         let headers = request.headers();
         let sent_to = match self.check_host(request) {
             Ok(sent_to) => sent_to,
             Err(problem) => {
                 // The client may have a stale address. For a new connection, it looks the name up again.
                 let close = (request.version() < Version::HTTP_2).then_some([(header::CONNECTION, "close")]);
-                return Verdict::Answered((close, problem).into_response());
+                return OriginDecision::Answered((close, problem).into_response());
             }
         };
         // One pass over the names costs less than the look-ups below.
         if !headers.keys().any(|name| CHECKED.contains(name)) {
-            return Verdict::Accepted;
+            return OriginDecision::Accepted;
         }
         let origin = match self.check_origin(headers, sent_to.as_ref()) {
             Ok(origin) => origin,
             Err(_) if self.members.is_some() && members::is_link_to_dashboard(request) => None,
-            Err(problem) => return Verdict::refused(problem),
+            Err(problem) => return OriginDecision::refused(problem),
         };
         if let Some(refused) = check_encoding(headers) {
             let mut refused = refused;
             if let Some(origin) = origin {
                 share(&mut refused, origin);
             }
-            return Verdict::Answered(refused);
+            return OriginDecision::Answered(refused);
         }
         match origin {
-            None => Verdict::Accepted,
-            Some(origin) if is_preflight(request) => Verdict::Answered(preflight(headers, origin)),
-            Some(origin) => Verdict::AcceptedFrom(origin),
+            None => OriginDecision::Accepted,
+            Some(origin) if is_preflight(request) => OriginDecision::Answered(preflight(headers, origin)),
+            Some(origin) => OriginDecision::AcceptedFrom(origin),
         }
     }
 
@@ -370,7 +370,7 @@ impl Allowed {
 }
 
 /// The decision about a request.
-pub enum Verdict {
+pub enum OriginDecision {
     /// Execute it.
     Accepted,
     /// Execute it, and let the page of this origin read the answer.
@@ -379,7 +379,7 @@ pub enum Verdict {
     Answered(Response),
 }
 
-impl Verdict {
+impl OriginDecision {
     fn refused(problem: ErrorResponse) -> Self {
         Self::Answered(problem.into_response())
     }
@@ -456,9 +456,9 @@ mod tests {
             request = request.header(*name, *value);
         }
         match allowed.check(&request.body(Body::empty()).unwrap()) {
-            Verdict::Accepted => 0,
-            Verdict::AcceptedFrom(_) => 1,
-            Verdict::Answered(response) => response.status().as_u16(),
+            OriginDecision::Accepted => 0,
+            OriginDecision::AcceptedFrom(_) => 1,
+            OriginDecision::Answered(response) => response.status().as_u16(),
         }
     }
 
@@ -650,7 +650,7 @@ mod tests {
             let request = request.header("origin", origin).header("access-control-request-method", "POST");
             let request = request.header("access-control-request-headers", "content-type,quorate-session");
             match named.check(&request.body(Body::empty()).unwrap()) {
-                Verdict::Answered(response) => response,
+                OriginDecision::Answered(response) => response,
                 _ => panic!("a preflight must be answered here"),
             }
         };

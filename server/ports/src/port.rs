@@ -21,7 +21,7 @@ use crate::close::{hang_up, last_answer};
 use crate::cluster_header::{ClusterHeader, OwnCluster};
 use crate::http2;
 use crate::line::Greeter;
-use crate::origin::{self, Allowed, Verdict};
+use crate::origin::{self, Allowed, OriginDecision};
 use crate::parse_errors::ErrorExplainer;
 use crate::problem::ErrorResponse;
 use crate::request_body::RequestBody;
@@ -250,9 +250,9 @@ impl Port {
         cluster: Option<&ClusterHeader>,
     ) -> (Option<Box<Response>>, Option<HeaderValue>) {
         let page = match self.allowed.check(request) {
-            Verdict::Accepted => None,
-            Verdict::AcceptedFrom(page) => Some(page),
-            Verdict::Answered(response) => return (Some(response.into()), None),
+            OriginDecision::Accepted => None,
+            OriginDecision::AcceptedFrom(page) => Some(page),
+            OriginDecision::Answered(response) => return (Some(response.into()), None),
         };
         let problem = cluster.and_then(|cluster| cluster.check(request.headers()).err());
         (problem.map(|problem| problem.into_response().into()), page)

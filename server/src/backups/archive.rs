@@ -317,7 +317,7 @@ impl Backups {
             let directory = limited(STEP_LIMIT, archive.location(), archive.location().identity()).await?;
             let writer = self.locations.borrow().as_ref().and_then(|locations| locations.epoch.writer);
             let terms = [self.current_writer_term()?, writer];
-            let claim = Claim { directory, terms, has_rival: self.verdict.borrow().has_rival };
+            let claim = Claim { directory, terms, has_rival: self.location_status.borrow().has_rival };
             if *held == Some(claim) {
                 break;
             }

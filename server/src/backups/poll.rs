@@ -22,8 +22,8 @@ use quorate_policy::epochs::{Contents, Epoch, Kind, Locations, Observation, POLL
 use tokio::time::{Instant, sleep, timeout};
 
 use super::error::{Error, Result};
+use super::location_status::PERIOD;
 use super::replaced::{self, START_LIMIT};
-use super::verdict::PERIOD;
 use super::{Backups, STEP_LIMIT, limited};
 use crate::pipeline::deadline;
 

@@ -26,7 +26,7 @@ use quorate_cluster::node::{self, MemoryUse, ReadLevel};
 use quorate_machine::backups::{NEVER, Schedule};
 use quorate_machine::delta::Delta;
 use quorate_machine::{BACKUP_CONTINUOUS, BACKUP_KEEP, BACKUP_SCHEDULE, REPLACES, Settings};
-use quorate_policy::policy::{Part, Watch, missing};
+use quorate_policy::membership::{Part, Watch, missing};
 use quorate_ports::input::{self, Nothing};
 use quorate_ports::{Caller, ErrorResponse};
 use quorate_resolver::{Resolver, host_of};

@@ -224,7 +224,7 @@ fn add_restore(scrape: &mut Scrape, backups: &Backups) -> Result<(), ErrorRespon
     scrape.gauge(
         "restore_conflict",
         "1 if another cluster, or a copy of this one, has written there too",
-        backups.last_verdict().has_rival,
+        backups.last_location_status().has_rival,
     );
     scrape.gauge(
         "restore_unconfirmed",

@@ -42,13 +42,13 @@ pub(super) struct Job {
 
 /// The result of one run. `T` is its transaction.
 pub(super) struct Attempt<T> {
-    pub(super) verdict: Verdict<T>,
+    pub(super) outcome: ScriptOutcome<T>,
     /// The keys on which the result depends.
     pub(super) keys: Keys,
     pub(super) claim: Option<Claim>,
 }
 
-pub(super) enum Verdict<T> {
+pub(super) enum ScriptOutcome<T> {
     /// The job needs the slow lane.
     TooLarge,
     /// It lists keys. That is possible only during a turn, when no command can add or remove any.
@@ -67,15 +67,17 @@ pub(super) enum Verdict<T> {
 impl Attempt<Command> {
     /// Passes the transaction to `submit`, if there is one.
     pub(super) fn submit<T, E>(self, submit: impl FnOnce(Command) -> Result<T, E>) -> Result<Attempt<T>, E> {
-        let verdict = match self.verdict {
-            Verdict::TooLarge => Verdict::TooLarge,
-            Verdict::NeedsTurn => Verdict::NeedsTurn,
-            Verdict::NeedsCursor(cursor) => Verdict::NeedsCursor(cursor),
-            Verdict::Read { reply, conditions, turn } => Verdict::Read { reply, conditions, turn },
-            Verdict::Sweep(sweep) => Verdict::Sweep(sweep),
-            Verdict::Log(command) => Verdict::Log(submit(command)?),
+        let outcome = match self.outcome {
+            ScriptOutcome::TooLarge => ScriptOutcome::TooLarge,
+            ScriptOutcome::NeedsTurn => ScriptOutcome::NeedsTurn,
+            ScriptOutcome::NeedsCursor(cursor) => ScriptOutcome::NeedsCursor(cursor),
+            ScriptOutcome::Read { reply, conditions, turn } => {
+                ScriptOutcome::Read { reply, conditions, turn }
+            }
+            ScriptOutcome::Sweep(sweep) => ScriptOutcome::Sweep(sweep),
+            ScriptOutcome::Log(command) => ScriptOutcome::Log(submit(command)?),
         };
-        Ok(Attempt { verdict, keys: self.keys, claim: self.claim })
+        Ok(Attempt { outcome, keys: self.keys, claim: self.claim })
     }
 }
 
@@ -105,22 +107,22 @@ impl Stage {
         match result {
             Ok(reply) if trace.is_sweep => {
                 // A sweep has no conditions, so it must not depend on pending effects.
-                let verdict = if trace.saw_pending {
-                    Verdict::NeedsTurn
+                let outcome = if trace.saw_pending {
+                    ScriptOutcome::NeedsTurn
                 } else {
-                    Verdict::Sweep(Sweep { deletions: trace.writes.deletions(), reply })
+                    ScriptOutcome::Sweep(Sweep { deletions: trace.writes.deletions(), reply })
                 };
-                Attempt { verdict, keys: Keys::default(), claim: None }
+                Attempt { outcome, keys: Keys::default(), claim: None }
             }
             Ok(reply) => self.judge(job, reply, trace),
             Err(_) if let Some(cursor) = trace.needs_cursor => {
-                Attempt { verdict: Verdict::NeedsCursor(cursor), keys: Keys::default(), claim: None }
+                Attempt { outcome: ScriptOutcome::NeedsCursor(cursor), keys: Keys::default(), claim: None }
             }
             Err(_) if trace.needs_turn => {
-                Attempt { verdict: Verdict::NeedsTurn, keys: trace.keys(), claim: None }
+                Attempt { outcome: ScriptOutcome::NeedsTurn, keys: trace.keys(), claim: None }
             }
             Err(Aborted::Time(_) | Aborted::Memory(_)) if limits == QUICK => {
-                Attempt { verdict: Verdict::TooLarge, keys: Keys::default(), claim: None }
+                Attempt { outcome: ScriptOutcome::TooLarge, keys: Keys::default(), claim: None }
             }
             Err(aborted) => self.abort(job, &aborted),
         }
@@ -137,7 +139,11 @@ impl Stage {
         // Only its place in the log puts a job after pending effects, or ahead of the held commands.
         let needs_log = job.needs_log || saw_pending || self.held.is_some();
         if writes.is_empty() && (job.is_reader || !needs_log) {
-            return Attempt { verdict: Verdict::Read { reply, conditions, turn: None }, keys, claim: None };
+            return Attempt {
+                outcome: ScriptOutcome::Read { reply, conditions, turn: None },
+                keys,
+                claim: None,
+            };
         }
         let transaction =
             keyspace::Command::Script { request: job.digest, conditions, effects: writes.effects(), reply };
@@ -148,6 +154,6 @@ impl Stage {
         }
         let (Stamp { session, sequence, acked }, author) = (job.stamp, job.owner.user.author());
         let command = Command { session, sequence, acked, author, ..Command::sessionless(Store::NAME, body) };
-        Attempt { verdict: Verdict::Log(command), keys, claim: Some(self.pending.add(writes)) }
+        Attempt { outcome: ScriptOutcome::Log(command), keys, claim: Some(self.pending.add(writes)) }
     }
 }

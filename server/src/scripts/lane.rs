@@ -20,7 +20,7 @@ use quorate_storage::task::spawn_vital;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::attempt::{Attempt, Job, Stage, Verdict};
+use super::attempt::{Attempt, Job, ScriptOutcome, Stage};
 use super::keys::Keys;
 use super::overlay::Pending;
 use super::replica::Replica;
@@ -196,9 +196,9 @@ impl Task {
         for (waiting, mut attempt) in queue.0.drain(..attempts.len()).zip(attempts) {
             // If the turn has ended early, others may have added or removed keys since a listing.
             if turn.is_none() && !attempt.keys.prefixes.is_empty() {
-                attempt.verdict = Verdict::NeedsTurn;
+                attempt.outcome = ScriptOutcome::NeedsTurn;
             }
-            if let Verdict::Read { turn: kept, .. } = &mut attempt.verdict {
+            if let ScriptOutcome::Read { turn: kept, .. } = &mut attempt.outcome {
                 kept.clone_from(&turn);
             }
             let _ = waiting.reply.send(attempt.submit(|command| self.submit(command, turn.as_deref())));

@@ -16,7 +16,7 @@ use quorate_service::{POSTPONED, Service as _, View, codec};
 use quorate_services::keyspace::{self, Applied, CONFLICT, Condition, Digest, MAX_OPERATIONS, Store};
 use tokio::time::Instant;
 
-use super::attempt::{Job, QUICK, Verdict};
+use super::attempt::{Job, QUICK, ScriptOutcome};
 use super::cache::Cache;
 use super::keys::Keys;
 use super::lane::Lane;
@@ -115,25 +115,25 @@ impl Primary {
         let (mut lane, mut contended) = (if is_long { &self.slow } else { &self.quick }, None::<Keys>);
         loop {
             let attempt = lane.attempt(Arc::clone(&job), contended.clone()).await?;
-            match attempt.verdict {
-                Verdict::TooLarge => {
+            match attempt.outcome {
+                ScriptOutcome::TooLarge => {
                     (lane, contended) = (&self.slow, None);
                     continue;
                 }
-                Verdict::NeedsTurn => {}
-                Verdict::NeedsCursor(cursor) => {
+                ScriptOutcome::NeedsTurn => {}
+                ScriptOutcome::NeedsCursor(cursor) => {
                     let key = self.pipeline.node().find_cursor(cursor).await;
                     job.owner.cursors.insert(cursor, key);
                     continue;
                 }
-                Verdict::Sweep(sweep) => return Ok(delegated(&sweep)),
-                Verdict::Read { reply, conditions, turn } => {
+                ScriptOutcome::Sweep(sweep) => return Ok(delegated(&sweep)),
+                ScriptOutcome::Read { reply, conditions, turn } => {
                     if let Some(outcome) = self.confirm(&job, reply, &conditions, deadline).await? {
                         turn.map_or(Ok(()), |turn| turn.check_term())?;
                         return Ok(outcome);
                     }
                 }
-                Verdict::Log((submitted, call)) => {
+                ScriptOutcome::Log((submitted, call)) => {
                     let outcome = submitted.outcome(deadline).await?;
                     if !must_run_again(&outcome.result) {
                         let registry = self.pipeline.node().state().registry();

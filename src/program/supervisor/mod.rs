@@ -36,7 +36,7 @@ use self::channel::PipeEnds;
 use self::inherited::Inherited;
 pub(super) use self::pool::WatchdogPool;
 use self::pool::WatchdogProcess;
-use self::protocol::{Answer, CLOCK_CHECK, Mode, Order, Outcome, Report, Start, encode, now};
+use self::protocol::{Answer, CLOCK_CHECK, ExitReport, Mode, Order, Outcome, Start, encode, now};
 use self::signals::Signals;
 use self::tree::DYING;
 
@@ -186,7 +186,7 @@ impl<'a> Supervisor<'a> {
         // In this order, init inherits the command's daemons, unless other commands run.
         drop(subreaper);
         let unneeded = match (self.pool, &report) {
-            (Some(pool), Some(Report { is_reusable: true, .. })) => pool.keep(self.watchdog),
+            (Some(pool), Some(ExitReport { is_reusable: true, .. })) => pool.keep(self.watchdog),
             _ => Some(self.watchdog),
         };
         if let Some(mut watchdog) = unneeded {
@@ -194,7 +194,7 @@ impl<'a> Supervisor<'a> {
             let _ = watchdog.child.kill().await;
         }
 
-        let Some(Report { outcome, warnings, .. }) = report else { return Ok(Ended::WatchdogDied) };
+        let Some(ExitReport { outcome, warnings, .. }) = report else { return Ok(Ended::WatchdogDied) };
         warnings.iter().for_each(|warning| note(warning));
         match outcome {
             Outcome::Exited(status) => Ok(Ended::Exited(ExitStatus::from_raw(status))),
@@ -211,7 +211,7 @@ impl<'a> Supervisor<'a> {
         lost: impl Future<Output = ()>,
         on_dismissal: impl Fn(),
         mut signals: Option<&mut Signals>,
-    ) -> Option<Report> {
+    ) -> Option<ExitReport> {
         let Work { ref words, ttl, linger, timeout } = *self.work;
         let (grace, margin) = (MAX_GRACE.min(ttl / 5), DYING.min(ttl / 20));
         // In this order, a pause between the two readings makes the deadline earlier, never later.
@@ -244,7 +244,7 @@ impl<'a> Supervisor<'a> {
                 _ = self.watchdog.channel.read_until(b'\n', &mut line) => {
                     match serde_json::from_slice::<Answer>(&std::mem::take(&mut line)).ok()? {
                         Answer::Dismissed => on_dismissal(),
-                        Answer::Report(report) => return Some(report),
+                        Answer::ExitReport(report) => return Some(report),
                     }
                 }
                 () = &mut lost => self.send(encode(&Order::End)).await,

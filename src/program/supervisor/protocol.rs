@@ -1,7 +1,7 @@
 //! The messages between a holder and its watchdog: lines of JSON on a socket pair.
 //!
 //! For each command, the holder sends [`Order::Start`], and then other orders. The watchdog's last
-//! [`Answer`] for it is a [`Report`].
+//! [`Answer`] for it is an [`ExitReport`].
 //! Both run the same executable, so the format needs no version.
 
 use std::ffi::OsString;
@@ -75,11 +75,11 @@ pub(super) enum Order {
 pub(super) enum Answer {
     /// The watchdog of an enclosing lock or job is ending the holder and the command.
     Dismissed,
-    Report(Report),
+    ExitReport(ExitReport),
 }
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct Report {
+pub(super) struct ExitReport {
     pub(super) outcome: Outcome,
     /// Lines for stderr.
     pub(super) warnings: Vec<String>,

@@ -24,7 +24,7 @@ use tokio::process::Command;
 
 use super::channel::Channel;
 use super::inherited::Inherited;
-use super::protocol::{Answer, CHANNEL, CLOCK_CHECK, Mode, Order, Outcome, Report, Start, now};
+use super::protocol::{Answer, CHANNEL, CLOCK_CHECK, ExitReport, Mode, Order, Outcome, Start, now};
 use super::signals::{Action, ENDING, FORWARDED, set_action};
 use super::tree::{self, Process, RESCAN};
 
@@ -53,15 +53,15 @@ fn serve(note: fn(&str)) -> io::Result<()> {
         let report = run_command(start, &mut channel);
         channel.set_nonblocking(false)?;
         let warnings = report.warnings.clone();
-        if channel.send(&Answer::Report(report)).is_err() {
+        if channel.send(&Answer::ExitReport(report)).is_err() {
             warnings.iter().for_each(|warning| note(warning));
         }
     }
     Ok(())
 }
 
-fn run_command(start: Start, channel: &mut Channel) -> Report {
-    let only = |outcome| Report { outcome, warnings: Vec::new(), is_reusable: false };
+fn run_command(start: Start, channel: &mut Channel) -> ExitReport {
+    let only = |outcome| ExitReport { outcome, warnings: Vec::new(), is_reusable: false };
     if now() >= start.deadline.saturating_sub(start.grace) {
         return only(Outcome::Lost);
     }
@@ -173,7 +173,7 @@ impl<'a> Watchdog<'a> {
     }
 
     /// Waits for the command, lets its other processes linger, and ends those that are left.
-    fn supervise(mut self) -> Report {
+    fn supervise(mut self) -> ExitReport {
         let limit = now().saturating_add(self.terms.timeout.unwrap_or(Duration::MAX));
         // `poll` does not see the orders that were read together with the first message.
         self.read_orders();
@@ -185,7 +185,7 @@ impl<'a> Watchdog<'a> {
         let Some(status) = self.status else {
             let outcome = if self.is_lost { Outcome::Lost } else { Outcome::TimedOut };
             let warnings = self.end(Scope::All, "the command's processes");
-            return Report { outcome, warnings, is_reusable: false };
+            return ExitReport { outcome, warnings, is_reusable: false };
         };
         let limit = limit.min(now().saturating_add(self.terms.linger));
         let has_finished = self.empties(Scope::Session, |this| {
@@ -200,7 +200,7 @@ impl<'a> Watchdog<'a> {
         };
         let warnings = self.end(scope, "processes that outlived the command");
         let has_children = self.reap();
-        Report { outcome, warnings, is_reusable: !has_children && !self.is_dismissed }
+        ExitReport { outcome, warnings, is_reusable: !has_children && !self.is_dismissed }
     }
 
     /// Sends SIGTERM, and SIGKILL after the grace period. Returns warnings that name the processes.

@@ -29,7 +29,7 @@ use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::{self, BoxStream, StreamExt as _};
 use quorate_machine::provenance::Role;
 use quorate_policy::epochs::{LONG_WAIT, SHORT_WAIT};
-use quorate_policy::health::Report;
+use quorate_policy::health::HealthReport;
 use quorate_service::Millis;
 use quorate_storage::fence::NODE;
 use quorate_storage::node_disk::{self, DiskError};
@@ -444,9 +444,10 @@ impl Handler for Answering {
                 nonce: self.nonce,
                 is_cleared: self.is_cleared.load(Ordering::Relaxed),
             })),
-            Request::Health => {
-                Ok(Reply::Health(Box::new(Report { wall_ms: Some(self.clock.wall()), ..Report::default() })))
-            }
+            Request::Health => Ok(Reply::Health(Box::new(HealthReport {
+                wall_ms: Some(self.clock.wall()),
+                ..HealthReport::default()
+            }))),
             Request::Hello(_) => Ok(Reply::Hello(Hello::of(NO_CLUSTER))),
             _ => Err(no_replica()),
         }))

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::VoteRequest;
-use quorate_policy::health::{Report, SLOWNESS_MEMORY};
+use quorate_policy::health::{HealthReport, SLOWNESS_MEMORY};
 use quorate_standby::{self as standby, sleep, timeout};
 use quorate_storage::raft_types::{NodeId, Vote, log_id};
 use tokio::time::Instant;
@@ -160,7 +160,7 @@ impl Leadership {
     }
 
     async fn has_bad_disk(&self, id: NodeId) -> bool {
-        let is_bad = |report: Report| !report.is_sound() || report.reads.was_long(SLOWNESS_MEMORY);
+        let is_bad = |report: HealthReport| !report.is_sound() || report.reads.was_long(SLOWNESS_MEMORY);
         self.reports.fetch(id).await.is_some_and(|contact| is_bad(contact.report))
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use quorate_policy::health::Verdict;
+use quorate_policy::health::HealthDecision;
 use quorate_storage::raft_types::NodeId;
 use tokio::sync::watch;
 
@@ -29,7 +29,7 @@ pub(crate) async fn run(
     core: Arc<Core>,
     lanes: Arc<Lanes>,
     reports: Arc<Reports>,
-    mut verdict: watch::Receiver<Verdict>,
+    mut decision: watch::Receiver<HealthDecision>,
 ) {
     let mut links = Links::new(&core);
     let mut requests = FuturesUnordered::new();
@@ -45,12 +45,12 @@ pub(crate) async fn run(
         for id in others.into_iter().filter(|id| asked.insert(**id)) {
             requests.push(round_trip(&reports, *id, links.limit));
         }
-        let is_urgent = |verdict: &Verdict| core.is_leader() && !verdict.causes.is_empty();
-        let was_urgent = is_urgent(&verdict.borrow());
+        let is_urgent = |decision: &HealthDecision| core.is_leader() && !decision.causes.is_empty();
+        let was_urgent = is_urgent(&decision.borrow());
         let pause = async {
             tokio::select! {
                 biased;
-                _ = verdict.wait_for(is_urgent), if !was_urgent => {}
+                _ = decision.wait_for(is_urgent), if !was_urgent => {}
                 () = core.pace(if was_urgent { POLL } else { INTERVAL }) => {}
             }
         };

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use quorate_policy::health::Verdict;
+use quorate_policy::health::HealthDecision;
 use quorate_storage::state_machine::State;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -36,7 +36,7 @@ impl Gauges {
         state: State,
         admission: Arc<Admission>,
         proposer: Arc<Proposer>,
-        verdict: watch::Receiver<Verdict>,
+        decision: watch::Receiver<HealthDecision>,
     ) {
         loop {
             core.pace(2 * POLL).await;
@@ -46,7 +46,7 @@ impl Gauges {
                 state.dirty_bytes().unwrap_or(0) as u64 * 100 / state.dirty_limits().overloaded as u64;
             self.backlog_percent.store(backlog, Ordering::Relaxed);
             self.memory_used.store(state.memory().used().unwrap_or(0), Ordering::Relaxed);
-            let probes = verdict.borrow().probes;
+            let probes = decision.borrow().probes;
             if probes && core.committed() >= core.last_index() {
                 sometimes::HUNG_SYNC_PROBED.reach();
                 if let Ok(Err(error)) = timeout(POLL, proposer.probe()).await {

@@ -5,7 +5,7 @@
 //! |---|---|---|
 //! | `gauges` | measures what needs the disk or the state, and so may wait for them | the last measurements |
 //! | `exchange` | fetches the other voters' reports, and times their links | – |
-//! | `monitor` | makes this server's report, decides, and acts | the verdict |
+//! | `monitor` | makes this server's report, decides, and acts | the decision |
 
 pub(super) mod exchange;
 pub(super) mod gauges;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::{Fuse, FusedFuture as _};
 use quorate_policy::health::{
-    Cause, Flush, Peer, Recent, Report, Sample, Tracker, Verdict, View, Wait, decide,
+    Cause, Flush, HealthDecision, HealthReport, Peer, Recent, Sample, Tracker, View, Wait, decide,
 };
 use quorate_standby as standby;
 use quorate_storage::raft_types::NodeId;
@@ -45,7 +45,7 @@ pub(crate) struct Monitor {
     pub(crate) journal: Arc<Journal>,
     pub(crate) reports: Arc<Reports>,
     pub(crate) gauges: Arc<Gauges>,
-    pub(crate) verdict: watch::Sender<Verdict>,
+    pub(crate) decision: watch::Sender<HealthDecision>,
 }
 
 /// What one round leaves for the next.
@@ -73,14 +73,14 @@ impl Monitor {
             // A pause of the whole process proves nothing.
             let passed = std::mem::replace(&mut looked, Instant::now()).elapsed().min(2 * POLL);
             let view = self.look(&mut history, passed);
-            let mut verdict = decide(&view, &history.recent);
-            self.remember(&mut history, &view, &verdict, passed);
-            if let Some((successor, cause)) = verdict.hand_over.filter(|_| giving_way.is_terminated()) {
+            let mut decision = decide(&view, &history.recent);
+            self.remember(&mut history, &view, &decision, passed);
+            if let Some((successor, cause)) = decision.hand_over.filter(|_| giving_way.is_terminated()) {
                 history.gave_way = Some((cause, Instant::now()));
-                verdict.stands_back = true;
+                decision.stands_back = true;
                 giving_way.set(self.give_way(successor, cause).fuse());
             }
-            self.act(verdict, &view.own);
+            self.act(decision, &view.own);
             // Clients wait while a witness leads, and its successor catches up within moments.
             let is_urgent = history.recent.lasted.get(&Cause::Witness).is_some_and(|it| *it < core.recent());
             tokio::select! {
@@ -134,10 +134,10 @@ impl Monitor {
     }
 
     /// The facts that need no history.
-    fn measured(&self, contacts: &BTreeMap<NodeId, Contact>, history: &History) -> Report {
+    fn measured(&self, contacts: &BTreeMap<NodeId, Contact>, history: &History) -> HealthReport {
         let Self { core, lifecycle, state, admission, gauges, .. } = self;
         let answering = contacts.iter().filter(|(_, contact)| contact.round_trip.is_some());
-        Report {
+        HealthReport {
             sync: Wait { time: state.log().sync_time().unwrap_or_default(), since_long: None },
             flush: Flush {
                 revision: state.flushed_revision(),
@@ -156,33 +156,33 @@ impl Monitor {
             is_out_of_service: lifecycle.draining() || lifecycle.check_readable().is_err(),
             reaches: Some(answering.map(|(id, contact)| (*id, contact.report.works())).collect()),
             gave_way: history.gave_way.map(|(cause, at)| (cause.name().to_owned(), at.elapsed())),
-            ..Report::default()
+            ..HealthReport::default()
         }
     }
 
-    fn remember(&self, history: &mut History, view: &View, verdict: &Verdict, passed: Duration) {
+    fn remember(&self, history: &mut History, view: &View, decision: &HealthDecision, passed: Duration) {
         let recent = &mut history.recent;
-        let causes = verdict.causes.iter().filter(|_| self.core.is_leader() && view.hears_primary);
+        let causes = decision.causes.iter().filter(|_| self.core.is_leader() && view.hears_primary);
         let lasted =
             |cause: &Cause| (*cause, recent.lasted.get(cause).map_or(Duration::ZERO, |it| *it + passed));
         recent.lasted = causes.map(lasted).collect();
         recent.leaderless = if view.hears_primary { Duration::ZERO } else { recent.leaderless + passed };
         let committed = self.core.committed();
-        let is_stalled = verdict.causes.contains(&Cause::HungSync);
+        let is_stalled = decision.causes.contains(&Cause::HungSync);
         history.stalled_at = is_stalled.then(|| history.stalled_at.unwrap_or(committed));
         recent.commits_beside_sync = history.stalled_at.is_some_and(|before| committed > before);
     }
 
-    /// Passes the verdict to the parts that read it for each request.
-    fn act(&self, verdict: Verdict, own: &Report) {
+    /// Passes the decision to the parts that read it for each request.
+    fn act(&self, decision: HealthDecision, own: &HealthReport) {
         let Self { core, lifecycle, admission, capacity, .. } = self;
-        let has = |cause| verdict.causes.contains(&cause);
+        let has = |cause| decision.causes.contains(&cause);
         lifecycle.note_stuck(has(Cause::Stuck));
         lifecycle.note_behind(has(Cause::Behind));
         admission.note_commits(has(Cause::NoCommit));
-        admission.disk.note_quorum(verdict.quorum_is_low);
-        admission.disk.note_stall(verdict.primary_stalls);
-        capacity.note(&verdict);
+        admission.disk.note_quorum(decision.quorum_is_low);
+        admission.disk.note_stall(decision.primary_stalls);
+        capacity.note(&decision);
 
         let quorum_lost = own.quorum_silence >= core.recent();
         core.quorum_lost.store(quorum_lost, Ordering::Relaxed);
@@ -191,17 +191,17 @@ impl Monitor {
         let period = own.quorum_silence.as_millis() / admission.stall_limit().as_millis();
         core.silent.store(quorum_lost && !period.is_multiple_of(3), Ordering::Relaxed);
 
-        let before = self.verdict.borrow().clone();
-        if verdict.stands_back != before.stands_back {
-            core.raft.runtime_config().elect(!verdict.stands_back && lifecycle.check_fence().is_ok());
+        let before = self.decision.borrow().clone();
+        if decision.stands_back != before.stands_back {
+            core.raft.runtime_config().elect(!decision.stands_back && lifecycle.check_fence().is_ok());
         }
-        for cause in verdict.causes.symmetric_difference(&before.causes) {
+        for cause in decision.causes.symmetric_difference(&before.causes) {
             log_change(*cause, has(*cause), own);
         }
         sometimes::COMMITS_STALL.reach_if(has(Cause::NoCommit));
         sometimes::WITNESS_LEADS.reach_if(has(Cause::Witness) && core.is_leader());
-        if verdict != before {
-            self.verdict.send_replace(verdict);
+        if decision != before {
+            self.decision.send_replace(decision);
         }
     }
 
@@ -221,7 +221,7 @@ impl Monitor {
 }
 
 /// The parts that measure the other causes log them.
-fn log_change(cause: Cause, has_begun: bool, own: &Report) {
+fn log_change(cause: Cause, has_begun: bool, own: &HealthReport) {
     match (cause, has_begun) {
         (Cause::Stuck, true) => {
             tracing::warn!(time = ?own.block.time, "server stuck: a command, query or hook does not return");

@@ -57,7 +57,7 @@ type Result<T> = std::result::Result<T, NodeError>;
 
 /// The result of comparing a server's checkpoints with those of the voters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Verdict {
+enum HashComparison {
     /// A majority has the same hash at the server's newest checkpoint.
     Agrees,
     /// A majority has another hash at this checkpoint.
@@ -72,7 +72,7 @@ enum Verdict {
 
 /// Compares `own` with the checkpoints of the voters. `voters` includes this server if it is a
 /// voter, and has an empty list for each voter that does not answer.
-fn judge(own: &[Checkpoint], voters: &[Vec<Checkpoint>]) -> Verdict {
+fn judge(own: &[Checkpoint], voters: &[Vec<Checkpoint>]) -> HashComparison {
     let mut undecided = None;
     for mine in own.iter().rev() {
         let theirs = voters.iter().filter_map(|kept| kept.iter().find(|other| other.number == mine.number));
@@ -81,17 +81,21 @@ fn judge(own: &[Checkpoint], voters: &[Vec<Checkpoint>]) -> Verdict {
         let missing = voters.len() - hashes.values().sum::<usize>();
         let most = hashes.values().copied().max().unwrap_or(0);
         match hashes.iter().find(|(_, count)| **count >= majority(voters.len())) {
-            Some((hash, _)) if *hash != mine.hash => return Verdict::Differs(mine.number),
-            Some(_) if Some(mine) == own.last() => return Verdict::Agrees,
+            Some((hash, _)) if *hash != mine.hash => return HashComparison::Differs(mine.number),
+            Some(_) if Some(mine) == own.last() => return HashComparison::Agrees,
             Some(_) => break,
             None if hashes.len() > 1 && most + missing < majority(voters.len()) => {
-                return Verdict::NoMajority(mine.number);
+                return HashComparison::NoMajority(mine.number);
             }
             None if hashes.len() > 1 => undecided = undecided.or(Some(mine.number)),
             None => {}
         }
     }
-    if own.is_empty() { Verdict::Agrees } else { undecided.map_or(Verdict::Open, Verdict::Undecided) }
+    if own.is_empty() {
+        HashComparison::Agrees
+    } else {
+        undecided.map_or(HashComparison::Open, HashComparison::Undecided)
+    }
 }
 
 /// The part that compares this server's state with the others and repairs it.
@@ -146,7 +150,7 @@ impl Checkpoints {
     }
 
     /// Compares this server's state with the others and records the result.
-    async fn compare(&self, own: &[Checkpoint]) -> Verdict {
+    async fn compare(&self, own: &[Checkpoint]) -> HashComparison {
         // Only one comparison at a time, so that an older result cannot overwrite a newer one.
         let _alone = self.comparing.lock().await;
         let (voters, members) = (self.core.voters(), self.core.members());
@@ -158,12 +162,12 @@ impl Checkpoints {
             None => Vec::new(),
         });
         let mut verdict = judge(own, &join_all(asked).await);
-        if let Verdict::Differs(_) = verdict {
+        if let HashComparison::Differs(_) = verdict {
             self.only_in_texts.store(false, Ordering::Relaxed);
         }
-        if let Verdict::NoMajority(number) | Verdict::Undecided(number) = verdict {
+        if let HashComparison::NoMajority(number) | HashComparison::Undecided(number) = verdict {
             if refusal_texts::differs_in_texts(&self.core, &self.lanes, &self.state).await {
-                verdict = Verdict::Differs(number);
+                verdict = HashComparison::Differs(number);
                 self.only_in_texts.store(true, Ordering::Relaxed);
             } else if self.core.is_leader() && self.only_in_texts.load(Ordering::Relaxed) {
                 // It was elected while it waited for the earlier primary's state. Now its own counts.
@@ -171,12 +175,12 @@ impl Checkpoints {
             }
         }
         match verdict {
-            Verdict::Differs(number) if self.lifecycle.note_difference(Some(number)).is_none() => {
+            HashComparison::Differs(number) if self.lifecycle.note_difference(Some(number)).is_none() => {
                 tracing::error!(checkpoint = number, "state hash differs from the majority");
                 let cause = format!("its state differs from the majority's at checkpoint {number}");
                 self.journal.record_own(self.event(number, Phase::Doubt), "hash_differs", &cause);
             }
-            Verdict::Agrees if self.lifecycle.note_difference(None).is_some() => {
+            HashComparison::Agrees if self.lifecycle.note_difference(None).is_some() => {
                 // Drop a state that arrived too late, because it takes up disk space.
                 self.take_sent();
                 tracing::info!("state hash agrees with the majority again");
@@ -211,11 +215,11 @@ impl Checkpoints {
         EventId::new(format!("state{}", self.core.id), checkpoint, phase)
     }
 
-    fn note_majority(&self, verdict: Verdict) {
+    fn note_majority(&self, verdict: HashComparison) {
         let number = match verdict {
-            Verdict::NoMajority(number) => number,
-            Verdict::Agrees | Verdict::Differs(_) => 0,
-            Verdict::Undecided(_) | Verdict::Open => return,
+            HashComparison::NoMajority(number) => number,
+            HashComparison::Agrees | HashComparison::Differs(_) => 0,
+            HashComparison::Undecided(_) | HashComparison::Open => return,
         };
         if self.no_majority_at.swap(number, Ordering::Relaxed) != number && number > 0 {
             let may_converge = self.state.read(|reader| reader.versions().cluster < FIRST_RELEASE);
@@ -354,12 +358,12 @@ pub(crate) async fn watch(checkpoints: Arc<Checkpoints>) {
         let verdict = checkpoints.compare(&own).await;
         let is_damaged = damage.borrow_and_update().is_some();
         // A damaged primary first leaves its role, if it can.
-        if matches!(verdict, Verdict::Differs(_)) || is_damaged && !checkpoints.core.is_leader() {
+        if matches!(verdict, HashComparison::Differs(_)) || is_damaged && !checkpoints.core.is_leader() {
             if let Err(error) = checkpoints.replace_state().await {
                 tracing::warn!(%error, "fetching the state failed, retrying");
                 tokio::time::sleep(REPLACE_RETRY_INTERVAL).await;
             }
-        } else if verdict == Verdict::Agrees && !is_damaged {
+        } else if verdict == HashComparison::Agrees && !is_damaged {
             let changed = tokio::select! {
                 biased;
                 changed = kept.changed() => changed,
@@ -383,44 +387,50 @@ mod tests {
         hashes.iter().map(checkpoint).collect()
     }
 
-    fn verdict(own: &[(u64, u128)], others: &[&[(u64, u128)]]) -> Verdict {
+    fn verdict(own: &[(u64, u128)], others: &[&[(u64, u128)]]) -> HashComparison {
         let voters: Vec<_> = others.iter().chain([&own]).map(|hashes| kept(hashes)).collect();
         judge(&kept(own), &voters)
     }
 
     #[test]
     fn the_hash_of_a_majority_is_right() {
-        assert_eq!(verdict(&[], &[&[], &[]]), Verdict::Agrees);
-        assert_eq!(verdict(&[(1, 7)], &[]), Verdict::Agrees);
-        assert_eq!(verdict(&[(1, 7)], &[&[(1, 7)], &[]]), Verdict::Agrees);
-        assert_eq!(verdict(&[(1, 7)], &[&[(1, 7)], &[(1, 8)]]), Verdict::Agrees);
-        assert_eq!(verdict(&[(1, 7)], &[&[(1, 8)], &[(1, 8)]]), Verdict::Differs(1));
+        assert_eq!(verdict(&[], &[&[], &[]]), HashComparison::Agrees);
+        assert_eq!(verdict(&[(1, 7)], &[]), HashComparison::Agrees);
+        assert_eq!(verdict(&[(1, 7)], &[&[(1, 7)], &[]]), HashComparison::Agrees);
+        assert_eq!(verdict(&[(1, 7)], &[&[(1, 7)], &[(1, 8)]]), HashComparison::Agrees);
+        assert_eq!(verdict(&[(1, 7)], &[&[(1, 8)], &[(1, 8)]]), HashComparison::Differs(1));
     }
 
     #[test]
     fn without_a_majority_no_server_is_judged_wrong() {
-        assert_eq!(verdict(&[(1, 7)], &[&[(1, 8)]]), Verdict::NoMajority(1));
-        assert_eq!(verdict(&[(1, 7)], &[&[(1, 8)], &[(1, 9)]]), Verdict::NoMajority(1));
-        assert_eq!(verdict(&[(1, 7)], &[&[], &[]]), Verdict::Open);
+        assert_eq!(verdict(&[(1, 7)], &[&[(1, 8)]]), HashComparison::NoMajority(1));
+        assert_eq!(verdict(&[(1, 7)], &[&[(1, 8)], &[(1, 9)]]), HashComparison::NoMajority(1));
+        assert_eq!(verdict(&[(1, 7)], &[&[], &[]]), HashComparison::Open);
     }
 
     #[test]
     fn there_is_no_verdict_while_the_missing_voters_could_make_a_majority() {
-        assert_eq!(verdict(&[(1, 7)], &[&[(1, 8)], &[]]), Verdict::Undecided(1));
-        assert_eq!(verdict(&[(1, 7)], &[&[(1, 7)], &[(1, 8)], &[(1, 9)], &[]]), Verdict::Undecided(1));
-        assert_eq!(verdict(&[(1, 6)], &[&[(1, 7)], &[(1, 8)], &[(1, 9)], &[]]), Verdict::NoMajority(1));
+        assert_eq!(verdict(&[(1, 7)], &[&[(1, 8)], &[]]), HashComparison::Undecided(1));
+        assert_eq!(verdict(&[(1, 7)], &[&[(1, 7)], &[(1, 8)], &[(1, 9)], &[]]), HashComparison::Undecided(1));
+        assert_eq!(
+            verdict(&[(1, 6)], &[&[(1, 7)], &[(1, 8)], &[(1, 9)], &[]]),
+            HashComparison::NoMajority(1)
+        );
         // An earlier checkpoint may already have a verdict.
-        assert_eq!(verdict(&[(1, 7), (2, 7)], &[&[(1, 8), (2, 8)], &[(1, 8)]]), Verdict::Differs(1));
-        assert_eq!(verdict(&[(1, 7), (2, 7)], &[&[(1, 8), (2, 8)], &[(1, 9)]]), Verdict::NoMajority(1));
+        assert_eq!(verdict(&[(1, 7), (2, 7)], &[&[(1, 8), (2, 8)], &[(1, 8)]]), HashComparison::Differs(1));
+        assert_eq!(
+            verdict(&[(1, 7), (2, 7)], &[&[(1, 8), (2, 8)], &[(1, 9)]]),
+            HashComparison::NoMajority(1)
+        );
     }
 
     #[test]
     fn servers_are_compared_at_the_newest_checkpoint_that_a_majority_has() {
-        assert_eq!(verdict(&[(1, 7), (2, 7)], &[&[(1, 7)], &[(1, 7)]]), Verdict::Open);
-        assert_eq!(verdict(&[(1, 7), (2, 7)], &[&[(1, 8)], &[(1, 8)]]), Verdict::Differs(1));
-        assert_eq!(verdict(&[(1, 7), (2, 7)], &[&[(1, 8), (2, 7)], &[(1, 8)]]), Verdict::Agrees);
-        assert_eq!(verdict(&[(1, 7)], &[&[(1, 8), (2, 8)], &[(1, 8), (2, 8)]]), Verdict::Differs(1));
+        assert_eq!(verdict(&[(1, 7), (2, 7)], &[&[(1, 7)], &[(1, 7)]]), HashComparison::Open);
+        assert_eq!(verdict(&[(1, 7), (2, 7)], &[&[(1, 8)], &[(1, 8)]]), HashComparison::Differs(1));
+        assert_eq!(verdict(&[(1, 7), (2, 7)], &[&[(1, 8), (2, 7)], &[(1, 8)]]), HashComparison::Agrees);
+        assert_eq!(verdict(&[(1, 7)], &[&[(1, 8), (2, 8)], &[(1, 8), (2, 8)]]), HashComparison::Differs(1));
         // The others no longer keep a common checkpoint.
-        assert_eq!(verdict(&[(1, 7)], &[&[(9, 8)], &[(9, 8)]]), Verdict::Open);
+        assert_eq!(verdict(&[(1, 7)], &[&[(9, 8)], &[(9, 8)]]), HashComparison::Open);
     }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_policy::health::{Clocks, MIN_LEAD, Report};
+use quorate_policy::health::{Clocks, HealthReport, MIN_LEAD};
 use quorate_service::Millis;
 use quorate_standby as standby;
 use quorate_storage::raft_types::NodeId;
@@ -28,7 +28,7 @@ const MAX_CLOCK_AGE: Millis = 10_000;
 /// The last answer of another voter.
 #[derive(Debug, Clone)]
 pub(crate) struct Contact {
-    pub(crate) report: Report,
+    pub(crate) report: HealthReport,
     pub(crate) asked: Instant,
     answered: Instant,
     /// `None` if a later request has failed.
@@ -49,23 +49,23 @@ pub(crate) struct Reports {
     core: Arc<Core>,
     lanes: Arc<Lanes>,
     clock: Arc<dyn Clock>,
-    own: Mutex<Report>,
+    own: Mutex<HealthReport>,
     contacts: Mutex<BTreeMap<NodeId, Contact>>,
 }
 
 impl Reports {
     pub(crate) fn new(core: Arc<Core>, lanes: Arc<Lanes>, clock: Arc<dyn Clock>) -> Self {
-        let own = Report { is_out_of_service: true, ..Report::default() };
+        let own = HealthReport { is_out_of_service: true, ..HealthReport::default() };
         Self { core, lanes, clock, own: Mutex::new(own), contacts: Mutex::default() }
     }
 
-    pub(crate) fn publish(&self, own: Report) {
+    pub(crate) fn publish(&self, own: HealthReport) {
         *self.own.lock() = own;
     }
 
     /// The last report of this server, with the present time.
-    pub(crate) fn own(&self) -> Report {
-        Report { wall_ms: Some(self.clock.wall()), ..self.own.lock().clone() }
+    pub(crate) fn own(&self) -> HealthReport {
+        HealthReport { wall_ms: Some(self.clock.wall()), ..self.own.lock().clone() }
     }
 
     pub(crate) fn contacts(&self) -> BTreeMap<NodeId, Contact> {

@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use quorate_machine::Reader;
 use quorate_machine::bounds::{Bounds, Room, is_nearly_full, memory_reserve};
 use quorate_machine::versions::VERSION_7;
-use quorate_policy::health::{Report, Verdict};
+use quorate_policy::health::{HealthDecision, HealthReport};
 use quorate_storage::data_size::DataSize;
 use quorate_storage::state_machine::State;
 
@@ -62,9 +62,9 @@ impl Capacity {
         Self { state, memory, is_tight: AtomicBool::default() }
     }
 
-    pub(crate) fn note(&self, verdict: &Verdict) {
-        self.memory.store(verdict.memory.unwrap_or(0), Ordering::Relaxed);
-        if !self.is_tight.swap(verdict.memory_is_tight, Ordering::Relaxed) && verdict.memory_is_tight {
+    pub(crate) fn note(&self, decision: &HealthDecision) {
+        self.memory.store(decision.memory.unwrap_or(0), Ordering::Relaxed);
+        if !self.is_tight.swap(decision.memory_is_tight, Ordering::Relaxed) && decision.memory_is_tight {
             let hint = "add memory; if the data needs much less, restart the servers one at a time";
             tracing::warn!(hint, "most voters have nearly used up their memory");
         }
@@ -153,7 +153,7 @@ impl Node {
         let capacity = Capacity {
             state: self.state().clone(),
             memory: quorum.reached(|id| reports.get(id)?.memory_limit).unwrap_or(0).into(),
-            is_tight: quorum.is_met(|id| reports.get(id).is_some_and(Report::is_memory_tight)).into(),
+            is_tight: quorum.is_met(|id| reports.get(id).is_some_and(HealthReport::is_memory_tight)).into(),
         };
         capacity.usage()
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::View;
-use super::report::{HANG, Report, SLOW_READS, STALLED_SYNC};
+use super::report::{HANG, HealthReport, SLOW_READS, STALLED_SYNC};
 use crate::NodeId;
 
 /// The longest time by which a server's own snapshot excuses a slow flush.
@@ -78,7 +78,7 @@ pub(super) fn find(view: &View) -> BTreeSet<Cause> {
 }
 
 /// Returns what the report of any server shows.
-pub(super) fn in_report(id: NodeId, report: &Report, view: &View) -> BTreeSet<Cause> {
+pub(super) fn in_report(id: NodeId, report: &HealthReport, view: &View) -> BTreeSet<Cause> {
     let leads = view.leader == Some(id);
     // A snapshot takes the disk from the flushes, and would on any server.
     let flush_limit = HANG + report.flush.own_snapshot.min(MAX_SNAPSHOT_EXCUSE);

@@ -1,6 +1,6 @@
 //! Turns the servers' health reports into actions (design/health.md).
 //!
-//! Each server samples itself, and [`Tracker`] makes its [`Report`]. The servers exchange these. [`decide`] then
+//! Each server samples itself, and [`Tracker`] makes its [`HealthReport`]. The servers exchange these. [`decide`] then
 //! says what one server does: hand over, stand back from elections, be unready, or refuse growth. [`Clocks`] says
 //! how a primary corrects the logged time.
 
@@ -19,7 +19,7 @@ pub use self::cause::Cause;
 pub use self::clocks::{Clocks, MIN_LEAD, SAME_TIME};
 pub use self::hand_over::SLOWNESS_MEMORY;
 use self::report::PROBATION;
-pub use self::report::{DISK_FLOOR, Disk, Flush, HANG, Report, STALLED_SYNC, Wait};
+pub use self::report::{DISK_FLOOR, Disk, Flush, HANG, HealthReport, STALLED_SYNC, Wait};
 pub use self::tracker::{Sample, Tracker};
 use crate::NodeId;
 use crate::quorum::Quorum;
@@ -45,7 +45,7 @@ pub struct View {
     /// The longest election timeout.
     pub election_timeout: Duration,
     /// Its own report.
-    pub own: Report,
+    pub own: HealthReport,
     /// The other voters that have ever answered.
     pub peers: BTreeMap<NodeId, Peer>,
 }
@@ -54,7 +54,7 @@ pub struct View {
 #[derive(Debug, Clone, Default)]
 pub struct Peer {
     /// Its last report.
-    pub report: Report,
+    pub report: HealthReport,
     /// The time since that was requested.
     pub age: Duration,
     /// False if a later request has failed.
@@ -78,7 +78,7 @@ pub struct Recent {
 
 /// What a server does until its next decision.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Verdict {
+pub struct HealthDecision {
     /// All that is wrong with it.
     pub causes: BTreeSet<Cause>,
     /// What the reports of the other voters show, if they answer.
@@ -109,18 +109,18 @@ impl View {
     }
 
     /// The current report of any voter.
-    fn report(&self, id: NodeId) -> Option<&Report> {
+    fn report(&self, id: NodeId) -> Option<&HealthReport> {
         if id == self.id { Some(&self.own) } else { self.answering(id).map(|peer| &peer.report) }
     }
 }
 
 /// Decides what one server does now.
-pub fn decide(view: &View, recent: &Recent) -> Verdict {
+pub fn decide(view: &View, recent: &Recent) -> HealthDecision {
     let causes = cause::find(view);
     let is_primary = view.leads() && view.hears_primary;
     let hand_over = |cause: &Cause| Some((hand_over::target(*cause, view, recent)?, *cause));
     let answering = view.peers.iter().filter(|(_, peer)| peer.answers);
-    Verdict {
+    HealthDecision {
         peer_causes: answering.map(|(id, peer)| (*id, cause::in_report(*id, &peer.report, view))).collect(),
         hand_over: causes.iter().filter(|_| is_primary).find_map(hand_over),
         probes: view.leads() && causes.contains(&Cause::HungSync) && !recent.commits_beside_sync,
@@ -131,7 +131,7 @@ pub fn decide(view: &View, recent: &Recent) -> Verdict {
                 || primary.quorum_silence >= view.silence_limit
         }),
         memory: memory(view),
-        memory_is_tight: view.quorum.is_met(|id| view.report(*id).is_some_and(Report::is_memory_tight)),
+        memory_is_tight: view.quorum.is_met(|id| view.report(*id).is_some_and(HealthReport::is_memory_tight)),
         causes,
     }
 }
@@ -148,7 +148,7 @@ fn stands_back(view: &View, causes: &BTreeSet<Cause>, recent: &Recent) -> bool {
 
 /// Only a primary and a low server act on this.
 fn quorum_is_low(view: &View) -> bool {
-    let is_low = |id: &NodeId| view.report(*id).map(Report::is_disk_low);
+    let is_low = |id: &NodeId| view.report(*id).map(HealthReport::is_disk_low);
     let some_are_low = view.leads() && view.quorum.voters().into_iter().any(|id| is_low(id) == Some(true));
     (view.own.is_disk_low() || some_are_low) && !view.quorum.is_met(|id| is_low(id) == Some(false))
 }

@@ -27,7 +27,7 @@ const TIGHT_PERCENT: u64 = 80;
 ///
 /// The default describes a healthy server about which nothing else is known.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Report {
+pub struct HealthReport {
     /// The running sync of the log.
     pub sync: Wait,
     /// Whether that one has stalled soon after another.
@@ -109,7 +109,7 @@ impl Wait {
     }
 }
 
-impl Report {
+impl HealthReport {
     /// Whether its free space is known to be below its reserve.
     pub fn is_disk_low(&self) -> bool {
         self.disk.is_some_and(|disk| disk.free < disk.reserve)

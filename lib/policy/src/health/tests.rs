@@ -1,11 +1,11 @@
-//! Each script in `testdata` describes what server 1 knows, and `decide` shows its verdict.
+//! Each script in `testdata` describes what server 1 knows, and `decide` shows its decision.
 //!
 //! ```text
 //! voters IDS [IDS] [witnesses=IDS]   the default is 1,2,3; two lists are a joint membership
 //! server ID FACT…                    all voters answer, have caught up and are healthy, unless this says otherwise
 //! leader ID [silent]                 the default is 1
 //! recent [lasted=S] [leaderless=S] [commits]     by default, each cause has lasted 10 s
-//! decide                             prints the verdict, and resets the cluster
+//! decide                             prints the decision, and resets the cluster
 //! ```
 //!
 //! Times are in seconds, and sizes in MiB. [`Runner::fact`] lists the facts.
@@ -33,7 +33,7 @@ impl Default for Runner {
     fn default() -> Self {
         let healthy = |id| {
             let reaches = (1..=5).filter(|other| *other != id).map(|other| (other, true));
-            let report = Report { reaches: Some(reaches.collect()), ..Report::default() };
+            let report = HealthReport { reaches: Some(reaches.collect()), ..HealthReport::default() };
             (id, Peer { report, answers: true, matched: Some(100), is_caught_up: true, ..Peer::default() })
         };
         Self {
@@ -112,23 +112,23 @@ impl Runner {
             peers: self.servers,
         };
         self.recent.lasted = cause::find(&view).into_iter().map(|cause| (cause, self.lasted)).collect();
-        let verdict = decide(&view, &self.recent);
-        let causes = Vec::from_iter(verdict.causes.iter().map(|cause| cause.name()));
+        let decision = decide(&view, &self.recent);
+        let causes = Vec::from_iter(decision.causes.iter().map(|cause| cause.name()));
         let mut output = if causes.is_empty() { "healthy".to_owned() } else { causes.join(", ") };
-        if let Some((id, cause)) = verdict.hand_over {
+        if let Some((id, cause)) = decision.hand_over {
             write!(output, "\nhand over to {id}: {}", cause.name())?;
         }
         let actions = [
-            (verdict.probes, "probe"),
-            (verdict.stands_back, "stand back"),
-            (verdict.quorum_is_low, "the quorum's disks are low"),
-            (verdict.primary_stalls, "the primary stalls"),
-            (verdict.memory_is_tight, "the quorum's memory is tight"),
+            (decision.probes, "probe"),
+            (decision.stands_back, "stand back"),
+            (decision.quorum_is_low, "the quorum's disks are low"),
+            (decision.primary_stalls, "the primary stalls"),
+            (decision.memory_is_tight, "the quorum's memory is tight"),
         ];
         for (_, action) in actions.iter().filter(|(holds, _)| *holds) {
             write!(output, "\n{action}")?;
         }
-        if let Some(bytes) = verdict.memory {
+        if let Some(bytes) = decision.memory {
             write!(output, "\nplan with {} MiB", bytes >> 20)?;
         }
         Ok(output)

@@ -5,7 +5,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::report::{BLOCKED, HANG, Report, SLOW_READS, STALLED_SYNC, Wait};
+use super::report::{BLOCKED, HANG, HealthReport, SLOW_READS, STALLED_SYNC, Wait};
 
 /// How many commits that are not applied keep their time.
 const MAX_COMMITS: usize = 1_024;
@@ -34,7 +34,7 @@ pub struct Sample {
 pub struct Tracker {
     now: Duration,
     sample: Sample,
-    report: Report,
+    report: HealthReport,
     /// [`Sample::slow_reads`] at the times of the recent samples, and of one before them.
     slow_reads: VecDeque<(Duration, Duration)>,
     /// When each commit that is not applied was first seen.
@@ -43,7 +43,7 @@ pub struct Tracker {
 
 impl Tracker {
     /// Completes the facts that the caller has measured in `report` with those that need a history.
-    pub fn observe(&mut self, sample: Sample, mut report: Report) -> Report {
+    pub fn observe(&mut self, sample: Sample, mut report: HealthReport) -> HealthReport {
         let passed = sample.passed;
         self.now += passed;
         let reads = self.recent_reads(sample.slow_reads);
@@ -110,13 +110,13 @@ mod tests {
     /// Takes one sample a second, and returns a fact of each report.
     fn track<T, const N: usize>(
         inputs: [u32; N],
-        set: impl Fn(u32, &mut Sample, &mut Report),
-        fact: impl Fn(Report) -> T,
+        set: impl Fn(u32, &mut Sample, &mut HealthReport),
+        fact: impl Fn(HealthReport) -> T,
     ) -> [T; N] {
         let mut tracker = Tracker::default();
         inputs.map(|input| {
             let mut sample = Sample { passed: SECOND, advances: true, ..Sample::default() };
-            let mut report = Report::default();
+            let mut report = HealthReport::default();
             set(input, &mut sample, &mut report);
             fact(tracker.observe(sample, report))
         })
@@ -124,21 +124,21 @@ mod tests {
 
     #[test]
     fn only_a_stall_soon_after_another_repeats_it() {
-        let set = |secs, _: &mut Sample, report: &mut Report| report.sync.time = secs * SECOND;
+        let set = |secs, _: &mut Sample, report: &mut HealthReport| report.sync.time = secs * SECOND;
         let repeats = track([2, 3, 1, 2, 3, 0, 0, 0, 0, 1, 2], set, |it| u8::from(it.sync_stalls_again));
         assert_eq!(repeats, [0, 0, 0, 1, 1, 0, 0, 0, 0, 0, 0]);
     }
 
     #[test]
     fn slow_reads_count_for_a_few_seconds() {
-        let set = |secs, sample: &mut Sample, _: &mut Report| sample.slow_reads = secs * SECOND;
+        let set = |secs, sample: &mut Sample, _: &mut HealthReport| sample.slow_reads = secs * SECOND;
         let waits = track([0, 1, 3, 3, 3, 3, 3, 3, 3], set, |it| it.reads.time.as_secs());
         assert_eq!(waits, [0, 1, 3, 3, 3, 3, 3, 2, 0]);
     }
 
     #[test]
     fn a_follower_that_stays_the_same_distance_behind_has_a_steady_lag() {
-        let set = |second: u32, sample: &mut Sample, _: &mut Report| {
+        let set = |second: u32, sample: &mut Sample, _: &mut HealthReport| {
             sample.committed = second.into();
             sample.applied = second.saturating_sub(3).into();
         };
@@ -147,7 +147,7 @@ mod tests {
 
     #[test]
     fn entries_wait_only_between_two_commits() {
-        let set = |committed: u32, sample: &mut Sample, _: &mut Report| {
+        let set = |committed: u32, sample: &mut Sample, _: &mut HealthReport| {
             *sample = Sample { leading_term: Some(1), last_index: 9, committed: committed.into(), ..*sample };
         };
         assert_eq!(track([1, 1, 1, 2, 2, 9, 9], set, |it| it.commit_wait.as_secs()), [0, 1, 2, 0, 1, 0, 0]);
@@ -155,7 +155,7 @@ mod tests {
 
     #[test]
     fn a_full_backlog_waits_only_between_two_flushes() {
-        let set = |revision: u32, _: &mut Sample, report: &mut Report| {
+        let set = |revision: u32, _: &mut Sample, report: &mut HealthReport| {
             report.flush = Flush { backlog_percent: 100, revision: revision.into(), ..Flush::default() };
         };
         assert_eq!(track([1, 2, 3, 3, 3], set, |it| it.flush.backlog_wait.as_secs()), [0, 0, 0, 1, 2]);

@@ -57,13 +57,13 @@ pub(super) enum Health {
 
 /// The result of the last question to a member.
 #[derive(Clone, Copy)]
-struct Report {
+struct MemberProbe {
     /// When it was last ready, and where it listened then.
     ready: Option<(Instant, OptionalPorts)>,
     health: Health,
 }
 
-impl Report {
+impl MemberProbe {
     fn failed(health: Health) -> Self {
         Self { ready: None, health }
     }
@@ -73,7 +73,7 @@ pub(super) struct Members {
     node: Node,
     /// Without it, this server knows only itself.
     client: Option<Client>,
-    reports: Mutex<BTreeMap<NodeId, Report>>,
+    reports: Mutex<BTreeMap<NodeId, MemberProbe>>,
     wanted: Notify,
     surveyed: Notify,
 }
@@ -86,12 +86,12 @@ impl Members {
     /// The members with this port as of the last survey, including this server.
     pub(super) fn known(&self, port: Mode) -> Vec<Member> {
         let health = if self.node.ready() { Health::Ready } else { Health::Down };
-        let own = Report { ready: Some((Instant::now(), self.node.ports())), health };
+        let own = MemberProbe { ready: Some((Instant::now(), self.node.ports())), health };
         let members = self.node.members();
         let reports = self.reports.lock();
         let known = members.into_iter().filter_map(|(id, info)| {
             let is_own = id == self.node.node_id();
-            let Report { ready, health } = if is_own { own } else { *reports.get(&id)? };
+            let MemberProbe { ready, health } = if is_own { own } else { *reports.get(&id)? };
             let (seen, ports) = ready?;
             let (listens, machine) = (port.address(ports)?, host_of(&info.url)?);
             // The loopback address of another machine would lead a client to its own.
@@ -142,7 +142,8 @@ impl Members {
     }
 
     async fn update(&self, id: NodeId, info: &NodeInfo) {
-        let mut report = timeout(ASK, self.ask(&info.url)).await.unwrap_or(Report::failed(Health::Silent));
+        let mut report =
+            timeout(ASK, self.ask(&info.url)).await.unwrap_or(MemberProbe::failed(Health::Silent));
         let mut reports = self.reports.lock();
         if report.health != Health::Ready {
             report.ready = reports.get(&id).and_then(|last| last.ready);
@@ -150,8 +151,8 @@ impl Members {
         reports.insert(id, report);
     }
 
-    async fn ask(&self, url: &str) -> Report {
-        let Some(client) = &self.client else { return Report::failed(Health::Down) };
+    async fn ask(&self, url: &str) -> MemberProbe {
+        let Some(client) = &self.client else { return MemberProbe::failed(Health::Down) };
         let request = client.get(paths::url(url, paths::READY));
         match client.send(request.header(headers::CLUSTER, self.node.cluster_id())).await {
             Ok(answer) if answer.status().is_success() => {
@@ -159,13 +160,13 @@ impl Members {
                     .map(|name| answer.headers().get(name)?.to_str().ok()?.parse().ok());
                 // The connection serves the next question only if this answer is read to its end.
                 let _ = answer.bytes().await;
-                Report {
+                MemberProbe {
                     ready: Some((Instant::now(), OptionalPorts { redis, sentinel })),
                     health: Health::Ready,
                 }
             }
-            Err(error) if !is_refused(&error) => Report::failed(Health::Silent),
-            _ => Report::failed(Health::Down),
+            Err(error) if !is_refused(&error) => MemberProbe::failed(Health::Silent),
+            _ => MemberProbe::failed(Health::Down),
         }
     }
 }

@@ -51,7 +51,7 @@ pub(super) struct Flags {
 
 /// What `--json` prints.
 #[derive(Serialize)]
-struct Verdict {
+struct StopSafety {
     safe: bool,
     reason: String,
 }
@@ -70,7 +70,7 @@ pub(super) fn run(flags: Flags, connection: &Connection) -> Result<Exit, CliErro
     Ok(if verdict.safe { Exit::Done } else { Exit::Failed })
 }
 
-async fn decide(client: &Client, name: &str, flags: &Flags) -> Result<Verdict, Error> {
+async fn decide(client: &Client, name: &str, flags: &Flags) -> Result<StopSafety, Error> {
     let begun = Instant::now();
     let (mut last_led, mut maybe_led) = (begun, begun);
     let mut notes = WaitNotes::default();
@@ -96,10 +96,12 @@ async fn decide(client: &Client, name: &str, flags: &Flags) -> Result<Verdict, E
                     () = sleep(flags.linger.unwrap_or_default()) => {}
                     never = permit::keep(client, name), if flags.reserve => match never {},
                 }
-                return Ok(Verdict { safe: true, reason });
+                return Ok(StopSafety { safe: true, reason });
             }
             Ok(Answer::NotYet(reason)) if may_wait => notes.note(reason),
-            Ok(Answer::NotYet(reason) | Answer::Never(reason)) => return Ok(Verdict { safe: false, reason }),
+            Ok(Answer::NotYet(reason) | Answer::Never(reason)) => {
+                return Ok(StopSafety { safe: false, reason });
+            }
             Err(error) if may_wait => notes.note(error.to_string()),
             Err(error) => return Err(error),
         }
@@ -107,7 +109,7 @@ async fn decide(client: &Client, name: &str, flags: &Flags) -> Result<Verdict, E
             && reservation.is_shutdown().await
         {
             let reason = "all running voters wait to stop, so the cluster is shutting down".to_owned();
-            return Ok(Verdict { safe: false, reason });
+            return Ok(StopSafety { safe: false, reason });
         }
         sleep(PAUSE).await;
     }

@@ -174,7 +174,7 @@ enum Load {
 
 /// The output of `--json`.
 #[derive(Debug, Serialize)]
-struct Report {
+struct BenchResult {
     op: &'static str,
     clients: u32,
     batch: u32,
@@ -402,10 +402,10 @@ async fn show_progress(shared: &Shared, start: Instant, end: Instant) {
     bar.finish_and_clear();
 }
 
-fn report(arguments: &BenchArgs, shared: &Shared, secs: f64) -> Report {
+fn report(arguments: &BenchArgs, shared: &Shared, secs: f64) -> BenchResult {
     let latencies = shared.latencies();
     let ops = shared.ops.load(Ordering::Relaxed);
-    Report {
+    BenchResult {
         op: arguments.op.name(),
         clients: arguments.clients,
         batch: arguments.batch,
@@ -419,7 +419,7 @@ fn report(arguments: &BenchArgs, shared: &Shared, secs: f64) -> Report {
     }
 }
 
-fn summary(report: &Report) -> String {
+fn summary(report: &BenchResult) -> String {
     let ms = |us: u64| format!("{:.2} ms", us as f64 / 1_000.0);
     let batch = if report.batch > 1 { format!(", {} per request", report.batch) } else { String::new() };
     format!(

@@ -18,12 +18,12 @@ pub(super) struct Ledger {
 
 /// The result of the comparison for one order.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Verdict {
+pub(super) struct OrderAudit {
     pub(super) text: String,
     pub(super) wrong: bool,
 }
 
-impl Verdict {
+impl OrderAudit {
     fn wrong(number: u64, what: &str) -> Self {
         Self { text: format!("order {number}: {what}"), wrong: true }
     }
@@ -49,26 +49,29 @@ impl Ledger {
 
     /// Compares the record with the cluster's log for the trader's account. The log must contain
     /// every acknowledged order unchanged, and no others except those with an unknown outcome.
-    pub(super) fn compare(&mut self, logged: &[Order]) -> Vec<Verdict> {
+    pub(super) fn compare(&mut self, logged: &[Order]) -> Vec<OrderAudit> {
         let mut missing = self.own.clone();
-        let mut verdicts: Vec<Verdict> =
+        let mut verdicts: Vec<OrderAudit> =
             logged.iter().map(|order| self.judge(order, missing.remove(&order.number))).collect();
-        let lost = |number| Verdict::wrong(number, "acknowledged, but missing in the cluster's log");
+        let lost = |number| OrderAudit::wrong(number, "acknowledged, but missing in the cluster's log");
         verdicts.extend(missing.into_keys().map(lost));
         let twice = |order: &Order| {
-            Verdict::wrong(order.number, &format!("acknowledged, but its number was used again: {order:?}"))
+            OrderAudit::wrong(
+                order.number,
+                &format!("acknowledged, but its number was used again: {order:?}"),
+            )
         };
         verdicts.extend(self.overwritten.iter().map(twice));
         verdicts
     }
 
-    fn judge(&mut self, logged: &Order, own: Option<Order>) -> Verdict {
+    fn judge(&mut self, logged: &Order, own: Option<Order>) -> OrderAudit {
         let number = logged.number;
-        let ok = |what: &str| Verdict { text: format!("order {number}: {what}"), wrong: false };
+        let ok = |what: &str| OrderAudit { text: format!("order {number}: {what}"), wrong: false };
         match own {
             Some(own) if own == *logged => ok("ok"),
             Some(own) => {
-                Verdict::wrong(number, &format!("differs: here {own:?}, in the cluster's log {logged:?}"))
+                OrderAudit::wrong(number, &format!("differs: here {own:?}, in the cluster's log {logged:?}"))
             }
             None => {
                 let found = (logged.side, logged.stock.clone(), logged.quantity);
@@ -77,7 +80,7 @@ impl Ledger {
                         self.unknown.swap_remove(at);
                         ok("ok; its reply was lost")
                     }
-                    None => Verdict::wrong(number, &format!("not sent by this trader: {logged:?}")),
+                    None => OrderAudit::wrong(number, &format!("not sent by this trader: {logged:?}")),
                 }
             }
         }

@@ -136,7 +136,7 @@ impl goldenscript::Runner for Runner {
     }
 }
 
-test_each_path! { in "lib/policy/src/policy/testdata" as scripts => run }
+test_each_path! { in "lib/policy/src/membership/testdata" as scripts => run }
 
 fn run(path: &std::path::Path) {
     goldenscript::run(&mut Runner::default(), path).unwrap();

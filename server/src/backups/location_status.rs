@@ -13,7 +13,7 @@ pub(super) const PERIOD: Duration = Duration::from_secs(60);
 
 /// The result of a check.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Verdict {
+pub(crate) struct LocationStatus {
     /// Why a restore would not give all that this cluster has backed up.
     pub(crate) error: Option<String>,
     /// Whether another cluster, or a copy of this one, writes to the location.
@@ -26,21 +26,21 @@ pub(crate) struct Verdict {
     gap_after: Option<u64>,
 }
 
-impl Verdict {
+impl LocationStatus {
     fn failed(error: String) -> Self {
         Self { error: Some(error), restorable_ms: Some(0), ..Self::default() }
     }
 }
 
 impl Backups {
-    pub(crate) fn last_verdict(&self) -> Verdict {
-        self.verdict.borrow().clone()
+    pub(crate) fn last_location_status(&self) -> LocationStatus {
+        self.location_status.borrow().clone()
     }
 
     /// How much of a location a check must list. A restore lists all of it, so an old conflict blocks it too.
     /// But a new conflict is always among the recent objects.
     pub(super) fn depth_for(&self, location: &Location) -> Depth {
-        match self.verdict.borrow().cleared == Some(location.to_string()) {
+        match self.location_status.borrow().cleared == Some(location.to_string()) {
             true => Depth::Recent,
             false => Depth::All,
         }
@@ -48,7 +48,7 @@ impl Backups {
 
     /// How far back a restore would go now; `None` without a location.
     pub(crate) fn restore_age_ms(&self) -> Result<Option<u64>> {
-        let Verdict { error, restorable_ms, .. } = self.last_verdict();
+        let LocationStatus { error, restorable_ms, .. } = self.last_location_status();
         let Some(time) = restorable_ms else { return Ok(None) };
         // An intact archive has grown since the check.
         let archived = self.archive_age_ms()?.filter(|_| error.is_none() && time > 0);
@@ -64,8 +64,8 @@ impl Backups {
             let inputs =
                 self.pipeline.look(|reader| Ok((reader.settings()?.revision, reader.last_backup()?))).ok();
             if self.node.ready() && (inputs != checked || Instant::now() >= due) {
-                let verdict = self.check_within(PERIOD, &mut cache).await;
-                self.gap_after.send_replace(verdict.gap_after);
+                let status = self.check_within(PERIOD, &mut cache).await;
+                self.gap_after.send_replace(status.gap_after);
                 checked = inputs;
                 due = Instant::now() + PERIOD;
             }
@@ -73,30 +73,30 @@ impl Backups {
     }
 
     /// Checks the location of `--restore-from`, or else that of the schedule.
-    pub(crate) async fn check_restore(&self) -> Verdict {
+    pub(crate) async fn check_restore(&self) -> LocationStatus {
         self.check_within(PROBE_LIMIT, &mut ManifestCache::default()).await
     }
 
     /// `limit` is the time limit for a listing.
-    async fn check_within(&self, limit: Duration, cache: &mut ManifestCache) -> Verdict {
-        let failure = |error: Error| Verdict::failed(error.to_string());
+    async fn check_within(&self, limit: Duration, cache: &mut ManifestCache) -> LocationStatus {
+        let failure = |error: Error| LocationStatus::failed(error.to_string());
         let begun = Instant::now();
-        let mut verdict = self.judge(limit, cache).await.unwrap_or_else(failure);
+        let mut status = self.judge(limit, cache).await.unwrap_or_else(failure);
         // The primary may have replaced a backup during the listing.
-        if verdict.error.is_some() && begun.elapsed() < PROBE_LIMIT / 2 {
-            verdict = self.judge(limit, cache).await.unwrap_or_else(failure);
+        if status.error.is_some() && begun.elapsed() < PROBE_LIMIT / 2 {
+            status = self.judge(limit, cache).await.unwrap_or_else(failure);
         }
-        if !self.verdict.send_replace(verdict.clone()).has_rival && verdict.has_rival {
-            tracing::error!(error = verdict.error, "another cluster writes to the backup location");
+        if !self.location_status.send_replace(status.clone()).has_rival && status.has_rival {
+            tracing::error!(error = status.error, "another cluster writes to the backup location");
         }
-        verdict
+        status
     }
 
-    async fn judge(&self, limit: Duration, cache: &mut ManifestCache) -> Result<Verdict> {
+    async fn judge(&self, limit: Duration, cache: &mut ManifestCache) -> Result<LocationStatus> {
         let scheduled = self.schedule()?.map(|schedule| schedule.to);
         // A witness writes no backups, but as an empty peer it must read them.
         let from = self.restore_from.as_ref().or(scheduled.as_ref().filter(|_| !self.node.is_witness()));
-        let Some(from) = from else { return Ok(Verdict::default()) };
+        let Some(from) = from else { return Ok(LocationStatus::default()) };
         let location = self.open(from).await?;
         let expected = self.backed_up_revision()?;
         let run = self.pipeline.look(|reader| reader.backup_run())?;
@@ -117,7 +117,7 @@ impl Backups {
                 false => self.check_history(&location, own.scheduled_end()).await,
             };
             if let Err(error) = checked {
-                return Ok(Verdict { has_rival: true, ..Verdict::failed(error.to_string()) });
+                return Ok(LocationStatus { has_rival: true, ..LocationStatus::failed(error.to_string()) });
             }
         }
         let contradiction = match own {
@@ -126,9 +126,9 @@ impl Backups {
         };
         let lineage = match contradiction.map_or_else(|| listing.lineage(), Err) {
             Err(cause @ (LineageError::Rivals(_) | LineageError::Diverged { .. })) => {
-                return Ok(Verdict {
+                return Ok(LocationStatus {
                     has_rival: true,
-                    ..Verdict::failed(location.explain(cause).to_string())
+                    ..LocationStatus::failed(location.explain(cause).to_string())
                 });
             }
             lineage => lineage.ok(),
@@ -139,7 +139,7 @@ impl Backups {
         {
             let error = format!("{location} would restore cluster {}, not this one", head.title());
             let has_rival = own.is_some_and(Line::has_data);
-            return Ok(Verdict { has_rival, ..Verdict::failed(error) });
+            return Ok(LocationStatus { has_rival, ..LocationStatus::failed(error) });
         }
         let restorable = head.and_then(|head| head.spans().pop()).map(|span| span.to).unwrap_or_default();
         let error = expected.and_then(|expected| shortfall(&location, head, expected, scheduled.as_deref()));
@@ -147,7 +147,7 @@ impl Backups {
         let has_gap = own.is_some_and(|own| matches!(own.newest(), Err(LineageError::Gap(_))));
         let gap_after = (has_gap && is_destination && run.is_done).then_some(run.number);
         let ignored = listing.warning();
-        Ok(Verdict {
+        Ok(LocationStatus {
             has_rival: ignored.is_some(),
             error: error.or(ignored).or(listing.unread_epoch.as_ref().map(ToString::to_string)),
             restorable_ms: Some(restorable.time_ms),
