@@ -27,7 +27,7 @@ quorate_machine::marks! {
     HUNG_SYNC_PROBED: "a primary with a hung sync probes the other disks",
     HUNG_SYNC_LEFT: "a primary hands over because its sync hangs",
     HUNG_FLUSH_LEFT: "a primary hands over because its flush hangs",
-    STUCK_PRIMARY_LEFT: "a primary that cannot write gives way to a quorum that can",
+    STUCK_PRIMARY_LEFT: "a primary that cannot write hands over to a quorum that can",
     WITNESS_LEADS: "a witness is elected",
 
     // Membership.

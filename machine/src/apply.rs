@@ -113,11 +113,11 @@ impl Machine {
         let is_void = deltas.dry_run().is_some_and(|marks| marks.revision != self.revision);
         self.guard.begin(deltas.dry_run().map(|marks| marks.failed.clone()).unwrap_or_default());
         let Header { time, uptime, key_clock, bounds } = deltas.header();
-        let Bounds { entry_bytes, full_at, rations_replies, is_disk_overgrown, is_nearly_full, room } =
+        let Bounds { entry_bytes, full_at, limits_replies, is_disk_overgrown, is_nearly_full, room } =
             bounds.unwrap_or(Bounds::NONE);
         self.meter = Meter::new(entry_bytes).with_room(room);
         self.full_at = full_at;
-        self.rations_replies = rations_replies;
+        self.limits_replies = limits_replies;
         self.is_disk_overgrown = is_disk_overgrown;
         self.is_memory_nearly_full = is_nearly_full;
         // An entry without deltas has no revision of its own, so it must not change the rows.
@@ -236,7 +236,7 @@ impl Machine {
                 }
                 Ok(outcome)
             }
-            Admission::Apply if self.rations_replies && self.exceeds_ration(rows, delta)? => {
+            Admission::Apply if self.limits_replies && self.exceeds_quota(rows, delta)? => {
                 Ok(Outcome { revision: self.revision, result: DeltaResult::SessionFull })
             }
             Admission::Apply => {
@@ -287,10 +287,10 @@ impl Machine {
     }
 
     #[cold]
-    fn exceeds_ration(&self, rows: &mut dyn Rows, delta: &Delta<'_>) -> Result<bool, Damage> {
+    fn exceeds_quota(&self, rows: &mut dyn Rows, delta: &Delta<'_>) -> Result<bool, Damage> {
         let is_shared =
             self.change(rows, sessions::NAMESPACE, |tables| sessions::is_shared(tables, delta.session))?;
-        Ok(self.sessions.exceeds_ration(delta, is_shared))
+        Ok(self.sessions.exceeds_quota(delta, is_shared))
     }
 
     /// The service that knows the text of a delta's refusal, unless the machine itself does.
@@ -515,7 +515,7 @@ impl Machine {
         let usage = Usage { rows: rows.written(), events: self.emitted.bytes() - events, reply };
         let has_only_read = usage.rows == 0 && usage.events == 0;
         self.meter.charge(call.sender(), usage);
-        if self.rations_replies && has_only_read && call.session != 0 && reply > replies::RATIONED_READ {
+        if self.limits_replies && has_only_read && call.session != 0 && reply > replies::READ_QUOTA_BYTES {
             return Ok(DeltaResult::Refused(state_size::reply_refusal().into()));
         }
         result.ok_or_else(|| ApplyError::Unsupported(self.registry.at(call.place).name().to_owned()))

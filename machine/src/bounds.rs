@@ -21,7 +21,7 @@ pub struct Bounds {
     /// Set while the rows fill the memory that they may take: that amount, in bytes.
     pub full_at: Option<u64>,
     /// Set while the data has grown well beyond a full disk or memory. Sessions then store few replies.
-    pub rations_replies: bool,
+    pub limits_replies: bool,
     /// Set while the data has grown well beyond a full disk. Commands that pass that disk then add no rows.
     pub is_disk_overgrown: bool,
     /// Set while the rows [nearly fill](is_nearly_full) the memory that they may take.
@@ -62,7 +62,7 @@ impl Bounds {
     pub(crate) const NONE: Self = Self {
         entry_bytes: u64::MAX,
         full_at: None,
-        rations_replies: false,
+        limits_replies: false,
         is_disk_overgrown: false,
         is_nearly_full: false,
         room: None,

@@ -190,12 +190,12 @@ where
             push_mark(ORIGIN_MARK, (origin.cast_unsigned(), 0), &mut entry);
         }
     }
-    if let Some(Bounds { entry_bytes, full_at, rations_replies, is_disk_overgrown, is_nearly_full, room }) =
+    if let Some(Bounds { entry_bytes, full_at, limits_replies, is_disk_overgrown, is_nearly_full, room }) =
         bounds
     {
         push_mark(BOUNDS_MARK, (entry_bytes, full_at.unwrap_or(0)), &mut entry);
-        if rations_replies {
-            push_mark(RATION_MARK, (0, 0), &mut entry);
+        if limits_replies {
+            push_mark(REPLY_QUOTA_MARK, (0, 0), &mut entry);
         }
         if is_disk_overgrown {
             push_mark(DISK_MARK, (0, 0), &mut entry);
@@ -259,7 +259,7 @@ const AUTHOR_MARK: u64 = 0;
 const FENCE_MARK: u64 = 1;
 const UPTIME_MARK: u64 = 2;
 const BOUNDS_MARK: u64 = 3;
-const RATION_MARK: u64 = 4;
+const REPLY_QUOTA_MARK: u64 = 4;
 const DISK_MARK: u64 = 5;
 const NEARLY_FULL_MARK: u64 = 6;
 const ROOM_MARK: u64 = 7;
@@ -316,7 +316,7 @@ impl<'a> EntryReader<'a> {
         let bounds = take_mark(BOUNDS_MARK, &mut rest).map(|(entry_bytes, full_at)| Bounds {
             entry_bytes,
             full_at: (full_at > 0).then_some(full_at),
-            rations_replies: take_mark(RATION_MARK, &mut rest).is_some(),
+            limits_replies: take_mark(REPLY_QUOTA_MARK, &mut rest).is_some(),
             is_disk_overgrown: take_mark(DISK_MARK, &mut rest).is_some(),
             is_nearly_full: take_mark(NEARLY_FULL_MARK, &mut rest).is_some(),
             room: take_mark(ROOM_MARK, &mut rest).map(|(limit, free)| Room { limit, free }),
@@ -510,7 +510,7 @@ mod tests {
 
     #[test]
     fn the_encoding_of_bounds_is_pinned_and_survives_shortening() {
-        for (full_at, rations_replies, is_disk_overgrown, is_nearly_full, mark) in [
+        for (full_at, limits_replies, is_disk_overgrown, is_nearly_full, mark) in [
             (None, false, false, false, &b"\x09\x00\x03\x00\x00"[..]),
             (None, false, false, true, b"\x09\x00\x03\x00\x00\x00\x00\x06\x00\x00"),
             (Some(7), false, false, false, b"\x09\x07\x03\x00\x00"),
@@ -524,7 +524,7 @@ mod tests {
                 bounds: Some(Bounds {
                     entry_bytes: 9,
                     full_at,
-                    rations_replies,
+                    limits_replies,
                     is_disk_overgrown,
                     is_nearly_full,
                     room: None,

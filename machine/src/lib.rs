@@ -177,8 +177,8 @@ pub struct Machine {
     limit_by_memory: bool,
     /// [`Bounds::full_at`] of the current entry.
     full_at: Option<u64>,
-    /// [`Bounds::rations_replies`] of the current entry.
-    rations_replies: bool,
+    /// [`Bounds::limits_replies`] of the current entry.
+    limits_replies: bool,
     /// [`Bounds::is_disk_overgrown`] of the current entry.
     is_disk_overgrown: bool,
     /// [`Bounds::is_nearly_full`] of the current entry.
@@ -235,7 +235,7 @@ impl Machine {
             overdraft: state_size::Overdraft::default(),
             limit_by_memory: false,
             full_at: None,
-            rations_replies: false,
+            limits_replies: false,
             is_memory_nearly_full: false,
             is_disk_overgrown: false,
             data_hash: None,

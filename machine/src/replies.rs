@@ -27,12 +27,12 @@ use crate::sometimes;
 pub const MAX_REPLIES: u32 = 1024;
 /// Size of unacknowledged replies above which a session accepts no more requests, in bytes.
 pub const MAX_REPLY_BYTES: u64 = 4 << 20;
-/// While replies are rationed, a session may keep this many bytes from the current entry, and no rows.
-const RATION_BYTES: u64 = 64 << 10;
-/// The client of a shared session cannot acknowledge, so its ration holds [`MAX_REPLIES`] short replies.
-const SHARED_RATION_BYTES: u64 = 128 << 10;
-/// While replies are rationed, a command that changes nothing may have a reply of this many bytes.
-pub(super) const RATIONED_READ: usize = 4 << 10;
+/// While replies are limited, a session may keep this many bytes from the current entry, and no rows.
+const QUOTA_BYTES: u64 = 64 << 10;
+/// The client of a shared session cannot acknowledge, so its quota holds [`MAX_REPLIES`] short replies.
+const SHARED_QUOTA_BYTES: u64 = 128 << 10;
+/// While replies are limited, a command that changes nothing may have a reply of this many bytes.
+pub(super) const READ_QUOTA_BYTES: usize = 4 << 10;
 /// Maximum number and total size of the replies that are stored in the row of the session.
 const INLINE: (u32, usize) = (4, 512);
 
@@ -132,14 +132,14 @@ impl Live {
         }
     }
 
-    /// Whether an admitted delta must wait while replies are rationed. The oldest command of a session never
+    /// Whether an admitted delta must wait while replies are limited. The oldest command of a session never
     /// waits, because its client can acknowledge nothing until that has a reply.
-    pub(super) fn exceeds_ration(&self, delta: &Delta<'_>, is_shared: bool) -> bool {
+    pub(super) fn exceeds_quota(&self, delta: &Delta<'_>, is_shared: bool) -> bool {
         self.open.as_ref().is_some_and(|(_, session)| {
             let is_used_up = if is_shared {
-                session.reply_bytes >= SHARED_RATION_BYTES
+                session.reply_bytes >= SHARED_QUOTA_BYTES
             } else {
-                session.rows > 0 || session.reply_bytes >= RATION_BYTES
+                session.rows > 0 || session.reply_bytes >= QUOTA_BYTES
             };
             delta.sequence > session.acked + 1 && is_used_up
         })

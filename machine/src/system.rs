@@ -73,7 +73,8 @@ pub enum SystemCommand {
     /// Records that the logged time is ahead of the wall clocks. Needs cluster version 5.
     Slew(slew::Slew),
     /// Begins the term of a primary that writes backups. Needs cluster version 6.
-    BeginTenure {
+    #[serde(rename = "begin_tenure")]
+    BeginWriterTerm {
         /// A random number, which no copy of these disks would choose.
         token: u64,
     },
@@ -199,7 +200,7 @@ pub(super) fn apply(tables: &mut Tables<'_>, command: SystemCommand, at: At) -> 
             tables.put(&slew::LAST, &(), &span);
             Ok(SystemReply::Done)
         }
-        SystemCommand::BeginTenure { token } => {
+        SystemCommand::BeginWriterTerm { token } => {
             backups::begin_writer_term(tables, token, at.revision);
             Ok(SystemReply::Done)
         }

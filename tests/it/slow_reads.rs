@@ -40,17 +40,17 @@ async fn write_with_slow_reads(millis: u64, is_slow: fn(bool) -> bool) -> (Clust
 }
 
 #[tokio::test]
-async fn a_primary_gives_way_to_a_follower_that_does_better() {
-    gives_way(700).await;
+async fn a_primary_hands_over_to_a_follower_that_does_better() {
+    steps_down(700).await;
 }
 
 /// The watchdog sees progress after each of these reads.
 #[tokio::test]
-async fn a_primary_gives_way_if_each_read_takes_seconds() {
-    gives_way(3_000).await;
+async fn a_primary_steps_down_if_each_read_takes_seconds() {
+    steps_down(3_000).await;
 }
 
-async fn gives_way(millis: u64) {
+async fn steps_down(millis: u64) {
     let (cluster, slow) = write_with_slow_reads(millis, |is_primary| is_primary).await;
     let has_left = async || ensure(cluster.primary().await != slow, "it still leads");
     cluster.until("another server leads", has_left).await;

@@ -339,9 +339,9 @@ fn the_bytes_of_the_end_of_an_archive_never_change() {
 }
 
 #[test]
-fn the_bytes_of_a_tenure_never_change() {
-    let tenure = system(SystemCommand::BeginTenure { token: 7 });
-    check("tenure", &applied_and_restored(vec![finalize(6, &[(SYSTEM_SERVICE, 14)]), tenure]));
+fn the_bytes_of_a_writers_term_never_change() {
+    let term = system(SystemCommand::BeginWriterTerm { token: 7 });
+    check("tenure", &applied_and_restored(vec![finalize(6, &[(SYSTEM_SERVICE, 14)]), term]));
 }
 
 #[test]
@@ -491,7 +491,7 @@ fn the_bytes_of_idempotency_keys_with_shares_never_change() {
     let bounds = Bounds {
         entry_bytes: 9,
         full_at: None,
-        rations_replies: false,
+        limits_replies: false,
         is_disk_overgrown: false,
         is_nearly_full: false,
         room: Some(Room { limit: 8, free: 5 }),
@@ -567,7 +567,7 @@ fn the_bytes_of_growth_beyond_a_full_memory_never_change() {
     let bounds = Some(Bounds {
         entry_bytes: 1 << 20,
         full_at: Some(10_000),
-        rations_replies: true,
+        limits_replies: true,
         is_disk_overgrown: false,
         is_nearly_full: false,
         room: None,

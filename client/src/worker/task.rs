@@ -230,7 +230,7 @@ impl Task {
         }
     }
 
-    /// Tells the handler to stop. Only a lapse gives way to a later reason, and every reason to a stop.
+    /// Tells the handler to stop. A later reason replaces only a lapse, and a stop replaces every reason.
     pub(super) fn stop(&self, loss: Loss) {
         self.shared.send_modify(|shared| {
             if loss == Loss::Stopped || shared.loss.is_none_or(|earlier| earlier == Loss::Lapsed) {

@@ -32,7 +32,7 @@ pub enum Standing {
 
 /// What shows whether a peer is one of the first voters, or may become one.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub enum Stake {
+pub enum PeerState {
     /// It has no replica.
     Empty {
         /// The nonce of its directory.

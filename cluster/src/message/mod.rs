@@ -20,7 +20,7 @@ use quorate_tls::{ClusterKeys, Issued, Secret};
 use semver::Version;
 use serde::{Deserialize, Serialize};
 
-use self::bootstrap::{Nonce, Stake, Standing};
+use self::bootstrap::{Nonce, PeerState, Standing};
 use self::events::{Cursor, EventPage};
 pub(crate) use self::extensions::{decode_answer, decode_request, encode_answer, encode_request};
 use self::raft::{Append, AppendReply, HeartbeatReply, Transfer, TransferReply, VoteReply, VoteRequest};
@@ -180,7 +180,7 @@ pub enum Request {
     /// Asks for the position of a cursor that the receiver may have given to a client.
     Cursor(u64),
     /// An empty first voter asks whether the receiver may vote.
-    Stake,
+    PeerState,
     /// An empty first voter asks the primary to commit an entry without its place.
     Vacancy(Nonce),
     /// Asks for the receiver's health report.
@@ -289,8 +289,8 @@ pub enum Reply {
     Flushes(bool),
     /// The reply to `Cursor`; `None` if the server does not know it.
     Cursor(Option<Bytes>),
-    /// The reply to `Stake`.
-    Stake(Stake),
+    /// The reply to `PeerState`.
+    PeerState(PeerState),
     /// The reply to `Vacancy`; false if the place is gone, or a replica has taken it.
     Vacancy(bool),
     /// The reply to `Health`.

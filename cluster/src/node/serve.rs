@@ -14,7 +14,7 @@ use super::events::primary::Handover;
 use super::membership::first_voters;
 use super::peers::moves;
 use crate::error::{Code, NodeError};
-use crate::message::bootstrap::{Stake, Standing};
+use crate::message::bootstrap::{PeerState, Standing};
 use crate::message::raft::{Append, AppendReply};
 use crate::message::{Found, Hello, Reply, Request};
 use crate::transport::lane::CallError;
@@ -120,9 +120,10 @@ impl PeerHandler {
                 let offered = first_voters::offer(&parts.core, &parts.state, nonce).await;
                 Ok(Reply::Standing(Standing::Member(offered)))
             }
-            Request::Stake => {
-                Ok(Reply::Stake(Stake::Replica { node_id: parts.core.id, voters: parts.core.voters() }))
-            }
+            Request::PeerState => Ok(Reply::PeerState(PeerState::Replica {
+                node_id: parts.core.id,
+                voters: parts.core.voters(),
+            })),
             Request::Vacancy(nonce) => match parts.core.is_leader() {
                 true => first_voters::prove_vacancy(&parts.core, &parts.state, &parts.proposer, nonce)
                     .await

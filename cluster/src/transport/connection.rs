@@ -68,7 +68,7 @@ impl Endpoint {
     pub(super) async fn connect(&self) -> Result<Connection, CallError> {
         let stream = self.dial.dial_node(&self.peer, self.route.to).await.map_err(|e| self.unreachable(e))?;
         let (reader, writer) = tokio::io::split(stream);
-        let reader = FrameReader::new(reader).at_home_in(self.route.cluster);
+        let reader = FrameReader::new(reader).for_cluster(self.route.cluster);
         let mut writer = FrameWriter::new(writer);
         writer.push_message(Kind::Request, HELLO, self.route, &Request::Hello(Hello::of(self.route.cluster)));
         Ok(Connection { reader, writer })

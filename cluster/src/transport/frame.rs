@@ -219,19 +219,19 @@ pub struct FrameReader<S> {
     stream: S,
     buffer: BytesMut,
     /// The cluster whose members may send large frames.
-    home: Option<ClusterId>,
+    own_cluster: Option<ClusterId>,
 }
 
 impl<S: AsyncRead + Unpin> FrameReader<S> {
     /// Creates a reader of `stream`.
     pub fn new(stream: S) -> Self {
-        Self { stream, buffer: BytesMut::with_capacity(UNKNOWN_PEER_FRAME), home: None }
+        Self { stream, buffer: BytesMut::with_capacity(UNKNOWN_PEER_FRAME), own_cluster: None }
     }
 
     /// Rejects large frames that do not name `cluster`, as soon as their header has arrived.
     #[must_use]
-    pub fn at_home_in(mut self, cluster: ClusterId) -> Self {
-        self.home = Some(cluster);
+    pub fn for_cluster(mut self, cluster: ClusterId) -> Self {
+        self.own_cluster = Some(cluster);
         self
     }
 
@@ -258,8 +258,8 @@ impl<S: AsyncRead + Unpin> FrameReader<S> {
         if let Some(frame) = Frame::decode(&mut self.buffer)? {
             return Ok(Some(frame));
         }
-        if let Some(home) = self.home {
-            self.check_unknown_peer(home)?;
+        if let Some(own_cluster) = self.own_cluster {
+            self.check_unknown_peer(own_cluster)?;
         }
         Ok(None)
     }
@@ -286,13 +286,13 @@ impl<S: AsyncRead + Unpin> FrameReader<S> {
 
     /// Rejects an unfinished frame if its header names another cluster and a length above the limit
     /// for unknown peers.
-    fn check_unknown_peer(&self, home: ClusterId) -> io::Result<()> {
+    fn check_unknown_peer(&self, own_cluster: ClusterId) -> io::Result<()> {
         let Some(header) = self.buffer.get(..PREFIX + HEADER) else {
             return Ok(());
         };
         let (mut length, cluster) = (&header[..4], &header[PREFIX + 10..][..16]);
         let length = length.get_u32_le() as usize;
-        if length <= UNKNOWN_PEER_FRAME || cluster == home {
+        if length <= UNKNOWN_PEER_FRAME || cluster == own_cluster {
             return Ok(());
         }
         Err(invalid(format!(
@@ -387,7 +387,7 @@ mod tests {
 
         #[test]
         fn a_reader_survives_any_damage_and_any_end(damage in vec(any::<(Index, u8)>(), 0..6), end: Index) {
-            let mut reader = FrameReader::new(tokio::io::empty()).at_home_in([7; 16]);
+            let mut reader = FrameReader::new(tokio::io::empty()).for_cluster([7; 16]);
             reader.buffer = BytesMut::from(&bytes().repeat(2)[..]);
             for (at, byte) in damage {
                 *at.get_mut(&mut reader.buffer) = byte;

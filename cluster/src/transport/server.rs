@@ -200,7 +200,7 @@ pub(super) async fn connection<H: Handler>(
     slot: ConnectionSlot,
 ) -> io::Result<()> {
     let (reader, mut writer) = tokio::io::split(stream);
-    let mut frames = FrameReader::new(reader).at_home_in(local.cluster);
+    let mut frames = FrameReader::new(reader).for_cluster(local.cluster);
     let ended = answer_requests(&mut frames, &mut writer, &peer, local, &handler, &slot).await;
     if ended.is_err() && frames.looks_like_http() {
         return answer_http(&mut writer).await;
@@ -326,7 +326,7 @@ fn check(route: Route, local: Local, content: &Bytes) -> Result<Request, NodeErr
             | Request::JoinWithToken(_)
             | Request::Standing(_)
             | Request::ClusterId
-            | Request::Stake
+            | Request::PeerState
             | Request::Vacancy(_)
     );
     if route.cluster != local.cluster && local.cluster == NO_CLUSTER {

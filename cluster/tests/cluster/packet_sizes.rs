@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep};
 use crate::support::{Cluster, Options, tally, within};
 
 #[tokio::test(start_paused = true)]
-async fn a_primary_whose_large_packets_are_lost_gives_way_for_good() {
+async fn a_primary_whose_large_packets_are_lost_steps_down_for_good() {
     for round in 0..10 {
         let cluster = Cluster::start_with(Options { timing: Default::default(), ..Options::plain() }).await;
         let [sick, healthy, other] = cluster.roles().await;

@@ -69,7 +69,7 @@ async fn remedies_and_expiry_work_whichever_disks_are_low() {
 
 /// The simulated time only passes while no task spins.
 #[tokio::test(start_paused = true)]
-async fn a_primary_whose_log_has_failed_pauses_between_its_attempts_to_give_way() {
+async fn a_primary_whose_log_has_failed_pauses_between_its_attempts_to_step_down() {
     let (cluster, names) = start(3).await;
     let primary = cluster.node(&names[0]);
     cluster.disk(&names[0]).sim().set_free(Some(0));

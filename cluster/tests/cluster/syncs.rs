@@ -164,7 +164,7 @@ fn cut_both_ways(cluster: &Cluster, a: &str, b: &str) {
 
 /// Nothing commits, and the follower that hears the primary votes for nobody else.
 #[tokio::test(start_paused = true)]
-async fn a_primary_whose_disk_stalls_gives_way_to_a_quorum_that_it_does_not_reach() {
+async fn a_primary_whose_disk_stalls_hands_over_to_a_quorum_that_it_does_not_reach() {
     let (cluster, [hung, ..]) = Cluster::three_by_role().await;
     let others = cluster.others(&hung);
     cut_both_ways(&cluster, &hung, &others[0]);
@@ -177,7 +177,7 @@ async fn a_primary_whose_disk_stalls_gives_way_to_a_quorum_that_it_does_not_reac
 /// A snapshot needs a flush, which needs both parts of the disk. The only follower that the primary
 /// reaches cannot take over, so the other one must be elected.
 #[tokio::test(start_paused = true)]
-async fn a_primary_that_cannot_write_the_snapshot_that_its_quorum_needs_gives_way() {
+async fn a_primary_that_cannot_write_the_snapshot_that_its_quorum_needs_steps_down() {
     for (part, reaches_all) in [(Part::Log, true), (Part::Log, false), (Part::Tables, false)] {
         let cluster = Cluster::start_with(Options { log_keep: 1, ..Options::default() }).await;
         let hung = cluster.primary().await;
@@ -205,7 +205,7 @@ async fn a_primary_that_cannot_write_the_snapshot_that_its_quorum_needs_gives_wa
 
 /// The primary's own disk works.
 #[tokio::test(start_paused = true)]
-async fn a_primary_that_reaches_too_few_working_disks_gives_way() {
+async fn a_primary_that_reaches_too_few_working_disks_steps_down() {
     let cluster = Cluster::start_with(Options { servers: 5, ..Options::default() }).await;
     let primary = cluster.primary().await;
     let others = cluster.others(&primary);
@@ -300,7 +300,7 @@ async fn a_primary_whose_disk_stalls_rejects_writes_after_five_seconds_if_nobody
 
 /// The primary needs its own disk for each commit. It commits, but too late for most clients.
 #[tokio::test(start_paused = true)]
-async fn a_primary_whose_syncs_keep_stalling_gives_way_only_to_faster_disks() {
+async fn a_primary_whose_syncs_keep_stalling_hands_over_only_to_faster_disks() {
     for is_shared in [false, true] {
         let (cluster, [primary, follower, hidden]) = Cluster::three_by_role().await;
         let slow = if is_shared { cluster.names() } else { vec![primary.clone()] };

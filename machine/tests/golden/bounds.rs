@@ -13,7 +13,7 @@ const MIB: usize = 1 << 20;
 const ROOMY: Bounds = Bounds {
     entry_bytes: 4 * MIB as u64,
     full_at: None,
-    rations_replies: false,
+    limits_replies: false,
     is_disk_overgrown: false,
     is_nearly_full: false,
     room: None,
@@ -145,13 +145,13 @@ fn commands_that_pass_a_full_disk_add_no_rows_once_it_is_overgrown() {
 }
 
 #[test]
-fn with_rationed_replies_a_session_continues_only_if_it_acknowledges() {
+fn with_limited_replies_a_session_continues_only_if_it_acknowledges() {
     let mut replicas = Replicas::new(registry());
-    let rationed = Some(Bounds { rations_replies: true, ..ROOMY });
+    let limited = Some(Bounds { limits_replies: true, ..ROOMY });
     apply(&mut replicas, None, &[open(None, None)]);
     let command = |sequence, acked| Command { acked, ..in_session(1, sequence, single(&IsAtomic)) };
     let mut passes = |commands: &[Command]| {
-        apply(&mut replicas, rationed, commands).iter().all(|result| *result != DeltaResult::SessionFull)
+        apply(&mut replicas, limited, commands).iter().all(|result| *result != DeltaResult::SessionFull)
     };
     assert!(passes(&Vec::from_iter((2..100).map(|sequence| command(sequence, 0)))));
     assert!(!passes(&[command(100, 0)]));
@@ -161,25 +161,25 @@ fn with_rationed_replies_a_session_continues_only_if_it_acknowledges() {
 }
 
 #[test]
-fn with_rationed_replies_a_session_stores_no_long_read() {
+fn with_limited_replies_a_session_stores_no_long_read() {
     let mut replicas = Replicas::new(registry());
     apply(&mut replicas, None, &vec![open(None, None); 3]);
-    for (session, bytes, rations_replies, code) in [
+    for (session, bytes, limits_replies, code) in [
         (0, 5_000, true, "no"),
         (1, 100, true, "no"),
         (2, 5_000, false, "no"),
         (3, 5_000, true, "state_full"),
     ] {
         let command = in_session(session, session.min(1), single(&Show(bytes)));
-        let results = apply(&mut replicas, Some(Bounds { rations_replies, ..ROOMY }), &[command]);
+        let results = apply(&mut replicas, Some(Bounds { limits_replies, ..ROOMY }), &[command]);
         assert!(matches!(&results[0], DeltaResult::Refused(refusal) if refusal.code == code), "{results:?}");
     }
 }
 
 #[test]
-fn with_rationed_replies_a_shared_session_continues_while_its_replies_are_short() {
+fn with_limited_replies_a_shared_session_continues_while_its_replies_are_short() {
     let mut replicas = Replicas::new(registry());
-    let rationed = Some(Bounds { rations_replies: true, ..ROOMY });
+    let limited = Some(Bounds { limits_replies: true, ..ROOMY });
     apply(&mut replicas, None, &[open_shared("C1")]);
     let mut passes = |first: u64, change| {
         let command = |sequence: u64| Command {
@@ -187,7 +187,7 @@ fn with_rationed_replies_a_shared_session_continues_while_its_replies_are_short(
             ..in_session(1, sequence, single(&change))
         };
         let commands = Vec::from_iter((first..first + 100).map(command));
-        !apply(&mut replicas, rationed, &commands).contains(&DeltaResult::SessionFull)
+        !apply(&mut replicas, limited, &commands).contains(&DeltaResult::SessionFull)
     };
     assert!((1..2_000).step_by(100).all(|first| passes(first, IsAtomic)));
     assert!(!passes(2_001, Show(2_000)));

@@ -24,7 +24,9 @@ impl Backups {
             && self.schedule()?.is_some()
             && self.pipeline.look(|reader| Ok(reader.versions().are_served()))?
         {
-            self.node.run_system(&SystemCommand::BeginTenure { token: rand::random() }, deadline()).await?;
+            self.node
+                .run_system(&SystemCommand::BeginWriterTerm { token: rand::random() }, deadline())
+                .await?;
             self.writer_term.store(term, Ordering::Relaxed);
         }
         Ok(())

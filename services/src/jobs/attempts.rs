@@ -2,8 +2,8 @@
 
 use quorate_service::{Context, Refusal, Table, Tables};
 
-use super::desk::{Desk, FAILURES, JOBS, clear_holder, held};
 use super::details::{self, JobDetails};
+use super::editor::{FAILURES, JOBS, QueueEditor, clear_holder, held};
 use super::pools::SUSPECTS;
 use super::stored::{Job, SERVICE};
 use super::work::{Ended, Fail, MAX_TRACEBACK_BYTES, Postpone};
@@ -25,7 +25,7 @@ pub(super) const MAX_BACKOFFS: Table<u64, u64> = Table::of(SERVICE, "max_backoff
 /// The traceback that belongs to a dead letter's error.
 pub(super) const TRACEBACKS: Table<u64, String> = Table::of(SERVICE, "tracebacks");
 
-impl Desk<'_, '_, '_> {
+impl QueueEditor<'_, '_, '_> {
     /// Ends an attempt that has failed. The job is tried again after `pause_ms`. It becomes a dead letter
     /// if no attempt is left or `pause_ms` is `None`.
     pub(super) fn end_attempt(&mut self, id: u64, job: &mut Job, error: String, pause_ms: Option<u64>) {
@@ -110,16 +110,16 @@ pub(crate) fn fail(tables: &mut Tables<'_>, context: &mut Context<'_>, fail: Fai
     }
     let mut job = reported(tables, id, token, progress)?;
     let pause = (!last).then(|| backoff(&job, job.attempts, tables.get(&MAX_BACKOFFS, &id)));
-    let mut desk = Desk::open(tables, context, &job.queue);
-    if !(still_running && desk.block_key(&job)) {
-        clear_holder(desk.tables, &job, false);
+    let mut editor = QueueEditor::open(tables, context, &job.queue);
+    if !(still_running && editor.block_key(&job)) {
+        clear_holder(editor.tables, &job, false);
     }
-    desk.end_attempt(id, &mut job, cut(error, MAX_ERROR_BYTES), pause);
+    editor.end_attempt(id, &mut job, cut(error, MAX_ERROR_BYTES), pause);
     // A failure is never refused, so its size must not multiply with the backlog.
-    if !traceback.is_empty() && job.state == State::Dead && desk.queue.counts.dead <= TRACED_LETTERS {
-        desk.tables.put(&TRACEBACKS, &id, &cut(traceback, MAX_TRACEBACK_BYTES));
+    if !traceback.is_empty() && job.state == State::Dead && editor.queue.counts.dead <= TRACED_LETTERS {
+        editor.tables.put(&TRACEBACKS, &id, &cut(traceback, MAX_TRACEBACK_BYTES));
     }
-    desk.close();
+    editor.close();
     Ok(ended(id, &job))
 }
 
@@ -160,10 +160,10 @@ pub(crate) fn postpone(
     clear_holder(tables, &job, false);
     tables.count_down("a job's number of attempts", &mut job.attempts, 1);
     job.due_ms = context.time() + delay_ms;
-    let mut desk = Desk::open(tables, context, &job.queue);
-    desk.discard(&SUSPECTS, &id);
-    let state = desk.first_state(id, &job);
-    desk.set_state(id, &mut job, state);
-    desk.close();
+    let mut editor = QueueEditor::open(tables, context, &job.queue);
+    editor.discard(&SUSPECTS, &id);
+    let state = editor.first_state(id, &job);
+    editor.set_state(id, &mut job, state);
+    editor.close();
     Ok(ended(id, &job))
 }

@@ -4,7 +4,7 @@ use std::ops::{Bound, ControlFlow};
 
 use quorate_service::{Millis, View};
 
-use super::desk::{FAILURES, JOBS, QUEUES, STATE};
+use super::editor::{FAILURES, JOBS, QUEUES, STATE};
 use super::pools::{Hold, holds};
 use super::stored::{LINES, MEMBERS, Queue, is_paused, members};
 use super::{Counts, oldest, places};

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 
 use quorate_service::{Context, Millis, Refusal, Tables};
 
-use super::desk::{Desk, JOBS, PAYLOADS};
+use super::editor::{JOBS, PAYLOADS, QueueEditor};
 use super::members;
 use super::pools::{self, HOLDS, Hold, POOLS, Pool, SUSPECTS, holds, pool};
 use super::resize::usable;
@@ -32,7 +32,7 @@ const SPLIT: u32 = if cfg!(test) { 2 } else { 4 };
 /// How long a suspect waits for a worker to get below its limit. It holds up newer jobs meanwhile.
 const DRAIN_MS: Millis = 60_000;
 
-impl Desk<'_, '_, '_> {
+impl QueueEditor<'_, '_, '_> {
     /// Keeps the jobs of this job's key waiting until its worker no longer lists it. Returns false if
     /// the job has no key of its own, or was not taken by `take`.
     pub(super) fn block_key(&mut self, job: &Job) -> bool {
@@ -127,14 +127,14 @@ fn member_of(tables: &Tables<'_>, queue: &str, id: u64) -> Result<Member, Refusa
 pub(crate) fn take(tables: &mut Tables<'_>, context: &mut Context<'_>, take: Take) -> Result<Taken, Refusal> {
     let Take { queue, member: id, mut after, count } = take;
     let mut member = member_of(tables, &queue, id)?;
-    let mut desk = Desk::open(tables, context, &queue);
-    desk.hear(id, &mut member);
-    desk.tables.put(&MEMBERS, &id, &member);
+    let mut editor = QueueEditor::open(tables, context, &queue);
+    editor.hear(id, &mut member);
+    editor.tables.put(&MEMBERS, &id, &member);
 
     let count = TAKEN_JOBS.min(count as usize);
     // The replies to earlier requests may have been lost.
-    let mut undelivered = holds(desk.tables, id, after, count).into_iter();
-    let mut pool = pool(desk.tables, id);
+    let mut undelivered = holds(editor.tables, id, after, count).into_iter();
+    let mut pool = pool(editor.tables, id);
     let mut jobs = Vec::new();
     let mut bytes = 0;
     for _ in 0..count {
@@ -144,27 +144,27 @@ pub(crate) fn take(tables: &mut Tables<'_>, context: &mut Context<'_>, take: Tak
         if let Some((token, hold)) = undelivered.next() {
             after = token;
             if let Hold::Job(number) = hold
-                && let Some(job) = desk.tables.get(&JOBS, &number)
+                && let Some(job) = editor.tables.get(&JOBS, &number)
             {
-                bytes += desk.deliver(number, job, &mut jobs);
+                bytes += editor.deliver(number, job, &mut jobs);
             }
             continue;
         }
-        let Some((number, limit)) = desk.next_for(&member, &pool) else { break };
-        let Some(mut job) = desk.tables.get(&JOBS, &number) else { break };
-        desk.begin_attempt(number, &mut job, id, &member);
-        desk.tables.put_new(&HOLDS, &(id, job.token), &Hold::Job(number));
+        let Some((number, limit)) = editor.next_for(&member, &pool) else { break };
+        let Some(mut job) = editor.tables.get(&JOBS, &number) else { break };
+        editor.begin_attempt(number, &mut job, id, &member);
+        editor.tables.put_new(&HOLDS, &(id, job.token), &Hold::Job(number));
         pool.held += 1;
         pool.limits.extend(limit.map(|limit| (job.token, limit)));
         after = job.token;
-        bytes += desk.deliver(number, job, &mut jobs);
+        bytes += editor.deliver(number, job, &mut jobs);
     }
-    desk.tables.put(&POOLS, &id, &pool);
+    editor.tables.put(&POOLS, &id, &pool);
 
-    let has_more = desk.has_more(id, &member, after);
-    let standing = desk.standing(id, &member);
-    let details = jobs.iter().filter_map(|job| details::of(desk.tables, job.id)).collect();
-    desk.close();
+    let has_more = editor.has_more(id, &member, after);
+    let standing = editor.standing(id, &member);
+    let details = jobs.iter().filter_map(|job| details::of(editor.tables, job.id)).collect();
+    editor.close();
     Ok(Taken { jobs, after, has_more, standing, details })
 }
 
@@ -178,42 +178,42 @@ pub(crate) fn renew(
         return Err(Refusal::of("too_large.running").with("max", MAX_LISTED).with_status(413));
     }
     let mut member = member_of(tables, &queue, id)?;
-    let mut desk = Desk::open(tables, context, &queue);
-    desk.hear(id, &mut member);
-    desk.tables.put(&MEMBERS, &id, &member);
+    let mut editor = QueueEditor::open(tables, context, &queue);
+    editor.hear(id, &mut member);
+    editor.tables.put(&MEMBERS, &id, &member);
 
     for report in progress.into_iter().filter(|report| !report.text.is_empty()) {
-        if let Some(Hold::Job(number)) = desk.tables.get(&HOLDS, &(id, report.token))
-            && let Some(mut job) = desk.tables.get(&JOBS, &number)
+        if let Some(Hold::Job(number)) = editor.tables.get(&HOLDS, &(id, report.token))
+            && let Some(mut job) = editor.tables.get(&JOBS, &number)
         {
             job.progress = cut(report.text, MAX_PROGRESS_BYTES);
-            desk.tables.put(&JOBS, &number, &job);
+            editor.tables.put(&JOBS, &number, &job);
         }
     }
     let mut lost = BTreeSet::from_iter(running);
-    let all = holds(desk.tables, id, 0, usize::MAX);
-    desk.context.spend(all.len() * HOLD_BYTES);
+    let all = holds(editor.tables, id, 0, usize::MAX);
+    editor.context.spend(all.len() * HOLD_BYTES);
     for (token, hold) in all {
         if !lost.contains(&token) && token <= after {
-            desk.end_hold(id, token, &hold, None);
+            editor.end_hold(id, token, &hold, None);
         } else if matches!(hold, Hold::Job(_)) {
             lost.remove(&token);
         }
     }
-    let pool = pool(desk.tables, id);
+    let pool = pool(editor.tables, id);
     let (is_off_ring, has_stopped) = (!takes_jobs, pool.has_stopped || last);
     let changes_ring = is_off_ring != pool.is_off_ring;
     if changes_ring || has_stopped != pool.has_stopped {
-        desk.tables.put(&POOLS, &id, &Pool { is_off_ring, has_stopped, ..pool });
+        editor.tables.put(&POOLS, &id, &Pool { is_off_ring, has_stopped, ..pool });
     }
     if changes_ring {
-        desk.resize();
+        editor.resize();
         // The resize may have changed the member's row.
-        member = desk.tables.get(&MEMBERS, &id).unwrap_or(member);
+        member = editor.tables.get(&MEMBERS, &id).unwrap_or(member);
     }
 
-    let has_more = desk.has_more(id, &member, after);
-    let standing = desk.standing(id, &member);
-    desk.close();
+    let has_more = editor.has_more(id, &member, after);
+    let standing = editor.standing(id, &member);
+    editor.close();
     Ok(Renewed { lost: Vec::from_iter(lost), has_more, standing })
 }

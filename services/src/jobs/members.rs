@@ -4,7 +4,7 @@ use std::ops::{Bound, ControlFlow};
 
 use quorate_service::{Context, Millis, Refusal, Tables};
 
-use super::desk::{Desk, JOBS, PAYLOADS, ensure_queue};
+use super::editor::{JOBS, PAYLOADS, QueueEditor, ensure_queue};
 use super::pools::{POOLS, Pool};
 use super::resize::{self, PENDING, is_asked, usable};
 use super::ring::Slots;
@@ -31,7 +31,7 @@ pub(super) fn unknown(id: u64) -> Refusal {
     Refusal::of("unknown_member").with("member", id).with_status(404)
 }
 
-impl Desk<'_, '_, '_> {
+impl QueueEditor<'_, '_, '_> {
     /// Records a command of a member. The caller stores its row.
     pub(super) fn hear(&mut self, id: u64, member: &mut Member) {
         if member.is_silent() {
@@ -156,10 +156,10 @@ pub(super) fn join(
         // The reply to an earlier join was lost.
         if other.session != 0 && (other.session, other.run) == (context.session(), run) {
             other.lease_ms = lease_ms;
-            let mut desk = Desk::open(tables, context, queue);
-            desk.hear(id, &mut other);
-            desk.tables.put(&MEMBERS, &id, &other);
-            return Ok(Reply::Standing(desk.standing(id, &other)));
+            let mut editor = QueueEditor::open(tables, context, queue);
+            editor.hear(id, &mut other);
+            editor.tables.put(&MEMBERS, &id, &other);
+            return Ok(Reply::Standing(editor.standing(id, &other)));
         }
         let left = other.until_ms.saturating_sub(context.uptime());
         return Err(Refusal::of("worker_exists")
@@ -169,18 +169,18 @@ pub(super) fn join(
             .with_current(left));
     }
     ensure_queue(tables, queue)?;
-    let mut desk = Desk::open(tables, context, queue);
-    if desk.queue.members >= MAX_MEMBERS {
+    let mut editor = QueueEditor::open(tables, context, queue);
+    if editor.queue.members >= MAX_MEMBERS {
         return Err(Refusal::of("too_many_workers").with("queue", queue).with("max", MAX_MEMBERS));
     }
-    let (id, until_ms) = (desk.context.new_id(), desk.context.uptime().saturating_add(lease_ms));
+    let (id, until_ms) = (editor.context.new_id(), editor.context.uptime().saturating_add(lease_ms));
     let member = Member {
         queue: name.0.clone(),
         name: name.1.clone(),
         lease_ms,
         until_ms,
         look_ms: until_ms,
-        session: desk.context.session(),
+        session: editor.context.session(),
         job: 0,
         token: 0,
         cancelled: None,
@@ -192,24 +192,24 @@ pub(super) fn join(
         cursor: 0,
         run,
     };
-    desk.tables.put(&NAMES, &name, &id);
-    desk.tables.put(&MEMBERS, &id, &member);
-    desk.tables.put(&EXPIRIES, &(until_ms, id), &());
-    desk.queue.members += 1;
-    desk.emit_ring_event(Some(&name.1), "joined");
-    desk.resize();
+    editor.tables.put(&NAMES, &name, &id);
+    editor.tables.put(&MEMBERS, &id, &member);
+    editor.tables.put(&EXPIRIES, &(until_ms, id), &());
+    editor.queue.members += 1;
+    editor.emit_ring_event(Some(&name.1), "joined");
+    editor.resize();
     // The calls above may have changed the member's row.
-    let member = desk.tables.get(&MEMBERS, &id).unwrap_or(member);
-    let standing = desk.standing(id, &member);
-    desk.close();
+    let member = editor.tables.get(&MEMBERS, &id).unwrap_or(member);
+    let standing = editor.standing(id, &member);
+    editor.close();
     Ok(Reply::Standing(standing))
 }
 
 pub(super) fn leave(tables: &mut Tables<'_>, context: &mut Context<'_>, id: u64) -> Result<Reply, Refusal> {
     let member = member(tables, id)?;
-    let mut desk = Desk::open(tables, context, &member.queue);
-    desk.end_membership(id, &member, false);
-    desk.close();
+    let mut editor = QueueEditor::open(tables, context, &member.queue);
+    editor.end_membership(id, &member, false);
+    editor.close();
     Ok(Reply::Left)
 }
 
@@ -233,47 +233,47 @@ pub(super) fn end_all(tables: &mut Tables<'_>, context: &mut Context<'_>) {
 /// Evictions return up to about `budget` held jobs. Further ones wait for the next tick.
 pub(super) fn check_lease(tables: &mut Tables<'_>, context: &mut Context<'_>, id: u64, budget: &mut usize) {
     let Some(mut member) = tables.get(&MEMBERS, &id) else { return };
-    let mut desk = Desk::open(tables, context, &member.queue);
-    if member.until_ms <= desk.context.uptime() && *budget > 0 {
-        *budget = budget.saturating_sub(desk.end_membership(id, &member, true));
+    let mut editor = QueueEditor::open(tables, context, &member.queue);
+    if member.until_ms <= editor.context.uptime() && *budget > 0 {
+        *budget = budget.saturating_sub(editor.end_membership(id, &member, true));
     } else {
-        let now = desk.context.uptime();
-        let silent_at = desk.silent_at(id, &member);
+        let now = editor.context.uptime();
+        let silent_at = editor.silent_at(id, &member);
         let next = silent_at.filter(|at| *at > now).map_or(member.until_ms, |at| at.min(member.until_ms));
         member.look_ms = next.max(now + 1);
-        desk.tables.put(&EXPIRIES, &(member.look_ms, id), &());
-        desk.tables.put(&MEMBERS, &id, &member);
+        editor.tables.put(&EXPIRIES, &(member.look_ms, id), &());
+        editor.tables.put(&MEMBERS, &id, &member);
         if silent_at.is_some_and(|at| at <= now) {
-            desk.pass_over(id, member);
+            editor.pass_over(id, member);
         }
     }
-    desk.close();
+    editor.close();
 }
 
 pub(super) fn claim(tables: &mut Tables<'_>, context: &mut Context<'_>, id: u64) -> Result<Reply, Refusal> {
     let mut member = member(tables, id)?;
-    let mut desk = Desk::open(tables, context, &member.queue);
-    desk.hear(id, &mut member);
+    let mut editor = QueueEditor::open(tables, context, &member.queue);
+    editor.hear(id, &mut member);
     let freed = member.cancelled.is_some();
-    desk.release_key(&mut member, 0);
+    editor.release_key(&mut member, 0);
     let job = match member.job {
-        0 if is_paused(desk.tables, &member.queue) => None,
+        0 if is_paused(editor.tables, &member.queue) => None,
         0 => {
-            let picked = desk.pick_within_rates(&usable(&desk.queue.ring, &member), member.cursor);
-            let job = picked.and_then(|(job, cursor)| Some((job, desk.tables.get(&JOBS, &job)?, cursor)));
+            let picked = editor.pick_within_rates(&usable(&editor.queue.ring, &member), member.cursor);
+            let job = picked.and_then(|(job, cursor)| Some((job, editor.tables.get(&JOBS, &job)?, cursor)));
             job.map(|(number, mut job, cursor)| {
-                desk.begin_attempt(number, &mut job, id, &member);
+                editor.begin_attempt(number, &mut job, id, &member);
                 (member.job, member.token, member.cursor) = (number, job.token, cursor);
                 job
             })
         }
         // The reply to an earlier claim was lost, or the worker has restarted.
-        held => desk.tables.get(&JOBS, &held),
+        held => editor.tables.get(&JOBS, &held),
     };
-    desk.tables.put(&MEMBERS, &id, &member);
+    editor.tables.put(&MEMBERS, &id, &member);
     let job = job.map(|job| {
-        let payload = desk.tables.get(&PAYLOADS, &member.job);
-        desk.tables.check(payload.is_some(), "every stored job has a payload");
+        let payload = editor.tables.get(&PAYLOADS, &member.job);
+        editor.tables.check(payload.is_some(), "every stored job has a payload");
         Claim {
             id: member.job,
             token: job.token,
@@ -282,10 +282,10 @@ pub(super) fn claim(tables: &mut Tables<'_>, context: &mut Context<'_>, id: u64)
             payload: payload.unwrap_or_default(),
         }
     });
-    let standing = desk.standing(id, &member);
+    let standing = editor.standing(id, &member);
     // A claim that finds nothing leaves the queue's row unchanged.
     if freed || job.is_some() {
-        desk.close();
+        editor.close();
     }
     Ok(Reply::Claimed { job, standing })
 }
@@ -298,17 +298,17 @@ pub(super) fn heartbeat(
     progress: String,
 ) -> Result<Reply, Refusal> {
     let mut member = member(tables, id)?;
-    let mut desk = Desk::open(tables, context, &member.queue);
-    desk.hear(id, &mut member);
-    desk.release_key(&mut member, token);
-    desk.tables.put(&MEMBERS, &id, &member);
+    let mut editor = QueueEditor::open(tables, context, &member.queue);
+    editor.hear(id, &mut member);
+    editor.release_key(&mut member, token);
+    editor.tables.put(&MEMBERS, &id, &member);
     let holds = member.token != 0 && member.token == token;
-    if let Some(mut job) = desk.tables.get(&JOBS, &member.job).filter(|_| holds && !progress.is_empty()) {
+    if let Some(mut job) = editor.tables.get(&JOBS, &member.job).filter(|_| holds && !progress.is_empty()) {
         job.progress = cut(progress, MAX_PROGRESS_BYTES);
-        desk.tables.put(&JOBS, &member.job, &job);
+        editor.tables.put(&JOBS, &member.job, &job);
     }
-    let standing = desk.standing(id, &member);
-    desk.close();
+    let standing = editor.standing(id, &member);
+    editor.close();
     Ok(Reply::Standing(standing))
 }
 
@@ -320,8 +320,8 @@ pub(super) fn acknowledge(
     token: u64,
 ) -> Result<Reply, Refusal> {
     let mut member = member(tables, id)?;
-    let mut desk = Desk::open(tables, context, &member.queue);
-    let ring = desk.queue.ring;
+    let mut editor = QueueEditor::open(tables, context, &member.queue);
+    let ring = editor.queue.ring;
     let is_to_come =
         epoch > ring.epoch || epoch == ring.epoch && ring.phase != Phase::Normal && phase > ring.phase;
     if is_to_come || phase == Phase::Normal {
@@ -331,30 +331,30 @@ pub(super) fn acknowledge(
             .with("ring_phase", u8::from(ring.phase))
             .with("ring_epoch", ring.epoch));
     }
-    desk.hear(id, &mut member);
-    desk.release_key(&mut member, token);
-    let ring = desk.queue.ring;
+    editor.hear(id, &mut member);
+    editor.release_key(&mut member, token);
+    let ring = editor.queue.ring;
     // An acknowledgement that is repeated or belongs to an earlier phase changes nothing.
     let counts = is_asked(&ring, &member) && (epoch, phase) == (ring.epoch, ring.phase);
     if counts {
         // The worker holds no job, so it never learned of the one assigned to it: reassign that
         // job.
         if phase == Phase::Announce && token == 0 {
-            desk.release(&member, None);
+            editor.release(&member, None);
             (member.job, member.token) = (0, 0);
         }
         member.acknowledged = (epoch, phase);
-        desk.extend(&mut member);
+        editor.extend(&mut member);
     }
-    desk.tables.put(&MEMBERS, &id, &member);
+    editor.tables.put(&MEMBERS, &id, &member);
     if counts {
-        desk.tables.count_down(PENDING, &mut desk.queue.ring.pending, 1);
-        desk.emit_ring_event(Some(&member.name), "acknowledged");
-        desk.advance();
+        editor.tables.count_down(PENDING, &mut editor.queue.ring.pending, 1);
+        editor.emit_ring_event(Some(&member.name), "acknowledged");
+        editor.advance();
         // The calls above may have changed the member's row.
-        member = desk.tables.get(&MEMBERS, &id).unwrap_or(member);
+        member = editor.tables.get(&MEMBERS, &id).unwrap_or(member);
     }
-    let standing = desk.standing(id, &member);
-    desk.close();
+    let standing = editor.standing(id, &member);
+    editor.close();
     Ok(Reply::Standing(standing))
 }

@@ -27,8 +27,8 @@ pub(crate) mod attempts;
 #[doc(hidden)]
 pub mod census;
 mod command;
-mod desk;
 pub(crate) mod details;
+mod editor;
 pub(crate) mod enqueue;
 pub(crate) mod holds;
 mod members;
@@ -58,8 +58,8 @@ use serde::Serialize;
 
 pub use self::answer::*;
 pub use self::command::*;
-use self::desk::{Desk, Global, JOBS, PURGES, STATE};
 pub use self::details::JobDetails;
+use self::editor::{Global, JOBS, PURGES, QueueEditor, STATE};
 use self::enqueue::Enqueue;
 use self::places::DELAYED;
 pub use self::results::{storable_result, why_not_stored};
@@ -120,7 +120,7 @@ impl Service for Jobs {
             Command::Heartbeat { member, token, progress } => {
                 members::heartbeat(tables, context, member, token, progress)
             }
-            Command::Complete { id, token, result } => desk::complete(tables, context, id, token, &result),
+            Command::Complete { id, token, result } => editor::complete(tables, context, id, token, &result),
             Command::Fail { id, token, error, last } => {
                 let fail = Fail { last, ..Fail::new(String::new(), id, token, error) };
                 let Ended { id, state, due_ms } = attempts::fail(tables, context, fail)?;
@@ -129,9 +129,9 @@ impl Service for Jobs {
             Command::Acknowledge { member, epoch, phase, token } => {
                 members::acknowledge(tables, context, member, (epoch, phase), token)
             }
-            Command::Cancel { id } => desk::cancel(tables, context, id),
-            Command::Retry { id } => desk::retry(tables, context, id),
-            Command::Purge { queue } => desk::purge(tables, context, &queue),
+            Command::Cancel { id } => editor::cancel(tables, context, id),
+            Command::Retry { id } => editor::retry(tables, context, id),
+            Command::Purge { queue } => editor::purge(tables, context, &queue),
         }
     }
 
@@ -282,9 +282,9 @@ impl Service for Jobs {
             tables.remove(&DELAYED, &row);
             let id = row.1;
             if let Some(mut job) = tables.get(&JOBS, &id) {
-                let mut desk = Desk::open(tables, context, &job.queue);
-                desk.set_state(id, &mut job, State::Ready);
-                desk.close();
+                let mut editor = QueueEditor::open(tables, context, &job.queue);
+                editor.set_state(id, &mut job, State::Ready);
+                editor.close();
             }
         }
         let (expired, at_expiries) = due(tables, context.uptime(), &EXPIRIES, all.expiries);
@@ -295,7 +295,7 @@ impl Service for Jobs {
         }
         rates::tick(tables, context);
         if let Some(queue) = first_purge(tables) {
-            desk::continue_purge(tables, context, &queue, PURGED_PLACES);
+            editor::continue_purge(tables, context, &queue, PURGED_PLACES);
         }
         let now = tables.get(&STATE, &()).unwrap_or_default();
         if (now.delayed, now.expiries) != (at_delayed, at_expiries) {

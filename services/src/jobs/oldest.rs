@@ -12,7 +12,7 @@ use std::ops::{Bound, ControlFlow};
 use quorate_service::{Table, View};
 
 use super::SLOTS;
-use super::desk::Desk;
+use super::editor::QueueEditor;
 use super::ring::Slots;
 use super::stored::SERVICE;
 
@@ -40,7 +40,7 @@ pub(super) fn of_each_level(view: &View<'_>, queue: &str) -> Vec<u64> {
     oldest.into_values().collect()
 }
 
-impl Desk<'_, '_, '_> {
+impl QueueEditor<'_, '_, '_> {
     pub(super) fn starts_oldest_first(&self) -> bool {
         self.context.cluster_version() >= OLDEST_FIRST_SINCE
     }

@@ -3,7 +3,7 @@
 use quorate_service::{Context, Refusal, Tables};
 use serde::{Deserialize, Serialize};
 
-use super::desk::{Desk, ensure_queue};
+use super::editor::{QueueEditor, ensure_queue};
 use super::stored::{PAUSED, SERVICE, is_paused};
 use super::{check_queue, query};
 
@@ -36,7 +36,7 @@ pub(crate) fn pause(
     let changed = !is_paused(tables, name);
     if changed {
         ensure_queue(tables, name)?;
-        Desk::open(tables, context, name).close();
+        QueueEditor::open(tables, context, name).close();
         tables.put(&PAUSED, name, &());
         context.emit_for(SERVICE, format!("paused:{name}"), &PausedEvent { paused: true });
     }
@@ -53,9 +53,9 @@ pub(crate) fn resume(
     if changed {
         tables.remove(&PAUSED, name);
         context.emit_for(SERVICE, format!("paused:{name}"), &PausedEvent { paused: false });
-        let mut desk = Desk::open(tables, context, name);
-        desk.wake_workers();
-        desk.close();
+        let mut editor = QueueEditor::open(tables, context, name);
+        editor.wake_workers();
+        editor.close();
     }
     Ok(Paused { paused: false, changed, created: false })
 }

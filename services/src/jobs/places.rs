@@ -3,8 +3,8 @@
 use quorate_service::{Readable, Table};
 
 use super::attempts::{MAX_BACKOFFS, TRACEBACKS};
-use super::desk::{Desk, JOBS, PAYLOADS, RESULTS};
 use super::details::DETAILS;
+use super::editor::{JOBS, PAYLOADS, QueueEditor, RESULTS};
 use super::pools::SUSPECTS;
 use super::rates::THROTTLED;
 use super::ring::{Slots, slot_of};
@@ -30,7 +30,7 @@ const LEVEL_SLOTS: Table<(String, u64), Slots> = Table::of(SERVICE, "level_slots
 /// Done and cancelled jobs, by queue and place. The lowest place is dropped first.
 const ENDED: Table<(String, u64), u64> = Table::of(SERVICE, "ended");
 
-impl Desk<'_, '_, '_> {
+impl QueueEditor<'_, '_, '_> {
     /// Adds the job to the table of its state.
     pub(super) fn place(&mut self, id: u64, job: &mut Job) {
         let queue = self.name.clone();

@@ -6,7 +6,7 @@ use quorate_service::{QueryContext, Readable, Refusal, Timed as _, View};
 use serde::Serialize;
 
 use super::attempts::TRACEBACKS;
-use super::desk::{JOBS, PAYLOADS, QUEUES, RESULTS};
+use super::editor::{JOBS, PAYLOADS, QUEUES, RESULTS};
 use super::members::time_at;
 use super::places::DEAD;
 use super::resize::is_asked;

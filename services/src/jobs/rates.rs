@@ -14,7 +14,7 @@ use std::time::Duration;
 use quorate_service::{Context, Millis, Refusal, Table, Tables, View};
 use serde::{Deserialize, Serialize};
 
-use super::desk::{Desk, JOBS, QUEUES, ensure_queue};
+use super::editor::{JOBS, QUEUES, QueueEditor, ensure_queue};
 use super::ring::Slots;
 use super::stored::{Job, RATES, SERVICE};
 pub use super::stored::{Rate, Rates};
@@ -102,16 +102,16 @@ pub(crate) fn limit(
     } else {
         tables.put(&RATES, &queue, &rates);
     }
-    let mut desk = Desk::open(tables, context, &queue);
+    let mut editor = QueueEditor::open(tables, context, &queue);
     if per_key {
-        desk.release_throttled(0);
+        editor.release_throttled(0);
     }
-    desk.wake_workers();
-    desk.close();
+    editor.wake_workers();
+    editor.close();
     Ok(rates)
 }
 
-impl Desk<'_, '_, '_> {
+impl QueueEditor<'_, '_, '_> {
     /// The state of a job that is about to become ready.
     pub(super) fn ready_or_throttled(&mut self, id: u64, job: &mut Job) -> State {
         if job.own_key().is_none() || self.context.cluster_version() < VERSION_7 {
@@ -215,11 +215,11 @@ pub(super) fn tick(tables: &mut Tables<'_>, context: &mut Context<'_>) {
     BUCKETS.sweep(tables);
     WAKE_UPS.sweep(tables, |tables, (deadline, queue)| {
         WAKE_UPS.remove(tables, *deadline, queue.clone());
-        // The queue may have been deleted, so the desk is not closed.
-        let mut desk = Desk::open(tables, context, queue);
-        let after = desk.tables.get(&RELEASES, queue);
-        after.into_iter().for_each(|after| desk.release_throttled(after));
-        desk.wake_workers();
+        // The queue may have been deleted, so the editor is not closed.
+        let mut editor = QueueEditor::open(tables, context, queue);
+        let after = editor.tables.get(&RELEASES, queue);
+        after.into_iter().for_each(|after| editor.release_throttled(after));
+        editor.wake_workers();
         queue.len() + after.map_or(0, |_| MAX_DELAYED * ROW_COST)
     });
 }

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use quorate_service::{Millis, Table};
 
-use super::desk::Desk;
+use super::editor::QueueEditor;
 use super::pools::pool;
 use super::ring::{Slots, assign};
 use super::stored::{EXPIRIES, MEMBERS, Member, Ring, SERVICE, members};
@@ -52,7 +52,7 @@ pub(super) fn usable(ring: &Ring, member: &Member) -> Slots {
     if ring.phase == Phase::Synchronise { member.slots.and(&member.next) } else { member.slots }
 }
 
-impl Desk<'_, '_, '_> {
+impl QueueEditor<'_, '_, '_> {
     pub(super) fn emit_ring_event(&mut self, worker: Option<&str>, what: &str) {
         let Ring { epoch, phase, pending, .. } = self.queue.ring;
         let (worker, what) = (worker.map(str::to_owned), what.to_owned());

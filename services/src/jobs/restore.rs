@@ -4,8 +4,8 @@ use std::ops::{Bound, ControlFlow};
 
 use quorate_service::{Context, Tables};
 
-use super::desk::{Desk, JOBS, QUEUES};
 use super::details::DETAILS;
+use super::editor::{JOBS, QUEUES, QueueEditor};
 use super::stored::{PAUSED, State};
 
 const MAY_HAVE_STARTED: &str = "it may have started before the restore, and it may start at most once";
@@ -23,9 +23,9 @@ pub(super) fn end_at_most_once(tables: &mut Tables<'_>, context: &mut Context<'_
         if matches!(job.state, State::Waiting | State::Delayed | State::Ready) && job.due_ms <= context.time()
         {
             MAY_HAVE_STARTED.clone_into(&mut job.error);
-            let mut desk = Desk::open(tables, context, &job.queue);
-            desk.end(id, &mut job, State::Dead);
-            desk.close();
+            let mut editor = QueueEditor::open(tables, context, &job.queue);
+            editor.end(id, &mut job, State::Dead);
+            editor.close();
         }
     }
 }

@@ -3,7 +3,7 @@
 use quorate_service::{Context, Millis, Readable, Refusal, Table, Tables};
 
 use super::attempts::MAX_BACKOFFS;
-use super::desk::{Desk, JOBS, PAYLOADS, STATE, ensure_queue};
+use super::editor::{JOBS, PAYLOADS, QueueEditor, STATE, ensure_queue};
 use super::enqueue::{Enqueue, LONGEST_BACKOFF_MS};
 use super::stored::{Job, SERVICE, UNIQUE_LINE};
 use super::{
@@ -96,23 +96,23 @@ pub(crate) fn submit(
         failed: 0,
     };
     ensure_queue(tables, &job.queue)?;
-    let mut desk = Desk::open(tables, context, &job.queue);
-    if desk.queue.counts.open() >= MAX_OPEN {
+    let mut editor = QueueEditor::open(tables, context, &job.queue);
+    if editor.queue.counts.open() >= MAX_OPEN {
         return Err(Refusal::of("queue_full.submit")
             .with("queue", &job.queue)
             .with("max", MAX_OPEN)
             .with_status(429));
     }
-    let mut all = desk.tables.get(&STATE, &()).unwrap_or_default();
+    let mut all = editor.tables.get(&STATE, &()).unwrap_or_default();
     all.jobs += 1;
-    let id = desk.context.id(all.jobs);
-    desk.tables.put(&STATE, &(), &all);
-    desk.tables.put_new(&PAYLOADS, &id, &payload);
+    let id = editor.context.id(all.jobs);
+    editor.tables.put(&STATE, &(), &all);
+    editor.tables.put_new(&PAYLOADS, &id, &payload);
     if let Some(limit) = max_backoff_ms {
-        desk.tables.put_new(&MAX_BACKOFFS, &id, &limit);
+        editor.tables.put_new(&MAX_BACKOFFS, &id, &limit);
     }
-    let state = desk.first_state(id, &job);
-    desk.enter(id, &mut job, state);
-    desk.close();
+    let state = editor.first_state(id, &job);
+    editor.enter(id, &mut job, state);
+    editor.close();
     Ok((id, job.state))
 }

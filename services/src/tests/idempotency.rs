@@ -64,7 +64,7 @@ impl Shop {
         let bounds = Bounds {
             entry_bytes: u64::MAX,
             full_at: (room.free == 0).then_some(limit),
-            rations_replies: false,
+            limits_replies: false,
             is_disk_overgrown: self.is_disk_overgrown,
             is_nearly_full: false,
             room: Some(room),

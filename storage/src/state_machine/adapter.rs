@@ -91,7 +91,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                     responder.send(Outcomes(outcomes));
                 }
                 if took >= LONG || commands >= MANY {
-                    give_way(took).await;
+                    yield_thread(took).await;
                 }
             }
             Ok(())
@@ -131,7 +131,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 }
 
 /// Lets heartbeats, requests and replies run after a long entry, which has taken the time `took`.
-async fn give_way(took: Duration) {
+async fn yield_thread(took: Duration) {
     if took >= SLOW {
         sleep(MAX_PAUSE.min(took / PAUSE_FRACTION)).await;
     } else {

@@ -24,7 +24,7 @@ const WRITES_IN_FLIGHT: usize = 2;
 const DELETED_KEYS: u64 = 100_000;
 /// What a slow snapshot takes for each MiB.
 const SLOW_MIB: Duration = Duration::from_millis(1_500);
-/// A snapshot stays slow for this long. Without flushes, the writes would stop, and the primary would give way.
+/// A snapshot stays slow for this long. Without flushes, the writes would stop, and the primary would step down.
 const SLOWNESS: Duration = Duration::from_secs(45);
 /// Time limit for a snapshot or a backup.
 const PATIENCE: Duration = Duration::from_mins(3);

@@ -77,7 +77,7 @@ async fn a_server_out_of_connections_refuses_clients_but_answers_its_detector() 
     let cluster = with_open_files(1, 400).await;
     let address = cluster.server("S1").listen.address();
     let mut slow = Vec::new();
-    // Until the server has read its request, a connection is idle, and gives way to the next one. The
+    // Until the server has read its request, a connection is idle, and is closed for the next one. The
     // answer `100 Continue` shows that it has.
     let mut fill = async || loop {
         let mut client = Connection::open(&address).await.expect("a connection");

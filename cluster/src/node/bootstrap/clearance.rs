@@ -13,7 +13,7 @@ use futures_util::future::join_all;
 use quorate_policy::quorum::majority;
 
 use super::Bootstrap;
-use crate::message::bootstrap::{InitialCluster, Nonce, Stake};
+use crate::message::bootstrap::{InitialCluster, Nonce, PeerState};
 use crate::message::{Reply, Request};
 
 impl Bootstrap {
@@ -26,8 +26,8 @@ impl Bootstrap {
         if self.is_cleared.load(Ordering::Relaxed) {
             return Ok(true);
         }
-        let stakes = join_all(self.options.join.iter().map(|peer| self.stake_of(peer))).await;
-        if is_needed(initial, self.member.nonce, &stakes) {
+        let states = join_all(self.options.join.iter().map(|peer| self.state_of(peer))).await;
+        if is_needed(initial, self.member.nonce, &states) {
             self.is_cleared.store(true, Ordering::Relaxed);
             return Ok(true);
         }
@@ -41,12 +41,12 @@ impl Bootstrap {
         is_vacant
     }
 
-    async fn stake_of(&self, peer: &str) -> Option<Stake> {
+    async fn state_of(&self, peer: &str) -> Option<PeerState> {
         if peer == self.options.info.peer {
-            return Some(Stake::Empty { nonce: self.member.nonce, is_cleared: false });
+            return Some(PeerState::Empty { nonce: self.member.nonce, is_cleared: false });
         }
-        match self.call(peer, &Request::Stake).await {
-            Ok(Reply::Stake(stake)) => Some(stake),
+        match self.call(peer, &Request::PeerState).await {
+            Ok(Reply::PeerState(state)) => Some(state),
             _ => None,
         }
     }
@@ -65,19 +65,19 @@ impl Bootstrap {
     }
 }
 
-/// Whether the other first voters cannot form a majority without `own`. A silent peer has no stake.
-fn is_needed(initial: &InitialCluster, own: Nonce, stakes: &[Option<Stake>]) -> bool {
+/// Whether the other first voters cannot form a majority without `own`. The state of a silent peer is `None`.
+fn is_needed(initial: &InitialCluster, own: Nonce, states: &[Option<PeerState>]) -> bool {
     let ids = initial.node_ids();
-    let mut others = initial.members.len().saturating_sub(stakes.len());
-    for stake in stakes {
-        let may_vote = match stake {
+    let mut others = initial.members.len().saturating_sub(states.len());
+    for state in states {
+        let may_vote = match state {
             None => true,
             // Of the peers that are not cleared, the lower nonce goes first.
-            Some(Stake::Empty { nonce, is_cleared }) => {
+            Some(PeerState::Empty { nonce, is_cleared }) => {
                 initial.place_of(*nonce).is_some() && (*is_cleared || *nonce < own)
             }
-            Some(Stake::Replica { voters, .. }) if !initial.is_current(voters) => return false,
-            Some(Stake::Replica { node_id, .. }) => ids.as_ref().is_none_or(|ids| ids.contains(node_id)),
+            Some(PeerState::Replica { voters, .. }) if !initial.is_current(voters) => return false,
+            Some(PeerState::Replica { node_id, .. }) => ids.as_ref().is_none_or(|ids| ids.contains(node_id)),
         };
         others += usize::from(may_vote);
     }
@@ -103,8 +103,8 @@ mod tests {
             first_node_id: Some(1),
             replaced: None,
         };
-        let empty = |nonce, is_cleared| Some(Stake::Empty { nonce: Nonce(nonce), is_cleared });
-        let replica = |node_id, voters: [u64; 3]| Some(Stake::Replica { node_id, voters: voters.into() });
+        let empty = |nonce, is_cleared| Some(PeerState::Empty { nonce: Nonce(nonce), is_cleared });
+        let replica = |node_id, voters: [u64; 3]| Some(PeerState::Replica { node_id, voters: voters.into() });
         let founder = || replica(1, [1, 2, 3]);
         for (own, third, expected) in [
             (2, None, false),
@@ -117,8 +117,8 @@ mod tests {
             (2, replica(4, [1, 2, 3]), true),
             (2, replica(4, [1, 2, 4]), false),
         ] {
-            let stakes = [founder(), empty(own, false), third];
-            assert_eq!(is_needed(&initial, Nonce(own), &stakes), expected, "{stakes:?}");
+            let states = [founder(), empty(own, false), third];
+            assert_eq!(is_needed(&initial, Nonce(own), &states), expected, "{states:?}");
         }
         assert!(!is_needed(&initial, Nonce(2), &[founder(), empty(2, false)]), "a peer is not listed");
     }

@@ -54,7 +54,7 @@ use super::security::keys;
 use crate::clock::Clock;
 use crate::error::{Code, NodeError};
 use crate::message::bootstrap::{
-    Candidate, InitialCluster, InitialMember, Nonce, Stake, Standing, View, WaitId,
+    Candidate, InitialCluster, InitialMember, Nonce, PeerState, Standing, View, WaitId,
 };
 use crate::message::raft::{Append, AppendReply};
 use crate::message::{Hello, Reply, Request};
@@ -440,7 +440,7 @@ impl Handler for Answering {
     fn handle(&self, _: NodeId, request: Request) -> BoxFuture<'_, Result<Reply, NodeError>> {
         Box::pin(std::future::ready(match request {
             Request::Standing(_) => Ok(Reply::Standing(self.standing.borrow().clone())),
-            Request::Stake => Ok(Reply::Stake(Stake::Empty {
+            Request::PeerState => Ok(Reply::PeerState(PeerState::Empty {
                 nonce: self.nonce,
                 is_cleared: self.is_cleared.load(Ordering::Relaxed),
             })),

@@ -67,18 +67,18 @@ impl Monitor {
         let mut history = History::default();
         let mut looked = Instant::now();
         let mut elected = 0;
-        let giving_way = Fuse::terminated();
-        tokio::pin!(giving_way);
+        let stepping_down = Fuse::terminated();
+        tokio::pin!(stepping_down);
         loop {
             // A pause of the whole process proves nothing.
             let passed = std::mem::replace(&mut looked, Instant::now()).elapsed().min(2 * POLL);
             let view = self.look(&mut history, passed);
             let mut decision = decide(&view, &history.recent);
             self.remember(&mut history, &view, &decision, passed);
-            if let Some((successor, cause)) = decision.hand_over.filter(|_| giving_way.is_terminated()) {
+            if let Some((successor, cause)) = decision.hand_over.filter(|_| stepping_down.is_terminated()) {
                 history.gave_way = Some((cause, Instant::now()));
-                decision.stands_back = true;
-                giving_way.set(self.give_way(successor, cause).fuse());
+                decision.delays_campaign = true;
+                stepping_down.set(self.step_down(successor, cause).fuse());
             }
             self.act(decision, &view.own);
             // Clients wait while a witness leads, and its successor catches up within moments.
@@ -86,7 +86,7 @@ impl Monitor {
             tokio::select! {
                 biased;
                 // After Raft has failed, a transfer ends at once. Without a pause, the server could never stop.
-                () = &mut giving_way => standby::sleep(RETRY_PAUSE).await,
+                () = &mut stepping_down => standby::sleep(RETRY_PAUSE).await,
                 term = core.elected_after(elected), if core.info.witness => elected = term,
                 () = standby::sleep(RETRY_PAUSE), if is_urgent => {}
                 () = core.pace(POLL) => {}
@@ -192,8 +192,8 @@ impl Monitor {
         core.silent.store(quorum_lost && !period.is_multiple_of(3), Ordering::Relaxed);
 
         let before = self.decision.borrow().clone();
-        if decision.stands_back != before.stands_back {
-            core.raft.runtime_config().elect(!decision.stands_back && lifecycle.check_fence().is_ok());
+        if decision.delays_campaign != before.delays_campaign {
+            core.raft.runtime_config().elect(!decision.delays_campaign && lifecycle.check_fence().is_ok());
         }
         for cause in decision.causes.symmetric_difference(&before.causes) {
             log_change(*cause, has(*cause), own);
@@ -205,7 +205,7 @@ impl Monitor {
         }
     }
 
-    async fn give_way(&self, successor: NodeId, cause: Cause) {
+    async fn step_down(&self, successor: NodeId, cause: Cause) {
         sometimes::HUNG_SYNC_LEFT.reach_if(cause == Cause::HungSync);
         sometimes::HUNG_FLUSH_LEFT.reach_if(cause == Cause::HungFlush);
         sometimes::STUCK_PRIMARY_LEFT.reach_if(cause == Cause::NoCommit);

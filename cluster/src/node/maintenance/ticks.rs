@@ -33,7 +33,7 @@ const LOG_TIME: Millis = 600_000;
 const LOG_UPTIME: Millis = 600;
 /// If the next deadline is far away, a tick is due after this fraction of the time until then.
 const LOG_UPTIME_FRACTION: Millis = 160;
-/// When a key has expired this many milliseconds ago, the removal no longer gives way to clients.
+/// When a key has expired this many milliseconds ago, the removal no longer yields to clients.
 const MAX_BACKLOG: Millis = 120_000;
 /// Beyond that, one more tick is in flight for each such span. Clients can add keys faster than single ticks
 /// remove them.

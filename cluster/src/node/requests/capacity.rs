@@ -88,7 +88,7 @@ impl Capacity {
         Some(Bounds {
             entry_bytes: memory / ENTRY_FRACTION,
             full_at: usage.limit.filter(|_| usage.is_full()),
-            rations_replies: is_disk_overgrown
+            limits_replies: is_disk_overgrown
                 || planned.is_some_and(|limit| usage.data >= limit + memory_reserve(limit)),
             is_disk_overgrown,
             is_nearly_full: planned.is_some_and(|limit| is_nearly_full(usage.data, limit)),

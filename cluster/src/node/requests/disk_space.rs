@@ -24,7 +24,7 @@ use quorate_storage::data_size::DataSize;
 use quorate_storage::fs::UNKNOWN_SPACE;
 use quorate_storage::state_machine::State;
 
-use super::ration::brings_data;
+use super::quota::brings_data;
 use crate::error::{Code, NodeError};
 
 /// Below half of the reserve, a follower gives this fraction of its free space to other commands than

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | `mode` | decides which servers serve clients | the mode |
 //! | `admission`, `disk_space` | decide whether a primary accepts writes | free disk space, the gate that a transfer closes |
-//! | `ration` | sorts the commands that pass a low disk | |
+//! | `quota` | sorts the commands that pass a low disk | |
 //! | `capacity` | the bounds that a primary logs | the memory of the voters |
 //! | `leader_clock` | the time and the uptime that a primary logs | the clocks |
 //! | `group` | lets requests that arrive together share a timer and an answer | |
@@ -26,6 +26,6 @@ pub(super) mod mode;
 pub(super) mod probes;
 pub(super) mod proposer;
 mod queue;
-mod ration;
+mod quota;
 pub(super) mod reader;
 pub(super) mod scripts;

@@ -37,7 +37,7 @@ use super::capacity::Capacity;
 use super::leader_clock::{LeaderClock, Stamp};
 pub(crate) use super::queue::Inbox;
 use super::queue::{Batch, Queue, Size, Submission};
-use super::ration::Ration;
+use super::quota::Quota;
 use crate::error::{Attempt, Code, NodeError};
 use crate::message::{Reply, Request};
 use crate::node::shared::core::{Core, RETRY_PAUSE};
@@ -72,8 +72,8 @@ pub(crate) struct Proposer {
     admission: Arc<Admission>,
     capacity: Arc<Capacity>,
     queue: Arc<Queue>,
-    /// One for each [`Ration`]. They take only commands that pass overload or a low disk.
-    express: [Arc<Queue>; Ration::COUNT],
+    /// One for each [`Quota`]. They take only commands that pass overload or a low disk.
+    express: [Arc<Queue>; Quota::COUNT],
     turn: Arc<Mutex<()>>,
     /// Held from the dry run of an entry until openraft has it, so that both see one order.
     order: parking_lot::Mutex<()>,
@@ -234,7 +234,7 @@ impl Proposer {
                 result => return result,
             }
         }
-        let express = &self.express[Ration::of(self.state.registry(), commands) as usize];
+        let express = &self.express[Quota::of(self.state.registry(), commands) as usize];
         let pending = express.submit(&request, || self.check_accepts())?;
         timed(pending.outcomes().await)
     }

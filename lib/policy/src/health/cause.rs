@@ -44,7 +44,7 @@ impl Cause {
         self.into()
     }
 
-    /// Says to people why a primary gives way.
+    /// Says to people why a primary steps down.
     pub fn reason(self) -> &'static str {
         match self {
             Self::Witness => "this server is a witness, which serves no clients",

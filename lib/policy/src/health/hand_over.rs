@@ -1,4 +1,4 @@
-//! Chooses the voter to which a primary gives way.
+//! Chooses the voter to which a primary transfers leadership.
 //!
 //! Invariant: that voter is better at the very thing that is wrong. All servers may share one disk, and an
 //! election would not make it faster. So only a report counts that was requested after the cause had appeared.
@@ -32,7 +32,7 @@ pub(super) fn target(cause: Cause, view: &View, recent: &Recent) -> Option<NodeI
     better.max_by_key(rank).map(|(id, _)| id)
 }
 
-/// Whether the last primary has given way for the same slowness, and has recovered as a follower. A disk that has
+/// Whether the last primary has stepped down for the same slowness, and has recovered as a follower. A disk that has
 /// stopped gets no such credit, because staying would be an outage.
 fn follows_role(cause: Cause, view: &View) -> bool {
     let gave_way =

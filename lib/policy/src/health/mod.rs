@@ -1,7 +1,7 @@
 //! Turns the servers' health reports into actions (design/health.md).
 //!
 //! Each server samples itself, and [`Tracker`] makes its [`HealthReport`]. The servers exchange these. [`decide`] then
-//! says what one server does: hand over, stand back from elections, be unready, or refuse growth. [`Clocks`] says
+//! says what one server does: hand over, delay its campaigns, be unready, or refuse growth. [`Clocks`] says
 //! how a primary corrects the logged time.
 
 mod cause;
@@ -83,12 +83,12 @@ pub struct HealthDecision {
     pub causes: BTreeSet<Cause>,
     /// What the reports of the other voters show, if they answer.
     pub peer_causes: BTreeMap<NodeId, BTreeSet<Cause>>,
-    /// It gives way to this voter.
+    /// It transfers leadership to this voter.
     pub hand_over: Option<(NodeId, Cause)>,
     /// It logs an entry, to learn whether the others can commit without its disk.
     pub probes: bool,
     /// It does not stand for election.
-    pub stands_back: bool,
+    pub delays_campaign: bool,
     /// No quorum can commit without a low disk. So a primary refuses growth, and a follower takes all entries.
     pub quorum_is_low: bool,
     /// The primary cannot commit. Its quorum may need a snapshot, which may then use a part of the reserve.
@@ -124,7 +124,7 @@ pub fn decide(view: &View, recent: &Recent) -> HealthDecision {
         peer_causes: answering.map(|(id, peer)| (*id, cause::in_report(*id, &peer.report, view))).collect(),
         hand_over: causes.iter().filter(|_| is_primary).find_map(hand_over),
         probes: view.leads() && causes.contains(&Cause::HungSync) && !recent.commits_beside_sync,
-        stands_back: stands_back(view, &causes, recent),
+        delays_campaign: delays_campaign(view, &causes, recent),
         quorum_is_low: quorum_is_low(view),
         primary_stalls: view.leader.and_then(|id| view.report(id)).is_some_and(|primary| {
             primary.commit_wait >= commit_limit(view.silence_limit)
@@ -136,13 +136,13 @@ pub fn decide(view: &View, recent: &Recent) -> HealthDecision {
     }
 }
 
-/// A server that would give way again lets the others try first. So does one that has just given way, because its
+/// A server that would step down again lets the others try first. So does one that has just stepped down, because its
 /// log is the longest. It stands only if none of them wins.
-fn stands_back(view: &View, causes: &BTreeSet<Cause>, recent: &Recent) -> bool {
+fn delays_campaign(view: &View, causes: &BTreeSet<Cause>, recent: &Recent) -> bool {
     let is_unfit = [Cause::Witness, Cause::WrongState, Cause::Stuck, Cause::Behind];
-    let has_given_way = view.own.gave_way.as_ref().is_some_and(|(_, ago)| *ago < PROBATION);
+    let has_stepped_down = view.own.gave_way.as_ref().is_some_and(|(_, ago)| *ago < PROBATION);
     let should =
-        is_unfit.iter().any(|cause| causes.contains(cause)) || !view.own.disk_works() || has_given_way;
+        is_unfit.iter().any(|cause| causes.contains(cause)) || !view.own.disk_works() || has_stepped_down;
     should && recent.leaderless < 3 * view.election_timeout
 }
 

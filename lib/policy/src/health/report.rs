@@ -62,7 +62,7 @@ pub struct HealthReport {
     pub is_out_of_service: bool,
     /// The other voters that answer it, and whether each [works](Self::works). `None` until it has asked them.
     pub reaches: Option<BTreeMap<NodeId, bool>>,
-    /// The [name of the cause](super::Cause::name) for which it last gave way, and the time since.
+    /// The [name of the cause](super::Cause::name) for which it last stepped down, and the time since.
     pub gave_way: Option<(String, Duration)>,
 }
 

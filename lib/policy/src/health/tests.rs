@@ -120,7 +120,7 @@ impl Runner {
         }
         let actions = [
             (decision.probes, "probe"),
-            (decision.stands_back, "stand back"),
+            (decision.delays_campaign, "delay campaign"),
             (decision.quorum_is_low, "the quorum's disks are low"),
             (decision.primary_stalls, "the primary stalls"),
             (decision.memory_is_tight, "the quorum's memory is tight"),

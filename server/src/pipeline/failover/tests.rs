@@ -439,7 +439,7 @@ async fn a_withheld_reply_is_fetched_again_and_never_counts_as_not_applied() {
     cluster.bounds = Some(Bounds {
         entry_bytes: MIB as u64,
         full_at: None,
-        rations_replies: false,
+        limits_replies: false,
         is_disk_overgrown: false,
         is_nearly_full: false,
         room: None,

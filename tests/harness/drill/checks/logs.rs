@@ -23,8 +23,8 @@ impl Logs {
             let troubles = site.timeline.record().troubles(&name, since);
             let read = self.read.entry(name.clone()).or_default();
             for line in site.cluster.server(&name).log().lines().skip(*read) {
-                let gives_way = site.calm.is_some() && line.contains("stepping down");
-                let rule = broken_rule(line, &troubles).or(gives_way.then_some("needless hand-over"));
+                let steps_down = site.calm.is_some() && line.contains("stepping down");
+                let rule = broken_rule(line, &troubles).or(steps_down.then_some("needless hand-over"));
                 if !(site.is_buggy && rule == Some("panic") && is_contained(line)) {
                     found.extend(rule.map(|rule| (rule, format!("{name}: {line}"))));
                 }

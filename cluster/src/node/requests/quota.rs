@@ -1,7 +1,7 @@
 //! Sorts the commands that pass a low disk by what limits them.
 //!
-//! Only the primary knows whether a ration is used up, and it refuses an entry as a whole. So commands of
-//! different rations must not share their last attempt: a refused claim would take a renewal with it.
+//! Only the primary knows whether a quota is used up, and it refuses an entry as a whole. So commands of
+//! different quotas must not share their last attempt: a refused claim would take a renewal with it.
 
 use quorate_machine::delta::Command;
 use quorate_machine::envelope::{self, Part};
@@ -9,12 +9,12 @@ use quorate_machine::{LOCKS_SERVICE, Registry, passes_low_disk};
 
 use crate::node::Node;
 
-/// A longer remedy brings data, unless it frees space.
+/// On a full disk, a longer command counts as growth, unless it frees space.
 const SMALL_COMMAND: usize = 256;
 
-/// What limits a remedy during one shortage.
+/// What limits a command that may pass a low disk, until the disk has space again.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Ration {
+pub(super) enum Quota {
     /// Nothing limits deletes, renewals and the like.
     Unlimited,
     /// The growth of the data limits the results of jobs.
@@ -23,10 +23,10 @@ pub(super) enum Ration {
     Claims,
 }
 
-impl Ration {
+impl Quota {
     pub(super) const COUNT: usize = 3;
 
-    /// The ration of a request. This decodes its commands, so ask only in a shortage or under overload.
+    /// The quota of a request. This decodes its commands, so ask only in a shortage or under overload.
     pub(super) fn of(registry: &Registry, commands: &[Command]) -> Self {
         let is_small = |command: &Command| {
             envelope::all_parts(&command.service, &command.body, |part| !brings_data(registry, part))
@@ -50,6 +50,6 @@ pub(super) fn brings_data(registry: &Registry, Part { service, body }: Part<'_>)
 impl Node {
     /// Returns whether a cluster that is short of disk space accepts the command, however long that has lasted.
     pub fn is_unlimited_remedy(&self, command: &Command) -> bool {
-        Ration::of(self.state().registry(), std::slice::from_ref(command)) == Ration::Unlimited
+        Quota::of(self.state().registry(), std::slice::from_ref(command)) == Quota::Unlimited
     }
 }

@@ -36,15 +36,15 @@ pub(super) struct Global {
     pub(super) expiries: (u64, u64),
 }
 
-/// A queue during one command or tick. [`Desk::close`] stores the changes of the queue's row.
-pub(super) struct Desk<'x, 't, 'c> {
+/// A queue during one command or tick. [`QueueEditor::close`] stores the changes of the queue's row.
+pub(super) struct QueueEditor<'x, 't, 'c> {
     pub(super) tables: &'x mut Tables<'t>,
     pub(super) context: &'x mut Context<'c>,
     pub(super) name: String,
     pub(super) queue: Queue,
 }
 
-impl<'x, 't, 'c> Desk<'x, 't, 'c> {
+impl<'x, 't, 'c> QueueEditor<'x, 't, 'c> {
     pub(super) fn open(tables: &'x mut Tables<'t>, context: &'x mut Context<'c>, name: &str) -> Self {
         let name = name.to_owned();
         let queue = tables.get(&QUEUES, &name).unwrap_or_default();
@@ -55,7 +55,7 @@ impl<'x, 't, 'c> Desk<'x, 't, 'c> {
         self.save();
     }
 
-    /// Stores the queue's row now, for a change in a command that may not close the desk.
+    /// Stores the queue's row now, for a change in a command that may not close the editor.
     pub(super) fn save(&mut self) {
         self.tables.put(&QUEUES, &self.name, &self.queue);
     }
@@ -231,9 +231,9 @@ pub(super) fn complete(
     let mut job = held(tables, id, token)?;
     clear_holder(tables, &job, true);
     tables.put(&RESULTS, &id, result);
-    let mut desk = Desk::open(tables, context, &job.queue);
-    desk.end(id, &mut job, State::Done);
-    desk.close();
+    let mut editor = QueueEditor::open(tables, context, &job.queue);
+    editor.end(id, &mut job, State::Done);
+    editor.close();
     Ok(Reply::Job { id, state: job.state, due_ms: job.due_ms })
 }
 
@@ -245,9 +245,9 @@ pub(super) fn cancel(tables: &mut Tables<'_>, context: &mut Context<'_>, id: u64
         State::Running => return cancel_running(tables, context, id, job),
         State::Waiting | State::Delayed | State::Ready | State::Dead => {}
     }
-    let mut desk = Desk::open(tables, context, &job.queue);
-    desk.end(id, &mut job, State::Cancelled);
-    desk.close();
+    let mut editor = QueueEditor::open(tables, context, &job.queue);
+    editor.end(id, &mut job, State::Cancelled);
+    editor.close();
     Ok(Reply::Job { id, state: job.state, due_ms: job.due_ms })
 }
 
@@ -260,25 +260,25 @@ fn cancel_running(
     mut job: Job,
 ) -> Result<Reply, Refusal> {
     let member = tables.get(&MEMBERS, &job.member).filter(|member| member.token == job.token);
-    let mut desk = Desk::open(tables, context, &job.queue);
+    let mut editor = QueueEditor::open(tables, context, &job.queue);
     let event = JobEvent { job: id, state: State::Cancelled, worker: Some(job.worker.clone()) };
-    desk.context.emit_for(SERVICE, format!("cancelled:{}", desk.name), &event);
+    editor.context.emit_for(SERVICE, format!("cancelled:{}", editor.name), &event);
     match (member, job.own_key().map(str::to_owned)) {
         (Some(mut member), Some(key)) => {
-            desk.set_state(id, &mut job, State::Cancelled);
-            desk.update_line(&key, |_, line| line.head = NOBODY);
+            editor.set_state(id, &mut job, State::Cancelled);
+            editor.update_line(&key, |_, line| line.head = NOBODY);
             member.cancelled = Some((key, member.token));
             (member.job, member.token) = (0, 0);
-            desk.tables.put(&MEMBERS, &job.member, &member);
+            editor.tables.put(&MEMBERS, &job.member, &member);
         }
         _ => {
-            if !desk.block_key(&job) {
-                clear_holder(desk.tables, &job, false);
+            if !editor.block_key(&job) {
+                clear_holder(editor.tables, &job, false);
             }
-            desk.end(id, &mut job, State::Cancelled);
+            editor.end(id, &mut job, State::Cancelled);
         }
     }
-    desk.close();
+    editor.close();
     Ok(Reply::Job { id, state: job.state, due_ms: job.due_ms })
 }
 
@@ -291,14 +291,14 @@ pub(super) fn purge(
     if tables.get(&QUEUES, &name.to_owned()).is_none() {
         return Err(unknown_queue(name));
     }
-    let mut desk = Desk::open(tables, context, name);
+    let mut editor = QueueEditor::open(tables, context, name);
     // An earlier purge that is still in progress has counted its jobs already.
-    let pending = desk.queue.dropped < desk.queue.purged;
-    let since = if pending { desk.queue.ended - desk.queue.purged } else { desk.queue.kept };
-    let (jobs, gone) = (desk.queue.kept.min(since), desk.is_unused());
-    desk.queue.purged = desk.queue.ended;
-    desk.tables.put(&PURGES, &desk.name, &());
-    desk.close();
+    let pending = editor.queue.dropped < editor.queue.purged;
+    let since = if pending { editor.queue.ended - editor.queue.purged } else { editor.queue.kept };
+    let (jobs, gone) = (editor.queue.kept.min(since), editor.is_unused());
+    editor.queue.purged = editor.queue.ended;
+    editor.tables.put(&PURGES, &editor.name, &());
+    editor.close();
     // A small purge ends within its command.
     continue_purge(tables, context, name, DROPS);
     Ok(Reply::Purged { jobs, gone })
@@ -307,26 +307,26 @@ pub(super) fn purge(
 /// Deletes purged jobs of a queue, at most `places` places and about [`PURGED_BYTES`] per call.
 /// Deletes the queue itself last.
 pub(super) fn continue_purge(tables: &mut Tables<'_>, context: &mut Context<'_>, name: &str, places: u64) {
-    let mut desk = Desk::open(tables, context, name);
+    let mut editor = QueueEditor::open(tables, context, name);
     let mut bytes = 0;
     for _ in 0..places {
-        if desk.queue.dropped >= desk.queue.purged || bytes >= PURGED_BYTES {
+        if editor.queue.dropped >= editor.queue.purged || bytes >= PURGED_BYTES {
             break;
         }
-        bytes += desk.drop_place();
+        bytes += editor.drop_place();
     }
-    if desk.queue.dropped < desk.queue.purged {
-        return desk.close();
+    if editor.queue.dropped < editor.queue.purged {
+        return editor.close();
     }
-    desk.tables.remove(&PURGES, &desk.name);
-    if desk.queue.kept > 0 || !desk.is_unused() {
-        return desk.close();
+    editor.tables.remove(&PURGES, &editor.name);
+    if editor.queue.kept > 0 || !editor.is_unused() {
+        return editor.close();
     }
-    desk.tables.remove(&QUEUES, &desk.name);
-    desk.discard(&FAILURES, &name.to_owned());
-    let mut all = desk.tables.get(&STATE, &()).unwrap_or_default();
-    desk.tables.count_down("the number of queues", &mut all.queues, 1);
-    desk.tables.put(&STATE, &(), &all);
+    editor.tables.remove(&QUEUES, &editor.name);
+    editor.discard(&FAILURES, &name.to_owned());
+    let mut all = editor.tables.get(&STATE, &()).unwrap_or_default();
+    editor.tables.count_down("the number of queues", &mut all.queues, 1);
+    editor.tables.put(&STATE, &(), &all);
 }
 
 pub(super) fn retry(tables: &mut Tables<'_>, context: &mut Context<'_>, id: u64) -> Result<Reply, Refusal> {
@@ -342,14 +342,14 @@ pub(super) fn retry(tables: &mut Tables<'_>, context: &mut Context<'_>, id: u64)
         return Err(Refusal::of("unique_taken").with("job", id).with("successor", successor));
     }
     (job.attempts, job.ended_ms, job.due_ms) = (0, 0, context.time());
-    let mut desk = Desk::open(tables, context, &job.queue);
-    if job.state == State::Cancelled && desk.queue.counts.open() >= MAX_OPEN {
+    let mut editor = QueueEditor::open(tables, context, &job.queue);
+    if job.state == State::Cancelled && editor.queue.counts.open() >= MAX_OPEN {
         return Err(Refusal::of("queue_full.retry").with("queue", &job.queue).with_status(429));
     }
-    desk.discard(&pools::SUSPECTS, &id);
-    details::update(desk.tables, desk.context, id, |details| details.restarts = 0);
-    let state = desk.first_state(id, &job);
-    desk.set_state(id, &mut job, state);
-    desk.close();
+    editor.discard(&pools::SUSPECTS, &id);
+    details::update(editor.tables, editor.context, id, |details| details.restarts = 0);
+    let state = editor.first_state(id, &job);
+    editor.set_state(id, &mut job, state);
+    editor.close();
     Ok(Reply::Job { id, state: job.state, due_ms: job.due_ms })
 }
